@@ -17,6 +17,9 @@ export class Cluster {
   /** Each run of a handler, also for changes: `{ text, key, session, knows }`. `knows` has the sessions of that time. */
   runs = [];
   hasHadSessions = false;
+  /** The node that greets clients, and what its acknowledgements say. */
+  node = "a1";
+  stored = { level: "local", nodes: 1 };
   /** Whether `hello` says that a cookie binds the session. */
   bindsSessions = false;
   /** The session of each push that the guard has refused, by its text. */
@@ -84,6 +87,11 @@ export class Cluster {
   setNodes(urls) {
     this.#view = { size: urls.length, urls };
     for (const { link } of this.#sessions.values()) if (link?.seesNodes) link.write({ cluster: { ...this.#view, id: this.id } });
+  }
+
+  /** Forgets that sessions have joined a topic, as the peers of a node do that has died before it told them. */
+  forgetMembers(topic) {
+    for (const session of this.#sessions.values()) this.#leave(session, topic);
   }
 
   /** Forgets all sessions, as a restart of all nodes does. */
@@ -242,7 +250,7 @@ export class Cluster {
     const seesNodes = request.query.has("X-Exosphere-Cluster");
     const link = { ...wire, ...more, seesNodes, session, sent: new Set(), marks: 0, marked: null, isCurrent: () => session.link === link };
     Object.assign(session, { link, request });
-    link.write({ hello: 1, session: session.id, node: "a1", resumed: known !== undefined, expires: left, answers: true, channels: true, user: user && `key of ${user}`, bound: session.browser !== undefined || undefined, cluster: seesNodes ? { ...this.#view, id: this.id } : undefined, ...more });
+    link.write({ hello: 1, session: session.id, node: this.node, resumed: known !== undefined, expires: left, answers: true, channels: true, user: user && `key of ${user}`, bound: session.browser !== undefined || undefined, cluster: seesNodes ? { ...this.#view, id: this.id } : undefined, ...more });
     const beat = () => link.isCurrent() && (link.beat(), this.#clock.after(HEARTBEAT_MS, beat));
     this.#clock.after(HEARTBEAT_MS, beat);
     if (left !== undefined) this.#clock.after(left, () => link.isCurrent() && this.#detach(session, 1001, "the credential has expired"));
@@ -298,7 +306,7 @@ export class Cluster {
     if (this.id !== undefined && frame.was?.split(" ").some((id) => this.#sessions.get(id)?.keys.has(frame.id))) return [{ ack: frame.id, level: "local", nodes: 1, had: true }];
     if (!session.keys.has(frame.id)) this.#accept(session, frame);
     session.keys.add(frame.id);
-    return [{ ack: frame.id, level: "local", nodes: 1 }];
+    return [{ ack: frame.id, ...this.stored }];
   }
 
   /** Requests about channels do not wait for handlers. */

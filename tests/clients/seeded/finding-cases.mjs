@@ -141,6 +141,32 @@ export const FINDING_A_NODE = {
     }
   },
 
+  async "probes do not keep a page on the frozen one of two nodes"({ open, clock, line }) {
+    const { hellos } = await open();
+    line.setHost("site", "every other frozen");
+    await clock.pass(10_000);
+    assert.ok(hellos.length > 1);
+  },
+
+  async "a channel that only the last node knew is joined again, and no other"({ open, clock, cluster, line }) {
+    cluster.setNodes(urls(["site", "site:2"]));
+    cluster.unkept.add("/project/safe");
+    const { client } = await open();
+    const got = [];
+    const reading = { onMessage: (text) => void got.push(text), onGap: () => got.push("gap") };
+    for (const [topic, level] of [["/project/safe", "replicated"], ["/project/a", "local"]]) {
+      cluster.stored.level = level;
+      client.subscribe(topic, reading);
+      await clock.pass(500);
+    }
+    cluster.forgetMembers("/project/a");
+    cluster.node = "b2";
+    line.setHost("site", "down");
+    cluster.publish("/project/a", "meanwhile");
+    await clock.pass(2000);
+    assert.deepEqual(got, ["meanwhile"]);
+  },
+
   async "a line with long round trips is only slow"({ open, clock, cluster, line }) {
     cluster.setNodes(urls(hosts(3)));
     for (const latencyMs of [700, 2000, 4000]) {

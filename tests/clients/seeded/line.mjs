@@ -20,7 +20,7 @@ const ANSWERS = {
 export class Line {
   /** One of `FAULTS`, or null. */
   fault = null;
-  /** The fault of single hosts, which may also be "no cookies", "stranger" or "one frozen". */
+  /** The fault of single hosts, which may also be "no cookies", "stranger", "one frozen" or "every other frozen". */
   hosts = {};
   /** The cluster at a host that is a "stranger". */
   stranger = null;
@@ -86,9 +86,9 @@ export class Line {
   /** Returns one connection. Both of its directions keep their order. */
   #pipe(host, onCut, own, run) {
     const kind = this.hosts[host];
-    const fault = (["no cookies", "stranger", "one frozen"].includes(kind) ? null : kind) ?? this.fault;
+    const fault = (["no cookies", "stranger", "one frozen", "every other frozen"].includes(kind) ? null : kind) ?? this.fault;
     this.sent.hosts.add(host);
-    let isDead = fault === "dead" || (kind === "one frozen" && this.#goesToFrozen());
+    let isDead = fault === "dead" || (kind === "one frozen" && this.#goesToFrozen()) || (kind === "every other frozen" && this.#count++ % 2 === 0);
     const direction = (isUp) => {
       let free = 0;
       return (act, bytes = 0) => {

@@ -228,6 +228,13 @@ export const SAVING = {
     }
   },
 
+  async "a WebSocket whose guards take longer than the first limit opens in the end"({ open, clock, cluster }) {
+    cluster.guardMs = 18_000;
+    const { client } = await open();
+    await clock.pass(90_000);
+    assert.deepEqual([client.state, client.transport], ["connected", "websocket"]);
+  },
+
   async "tabs that do not run give up their turns"({ open, clock, cluster, browser }) {
     browser.hasBroadcasts = true;
     const pages = [];

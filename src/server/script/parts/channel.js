@@ -65,6 +65,8 @@ export class Channel {
   presence = null;
   /** @type {{ place: Place, causes: import("./inbox.js").Cause[] } | null} Where the page before has stopped. */
   saved = null;
+  /** @type {{ key: string, at: number } | null} The request by which it has joined, until a second node is known to have that. */
+  unsure = null;
 
   /**
    * @param {string | null} name
@@ -98,7 +100,11 @@ export class Channel {
 
   /** True if a listener waits for the session to join the topic. It would miss what a push leads to. */
   get isJoining() {
-    return this.#member === null && this.isDue;
+    return !this.isMember && this.isDue;
+  }
+
+  get isMember() {
+    return this.#member !== null;
   }
 
   /** @type {(topic: string) => boolean} Returns whether a frame of this topic is the channel's, and not the path's. */
@@ -286,6 +292,12 @@ export class Channel {
   reopen() {
     this.#questions = [];
     for (const listener of this.#listeners) if (listener.phase === "open") listener.phase = "behind";
+  }
+
+  /** Joins the topic again from the channel's position, as the session may or may not be in it. */
+  rejoin() {
+    this.reopen();
+    this.#member = null;
   }
 
   /** Handles a session that is in no topic yet. */

@@ -1,7 +1,7 @@
 // The channels of a client. `proto/wire/channels.rs` describes what is said.
 
 import { Channel } from "./channel.js";
-import { bytesOf, Limit, readMessage, sleep, within } from "./common.js";
+import { bytesOf, Limit, now, readMessage, sleep, within } from "./common.js";
 import { ConnectionError, Refusal, TimeoutError } from "./errors.js";
 import { Seen } from "./inbox.js";
 import { Listener } from "./listener.js";
@@ -21,6 +21,8 @@ const CHANNELS_LIMIT = 256;
 const REQUEST_CHANNELS = 32;
 // With more channels than this, none outlasts its last listener.
 const LINGERING_LIMIT = 100;
+// How long the acknowledgement of a request may take while polls go from node to node.
+const UNSURE_MS = 1000;
 
 /** One request at a time tells the node what has changed, so none overtakes another. */
 export class Channels {
@@ -147,6 +149,17 @@ export class Channels {
     for (const channel of [...this.#all.values()]) channel.handleNewSession();
   }
 
+  /** @param {string} [key] Notes that other nodes have a request, or all requests. */
+  handleSafe(key) {
+    for (const channel of this.#all.values()) if (key === undefined || channel.unsure?.key === key) channel.unsure = null;
+  }
+
+  /** @param {boolean} wasLost Handles a session that goes on at another node. That may lack what only the last one had. */
+  handleMove(wasLost) {
+    const isInDoubt = (/** @type {Channel} */ { isMember, unsure }) => isMember && unsure !== null && (wasLost || now() - unsure.at > UNSURE_MS);
+    for (const channel of [...this.#all.values()].filter(isInDoubt)) channel.rejoin();
+  }
+
   /** Lets the channels that have ended ask again. */
   revive() {
     this.#closed = null;
@@ -224,6 +237,7 @@ export class Channels {
     const { session } = postman;
     const asked = joining.flatMap((channel) => channel.ask(session).map((question) => ({ channel, question }))).slice(0, 128);
     let needs = ["wait"];
+    for (const channel of joining) if (!channel.isMember) channel.unsure = { key: postman.questions.nextKey, at: now() };
     postman.save();
     try {
       const outcomes = await this.#ask({ subscribe: asked.map(({ question }) => question.wanted), unsubscribe: leaving.map(({ name }) => name) });

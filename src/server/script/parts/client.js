@@ -99,7 +99,7 @@ export class Client {
       admits: (hello) => this.#admits(hello),
       postAs: (parameters) => request(this.#phase.address({}, parameters), { method: "POST", credentials: this.#phase.credentials, limit: this.#limits.post }),
       onCluster: (cluster) => this.#dialing.nodes.learn(this.#dialing.url, cluster),
-      onDoubt: (since) => this.#pulse.handleLatePush(since),
+      onDoubt: (since) => now() - since >= (this.#phase.wire?.patienceMs ?? 0) && this.#pulse.handleLatePush(since),
       onStale: () => this.#phase.name === "open" && this.#reconnect(),
     };
     this.#start();
@@ -369,7 +369,7 @@ export class Client {
     this.#phase.wire.join(hello);
     const isNew = this.#phase.name === "dialing";
     if (isNew) {
-      if (now() - this.#phase.since < CONNECT_LIMIT_MS) this.#limits.connect.reset();
+      if (this.#dialing.ladder.better.length === 0 && now() - this.#phase.since < CONNECT_LIMIT_MS) this.#limits.connect.reset();
       this.#opened = this.#enter("open", this.#phase);
       this.#outage.end();
       this.#dialing.succeed();

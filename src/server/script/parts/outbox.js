@@ -384,10 +384,15 @@ export class Questions {
     this.#isConnected = isConnected;
   }
 
+  /** The key of the next question. */
+  get nextKey() {
+    return `ask:${this.#epoch}.${this.#number + 1}`;
+  }
+
   /** @type {(message: any, timeout: number | undefined, how: How) => Promise<any>} */
   ask(message, timeout, how) {
+    const key = this.nextKey;
     this.#number += 1;
-    const key = `ask:${this.#epoch}.${this.#number}`;
     let ms = timeout;
     try {
       ms ??= ANSWER_LIMIT_MS + 1000 * Math.floor((JSON.stringify(bodyOf(message)).length * MS_PER_CHARACTER) / 1000);

@@ -50,7 +50,9 @@ const BEAT_MS = 10_000;
  * @property {(text: string, key?: string | null) => boolean} send
  * @property {(hello: any) => void} join
  * @property {(code?: number) => boolean} close With 1000, it ends the session. Returns false if it was closed already.
- * @property {boolean} [isOftenSilent] True if other tabs listen in its place, or if an answer shows only once it is complete.
+ * @property {boolean} [isOftenSilent] True if other tabs listen in its place, if an answer shows only once it is complete, or if
+ * the application takes long for each request.
+ * @property {number} [patienceMs] How long a short POST may take, judging by the last request.
  * @property {() => void} [beat] Shows the node that the client is there.
  *
  * @typedef {(more: object) => string} Address
@@ -175,6 +177,9 @@ class Requests {
   /** The latest fleeting message that is not posted yet. */
   #fleeting = null;
   #isHurrying = false;
+  #openedAt = now();
+  /** Twice what the last short POST has taken. `authenticate` and the guards run for each. */
+  patienceMs = 0;
 
   constructor(address, hooks, isStreamed) {
     this.#address = address;
@@ -199,6 +204,8 @@ class Requests {
 
   /** Switches to the new series of requests that the node has begun. */
   join({ series }) {
+    // A POST passes the guard twice, for reading and for writing.
+    if (this.#series === null) this.patienceMs = 4 * (now() - this.#openedAt);
     this.#series = series;
     this.#had = 0;
     this.#isCut = false;
@@ -217,7 +224,7 @@ class Requests {
   }
 
   get isOftenSilent() {
-    return this.#turns?.isScarce || !TRANSPORTS.sse.isThere();
+    return this.#turns?.isScarce || this.patienceMs > SECOND_POST_MS || !TRANSPORTS.sse.isThere();
   }
 
   get #isOver() {
@@ -273,7 +280,12 @@ class Requests {
     const unlisten = listen(this.#ending.signal, { abort: () => posting.abort() });
     let timer;
     const answer = await new Promise((resolve) => {
-      const post = () => request(this.#url({}), { method: "POST", body, credentials, limit: postLimit, signal: posting.signal }).then(resolve);
+      const post = async () => {
+        const began = now();
+        const own = await request(this.#url({}), { method: "POST", body, credentials, limit: postLimit, signal: posting.signal });
+        if (own.ok && mayRepeat) this.patienceMs = 2 * (now() - began);
+        resolve(own);
+      };
       const repeatIn = (/** @type {number} */ ms) => {
         timer = setTimeout(() => {
           if (!progress.isBusy) post();
@@ -281,7 +293,7 @@ class Requests {
         }, ms);
       };
       post();
-      if (mayRepeat) repeatIn(SECOND_POST_MS);
+      if (mayRepeat) repeatIn(Math.max(SECOND_POST_MS, this.patienceMs));
     });
     clearTimeout(timer);
     unlisten();

@@ -1,12 +1,12 @@
 // Decides whether a client stays at a learned node that has not resumed its session.
 
-import { partsOf } from "../address.js";
+import { isCrossOrigin, partsOf } from "../address.js";
 import { now } from "../common.js";
 import { ConnectionError } from "../errors.js";
 
 // How long a client waits for its own URLs before it gives up a session whose cookie does not reach other nodes.
 const BOUND_FOR_MS = 2500;
-const COOKIE_ADVICE = 'a cookie reaches another host only with a Domain, and with credentials: "include"';
+const COOKIE_ADVICE = 'If it uses a cookie: that reaches another host only with a Domain, and with credentials: "include"';
 
 export class Recognition {
   /** True if only requests with the browser's cookie find the session. */
@@ -52,6 +52,8 @@ export class Recognition {
 
   /** @param {{ status?: number }} facts */
   #advise(facts) {
-    this.#outage.report(new ConnectionError(`${partsOf(this.#dialing.url).host} does not recognize the client: ${COOKIE_ADVICE}`, facts));
+    const { url } = this.#dialing;
+    // Only pages have cookies.
+    if (isCrossOrigin(url)) this.#outage.report(new ConnectionError(`${partsOf(url).host} does not recognize the client. ${COOKIE_ADVICE}`, facts));
   }
 }

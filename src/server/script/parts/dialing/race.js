@@ -104,6 +104,8 @@ export class Race {
     if (this.#attempt !== null) this.#attempt.laps += 1;
     this.#queue = this.#dialing.racers(this.#attempt !== null);
     this.#probeNext(Math.min(STAGGER_MS, SPREAD_MS / this.#queue.length));
+    // With one probe for each attempt, round robin over two nodes would give every attempt to the frozen one.
+    if (this.#wins.get(this.#attempt?.url) % 2 === 1) this.#probe(this.#attempt.url);
   }
 
   /** @param {number} staggerMs */
