@@ -138,7 +138,7 @@ export class Journey {
   #load(tab) {
     const { setup, cluster } = this;
     const id = this.#pages.length;
-    const isFresh = Object.keys(tab).length === 0 && this.#shown.some(({ knows }) => knows !== undefined);
+    const isFresh = Object.keys(tab).length === 0 && this.#shown.some(({ hasSlot }) => hasSlot);
     const page = { id, tab, loadedAt: this.clock.now, knows: undefined, reachableAt: {}, waitsSince: this.clock.now, attemptAt: -Infinity, got: { "/live": [], [ROOM]: [] } };
     const watcher = {
       onAttempt: (transport, query, host) => {
@@ -172,7 +172,7 @@ export class Journey {
   #noteState(page, state) {
     this.say(`  page ${page.id} is ${state}`, true);
     if (state === "expired" || state === "superseded") page.got["/live"].push("gap");
-    if (state === "connected") page.knows = this.setup.discovers ? this.setup.nodes : [];
+    if (state === "connected") Object.assign(page, { hasSlot: true, knows: this.setup.discovers ? this.setup.nodes : [] });
     if (state === "connected" || state === "reconnecting") page.waitsSince = this.clock.now;
   }
 
@@ -195,7 +195,7 @@ export class Journey {
     if (page === undefined) return;
     if (this.dice.chance(0.5)) this.#cache(shown);
     else this.#close(shown);
-    Object.assign(page, { isCached: false, loadedAt: this.clock.now, waitsSince: this.clock.now, restedAt: this.clock.now });
+    Object.assign(page, { isCached: false, hasSlot: false, loadedAt: this.clock.now, waitsSince: this.clock.now, restedAt: this.clock.now });
     page.restore();
   }
 

@@ -1,9 +1,9 @@
 // Connects what a client keeps to a slot in the browser's storage, if the application has asked for `persist`.
 
-import { within } from "../common.js";
+import { TimeoutError } from "../errors.js";
 import { Slot } from "../storage.js";
 
-const STORAGE_LIMIT_MS = 10_000;
+const STORAGE_LIMIT_S = 10;
 
 export class Keeper {
   /** @type {Slot | null} */
@@ -34,7 +34,7 @@ export class Keeper {
     try {
       this.slot = slot = new Slot(name, path);
       postman.awaitSlot(slot);
-      const isOpen = await within(slot.take(), STORAGE_LIMIT_MS, "the browser's storage");
+      const isOpen = await inTime(slot.take());
       // A callback may close the client.
       if (isOpen && this.slot === slot) postman.endDraft(slot);
       if (this.slot !== slot) return;
@@ -55,4 +55,17 @@ export class Keeper {
     slot.leave();
     this.#postman.endDraft(slot);
   }
+}
+
+/** @type {(taking: Promise<boolean>) => Promise<boolean>} Counts single seconds, so that the time does not run while the page is frozen. */
+function inTime(taking) {
+  return new Promise((resolve, reject) => {
+    let seconds = 0;
+    const timer = setInterval(() => {
+      if (++seconds < STORAGE_LIMIT_S) return;
+      clearInterval(timer);
+      reject(new TimeoutError(`the browser's storage took longer than ${STORAGE_LIMIT_S * 1000} ms`));
+    }, 1000);
+    taking.then(resolve, reject).then(() => clearInterval(timer));
+  });
 }
