@@ -42,7 +42,9 @@ export class Recognition {
     const { url, nodes, isUnproven } = this.#dialing;
     // A newer node of another cluster would have refused the request.
     const mayBeStranger = nodes.clusterAt(url) !== undefined && cluster?.id === undefined && !user;
-    const isUnknown = isUnproven && !this.#owner.expects(user, nodes.sharesCookies(url));
+    // The user may have changed in another tab. A node of this cluster with the same cookies knows that as well as an own one.
+    const isSignedIn = Boolean(user) && cluster?.id !== undefined && nodes.sharesCookies(url);
+    const isUnknown = isUnproven && !isSignedIn && !this.#owner.expects(user, nodes.sharesCookies(url));
     const lacksCookie = isUnproven && this.#isBound && !bound;
     if (!resumed && (isUnknown || lacksCookie)) this.#advise({});
     if (!resumed && (mayBeStranger || isUnknown || (lacksCookie && now() - this.#lostAt < BOUND_FOR_MS))) return false;
