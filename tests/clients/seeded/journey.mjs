@@ -138,7 +138,7 @@ export class Journey {
   #load(tab) {
     const { setup, cluster } = this;
     const id = this.#pages.length;
-    const isFresh = Object.keys(tab).length === 0 && this.#shown.some(({ hasSlot }) => hasSlot);
+    const others = Object.keys(tab).length === 0 ? this.#shown.filter(({ hasSlot }) => hasSlot) : [];
     const page = { id, tab, loadedAt: this.clock.now, knows: undefined, reachableAt: {}, waitsSince: this.clock.now, attemptAt: -Infinity, got: { "/live": [], [ROOM]: [] } };
     const watcher = {
       onAttempt: (transport, query, host) => {
@@ -163,7 +163,9 @@ export class Journey {
     });
     page.room = page.client.subscribe(ROOM, reading(ROOM));
     page.board = page.client.follow(BOARD, reduce, { onError() {} });
-    page.beginsAt = isFresh ? { "/live": cluster.log("/live").length, [ROOM]: cluster.log(ROOM).length } : {};
+    // A new tab is fresh if another page stays open while it loads.
+    const ends = { "/live": cluster.log("/live").length, [ROOM]: cluster.log(ROOM).length };
+    this.clock.after(50, () => (page.beginsAt = others.some(({ goneAt }) => !(goneAt >= page.loadedAt)) ? ends : {}));
     page.isFirstVisit = this.#pages.every(({ knows }) => knows === undefined);
     this.#pages.push(page);
     return page;

@@ -165,7 +165,7 @@ export class Line {
           pipe.up(() => {
             this.#node = pipe.cluster.upgrade(query, cookie, {
               open: () => pipe.down(() => ((this.readyState = 1), delete failures[host], this.#ping(), this.onopen?.())),
-              frame: (data) => pipe.down(() => (page.onFrames(data), this.onmessage?.({ data })), data.length),
+              frame: (data) => pipe.down(() => (page.onFrames(data, host), this.onmessage?.({ data })), data.length),
               close: (code, reason) => pipe.down(() => this.#end(code, reason)),
               refuse,
             });
@@ -220,7 +220,7 @@ export class Line {
           resolve({ ok: status < 300, status, statusText: "", headers: new Headers(headers), body: stream, text: () => stream.text(), json: async () => JSON.parse(await stream.text()) });
         }),
         chunk: (text) => {
-          for (const piece of text.match(/[^]{1,16384}/g) ?? []) pipe.down(() => (page.onFrames(piece), stream.put(piece)), piece.length);
+          for (const piece of text.match(/[^]{1,16384}/g) ?? []) pipe.down(() => (page.onFrames(piece, host), stream.put(piece)), piece.length);
         },
         end: () => pipe.down(() => (pipe.done(), signal?.removeEventListener("abort", abort), stream.put(null))),
       };

@@ -168,12 +168,14 @@ export class Tab {
         if (retryAfter !== undefined && clock.now > story.signedInAt + 50) this.#notBefore[host] = clock.now + retryAfter * 1000;
         if (status >= 400) story.say(`  ${status}`, true);
       },
-      onFrames: (text) => {
+      onFrames: (text, host) => {
         if (text.includes("{")) story.say(`    ${text.trim().slice(0, 260)}`, true);
         const hello = /^(?:data:)?(\{"hello".*)/.exec(text);
         if (hello === null) return;
         const { user, session } = JSON.parse(hello[1]);
         const name = user.replace("key of ", "");
+        // A page leaves a learned node that takes its user for a guest.
+        if (name === "" && this.greeted && !this.isUnnamed && host !== "site" && !this.client.url?.includes(host)) return;
         this.isUnnamed = false;
         story.lastGreeted = name;
         this.storage.named = name;

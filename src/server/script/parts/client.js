@@ -258,7 +258,8 @@ export class Client {
     const { persist } = this.#options;
     this.#race.stop();
     if (persist !== undefined) await this.#keeper.take(persist, topicOf(this.url));
-    if (this.#phase === phase) this.#ask();
+    // A page that the user has left meanwhile begins again when it is shown.
+    if (this.#phase === phase && !this.#keeper.slot?.isLeft) this.#ask();
   }
 
   /** @param {boolean} mayReturn Handles a page that the user leaves. */

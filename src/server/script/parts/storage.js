@@ -33,13 +33,15 @@ export class Slot {
   draft;
   /** The topic of the client's path. */
   path;
+  isLeft = false;
   /** @type {Store} */
   store;
   /** @type {SavedPush[]} What earlier pages have left. */
   pushes = [];
   #hint;
-  #isLeft = false;
   #release = () => {};
+  /** @type {Promise<(() => void) | null>} */
+  #draftLock;
   #unlisten = () => {};
   #timer = undefined;
   /** @type {Set<string>} The other slots that were free at the last look. */
@@ -55,6 +57,7 @@ export class Slot {
     if (globalThis.localStorage === undefined) throw new TypeError("`persist` is for pages: there is no localStorage here");
     this.shelf = new Shelf(name, Slot.#database);
     this.draft = new Draft(this.shelf);
+    this.#draftLock = lock(`exosphere ${name} ${this.draft.id}`, 0).catch(() => null);
     this.path = path;
     this.#hint = `exosphere.slot.${name}`;
     while (Slot.#hints.has(this.#hint)) this.#hint += "+";
@@ -63,7 +66,7 @@ export class Slot {
 
   /** @returns {Promise<boolean>} Chooses a slot, and reads it. False if the browser has no locks, or the page has left meanwhile. */
   take() {
-    const taking = Slot.#taking.then(() => !this.#isLeft && this.#open()).finally(() => this.#isLeft && this.#release());
+    const taking = Slot.#taking.then(() => !this.isLeft && this.#open()).finally(() => this.isLeft && this.#release());
     Slot.#taking = taking.catch(() => {});
     return taking;
   }
@@ -75,6 +78,7 @@ export class Slot {
    */
   watch(user, adopt) {
     const isPush = (/** @type {StorageEvent} */ { key }) => key?.startsWith(`exosphere.push.${this.shelf.name} `);
+    this.#releaseDraft();
     this.#page = { user, adopt };
     this.#unlisten = listen(globalThis, { storage: (/** @type {StorageEvent} */ event) => isPush(event) && this.search(), visibilitychange: () => this.search() });
     this.search();
@@ -91,12 +95,17 @@ export class Slot {
   }
 
   leave() {
-    if (!this.#isLeft) Slot.#hints.delete(this.#hint);
-    this.#isLeft = true;
+    if (!this.isLeft) Slot.#hints.delete(this.#hint);
+    this.isLeft = true;
     this.#page = null;
     clearTimeout(this.#timer);
     this.#unlisten();
     this.#release();
+    this.#releaseDraft();
+  }
+
+  async #releaseDraft() {
+    (await this.#draftLock)?.();
   }
 
   /** @returns {Promise<boolean>} */
@@ -175,7 +184,7 @@ export class Slot {
   async #adopt(id, isTaken, use) {
     const other = new Store(this.shelf, id);
     const taken = (await other.load()).filter((push) => this.#canSend(push) && isTaken(push));
-    if (taken.length === 0 || this.#isLeft || this.store.isTakenOver) return;
+    if (taken.length === 0 || this.isLeft || this.store.isTakenOver) return;
     if (other.state !== undefined) other.sign(other.state);
     use(move(taken, other, this.store));
   }

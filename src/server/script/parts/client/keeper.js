@@ -35,9 +35,9 @@ export class Keeper {
       this.slot = slot = new Slot(name, path);
       postman.awaitSlot(slot);
       const isOpen = await inTime(slot.take());
-      // A callback may close the client.
-      if (isOpen && this.slot === slot) postman.endDraft(slot);
-      if (this.slot !== slot) return;
+      // The user may have left the page, and a callback may close the client.
+      if (isOpen && !slot.isLeft) postman.endDraft(slot);
+      if (slot.isLeft) return;
       if (isOpen) {
         slot.store.onTakenOver = () => this.slot === slot && this.#onTakenOver();
         postman.restore(slot);

@@ -136,8 +136,8 @@ export class Store {
   /** @returns {Promise<SavedPush[]>} The pushes, in the order in which the user has written them. */
   async load() {
     const mine = (/** @type {string} */ kind) => this.shelf.items(kind).filter(({ id }) => id === this.id);
-    const changes = [...mine("push").map(({ item, order }) => [order, JSON.parse(localStorage.getItem(item))]), ...mine("gone").map(({ order }) => [order, null])];
     const [keys, values] = await this.shelf.database.read(IDBKeyRange.bound([this.#slot, 0], [this.#slot, Infinity]));
+    const changes = [...mine("push").map(({ item, order }) => [order, JSON.parse(localStorage.getItem(item))]), ...mine("gone").map(({ order }) => [order, null])];
     const found = new Map(values.map((push, index) => [keys[index][1], push]));
     for (const [order, push] of changes) {
       found.set(order, push);
@@ -224,7 +224,7 @@ export class Store {
 }
 
 /**
- * A slot without a position or a lock, in localStorage alone. It has the pushes of a page until that has its own slot.
+ * A slot without a position, in localStorage alone. It has the pushes of a page until that has its own slot.
  * Other pages adopt them as those of any closed page.
  */
 export class Draft {
