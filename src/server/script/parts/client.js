@@ -100,6 +100,7 @@ export class Client {
       postAs: (parameters) => request(this.#phase.address({}, parameters), { method: "POST", credentials: this.#phase.credentials, limit: this.#limits.post }),
       onCluster: (cluster) => this.#dialing.nodes.learn(this.#dialing.url, cluster),
       onDoubt: (since) => now() - since >= (this.#phase.wire?.patienceMs ?? 0) && this.#pulse.handleLatePush(since),
+      onHold: () => this.#pulse.doubt(TEST_AFTER_MS),
       onStale: () => this.#phase.name === "open" && this.#reconnect(),
     };
     this.#start();

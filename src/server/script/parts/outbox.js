@@ -40,6 +40,7 @@ export const SILENT = Symbol("silent");
  * @property {() => string | null} session Returns the session, if the client is connected.
  * @property {(topic: string | undefined) => boolean} isJoining
  * @property {(text: string, key: string) => boolean} send
+ * @property {() => void} hold Called for a new push that cannot be sent yet.
  * @property {(since: number) => void} doubt
  * @property {(name: string, push: any) => void} tell
  */
@@ -126,6 +127,7 @@ export class Outbox {
     if (gate !== undefined && !["new", "behind"].includes(gate.listener.phase)) gate.channel.flush();
     this.transmit();
     if (this.#held.includes(push)) this.#keep(this.#number(push, this.#epochs.held));
+    if (push.sent === null) this.#hooks.hold();
     return acknowledged;
   }
 

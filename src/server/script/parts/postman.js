@@ -28,6 +28,7 @@ const TAKEN_OVER = "another page has taken the push over, or has signed out";
  * @property {(hello: any, expired: boolean) => () => void} [onHello] Returns what tells the application.
  * @property {(code: number, reason: string) => void} [onClose]
  * @property {(since: number) => void} [onDoubt] A push that was sent then is not acknowledged.
+ * @property {() => void} [onHold] A push waits for something that the node must send.
  * @property {() => void} [onStale] The node wants a newer credential.
  */
 
@@ -84,6 +85,7 @@ export class Postman {
       session: () => (this.isOpen ? this.session : null),
       isJoining: (topic) => this.isOpen && this.channels.isJoining(topic),
       send: (text, key) => this.isOpen && this.wire.send(text, key),
+      hold: () => this.wire.onHold?.(),
       doubt: (since) => this.isOpen && this.wire.onDoubt?.(since),
       tell: (name, push) => push.message !== SILENT && this.tell(name, push),
     });
