@@ -16,6 +16,7 @@
 //! them. One request at a time tells the node what has changed, so none overtakes another.
 
 mod holds;
+mod unsure;
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -23,8 +24,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use self::holds::Holds;
 pub(super) use self::holds::{Hold, Holder};
+use self::{holds::Holds, unsure::Unsure};
 use super::{
     errors::SubscribeError,
     inbox::{Event, ReceiveQueue},
@@ -61,6 +62,8 @@ pub(super) struct Channels {
     all: BTreeMap<String, Channel>,
     /// The request that has no answer yet, and the channels that it leaves.
     asked: Option<(PushKey, Vec<String>)>,
+    /// The last request and all its channels, while only one node may have it.
+    unsure: Option<(Unsure, Vec<String>)>,
     /// False if nothing has changed since the last look.
     may_differ: bool,
     retry_at: Option<Instant>,
@@ -84,6 +87,8 @@ struct Channel {
     accepted: Option<usize>,
     /// True if the client has connected again, because `authenticate` has refused the channel.
     has_renewed: bool,
+    /// The request with which it has joined, while only one node may have that.
+    unsure: Option<Unsure>,
 }
 
 #[derive(Debug)]
@@ -100,8 +105,8 @@ enum State {
 
 #[derive(Debug)]
 struct Open {
-    /// The session that is in the topic.
-    session: SessionId,
+    /// The session that is known to be in the topic.
+    session: Option<SessionId>,
     /// Where the channel continues in a new session, after the messages that it has seen.
     position: String,
     /// Where the messages begin that the application has.
@@ -110,7 +115,7 @@ struct Open {
     readonly: Option<String>,
     /// True until the node has said whether that still holds.
     is_outdated: bool,
-    /// True from the beginning of a new session until that is in the topic.
+    /// True from the beginning of a new session, or a doubtful move, until the session is in the topic.
     is_rejoining: bool,
 }
 
@@ -126,6 +131,7 @@ impl Channels {
             wants_presence: false,
             accepted: None,
             has_renewed: false,
+            unsure: None,
         });
         if matches!(channel.state, State::Leaving) {
             channel.state = State::Opening { history: 0, held: Vec::new() };
@@ -420,7 +426,11 @@ impl Channels {
         }
         if request != Request::default() {
             let left = request.unsubscribe.clone();
-            self.asked = Some((questions.ask(Envelope::Request(request).encode()), left));
+            let joined = request.subscribe.iter().map(|wanted| &wanted.topic);
+            let names = joined.chain(&left).cloned().collect();
+            let key = questions.ask(Envelope::Request(request).encode());
+            self.handle_asked(&key, names, now);
+            self.asked = Some((key, left));
         }
     }
 
@@ -501,7 +511,7 @@ impl Channel {
                 let start = page.as_ref().map_or(&position, |page| &page.start).clone();
                 let is_outdated = self.is_due;
                 self.state = State::Open(Open {
-                    session,
+                    session: Some(session),
                     position,
                     start,
                     readonly,
@@ -518,7 +528,7 @@ impl Channel {
                 open.is_rejoining = false;
                 open.is_outdated &= self.is_due;
                 // If messages follow the gap, the node has sent it before them.
-                if mem::replace(&mut open.session, session) != session
+                if open.session.replace(session) != Some(session)
                     && !kept
                     && open.position != position
                 {

@@ -28,7 +28,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use self::liveness::Liveness;
+use self::liveness::{Liveness, Slack};
 use super::{
     backoff::Renewal,
     channels::Channels,
@@ -76,6 +76,7 @@ pub(super) struct Machine {
     pub(super) nodes: Nodes,
     pub(super) wait_clock: WaitClock,
     pub(super) heartbeat: Duration,
+    slack: Slack,
     /// The reason why the last connection was lost.
     lost: String,
     /// How many connections and attempts have failed.
@@ -101,10 +102,10 @@ pub(super) struct Machine {
 enum State {
     /// There is no connection, and the client does not dial before `until`.
     Waiting { until: Instant },
-    /// The client connects to a node.
-    Dialing { until: Instant },
+    /// The client connects to a node, which is silent `since`.
+    Dialing { since: Instant },
     /// There is a connection, but the node has not identified itself.
-    Greeting { until: Instant },
+    Greeting { since: Instant },
     /// The node has identified itself.
     Live { since: Instant, liveness: Liveness },
     /// The node has ended the session. Nothing changes any more.
@@ -141,9 +142,6 @@ pub(super) enum Transmit {
 }
 
 impl Machine {
-    /// How long a node may be silent before its hello.
-    pub(super) const CONNECT_WITHIN: Duration = Duration::from_secs(3);
-
     /// How long a connection must last to count as a success.
     pub(super) const STABLE_AFTER: Duration = Duration::from_secs(1);
 
@@ -172,6 +170,7 @@ impl Machine {
             nodes: Nodes::new(config.nodes.clone(), now),
             wait_clock: WaitClock::new(now),
             heartbeat: config.heartbeat,
+            slack: Slack::default(),
             lost: String::new(),
             losses: 0,
             refusal: None,
@@ -186,24 +185,25 @@ impl Machine {
         }
     }
 
-    /// Sets when the current attempt to connect is given up.
-    pub(super) fn dial_until(&mut self, end: Instant) {
-        if let State::Dialing { until } = &mut self.state {
-            *until = end;
+    /// Sets from when the silence of the current attempt counts.
+    pub(super) fn count_silence_from(&mut self, start: Instant) {
+        if let State::Dialing { since } = &mut self.state {
+            *since = start;
         }
     }
 
     /// Handles the beginning of an attempt on the network, once the application has given its credentials.
     pub(super) fn handle_dialing(&mut self, now: Instant) {
         if matches!(self.state, State::Dialing { .. }) {
+            self.nodes.allowance.handle_dialing(now);
             self.nodes.race.handle_progress(now);
         }
     }
 
     /// Handles a new connection.
     pub(super) fn handle_open(&mut self) {
-        if let State::Dialing { until } = self.state {
-            self.state = State::Greeting { until };
+        if let State::Dialing { since } = self.state {
+            self.state = State::Greeting { since };
         }
     }
 
@@ -216,8 +216,8 @@ impl Machine {
 
     /// Handles bytes of a frame that may not be complete yet.
     pub(super) fn handle_bytes(&mut self, now: Instant) {
-        if let State::Dialing { until } | State::Greeting { until } = &mut self.state {
-            *until = now + Self::CONNECT_WITHIN;
+        if let State::Dialing { since } | State::Greeting { since } = &mut self.state {
+            *since = now;
             self.nodes.race.handle_progress(now);
         }
         self.handle_heard(now);
@@ -279,14 +279,17 @@ impl Machine {
     /// Calling this early, late or twice does no harm.
     pub(super) fn handle_timeout(&mut self, now: Instant) {
         match &mut self.state {
-            State::Dialing { until } | State::Greeting { until } => {
-                if *until <= now || self.nodes.overtake(now) {
+            State::Dialing { since } | State::Greeting { since } => {
+                if self.nodes.give_up(*since, now) {
                     self.handle_rejected(Rejection::SILENCE, &"the node does not answer", now);
                 }
             }
             // While the client does not read, it cannot know that the node is silent.
             State::Live { .. } if self.inbox.is_full() => self.handle_heard(now),
-            State::Live { liveness, .. } if liveness.dead_at(self.heartbeat) <= now => {
+            State::Live { liveness, .. }
+                if liveness.dead_at(self.heartbeat, &self.slack) <= now =>
+            {
+                self.slack.handle_silence();
                 self.handle_rejected(Rejection::SILENCE, &"the node is silent", now);
                 self.gave_up = Some(now); // A frozen node may still read the last poll.
             }
@@ -405,7 +408,7 @@ impl Machine {
     pub(super) fn poll_dial(&mut self, now: Instant) -> Option<Dial> {
         match self.state {
             State::Waiting { until } if until <= now => {
-                self.state = State::Dialing { until: now + Self::CONNECT_WITHIN };
+                self.state = State::Dialing { since: now };
                 self.is_outdated = false;
                 Some(Dial {
                     address: self.nodes.take_next(),
@@ -421,11 +424,11 @@ impl Machine {
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         match self.state {
             State::Waiting { until } => Some(until),
-            State::Dialing { until } | State::Greeting { until } => {
-                Some(self.nodes.race.overtakes_at().map_or(until, |at| at.min(until)))
+            State::Dialing { since } | State::Greeting { since } => {
+                Some(self.nodes.gives_up_at(since))
             }
             State::Live { ref liveness, .. } => {
-                let silent = liveness.poll_timeout(self.heartbeat);
+                let silent = liveness.poll_timeout(self.heartbeat, &self.slack);
                 let resend = self.outbox.poll_timeout().and_then(|due| self.wait_clock.when(due));
                 let others = resend.into_iter().chain(self.renewal.due());
                 let retry = self.channels.poll_timeout().filter(|_| !self.lacks_channels);

@@ -4,6 +4,7 @@
 //! of the last connection, the own URLs and the learned ones. Later rounds have only the own URLs, and the learned ones
 //! are probed. An address that a drain names or that the [`Race`] finds is dialed out of turn.
 
+mod allowance;
 mod race;
 
 use std::{
@@ -11,7 +12,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-pub(super) use self::race::{Probed, Race};
+use self::race::Defence;
+#[cfg(test)]
+pub(super) use self::race::Load;
+pub(super) use self::{
+    allowance::Allowance,
+    race::{Probed, Race},
+};
 use super::{backoff::Backoff, connector::Address};
 use crate::proto::{dice::Dice, wire::postman::ClusterView};
 
@@ -25,6 +32,8 @@ pub(super) struct Nodes {
     heir: Option<Address>,
     cluster_id: Option<String>,
     size: Option<usize>,
+    /// True once the client has seen more than one node.
+    pub(super) are_several: bool,
     /// The node that the client is connected to, or has dialed last.
     current: Address,
     /// The node that has last accepted the client.
@@ -32,6 +41,7 @@ pub(super) struct Nodes {
     backoff: Backoff,
     search: Search,
     pub(super) race: Race,
+    pub(super) allowance: Allowance,
 }
 
 /// What has happened since the last connection.
@@ -55,6 +65,8 @@ struct Round {
     is_unwelcome: bool,
     /// True once the learned nodes have had their turn, by attempts or by probes.
     covers_learned: bool,
+    /// True if a node that is alive may only have had too little time.
+    was_hasty: bool,
 }
 
 /// How a node or a proxy has answered an attempt that failed, if at all.
@@ -95,16 +107,24 @@ impl Nodes {
             heir: None,
             cluster_id: None,
             size: None,
+            are_several: false,
             current: own.first().expect("a client has a URL").clone(),
             accepted: None,
             backoff: Backoff::new(own.len()),
             search: Search::new(own.iter().cloned().collect(), now),
             race: Race::new(),
+            allowance: Allowance::default(),
             own,
         }
     }
 
-    pub(super) fn handle_hello(&mut self, view: Option<&ClusterView>, dice: &mut Dice) {
+    pub(super) fn handle_hello(
+        &mut self,
+        view: Option<&ClusterView>,
+        dice: &mut Dice,
+        now: Instant,
+    ) {
+        self.allowance.handle_hello(now);
         self.accepted = Some(self.current.clone());
         self.race = Race::new();
         self.size = None;
@@ -116,6 +136,7 @@ impl Nodes {
     /// Replaces the learned nodes with those that the current node names.
     pub(super) fn handle_view(&mut self, view: &ClusterView, dice: &mut Dice) {
         self.size = Some(view.size);
+        self.are_several |= view.size > 1;
         self.cluster_id = view.id.clone().or_else(|| self.cluster_id.take());
         if !self.discovers {
             return;
@@ -187,11 +208,41 @@ impl Nodes {
         self.go_on(dice, now)
     }
 
-    /// Returns whether the current attempt must give way to a node that a probe has found.
-    pub(super) fn overtake(&mut self, now: Instant) -> bool {
-        let Some(winner) = self.race.overtake(now) else { return false };
-        self.search.found = Some(winner);
-        true
+    /// Returns whether the current attempt, which is silent `since`, has timed out or is overtaken.
+    pub(super) fn give_up(&mut self, since: Instant, now: Instant) -> bool {
+        if let Some(winner) = self.race.overtake(now) {
+            if winner.has_origin_of(&self.current) {
+                self.allowance.count(&winner, |misses| misses.overtaken += 1);
+            }
+            self.search.found = Some(winner);
+            return true;
+        }
+        let is_over = self.times_out_at(since) <= now;
+        if is_over {
+            let is_alive = self.race.defence().is_some();
+            self.search.round.was_hasty |= is_alive && self.limit() < Allowance::FIRST;
+            self.allowance.count(&self.current, |misses| misses.timeouts += 1);
+        }
+        is_over
+    }
+
+    /// Returns when to call [`give_up`](Self::give_up).
+    pub(super) fn gives_up_at(&self, since: Instant) -> Instant {
+        let end = self.times_out_at(since);
+        self.race.overtakes_at().map_or(end, |at| at.min(end))
+    }
+
+    fn times_out_at(&self, since: Instant) -> Instant {
+        let end = since + self.limit();
+        match self.race.defence() {
+            Some(Defence::BusyAt(answered)) => end.max(Allowance::busy_until(since, answered)),
+            Some(Defence::Alive) | None => end,
+        }
+    }
+
+    /// Returns how long the current node may be silent before its hello.
+    pub(super) fn limit(&self) -> Duration {
+        self.allowance.limit(&self.current, self.race.defence() == Some(Defence::Alive))
     }
 
     /// Handles a probe that has found a node while there is no attempt. Returns whether to dial at once.
@@ -229,7 +280,7 @@ impl Nodes {
         let next = found.take().or_else(|| round.untried.pop_front());
         let next = next.unwrap_or_else(|| self.current.clone());
         round.untried.retain(|address| !address.has_origin_of(&next));
-        self.race.finish_attempt();
+        self.race.begin_attempt(self.allowance.misses(&next));
         self.current = self.named(&next);
         self.current.clone()
     }
@@ -331,16 +382,17 @@ impl Nodes {
     }
 
     fn next_round(&mut self, dice: &mut Dice, now: Instant) {
-        let Round { from, is_unwelcome, covers_learned, .. } = self.search.round;
+        let Round { from, is_unwelcome, covers_learned, was_hasty, .. } = self.search.round;
         // The time of silent attempts counts as a pause.
         let paused = (now + self.backoff.pause(dice)).min(from + Backoff::LONGEST);
         let rested =
             self.own.iter().map(|address| self.search.rests_until(address)).min().flatten();
         let from = if from > now { from } else { paused }.max(rested.unwrap_or(now));
         let untried = self.own.iter().cloned().collect();
-        self.search.round = Round { untried, from, is_unwelcome: false, covers_learned: false };
+        self.search.round =
+            Round { untried, from, is_unwelcome: false, covers_learned: false, was_hasty: false };
         self.search.skip_resting(now);
-        self.search.has_tried_all = true;
+        self.search.has_tried_all |= !was_hasty;
         if !is_unwelcome {
             self.race.sweep_from(if covers_learned { now + Race::SWEEP_EVERY } else { now });
         }
@@ -350,7 +402,13 @@ impl Nodes {
 impl Search {
     const fn new(untried: VecDeque<Address>, from: Instant) -> Self {
         Self {
-            round: Round { untried, from, is_unwelcome: false, covers_learned: true },
+            round: Round {
+                untried,
+                from,
+                is_unwelcome: false,
+                covers_learned: true,
+                was_hasty: false,
+            },
             found: None,
             resting: Vec::new(),
             is_redirected: false,

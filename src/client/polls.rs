@@ -21,7 +21,8 @@ use tokio_tungstenite::tungstenite::http::StatusCode;
 
 use super::{
     connector::{OwnHeader, POSITION, TRACKING_ID},
-    machine::Transmit,
+    machine::{Machine, Transmit},
+    nodes::Allowance,
     requests::{Endpoint, HttpResponse, Purpose, Requests},
     shared::Shared,
     task::Lost,
@@ -152,6 +153,7 @@ impl<'a> Polls<'a> {
                 (SERIES, self.series()),
                 self.endpoint.address.cluster_header(),
             ];
+            let within = within + self.shared.look(Machine::slack_of_polls);
             let answer = match requests.send(&own, None, within).await {
                 Ok(answer) => answer,
                 Err(err) => return Lost::Failed(err.into()),
@@ -172,12 +174,16 @@ impl<'a> Polls<'a> {
         let mut requests = Requests::new(self.shared, self.endpoint, Purpose::Post);
         let mut unconfirmed = None;
         let mut pause = FIRST_PAUSE;
+        let mut within = ANSWER_WITHIN;
         loop {
             let Some(post) = self.take(&mut unconfirmed) else {
                 self.shared.transmit.notified().await;
                 continue;
             };
-            let answer = self.send(&mut requests, &post).await;
+            let began = clock::now();
+            let answer = self.send(&mut requests, &post, within).await;
+            // A post that has used up its time gets more when it is sent again.
+            within = ((clock::now() - began) * 2).clamp(ANSWER_WITHIN, Allowance::LONGEST);
             let Post { body, pushes, series, .. } = post;
             match answer {
                 Ok(answer) if answer.status == StatusCode::OK => {
@@ -219,22 +225,30 @@ impl<'a> Polls<'a> {
     }
 
     /// Sends a post, and returns the first answer to it.
-    async fn send(&self, requests: &mut Requests<'_>, post: &Post) -> io::Result<HttpResponse> {
+    async fn send(
+        &self,
+        requests: &mut Requests<'_>,
+        post: &Post,
+        within: Duration,
+    ) -> io::Result<HttpResponse> {
         let began = clock::now();
         let is_long = post.body.len() >= LONG_POST_BYTES;
         let own = [self.session(), (SERIES, post.series.clone())];
-        self.shared.with_quietly(|machine, now| machine.wait_clock.handle_posting(is_long, now));
+        self.shared.with_quietly(|machine, now| {
+            machine.wait_clock.handle_posting(is_long, now);
+            machine.handle_posting(now);
+        });
         self.shared.timer.notify_one(); // A push starts the machine's timers.
         let again = async {
             sleep(POST_AGAIN_AFTER).await;
             let mut requests = Requests::new(self.shared, self.endpoint, Purpose::Post);
             let body = Some(post.body_again().into());
             // Boxed, so that a client reserves no memory for this rare request.
-            Box::pin(requests.send(&own, body, ANSWER_WITHIN - POST_AGAIN_AFTER)).await
+            Box::pin(requests.send(&own, body, within - POST_AGAIN_AFTER)).await
         };
         let answer = tokio::select! {
             biased;
-            answer = requests.send(&own, Some(post.body.clone().into()), ANSWER_WITHIN) => answer,
+            answer = requests.send(&own, Some(post.body.clone().into()), within) => answer,
             answer = again, if !is_long => answer,
         };
         self.shared.with_quietly(|machine, now| {

@@ -208,6 +208,11 @@ impl ClientQuestions {
         self.open.contains_key(key)
     }
 
+    /// Returns whether a node has stored a question that still waits for its answer.
+    pub(super) fn is_stored(&self, key: &PushKey) -> bool {
+        self.open.get(key) == Some(&true)
+    }
+
     /// Returns whether an incoming question waits for the client's application.
     pub(super) fn has_incoming(&self) -> bool {
         !self.incoming.is_empty()

@@ -229,10 +229,11 @@ impl Task {
     async fn may_use_session(&self, address: &Address, credentials: HeaderMap) -> bool {
         let endpoint = self.endpoint(address, credentials);
         let mut requests = Requests::new(&self.shared, &endpoint, Purpose::Check);
+        let within = self.shared.look(|machine| machine.nodes.limit());
         for _ in 0..CHECKS {
             let session = self.shared.look(Machine::session_to_continue);
             let own = [(TRACKING_ID, session.map(|session| session.to_string()))];
-            let answer = requests.send(&own, Some(Bytes::new()), Machine::CONNECT_WITHIN).await;
+            let answer = requests.send(&own, Some(Bytes::new()), within).await;
             if answer.is_ok_and(|answer| answer.status.is_success()) {
                 return true;
             }
@@ -251,7 +252,7 @@ impl Task {
         dial: &Dial,
     ) -> Result<(Arc<Endpoint>, Option<Socket>), tungstenite::Error> {
         // The application and the name server have limits of their own. The node's time begins afterwards.
-        self.shared.with_quietly(|machine, _| machine.dial_until(clock::far_off()));
+        self.shared.with_quietly(|machine, _| machine.count_silence_from(clock::far_off()));
         let credentials = self.connector.credentials(&HeaderMap::new()).await?;
         self.shared.with_quietly(|machine, now| {
             if machine.is_connected() && !machine.is_outdated {
@@ -261,7 +262,7 @@ impl Task {
         });
         self.shared.probing.notify_one();
         let found = dial.address.look_up().await?;
-        self.shared.with_quietly(|machine, now| machine.dial_until(now + Machine::CONNECT_WITHIN));
+        self.shared.with_quietly(Machine::count_silence_from);
         self.shared.timer.notify_one();
         let socket = self.connector.connect(dial, &found, &credentials, &self.shared).await?;
         self.shared.with_quietly(Machine::handle_complete);
@@ -273,13 +274,17 @@ impl Task {
         self.shared.handle(|machine, now| {
             machine.wait_clock.handle_lost(now);
             let Lost::Refused(answer) = lost else { return machine.handle_lost(lost, now) };
+            let target = answer.drain_target(&dial.address);
+            if target.is_some() {
+                machine.handle_farewell();
+            }
             let retry_after = answer.retry_after.unwrap_or_default();
             machine.handle_rejected(
                 Rejection { status: answer.status.as_u16(), retry_after, is_silent: false },
                 lost,
                 now,
             );
-            if let Some(target) = answer.drain_target(&dial.address) {
+            if let Some(target) = target {
                 machine.handle_redirect(target, now);
             }
         });

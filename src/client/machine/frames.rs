@@ -1,6 +1,10 @@
 //! What the client does with each frame of a node.
 
-use std::{collections::BTreeMap, mem, time::Instant};
+use std::{
+    collections::BTreeMap,
+    mem,
+    time::{Duration, Instant},
+};
 
 use serde::de::IgnoredAny;
 
@@ -12,9 +16,12 @@ use crate::{
     },
     id::{NodeId, PushKey, SessionId},
     message::{AnswerError, Message},
-    proto::wire::{
-        channels::is_news,
-        postman::{FromNode, Unanswered},
+    proto::{
+        Level,
+        wire::{
+            channels::is_news,
+            postman::{FromNode, Unanswered},
+        },
     },
 };
 
@@ -37,6 +44,12 @@ impl Machine {
             }
             Some((_, before)) => {
                 if before != node {
+                    self.nodes.are_several = true;
+                    self.channels.handle_move(
+                        is_new_connection && !is_renewed,
+                        &mut self.questions,
+                        now,
+                    );
                     self.inbox.handle_event(Event::Moved { node });
                 } else if is_new_connection && !is_renewed {
                     // A renewal emits neither `Interrupted` nor `Resumed`.
@@ -64,13 +77,22 @@ impl Machine {
                 channels,
                 user,
                 cluster,
+                series,
                 ..
             } => {
                 let former = self.owner.handle_hello(user, resumed, self.written());
                 if let Some(written) = former {
                     self.drop_user(written, now);
                 }
-                self.nodes.handle_hello(cluster.as_ref(), &mut self.dice);
+                self.nodes.handle_hello(cluster.as_ref(), &mut self.dice, now);
+                if !self.is_live() {
+                    let slow = self.nodes.allowance.slow_handshake();
+                    self.slack.handle_connected(if series.is_some() {
+                        slow
+                    } else {
+                        Duration::ZERO
+                    });
+                }
                 self.lacks_channels = !channels;
                 self.handle_hello(session, node, resumed, now);
                 if mem::take(&mut self.is_forgotten) || former.is_some() {
@@ -124,6 +146,12 @@ impl Machine {
 
     fn handle_acknowledged(&mut self, key: &PushKey, stored: Acknowledgement, now: Instant) {
         self.questions.handle_acknowledged(key);
+        // Only questions have named keys, so a stream of pushes costs nothing here.
+        if matches!(key, PushKey::Named(_))
+            && (stored.level != Level::Local || !self.nodes.are_several)
+        {
+            self.channels.handle_safe(Some(key));
+        }
         self.wait_clock.handle_arrived(now);
         self.outbox.handle_acknowledged(key, stored, self.wait_clock.read(now));
     }

@@ -1,17 +1,56 @@
 //! [`Liveness`]: when a connection is tested, and when it counts as dead.
 //!
 //! A node that is silent for a heartbeat is pinged, and given up after another one. After a push, the same happens
-//! within 10 s, however long the heartbeat is.
+//! within 10 s, however long the heartbeat is. Slow requests add their [`Slack`] to both.
 
 use std::time::{Duration, Instant};
 
-use crate::client::progress::time_to_send;
+use crate::client::{nodes::Allowance, progress::time_to_send};
 
 /// How long a node may be silent after a push. It is longer than a node holds a poll by default.
 const DOUBT_AFTER: Duration = Duration::from_millis(4_500);
 
 /// How long the answer to the test after a push may take.
 const TEST_WITHIN: Duration = Duration::from_secs(5);
+
+/// How much longer a node may be silent, because polls or posts are slow.
+#[derive(Debug, Default)]
+pub(super) struct Slack {
+    /// Each poll may take as long as the first one did.
+    pub(super) polls: Duration,
+    /// The test waits for the post before it, and is a post itself.
+    posts: Duration,
+    posting_since: Option<Instant>,
+}
+
+impl Slack {
+    /// What posts get after a connection was given up during one.
+    const AFTER_SILENCE: Duration = Duration::from_secs(10);
+
+    pub(super) const fn handle_connected(&mut self, polls: Duration) {
+        self.polls = polls;
+        self.posting_since = None;
+    }
+
+    pub(super) const fn handle_posting(&mut self, now: Instant) {
+        self.posting_since = Some(now);
+    }
+
+    /// Handles the answer to a post. One that has filled the line says nothing about the others.
+    pub(super) fn handle_posted(&mut self, has_filled_line: bool, now: Instant) {
+        if let Some(since) = self.posting_since.take().filter(|_| !has_filled_line) {
+            let took = now - since;
+            self.posts = if took > DOUBT_AFTER { took * 2 } else { Duration::ZERO };
+        }
+    }
+
+    /// Handles a connection that is given up. Its post may only have been slow.
+    pub(super) fn handle_silence(&mut self) {
+        if self.posting_since.take().is_some() {
+            self.posts = (self.posts * 2).clamp(Self::AFTER_SILENCE, Allowance::LONGEST);
+        }
+    }
+}
 
 /// What a client has last heard on its connection.
 #[derive(Debug)]
@@ -55,15 +94,15 @@ impl Liveness {
         is_due
     }
 
-    pub(super) fn poll_timeout(&self, heartbeat: Duration) -> Instant {
+    pub(super) fn poll_timeout(&self, heartbeat: Duration, slack: &Slack) -> Instant {
         match self.ping {
             Ping::NotNeeded => self.ping_at(heartbeat),
-            Ping::Due | Ping::Sent => self.dead_at(heartbeat),
+            Ping::Due | Ping::Sent => self.dead_at(heartbeat, slack),
         }
     }
 
-    pub(super) fn dead_at(&self, heartbeat: Duration) -> Instant {
-        self.earlier_of(heartbeat * 2, DOUBT_AFTER + TEST_WITHIN)
+    pub(super) fn dead_at(&self, heartbeat: Duration, slack: &Slack) -> Instant {
+        self.earlier_of(heartbeat * 2, DOUBT_AFTER + TEST_WITHIN + slack.posts) + slack.polls
     }
 
     fn ping_at(&self, heartbeat: Duration) -> Instant {

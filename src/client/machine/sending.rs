@@ -1,10 +1,10 @@
 //! What the client sends next, and what has to wait.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::{Machine, State, Transmit};
 use crate::{
-    client::errors::SubscribeError,
+    client::{errors::SubscribeError, nodes::Allowance},
     id::PushKey,
     proto::wire::{
         channels::{Envelope, Request},
@@ -53,9 +53,19 @@ impl Machine {
         self.test.is_some()
     }
 
+    /// Returns how much longer than usual a poll may take. The machine itself limits the first one.
+    pub(in crate::client) const fn slack_of_polls(&self) -> Duration {
+        if self.is_live() { self.slack.polls } else { Allowance::LONGEST }
+    }
+
+    pub(in crate::client) const fn handle_posting(&mut self, now: Instant) {
+        self.slack.handle_posting(now);
+    }
+
     /// Handles the answer to a post. The poll may hang on another node meanwhile, so this is a sign of life only if
     /// the post has kept the line busy, or if polls cannot be tested.
     pub(in crate::client) fn handle_post_answered(&mut self, has_filled_line: bool, now: Instant) {
+        self.slack.handle_posted(has_filled_line, now);
         if has_filled_line || self.lacks_channels {
             self.handle_heard(now);
         }

@@ -2,6 +2,8 @@
 
 mod failover;
 mod racing;
+mod slowness;
+mod unsure;
 
 use super::*;
 use crate::{

@@ -16,6 +16,7 @@ use std::{
 
 use tokio_tungstenite::tungstenite::http::StatusCode;
 
+use super::allowance::{Allowance, Misses};
 use crate::{
     client::{connector::Address, requests::HttpResponse},
     proto::wire::postman::ProbeAnswer,
@@ -26,13 +27,22 @@ use crate::{
 pub(in crate::client) struct Race {
     /// Since when the current attempt has been silent, if there is one.
     silent_since: Option<Instant>,
-    /// True if the attempt's own URL has shown that waiting may help.
-    is_defended: bool,
+    /// How the attempt's own URL has shown that waiting may help.
+    defence: Option<Defence>,
+    /// How the earlier attempts at that URL went.
+    misses: Misses,
     /// How long an attempt may be silent although a node is ready.
     patience: Duration,
     sweep_at: Option<Instant>,
     sweep: Option<Sweep>,
     winner: Option<Winner>,
+}
+
+/// What speaks for a silent attempt.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Defence {
+    Alive,
+    BusyAt(Instant),
 }
 
 /// The probes that have yet to start.
@@ -48,15 +58,24 @@ struct Sweep {
 struct Winner {
     address: Address,
     round_trip: Duration,
+    /// True if the silent attempt has the same URL.
+    is_own: bool,
 }
 
 /// The result of a probe that has found something.
 #[derive(Clone, Debug)]
 pub(in crate::client) struct Probed {
     pub(in crate::client) address: Address,
-    /// True if the node is ready, and no request to connect waits in it.
-    pub(in crate::client) is_idle: bool,
+    pub(in crate::client) load: Load,
     pub(in crate::client) began: Instant,
+}
+
+/// Whether requests to connect wait in a node.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(in crate::client) enum Load {
+    Idle,
+    Busy,
+    Unknown,
 }
 
 impl Probed {
@@ -66,14 +85,19 @@ impl Probed {
         answer: &HttpResponse,
         began: Instant,
     ) -> Option<Self> {
-        let is_idle = match answer.status {
-            StatusCode::OK => !serde_json::from_str::<ProbeAnswer>(&answer.body).ok()?.busy,
-            StatusCode::NOT_IMPLEMENTED => false, // A node of an earlier version.
+        let load = match answer.status {
+            StatusCode::OK => {
+                let ProbeAnswer { busy, .. } = serde_json::from_str(&answer.body).ok()?;
+                if busy { Load::Busy } else { Load::Idle }
+            }
+            StatusCode::NOT_IMPLEMENTED => Load::Unknown, // A node of an earlier version.
             // A proxy wants the credentials that an attempt has.
-            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN if !answer.is_from_node => false,
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN if !answer.is_from_node => {
+                Load::Unknown
+            }
             _ => return None,
         };
-        Some(Self { address, is_idle, began })
+        Some(Self { address, load, began })
     }
 }
 
@@ -97,12 +121,19 @@ impl Race {
     pub(in crate::client) const fn new() -> Self {
         Self {
             silent_since: None,
-            is_defended: false,
+            defence: None,
+            misses: Misses { timeouts: 0, overtaken: 0 },
             patience: Self::PATIENCE,
             sweep_at: None,
             sweep: None,
             winner: None,
         }
+    }
+
+    /// Prepares for an attempt at a URL that has had these misses.
+    pub(super) fn begin_attempt(&mut self, misses: Misses) {
+        self.finish_attempt();
+        self.misses = misses;
     }
 
     /// Handles the first request of an attempt, or a sign of life from it.
@@ -114,7 +145,7 @@ impl Race {
     /// Handles the end of an attempt. Returns where a probe has found a node meanwhile.
     pub(in crate::client) fn finish_attempt(&mut self) -> Option<Address> {
         self.silent_since = None;
-        self.is_defended = false;
+        self.defence = None;
         self.sweep_at = None;
         self.winner.take().map(|winner| winner.address)
     }
@@ -148,6 +179,10 @@ impl Race {
         if let Some(dialed) = dialed {
             addresses.retain(|queued| !queued.has_origin_of(dialed));
             addresses.push_front(dialed.clone());
+            // Otherwise a balancer that takes turns could give each attempt to the same frozen node.
+            if self.misses.is_odd() {
+                addresses.push_front(dialed.clone());
+            }
         }
         let stagger = Self::STAGGER.min(Self::SWEEP_WITHIN / addresses.len().max(1) as u32);
         self.sweep = Some(Sweep { addresses, next_at: now, stagger });
@@ -162,25 +197,28 @@ impl Race {
         now: Instant,
     ) {
         let Some(sweep) = &mut self.sweep else { return };
-        let Probed { address, is_idle, began } = probed;
+        let Probed { address, load, began } = probed;
         let is_own = dialed.is_some_and(|dialed| dialed.has_origin_of(&address));
         // An earlier probe says nothing about this attempt.
         if is_own && self.silent_since.is_none_or(|since| began < since + Self::SWEEP_AFTER) {
             return;
         }
-        if is_own && !is_idle {
-            self.is_defended = true;
-        } else {
-            self.winner.get_or_insert(Winner { address, round_trip: now - began });
+        match load {
+            Load::Busy if is_own => self.defence = Some(Defence::BusyAt(now)),
+            Load::Unknown if is_own => _ = self.defence.get_or_insert(Defence::Alive),
+            _ => _ = self.winner.get_or_insert(Winner { address, round_trip: now - began, is_own }),
         }
-        sweep.addresses.clear();
+        sweep.addresses.retain(|queued| dialed.is_some_and(|dialed| dialed.has_origin_of(queued)));
     }
 
     /// Returns the address to probe now.
     pub(in crate::client) fn poll_probe(&mut self, now: Instant) -> Option<Address> {
         let sweep = self.sweep.as_mut().filter(|sweep| sweep.next_at <= now)?;
-        sweep.next_at = now + sweep.stagger;
-        sweep.addresses.pop_front()
+        let address = sweep.addresses.pop_front()?;
+        if !sweep.addresses.front().is_some_and(|next| next.has_origin_of(&address)) {
+            sweep.next_at = now + sweep.stagger;
+        }
+        Some(address)
     }
 
     /// Returns when the next sweep or the next probe is due.
@@ -191,8 +229,15 @@ impl Race {
 
     /// Returns when the current attempt is overtaken, as far as is known.
     pub(in crate::client) fn overtakes_at(&self) -> Option<Instant> {
-        let winner = self.winner.as_ref().filter(|_| !self.is_defended)?;
-        Some(self.silent_since? + self.patience + 4 * winner.round_trip)
+        let winner = self.winner.as_ref().filter(|_| self.defence.is_none())?;
+        // Behind a balancer, a slow guard on one node looks like a frozen node. It must get its time in the end.
+        let repeats = if winner.is_own { self.misses.overtaken } else { 0 };
+        let patience = self.patience.max(Allowance::doubled(Self::PATIENCE, repeats));
+        Some(self.silent_since? + patience + 4 * winner.round_trip)
+    }
+
+    pub(super) const fn defence(&self) -> Option<Defence> {
+        self.defence
     }
 
     pub(in crate::client) fn is_sweep_due(&self, now: Instant) -> bool {

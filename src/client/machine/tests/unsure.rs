@@ -1,0 +1,82 @@
+//! Tests of channels that only one node may know of.
+
+use serde_json::json;
+
+use super::*;
+use crate::client::channels::Holder;
+
+impl World {
+    /// Returns the key and the text of the one request that the client sends.
+    fn request(&mut self) -> (PushKey, String) {
+        let said = self.said();
+        let [FromClient::Push { key, message, .. }] = &said[..] else { panic!("{said:?}") };
+        (key.clone(), String::from_utf8_lossy(message.as_bytes()).into_owned())
+    }
+
+    fn ask_for(&mut self, name: &str, level: Level) -> PushKey {
+        self.machine.channels.subscribe(name, Holder::Subscriber { history: 0, presence: false });
+        let (key, _) = self.request();
+        self.hear(&FromNode::Acknowledged { key: key.clone(), level, nodes: 1, had: false });
+        key
+    }
+
+    fn agree(&mut self, to: PushKey, name: &str, position: &str) {
+        let outcomes = json!([{ "topic": name, "position": position }]).to_string();
+        self.hear(&FromNode::Answer { to, said: Ok(Some(outcomes.into())) });
+    }
+
+    fn with_unsure_channel(mut self) -> Self {
+        for (name, level) in [("/unsure", Level::Local), ("/safe", Level::Replicated)] {
+            let key = self.ask_for(name, level);
+            self.agree(key, name, "first");
+        }
+        self
+    }
+}
+
+#[test]
+fn only_an_unsure_channel_is_subscribed_again_after_a_failover() {
+    let mut world = World::told_of(&[]).with_unsure_channel();
+    world.lose();
+    world.connect(1, 1, true);
+    assert_eq!(world.said(), [], "it is the same node");
+    world.lose();
+    world.connect(1, 2, true);
+    let (key, text) = world.request();
+    assert!(text.contains("/unsure") && text.contains("first") && !text.contains("/safe"));
+    world.agree(key, "/unsure", "later");
+    let mut events = std::iter::from_fn(|| world.machine.inbox.next());
+    assert!(events.any(|event| matches!(event, Event::Gap { .. })));
+}
+
+#[test]
+fn no_channel_is_unsure_after_a_drain_or_with_a_single_node() {
+    let mut drained = World::told_of(&[]).with_unsure_channel();
+    drained.machine.handle_closed(1001, "", drained.now);
+    let mut single = World::connected(1).with_unsure_channel();
+    single.lose();
+    for mut world in [drained, single] {
+        world.connect(1, 2, true);
+        assert_eq!(world.said(), []);
+    }
+}
+
+#[test]
+fn a_move_without_a_loss_asks_again_only_after_a_second() {
+    for (millis, requests) in [(900, 0), (1_100, 1)] {
+        let mut world = World::told_of(&[]).with_unsure_channel();
+        world.now += Duration::from_millis(millis);
+        world.machine.reconnect(world.now);
+        world.connect(1, 2, true);
+        assert_eq!(world.said().len(), requests);
+    }
+}
+
+#[test]
+fn a_request_that_died_unanswered_with_its_node_is_made_again() {
+    let mut world = World::told_of(&[]);
+    world.ask_for("/room", Level::Local);
+    world.lose();
+    world.connect(1, 2, true);
+    assert!(world.request().1.contains("/room"));
+}
