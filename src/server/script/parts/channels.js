@@ -156,8 +156,11 @@ export class Channels {
 
   /** @param {boolean} wasLost Handles a session that goes on at another node. That may lack what only the last one had. */
   handleMove(wasLost) {
-    const isInDoubt = (/** @type {Channel} */ { isMember, unsure }) => isMember && unsure !== null && (wasLost || now() - unsure.at > UNSURE_MS);
-    for (const channel of [...this.#all.values()].filter(isInDoubt)) channel.rejoin();
+    const doubted = [...this.#all.values()].filter(({ unsure }) => unsure !== null && (wasLost || now() - unsure.at > UNSURE_MS));
+    const keys = doubted.map(({ unsure }) => unsure.key);
+    for (const channel of doubted) if (channel.isMember) channel.rejoin();
+    // A request that only the last node has stored would never be answered.
+    this.#postman.questions.fail(new ConnectionError("the node has changed"), ({ isStored }, key) => isStored && keys.includes(key));
   }
 
   /** Lets the channels that have ended ask again. */
