@@ -85,14 +85,7 @@ impl Machine {
                     self.drop_user(written, now);
                 }
                 self.nodes.handle_hello(cluster.as_ref(), &mut self.dice, now);
-                if !self.is_live() {
-                    let slow = self.nodes.allowance.slow_handshake();
-                    self.slack.handle_connected(if series.is_some() {
-                        slow
-                    } else {
-                        Duration::ZERO
-                    });
-                }
+                self.allow_for_handshake(series.is_some());
                 self.lacks_channels = !channels;
                 self.handle_hello(session, node, resumed, now);
                 if mem::take(&mut self.is_forgotten) || former.is_some() {
@@ -141,6 +134,14 @@ impl Machine {
                 self.questions.handle_answer(&key, Err(refused));
                 self.outbox.handle_refused(&key, error, self.wait_clock.read(now));
             }
+        }
+    }
+
+    /// Gives a new connection by polls more time after a slow handshake, because each of its requests passes the guards.
+    fn allow_for_handshake(&mut self, is_polling: bool) {
+        if !self.is_live() {
+            let slow = self.nodes.allowance.slow_handshake();
+            self.slack.handle_connected(if is_polling { slow } else { Duration::ZERO });
         }
     }
 

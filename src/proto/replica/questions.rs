@@ -20,6 +20,7 @@ impl Replica {
 
     /// Returns whether a push that is new to `session` was accepted by `earlier`, a session of the same user.
     /// That one may be closed.
+    #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node reads `was`"))]
     pub(crate) fn had_push(
         &self,
         session: SessionId,
