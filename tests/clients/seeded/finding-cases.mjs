@@ -62,6 +62,16 @@ export const FINDING_A_NODE = {
     }
   },
 
+  async "the target of a drain is tried again, although no node has listed it"({ open, clock, cluster, line }) {
+    const { client } = await open();
+    line.hosts = { site: "down", target: "down" };
+    cluster.sendAway(1001, "go to http://target");
+    await clock.pass(20_000);
+    line.hosts.target = null;
+    await clock.pass(5000);
+    assert.equal(client.state, "connected");
+  },
+
   async "a guest joins no other cluster, not even one of an earlier version"({ open, clock, cluster, line, browser }) {
     browser.cookie = undefined;
     cluster.admitsGuests = true;

@@ -74,7 +74,7 @@ export class Dialing {
     // After a timeout, a race has probed the learned nodes in vain.
     if (isLate || this.#isUnwelcome) this.#roams = false;
     this.#isShared ||= !isUnproven && (isShared || waitMs > 0);
-    this.#favorite = nodes.at(url, origin) ?? this.#favorite;
+    this.#favorite = nodes.learnTarget(url, origin) ?? this.#favorite;
     this.#tried.add(url);
     nodes.putLast(url);
     this.hasTriedAll = false;
@@ -100,7 +100,7 @@ export class Dialing {
     this.ladder.lose(isBroken, lastedMs);
     this.#shorts = lastedMs < STABLE_MS ? this.#shorts + 1 : 0;
     if (code === 1001) {
-      this.#favorite = this.nodes.at(this.url, origin);
+      this.#favorite = this.nodes.learnTarget(this.url, origin);
       this.nodes.putLast(this.url);
     }
     const delay = FIRST_DELAY_MS * 2 ** Math.max(0, this.#shorts - 2);

@@ -32,13 +32,25 @@ export class Nodes {
    * @param {{ urls: string[], id?: string }} cluster
    */
   learn(teller, { urls, id }) {
-    const named = urls.map((origin) => this.at(teller, origin));
+    const named = urls.map((origin) => this.#at(teller, origin));
     const others = named.filter((url) => url !== null && !this.isOwn(url) && (isLoopback(teller) || !isLoopback(url)));
     // The clients of a dead node spread over the others.
     others.push(...others.splice(0, Math.random() * others.length));
     this.learned = others.slice(0, LEARNED_LIMIT);
     // During an upgrade, an older node of the same cluster may be the teller.
     if (id !== undefined || this.isOwn(teller)) this.#clusterId = id;
+  }
+
+  /**
+   * Remembers the node to which another one sends the client. Returns its URL, or null if the client may not go there.
+   * @param {string} teller
+   * @param {string | undefined} origin
+   * @returns {string | null}
+   */
+  learnTarget(teller, origin) {
+    const url = this.#at(teller, origin);
+    if (url !== null && !this.isOwn(url)) this.learned = [...new Set([url, ...this.learned])].slice(0, LEARNED_LIMIT);
+    return url;
   }
 
   /** @param {string} url */
@@ -88,7 +100,7 @@ export class Nodes {
    * @param {string | undefined} origin
    * @returns {string | null}
    */
-  at(teller, origin) {
+  #at(teller, origin) {
     const url = destinationOf(teller, origin);
     if (url === null) return null;
     return this.own.find((own) => originOf(own) === originOf(url)) ?? (this.#discovers ? url : null);
