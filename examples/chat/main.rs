@@ -5,7 +5,7 @@
 //!     [--listen ADDR] [--advertise ADDR] [--seed ADDR]... [--dns NAME]... [--multicast[=INTERFACE]]
 //!     [--backplane URL]
 //!     [--secret FILE]... [--secret-env VARIABLE] [--ca FILE --cert FILE --key FILE]
-//!     [--license-key FILE [--license FILE] [--standby]] [--control ADDR]
+//!     [--license-key FILE]... [--license FILE] [--standby] [--control ADDR]
 //! ```
 //!
 //! The variables of `docs/settings.md` override these options.
@@ -19,9 +19,10 @@
 //! emit and get the messages of that room as the event `message`.
 //!
 //! With `--license-key`, it is an application that is licensed by the node (see the example `license`):
-//! one node runs without a licence, and the node too many exits with status 3.
+//! one node runs without a licence, and the node too many exits with status 3. With `--standby`, that
+//! node waits for a seat, and `/healthz` answers 503 until it has one.
 //!
-//! Prints `listening http://ADDR` to standard output once it is ready; logs go to standard error. If that
+//! Prints `listening http://ADDR` to standard output once it has started; logs go to standard error. If that
 //! cannot be written to, lines are dropped, and counted once it can be again.
 //! Every message that a client of `/chat/{room}` sends, text or bytes, is published as it is to all
 //! clients of that room, the sender among them. `/rooms` serves `AtmosphereRooms` of atmosphere.js 5.
@@ -139,6 +140,7 @@ async fn run(arguments: Arguments) -> Result<(), Box<dyn Error>> {
     };
     let node = start(arguments, addr, (in_force, set_filter)).await?;
     node.drain_on_signal();
+    licensed::log_changes(&node);
     #[cfg(feature = "grpc")]
     if let Some(grpc) = grpc {
         serve_grpc(node.clone(), grpc);
