@@ -37,3 +37,5 @@ mod strangers;
 #[cfg(feature = "client")]
 mod torture;
 mod upgrade;
+#[cfg(all(feature = "cli", feature = "control"))]
+mod vendor;

@@ -23,6 +23,7 @@ x-node: &node
     EXOSPHERE_SECRET: ${EXOSPHERE_SECRET:?set it in .env}
     EXOSPHERE_OTHER_SECRET: ${EXOSPHERE_OTHER_SECRET:-}
     EXOSPHERE_STORE: /data
+    EXOSPHERE_STANDBY: "true" # Under a licence, wait for a seat instead of exiting.
     EXOSPHERE_CONTROL: 0.0.0.0:7080
     EXOSPHERE_CONTROL_BEHIND_PROXY: "true"
     EXOSPHERE_CONTROL_TOKEN: ${EXOSPHERE_CONTROL_TOKEN:?set it in .env}

@@ -59,6 +59,8 @@ kind: Deployment
 metadata: { name: notifications }
 spec:
   replicas: 3
+  # If a licence has only as many seats as `replicas`, and no spare seat, the additional pod never becomes ready.
+  # Then use `{ maxSurge: 0, maxUnavailable: 1 }`: see `docs/licensing.md`.
   strategy: { rollingUpdate: { maxSurge: 1, maxUnavailable: 0 } }
   # One node at a time. A rollout does not wait for a pod that drains, so this must exceed the grace period.
   minReadySeconds: 35
@@ -87,6 +89,7 @@ spec:
             - { name: EXOSPHERE_BIND, value: "0.0.0.0:5701" }
             - { name: EXOSPHERE_DNS, value: "notifications-nodes:5701" }
             - { name: EXOSPHERE_MIN_NODES, value: "2" } # A majority of `replicas`.
+            - { name: EXOSPHERE_STANDBY, value: "true" } # Under a licence, wait for a seat instead of exiting.
             - { name: EXOSPHERE_CONTROL, value: "0.0.0.0:7080" }
             - { name: EXOSPHERE_CONTROL_BEHIND_PROXY, value: "true" }
             - { name: EXOSPHERE_PUBLISH_TOPICS, value: "@user/*,/project/*" }
