@@ -5,7 +5,8 @@
 #
 # Three nodes of the commit's example `chat` run with stores on the loopback interface. The example `torture` drains
 # one after the other, and starts the current `chat` on its store. It fails if a message is lost or comes twice, or if
-# the nodes do not form one cluster after each step. `bash .ci/long upgrade` runs it for each released commit.
+# the nodes do not form one cluster after each step. Then `upgrade-licensed.sh` runs both versions under a licence.
+# `bash .ci/long upgrade` runs it for each released commit.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -34,7 +35,9 @@ if [[ ! -x $old_chat ]]; then
 fi
 
 # These options are those of `tests/all.sh --build`, whose build is used again.
-cargo build --workspace --all-features --profile test --example chat --example torture
+cargo build --workspace --all-features --profile test --example chat --example license --example torture
 
 "$target/debug/examples/torture" --upgrade-from "$old_chat" \
     --nodes 3 --rounds 3 --fault drain --store --rate 200
+
+bash tests/upgrade-licensed.sh "$old_chat" "$target/debug/examples/chat" "$target/debug/examples/license"
