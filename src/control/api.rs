@@ -2,6 +2,7 @@
 
 mod cluster;
 mod explain;
+mod license;
 mod nodes;
 mod publish;
 mod sessions;
@@ -38,6 +39,7 @@ pub(super) fn routes(base: &str) -> Router<SharedState> {
     let (routes, mut api) = OpenApiRouter::with_openapi(Description::openapi())
         .merge(cluster::routes())
         .merge(explain::routes())
+        .merge(license::routes())
         .merge(nodes::routes())
         .merge(publish::routes())
         .merge(sessions::routes())

@@ -177,7 +177,8 @@ fn node_event(own: NodeId, event: NodeEvent) -> EventReport {
 fn license_event(own: NodeId, license: Option<&License>) -> EventReport {
     match license.map(License::grant) {
         Some(grant) => {
-            let detail = format!("{}: {} nodes", grant.customer, grant.max_nodes);
+            let nodes = if grant.max_nodes.get() == 1 { "node" } else { "nodes" };
+            let detail = format!("{}: {} {nodes}", grant.customer, grant.max_nodes);
             report("license.changed", own, &grant.id, detail)
         }
         None => report("license.changed", own, "", "no licence in force"),

@@ -5,7 +5,7 @@ use std::{borrow::Cow, env, error::Error, fs, path::Path, time::Duration};
 use serde_json::Value;
 use ureq::{
     Agent,
-    http::Uri,
+    http::{StatusCode, Uri},
     tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem},
 };
 
@@ -76,6 +76,21 @@ impl Api {
         self.read(request.header("Authorization", format!("Bearer {}", self.token)).call())
     }
 
+    /// Sends a `GET` request for a path that older versions lack. Returns `None` if this node lacks it.
+    pub(crate) fn get_if_served(&self, path: &str) -> Result<Option<Value>, Box<dyn Error>> {
+        match self.get(path, &[]) {
+            Err(error) if error.downcast_ref().is_some_and(Refused::is_not_found) => Ok(None),
+            answer => answer.map(Some),
+        }
+    }
+
+    /// Sends a `PUT` request with the bytes of a text file.
+    pub(crate) fn put(&self, path: &str, body: &[u8]) -> Result<Value, Box<dyn Error>> {
+        let request = self.agent.put(format!("{}/api/v1/{path}", self.base));
+        let request = request.content_type("text/plain");
+        self.read(request.header("Authorization", format!("Bearer {}", self.token)).send(body))
+    }
+
     /// Sends a `POST` request.
     pub(crate) fn post(&self, path: &str, body: &Value) -> Result<Value, Box<dyn Error>> {
         let request = self.agent.post(format!("{}/api/v1/{path}", self.base));
@@ -102,7 +117,7 @@ impl Api {
             _ if status.as_u16() == 401 => {
                 Err(format!("{place} rejects this token: {TOKEN_HINT}").into())
             }
-            (_, Some(detail)) => Err(format!("{status}: {}", plain(detail)).into()),
+            (_, Some(detail)) => Err(Refused { status, detail: plain(detail) }.into()),
         }
     }
 }
@@ -133,6 +148,20 @@ fn certificates(path: &Path) -> Result<Vec<Certificate<'static>>, Box<dyn Error>
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct Unreachable(String);
+
+/// The error with which a node has answered a request.
+#[derive(Debug, thiserror::Error)]
+#[error("{status}: {detail}")]
+struct Refused {
+    status: StatusCode,
+    detail: String,
+}
+
+impl Refused {
+    fn is_not_found(&self) -> bool {
+        self.status == StatusCode::NOT_FOUND
+    }
+}
 
 /// The error for an invalid URL. The URL may include a token, so the error does not show it.
 const NO_URL: &str =

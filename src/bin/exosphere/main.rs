@@ -17,6 +17,7 @@ mod api;
 #[path = "../../base/day.rs"]
 mod day;
 mod drain;
+mod license;
 mod proxy;
 #[allow(dead_code, reason = "the program reads certificates only")]
 #[path = "../../base/saved_text.rs"]
@@ -132,8 +133,20 @@ enum Command {
         #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
         per_second: Option<u32>,
     },
-    /// Shows the licence in force.
-    License,
+    /// Shows the licence with its state, and the use of its seats.
+    License {
+        #[command(subcommand)]
+        action: Option<LicenseAction>,
+    },
+}
+
+#[derive(Subcommand)]
+enum LicenseAction {
+    /// Installs a licence on all nodes, without a restart.
+    Install {
+        /// The file with the licence, or `-` for standard input.
+        file: PathBuf,
+    },
 }
 
 fn main() -> ExitCode {
@@ -208,8 +221,14 @@ fn run(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
             let to = (!to.is_empty()).then_some(to);
             (api.post(&path, &json!({ "message": message, "to": to }))?, show::published)
         }
-        Command::License => (api.get("license", &[])?, show::license),
+        Command::License { action: None } => return print(&license::describe(&api, *json)?),
+        Command::License { action: Some(LicenseAction::Install { file }) } => {
+            (license::install(&api, file)?, license::installed)
+        }
     };
-    let output = if *json { show::json(&answer) } else { show(&answer) };
+    print(&if *json { show::json(&answer) } else { show(&answer) })
+}
+
+fn print(output: &str) -> Result<(), Box<dyn Error>> {
     Ok(io::stdout().write_all(output.as_bytes())?)
 }

@@ -4,8 +4,6 @@ use std::fmt;
 
 use serde_json::Value;
 
-use crate::day::Day;
-
 /// Formats a value as a table cell.
 pub(crate) fn text(value: &Value) -> String {
     match value {
@@ -15,7 +13,8 @@ pub(crate) fn text(value: &Value) -> String {
     }
 }
 
-fn items(value: &Value) -> impl Iterator<Item = &Value> {
+/// Returns the items of a list. Any other value has none.
+pub(crate) fn items(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }
 
@@ -158,23 +157,6 @@ fn explained(verdict: &str, table: &Table, answer: &Value) -> String {
 /// Formats the receipt of a published message.
 pub(crate) fn published(receipt: &Value) -> String {
     format!("published {}\n", text(&receipt["id"]))
-}
-
-/// Formats a licence.
-pub(crate) fn license(license: &Value) -> String {
-    if license.is_null() {
-        return "no licence is in force: the number of nodes is unlimited, or limited to one\n"
-            .to_owned();
-    }
-    let mut output = String::new();
-    for name in ["customer", "max_nodes", "id", "expires", "grace_days", "features", "cluster"] {
-        let value = match license[name].as_u64() {
-            Some(expires) if name == "expires" => Day(expires).to_string(),
-            _ => text(&license[name]),
-        };
-        output += &format!("{name:12}{value}\n");
-    }
-    output
 }
 
 /// Returns how many messages were dropped, for all causes together.

@@ -9,7 +9,7 @@ use std::{
 
 use serde_json::Value;
 
-use crate::{api::Api, show};
+use crate::{api::Api, license, show};
 
 /// The interval between two updates.
 const EVERY: Duration = Duration::from_secs(1);
@@ -58,7 +58,7 @@ fn screen(cluster: &Value, before: Option<&(Instant, Value)>) -> String {
     });
     format!(
         "cluster {}   {} sessions   {} topics   {rate:.0} messages/s\n\
-         accepted {}   acknowledged {}   kept {}   pending {}   expired {}   dropped {}   unaccounted {}\n\n{}",
+         accepted {}   acknowledged {}   kept {}   pending {}   expired {}   dropped {}   unaccounted {}\n{}\n{}",
         show::text(&cluster["name"]),
         show::text(&cluster["sessions"]),
         show::text(&cluster["topics"]),
@@ -69,6 +69,7 @@ fn screen(cluster: &Value, before: Option<&(Instant, Value)>) -> String {
         count("expired"),
         show::dropped(accounting),
         count("unaccounted"),
+        license::summary(&cluster["licensing"]),
         show::members(cluster),
     )
 }

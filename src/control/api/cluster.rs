@@ -1,4 +1,4 @@
-//! The cluster and its nodes: reports, statistics, bridges, the licence, draining, who the operator is, and the
+//! The cluster and its nodes: reports, statistics, bridges, draining, who the operator is, and the
 //! audit log of what operators did.
 
 use std::{collections::BTreeMap, num::NonZeroU32};
@@ -19,9 +19,7 @@ use super::{
 use crate::{
     control::{Role, operator::Operator, problem::Problem, state::SharedState},
     node::{Node, Question},
-    report::{
-        AuditEntry, BridgeReport, ClusterReport, LicenseReport, NodeReport, Page, StatisticsReport,
-    },
+    report::{AuditEntry, BridgeReport, ClusterReport, NodeReport, Page, StatisticsReport},
 };
 
 pub(super) fn routes() -> OpenApiRouter<SharedState> {
@@ -30,7 +28,6 @@ pub(super) fn routes() -> OpenApiRouter<SharedState> {
         .routes(routes!(nodes))
         .routes(routes!(node))
         .routes(routes!(drain))
-        .routes(routes!(license))
         .routes(routes!(whoami))
         .routes(routes!(statistics, set_statistics))
         .routes(routes!(audit))
@@ -108,12 +105,6 @@ async fn drain(
     };
     operator.run("drain", &id, act).await?;
     Ok((StatusCode::ACCEPTED, Json(Begun { status: "draining" })))
-}
-
-/// Returns the licence in force.
-#[utoipa::path(get, path = "/api/v1/license", tag = "cluster", responses((status = 200, body = Option<LicenseReport>)))]
-async fn license(State(node): State<Node>) -> Json<Option<LicenseReport>> {
-    Json(node.report().license)
 }
 
 /// The operator who asks, and the node that answers.
