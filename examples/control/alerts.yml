@@ -27,8 +27,9 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "cluster {{ $labels.cluster }} is split: one of its nodes knows of only {{ $value }}"
+      # The kinds that are left out have alerts of their own.
       - alert: ExosphereWarning
-        expr: exosphere_warnings{kind!~"overload|store"} > 0
+        expr: exosphere_warnings{kind!~"overload|store|license_(ends|grace|not_in_force|excess|refusal|excluded)"} > 0
         for: 3m
         labels: { severity: warning }
         annotations:
@@ -111,9 +112,43 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} no longer stores anything"
-      # Nodes do not report a licence any more once it has ended, so the last value counts.
+      # Nodes warn 30 days before the end, unless a renewal follows. The second half is for earlier versions:
+      # they have no such warning, and stop reporting a licence once it has ended.
       - alert: ExosphereLicenseEnds
-        expr: max by (job) (last_over_time(exosphere_license_expiry_timestamp_seconds[30d])) - time() < 14 * 86400
+        expr: >
+          min by (job) (exosphere_license_expiry_timestamp_seconds and on (job, instance) exosphere_warnings{kind="license_ends"} > 0) - time()
+          or
+          max by (job) (last_over_time(exosphere_license_expiry_timestamp_seconds[30d])) - time() < 14 * 86400
+          unless on (job) last_over_time(exosphere_license_seats[30d])
         labels: { severity: warning }
         annotations:
-          summary: "{{ if lt $value 0.0 }}the licence has ended{{ else }}the licence ends in {{ $value | humanizeDuration }}{{ end }}"
+          summary: "{{ if lt $value 0.0 }}the licence has reached its end{{ else }}the licence ends in {{ $value | humanizeDuration }}{{ end }}"
+      - alert: ExosphereLicenseInGrace
+        expr: max by (job) (exosphere_warnings{kind="license_grace"}) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "the licence has ended, and is in its grace period: install a new one"
+      - alert: ExosphereLicenseNotInForce
+        expr: max by (job) (exosphere_warnings{kind="license_not_in_force"}) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "the licence is not in force, so a node that restarts may be refused: `exosphere license` says why"
+      # After a partition, the nodes correct an excess by themselves within a minute.
+      - alert: ExosphereLicenseExceeded
+        expr: max by (job) (exosphere_license_seats_used and on (job, instance) exosphere_warnings{kind="license_excess"} > 0)
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} nodes serve clients, which is more than the licence allows"
+      - alert: ExosphereNodeRefused
+        expr: max by (job) (exosphere_warnings{kind="license_refusal"}) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "a node has stopped, because no seat was free: `exosphere license` names it"
+      - alert: ExosphereNodeExcluded
+        expr: exosphere_warnings{kind="license_excluded"} > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} serves nobody, because peers of an earlier version count it as one too many"

@@ -182,7 +182,88 @@ tests:
           - exp_labels: { instance: a, severity: warning }
             exp_annotations: { summary: "one call of a handler in a hundred takes 29.5s on a" }
 
-  - name: a licence that ends in fourteen days and ten minutes
+  - name: a licence that ends in thirty days alerts once, until one without an end replaces it
+    interval: 1m
+    input_series:
+      - { series: 'exosphere_license_expiry_timestamp_seconds{job="exosphere", instance="a"}', values: "2592300x20 stale" }
+      - { series: 'exosphere_license_seats{job="exosphere", instance="a"}', values: "2x40" }
+      - { series: 'exosphere_warnings{job="exosphere", instance="a", kind="license_ends"}', values: "0x4 1x15 0x19" }
+      - { series: 'exosphere_license_expiry_timestamp_seconds{job="exosphere", instance="b"}', values: "2592300x20 stale" }
+      - { series: 'exosphere_license_seats{job="exosphere", instance="b"}', values: "2x40" }
+      - { series: 'exosphere_warnings{job="exosphere", instance="b", kind="license_ends"}', values: "0x4 1x15 0x19" }
+    alert_rule_test:
+      - { alertname: ExosphereLicenseEnds, eval_time: 2m }
+      - alertname: ExosphereLicenseEnds
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { job: exosphere, severity: warning }
+            exp_annotations: { summary: "the licence ends in 29d 23h 50m 0s" }
+      - { alertname: ExosphereWarning, eval_time: 15m }
+      - { alertname: ExosphereLicenseEnds, eval_time: 30m }
+
+  - name: a licence in its grace period, and after it
+    interval: 1m
+    input_series:
+      - { series: 'exosphere_license_expiry_timestamp_seconds{job="exosphere", instance="a"}', values: "0x30" }
+      - { series: 'exosphere_license_seats{job="exosphere", instance="a"}', values: "2x10 1x19" }
+      - { series: 'exosphere_warnings{job="exosphere", instance="a", kind="license_grace"}', values: "1x10 0x19" }
+      - { series: 'exosphere_warnings{job="exosphere", instance="a", kind="license_not_in_force"}', values: "0x10 1x19" }
+    alert_rule_test:
+      - alertname: ExosphereLicenseInGrace
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: { job: exosphere, severity: warning }
+            exp_annotations: { summary: "the licence has ended, and is in its grace period: install a new one" }
+      - { alertname: ExosphereLicenseNotInForce, eval_time: 8m }
+      - { alertname: ExosphereLicenseEnds, eval_time: 8m }
+      - { alertname: ExosphereWarning, eval_time: 8m }
+      - alertname: ExosphereLicenseNotInForce
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { job: exosphere, severity: critical }
+            exp_annotations: { summary: "the licence is not in force, so a node that restarts may be refused: `exosphere license` says why" }
+      - { alertname: ExosphereLicenseInGrace, eval_time: 20m }
+      - { alertname: ExosphereWarning, eval_time: 20m }
+
+  - name: an excess that ends by itself, and one that lasts
+    interval: 1m
+    input_series:
+      - { series: 'exosphere_license_seats_used{job="exosphere", instance="a"}', values: "5x20" }
+      - { series: 'exosphere_warnings{job="exosphere", instance="a", kind="license_excess"}', values: "1 1 0x5 1x12" }
+    alert_rule_test:
+      - { alertname: ExosphereLicenseExceeded, eval_time: 1m }
+      - alertname: ExosphereLicenseExceeded
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { job: exosphere, severity: warning }
+            exp_annotations: { summary: "5 nodes serve clients, which is more than the licence allows" }
+      - { alertname: ExosphereWarning, eval_time: 15m }
+
+  - name: a refused node, an excluded one, and a licence of an unknown key
+    interval: 1m
+    input_series:
+      - { series: 'exosphere_warnings{job="exosphere", instance="a", kind="license_refusal"}', values: "1x10" }
+      - { series: 'exosphere_warnings{job="exosphere", instance="b", kind="license_refusal"}', values: "1x10" }
+      - { series: 'exosphere_warnings{job="exosphere", instance="b", kind="license_excluded"}', values: "1x10" }
+      - { series: 'exosphere_warnings{job="exosphere", instance="a", kind="license_unverified"}', values: "1x10" }
+    alert_rule_test:
+      - alertname: ExosphereNodeRefused
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { job: exosphere, severity: warning }
+            exp_annotations: { summary: "a node has stopped, because no seat was free: `exosphere license` names it" }
+      - alertname: ExosphereNodeExcluded
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { job: exosphere, instance: b, kind: license_excluded, severity: critical }
+            exp_annotations: { summary: "b serves nobody, because peers of an earlier version count it as one too many" }
+      - alertname: ExosphereWarning
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { job: exosphere, instance: a, kind: license_unverified, severity: warning }
+            exp_annotations: { summary: "a has the warning license_unverified: its log has the remedy" }
+
+  - name: an earlier version with a licence that ends in fourteen days and ten minutes
     interval: 1m
     input_series:
       - { series: 'exosphere_license_expiry_timestamp_seconds{job="exosphere", instance="a"}', values: "1210200x30" }
@@ -194,7 +275,7 @@ tests:
           - exp_labels: { job: exosphere, severity: warning }
             exp_annotations: { summary: "the licence ends in 13d 23h 50m 0s" }
 
-  - name: a licence that has ended, so that nodes no longer report it
+  - name: an earlier version that no longer reports its licence, because that has ended
     interval: 1m
     input_series:
       - { series: 'exosphere_license_expiry_timestamp_seconds{job="exosphere", instance="a"}', values: "600x15 stale" }
@@ -203,9 +284,9 @@ tests:
         eval_time: 40m
         exp_alerts:
           - exp_labels: { job: exosphere, severity: warning }
-            exp_annotations: { summary: "the licence has ended" }
+            exp_annotations: { summary: "the licence has reached its end" }
 
-  - name: a licence that is renewed on one node
+  - name: an earlier version with a licence that is renewed on one node
     interval: 1m
     input_series:
       - { series: 'exosphere_license_expiry_timestamp_seconds{job="exosphere", instance="a"}', values: "600x15 stale" }

@@ -8,7 +8,7 @@ use super::{Node, limits::warnings, statistics::transport_name};
 use crate::{
     hub::{LoadFigures, Statistics, Times},
     proto::{Dropped, Tally},
-    report::{LinkReport, NodeReport, RefusalCount, detachment_name},
+    report::{LicensingReport, LinkReport, NodeReport, RefusalCount, detachment_name},
 };
 
 impl Node {
@@ -17,6 +17,9 @@ impl Node {
         let mut page = MetricsPage::default();
         let report = self.report();
         write_node(&mut page, &report);
+        if let Some(licensing) = &report.licensing {
+            write_licensing(&mut page, licensing);
+        }
         write_links(&mut page, &report.links);
         write_refusals(&mut page, &report.refusals);
         write_load(&mut page, self.inner.hub.load().figures());
@@ -27,7 +30,7 @@ impl Node {
         .by("kind", self.inner.hub.incidents().totals());
         let is_ready = self.inner.hub.why_unready(&self.inner.clients).is_none();
         page.gauge("ready", "Whether the node passes its health check.").value(u8::from(is_ready));
-        self.write_members(&mut page);
+        self.write_members(&mut page, report.licensing.as_ref());
         self.write_messages(&mut page);
         self.write_sessions(&mut page);
         self.write_streams(&mut page);
@@ -40,12 +43,17 @@ impl Node {
         page.text
     }
 
-    fn write_members(&self, page: &mut MetricsPage) {
-        let states = ["active", "draining", "other"];
-        let mut counts = [0_u32; 3];
+    fn write_members(&self, page: &mut MetricsPage, licensing: Option<&LicensingReport>) {
+        let standbys = licensing.map_or(&[][..], |licensing| &licensing.standbys);
+        let states = ["active", "draining", "standby", "other"];
+        let mut counts = [0_u32; 4];
         for member in self.members().current().members() {
-            let state = member.state().to_string();
-            counts[states.iter().position(|known| *known == state).unwrap_or(2)] += 1;
+            let state = if standbys.contains(&member.id.to_string()) {
+                "standby".to_owned()
+            } else {
+                member.state().to_string()
+            };
+            counts[states.iter().position(|known| *known == state).unwrap_or(3)] += 1;
         }
         page.gauge("members", "Nodes that this node takes for alive, by state.")
             .by("state", states.into_iter().zip(counts));
@@ -171,12 +179,34 @@ fn write_node(page: &mut MetricsPage, report: &NodeReport) {
     if let Some(store) = &report.store {
         page.gauge("store_working", "Whether the store works.").value(u8::from(store == "working"));
     }
-    if let Some(license) = &report.license {
-        page.gauge("license_nodes", "How many nodes may be active.").value(license.max_nodes);
-        if let Some(expires) = license.expires {
-            page.gauge("license_expiry_timestamp_seconds", "When the licence ends.").value(expires);
-        }
+}
+
+fn write_licensing(page: &mut MetricsPage, licensing: &LicensingReport) {
+    let LicensingReport { seats, spare_seats, used, peak, standbys, refusals, .. } = licensing;
+    let current = licensing.license.as_ref().map_or("none", |license| &license.state);
+    let states = ["valid", "grace", "expired", "not_yet", "other_cluster", "none"];
+    page.gauge("license_state", "1 for the state that the licence has, and 0 for the others.")
+        .by("state", states.map(|state| (state, u8::from(state == current))));
+    if let Some(license) = &licensing.license {
+        let labels = [("id", &*license.id), ("customer", &license.customer)];
+        page.gauge("license_info", "The licence's id and customer, as labels; always 1.")
+            .series("", &labels, 1);
+        page.gauge("license_nodes", "How many nodes the licence allows while it is in force.")
+            .value(license.max_nodes);
     }
+    if let Some(end) = licensing.covered_until {
+        let help = "When the licence ends, or the last of the renewals that follow it.";
+        page.gauge("license_expiry_timestamp_seconds", help).value(end);
+    }
+    page.gauge("license_seats", "How many nodes may serve clients now.").value(seats);
+    page.gauge("license_spare_seats", "How many further nodes may serve during a deploy.")
+        .value(spare_seats);
+    page.gauge("license_seats_used", "Nodes that serve clients.").value(used);
+    let help = "The most nodes that have served at one time, since the licence took effect.";
+    page.gauge("license_seats_peak", help).value(peak);
+    page.gauge("license_standbys", "Nodes that wait for a seat.").value(standbys.len());
+    page.counter("license_refusals_total", "Nodes that have stopped for lack of a seat.")
+        .value(refusals);
 }
 
 fn write_load(page: &mut MetricsPage, load: LoadFigures) {
