@@ -9,6 +9,7 @@ mod api;
 mod backends;
 mod console;
 mod explain;
+mod licenses;
 mod metrics;
 mod mounted;
 mod openapi;

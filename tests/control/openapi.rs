@@ -4,6 +4,7 @@
 
 use std::process::Stdio;
 
+use crate::licenses::{grant, licensed};
 use crate::support::{Client, Place, Tower, publish, schemathesis};
 use tokio::process::Command;
 
@@ -16,7 +17,8 @@ const CHECKS: &str = "not_a_server_error,status_code_conformance,content_type_co
 async fn the_openapi_description_is_valid_and_matches_the_api() {
     let Some(program) = schemathesis() else { return };
     let place = Place::new("openapi");
-    let plan = |builder: exosphere::Builder| builder.route("/chat/{room}", publish);
+    let grant = grant(3, 0, 9);
+    let plan = |builder| licensed(builder, &grant).route("/chat/{room}", publish);
     let [tower, ..] = Tower::three(&place, plan).await;
     let mut client = Client::new(tower.http, "/chat/a").await;
     client.send("hello").await;

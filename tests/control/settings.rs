@@ -199,6 +199,7 @@ const SHOWN_AS: &[(&str, &str)] = &[
     ("route", "/routes/0"),
     ("secret_file", "security"),
     ("slow_consumers", "/limits/slow_consumers"),
+    ("wait_for_seat", "standby"),
     ("websocket", "/routes/1"),
     ("with_variables", "from_env"),
 ];
@@ -252,7 +253,7 @@ fn with_everything(place: &Place) -> Builder {
         .seed(own.to_string())
         .discover(Discovery::loopback())
         .max_unlicensed_nodes(2, [])
-        .standby(true)
+        .wait_for_seat(true)
         .min_nodes(2)
         .role("edge")
         .tag("zone", "a")

@@ -7,13 +7,14 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use crate::licenses::{full_cluster, grant, licensed, token};
 use crate::support::{
     self, Chat, Client, Mark, Place, TIMEOUT, Tower, encoded, publish, reserved_addr, sees, until,
     within,
 };
 use exosphere::{Builder, Grant, License, SigningKey};
 use futures_util::future::join_all;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
     process::Command,
@@ -253,13 +254,70 @@ async fn the_licence_in_force_is_shown() {
     let plain = Tower::start(place.node().max_unlicensed_nodes(1, keys())).await;
     let said = asked(&plain, &["license"]).await;
     assert!(said.starts_with("no licence is in force"), "{said}");
-    let licensed = place.node().max_unlicensed_nodes(1, keys()).license(license);
-    let _second = within(TIMEOUT, "the second node starts", Tower::start(licensed)).await;
+    let second = place.node().max_unlicensed_nodes(1, keys()).license(license);
+    let _second = within(TIMEOUT, "the second node starts", Tower::start(second)).await;
     until("the first node has the licence", || plain.node.license().is_some()).await;
     let said = asked(&plain, &["license"]).await;
     assert_eq!(row(&said, "customer")[1..], ["Example", "Ltd"]);
     assert_eq!(row(&said, "max_nodes")[1..], ["3"]);
     assert_eq!(row(&said, "expires")[1..], ["2136-05-28"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn seats_are_shown_and_a_licence_is_installed_from_a_file_or_standard_input() {
+    let place = Place::new("install");
+    let [tower, _second, standby] = full_cluster(|| place.node()).await;
+    let standby = standby.node.id().to_string();
+    let said = asked(&tower, &["license"]).await;
+    assert_eq!(row(&said, "seats")[1..], ["2", "of", "2", "in", "use"]);
+    assert_eq!(row(&said, "standbys")[1..], [&standby]);
+    assert_eq!(row(&said, "refusals")[1..], ["1"]);
+    let top = asked(&tower, &["top", "--once"]).await;
+    assert!(top.contains("licence valid   seats 2 of 2   spare 0   peak 2   standbys 1"), "{top}");
+    assert_eq!(row(&top, &standby)[2], "standby");
+
+    let file = place.dir().join("license");
+    std::fs::write(&file, token(&grant(3, 0, 365)) + "\n").unwrap();
+    let said = asked(&tower, &["license", "install", file.to_str().unwrap()]).await;
+    assert!(said.ends_with("the licence of Example Ltd is in force\n"), "{said}");
+    std::fs::write(&file, token(&grant(4, 365, 730))).unwrap();
+    let mut piped = exosphere(tower.control, "the token of admins", &["license", "install", "-"]);
+    let output = piped.stdin(std::fs::File::open(&file).unwrap()).output().await.unwrap();
+    assert!(String::from_utf8_lossy(&output.stdout).contains("begins on"), "{output:?}");
+    assert!(asked(&tower, &["license"]).await.contains("the next licence:"));
+    let license: Value = asked(&tower, &["license", "--json"]).await.parse().unwrap();
+    assert_eq!(license["max_nodes"], 3);
+    assert_eq!(license["licensing"]["next"]["max_nodes"], 4);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_expired_licence_is_not_confused_with_the_absence_of_a_limit() {
+    let places = ["ended", "no-limit"].map(Place::new);
+    let expired = Tower::start(licensed(places[0].node(), &grant(3, -400, -35))).await;
+    let said = asked(&expired, &["license"]).await;
+    assert!(said.starts_with("no licence is in force: the installed one ended on"), "{said}");
+    assert_eq!(row(&said, "seats")[1..4], ["1", "of", "1"]);
+    assert_eq!(asked(&expired, &["license", "--json"]).await, "null\n");
+    let unlimited = Tower::start(places[1].node()).await;
+    assert!(asked(&unlimited, &["license"]).await.starts_with("no licence is needed"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_licence_of_an_older_node_is_shown() {
+    let license = json!({ "customer": "Example Ltd", "max_nodes": 3, "expires": 86_400 });
+    let missing = (http::StatusCode::NOT_FOUND, r#"{"detail":"path not found"}"#);
+    let older = axum::Router::new()
+        .route("/api/v1/license", axum::routing::get(async move || license.to_string()))
+        .fallback(async move || missing);
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let addr = listener.local_addr().unwrap();
+    support::spawn(async move { axum::serve(listener, older).await.unwrap() });
+    let shown = exosphere(addr, "any", &["license"]).output().await.unwrap();
+    let expected = "customer    Example Ltd\nmax_nodes   3\nexpires     1970-01-02\n";
+    assert_eq!(String::from_utf8_lossy(&shown.stdout), expected, "{shown:?}");
+    let refused = exosphere(addr, "any", &["license", "install", "-"]).output().await.unwrap();
+    assert_eq!(refused.status.code(), Some(1));
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("only when it starts"));
 }
 
 /// Goal: requests to a node on this machine bypass the proxy, and an error names the proxy if that fails.

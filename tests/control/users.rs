@@ -13,7 +13,7 @@ use crate::support::{self, Place, TIMEOUT, Tower, encoded, meet, publish, signed
 /// A name that must be escaped in a URL, in a topic and in a page.
 const ZOE: &str = "team/Zo\u{eb} <b>50%?";
 
-fn site(place: &Place) -> Builder {
+pub(crate) fn site(place: &Place) -> Builder {
     let builder = place.node().authenticate(async |request: http::request::Parts| {
         Ok(request.headers.get("user").map(|user| Principal::new(user.to_str().unwrap()).unwrap()))
     });
@@ -38,7 +38,7 @@ async fn two(place: &Place) -> [Tower; 2] {
 }
 
 /// Connects a device that subscribes to `channels`, and reads until the test ends.
-async fn device(tower: &Tower, user: &str, channels: &[&str]) {
+pub(crate) async fn device(tower: &Tower, user: &str, channels: &[&str]) {
     let builder = Client::builder([format!("ws://{}/live", tower.http)]).header("user", user);
     let mut client = builder.connect().await.unwrap();
     for channel in channels {
@@ -48,7 +48,12 @@ async fn device(tower: &Tower, user: &str, channels: &[&str]) {
 }
 
 /// Repeats a request until the answer has `value` at `pointer`, and returns that answer.
-async fn shows(tower: &Tower, path: &str, pointer: &str, value: impl Into<Value>) -> Value {
+pub(crate) async fn shows(
+    tower: &Tower,
+    path: &str,
+    pointer: &str,
+    value: impl Into<Value>,
+) -> Value {
     let value = value.into();
     let asking = async {
         loop {
@@ -75,7 +80,7 @@ async fn names(tower: &Tower, list: &str, prefix: &str) -> Vec<Value> {
     }
 }
 
-async fn assert_metric(tower: &Tower, line: &str) {
+pub(crate) async fn assert_metric(tower: &Tower, line: &str) {
     let metrics = tower.ask(Some(Role::Read), "GET", "/metrics", None).await.body;
     assert!(metrics.lines().any(|other| other == line), "no {line} in\n{metrics}");
 }

@@ -76,14 +76,15 @@ async function ask(method, where, body, signal) {
   if (signal?.aborted) end();
   signal?.addEventListener("abort", end);
   const headers = { Authorization: `Bearer ${token}`, Accept: "application/json" };
-  if (body !== undefined) headers["Content-Type"] = "application/json";
+  const isJson = body !== undefined && !(body instanceof Blob);
+  if (body !== undefined) headers["Content-Type"] = isJson ? "application/json" : "application/octet-stream";
   let answer;
   let text;
   try {
     answer = await fetch(where, {
       method,
       headers,
-      body: body === undefined ? undefined : JSON.stringify(body),
+      body: isJson ? JSON.stringify(body) : body,
       signal: ending.signal,
       cache: "no-store",
       credentials: "omit",
@@ -99,7 +100,7 @@ async function ask(method, where, body, signal) {
   const told = parse(text);
   if (answer.ok) return told;
   if (answer.status === 401) refused();
-  throw new Problem(answer.status, told?.title ?? answer.statusText, told?.detail ?? told?.title ?? `The node answered ${answer.status}.`);
+  throw new Problem(answer.status, told?.title ?? answer.statusText, told?.detail ?? `The node answered ${answer.status}.`);
 }
 
 function parse(text) {

@@ -170,8 +170,7 @@ function follow(what, event) {
       const count = page.count();
       say(document.querySelector(`[data-page="${page.key}"] .count`), count === undefined || count === null ? "" : number(count));
     }
-    const name = live.cluster.cluster ?? live.cluster.name;
-    if (name) say($("brand-cluster"), name);
+    say($("brand-cluster"), live.cluster.name);
   }
   showPulse();
 }

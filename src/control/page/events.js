@@ -97,7 +97,7 @@ export function feed(limit) {
 
 export function sentence(event) {
   const said = SAYS[event.type];
-  if (said === undefined) return [words(event.type ?? "unknown event"), event.subject ? [" ", h("span", { class: "mono" }, event.subject)] : "", more(event), on(event)].flat(Infinity);
+  if (said === undefined) return [words(event.type), event.subject ? [" ", h("span", { class: "mono" }, event.subject)] : "", more(event), on(event)].flat(Infinity);
   return said(event).flat(Infinity);
 }
 

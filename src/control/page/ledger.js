@@ -20,22 +20,21 @@ export function ledger(title) {
   const sentence = h("p", { class: "promise" }, icon("check"), said);
   const it = panel(title, {}, sentence, bar.element);
   const update = (told) => {
-    const dropped = Object.entries(told.dropped ?? {}).filter(([, count]) => typeof count === "number");
+    const dropped = Object.entries(told.dropped);
     // The API's `pending` is all that is kept. A node's own report does not say how much of that is awaited.
-    const awaited = Math.min(told.awaited ?? 0, told.pending ?? 0);
+    const awaited = Math.min(told.awaited ?? 0, told.pending);
     const parts = [
-      { name: "Acknowledged", tint: "good", value: told.acknowledged ?? 0 },
+      { name: "Acknowledged", tint: "good", value: told.acknowledged },
       ...(Number.isFinite(told.awaited) ? [{ name: "Pending", tint: "websocket", value: awaited }] : []),
-      { name: Number.isFinite(told.awaited) ? "Kept, nobody waits" : "Kept", tint: "none", value: (told.pending ?? 0) - awaited },
-      { name: "Expired", tint: "warn", value: told.expired ?? 0 },
+      { name: Number.isFinite(told.awaited) ? "Kept, nobody waits" : "Kept", tint: "none", value: told.pending - awaited },
+      { name: "Expired", tint: "warn", value: told.expired },
       ...dropped.map(([cause, value], n) => ({ name: `Dropped: ${CAUSES[cause] ?? words(cause).toLowerCase()}`, tint: `bad-${n % 4}`, value })),
     ];
     bar.update(parts.filter((part) => part.value > 0 || !part.name.startsWith("Dropped")), number);
-    const known = Number.isFinite(told.accepted);
     const closes = told.unaccounted === 0;
-    mark(sentence, "data-state", !known ? null : closes ? "good" : "bad");
+    mark(sentence, "data-state", closes ? "good" : "bad");
     sentence.firstChild.style.setProperty("display", closes ? "" : "none");
-    say(said, !known ? "This node reports no counts." : `${number(told.accepted)} accepted, ${closes ? "0 unaccounted" : `${number(told.unaccounted)} unaccounted: this is a bug, please report it`}`);
+    say(said, `${number(told.accepted)} accepted, ${closes ? "0 unaccounted" : `${number(told.unaccounted)} unaccounted: this is a bug, please report it`}`);
   };
   return { element: it.element, update };
 }

@@ -13,6 +13,8 @@ const GHOST_MS = 60_000;
 const SMOOTH = 0.4;
 
 const listeners = new Set();
+/** The ids of the nodes whose host does not tell them apart. */
+let sharingHost = new Set();
 let stop = null;
 let heard = 0;
 let wake = () => {};
@@ -141,29 +143,26 @@ function happened(event) {
   live.events.unshift({ ...event, heard });
   live.events.length = Math.min(live.events.length, EVENTS_KEPT);
   tell("event", event);
-  if (/^(node|license)\./.test(event.type ?? "")) wake();
+  if (/^(node|license)\./.test(event.type)) wake();
 }
 
 function take(cluster) {
   const now = Date.now();
-  cluster.nodes ??= [];
-  cluster.links ??= [];
-  cluster.unanswered ??= [];
   const before = live.cluster;
   noteGone(before, cluster, now);
   noteSharedHosts(before, cluster);
   if (before !== null) measure(before, cluster, (now - live.heardAt) / 1000);
   live.cluster = cluster;
   live.heardAt = now;
-  const tally = cluster.accounting ?? {};
+  const tally = cluster.accounting;
   live.samples.push({
     at: now,
     ...live.rates.get("cluster"),
-    sessions: cluster.sessions ?? sum(cluster.nodes, (node) => node.sessions ?? 0),
+    sessions: cluster.sessions,
     pending: tally.awaited ?? 0,
-    unaccounted: tally.unaccounted ?? 0,
-    roundTrip: Math.max(0, ...cluster.links.map((link) => link.rtt_us ?? 0)) / 1000,
-    lag: sum(cluster.links, (link) => link.lag ?? 0),
+    unaccounted: tally.unaccounted,
+    roundTrip: Math.max(0, ...cluster.links.map((link) => link.rtt_us)) / 1000,
+    lag: sum(cluster.links, (link) => link.lag),
     transports: connections(cluster),
   });
   if (live.samples.length > SAMPLES_KEPT) live.samples.shift();
@@ -181,12 +180,14 @@ function noteGone(before, cluster, now) {
 
 /** Marks the nodes whose host does not tell them apart. A mark stays, so that a peer's death renames no node. */
 function noteSharedHosts(before, cluster) {
+  const marked = sharingHost;
+  sharingHost = new Set();
   for (const node of [...cluster.nodes, ...live.gone.values()]) {
     const earlier = before?.nodes.find(({ id }) => id === node.id);
     // A node that does not answer reports no host.
     node.host ??= earlier?.host;
     const isNeighbor = (other) => other.id !== node.id && other.host && hostOf(other) === hostOf(node);
-    node.sharesHost ||= earlier?.sharesHost || cluster.nodes.some(isNeighbor);
+    if (marked.has(node.id) || cluster.nodes.some(isNeighbor)) sharingHost.add(node.id);
   }
 }
 
@@ -201,15 +202,15 @@ function measure(before, cluster, seconds) {
   const grown = (now, then) => (Number.isFinite(now - then) && now >= then ? (now - then) / seconds : 0);
   for (const node of cluster.nodes) {
     const then = before.nodes.find((other) => other.id === node.id);
-    if (then?.totals === undefined || node.totals === undefined || node.totals === null) continue;
+    if (then === undefined) continue;
     const fresh = {};
     for (const what of ["published", "delivered", "received"]) {
-      fresh[what] = grown(node.totals[what], then.totals?.[what]);
+      fresh[what] = grown(node.totals[what], then.totals[what]);
       all[what] = (all[what] ?? 0) + fresh[what];
     }
     live.rates.set(node.id, smoothed(live.rates.get(node.id), fresh));
   }
-  all.published ??= grown(cluster.accounting?.accepted, before.accounting?.accepted);
+  all.published ??= grown(cluster.accounting.accepted, before.accounting.accepted);
   live.rates.set("cluster", smoothed(live.rates.get("cluster"), all));
   const links = new Map(before.links.map((link) => [linkKey(link), link]));
   for (const link of cluster.links) {
@@ -236,7 +237,7 @@ export function linkKey(link) {
 export function connections(cluster) {
   const all = {};
   for (const node of cluster?.nodes ?? []) {
-    for (const [transport, count] of Object.entries(node.connections ?? {})) all[transport] = (all[transport] ?? 0) + count;
+    for (const [transport, count] of Object.entries(node.connections)) all[transport] = (all[transport] ?? 0) + count;
   }
   return all;
 }
@@ -253,6 +254,6 @@ export function sum(items, of) {
 export function nodeName(id) {
   const node = live.cluster?.nodes.find((other) => other.id === id) ?? live.gone.get(id);
   const host = hostOf(node);
-  if (!host || node.sharesHost) return short(id);
+  if (!host || sharingHost.has(id)) return short(id);
   return host.length > 24 ? `${host.slice(0, 14)}\u2026${host.slice(-9)}` : host;
 }

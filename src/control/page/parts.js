@@ -340,9 +340,18 @@ async function busy(button, run) {
   }
 }
 
+/**
+ * Returns the nodes on which an action failed. Only an action on several nodes answers with a list of them.
+ * @param {any} told
+ * @returns {{ id: string, error: ?string }[]}
+ */
+function failures(told) {
+  return told !== null && "nodes" in told ? told.nodes.filter((node) => !node.ok) : [];
+}
+
 /** Shows an action's result in a toast, and names any nodes on which the action failed. */
 function report(told, done) {
-  const failed = (told?.nodes ?? []).filter((node) => node.ok === false);
+  const failed = failures(told);
   if (failed.length === 0) {
     toast(done);
     return;
@@ -397,7 +406,7 @@ export function form(label, role, fields, action, run, facts = {}) {
       say(output, step.problem.message);
       return;
     }
-    const failed = (step.told?.nodes ?? []).filter((node) => node.ok === false);
+    const failed = failures(step.told);
     if (failed.length > 0) output.className = "outcome bad";
     say(output, failed.length > 0 ? failed.map((node) => `${short(node.id)}: ${node.error ?? "refused"}`).join("; ") : typeof facts.done === "function" ? facts.done(values, step.told) : (facts.done ?? "Done."));
     if (facts.reset) element.reset();

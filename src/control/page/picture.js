@@ -67,7 +67,7 @@ function arrange(state) {
   const all = [...live.cluster.nodes, ...live.gone.values()].sort((a, b) => (String(a.address) < String(b.address) ? -1 : 1));
   const narrow = width < 560;
   const crowd = Math.min(1, Math.max(0.42, (narrow ? 4 : 7) / all.length));
-  const most = Math.max(1, ...all.map((node) => node.sessions ?? 0));
+  const most = Math.max(1, ...all.map((node) => node.sessions));
   // Three nodes form a triangle on its base. Shift it down, or there would be empty space below.
   const lower = all.length === 3 ? 0.16 : 0;
   const [rx, ry] = [Math.max(60, width / 2 - (all.length > CALM_NODES ? (narrow ? 88 : 150) : narrow ? 62 : 125)), Math.max(60, height / 2 - 78) * (1 + lower)];
@@ -79,9 +79,9 @@ function arrange(state) {
     there.add(node.id);
     const turn = (n / all.length) * 2 * Math.PI + (all.length === 2 ? Math.PI : -Math.PI / 2);
     const target = all.length === 1 ? middle : { x: middle.x + rx * Math.cos(turn), y: middle.y + ry * Math.sin(turn) };
-    const radius = (16 + 20 * Math.sqrt((node.sessions ?? 0) / most)) * crowd;
+    const radius = (16 + 20 * Math.sqrt(node.sessions / most)) * crowd;
     const had = state.nodes.get(node.id);
-    state.nodes.set(node.id, { ...had, x: had?.x ?? target.x, y: had?.y ?? target.y, target, radius, node, isGone: node.goneAt !== undefined, outwards: all.length > CALM_NODES ? turn : null });
+    state.nodes.set(node.id, { ...had, x: had?.x ?? target.x, y: had?.y ?? target.y, target, radius, node, isGone: live.gone.has(node.id), outwards: all.length > CALM_NODES ? turn : null });
   });
   for (const id of state.nodes.keys()) if (!there.has(id)) state.nodes.delete(id);
   state.middle = middle;
@@ -94,8 +94,8 @@ function drawLinks(state) {
     if (!state.nodes.has(link.from) || !state.nodes.has(link.to)) continue;
     const key = [link.from, link.to].sort().join(" ");
     const had = pairs.get(key) ?? { key, ends: [link.from, link.to], rtt: 0, lag: 0, sent: {} };
-    had.rtt = Math.max(had.rtt, link.rtt_us ?? 0);
-    had.lag = Math.max(had.lag, link.lag ?? 0);
+    had.rtt = Math.max(had.rtt, link.rtt_us);
+    had.lag = Math.max(had.lag, link.lag);
     had.sent[link.from] = live.rates.get(linkKey(link))?.sent ?? 0;
     pairs.set(key, had);
   }
@@ -121,16 +121,16 @@ function drawNodes(state) {
     it.group = group;
     const { node, radius, isGone } = it;
     const [air, body, name, more] = group.parts;
-    mark(group, "data-state", isGone ? "gone" : node.answered === false ? "silent" : (node.state ?? "active"));
+    mark(group, "data-state", isGone ? "gone" : node.answered === false ? "silent" : node.state);
     mark(group, "data-self", node.self === true ? true : null);
     mark(body, "r", radius.toFixed(1));
     mark(group.halo, "r", (radius + 11).toFixed(1));
-    drawAir(air, isGone ? {} : (node.connections ?? {}), radius + 5.5);
+    drawAir(air, isGone ? {} : node.connections, radius + 5.5);
     putNames(it, name, more);
     say(name, node.self === true ? `${nodeName(node.id)} (this one)` : nodeName(node.id));
     const delivered = live.rates.get(node.id)?.delivered;
-    const figures = [plural(node.sessions ?? 0, "session"), delivered === undefined ? null : `${rate(delivered)}/s`].filter(Boolean).join(" \u00b7 ");
-    say(more, isGone ? `gone ${ago(node.goneAt)}` : node.answered === false ? "does not answer" : node.state !== "active" && node.state ? `${node.state}, ${plural(node.sessions ?? 0, "session")}` : figures);
+    const figures = [plural(node.sessions, "session"), delivered === undefined ? null : `${rate(delivered)}/s`].filter(Boolean).join(" \u00b7 ");
+    say(more, isGone ? `gone ${ago(node.goneAt)}` : node.answered === false ? "does not answer" : node.state !== "active" ? `${node.state}, ${plural(node.sessions, "session")}` : figures);
   });
   place(state);
 }
@@ -247,7 +247,7 @@ function emit(state, seconds) {
     if (it.isGone || delivered < 0.1) continue;
     if (Math.random() > seconds * Math.min(7, 1.6 * Math.log10(1 + delivered))) continue;
     const turn = Math.random() * 2 * Math.PI;
-    const names = Object.entries(it.node.connections ?? {}).filter(([, count]) => count > 0);
+    const names = Object.entries(it.node.connections).filter(([, count]) => count > 0);
     const tint = chosen(names);
     const near = it.radius + 6;
     state.motes.add({ kind: "delivered", tint, lasts: 1.3, radius: 1.7, at: (part) => ({ x: it.x + Math.cos(turn) * (near + 20 * part), y: it.y + Math.sin(turn) * (near + 20 * part) }) });
@@ -274,16 +274,16 @@ function inWords(node, isGone) {
   const name = `Node ${nodeName(node.id)}${node.self ? ", which serves this page" : ""}`;
   if (isGone) return `${name}: gone ${ago(node.goneAt)}`;
   if (node.answered === false) return `${name}: does not answer`;
-  const by = transports.filter((it) => node.connections?.[it] > 0).map((it) => `${node.connections[it]} by ${transport(it)}`);
-  return `${name}: ${node.state ?? "active"}, ${plural(node.sessions ?? 0, "session")}${by.length > 0 ? ` (${by.join(", ")})` : ""}, ${rate(live.rates.get(node.id)?.delivered ?? 0)} messages delivered per second`;
+  const by = transports.filter((it) => node.connections[it] > 0).map((it) => `${node.connections[it]} by ${transport(it)}`);
+  return `${name}: ${node.state}, ${plural(node.sessions, "session")}${by.length > 0 ? ` (${by.join(", ")})` : ""}, ${rate(live.rates.get(node.id)?.delivered ?? 0)} messages delivered per second`;
 }
 
 function describe(summary, words) {
   const { nodes, links } = live.cluster;
   say(summary, `The cluster: ${plural(nodes.length, "node")} and ${plural(links.length, "link")}. A text description follows the picture.`);
   const lines = [
-    ...[...nodes, ...live.gone.values()].map((node) => ({ key: node.id, text: `${inWords(node, node.goneAt !== undefined)}.` })),
-    ...links.map((link) => ({ key: linkKey(link), text: `From ${nodeName(link.from)} to ${nodeName(link.to)}: round trip ${roundTrip(link.rtt_us)}, replication lag of ${plural(link.lag ?? 0, "operation")}, ${bytes(Math.round(live.rates.get(linkKey(link))?.sent ?? 0))} per second.` })),
+    ...[...nodes, ...live.gone.values()].map((node) => ({ key: node.id, text: `${inWords(node, live.gone.has(node.id))}.` })),
+    ...links.map((link) => ({ key: linkKey(link), text: `From ${nodeName(link.from)} to ${nodeName(link.to)}: round trip ${roundTrip(link.rtt_us)}, replication lag of ${plural(link.lag, "operation")}, ${bytes(Math.round(live.rates.get(linkKey(link))?.sent ?? 0))} per second.` })),
   ];
   keep(words, lines, (line) => line.key, () => h("li"), (item, line) => say(item, line.text));
 }

@@ -92,9 +92,9 @@ function nearby(pages, text) {
 /** For each list of the API, the name of an item and a few words about it. */
 const DESCRIBE = {
   users: (it) => [it.name, `user, ${it.connected > 0 ? "online" : "offline"}`],
-  topics: (it) => [it.name, plural(it.sessions ?? 0, "session")],
+  topics: (it) => [it.name, plural(it.sessions, "session")],
   streams: (it) => [it.name, `stream, ${it.state}`],
-  sessions: (it) => [it.id, `${it.transport ? `${transport(it.transport)} on ` : ""}${short(it.node)}`],
+  sessions: (it) => [it.id, `${it.connection ? `${transport(it.connection.transport)} on ` : ""}${short(it.node)}`],
 };
 
 /**

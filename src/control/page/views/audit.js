@@ -28,7 +28,7 @@ export function audit({ signal }) {
     page = told;
     show();
     turn.update(told, "operation");
-    const silent = told.unanswered ?? [];
+    const silent = told.unanswered;
     if (silent.length > 0) it.notice(`The list is incomplete: no answer from ${silent.map(short).join(", ")}.`, "warn");
   });
   filter.addEventListener("input", settled(() => {

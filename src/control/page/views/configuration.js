@@ -74,11 +74,11 @@ function differences(signal) {
 function comparable(told) {
   const shared = (told.settings ?? []).filter((setting) => !OWN_SETTINGS.includes(setting.name));
   return new Map([
-    ["Filters", (told.filters ?? []).map((filter) => `${filter.name} (${filter.pattern})`).join(", ") || "none"],
-    ["Routes", (told.routes ?? []).map((route) => `${route.template} (${route.handler ?? route.kind})`).join(", ") || "none"],
+    ["Filters", told.filters.map((filter) => `${filter.name} (${filter.pattern})`).join(", ") || "none"],
+    ["Routes", told.routes.map((route) => `${route.template} (${route.handler ?? route.kind})`).join(", ") || "none"],
     ["Log level", told.log_filter ?? "none"],
     ["Statistics", on(told) ? "on" : "off"],
-    ...Object.entries(told.limits ?? {}).map(([key, limit]) => [`Limit: ${words(key)}`, value(key, limit)]),
+    ...Object.entries(told.limits).map(([key, limit]) => [`Limit: ${words(key)}`, value(key, limit)]),
     ...shared.map((setting) => [setting.title, readable(setting).join(", ") || setting.default]),
   ]);
 }
@@ -126,7 +126,7 @@ function settingRow(setting) {
 
 function limits(scope) {
   const it = panel("Limits", { note: "Per node" });
-  const update = (told, again) => showOnce(it.body, told.limits ?? {}, (now) => {
+  const update = (told, again) => showOnce(it.body, told.limits, (now) => {
     const isOurs = ([key, limit]) => typeof limit === "number" && key !== "heartbeat_ms";
     const entries = Object.entries(now).filter(isOurs);
     const rest = Object.fromEntries(Object.entries(now).filter((entry) => !isOurs(entry) && entry[0] !== "heartbeat_ms"));
@@ -171,7 +171,7 @@ function filters(scope) {
     act("Put back", "admin", () => put(path("filters", filter.name) + scope.query), { label: `Put back ${filter.name}`, done: `${filter.name} was put back`, then: () => again() }));
   const update = (told, turn) => {
     again = turn;
-    showOnce(it.body, [told.filters ?? [], told.removed_filters ?? []], ([now, removed]) => {
+    showOnce(it.body, [told.filters, told.removed_filters ?? []], ([now, removed]) => {
       if (now.length + removed.length === 0) return h("p", { class: "empty" }, "No filters.");
       const names = now.map((filter) => filter.name);
       const move = (n, by) => act(by < 0 ? "Up" : "Down", "admin", () => {
@@ -179,7 +179,7 @@ function filters(scope) {
         next.splice(n + by, 0, ...next.splice(n, 1));
         return order(next);
       }, { icon: by < 0 ? "up" : "down", label: `Move ${names[n]} ${by < 0 ? "up" : "down"}`, class: "icon-button", done: `${names[n]} moved`, then: () => again() });
-      const active = h("ol", { class: "steps" }, now.map((filter, n) => h("li", {}, h("span", { class: "mono" }, filter.name), h("span", { class: "soft mono" }, filter.pattern ?? ""),
+      const active = h("ol", { class: "steps" }, now.map((filter, n) => h("li", {}, h("span", { class: "mono" }, filter.name), h("span", { class: "soft mono" }, filter.pattern),
         h("span", { class: "row end" }, n > 0 ? move(n, -1) : null, n < now.length - 1 ? move(n, 1) : null, act("Remove", "admin", () => remove(path("filters", filter.name) + scope.query), {
           icon: "close", label: `Remove ${filter.name}`, class: "icon-button danger", then: () => again(),
           confirm: { title: `Remove the filter ${filter.name}?`, says: [`On ${scope.words}, the filter stops running. From then on, messages that it would refuse are published.`, "You can put it back here. A restart of a node does so too."], action: "Remove it", done: `${filter.name} was removed` },
@@ -195,8 +195,8 @@ function routes(scope) {
   let again = () => {};
   let told = {};
   const swap = (route) => {
-    const others = (told.handlers ?? []).map((handler) => handler.name ?? handler).filter((name) => name !== route.handler);
-    if (others.length === 0 || route.handler === null || route.handler === undefined) return h("span", { class: "soft" }, "no other named handler");
+    const others = told.handlers.filter((name) => name !== route.handler);
+    if (others.length === 0 || route.handler === null) return h("span", { class: "soft" }, "no other named handler");
     return form(`Handler of ${route.template}`, "admin", [field("handler", `Handler of ${route.template}`, { kind: "select", options: others.map((name) => [name, name]) })], "Replace", ({ handler }) => put(path("routes", route.template) + scope.query, { handler }), {
       kind: "inline bare", class: "small", then: () => again(), done: ({ handler }) => `${handler} serves it.`,
       confirm: ({ handler }) => ({ title: "Replace a handler?", says: `On ${scope.words}, ${route.template} is served by ${handler} from now on. Sessions stay connected. Running calls finish in the old handler.`, action: "Replace it", done: `${route.template} is served by ${handler}` }),
@@ -204,14 +204,14 @@ function routes(scope) {
   };
   const rows = table("Routes and handlers", [
     { name: "Path", text: (route) => route.template, kind: "mono" },
-    { name: "Kind", text: (route) => route.kind ?? "\u2013", hideable: true },
+    { name: "Kind", text: (route) => route.kind, hideable: true },
     { name: "Handler", text: (route) => route.handler ?? "\u2013", kind: "mono" },
-    ...(may("admin") ? [{ name: "Replace with", text: (route) => `${route.handler} ${JSON.stringify(told.handlers ?? [])}`, draw: swap, kind: "tools" }] : []),
+    ...(may("admin") ? [{ name: "Replace with", text: (route) => `${route.handler} ${JSON.stringify(told.handlers)}`, draw: swap, kind: "tools" }] : []),
   ], (route) => route.template, { empty: "No routes.", cards: true });
   fill(it.body, rows.element);
   const update = (now, turn) => {
     [told, again] = [now, turn];
-    rows.update(now.routes ?? []);
+    rows.update(now.routes);
   };
   return { element: it.element, update };
 }
@@ -219,18 +219,18 @@ function routes(scope) {
 /** Creates the panel for single-value settings: log level, heartbeat and statistics. */
 function small(scope) {
   const it = panel("Runtime settings", {});
-  const update = (told, again) => showOnce(it.body, [told.log_filter, told.limits?.heartbeat_ms, on(told)], () => {
+  const update = (told, again) => showOnce(it.body, [told.log_filter, told.limits.heartbeat_ms, on(told)], () => {
     const level = field("filter", "Log level", { required: true, value: told.log_filter ?? "", placeholder: "info,exosphere=debug" });
-    const heartbeat = field("ms", "Heartbeat, in milliseconds", { kind: "number", min: 1, required: true, value: String(told.limits?.heartbeat_ms ?? told.websocket?.heartbeat_ms ?? "") });
-    if (!may("admin")) return facts({ log_filter: told.log_filter, heartbeat_ms: told.limits?.heartbeat_ms, statistics: on(told) });
+    const heartbeat = field("ms", "Heartbeat, in milliseconds", { kind: "number", min: 1, required: true, value: String(told.limits.heartbeat_ms) });
+    if (!may("admin")) return facts({ log_filter: told.log_filter, heartbeat_ms: told.limits.heartbeat_ms, statistics: on(told) });
     const counting = on(told);
     return [
       form("Log level", "admin", level, "Set", ({ filter }) => put(path("log-level") + scope.query, { filter }), { kind: "inline", done: "Set." }),
       form("Heartbeat", "admin", heartbeat, "Set", ({ ms }) => put(path("heartbeat") + scope.query, { ms: Number(ms) }), { kind: "inline", done: "Set." }),
       h("div", { class: "row spread" },
-        h("span", {}, "Statistics", counting === undefined ? null : h("span", { class: "soft" }, counting ? " are on" : " are off")),
-        h("span", { class: "row" }, counting === true ? null : act("Switch on", "admin", () => put(path("statistics") + scope.query, { on: true }), { done: "Statistics are on", then: again }),
-          counting === false ? null : act("Switch off", "admin", () => put(path("statistics") + scope.query, { on: false }), { then: again, confirm: { title: "Switch statistics off?", says: `On ${scope.words}, nothing is counted by transport and browser from now on.`, done: "Statistics are off" } }))),
+        h("span", {}, "Statistics", h("span", { class: "soft" }, counting ? " are on" : " are off")),
+        h("span", { class: "row" }, counting ? null : act("Switch on", "admin", () => put(path("statistics") + scope.query, { on: true }), { done: "Statistics are on", then: again }),
+          !counting ? null : act("Switch off", "admin", () => put(path("statistics") + scope.query, { on: false }), { then: again, confirm: { title: "Switch statistics off?", says: `On ${scope.words}, nothing is counted by transport and browser from now on.`, done: "Statistics are off" } }))),
       h("div", { class: "row spread" }, h("span", {}, "Configuration and certificates"), act("Reload", "admin", () => post(path("reload") + scope.query), {
         confirm: { title: "Reload?", says: `On ${scope.words}, configuration and certificate files are reloaded. Nobody is disconnected.`, done: "Reloaded" },
       })),
@@ -239,7 +239,7 @@ function small(scope) {
   return { element: it.element, update };
 }
 
-/** Returns whether a node collects statistics, or undefined if its report does not say. */
+/** Returns whether a node collects statistics. */
 function on(told) {
-  return told.statistics === undefined ? undefined : told.statistics !== null;
+  return told.statistics !== null;
 }

@@ -48,16 +48,16 @@ export function verdictBox(told, ...more) {
   const kind = GOOD.includes(told.verdict) ? "good" : BAD.includes(told.verdict) ? "bad" : "warn";
   return h("div", { class: "verdict", "data-state": kind, role: "status" },
     icon(kind === "good" ? "check" : "warn"),
-    h("div", {}, h("p", { class: "verdict-word" }, `${words(told.verdict ?? "unknown")}${told.cause ? `: ${words(told.cause).toLowerCase()}` : ""}`), h("p", { class: "verdict-sentence" }, sentence(told.sentence ?? "")), more));
+    h("div", {}, h("p", { class: "verdict-word" }, `${words(told.verdict)}${told.cause ? `: ${words(told.cause).toLowerCase()}` : ""}`), h("p", { class: "verdict-sentence" }, sentence(told.sentence)), more));
 }
 
 function verdict(told) {
   return [
     verdictBox(told),
-    told.unanswered?.length > 0 ? h("p", { class: "notice warn" }, `The result is incomplete: no answer from ${told.unanswered.map(short).join(", ")}.`) : null,
+    told.unanswered.length > 0 ? h("p", { class: "notice warn" }, `The result is incomplete: no answer from ${told.unanswered.map(short).join(", ")}.`) : null,
     h("div", { class: "two" },
-      h("div", {}, h("h3", {}, "Timeline"), timeline(told.steps ?? [])),
-      h("div", {}, h("h3", {}, "By node"), byNode(told.nodes ?? []))),
+      h("div", {}, h("h3", {}, "Timeline"), timeline(told.steps)),
+      h("div", {}, h("h3", {}, "By node"), byNode(told.nodes))),
     h("p", { class: "soft" }, "Session ", sessionLink(told.session, true)),
   ];
 }
@@ -70,7 +70,7 @@ function timeline(steps) {
   if (steps.length === 0) return h("p", { class: "empty" }, "No events are recorded for this message.");
   const first = steps[0].at_ms;
   return h("ol", { class: "timeline" }, steps.map((step) => h("li", { "data-what": step.what },
-    h("div", { class: "timeline-head" }, h("b", {}, words(step.what ?? "")), h("span", { class: "mono soft", title: time(step.at_ms, true) }, Number.isFinite(step.at_ms) ? (step.at_ms === first ? time(step.at_ms, true) : `+${step.at_ms - first} ms`) : "")),
+    h("div", { class: "timeline-head" }, h("b", {}, words(step.what)), h("span", { class: "mono soft", title: time(step.at_ms, true) }, Number.isFinite(step.at_ms) ? (step.at_ms === first ? time(step.at_ms, true) : `+${step.at_ms - first} ms`) : "")),
     h("p", {}, step.detail ? `${step.detail} ` : "", step.node ? [h("span", { class: "soft" }, "on "), nodeLink(step.node)] : null))));
 }
 
@@ -88,15 +88,15 @@ function moreOf(told) {
 function fate(signal, id) {
   const it = panel("Message details", { note: "As the nodes report them" });
   poll(signal, it, (own) => get(path("messages", id), own), (told) => showOnce(it.body, told, () => [
-    told.unanswered?.length > 0 ? h("p", { class: "notice warn" }, `The result is incomplete: no answer from ${told.unanswered.map(short).join(", ")}.`) : null,
+    told.unanswered.length > 0 ? h("p", { class: "notice warn" }, `The result is incomplete: no answer from ${told.unanswered.map(short).join(", ")}.`) : null,
     h("dl", { class: "facts" },
-      line("Message", h("span", { class: "mono" }, told.id ?? id)),
+      line("Message", h("span", { class: "mono" }, told.id)),
       told.topic ? line("Topic", topicLink(told.topic)) : null,
       line("Published by", nodeLink(told.origin)),
-      line("Stored on", told.kept_on?.length > 0 ? h("span", { class: "row" }, told.kept_on.map((node) => nodeLink(node))) : "no node any more"),
+      line("Stored on", told.kept_on.length > 0 ? h("span", { class: "row" }, told.kept_on.map((node) => nodeLink(node))) : "no node any more"),
       Number.isFinite(told.sessions) ? line("Sessions", `${number(told.acknowledged)} of ${number(told.sessions)} have it, or joined after it`) : null,
-      line("Pending for", told.waiting?.length > 0 ? h("span", { class: "row" }, told.waiting.map((session) => [sessionLink(session), " ", h("a", { href: `#/messages/${encodeURIComponent(id)}?session=${encodeURIComponent(session)}` }, "why?")])) : "nobody")),
-    h("h3", {}, "By node"), byNode((told.nodes ?? []).map(({ topic, waiting, ...own }) => own)),
+      line("Pending for", told.waiting.length > 0 ? h("span", { class: "row" }, told.waiting.map((session) => [sessionLink(session), " ", h("a", { href: `#/messages/${encodeURIComponent(id)}?session=${encodeURIComponent(session)}` }, "why?")])) : "nobody")),
+    h("h3", {}, "By node"), byNode(told.nodes.map(({ topic, waiting, ...own }) => own)),
   ]), 2_000);
   return it.element;
 }

@@ -7,6 +7,7 @@ import { fill, h, say } from "../dom.js";
 import { duration, number, plural, rate, roundTrip, short, transportsInUse, words } from "../format.js";
 import { ledger } from "../ledger.js";
 import { live, watch } from "../live.js";
+import { terms } from "./licence.js";
 import { linkTable } from "./overview.js";
 import { act, badge, facts, figure, head, link, panel, poll, showOnce, table } from "../parts.js";
 
@@ -17,8 +18,8 @@ function everyNode() {
 }
 
 function stateOf(node) {
-  if (node.goneAt !== undefined) return "gone";
-  return node.answered === false ? "silent" : (node.state ?? "active");
+  if (live.gone.has(node.id)) return "gone";
+  return node.answered === false ? "silent" : node.state;
 }
 
 export function nodes({ signal }) {
@@ -31,16 +32,16 @@ export function nodes({ signal }) {
     { name: "Delivered", text: (node) => `${rate(live.rates.get(node.id)?.delivered ?? 0)}/s`, kind: "num" },
     { name: "Published", text: (node) => `${rate(live.rates.get(node.id)?.published ?? 0)}/s`, kind: "num", hideable: true },
     { name: "Round trip", text: (node) => roundTrip(roundTripOf(node)), kind: "num", hideable: true },
-    { name: "Role", text: (node) => [node.role, ...Object.entries(node.tags ?? {}).map(([name, value]) => `${name}=${value}`)].filter(Boolean).join(", ") || "\u2013", hideable: true },
-    { name: "Version", text: (node) => node.version ?? "\u2013", kind: "mono", hideable: true },
-    { name: "Uptime", text: (node) => (node.goneAt === undefined ? duration(node.uptime_ms - (node.uptime_ms % 1000)) : "\u2013"), kind: "num" },
+    { name: "Role", text: (node) => [node.role, ...Object.entries(node.tags).map(([name, value]) => `${name}=${value}`)].filter(Boolean).join(", ") || "\u2013", hideable: true },
+    { name: "Version", text: (node) => node.version || "\u2013", kind: "mono", hideable: true },
+    { name: "Uptime", text: (node) => (live.gone.has(node.id) ? "\u2013" : duration(node.uptime_ms - (node.uptime_ms % 1000))), kind: "num" },
   ], (node) => node.id, { state: stateOf, cards: true });
   const it = panel("All nodes", {}, list.element);
   const note = h("p", { class: "soft" });
   const update = () => {
     if (live.cluster === null) return;
     list.update(everyNode());
-    const silent = live.cluster.unanswered ?? [];
+    const silent = live.cluster.unanswered;
     it.notice(silent.length === 0 ? null : `No answer from ${silent.map(short).join(", ")}.`, "warn");
     say(note, plural(live.cluster.nodes.length, "node"));
   };
@@ -81,13 +82,13 @@ export function node({ signal, id }) {
     figures.state.update(words(state), [it.host, it.self ? "serves this page" : it.address].filter(Boolean).join(", "), { active: "good", gone: "bad", silent: "bad" }[state] ?? "warn");
     figures.sessions.update(number(it.sessions), it.role ?? "");
     const delivered = live.rates.get(id)?.delivered ?? 0;
-    figures.delivered.update(rate(delivered), `${number(it.totals?.delivered)} total`);
-    figures.published.update(rate(live.rates.get(id)?.published ?? 0), `${number(it.totals?.published)} total`);
+    figures.delivered.update(rate(delivered), `${number(it.totals.delivered)} total`);
+    figures.published.update(rate(live.rates.get(id)?.published ?? 0), `${number(it.totals.published)} total`);
     figures.up.update(duration(it.uptime_ms - (it.uptime_ms % 1000)), it.version ? `version ${it.version}` : "");
     rates.push(delivered);
     if (rates.length > 90) rates.shift();
     line.update(rates);
-    by.update(transportsInUse(it.connections ?? {}), number);
+    by.update(transportsInUse(it.connections), number);
     links.update((live.cluster?.links ?? []).filter((way) => way.from === id || way.to === id));
     if (seen.drawn !== state) {
       seen.drawn = state;
@@ -121,38 +122,44 @@ function drain(id) {
 /** The fields of a member report that are already shown higher on the page. */
 const OWN = ["self", "answered", "sessions", "uptime_ms", "connections", "totals", "state"];
 
+/** @param {object | string} told a section of a node's report */
+function section(told) {
+  return typeof told === "object" ? facts(told, OWN) : h("p", {}, told);
+}
+
 /** Creates a panel for each section that a node's report contains. */
 function reportPanels() {
   const parts = [
     ["Server", "server"], ["Journal", "journal"], ["Memory and log", "usage"], ["Limits", "limits"], ["Security", "security"],
-    ["Store", "store"], ["WebSocket", "websocket"], ["Licence", "license"], ["Statistics", "statistics"], ["Configuration", "configuration"], ["Membership", "member"],
+    ["Store", "store"], ["WebSocket", "websocket"], ["Licence in force", "license"], ["Statistics", "statistics"], ["Membership", "member"],
   ];
   const routes = table("Routes", [
     { name: "Path", text: (it) => it.template, kind: "mono" },
-    { name: "Kind", text: (it) => it.kind ?? "\u2013" },
+    { name: "Kind", text: (it) => it.kind },
     { name: "Handler", text: (it) => it.handler ?? "\u2013", kind: "mono" },
   ], (it) => it.template, { empty: "No routes." });
   const filters = table("Filters, in order", [
     { name: "Filter", text: (it) => it.name, kind: "mono" },
-    { name: "Topics", text: (it) => it.pattern ?? "\u2013", kind: "mono" },
+    { name: "Topics", text: (it) => it.pattern, kind: "mono" },
   ], (it) => it.name, { empty: "No filters." });
   const problem = panel("Node report", {});
   const books = { published: ledger("Outcomes of messages published here"), stored: ledger("Outcomes of messages stored here") };
   const shown = new Map();
   const grid = h("div", { class: "masonry" });
   const update = (report) => {
-    routes.update(report.routes ?? []);
-    for (const [key, it] of Object.entries(books)) it.update(report[key] ?? {});
-    filters.update(report.filters ?? []);
+    routes.update(report.routes);
+    for (const [key, it] of Object.entries(books)) it.update(report[key]);
+    filters.update(report.filters);
     for (const [title, key] of parts) {
-      if (report[key] === undefined || report[key] === null) continue;
       let it = shown.get(key);
+      if (it !== undefined) it.element.hidden = report[key] === null;
+      if (report[key] === null) continue;
       if (it === undefined) {
         it = panel(title, {});
         shown.set(key, it);
         grid.append(it.element);
       }
-      showOnce(it.body, report[key], (told) => (typeof told === "object" ? facts(told, OWN) : h("p", {}, String(told))));
+      showOnce(it.body, report[key], key === "license" ? terms : section);
     }
     problem.element.hidden = true;
   };

@@ -33,11 +33,11 @@ export function overview({ signal }) {
 
   const update = () => {
     if (live.cluster === null) return;
-    showOnce(warnings, live.cluster.warnings ?? [], (all) => all.map(warning));
+    showOnce(warnings, live.cluster.warnings, (all) => all.map(warning));
     showFigures(figures);
     for (const [name, line] of Object.entries(lines)) line.update(live.samples.slice(-SPARK).map((sample) => sample[name] ?? 0));
     sky.update();
-    books.update(live.cluster.accounting ?? {});
+    books.update(live.cluster.accounting);
     by.update(transportsInUse(connections(live.cluster)), number);
     links.update(live.cluster.links);
   };
@@ -72,17 +72,16 @@ function warning({ node, message }) {
 }
 
 function showFigures(figures) {
-  const { nodes, unanswered, topics, accounting = {} } = live.cluster;
+  const { nodes, unanswered, sessions, topics, accounting } = live.cluster;
   const rates = live.rates.get("cluster") ?? {};
-  const sessions = live.cluster.sessions ?? sum(nodes, (node) => node.sessions ?? 0);
   const odd = nodes.filter((node) => node.state && node.state !== "active");
   const gone = live.gone.size;
   const state = gone > 0 || unanswered.length > 0 ? "bad" : odd.length > 0 ? "warn" : "good";
   const news = [gone > 0 ? `${gone} gone` : null, unanswered.length > 0 ? `${unanswered.length} not responding` : null, ...odd.map((node) => `${short(node.id)} ${node.state}`)].filter(Boolean);
   figures.nodes.update(number(nodes.length), news.length > 0 ? news.join(", ") : "all up", state);
-  figures.sessions.update(brief(sessions), `in ${plural(topics ?? 0, "topic")}`);
+  figures.sessions.update(brief(sessions), `in ${plural(topics, "topic")}`);
   figures.published.update(rate(rates.published), `${brief(accounting.accepted)} total`);
-  figures.delivered.update(rate(rates.delivered), `${brief(sum(nodes, (node) => node.totals?.delivered ?? Number.NaN))} total`);
+  figures.delivered.update(rate(rates.delivered), `${brief(sum(nodes, (node) => node.totals.delivered))} total`);
   figures.pending.update(brief(accounting.awaited), accounting.awaited === 0 ? "nobody waits" : "not yet acknowledged");
   const lost = accounting.unaccounted;
   figures.unaccounted.update(number(lost), lost === 0 ? "all accounted for" : lost > 0 ? "a bug: please report it" : "", lost === 0 ? "good" : lost > 0 ? "bad" : null);
@@ -92,7 +91,7 @@ export function linkTable() {
   return table("Links between nodes", [
     { name: "From", text: (link) => link.from, draw: (link) => nodeLink(link.from) },
     { name: "To", text: (link) => link.to, draw: (link) => nodeLink(link.to) },
-    { name: "Address", text: (link) => link.address ?? "\u2013", kind: "mono", hideable: true },
+    { name: "Address", text: (link) => link.address, kind: "mono", hideable: true },
     { name: "Round trip", text: (link) => roundTrip(link.rtt_us), kind: "num" },
     { name: "Replication lag", text: (link) => number(link.lag), kind: "num" },
     { name: "Queued", text: (link) => number(link.queued), kind: "num", hideable: true },

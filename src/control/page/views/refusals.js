@@ -33,7 +33,7 @@ export function refusalsPanel(signal) {
  */
 async function read(signal) {
   /** @type {{ refusals?: Count[], recent_refusals?: Refusal[] }[]} */
-  const nodes = (await get(path("nodes"), signal)).items ?? [];
+  const nodes = (await get(path("nodes"), signal)).items;
   /** @type {Map<string, Count>} */
   const sums = new Map();
   for (const count of nodes.flatMap((node) => node.refusals ?? [])) {

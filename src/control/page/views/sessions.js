@@ -38,9 +38,9 @@ export function sessions({ signal, search, setSearch }) {
   const it = panel("All sessions", {}, filters, list.element, turn.element);
   const asked = () => Object.fromEntries(FILTERS.map((name) => [name, filters.elements[name].value.trim()]));
   const again = poll(signal, it, (own) => get(path("sessions") + query({ ...asked(), after: turn.after, limit: 50 }), own), (page) => {
-    list.update(page.items ?? []);
+    list.update(page.items);
     turn.update(page, "session");
-    const silent = page.unanswered ?? [];
+    const silent = page.unanswered;
     if (silent.length > 0) it.notice(`The list is incomplete: no answer from ${silent.map(short).join(", ")}.`, "warn");
   });
   filters.addEventListener("input", settled(() => {
@@ -74,7 +74,7 @@ export function session({ signal, id, leave }) {
   });
   const topics = panel("Topics", { note: "With the session's read position in each" }, memberships.element, add);
   const send = form("Send", "operate", [field("message", "Message", { kind: "area", required: true, wide: true, placeholder: "A message for this session only" })], "Send", ({ message }) => post(path("sessions", id, "send"), { message }), {
-    done: (values, told) => `Sent${told?.id ? ` as ${told.id}` : ""}.`,
+    done: (values, told) => `Sent as ${told.id}.`,
   });
   const request = panel("Request", { note: "The client's HTTP request" });
   const aboutIt = panel("Details", {});
@@ -82,16 +82,16 @@ export function session({ signal, id, leave }) {
   const again = poll(signal, aboutIt, (own) => get(path("sessions", id), own), (told) => {
     const { session: it, memberships: topics, request: asked, ...rest } = told;
     const way = it.connection ?? {};
-    figures.state.update(words(it.state ?? "\u2013"), it.detached ?? `connection ${number(told.epoch)}`, it.state === "attached" ? "good" : "warn");
+    figures.state.update(words(it.state), it.detached ?? `connection ${number(told.epoch)}`, it.state === "attached" ? "good" : "warn");
     figures.transport.update(way.transport ? transport(way.transport) : "\u2013", way.evidence ? words(way.evidence) : "");
     figures.node.update(nodeName(it.node), way.address ?? "");
     figures.pending.update(number(it.pending), "", it.pending > 100 ? "warn" : null);
     figures.since.update(way.since_ms ? ago(way.since_ms) : "\u2013");
-    memberships.update(topics ?? []);
+    memberships.update(topics);
     tracked.know(told.tracked);
     showOnce(owner, it.principal, (name) => (name ? [" of ", userLink(name)] : null));
     request.element.hidden = !asked;
-    showOnce(request.body, asked ?? {}, asAsked);
+    if (asked) showOnce(request.body, asked, asAsked);
     const { topics: count, pending, state, ...about } = it;
     showOnce(aboutIt.body, Object.fromEntries(Object.entries({ ...about, ...rest }).filter(([, value]) => value !== null)), facts);
   });
@@ -119,11 +119,10 @@ function leaveTool(id, topic, then) {
 
 /** Renders a client's request. Headers come as pairs, because a name may repeat. */
 function asAsked({ query, headers, ...more }) {
-  const pairs = Array.isArray(headers) ? headers : Object.entries(headers ?? {});
   return [
     facts({ query, ...more }),
     h("h3", {}, "Headers"),
-    pairs.length === 0 ? h("p", { class: "empty" }, "None.") : h("dl", { class: "facts" }, pairs.map(([name, value]) => h("div", {}, h("dt", { class: "mono" }, name), h("dd", { class: "mono" }, value)))),
+    headers.length === 0 ? h("p", { class: "empty" }, "None.") : h("dl", { class: "facts" }, headers.map(([name, value]) => h("div", {}, h("dt", { class: "mono" }, name), h("dd", { class: "mono" }, value)))),
   ];
 }
 

@@ -51,7 +51,7 @@ function countedPanel(signal) {
   const state = h("span", { class: "row soft" });
   const again = poll(signal, it, async (own) => {
     const all = await get(path("nodes"), own);
-    return (all.items ?? []).map((node) => ({ id: node.member?.id, statistics: node.statistics ?? null }));
+    return all.items.map((node) => ({ id: node.member.id, statistics: node.statistics }));
   }, (told) => {
     say(state, switched(told));
     showOnce(it.body, told, () => (told.some((node) => node.statistics !== null) ? h("div", { class: "masonry" }, told.map(ofNode)) : h("p", { class: "empty" }, "No data: statistics are off.")));
@@ -73,25 +73,15 @@ function switched(nodes) {
 function ofNode({ id, statistics: told }) {
   const head = h("h3", {}, "Node ", nodeLink(id));
   if (told === null) return h("section", { class: "inset" }, head, h("p", { class: "soft" }, "Statistics are off."));
-  const entries = Object.entries(told);
-  const groups = entries.map(([name, it]) => [name, counts(it)]).filter(([, it]) => it !== null);
-  const times = entries.filter(([, it]) => it !== null && typeof it === "object" && Number.isFinite(it.p99_ms));
-  const rest = Object.fromEntries(entries.filter(([, it]) => it === null || typeof it !== "object"));
+  const { delivery, settled, handler, connections, browsers, disconnects, sessions_closed: closed, ...counters } = told;
+  const byReason = ({ reason, total }) => [reason, total];
   return h("section", { class: "inset" }, head,
-    times.length > 0 ? latencies(times, id) : null,
-    groups.map(([name, it]) => bars(name, it)),
-    Object.keys(rest).length > 0 ? facts(rest) : null);
-}
-
-/** Converts either form of counts, `[{browser, total}]` or `{name: count}`, to rows. Returns null for other values. */
-function counts(it) {
-  if (it === null || typeof it !== "object") return null;
-  if (!Array.isArray(it)) {
-    const all = Object.entries(it);
-    return all.length > 0 && !("p99_ms" in it) && all.every(([, one]) => typeof one === "number") ? all.map(([name, count]) => [name, count, ""]) : null;
-  }
-  const named = it.map((one) => [Object.values(one ?? {}).find((part) => typeof part === "string"), one?.total, Number.isFinite(one?.open) ? `, ${number(one.open)} open` : ""]);
-  return named.length > 0 && named.every(([name, count]) => name !== undefined && Number.isFinite(count)) ? named : null;
+    latencies(Object.entries({ delivery, settled, handler }), id),
+    bars("connections", connections.map(({ transport, total, open }) => [transport, total, `, ${number(open)} open`])),
+    bars("browsers", browsers.map(({ browser, total }) => [browser, total])),
+    bars("disconnects", disconnects.map(byReason)),
+    bars("sessions_closed", closed.map(byReason)),
+    facts(counters));
 }
 
 function latencies(times, id) {

@@ -17,15 +17,15 @@ export function topics({ signal, search, setSearch }) {
     { name: "Sessions", text: (it) => number(it.sessions), kind: "num" },
     { name: "Messages", text: (it) => number(it.messages), kind: "num" },
     { name: "Size", text: (it) => bytes(it.bytes), kind: "num", hideable: true },
-    { name: "Accepted", text: (it) => brief(tally(it).accepted), kind: "num", hideable: true },
-    { name: "Pending", text: (it) => brief(tally(it).awaited), kind: "num", hideable: true },
+    { name: "Accepted", text: (it) => brief(it.accounting.accepted), kind: "num", hideable: true },
+    { name: "Pending", text: (it) => brief(it.accounting.awaited), kind: "num", hideable: true },
     { name: "State", text: stateOf, draw: (it) => badge(stateOf(it)) },
   ], (it) => it.name, { empty: "No matching topics." });
   const it = panel("All topics", {}, h("div", { class: "filters", role: "search" }, input, state), list.element, turn.element);
   const prefix = () => input.querySelector("input").value;
   const closed = () => state.querySelector("select").value;
   const again = poll(signal, it, (own) => get(path("topics") + query({ prefix: prefix(), closed: closed() && true, after: turn.after, limit: 50 }), own), (page) => {
-    list.update(page.items ?? []);
+    list.update(page.items);
     turn.update(page, "topic");
   });
   const filter = settled(() => {
@@ -85,11 +85,6 @@ function optionalList(signal, title, thing, key, columns) {
   return { element, again };
 }
 
-/** What became of a topic's messages. */
-export function tally(it) {
-  return it.accounting ?? {};
-}
-
 export function topic({ signal, id: name }) {
   if (streamOf(name) !== null) return stream({ signal, id: streamOf(name) });
   const figures = {
@@ -106,10 +101,9 @@ export function topic({ signal, id: name }) {
   const rules = rulesPanels();
   let drawn = null;
   const again = poll(signal, rules, (own) => get(path("topics", name), own), (told) => {
-    const { sessions: readers, messages: kept, bytes: size, accounting } = told;
-    books.update(accounting ?? {});
-    const count = tally(told);
-    const dropped = Object.values(count.dropped ?? {}).filter(Number.isFinite).reduce((a, b) => a + b, 0);
+    const { sessions: readers, messages: kept, bytes: size, accounting: count } = told;
+    books.update(count);
+    const dropped = Object.values(count.dropped).reduce((a, b) => a + b, 0);
     figures.sessions.update(number(readers));
     figures.messages.update(number(kept), `${brief(count.accepted)} accepted`);
     figures.bytes.update(bytes(size));
@@ -143,8 +137,8 @@ function rulesPanels() {
   ], (it) => it.name, { empty: "No filter sees this topic." });
   const tasks = table("Tasks of the topic", [
     { name: "Task", text: (it) => it.name, kind: "name" },
-    { name: "What it does", text: taskOf },
-  ], (it) => `${it.topics}\n${it.name}`, { empty: "No scheduled message, and no exclusive subscription." });
+    { name: "What it does", text: (it) => it.does },
+  ], (it) => it.key, { empty: "No scheduled message, and no exclusive subscription." });
   const update = (told) => {
     const own = told.limits;
     if (own === undefined) return; // Behind a load balancer, an older node may answer.
@@ -155,20 +149,21 @@ function rulesPanels() {
       "Last value": told.last_value,
     }, facts);
     filters.update(told.filters);
-    tasks.update([...told.schedules, ...told.subscriptions]);
+    tasks.update([...told.schedules.map(scheduleTask), ...told.subscriptions.map(subscriptionTask)]);
   };
   const element = h("div", { class: "two" }, limits.element,
     h("div", {}, panel("Filters", { note: "On this node, in their order" }, filters.element).element, panel("Tasks", {}, tasks.element).element));
   return { element, update, notice: limits.notice };
 }
 
-/**
- * Describes a scheduled message or an exclusive subscription.
- * @param {{ due_ms?: number, period_ms?: ?number, node?: ?string }} task
- */
-function taskOf({ due_ms: due, period_ms: period, node }) {
-  if (due === undefined) return node === null ? "subscribes, but no node reads" : `subscribes on ${nodeName(node)}`;
-  return `publishes at ${time(due)}${period === null ? "" : `, and every ${duration(period)}`}`;
+/** @param {{ name: string, due_ms: number, period_ms: ?number }} schedule */
+function scheduleTask({ name, due_ms: due, period_ms: period }) {
+  return { key: name, name, does: `publishes at ${time(due)}${period === null ? "" : `, and every ${duration(period)}`}` };
+}
+
+/** @param {{ name: string, topics: string, node: ?string }} subscription */
+function subscriptionTask({ name, topics, node }) {
+  return { key: `${topics}\n${name}`, name, does: node === null ? "subscribes, but no node reads" : `subscribes on ${nodeName(node)}` };
 }
 
 function topicTools(name, closed, then) {
@@ -191,7 +186,7 @@ function publishForm(name, then) {
     field("whom", "To", { kind: "select", options: [["all", "everybody"], ["to", "only these sessions"], ["except", "all but these sessions"]] }),
     field("ids", "Sessions", { placeholder: "Session IDs, separated by spaces" }),
   ], "Publish", ({ message, whom, ids: text }) => post(path("topics", name, "publish"), { message, ...(whom === "all" ? {} : { [whom]: ids(text) }) }), {
-    done: (values, told) => `Published as ${told?.id ?? "a message"}.`, then,
+    done: (values, told) => `Published as ${told.id}.`, then,
   });
 }
 
@@ -209,14 +204,14 @@ function messagesPanel(signal, name) {
   ], (it) => it.id, { empty: "No stored messages.", cards: true });
   const it = panel("Messages", { note: "Stored messages, newest first. Select an ID to see the message's recipients" }, list.element, turn.element);
   const again = poll(signal, it, (own) => get(path("topics", name, "messages") + query({ after: turn.after, limit: 20 }), own), (page) => {
-    list.update(page.items ?? []);
+    list.update(page.items);
     turn.update(page, "message");
   });
   return { element: it.element, again };
 }
 
 /** Describes a message's recipients. */
-function whom({ to, named_in_all: named = 0 }) {
+function whom({ to, named_in_all: named }) {
   return to === "only" ? plural(named, "session") : to === "except" ? `all but ${named}` : "everybody";
 }
 
@@ -289,7 +284,7 @@ function sessionsPanel(signal, name) {
   ], "Exclude", ({ message, session }) => post(path("topics", name, "messages", message.trim(), "exclude"), { session: session.trim() }), { kind: "inline", done: "The session will not receive that message." });
   const it = panel("Sessions", { note: "With the read position of each" }, list.element, turn.element, add, exclude);
   const again = poll(signal, it, (own) => get(path("topics", name, "sessions") + query({ after: turn.after, limit: 20 }), own), (page) => {
-    list.update(page.items ?? []);
+    list.update(page.items);
     turn.update(page, "session");
   });
   return { element: it.element, again };
