@@ -44,4 +44,6 @@ pub(crate) use mesh::{Mesh, MeshConfig, MeshError};
 pub use network::Socket as DatagramSocket;
 pub use questions::AskError;
 pub(crate) use questions::TIMEOUT as ASK_TIMEOUT;
+#[cfg(feature = "control")]
+pub(crate) use warden::WARNING_KINDS as LICENSE_WARNINGS;
 pub(crate) use warden::{Denied, Permit};

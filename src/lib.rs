@@ -145,7 +145,10 @@ mod message;
 #[cfg(all(feature = "node", feature = "sim"))]
 #[doc(hidden)]
 pub mod network {
-    pub use crate::cluster::network::{Network, Socket};
+    pub use crate::{
+        base::clock::set_calendar,
+        cluster::network::{Network, Socket},
+    };
 }
 #[cfg(feature = "node")]
 mod node;
@@ -220,15 +223,16 @@ pub use id::{
 };
 #[cfg(feature = "node")]
 pub use license::{
-    Grant, InvalidKey, InvalidLicense, License, NotInForce, PublicKey, SigningKey, Validity,
+    Grant, InstallError, InvalidKey, InvalidLicense, License, NotInForce, PublicKey, SigningKey,
+    Validity,
 };
 #[cfg(any(feature = "client", feature = "node"))]
 pub use message::{AnswerError, JsonError};
 pub use message::{InvalidTraceContext, Message, TraceContext};
 #[cfg(feature = "node")]
 pub use node::{
-    Builder, IntoAddress, IntoListener, InvalidLimit, InvalidSessionFilter, Limits, MemberEvents,
-    Node, NodeEvents, NodeServer, ServeError, StartError,
+    Builder, IntoAddress, IntoListener, InvalidLimit, InvalidSessionFilter, LicenseChanges, Limits,
+    MemberEvents, Node, NodeEvents, NodeServer, ServeError, StartError,
 };
 pub use proto::{
     Accounting, Close, CloseCode, CloseReason, Detachment, DropCause, Dropped, Durability, Ending,

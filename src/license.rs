@@ -14,7 +14,7 @@ use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use ed25519_dalek::Signature;
 use thiserror::Error;
 
-pub(crate) use grant::Terms;
+pub(crate) use grant::{IfFull, Terms};
 pub(crate) use licenses::Licenses;
 
 use crate::{
@@ -26,6 +26,7 @@ use crate::{
 };
 
 pub use grant::{Grant, Validity};
+pub use licenses::InstallError;
 pub use signing_key::{InvalidKey, PublicKey, SigningKey};
 
 /// The start of every token, before the number of its version.
@@ -138,6 +139,11 @@ impl License {
     /// Returns the id that the vendor gave it.
     pub fn id(&self) -> &str {
         &self.grant.id
+    }
+
+    /// Returns whether it is for this cluster, whatever its dates.
+    pub(crate) fn is_for(&self, cluster: &str) -> bool {
+        self.grant.cluster.as_ref().is_none_or(|granted| granted == cluster)
     }
 }
 
@@ -361,7 +367,8 @@ mod tests {
         assert_eq!(vendor, SigningKey::from_bytes([7; 32]).public_key());
         let token = format!("EXO1.{}", line("EXO1."));
         let license = License::verify(&token, &[vendor]).unwrap();
-        let grant = Grant { id: "7".to_owned(), ..Grant::new("Example Ltd", 27).unwrap() };
+        let grant =
+            Grant { id: "7".to_owned(), issued_ms: None, ..Grant::new("Example Ltd", 27).unwrap() };
         assert_eq!(*license.grant(), grant);
         assert_eq!(SigningKey::from_bytes([7; 32]).issue(&grant).unwrap().to_string(), token);
     }

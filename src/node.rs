@@ -10,6 +10,7 @@ mod events;
 mod explain;
 mod inspect;
 mod jobs;
+mod licensing;
 mod limits;
 mod listen;
 #[cfg(feature = "control")]
@@ -45,7 +46,6 @@ use crate::{
     cluster::{Denied, Mesh},
     hub::{Hub, InvalidPattern, Scribe},
     id::{InvalidTopicName, MessageId, NodeId, TopicName},
-    license::License,
     proto::{Accounting, Close, CloseCode, Turns},
     server::{Server, Slots, service::NodeService},
     store::{Recovered, StoreState},
@@ -60,6 +60,7 @@ use self::{audit::AuditLog, inspect::throttle::InspectionThrottle, steering::Hoo
 pub use builder::{Builder, IntoAddress};
 pub use events::{MemberEvents, NodeEvents};
 pub use inspect::InvalidSessionFilter;
+pub use licensing::LicenseChanges;
 pub use limits::{InvalidLimit, Limits};
 #[cfg(feature = "control")]
 pub(crate) use listen::address_in;
@@ -154,13 +155,6 @@ impl Node {
         MemberEvents::new(self.inner.mesh.events())
     }
 
-    /// Returns the licence that is in force for this node: the best one that the node was
-    /// [given](Builder::license) or that other nodes have shared with it. `None` if there is none, or if the node
-    /// does not limit the size of the cluster.
-    pub fn license(&self) -> Option<License> {
-        self.inner.mesh.licensed()?.license.borrow().clone()
-    }
-
     /// Returns the state of this node's [store](Builder::store), or `None` if the node has none.
     pub fn store_state(&self) -> Option<StoreState> {
         self.inner.hub.scribe().map(Scribe::state)
@@ -245,7 +239,7 @@ impl Node {
     /// # Readiness
     ///
     /// `/healthz` answers 503 while the node is joining, catching up, draining or stopping. It also does so if the
-    /// node has too few peers for `Durability::Strict`, or if its peers ignore it. Otherwise, losing its peers does
+    /// node has no licensed seat, too few peers for `Durability::Strict`, or peers that ignore it. Otherwise, losing its peers does
     /// not make a ready node unready. `OPTIONS /` gets the same answer, even over HTTP/1.0 and without a host.
     ///
     /// A node that uses seeds, DNS, custom discovery or a backplane becomes ready once it has copied a peer's state.
@@ -367,12 +361,6 @@ impl Node {
     /// Returns the log of what operators did on this node.
     pub(crate) fn audit_log(&self) -> &AuditLog {
         &self.inner.audit
-    }
-
-    /// Returns the licence in force, now and after each change. `None` if the node does not limit the size of the
-    /// cluster.
-    pub(crate) fn licenses(&self) -> Option<tokio::sync::watch::Receiver<Option<License>>> {
-        Some(self.inner.mesh.licensed()?.license.clone())
     }
 
     /// Returns the cluster's name.

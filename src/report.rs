@@ -3,6 +3,7 @@
 //! Ids, names and addresses are text here. Times are milliseconds since the Unix epoch. Durations are in
 //! milliseconds unless their name says otherwise. Later versions only add fields.
 
+mod license;
 mod message;
 mod node;
 mod refusal;
@@ -12,6 +13,7 @@ use std::num::NonZeroUsize;
 
 use serde::{Deserialize, Serialize};
 
+pub use license::{LicenseReport, LicensingReport, RefusedNodeReport};
 pub use message::{
     AccountingReport, DroppedReport, FateReport, MessageDetails, MessageEntry, ReaderReport,
     ScheduleReport, SubscriptionReport, TopicReport,
@@ -19,9 +21,9 @@ pub use message::{
 pub(crate) use node::detachment_name;
 pub use node::{
     BridgeReport, BrowserCount, ClusterReport, ConnectionCount, FilterReport, JournalReport,
-    LicenseReport, LimitsPatch, LimitsReport, LinkReport, MemberReport, NodeReport, ReasonCount,
-    RouteReport, ServerReport, StatisticsReport, TimesReport, TotalsReport, UsageReport,
-    WarningReport, WebSocketReport,
+    LimitsPatch, LimitsReport, LinkReport, MemberReport, NodeReport, ReasonCount, RouteReport,
+    ServerReport, StatisticsReport, TimesReport, TotalsReport, UsageReport, WarningReport,
+    WebSocketReport,
 };
 pub use refusal::{RefusalCount, RefusalReport};
 pub(crate) use session::end_of;

@@ -5,6 +5,7 @@
 //! ```text
 //!   exosphere.store   what this is, and of which cluster
 //!   lock              locked by the process that uses the directory
+//!   licenses          the cluster's licences, if it has any
 //!   7.checkpoint      all that was known when journal 7 began
 //!   7.journal         what happened then, one record after another
 //!   8.checkpoint      all that was known when journal 8 began
@@ -55,6 +56,7 @@ pub(crate) mod faulty;
 #[cfg(fuzzing)]
 pub(crate) mod fuzz;
 mod head;
+pub(crate) mod licenses;
 mod reader;
 #[cfg(test)]
 mod tests;

@@ -24,7 +24,23 @@ pub(crate) fn is_paused() -> bool {
 #[cfg(feature = "node")]
 #[expect(clippy::disallowed_methods, reason = "this is the place")]
 pub(crate) fn calendar() -> SystemTime {
+    #[cfg(feature = "sim")]
+    if let Some((time, at)) = SET_CALENDAR.get() {
+        return time + now().saturating_duration_since(at);
+    }
     SystemTime::now()
+}
+
+/// Sets the calendar of this thread, for tests. From then on, it follows the runtime's clock.
+#[cfg(all(feature = "node", feature = "sim"))]
+pub fn set_calendar(time: SystemTime) {
+    SET_CALENDAR.set(Some((time, now())));
+}
+
+#[cfg(all(feature = "node", feature = "sim"))]
+thread_local! {
+    /// The calendar time that a test has set, and when it did so.
+    static SET_CALENDAR: std::cell::Cell<Option<(SystemTime, Instant)>> = const { std::cell::Cell::new(None) };
 }
 
 /// Returns an instant so far ahead that a timer set to it never fires.

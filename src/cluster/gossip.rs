@@ -181,7 +181,7 @@ impl Gossip {
     ///
     /// If the future is dropped, part of the announcement may not be sent.
     pub(crate) async fn present(&self, papers: &Papers) {
-        self.set_entries(&papers.entries()).await;
+        self.set_entries(&papers.all_entries()).await;
     }
 
     /// Announces that this node is leaving, and waits briefly until the other members are notified.
@@ -223,7 +223,7 @@ impl Gossip {
 pub(crate) struct News {
     /// The announcements of the live members.
     pub(crate) told: BTreeMap<NodeId, Arc<Announcement>>,
-    /// The licence claims and tokens of the live members that have a node limit.
+    /// The licence claims and tokens of the members that have a node limit, also of those that leave.
     pub(crate) papers: BTreeMap<NodeId, Papers>,
     /// The members that have announced that they leave.
     pub(crate) left: BTreeSet<NodeId>,
@@ -302,9 +302,9 @@ fn read_live(live: &BTreeMap<ChitchatId, NodeState>) -> (BTreeMap<NodeId, Socket
             news.left.insert(node);
         } else {
             news.told.insert(node, Arc::new(Announcement::read(|key| entries.get(key))));
-            let papers = Papers::read(|key| entries.get(key));
-            news.papers.extend(papers.map(|papers| (node, papers)));
         }
+        let papers = Papers::read(|key| entries.get(key));
+        news.papers.extend(papers.map(|papers| (node, papers)));
     }
     (alive, news)
 }

@@ -21,9 +21,10 @@ use super::{
     lanes,
     lanes::{Frames, LinkError},
     questions::{PeerQuestions, read_to_end},
+    warden::Warden,
 };
 use crate::{
-    base::Tasks,
+    base::{Tasks, clock},
     hub::{Hub, Incident, Incidents},
     id::NodeId,
     proto::{
@@ -49,6 +50,9 @@ const MALFORMED: u32 = 0x30;
 /// cluster.
 const NO_IDENTITY: u32 = 0x22;
 
+/// The code with which a connection is closed if the peer exceeds the licensed node limit.
+pub(super) const ONE_TOO_MANY: u32 = 0x25;
+
 /// This node's end of all its links, which the tasks of the mesh share.
 pub(super) struct LocalNode {
     pub(super) hub: Arc<Hub>,
@@ -65,6 +69,19 @@ pub(super) struct LocalNode {
     pub(super) protocol: ProtocolRange,
     pub(super) gossip: Gossip,
     pub(super) questions: PeerQuestions,
+    /// `None` if the node does not limit the number of nodes.
+    pub(super) warden: Option<Arc<Mutex<Warden>>>,
+}
+
+impl LocalNode {
+    /// Tells the warden if the peer at `addr` has closed a connection because this node is one too many.
+    pub(super) fn note_exclusion(&self, connection: &Connection, addr: SocketAddr) {
+        if let Some(warden) =
+            self.warden.as_ref().filter(|_| is_closed_with(connection, ONE_TOO_MANY))
+        {
+            warden.lock().exclusions.note(addr, clock::now());
+        }
+    }
 }
 
 /// A connection on which both nodes have said hello.
@@ -229,7 +246,9 @@ async fn read(
                 packed.ok_or(gossip::Refusal::TooLong).and_then(|packed| decompress(&packed));
             match read.and_then(|message| local.gossip.handle(addr, peer, message)) {
                 Ok(()) => {}
-                Err(gossip::Refusal::Busy) => debug!("gossip message dropped: queue full"),
+                Err(refusal @ (gossip::Refusal::Busy | gossip::Refusal::AboutUs)) => {
+                    debug!(%refusal, "gossip message dropped");
+                }
                 Err(refusal) => local.hub.incidents().note(Incident::Gossip, peer.short(), refusal),
             }
             Ok(())

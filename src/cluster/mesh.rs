@@ -53,7 +53,7 @@ use super::{
     seeds,
     seeds::{FIRST_PORT, InvalidSeed, Seed, Source},
     thread::PeerRuntime,
-    warden::{Licensed, Warden},
+    warden::Warden,
 };
 use crate::{
     base::{Tasks, clock, logging},
@@ -266,8 +266,6 @@ pub(crate) struct Mesh {
     announcement: Mutex<Announcement>,
     roster: watch::Receiver<Roster>,
     events: broadcast::Receiver<MemberEvent>,
-    /// The licence and the permit of this node, if it has a node limit.
-    limit: Option<Licensed>,
     cookie_keys: Vec<[u8; 32]>,
     security: &'static str,
     /// Keeps the backplane running, if there is one.
@@ -315,7 +313,6 @@ impl Mesh {
         hub.arrival().set_min_nodes(config.min_nodes, clock::now());
         seeds::start(seeds::system, sources, &scout);
         let plane = Mutex::new(plane.map(|plane| plane.start(scout.clone(), &runtime.handle)));
-        let limit = warden.as_ref().map(Warden::licensed);
         let local = Arc::new(LocalNode {
             hub: Arc::clone(&hub),
             tasks: tasks.clone(),
@@ -328,6 +325,7 @@ impl Mesh {
             protocol: announcement.protocol,
             gossip,
             questions: PeerQuestions::new(),
+            warden: warden.map(|warden| Arc::new(Mutex::new(warden))),
         });
         if let Some(files) = files {
             start_renewal(Arc::clone(&local), files);
@@ -339,11 +337,11 @@ impl Mesh {
         info!("Members [1]: peers reach this node at {addr}");
         let (shown, mut roster) = watch::channel(first);
         let (member_events, events) = broadcast::channel(MAX_WAITING_EVENTS);
-        let running = run::run(local.clone(), sighted, gossip_out, shown, member_events, warden);
+        let running = run::run(local.clone(), sighted, gossip_out, shown, member_events);
         tasks.spawn_essential("mesh", info_span!(parent: Span::current(), "mesh"), running);
         wait_for_a_peer(&mut roster).await;
         let announcement = Mutex::new(announcement);
-        Ok(Self { local, announcement, roster, events, limit, cookie_keys, security, plane })
+        Ok(Self { local, announcement, roster, events, cookie_keys, security, plane })
     }
 
     /// Returns the address at which peers reach this node.
@@ -399,9 +397,9 @@ impl Mesh {
         self.announcement.lock().clone()
     }
 
-    /// Returns the licence and the permit of this node. `None` if there is no node limit.
-    pub(crate) fn licensed(&self) -> Option<&Licensed> {
-        self.limit.as_ref()
+    /// Returns what enforces the node limit, if there is one.
+    pub(crate) fn warden(&self) -> Option<&Mutex<Warden>> {
+        self.local.warden.as_deref()
     }
 
     /// Changes what this node announces to all others.

@@ -1,34 +1,52 @@
 //! Enforces the licensed node limit. The warden exchanges claims with the other nodes, and decides whether
 //! this one may serve clients. The rule itself is in [`Licensing`].
 
+mod exclusions;
+mod notices;
+mod refusals;
+
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
+    num::NonZeroU32,
+    sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
 
 use tokio::sync::watch;
-use tracing::{info, warn};
 
+pub(super) use self::exclusions::Exclusions;
+#[cfg(feature = "control")]
+pub(crate) use self::notices::WARNING_KINDS;
+use self::{notices::Logged, refusals::Refusals};
 use crate::{
     base::clock,
     id::NodeId,
-    license::{Grant, License, Licenses, NotInForce, Terms},
-    proto::licensing::{Licensing, Papers, Standing},
+    license::{IfFull, InstallError, License, Licenses, NotInForce, Terms},
+    proto::{
+        MemberState,
+        licensing::{Activity, Allowance, Licensing, Papers, Standing, Status, Usage},
+    },
 };
 
 /// A node's permission to serve clients.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Permit {
-    /// The decision has not been made yet.
+    /// The node has not found its cluster, so it cannot decide.
+    Searching,
+    /// The decision will be made in a moment.
     Pending,
     /// The node may serve clients.
     Granted,
+    /// The node waits for a seat.
+    Standby(Denied),
+    /// The node has a seat by its own count, but peers have cut it off.
+    Excluded,
     /// The node may not serve clients, or may no longer do so.
     Denied(Denied),
 }
 
-/// Why a node may not serve clients.
+/// Why a node has no seat.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Denied {
     /// How many nodes may be active.
@@ -39,17 +57,16 @@ pub(crate) struct Denied {
     pub(crate) reason: Option<NotInForce>,
 }
 
-/// A node's permit and licence, now and after every change.
-#[derive(Clone, Debug)]
-pub(crate) struct Licensed {
-    /// The node's permission to serve clients.
-    pub(crate) permits: watch::Receiver<Permit>,
-    /// The licence in force.
-    pub(crate) license: watch::Receiver<Option<License>>,
+/// What the mesh knows of the cluster at one moment.
+#[derive(Debug, Default)]
+pub(super) struct Census {
+    /// The current members with their addresses, and the states that they have announced.
+    pub(super) members: BTreeMap<NodeId, (SocketAddr, Option<MemberState>)>,
+    /// True while this node looks for its cluster, or for `min_nodes`.
+    pub(super) is_searching: bool,
+    /// True if discovery names a peer that has not answered.
+    pub(super) lacks_named: bool,
 }
-
-/// How often the node warns of a licence that ends or has ended.
-const WARN_EVERY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The most nodes whose claims a starting node waits for at a time.
 const MAX_EXPECTED: usize = 256;
@@ -59,55 +76,100 @@ const EXPECTED_FOR: Duration = Duration::from_secs(4);
 
 /// Enforces the licensed node limit on one node.
 #[derive(Debug)]
-pub(super) struct Warden {
+pub(crate) struct Warden {
+    own: NodeId,
     rule: Licensing,
     licenses: Licenses,
+    if_full: IfFull,
+    /// The most seats that there have been while this node was active. Neither an expiry nor a smaller
+    /// licence stops a running node.
+    staying: NonZeroU32,
+    usage: Usage,
+    refusals: Refusals,
+    pub(super) exclusions: Exclusions,
     permit: watch::Sender<Permit>,
     license: watch::Sender<Option<License>>,
-    /// The last warning about the licence, and when it was logged.
-    warned: Option<(String, Instant)>,
+    /// The tokens that are worth keeping across a restart.
+    tokens: watch::Sender<Vec<Arc<str>>>,
+    logged: Logged,
+    is_searching: bool,
+    /// When discovery first named a peer that did not answer.
+    named_at: Option<Instant>,
     /// The licence claims and tokens that nodes with a node limit currently announce.
     heard: BTreeMap<NodeId, Papers>,
     /// The nodes that gossip has not told this one about while it starts, and when each was last seen.
     expected: BTreeMap<NodeId, Instant>,
-    /// The last licence claim and token of each current member, kept even if gossip briefly loses the member.
+    /// The last papers of each other member, kept even if gossip briefly loses the member.
     told: BTreeMap<NodeId, Papers>,
+    /// What each of those members does.
+    activities: BTreeMap<NodeId, Activity>,
     /// The current or last addresses of the nodes that matter to the limit.
     addrs: BTreeMap<NodeId, SocketAddr>,
     /// The excess nodes that should have left by now, with their last addresses. They get no links.
     refused: BTreeMap<NodeId, Option<SocketAddr>>,
-    /// The licence claim and token that this node has announced.
+    /// The papers that this node has announced.
     presented: Option<Papers>,
 }
 
 impl Warden {
     /// Returns the warden of node `own` of `cluster`, which starts now.
     pub(super) fn new(own: NodeId, terms: Terms, cluster: &str) -> Self {
-        let now = clock::now();
         let wall = clock::calendar();
-        let waits = terms.waits;
+        let if_full = terms.if_full;
         let licenses = Licenses::new(terms, cluster.to_owned(), wall);
-        let since = wall.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        let started = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
-        let rule = Licensing::new(own, licenses.allowance(wall), waits, started, now);
+        let (seats, _) = licenses.seats(wall);
+        let waits = if_full != IfFull::Fail;
+        let allowance = Allowance::new(seats, seats);
         Self {
-            rule,
+            own,
+            rule: Licensing::new(own, allowance, waits, millis(wall), clock::now()),
+            if_full,
+            staying: seats,
+            usage: Usage::default(),
+            refusals: Refusals::default(),
+            exclusions: Exclusions::default(),
             permit: watch::Sender::new(Permit::Pending),
             license: watch::Sender::new(licenses.in_force(wall).cloned()),
+            tokens: watch::Sender::default(),
             licenses,
-            warned: None,
+            logged: Logged::default(),
+            is_searching: false,
+            named_at: None,
             heard: BTreeMap::new(),
             expected: BTreeMap::new(),
             told: BTreeMap::new(),
+            activities: BTreeMap::new(),
             addrs: BTreeMap::new(),
             refused: BTreeMap::new(),
             presented: None,
         }
     }
 
-    /// Returns watch receivers for the node's permit and licence.
-    pub(super) fn licensed(&self) -> Licensed {
-        Licensed { permits: self.permit.subscribe(), license: self.license.subscribe() }
+    /// Installs a licence on this node. Gossip then takes it to the others.
+    pub(crate) fn install(&mut self, token: &[u8]) -> Result<License, InstallError> {
+        let wall = clock::calendar();
+        let license = self.licenses.install(token, wall)?;
+        self.publish_licenses(wall);
+        Ok(license)
+    }
+
+    /// Returns the node's permission to serve clients, now and after each change.
+    pub(crate) fn permits(&self) -> watch::Receiver<Permit> {
+        self.permit.subscribe()
+    }
+
+    /// Returns the licence in force, now and after each change.
+    pub(crate) fn license(&self) -> watch::Receiver<Option<License>> {
+        self.license.subscribe()
+    }
+
+    /// Returns the tokens that a store should keep, now and after each change.
+    pub(crate) fn tokens(&self) -> watch::Receiver<Vec<Arc<str>>> {
+        self.tokens.subscribe()
+    }
+
+    pub(crate) fn if_full(&self) -> IfFull {
+        self.if_full
     }
 
     pub(super) fn refuses(&self, node: NodeId) -> bool {
@@ -118,9 +180,21 @@ impl Warden {
         self.refused.values().any(|&at| at == Some(addr))
     }
 
+    /// Returns whether a peer may yet be refused, or has been.
+    pub(super) fn may_go(&self, peer: NodeId) -> bool {
+        let status = self.heard.get(&peer).and_then(|papers| papers.status);
+        status
+            .is_some_and(|status| matches!(status.activity, Activity::Deciding | Activity::Refused))
+    }
+
+    /// Returns the addresses that do not answer because of the licence, and until when that explains it.
+    pub(super) fn explained(&self) -> BTreeMap<SocketAddr, Instant> {
+        self.refusals.explained().chain(self.exclusions.explained()).collect()
+    }
+
     /// Notes a node that is there, so that this one does not start before it has heard that node's claim.
     pub(super) fn expect(&mut self, node: NodeId) {
-        if *self.permit.borrow() == Permit::Pending && self.expected.len() < MAX_EXPECTED {
+        if self.activity() == Activity::Deciding && self.expected.len() < MAX_EXPECTED {
             self.expected.insert(node, clock::now());
         }
     }
@@ -129,134 +203,229 @@ impl Warden {
     pub(super) fn stop_expecting(&mut self, is_over: impl Fn(NodeId) -> bool) {
         let now = clock::now();
         self.expected.retain(|&node, seen| !is_over(node) && now < *seen + EXPECTED_FOR);
-        self.rule.set_expecting(!self.expected.is_empty());
     }
 
-    /// Updates what the live members announce about licences.
-    pub(super) fn hear(&mut self, papers: BTreeMap<NodeId, Papers>) {
+    /// Updates what the members announce about licences, including those that have just left.
+    pub(super) fn hear(&mut self, mut papers: BTreeMap<NodeId, Papers>) {
+        papers.remove(&self.own);
+        for (&node, papers) in &papers {
+            let is_refused =
+                papers.status.is_some_and(|status| status.activity == Activity::Refused);
+            if let Some(&addr) = self.addrs.get(&node).filter(|_| is_refused) {
+                self.refusals.note(node, addr, millis(clock::calendar()), clock::now());
+            }
+        }
         self.told.extend(papers.clone()); // Gossip may lose a member again before the next step.
         self.heard = papers;
     }
 
-    /// Applies the node limit to the current members, `there`. For any other node, `has_left` returns whether
+    /// Applies the node limit to the current members. For any other node, `has_left` returns whether
     /// it is certainly gone. Returns the newly refused nodes.
     pub(super) fn handle_members(
         &mut self,
-        there: &BTreeMap<NodeId, SocketAddr>,
+        census: &Census,
         has_left: impl Fn(NodeId) -> bool,
     ) -> Vec<NodeId> {
         let now = clock::now();
         let wall = clock::calendar();
+        let there = &census.members;
         self.told.extend(self.heard.iter().map(|(&node, papers)| (node, papers.clone())));
-        self.told.retain(|node, _| there.contains_key(node));
-        let told = &self.told;
-        self.addrs.extend(there.iter().filter(|(node, _)| told.contains_key(node)));
-        let addrs = &self.addrs;
-        // A node is gone for good if another one has its address.
-        let is_replaced = |node: NodeId| {
-            let at = addrs.get(&node);
-            there.iter().any(|(&other, addr)| other != node && Some(addr) == at)
-        };
-        let is_gone = |node| has_left(node) || is_replaced(node);
-        let tokens = told.values().filter_map(|papers| papers.token.clone()).collect();
+        let tokens = self.told.values().flat_map(Papers::tokens).cloned().collect();
         self.licenses.handle_shown(&tokens, wall);
-        let claims = told.iter().map(|(&node, papers)| (node, papers.claim.clone())).collect();
-        self.rule.handle_members(&claims, is_gone, now);
-        self.rule.set_allowance(self.licenses.allowance(wall));
+        self.publish_licenses(wall);
+        self.told.retain(|node, _| there.contains_key(node));
+        self.addrs.extend(there.iter().map(|(&node, &(addr, _))| (node, addr)));
+        let activity = |(&node, papers)| (node, activity_of(papers, there[&node].1));
+        self.activities = self.told.iter().map(activity).collect();
+        self.tell_rule(census, has_left, now);
+        self.wait_for_cluster(census, now);
+        self.set_allowance(wall);
         self.rule.handle_timeout(now);
-        self.publish(wall);
-        self.warn(now, wall);
+        self.count(now, wall);
         let refused = self.rule.refused(now).into_iter();
         let refused = refused.map(|node| (node, self.addrs.get(&node).copied())).collect();
         let before = std::mem::replace(&mut self.refused, refused);
-        self.addrs.retain(|&node, _| there.contains_key(&node) || self.rule.knows(node));
+        self.addrs.retain(|&node, _| {
+            there.contains_key(&node) || self.rule.knows(node) || self.heard.contains_key(&node)
+        });
         self.refused.keys().filter(|node| !before.contains_key(node)).copied().collect()
     }
 
     /// Returns what this node has to announce, if that has changed.
     pub(super) fn poll_papers(&mut self) -> Option<Papers> {
-        let papers = Papers::new(self.rule.claim().clone(), self.licenses.token(clock::calendar()));
+        let wall = clock::calendar();
+        let (token, mut later) = self.licenses.tokens(wall);
+        later.truncate(Papers::MAX_LATER);
+        let (_, spare) = self.licenses.seats(wall);
+        let limit = self.staying.get().saturating_add(spare);
+        let mut papers = Papers::new(self.rule.claim().clone(), token);
+        papers.later = later;
+        papers.status = Some(Status::new(self.activity(), limit, self.usage.peak()));
         let is_news = self.presented.as_ref() != Some(&papers);
         is_news.then(|| self.presented.insert(papers).clone())
     }
 
-    /// Updates the permit and the licence that others watch.
-    fn publish(&self, wall: SystemTime) {
-        let permit = self.decide(wall);
-        if *self.permit.borrow() != permit {
-            self.log(&permit, wall);
+    /// Updates the permit, and logs what has changed. Call it once the papers are announced, because a refused
+    /// node then leaves.
+    pub(super) fn publish(&mut self) {
+        let permit = self.decide().filter(|permit| *permit != *self.permit.borrow());
+        if let Some(permit) = permit {
+            self.log_permit(&permit);
             self.permit.send_replace(permit);
         }
+        self.log_warnings();
+    }
+
+    /// Gives the rule the claims of the other members. A node that drains has no seat, whatever it claims.
+    fn tell_rule(&mut self, census: &Census, has_left: impl Fn(NodeId) -> bool, now: Instant) {
+        let drains =
+            |node| matches!(census.members.get(node), Some((_, Some(MemberState::Draining))));
+        if drains(&self.own) {
+            self.rule.release();
+        }
+        let claims = self.told.iter().map(|(node, papers)| {
+            let claim =
+                if drains(node) { papers.claim.without_place() } else { papers.claim.clone() };
+            (*node, claim)
+        });
+        // A node is gone for good if another one has its address.
+        let is_replaced = |node: NodeId| {
+            let at = self.addrs.get(&node);
+            census.members.iter().any(|(&other, (addr, _))| other != node && Some(addr) == at)
+        };
+        self.rule.handle_members(
+            &claims.collect(),
+            |node| has_left(node) || is_replaced(node),
+            now,
+        );
+        for (&node, papers) in &self.told {
+            self.rule.handle_limit(node, limit_of(papers));
+        }
+    }
+
+    /// Puts the decision off while this node may not know all nodes that want a seat.
+    fn wait_for_cluster(&mut self, census: &Census, now: Instant) {
+        // A node that serves knows the whole cluster, so a silent address is then probably that of a dead node.
+        let is_forming = census.lacks_named && self.serving_peers().next().is_none();
+        let awaits_named = is_forming && now < *self.named_at.get_or_insert(now) + EXPECTED_FOR;
+        self.rule.set_expecting(awaits_named || !self.expected.is_empty());
+        self.rule.set_searching(census.is_searching);
+        self.is_searching = census.is_searching;
+    }
+
+    fn set_allowance(&mut self, wall: SystemTime) {
+        let (seats, spare) = self.licenses.seats(wall);
+        let is_active = self.rule.standing() == Standing::Active;
+        self.staying = if is_active { self.staying.max(seats) } else { seats };
+        // Nodes of earlier versions know no spare seats, and would cut this one off.
+        let is_known = self.serving_peers().all(|node| self.told[&node].status.is_some());
+        let spare = if is_known { spare } else { 0 };
+        self.rule.set_allowance(Allowance::new(seats, self.staying).with_spare(spare));
+    }
+
+    /// Counts the seats in use.
+    fn count(&mut self, now: Instant, wall: SystemTime) {
+        let (seats, spare) = self.licenses.seats(wall);
+        let used = self.serving_peers().count() + usize::from(self.activity() == Activity::Serving);
+        let used = u32::try_from(used).unwrap_or(u32::MAX);
+        self.usage.observe(used, Allowance::new(seats, seats).with_spare(spare), now);
+        let (token, _) = self.licenses.tokens(wall);
+        let alike = self.told.values().filter(|papers| papers.token == token);
+        for status in alike.filter_map(|papers| papers.status) {
+            self.usage.handle_peak(status.peak);
+        }
+    }
+
+    /// Updates the licence in force, and the tokens for the store.
+    fn publish_licenses(&mut self, wall: SystemTime) {
         let in_force = self.licenses.in_force(wall);
         if self.license.borrow().as_ref() != in_force {
+            if in_force.is_some() {
+                self.usage.reset_peak();
+            }
             self.license.send_replace(in_force.cloned());
         }
+        self.logged.log_licenses(&self.licenses, wall);
+        let (token, later) = self.licenses.tokens(wall);
+        let tokens: Vec<_> = token.into_iter().chain(later).collect();
+        if *self.tokens.borrow() != tokens {
+            self.tokens.send_replace(tokens);
+        }
     }
 
-    fn decide(&self, wall: SystemTime) -> Permit {
-        let allowance = self.licenses.allowance(wall);
-        match self.rule.standing() {
+    /// Returns the node's permit. `None` if the last one stays.
+    fn decide(&self) -> Option<Permit> {
+        let wall = clock::calendar();
+        let max = self.licenses.seats(wall).0.get();
+        let denied = |active| Denied { max, active, reason: self.licenses.not_in_force(wall) };
+        Some(match self.rule.standing() {
+            Standing::Active if self.exclusions.any(clock::now()) => Permit::Excluded,
             Standing::Active => Permit::Granted,
-            Standing::Refused { active } => Permit::Denied(Denied {
-                max: allowance.joining.get(),
-                active,
-                reason: self.licenses.not_in_force(wall),
-            }),
-            Standing::Exceeded { active } => {
-                Permit::Denied(Denied { max: allowance.staying.get(), active, reason: None })
+            Standing::Standby { active } => Permit::Standby(denied(active)),
+            Standing::Refused { active } | Standing::Exceeded { active } => {
+                Permit::Denied(denied(active))
             }
+            Standing::Released => return None,
+            _ if self.is_searching => Permit::Searching,
             _ => Permit::Pending,
+        })
+    }
+
+    fn activity(&self) -> Activity {
+        match self.rule.standing() {
+            Standing::Active => Activity::Serving,
+            Standing::Standby { .. } => Activity::Waiting,
+            Standing::Refused { .. } | Standing::Exceeded { .. } => Activity::Refused,
+            Standing::Released => Activity::Leaving,
+            _ => Activity::Deciding,
         }
     }
 
-    fn log(&self, permit: &Permit, wall: SystemTime) {
-        if *permit == Permit::Granted && !self.expected.is_empty() {
-            let nodes: Vec<_> = self.expected.keys().map(|node| node.short().to_string()).collect();
-            warn!(
-                "waited in vain for the nodes {}; check that they can reach the cluster port of this node",
-                nodes.join(", ")
-            );
-        }
-        let license = self.licenses.in_force(wall).map(License::grant);
-        match (permit, license) {
-            (Permit::Granted, Some(Grant { max_nodes, customer, .. })) => {
-                info!("licence state: active ({max_nodes} nodes, {customer})");
-            }
-            (Permit::Granted, None) => info!("licence state: active without a licence"),
-            (Permit::Pending, _) => info!("licence state: waiting for a free node slot"),
-            (Permit::Denied(Denied { max, active, .. }), _) => {
-                info!("licence state: refused ({active} nodes are active, {max} may be)");
-            }
-        }
+    fn serving_peers(&self) -> impl Iterator<Item = NodeId> {
+        self.peers_that(Activity::Serving)
     }
 
-    fn warn(&mut self, now: Instant, wall: SystemTime) {
-        let Some(concern) = self.licenses.concern(wall) else { return };
-        let is_old =
-            |(before, at): &(String, Instant)| *before == concern && now < *at + WARN_EVERY;
-        if !self.warned.as_ref().is_some_and(is_old) {
-            warn!("{concern}");
-            self.warned = Some((concern, now));
-        }
+    fn peers_that(&self, activity: Activity) -> impl Iterator<Item = NodeId> {
+        self.activities.iter().filter(move |(_, does)| **does == activity).map(|(&node, _)| node)
     }
+}
+
+/// Returns what a peer does. For a node of an earlier version, its state and its claim show that.
+fn activity_of(papers: &Papers, state: Option<MemberState>) -> Activity {
+    match (papers.status, state) {
+        (_, Some(MemberState::Draining)) => Activity::Leaving,
+        (Some(status), _) => status.activity,
+        (None, Some(MemberState::Active)) => Activity::Serving,
+        (None, _) if papers.claim.has_place() => Activity::Deciding,
+        (None, _) => Activity::Waiting,
+    }
+}
+
+/// Returns the limit that a peer keeps to. For a node of an earlier version, its licence shows that.
+fn limit_of(papers: &Papers) -> u32 {
+    let of_license = || Some(License::inspect(&**papers.token.as_ref()?).ok()?.max_nodes.get());
+    papers.status.map(|status| status.limit).or_else(of_license).unwrap_or(0)
+}
+
+/// Returns the milliseconds since 1970.
+fn millis(time: SystemTime) -> u64 {
+    let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Returns after how many whole seconds a node starts that sees another one for `seen_for` seconds, and hears
-    /// of it after `heard_after` seconds.
-    async fn seconds_to_start(seen_for: u64, heard_after: u64) -> u64 {
-        let unlicensed = 1.try_into().ok();
-        let terms = Terms { license: None, vendors: Vec::new(), unlicensed, waits: false };
+    /// Returns after how many whole seconds a node starts. Before each step, `prepare` gets the second.
+    async fn seconds_to_start(prepare: impl Fn(&mut Warden, &mut Census, u64)) -> u64 {
+        let terms = Terms { unlicensed: Some(NonZeroU32::MIN), ..Terms::default() };
         let mut warden = Warden::new(NodeId::from_bits(1), terms, "chat");
         for second in 0..60 {
-            if second < seen_for {
-                warden.expect(NodeId::from_bits(2));
-            }
-            warden.stop_expecting(|_| second >= heard_after);
-            warden.handle_members(&BTreeMap::new(), |_| false);
+            let mut census = Census::default();
+            prepare(&mut warden, &mut census, second);
+            warden.handle_members(&census, |_| false);
+            warden.publish();
             if *warden.permit.borrow() == Permit::Granted {
                 return second;
             }
@@ -267,9 +436,27 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_start_waits_for_a_node_only_while_that_is_seen_and_unheard() {
-        assert_eq!(seconds_to_start(0, 99).await, 2, "alone");
-        assert_eq!(seconds_to_start(99, 7).await, 8, "slow gossip");
-        assert_eq!(seconds_to_start(1, 99).await, 5, "the other node has left");
-        assert_eq!(seconds_to_start(99, 99).await, 16, "the other node never answers");
+        let seeing = async |seen_for, heard_after| {
+            let prepare = |warden: &mut Warden, _: &mut Census, second| {
+                if second < seen_for {
+                    warden.expect(NodeId::from_bits(2));
+                }
+                warden.stop_expecting(|_| second >= heard_after);
+            };
+            seconds_to_start(prepare).await
+        };
+        assert_eq!(seeing(0, 99).await, 2, "alone");
+        assert_eq!(seeing(99, 7).await, 8, "slow gossip");
+        assert_eq!(seeing(1, 99).await, 5, "the other node has left");
+        assert_eq!(seeing(99, 99).await, 16, "the other node never answers");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_start_waits_for_its_cluster_and_a_while_for_named_peers() {
+        assert_eq!(
+            seconds_to_start(|_, census, second| census.is_searching = second < 40).await,
+            41
+        );
+        assert_eq!(seconds_to_start(|_, census, _| census.lacks_named = true).await, 5);
     }
 }

@@ -10,7 +10,7 @@ use super::variables::{Variables, invalid};
 use crate::{
     app::handler::with_causes,
     cluster::{Discovery, MeshConfig, Security, backplane::BackplaneError, seeds::Seed},
-    license::{License, Terms},
+    license::{IfFull, License, Terms},
     node::{Builder, Node, StartError},
     proto::InvalidAnnouncement,
     server::{AllowedOrigin, Hosts},
@@ -167,6 +167,9 @@ fn apply_license(variables: &Variables, terms: &mut Terms) -> Result<(), StartEr
     if license.is_some() {
         terms.license = license;
     }
+    if let Some(waits) = variables.flag("STANDBY")? {
+        terms.if_full = if waits { IfFull::Wait } else { IfFull::Fail };
+    }
     Ok(())
 }
 
@@ -187,7 +190,11 @@ fn is_of_another_machine(seed: &str) -> bool {
     ip.is_some_and(|ip| !ip.is_loopback() && UdpSocket::bind((ip, 0)).is_err())
 }
 
-async fn start(builder: Builder, variables: Variables) -> Result<Node, StartError> {
+async fn start(mut builder: Builder, variables: Variables) -> Result<Node, StartError> {
+    // A start that blocks would keep the probes and the console silent.
+    if builder.mesh.licensing.if_full == IfFull::Block {
+        builder.mesh.licensing.if_full = IfFull::Wait;
+    }
     // First, so that most mistakes are found before the node joins its cluster.
     #[cfg(feature = "control")]
     let console = super::console::Console::prepare(&variables)?;

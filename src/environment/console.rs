@@ -42,11 +42,7 @@ impl Console {
                 "EXOSPHERE_HTTP has this port: choose another one, such as 7080",
             ));
         }
-        let is_behind_proxy = match variables.text("CONTROL_BEHIND_PROXY") {
-            None | Some("false") => false,
-            Some("true") => true,
-            Some(_) => return Err(invalid("CONTROL_BEHIND_PROXY", "expected true or false")),
-        };
+        let is_behind_proxy = variables.flag("CONTROL_BEHIND_PROXY")?.unwrap_or(false);
         let mut control = with_tokens(variables)?.behind_proxy(is_behind_proxy);
         for host in variables.hosts("CONTROL_HOSTS")? {
             control = control.allow_host(host);

@@ -34,6 +34,7 @@ const NAMES: &[&str] = &[
     "STORE",
     "LICENSE",
     "LICENSE_FILE",
+    "STANDBY",
     "CONTROL",
     "CONTROL_TOKEN",
     "CONTROL_TOKEN_FILE",
@@ -128,6 +129,11 @@ impl Variables {
     pub(super) fn text(&self, name: &str) -> Option<&str> {
         debug_assert!(NAMES.contains(&name), "{name} is not in the table");
         self.0.get(name).map(String::as_str)
+    }
+
+    pub(super) fn flag(&self, name: &str) -> Result<Option<bool>, StartError> {
+        let flag = self.text(name).map(str::parse).transpose();
+        flag.map_err(|_| invalid(name, "expected true or false"))
     }
 
     pub(super) fn address(&self, name: &str) -> Result<Option<SocketAddr>, StartError> {

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use super::{Links, Reach};
 
@@ -26,6 +26,8 @@ pub(crate) struct Arrival {
     /// How many peers the node must have at one time. Zero once it has had them.
     wanted_peers: AtomicUsize,
     reach: Mutex<Reach>,
+    /// Why the node has no licensed seat, if it has none. Unlike the rest, this can come back.
+    lacking_seat: RwLock<Option<String>>,
 }
 
 #[derive(Debug)]
@@ -84,10 +86,26 @@ impl Arrival {
         if links.count > 0 {
             *self.search.lock() = None;
         }
-        if links.count >= self.wanted_peers.load(Ordering::Relaxed) {
+        if links.count - links.may_go >= self.wanted_peers.load(Ordering::Relaxed) {
             self.wanted_peers.store(0, Ordering::Relaxed);
         }
         self.reach().handle_links(links, now);
+    }
+
+    pub(crate) fn set_lacking_seat(&self, why: Option<String>) {
+        *self.lacking_seat.write() = why;
+    }
+
+    /// Returns why the node has no licensed seat, if it has none.
+    pub(crate) fn lacking_seat(&self) -> Option<String> {
+        self.lacking_seat.read().clone()
+    }
+
+    /// Returns whether the node has yet to meet its cluster, or as many nodes as that must have.
+    pub(crate) fn is_searching(&self, now: Instant) -> bool {
+        self.update(now, |_| ());
+        let is_unmet = self.search.lock().is_some();
+        is_unmet || self.reach().linked() < self.wanted_peers.load(Ordering::Relaxed)
     }
 
     pub(crate) fn reach(&self) -> MutexGuard<'_, Reach> {

@@ -213,10 +213,11 @@ impl Hub {
         Some(why.to_owned())
     }
 
-    /// Returns what this node waits for before it is first ready.
+    /// Returns what this node waits for before it is first ready, or since it has lost its licensed seat.
     pub(crate) fn why_starting(&self) -> Option<String> {
         let obstacle = self.arrival().obstacle(clock::now());
-        obstacle.map(str::to_owned).or_else(|| Some(self.behind()?.to_string()))
+        let why = obstacle.map(str::to_owned).or_else(|| Some(self.behind()?.to_string()));
+        why.or_else(|| self.arrival().lacking_seat())
     }
 
     /// Returns whether this node has found its cluster.
@@ -254,13 +255,13 @@ impl Hub {
     /// Dropping the future changes nothing.
     pub(crate) async fn until_ready(&self, patience: Duration) -> Option<String> {
         if self.has_caught_up() {
-            return None;
+            return self.arrival().lacking_seat();
         }
         // Boxed, because each request has this future.
         Box::pin(async {
             self.until_phase(|phase| phase != Phase::Searching).await;
             let ready = timeout(patience, self.until_phase(|phase| phase == Phase::Ready)).await;
-            ready.err().and_then(|_| self.why_starting())
+            if ready.is_ok() { self.arrival().lacking_seat() } else { self.why_starting() }
         })
         .await
     }

@@ -38,10 +38,14 @@ pub(crate) struct Reach {
 pub(crate) struct Links {
     /// How many peers have a link.
     pub(crate) count: usize,
+    /// How many of those may still leave for want of a licensed seat.
+    pub(crate) may_go: usize,
     /// The other members, with the addresses that they advertise.
     pub(crate) members: BTreeMap<NodeId, SocketAddr>,
     /// The addresses from which the linked peers have answered.
     pub(crate) answered: BTreeMap<SocketAddr, NodeId>,
+    /// The addresses whose silence has a known cause with a warning of its own, and until when.
+    pub(crate) explained: BTreeMap<SocketAddr, Instant>,
 }
 
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -95,6 +99,16 @@ impl Reach {
         addrs.copied().collect()
     }
 
+    /// Returns how many peers have a link.
+    pub(crate) fn linked(&self) -> usize {
+        self.links.count
+    }
+
+    /// Returns whether discovery names a peer that does not answer.
+    pub(crate) fn lacks_named(&self) -> bool {
+        self.missing.keys().any(|missing| matches!(missing, Missing::Named(_)))
+    }
+
     /// Returns whether a further lookup may find a node that is missing.
     pub(crate) fn lacks_nodes(&self) -> bool {
         self.missing.keys().any(|missing| !matches!(missing, Missing::Advertised(..)))
@@ -107,8 +121,13 @@ impl Reach {
         const ABOUT_ADDRESSES: &str = "open its UDP port, or give it an address that all nodes reach, with \
             `EXOSPHERE_ADVERTISE` or `Builder::advertise`";
         let [mut alone, mut peers, mut address] = [const { Vec::new() }; 3];
+        let is_explained =
+            |addr: &SocketAddr| self.links.explained.get(addr).is_some_and(|until| now < *until);
+        let is_cut_off = is_cut_off && !self.links.explained.keys().any(is_explained);
         for (missing, _) in self.missing.iter().filter(|(_, from)| **from <= now) {
             match missing {
+                Missing::Named(addrs) if addrs.iter().any(is_explained) => {}
+                Missing::Advertised(_, addr) if is_explained(addr) => {}
                 Missing::Nodes => {
                     let nodes = self.links.count + 1;
                     alone.push(format!(
@@ -181,6 +200,7 @@ mod tests {
             count: 1,
             members: [(node, at(advertised))].into(),
             answered: [(at(answered), node)].into(),
+            ..Links::default()
         }
     }
 

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{Day, InvalidLicense, License, PublicKey};
+use crate::base::clock;
 
 /// The contents of a licence: what it allows, and to which customer.
 ///
@@ -41,18 +42,29 @@ pub struct Grant {
     /// The only cluster that it is for. `None` means any cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<String>,
+    /// When it was issued, in milliseconds since 1970. Of the licences in force, the one that was issued last
+    /// applies. [`Grant::new`] sets the current time, so begin each renewal with that function.
+    ///
+    /// Licences of earlier versions have none. They apply only if no other is in force.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub issued_ms: Option<u64>,
+    /// How many further nodes may be active for ten minutes at a time, so that a deploy can start a new node before it
+    /// stops an old one. Defaults to 0.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub spare_nodes: u32,
 }
 
 impl Grant {
     /// For how many days after the end nodes can still start by default.
     pub const GRACE_DAYS: u16 = 14;
 
-    /// Returns a grant of `max_nodes` nodes for a customer, forever and in any cluster.
+    /// Returns a grant of `max_nodes` nodes for a customer, forever and in any cluster. It is issued now.
     ///
     /// # Errors
     ///
     /// Returns [`InvalidLicense::NoNodes`] if `max_nodes` is 0.
     pub fn new(customer: impl Into<String>, max_nodes: u32) -> Result<Self, InvalidLicense> {
+        let since = clock::calendar().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         Ok(Self {
             id: Uuid::new_v4().to_string(),
             customer: customer.into(),
@@ -62,6 +74,8 @@ impl Grant {
             grace_days: Self::GRACE_DAYS,
             features: Vec::new(),
             cluster: None,
+            issued_ms: u64::try_from(since.as_millis()).ok(),
+            spare_nodes: 0,
         })
     }
 
@@ -81,6 +95,21 @@ impl Grant {
     /// Returns whether it allows the feature of this name.
     pub fn has_feature(&self, name: &str) -> bool {
         self.features.iter().any(|feature| feature == name)
+    }
+
+    /// Returns when it becomes valid.
+    pub(super) fn start(&self) -> SystemTime {
+        time(self.first_second().min(LAST_SECOND))
+    }
+
+    /// Returns when it stops being valid, if it ever does.
+    pub(super) fn valid_until(&self) -> Option<SystemTime> {
+        self.end_second().filter(|end| *end <= LAST_SECOND).map(time)
+    }
+
+    /// Returns when its days of grace are over, if they ever are.
+    pub(super) fn in_force_until(&self) -> Option<SystemTime> {
+        Some(self.valid_until()? + DAY * u32::from(self.grace_days))
     }
 
     /// Returns the first second in which it is valid: when its first day begins in the first time zone.
@@ -151,6 +180,17 @@ pub(super) const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 const FIRST_ZONE: Duration = Duration::from_secs(14 * 60 * 60);
 const LAST_ZONE: Duration = Duration::from_secs(12 * 60 * 60);
 
+/// The end of the year 9999. Not every system can represent much later times.
+const LAST_SECOND: u64 = 253_402_300_799;
+
+fn time(seconds: u64) -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_secs(seconds)
+}
+
+fn is_zero(number: &u32) -> bool {
+    *number == 0
+}
+
 /// Returns the seconds since 1970, or 0 for an earlier time.
 fn seconds(time: SystemTime) -> u64 {
     time.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs())
@@ -165,8 +205,20 @@ pub(crate) struct Terms {
     pub(crate) vendors: Vec<PublicKey>,
     /// How many nodes may be active without a licence. With neither this nor a licence, any number may be.
     pub(crate) unlicensed: Option<NonZeroU32>,
-    /// True if the node waits on standby, instead of failing to start, when the node limit is reached.
-    pub(crate) waits: bool,
+    pub(crate) if_full: IfFull,
+    /// The tokens that its store has kept.
+    pub(crate) stored: Vec<String>,
+}
+
+/// What a starting node does if no seat is free.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(crate) enum IfFull {
+    #[default]
+    Fail,
+    /// It runs without clients until a seat is free.
+    Wait,
+    /// It waits too, and its start returns only then.
+    Block,
 }
 
 impl Terms {

@@ -4,6 +4,7 @@ mod address;
 mod authentication;
 mod authorization;
 mod cookies;
+mod licensing;
 mod settings;
 mod state;
 mod swappable;
@@ -11,7 +12,6 @@ mod swappable;
 use std::{
     fmt,
     net::SocketAddr,
-    num::NonZeroU32,
     path::PathBuf,
     sync::{Arc, OnceLock},
 };
@@ -19,7 +19,7 @@ use std::{
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
-use tracing::{Instrument, info, info_span};
+use tracing::{Instrument, Span, info, info_span};
 
 pub use address::IntoAddress;
 pub(super) use settings::ShownSettings;
@@ -40,7 +40,6 @@ use crate::{
     base::{Tasks, clock, logging},
     cluster::{Mesh, MeshConfig, NodeKey, Security},
     hub::{Application, Gate, Hub, Named, connection::Transport},
-    license::{License, PublicKey},
     proto,
     proto::{Durability, FlightLimits, PublicUrls, SlowConsumers},
     server::{Admission, Server, Slots},
@@ -345,50 +344,6 @@ impl Builder {
         self
     }
 
-    /// Sets the licence of this cluster, which limits the number of active nodes. Defaults to none.
-    ///
-    /// The best licence of any node applies to all nodes that trust its vendor. The best is the valid one that allows
-    /// the most nodes: licences are not added up. Peers disconnect a node that ignores the limit.
-    ///
-    /// When a licence has ended, including its days of grace, running nodes go on. New nodes start only
-    /// within `max_unlicensed_nodes`, or as the first of a cluster. Nodes warn in their logs from 30 days
-    /// before the licence ends.
-    ///
-    /// During a partition, each side frees the other side's slots after a minute. Once it has healed, there may be
-    /// more active nodes than the licence allows. The same can happen on a slow network, if two nodes compete for the
-    /// last slot. The node that came last then leaves after 30 s: see [`Node::ended`](crate::Node::ended). With a
-    /// licence, a node takes two or three seconds longer to start, and up to 15 s if it sees nodes that do not
-    /// answer.
-    pub fn license(mut self, license: License) -> Self {
-        self.mesh.licensing.license = Some(license);
-        self
-    }
-
-    /// Sets how many nodes may be active in a cluster in which no node has a licence of one of `vendors`.
-    /// The application contains the public keys of these vendors. One node may always be active. Defaults
-    /// to any number: a node with neither this setting nor a [`license`](Self::license) has no limit, and
-    /// other nodes do not count it.
-    pub fn max_unlicensed_nodes(
-        mut self,
-        nodes: u32,
-        vendors: impl IntoIterator<Item = PublicKey>,
-    ) -> Self {
-        self.mesh.licensing.unlicensed = Some(NonZeroU32::new(nodes).unwrap_or(NonZeroU32::MIN));
-        self.mesh.licensing.vendors.extend(vendors);
-        self
-    }
-
-    /// Sets whether a node waits for a free licence slot if the licence does not allow it to be active, instead of
-    /// failing to start. [`start`](Self::start) then returns only once a slot is free. Defaults to false.
-    ///
-    /// A waiting node is a member that keeps a copy of everything and has no clients. A slot becomes free at once
-    /// when a node leaves, and after a minute when a node dies. Without waiting nodes, the cluster is lost when
-    /// its active nodes die. With them, it goes on.
-    pub fn standby(mut self, waits: bool) -> Self {
-        self.mesh.licensing.waits = waits;
-        self
-    }
-
     /// Sets the network that carries the node's datagrams, instead of the system's.
     #[cfg(feature = "sim")]
     #[doc(hidden)]
@@ -408,8 +363,8 @@ impl Builder {
 
     /// Starts the node: binds its socket, and looks for its peers.
     ///
-    /// Returns once the node is usable and has had a moment to find a peer: after a second at most, or three with a
-    /// [`license`](Self::license) (15 if some nodes are silent). A node on [`standby`](Self::standby) waits for a slot.
+    /// Returns once the node is usable and has had a moment to find a peer: after a second at most, or a few with a
+    /// [`license`](Self::license) (20 if some nodes are silent).
     /// A node that has peers then waits until it has caught up with them, for two more seconds at most.
     /// [`Node::service`] says when `/healthz` reports the node as ready.
     ///
@@ -455,10 +410,7 @@ impl Builder {
         let hub = Arc::new(hub.with_gate(self.gate));
         hub.filters().set(self.filters);
         swappable::prepare_core(&hub, self.retention, &self.mesh);
-        let store = match self.store {
-            Some(path) => Some(LoadedStore::open(path, &self.mesh.cluster, &hub, &span).await?),
-            None => None,
-        };
+        let store = open_store(self.store.clone(), &mut self.mesh, &hub, &span).await?;
         let mesh = start_mesh(self.mesh, key, &hub).instrument(span.clone()).await?;
         if let Some(store) = store {
             store.begin(&hub, &span)?;
@@ -500,6 +452,9 @@ impl Builder {
         let node = Node { inner: Arc::new(inner) };
         node.answer_peers();
         node.set_limits(self.limits)?;
+        if let Some(path) = self.store {
+            node.keep_licenses(path, span.clone());
+        }
         tokio::select! {
             biased;
             begun = begin(&node) => begun?,
@@ -516,6 +471,19 @@ impl fmt::Debug for Builder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Builder").field("mesh", &self.mesh).finish_non_exhaustive()
     }
+}
+
+/// Loads the store at `path`, if there is one, and gives the mesh the licences that it has kept.
+async fn open_store(
+    path: Option<PathBuf>,
+    mesh: &mut MeshConfig,
+    hub: &Arc<Hub>,
+    span: &Span,
+) -> Result<Option<LoadedStore>, StartError> {
+    let Some(path) = path else { return Ok(None) };
+    let mut store = LoadedStore::open(path, &mesh.cluster, hub, span).await?;
+    mesh.licensing.stored = std::mem::take(&mut store.licenses);
+    Ok(Some(store))
 }
 
 /// Starts the mesh, and gives the gate the secret for the keys of users.

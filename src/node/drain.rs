@@ -55,6 +55,9 @@ impl Node {
     /// `Pace::Grace`, it waits until five sixths of the grace period have passed. It waits as long, and at least 10 s, for
     /// the pushes that its handlers are running, and for silent peers if none of them has all its messages.
     ///
+    /// Under a licence, the node hands its seat on at once. If no other node serves, it waits as long for one that
+    /// [waits for a seat](crate::Builder::wait_for_seat), before it moves its clients.
+    ///
     /// Without another node, the clients have nowhere to go, and what is not [stored](crate::Builder::store) is lost
     /// with this node. If its peers stay silent, [`ended`](Self::ended) reports that loss.
     ///
@@ -115,13 +118,14 @@ impl Node {
         slots.leave();
         #[cfg(feature = "grpc")]
         self.inner.grpc.set_serving(false).await;
+        let began = clock::now();
+        self.await_successor(time_for_streams(pace)).await;
         if roster.borrow().members().len() == 1 {
             warn!(
                 "this is the cluster's only node: its clients have nowhere to go after the drain"
             );
         }
         let clients = hub.attachments();
-        let began = clock::now();
         let total = clients.len();
         info!(
             clients = total,

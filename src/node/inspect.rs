@@ -15,12 +15,12 @@ use crate::{
     base::clock,
     hub::{FilterInfo, connection::Transport},
     id::{NodeId, SessionId},
-    license::License,
     proto,
     proto::{Core, Member, wire::MAX_MESSAGE_BYTES},
     report::{
-        AccountingReport, ClusterReport, FilterReport, JournalReport, LicenseReport, LimitsReport,
-        MemberReport, NodeReport, RouteReport, ServerReport, UsageReport, WebSocketReport,
+        AccountingReport, ClusterReport, FilterReport, JournalReport, LicenseReport,
+        LicensingReport, LimitsReport, MemberReport, NodeReport, RouteReport, ServerReport,
+        UsageReport, WarningReport, WebSocketReport,
     },
     store::StoreState,
 };
@@ -45,8 +45,9 @@ impl Node {
     pub fn report(&self) -> NodeReport {
         let own_limits = self.limits();
         let refusals = self.inner.hub.gate().refusals();
+        let licensing = self.licensing();
         let mut report = NodeReport {
-            member: self.this_member(),
+            member: with_standby(self.this_member(), licensing.as_ref()),
             cluster: self.inner.mesh.cluster().to_owned(),
             server: self.server_report(),
             routes: self.routes().into_iter().map(route).collect(),
@@ -57,11 +58,12 @@ impl Node {
             links: self.inner.mesh.links(),
             statistics: self.statistics_report(),
             log_filter: self.log_filter(),
-            warnings: warnings::current(&self.inner.hub),
+            warnings: self.warnings(),
             refusals: refusals.counts(),
             recent_refusals: refusals.recent(self.id(), MAX_REFUSALS, |_| true),
             store: self.store_state().map(|state| store(&state)),
-            license: self.license().as_ref().map(license),
+            license: in_force(licensing.as_ref()),
+            licensing,
             security: self.inner.mesh.security().to_owned(),
             websocket: WebSocketReport {
                 max_message_bytes: MAX_MESSAGE_BYTES,
@@ -105,10 +107,11 @@ impl Node {
     ///
     /// Dropping the future changes nothing.
     pub async fn cluster_report(&self) -> ClusterReport {
+        let licensing = self.licensing();
         let mut cluster = ClusterReport {
             name: self.inner.mesh.cluster().to_owned(),
             at_ms: now_ms(),
-            license: self.license().as_ref().map(license),
+            license: in_force(licensing.as_ref()),
             ..ClusterReport::default()
         };
         self.inner.hub.with(|core, _| {
@@ -131,7 +134,22 @@ impl Node {
                 }
             }
         }
-        cluster
+        let nodes = cluster.nodes.into_iter();
+        cluster.nodes = nodes.map(|member| with_standby(member, licensing.as_ref())).collect();
+        ClusterReport { licensing, ..cluster }
+    }
+
+    fn warnings(&self) -> Vec<WarningReport> {
+        let mut warnings = warnings::current(&self.inner.hub);
+        let of_license = self.inner.mesh.warden().map(|warden| warden.lock().warnings());
+        for (kind, message) in of_license.unwrap_or_default() {
+            warnings.push(WarningReport {
+                kind: kind.to_owned(),
+                node: self.id().to_string(),
+                message,
+            });
+        }
+        warnings
     }
 
     fn this_member(&self) -> MemberReport {
@@ -238,18 +256,18 @@ fn store(state: &StoreState) -> String {
     }
 }
 
-fn license(license: &License) -> LicenseReport {
-    let grant = license.grant();
-    LicenseReport {
-        id: grant.id.clone(),
-        customer: grant.customer.clone(),
-        max_nodes: grant.max_nodes.get(),
-        not_before: grant.not_before,
-        expires: grant.expires,
-        grace_days: grant.grace_days,
-        features: grant.features.clone(),
-        cluster: grant.cluster.clone(),
+fn in_force(licensing: Option<&LicensingReport>) -> Option<LicenseReport> {
+    licensing?.license.clone().filter(|license| matches!(&*license.state, "valid" | "grace"))
+}
+
+/// Gives a member the state `standby` if it waits for a seat. It announces only that it is joining.
+fn with_standby(mut member: MemberReport, licensing: Option<&LicensingReport>) -> MemberReport {
+    if member.state == "joining"
+        && licensing.is_some_and(|seats| seats.standbys.contains(&member.id))
+    {
+        member.state = "standby".to_owned();
     }
+    member
 }
 
 fn millis(duration: Duration) -> u64 {

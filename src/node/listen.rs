@@ -16,7 +16,7 @@ use http::{Request, Response};
 use thiserror::Error;
 use tower_service::Service;
 
-use super::{Node, opening::too_many};
+use super::{Node, licensing::too_many};
 use crate::{
     base::{logging, logging::info},
     proto::Pace,
@@ -506,8 +506,8 @@ pub enum ServeError {
         /// The message of the panic, or how else the task ended.
         reason: String,
     },
-    /// The cluster had more active nodes than the licence allows, for longer than it allows, and this node
-    /// has ended. Its clients go to other nodes. To run this node, stop another one, or install a licence
+    /// The cluster had more active nodes than the licence allows, or this node has found its cluster late and got no
+    /// seat. It has ended. Its clients go to other nodes. To run this node, stop another one, or install a licence
     /// for more.
     #[error("{}", too_many(*.max, *.active))]
     MaxLicenses {

@@ -4,7 +4,7 @@ use std::{io, net::SocketAddr, path::PathBuf};
 
 use thiserror::Error;
 
-use super::{InvalidLimit, opening::too_many};
+use super::{InvalidLimit, licensing::too_many};
 use crate::{
     app::route::InvalidRoute,
     cluster::{MeshError, SecurityError},
@@ -73,7 +73,7 @@ pub enum StartError {
     ///
     /// A licence is not in force before its first day, after it has ended, or if it was issued for another cluster.
     /// The limit is then `max_unlicensed_nodes`, or one node if that is not set.
-    #[error("{active} nodes are active, and no further one may start")]
+    #[error("no further node may start, with {active} active")]
     LicenseNotInForce {
         /// How many nodes are active.
         active: u32,
@@ -82,13 +82,12 @@ pub enum StartError {
         reason: NotInForce,
     },
     /// As many nodes are active as the licence allows. Stop a node, or install a licence for more nodes on
-    /// any node. The licence slot of a node that died is kept for a minute, or until a node starts at its
-    /// address.
+    /// any node. A node that drains or has died holds no seat.
     #[error("{}", too_many(*.max, *.active))]
     MaxLicenses {
         /// How many nodes may be active.
         max: u32,
-        /// How many nodes are active, or were a minute ago.
+        /// How many nodes are active.
         active: u32,
     },
     /// A filter is invalid.

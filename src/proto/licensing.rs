@@ -2,12 +2,12 @@
 //!
 //! ```text
 //!   start --LOOK--> Joining --PROBATION--> Active --over the limit for GRACE--> Exceeded
-//!                    ^  |
+//!                    ^  |                    |
 //!                    |  +-- PROBATION, and no place is free --> Refused
-//!      a place is    |  |
-//!      free          |  +-- the same, if the node waits for a place
+//!      a place is    |  |                    |
+//!      free          |  +--------------------+-- the same, if the node waits for a place
 //!                    |  v
-//!                   Standby
+//!                   Standby                        any but Refused and Exceeded --release--> Released
 //! ```
 //!
 //! When a node joins, it chooses a place behind every place that it has heard of, and announces it
@@ -20,16 +20,20 @@
 //! - If two nodes claim the last place at once, each sees the other before it is active, and one
 //!   gives up.
 //!
-//! If a node disappears without leaving, its place is kept for [`HOLD`] and closed to newcomers:
-//! the node may be on the other side of a partition. The nodes that lost it announce that. When the
-//! two sides meet again, the nodes that came later give way. A side whose nodes all started again
-//! ranks behind the other side, because its lineage is younger. If a node does not give way when it
-//! should, the others [refuse](Licensing::refused) it.
+//! Only a node that takes clients has a place. A node that drains releases its place, and that of a node which
+//! disappears is free at once. That node may be on the other side of a partition. When the two sides meet again, the
+//! nodes that came later give way. A side whose nodes all started again ranks behind the other side, because its
+//! lineage is younger.
+//!
+//! Nodes may have different limits, for example while their vendor's keys differ. Each node keeps to its own. If one does
+//! not, the others [refuse](Licensing::refused) it.
 //!
 //! Nodes trust each other's claims. A node that has the cluster's secret and lies about its place
 //! keeps others out. The rule only ensures that there are no more honest nodes than were paid for.
 
 mod claim;
+mod papers;
+mod usage;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -39,7 +43,9 @@ use std::{
 
 use self::claim::Seniority;
 use crate::id::NodeId;
-pub use claim::{Claim, InvalidClaim, Papers};
+pub use claim::{Claim, InvalidClaim};
+pub use papers::{Activity, Papers, Status};
+pub use usage::Usage;
 
 /// How long a node looks for others before it chooses its place: at least two rounds of gossip.
 pub const LOOK: Duration = Duration::from_secs(1);
@@ -47,18 +53,21 @@ pub const LOOK: Duration = Duration::from_secs(1);
 /// How long a node that has chosen its place waits to hear of nodes that rank before it.
 pub const PROBATION: Duration = Duration::from_secs(1);
 
-/// How long after its start a node puts off its steps for members whose claims it has not heard.
+/// How long after finding its cluster a node puts off its steps for members whose claims it has not heard.
 pub const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The released name of [`TIMEOUT`].
 #[deprecated(note = "use `TIMEOUT`")]
 pub const PATIENCE: Duration = TIMEOUT;
 
-/// How long the place of a lost node is kept. A node that announces its departure frees its place at once.
+/// How long nodes of earlier versions keep the place of a lost node.
 pub const HOLD: Duration = Duration::from_secs(60);
 
 /// How long an active node may be over the limit before it must give up its place.
 pub const GRACE: Duration = Duration::from_secs(30);
+
+/// How long a node may stay on a spare seat.
+pub const SPARE_FOR: Duration = Duration::from_secs(10 * 60);
 
 /// How much longer than [`GRACE`] the other nodes tolerate a node over the limit, while its clients
 /// move to other nodes.
@@ -66,6 +75,9 @@ pub const MARGIN: Duration = Duration::from_secs(5);
 
 /// How long a refused node that is gone stays refused.
 pub const REFUSED_FOR: Duration = Duration::from_secs(10 * 60);
+
+/// How long any other lost node is remembered. Its return is then not a first contact.
+const LOST_FOR: Duration = Duration::from_secs(60);
 
 /// How many nodes may be active. Neither limit is zero, so the first node may always be active.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -75,12 +87,20 @@ pub struct Allowance {
     pub joining: NonZeroU32,
     /// The limit for nodes that are active already. The expiry of a licence does not lower it.
     pub staying: NonZeroU32,
+    /// How many further nodes may be active, each for [`SPARE_FOR`].
+    pub spare: u32,
 }
 
 impl Allowance {
     /// Creates an allowance from the two limits.
     pub fn new(joining: NonZeroU32, staying: NonZeroU32) -> Self {
-        Self { joining, staying }
+        Self { joining, staying, spare: 0 }
+    }
+
+    /// Returns the same allowance with this many spare seats.
+    #[must_use]
+    pub fn with_spare(self, spare: u32) -> Self {
+        Self { spare, ..self }
     }
 }
 
@@ -109,6 +129,8 @@ pub enum Standing {
         /// How many nodes ranked before it.
         active: u32,
     },
+    /// The node drains, and wants no place any more.
+    Released,
 }
 
 /// One node's state machine for enforcing the licensed node count.
@@ -122,18 +144,31 @@ pub struct Licensing {
     standing: Standing,
     /// When the node began to look for others, or to join.
     since: Instant,
+    /// True while the node has not found its cluster.
+    is_searching: bool,
     /// True while the node knows of members that gossip has not told it about.
     is_expecting: bool,
     /// Until when the node waits for them.
     patient_until: Instant,
-    over_since: Option<Instant>,
+    over: Option<Excess>,
+    /// True once the node has had to give way. Otherwise a standby would take a spare seat again and again.
+    has_given_way: bool,
     others: BTreeMap<NodeId, OtherNode>,
+}
+
+/// The time that an active node spends over the limit.
+#[derive(Clone, Copy, Debug)]
+struct Excess {
+    since: Instant,
+    /// Since when not even a spare seat covers the node.
+    uncovered_since: Option<Instant>,
 }
 
 #[derive(Debug)]
 struct OtherNode {
-    claim: Claim,
     place: Option<Seniority>,
+    /// The limit that the node says it keeps to.
+    limit: u32,
     /// When the node disappeared, if it is gone.
     gone_since: Option<Instant>,
     /// When the node was first seen over the limit, if it is. Only an active observer sets this.
@@ -161,9 +196,11 @@ impl Licensing {
             claim: Claim::new(started),
             standing: Standing::Discovering,
             since: now,
+            is_searching: false,
             is_expecting: false,
             patient_until: now + TIMEOUT,
-            over_since: None,
+            over: None,
+            has_given_way: false,
             others: BTreeMap::new(),
         }
     }
@@ -179,8 +216,28 @@ impl Licensing {
         self.is_expecting = is_expecting;
     }
 
+    /// Sets whether the node still looks for its cluster. It decides nothing until it has found it.
+    pub fn set_searching(&mut self, is_searching: bool) {
+        self.is_searching = is_searching;
+    }
+
+    /// Gives up this node's place, and its wish for one.
+    pub fn release(&mut self) {
+        if !matches!(self.standing, Standing::Refused { .. } | Standing::Exceeded { .. }) {
+            self.claim.seq = 0;
+            self.standing = Standing::Released;
+        }
+    }
+
+    /// Notes the limit that another node keeps to. This node tolerates it within that limit.
+    pub fn handle_limit(&mut self, node: NodeId, limit: u32) {
+        if let Some(other) = self.others.get_mut(&node) {
+            other.limit = limit;
+        }
+    }
+
     /// Updates the live nodes and their claims. For a node that is gone, `has_left` returns whether
-    /// it certainly left, so that its place is free.
+    /// it certainly left.
     pub fn handle_members(
         &mut self,
         live: &BTreeMap<NodeId, Claim>,
@@ -208,12 +265,15 @@ impl Licensing {
     /// second.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.forget(now);
-        self.hold(now);
         self.judge(now);
         let active = self.rank();
-        let may_join = active < self.allowance.joining.get();
+        let spare = if self.has_given_way { 0 } else { self.allowance.spare };
+        let may_join = active < self.allowance.joining.get().saturating_add(spare);
         let is_patient = self.is_expecting && now < self.patient_until;
         match self.standing {
+            Standing::Discovering | Standing::Joining if self.is_searching => {
+                self.patient_until = now + TIMEOUT;
+            }
             Standing::Discovering | Standing::Joining if is_patient => {}
             Standing::Discovering if now >= self.since + LOOK => self.join(now),
             // Decide only after the probation: a node that ranked before this one may give up until then.
@@ -221,7 +281,7 @@ impl Licensing {
                 if may_join {
                     self.standing = Standing::Active
                 } else {
-                    self.give_up(active)
+                    self.give_up(Standing::Refused { active }, active)
                 }
             }
             Standing::Standby { .. } if may_join => self.join(now),
@@ -246,6 +306,11 @@ impl Licensing {
         self.standing
     }
 
+    /// Returns whether this node is active over the limit, and so will give up its place.
+    pub fn is_over(&self) -> bool {
+        self.standing == Standing::Active && self.over.is_some()
+    }
+
     /// Returns the nodes that have stayed active over the limit for too long. No node may talk to them.
     pub fn refused(&self, now: Instant) -> BTreeSet<NodeId> {
         let refused = self.others.iter().filter(|(_, other)| other.is_refused(now));
@@ -261,9 +326,10 @@ impl Licensing {
         if self.claim.seq == 0 {
             self.claim.lineage = self.claim.lineage.min(claim.lineage);
         }
-        let (claim, place) = (claim.clone(), claim.place(node));
-        let over_since = self.others.get(&node).and_then(|other| other.over_since);
-        self.others.insert(node, OtherNode { claim, place, gone_since: None, over_since });
+        let unknown = OtherNode { place: None, limit: 0, gone_since: None, over_since: None };
+        let other = self.others.entry(node).or_insert(unknown);
+        other.place = claim.place(node);
+        other.gone_since = None;
     }
 
     fn join(&mut self, now: Instant) {
@@ -272,48 +338,36 @@ impl Licensing {
         (self.standing, self.since) = (Standing::Joining, now);
     }
 
-    /// Drops the node's claim, because no place is free.
-    fn give_up(&mut self, active: u32) {
+    /// Drops the node's claim, because no place is free. A node that does not wait then has the standing `end`.
+    fn give_up(&mut self, end: Standing, active: u32) {
         self.claim.seq = 0;
-        self.standing =
-            if self.waits { Standing::Standby { active } } else { Standing::Refused { active } };
+        self.standing = if self.waits { Standing::Standby { active } } else { end };
     }
 
     fn stay(&mut self, active: u32, now: Instant) {
-        if active < self.allowance.staying.get() {
-            self.over_since = None;
-        } else if now >= *self.over_since.get_or_insert(now) + GRACE {
-            self.claim.seq = 0;
-            self.standing = Standing::Exceeded { active };
+        let Some(beyond) = active.checked_sub(self.allowance.staying.get()) else {
+            self.over = None;
+            return;
+        };
+        let over = self.over.get_or_insert(Excess { since: now, uncovered_since: None });
+        let is_uncovered = beyond >= self.allowance.spare;
+        over.uncovered_since = is_uncovered.then(|| over.uncovered_since.unwrap_or(now));
+        if now >= over.since + SPARE_FOR || over.uncovered_since.is_some_and(|at| now >= at + GRACE)
+        {
+            self.over = None;
+            self.has_given_way = true;
+            self.give_up(Standing::Exceeded { active }, active);
         }
     }
 
-    /// Returns how many nodes rank before this one, as far as it knows. A node without a place
+    /// Returns how many live nodes rank before this one, as far as it knows. A node without a place
     /// ranks behind all others.
     fn rank(&self) -> u32 {
         let own = self.claim.place(self.own);
-        let is_before = |place: Seniority| own.is_none_or(|own| place < own);
         let live = self.others.values().filter(|other| other.is_live());
-        let live = live.filter_map(|other| other.place).filter(|&place| is_before(place)).count();
-        let is_held = |node: &&NodeId| {
-            let place = self.others.get(node).and_then(|other| other.place);
-            place.is_none_or(is_before)
-        };
-        let held = match self.standing {
-            Standing::Active => 0,
-            _ => self.held().iter().filter(is_held).count(),
-        };
-        u32::try_from(live + held).unwrap_or(u32::MAX)
-    }
-
-    /// Returns the unreachable nodes whose places stay reserved: those that this node lost contact with, and
-    /// those that other live nodes list in their claims.
-    fn held(&self) -> BTreeSet<NodeId> {
-        let told = self.others.values().filter(|other| other.is_live());
-        let told = told.flat_map(|other| &other.claim.held);
-        let is_live = |node: &NodeId| self.others.get(node).is_some_and(OtherNode::is_live);
-        let all = self.claim.held.iter().chain(told);
-        all.filter(|node| **node != self.own && !is_live(node)).copied().collect()
+        let places = live.filter_map(|other| other.place);
+        let before = places.filter(|&place| own.is_none_or(|own| place < own));
+        u32::try_from(before.count()).unwrap_or(u32::MAX)
     }
 
     /// Records which nodes are over the limit. Only an active node does so: it has waited long
@@ -326,8 +380,9 @@ impl Licensing {
         let mut places: Vec<_> = live.filter_map(|other| other.place).collect();
         places.extend(self.claim.place(self.own));
         places.sort_unstable();
-        let most = usize::try_from(self.allowance.staying.get()).unwrap_or(usize::MAX);
+        let own_limit = self.allowance.staying.get().saturating_add(self.allowance.spare);
         for other in self.others.values_mut() {
+            let most = usize::try_from(own_limit.max(other.limit)).unwrap_or(usize::MAX);
             let before = |place: Seniority| places.partition_point(|&other| other < place);
             let is_over = other.place.is_some_and(|place| before(place) >= most);
             let counts = other.is_live() || other.is_refused(now);
@@ -336,17 +391,9 @@ impl Licensing {
         }
     }
 
-    /// Keeps the places of nodes that are gone, and lists them in this node's claim.
-    fn hold(&mut self, now: Instant) {
-        let is_lost =
-            |other: &OtherNode| !other.is_live() && other.place.is_some() && !other.is_refused(now);
-        let lost = self.others.iter().filter(|(_, other)| is_lost(other));
-        self.claim.held = lost.map(|(&node, _)| node).take(Claim::MAX_HELD).collect();
-    }
-
     fn forget(&mut self, now: Instant) {
         self.others.retain(|_, other| {
-            let remembered_for = if other.is_refused(now) { REFUSED_FOR } else { HOLD };
+            let remembered_for = if other.is_refused(now) { REFUSED_FOR } else { LOST_FOR };
             let is_recent = |gone| now.saturating_duration_since(gone) < remembered_for;
             other.gone_since.is_none_or(is_recent)
         });

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{AccountingReport, RefusalCount, RefusalReport, SettingReport};
+use super::{
+    AccountingReport, LicenseReport, LicensingReport, RefusalCount, RefusalReport, SettingReport,
+};
 use crate::proto::Detachment;
 
 /// A node's report on itself.
@@ -47,6 +49,8 @@ pub struct NodeReport {
     pub store: Option<String>,
     /// The licence that is in force for the node, if there is one.
     pub license: Option<LicenseReport>,
+    /// The licence with its state, and the use of its seats. None if the node does not limit the number of nodes.
+    pub licensing: Option<LicensingReport>,
     /// How nodes prove that they belong to the cluster.
     pub security: String,
     /// How WebSockets are served.
@@ -179,30 +183,6 @@ pub struct UsageReport {
     pub tail_operations: usize,
 }
 
-/// A licence.
-#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
-#[cfg_attr(feature = "control", derive(utoipa::ToSchema))]
-#[serde(default)]
-#[non_exhaustive]
-pub struct LicenseReport {
-    /// Its id.
-    pub id: String,
-    /// The customer who has the licence.
-    pub customer: String,
-    /// How many nodes may be active.
-    pub max_nodes: u32,
-    /// When the licence begins, in seconds since the Unix epoch.
-    pub not_before: u64,
-    /// When the licence ends, in seconds since the Unix epoch. None if it does not end.
-    pub expires: Option<u64>,
-    /// How many days the licence stays in force after its end.
-    pub grace_days: u16,
-    /// The additional features that the licence allows.
-    pub features: Vec<String>,
-    /// The name of the only cluster to which the licence applies. None if it applies to any.
-    pub cluster: Option<String>,
-}
-
 /// How WebSockets are served.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[cfg_attr(feature = "control", derive(utoipa::ToSchema))]
@@ -227,7 +207,7 @@ pub struct MemberReport {
     pub host: Option<String>,
     /// The address at which peers reach the node.
     pub address: String,
-    /// The state of the node: `active`, `draining`, or `joining`.
+    /// The state of the node: `active`, `draining`, `joining`, or `standby` while it waits for a seat.
     pub state: String,
     /// Whether this is the node that answers the request.
     #[serde(rename = "self")]
@@ -316,6 +296,8 @@ pub struct ClusterReport {
     pub links: Vec<LinkReport>,
     /// The licence that is in force, if there is one.
     pub license: Option<LicenseReport>,
+    /// The licence with its state, and the use of its seats. None if the number of nodes is not limited.
+    pub licensing: Option<LicensingReport>,
     /// The current warnings of the nodes that answered.
     pub warnings: Vec<WarningReport>,
     /// When the report was made.

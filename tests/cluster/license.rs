@@ -98,6 +98,7 @@ async fn exactly_one_of_two_nodes_gets_the_last_licence_place() {
 }
 
 #[tokio::test]
+#[expect(deprecated, reason = "its start must still block")]
 async fn a_standby_node_starts_once_a_licence_place_is_free() {
     let place = Place::new("standby");
     let first = product(&place).start().await.unwrap();
@@ -123,6 +124,26 @@ async fn a_standby_node_starts_once_a_licence_place_is_free() {
     let mut client = Client::new(serve(&second), "/echo").await;
     client.send("hello").await;
     assert_eq!(client.text().await, "hello");
+}
+
+/// Goal: a licence that was installed on one node outlives all nodes, in the store of another.
+#[tokio::test]
+#[ignore = "full tier: slow"]
+async fn an_installed_licence_reaches_a_standby_and_survives_in_its_store() {
+    let place = Place::new("installed");
+    let stored = || product(&place).store(place.dir().join("store"));
+    let first = product(&place).start().await.unwrap();
+    let second = stored().wait_for_seat(true).start().await.unwrap();
+    assert_eq!(second.report().member.state, "standby");
+    let mut changes = second.license_changes();
+    let license = first.install_license(format!("{}\r\n", license_for(2))).unwrap();
+    let change = within(TIMEOUT, "the licence arrives", changes.next()).await;
+    assert_eq!(change, Some(Some(license.clone())));
+    until("the standby serves", || second.report().member.state == "active").await;
+    first.shutdown().await;
+    second.shutdown().await;
+    assert_eq!(changes.next().await, None);
+    assert_eq!(stored().start().await.unwrap().license(), Some(license));
 }
 
 #[tokio::test]
@@ -261,7 +282,7 @@ async fn a_chat_beyond_the_licence_explains_it_and_exits_with_status_3() {
     let first = Chat::start(&place, &arguments).await;
     let refused = |mut chat: Chat| async move {
         assert_eq!(chat.ended().await.code(), Some(3));
-        let said = "chat: the one licensed node is running: stop it, or ";
+        let said = "chat: one node may run, and it is running: stop it, or ";
         let is_said = || chat.since(Mark::default()).iter().any(|line| line.starts_with(said));
         until("the chat says why", is_said).await;
     };

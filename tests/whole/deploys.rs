@@ -9,7 +9,7 @@
 mod long_runs;
 mod rules;
 mod senders;
-mod site;
+pub(crate) mod site;
 mod stops;
 mod story;
 

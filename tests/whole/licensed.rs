@@ -1,17 +1,40 @@
 //! Tests of whole nodes under a licence, in virtual time.
 
+mod account;
+mod rules;
+mod site;
+mod year;
+
 use std::time::Duration;
 
 use exosphere::{Builder, Grant, ServeError, SigningKey, StartError};
 use futures_util::{FutureExt, future::join_all};
 
-use super::{cluster::Cluster, dice::Dice, isolated, net::Weather, simulate};
+use super::{
+    cluster::Cluster, deploys::site::get, dice::Dice, hold_rules, isolated, net::Weather, simulate,
+    simulate_isolated, variable,
+};
 
 /// The time limit, after a partition heals, for nodes beyond the licensed number to stop.
 const GIVEN_WAY: Duration = Duration::from_secs(40);
 
-/// How long unreachable nodes keep their licence places: a minute, plus the time to notice their loss.
-const HELD: Duration = Duration::from_secs(65);
+/// Goal: through a customer's year, the customer is served as paid for, an excess ends or is reported, and each report
+/// is true.
+///
+/// Method: `year.rs` draws licences, keys, dates, rollouts, crashes and partitions from a seed. `rules.rs` compares the
+/// nodes with the model in `account.rs` after each step. `SEED=n` runs one seed.
+#[test]
+#[ignore = "full tier: slow"]
+fn a_customer_is_served_as_paid_for_through_any_year() {
+    let Some(seed) = variable("SEED") else {
+        return hold_rules(
+            "licensed::a_customer_is_served_as_paid_for_through_any_year",
+            6,
+            &["installs", "handovers"],
+        );
+    };
+    simulate(seed, year::live).conclude();
+}
 
 /// Configures a node of a vendor's product, with a licence for `nodes` nodes if that is `Some`.
 fn product(builder: Builder, nodes: Option<u32>) -> Builder {
@@ -81,14 +104,9 @@ fn the_newest_nodes_stop_if_a_healed_partition_exceeds_the_licence() {
                 cluster.net.split(&[0, 1, 3, 4], &[2, 5]);
                 tokio::time::sleep(Duration::from_secs(5)).await;
                 start(&cluster, 3, None).await.expect("one place is free");
-                let held = start(&cluster, 4, None).await;
-                assert!(
-                    matches!(held, Err(StartError::MaxLicenses { max: 4, active: 4 })),
-                    "{held:?}"
-                );
-                tokio::time::sleep(HELD).await;
-                start(&cluster, 4, None).await.expect("the reservation has expired");
-                start(&cluster, 5, None).await.expect("the reservation has expired");
+                for machine in [4, 5] {
+                    start(&cluster, machine, None).await.expect("the other side seems dead");
+                }
                 cluster.net.heal();
                 tokio::time::sleep(GIVEN_WAY).await;
                 let ended = |machine: &usize| cluster.node(*machine).ended().now_or_never();
@@ -99,6 +117,55 @@ fn the_newest_nodes_stop_if_a_healed_partition_exceeds_the_licence() {
                 assert_eq!(active.len(), 4, "seed {seed}: {active:?}");
                 assert_eq!(active[..3], [0, 1, 2], "seed {seed}");
                 assert_eq!((0..6).filter(is_over).count(), 2, "seed {seed}");
+            });
+        }
+    });
+}
+
+/// Goal: a node that finds its cluster only after its start has returned is never ready without a seat. Its short visit
+/// does not satisfy the `min_nodes` of the other node.
+#[test]
+fn a_node_that_is_refused_late_was_never_ready_and_does_not_count() {
+    simulate_isolated(1, async |dice: Dice| {
+        let cluster = Cluster::new(2, Weather::CALM, dice);
+        cluster.net.split(&[0], &[1]);
+        for machine in [0, 1] {
+            cluster
+                .try_start(machine, |builder| product(builder, None).min_nodes(2))
+                .await
+                .unwrap();
+        }
+        cluster.net.heal();
+        let nodes = [0, 1].map(|machine| cluster.node(machine));
+        for _ in 0..200 {
+            for node in &nodes {
+                assert_eq!(get(node, "/healthz").await.0, 503);
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        let ended: Vec<_> = nodes.iter().filter_map(|node| node.ended().now_or_never()).collect();
+        assert!(
+            matches!(ended[..], [Err(ServeError::MaxLicenses { max: 1, active: 1 })]),
+            "{ended:?}"
+        );
+    });
+}
+
+/// Goal: many nodes that start at once warn of nothing, although gossip then tells nodes about themselves.
+#[test]
+#[ignore = "full tier: slow"]
+fn nodes_that_start_at_once_have_no_warning() {
+    isolated(|| {
+        for seed in 0..4 {
+            simulate(seed, async |dice: Dice| {
+                let delay = (Duration::from_millis(1), Duration::from_millis(150));
+                let cluster = Cluster::new(6, Weather { delay, ..Weather::CALM }, dice);
+                let started =
+                    join_all((0..6).map(|machine| start(&cluster, machine, Some(6)))).await;
+                assert!(started.iter().all(Result::is_ok), "seed {seed}: {started:?}");
+                for machine in 0..6 {
+                    assert_eq!(cluster.node(machine).report().warnings, [], "seed {seed}");
+                }
             });
         }
     });

@@ -31,6 +31,7 @@ mod entropy;
 mod excuses;
 #[cfg(all(feature = "client", feature = "sim"))]
 mod keys;
+#[cfg(all(feature = "client", feature = "sim"))]
 mod licensed;
 #[cfg(all(feature = "client", feature = "sim"))]
 mod lines;

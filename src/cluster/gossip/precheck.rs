@@ -215,7 +215,7 @@ fn declared_length(frame: &[u8]) -> Option<usize> {
 
 /// Why a message is not passed to chitchat. It is as if the message had never arrived.
 ///
-/// All except [`Busy`](Self::Busy) are the peer's fault: that member is broken, or was broken into. Sending
+/// All except [`Busy`](Self::Busy) and [`AboutUs`](Self::AboutUs) are the peer's fault: that member is broken, or was broken into. Sending
 /// the message again helps only where a variant says so.
 #[derive(Clone, Copy, Debug, Eq, Error, PartialEq)]
 pub(crate) enum Refusal {
@@ -231,6 +231,7 @@ pub(crate) enum Refusal {
     Anonymous,
     #[error("the message claims a wrong address for this node or for its sender")]
     Impostor,
+    /// An honest peer sends this if it has learned news of this node since the digest that it answers.
     #[error("the message tries to set this node's own gossip state")]
     AboutUs,
     #[error("the message contains an impossibly large number")]

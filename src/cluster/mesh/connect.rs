@@ -45,7 +45,10 @@ pub(super) async fn establish(
             Err(error) if error.is_offence() => {
                 hub.incidents().note(Incident::Greeting, addr, error)
             }
-            Err(error) => debug!(%error, "greeting failed"),
+            Err(error) => {
+                local.note_exclusion(&connection, addr);
+                debug!(%error, "greeting failed");
+            }
         },
         Err(error) if is_unacceptable(&error) => {
             hub.arrival().handle_refused(clock::now());

@@ -1,5 +1,7 @@
 //! The task that owns the links of a node. It dials peers, and decides which of them are dead.
 
+mod limit;
+
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
@@ -29,8 +31,7 @@ use crate::{
         endpoint::Admission,
         gossip::News,
         lanes, link,
-        link::{Greeted, LocalNode},
-        warden::Warden,
+        link::{Greeted, LocalNode, ONE_TOO_MANY},
     },
     hub::{Incident, Links},
     id::NodeId,
@@ -57,9 +58,6 @@ const DUPLICATE: u32 = 0x11;
 
 /// The code with which a connection is closed if the peer claims the address of another node.
 const ELSEWHERE: u32 = 0x24;
-
-/// The close code for connections to a node that exceeds the licensed node limit.
-const ONE_TOO_MANY: u32 = 0x25;
 
 /// The close code for silent connections to a node that gossip has given up.
 const SILENT: u32 = 0x26;
@@ -90,7 +88,6 @@ pub(super) async fn run(
     gossip_out: mpsc::Receiver<(SocketAddr, Bytes)>,
     shown: watch::Sender<Roster>,
     member_events: broadcast::Sender<MemberEvent>,
-    warden: Option<Warden>,
 ) {
     let tasks = local.hub.tasks().clone();
     let endpoint = local.endpoint.clone();
@@ -111,7 +108,6 @@ pub(super) async fn run(
         departed: BTreeMap::new(),
         sending: BTreeMap::new(),
         handshakes: 0,
-        warden,
     };
     let mut ticked = None;
     loop {
@@ -166,7 +162,6 @@ struct MeshTask {
     /// The connection to send on, for each peer.
     sending: BTreeMap<NodeId, watch::Sender<usize>>,
     handshakes: usize,
-    warden: Option<Warden>,
 }
 
 impl MeshTask {
@@ -200,7 +195,7 @@ impl MeshTask {
         let own = self.local.hub.id();
         let initiator = if greeted.dialed { own } else { peer };
         let connection = greeted.connection.clone();
-        if self.warden.as_ref().is_some_and(|warden| warden.refuses(peer)) {
+        if self.refuses(peer) {
             connection.close(ONE_TOO_MANY.into(), b"one node too many");
             return;
         }
@@ -235,6 +230,7 @@ impl MeshTask {
                 local.hub.arrival().handle_refused(clock::now());
                 local.hub.incidents().note(Incident::SameAddress, "this node", local.addr);
             }
+            local.note_exclusion(&connection, addr);
             let has_timed_out = connection.close_reason() == Some(ConnectionError::TimedOut);
             let closed = MeshEvent::Closed { peer, stable_id, gone, has_timed_out };
             let _ = events.send(closed).await; // The mesh may be gone.
@@ -293,8 +289,8 @@ impl MeshTask {
                 self.told.entry(node).or_insert(announcement);
             }
         }
-        if let Some(warden) = &mut self.warden {
-            warden.hear(news.papers);
+        if let Some(warden) = &self.local.warden {
+            warden.lock().hear(news.papers);
         }
         self.show();
     }
@@ -432,12 +428,8 @@ impl MeshTask {
     /// Dials an address, as far as its backoff allows.
     fn dial(&mut self, Sighting { node, addr, is_announced }: Sighting) {
         let own = self.local.hub.id();
-        let is_refused = self.warden.as_ref().is_some_and(|warden| warden.refuses_at(addr));
-        if is_refused || node == Some(own) || addr == self.local.addr {
+        if node == Some(own) || addr == self.local.addr || !self.may_dial(node, addr) {
             return;
-        }
-        if let (Some(warden), Some(node)) = (&mut self.warden, node) {
-            warden.expect(node);
         }
         self.dials.sweep(clock::now());
         if is_announced {
@@ -465,7 +457,7 @@ impl MeshTask {
     /// Returns whether there is nobody to dial or to suspect, and there is no licensed node limit to enforce.
     fn is_settled(&self) -> bool {
         let own = self.local.hub.id();
-        self.warden.is_none()
+        self.local.warden.is_none()
             && self.local.hub.arrival().reach().to_dial().is_empty()
             && self.live.keys().all(|&node| node == own || self.peers.has(node))
             && self.peers.iter().all(|(node, _)| self.live.contains_key(&node))
@@ -489,10 +481,11 @@ impl MeshTask {
     fn handle_tick(&mut self) {
         let now = clock::now();
         self.close_silent(now);
-        let is_refused = |node| self.warden.as_ref().is_some_and(|warden| warden.refuses(node));
-        self.departed.retain(|&node, (since, _)| {
-            is_refused(node) || now.saturating_duration_since(*since) < DEPARTED_FOR
+        let mut departed = std::mem::take(&mut self.departed);
+        departed.retain(|&node, (since, _)| {
+            self.refuses(node) || now.saturating_duration_since(*since) < DEPARTED_FOR
         });
+        self.departed = departed;
         for (node, addr) in self.live.clone() {
             self.handle_sighting(Sighting { node: Some(node), addr, is_announced: false });
         }
@@ -504,39 +497,16 @@ impl MeshTask {
         }
     }
 
-    /// Enforces the licensed node limit on the current members. Must be called several times a second.
-    async fn handle_licenses(&mut self) {
-        let Some(warden) = &mut self.warden else { return };
-        let mut there: BTreeMap<_, _> = self.peers.iter().collect();
-        there.extend(&self.live);
-        let departed = &self.departed;
-        there.retain(|node, _| !departed.contains_key(node));
-        self.peers.iter().for_each(|(node, _)| warden.expect(node));
-        warden.stop_expecting(|node| self.told.contains_key(&node) || departed.contains_key(&node));
-        let refused = warden.handle_members(&there, |node| departed.contains_key(&node));
-        let news = warden.poll_papers();
-        for node in refused {
-            self.refuse(node).await;
-        }
-        if let Some(papers) = news {
-            self.local.gossip.present(&papers).await;
-        }
-    }
-
-    async fn refuse(&mut self, node: NodeId) {
-        warn!(peer = %node.short(), "node limit exceeded; closed the links to the excess node");
-        for connection in self.peers.connections(node) {
-            connection.close(ONE_TOO_MANY.into(), b"one node too many");
-        }
-        self.depart(node, Departure::Died).await;
-    }
-
     /// Publishes the member list: the nodes that gossip believes to be alive, and linked nodes that gossip
     /// has not heard of yet.
     fn show(&mut self) {
         let live = self.live.iter().map(|(&node, &addr)| (node, addr));
         // A busy node's gossip may be late. As long as its link lasts, it is a member all the same.
-        let linked = self.peers.iter().filter(|(node, _)| !self.departed.contains_key(node));
+        let excluders = self.excluders();
+        let is_member = |(node, addr): &(NodeId, SocketAddr)| {
+            !self.departed.contains_key(node) && !excluders.contains(addr)
+        };
+        let linked = self.peers.iter().filter(is_member);
         let nodes: BTreeMap<_, _> = linked.chain(live).collect();
         self.report_links(nodes.clone());
         let members = nodes.into_iter().map(|(node, addr)| self.describe(node, addr));
@@ -562,7 +532,10 @@ impl MeshTask {
         let is_linked = |node: &NodeId| self.peers.has_accepted(*node);
         let count = members.keys().filter(|node| is_linked(node)).count();
         let answered = self.peers.answered().filter(|(_, node)| is_linked(node)).collect();
-        let links = Links { count, members, answered };
+        let may_go = members.keys().filter(|node| is_linked(node) && self.may_go(**node)).count();
+        let explained = self.local.warden.as_ref().map(|warden| warden.lock().explained());
+        let explained = explained.unwrap_or_default();
+        let links = Links { count, may_go, members, answered, explained };
         self.local.hub.arrival().handle_links(links, clock::now());
     }
 

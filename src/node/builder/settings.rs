@@ -89,7 +89,10 @@ impl ShownSettings {
         self.set("backplane", &mesh.backplane);
         self.set("security", mesh.security.describe());
         self.set("max_unlicensed_nodes", mesh.licensing.unlicensed);
-        self.set("standby", mesh.licensing.waits.then_some("on"));
+        self.set(
+            "standby",
+            (mesh.licensing.if_full != crate::license::IfFull::Fail).then_some("on"),
+        );
         let announced = &mesh.announcement;
         self.set("public_url", &announced.url);
         self.set("role", &announced.role);

@@ -39,6 +39,7 @@ pub(in crate::node) fn kinds() -> impl Iterator<Item = &'static str> {
         .map(|kind| kind.name())
         .chain([OVERLOAD, STORE])
         .chain(Reach::KINDS)
+        .chain(crate::cluster::LICENSE_WARNINGS)
         .chain(incidents)
 }
 

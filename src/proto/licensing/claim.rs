@@ -1,6 +1,6 @@
 //! The claim to a place among the licensed nodes, as nodes announce it to each other.
 
-use std::{collections::BTreeSet, fmt, str::FromStr, sync::Arc};
+use std::{collections::BTreeSet, fmt, str::FromStr};
 
 use thiserror::Error;
 
@@ -30,7 +30,7 @@ pub struct Claim {
     pub(super) seq: u64,
     /// The highest `seq` that the node has heard of.
     pub(super) highest: u64,
-    /// The nodes with which this node has lost contact, and whose places are reserved.
+    /// The lost nodes whose places a node of an earlier version reserves. This version reserves none.
     pub(super) held: BTreeSet<NodeId>,
 }
 
@@ -44,8 +44,7 @@ impl Claim {
     /// The largest valid number. Neither counters nor times in milliseconds reach it.
     pub(super) const MAX_NUMBER: u64 = 1 << 48;
 
-    /// How many lost nodes a claim may reserve places for. If there are more, it omits those with the highest
-    /// ids.
+    /// How many lost nodes a claim may reserve places for.
     pub(super) const MAX_HELD: usize = 32;
 
     /// Creates the claim of a node that has no place yet.
@@ -54,9 +53,20 @@ impl Claim {
         Self { lineage, seq: 0, highest: 0, held: BTreeSet::new() }
     }
 
+    /// Returns whether the node has a place.
+    pub fn has_place(&self) -> bool {
+        self.seq > 0
+    }
+
+    /// Returns the claim that the node would make after giving up its place.
+    #[must_use]
+    pub fn without_place(&self) -> Self {
+        Self { seq: 0, ..self.clone() }
+    }
+
     /// Returns the place that this claim gives `node`, if it has one.
     pub(super) fn place(&self, node: NodeId) -> Option<Seniority> {
-        (self.seq > 0).then_some(Seniority { lineage: self.lineage, seq: self.seq, node })
+        self.has_place().then_some(Seniority { lineage: self.lineage, seq: self.seq, node })
     }
 
     fn read(text: &str) -> Option<Self> {
@@ -89,45 +99,6 @@ impl fmt::Display for Claim {
         held.iter().try_for_each(|node| write!(f, ",{node}"))
     }
 }
-
-/// A node's claim and licence token, which it announces to all others while it is under a licence
-/// limit.
-#[derive(Clone, Debug, Eq, PartialEq)]
-#[non_exhaustive]
-pub struct Papers {
-    /// The node's claim to a place.
-    pub claim: Claim,
-    /// The best licence that the node knows.
-    pub token: Option<Arc<str>>,
-}
-
-impl Papers {
-    /// The longest token, in bytes. It is short because every node receives it.
-    pub const MAX_TOKEN_BYTES: usize = 1 << 10;
-
-    /// Creates the papers from a claim and a licence token.
-    pub fn new(claim: Claim, token: Option<Arc<str>>) -> Self {
-        Self { claim, token }
-    }
-
-    /// Returns the names and values of the gossip entries.
-    pub fn entries(&self) -> [(&'static str, String); 2] {
-        let token = self.token.as_deref().unwrap_or_default();
-        [(CLAIM, self.claim.to_string()), (TOKEN, token.to_owned())]
-    }
-
-    /// Reads a peer's gossip entries. Returns `None` if the peer is under no limit or its claim is
-    /// invalid.
-    pub fn read<'a>(entry: impl Fn(&str) -> Option<&'a str>) -> Option<Self> {
-        let claim = entry(CLAIM)?.parse().ok()?;
-        let is_short = |token: &&str| (1..=Self::MAX_TOKEN_BYTES).contains(&token.len());
-        Some(Self { claim, token: entry(TOKEN).filter(is_short).map(Arc::from) })
-    }
-}
-
-/// The keys of the gossip entries.
-const CLAIM: &str = "lic.k";
-const TOKEN: &str = "lic";
 
 #[cfg(test)]
 mod tests {
@@ -170,22 +141,5 @@ mod tests {
         assert_eq!(text.parse::<Claim>(), Ok(claim.clone()));
         claim.held = held(most + 1);
         assert_eq!(claim.to_string().parse::<Claim>(), Err(InvalidClaim));
-    }
-
-    fn read(claim: Option<&str>, token: Option<&str>) -> Option<Papers> {
-        Papers::read(|key| if key == CLAIM { claim } else { token })
-    }
-
-    #[test]
-    fn a_claim_and_token_round_trip_through_gossip_and_invalid_ones_are_ignored() {
-        for token in [None, Some("EXO1.x.y".into())] {
-            let told = Papers::new(Claim::new(5), token);
-            let entries = told.entries();
-            assert_eq!(read(Some(&entries[0].1), Some(&entries[1].1)), Some(told));
-        }
-        assert_eq!(read(None, Some("EXO1.x.y")), None);
-        assert_eq!(read(Some("5,0"), Some("EXO1.x.y")), None);
-        let long = "x".repeat(Papers::MAX_TOKEN_BYTES + 1);
-        assert_eq!(read(Some("5,0,0"), Some(&long)), Some(Papers::new(Claim::new(5), None)));
     }
 }

@@ -163,7 +163,7 @@ impl World {
 }
 
 #[expect(clippy::disallowed_methods, reason = "some instant to count from")]
-fn start() -> Instant {
+pub(super) fn start() -> Instant {
     Instant::now()
 }
 
@@ -195,26 +195,52 @@ fn a_late_node_is_refused_and_learns_how_many_are_active() {
 }
 
 #[test]
-fn a_place_is_free_at_once_if_its_node_left_and_later_if_it_died() {
-    for (leaves, hold) in [(true, 0), (false, 60_000)] {
+fn a_place_is_free_once_its_node_has_left_died_or_released_it() {
+    let release = |world: &mut World, at: usize| world.machines[at].licensing.release();
+    for free in [World::leave, World::kill, release] {
         let mut world = World::new(2, 2);
         world.join();
         world.join();
         world.run(5_000);
-        if leaves {
-            world.leave(0)
-        } else {
-            world.kill(0)
-        }
-        world.run(3_000);
+        free(&mut world, 0);
+        world.run(1_000);
         let next = world.join();
         world.run(3_000);
-        assert_eq!(world.active().contains(&next), leaves);
-        world.run(hold - hold.min(6_000) + 1_000);
-        world.join();
-        world.run(5_000);
-        assert_eq!(world.active().len(), 2);
+        assert_eq!(world.active(), BTreeSet::from([1, next]));
     }
+}
+
+#[test]
+fn a_node_has_a_spare_seat_for_ten_minutes_and_then_waits_for_a_regular_one() {
+    let mut world = World::new(2, 1);
+    world.allowance.spare = 1;
+    world.join();
+    world.run(5_000);
+    let spare = world.stand_by();
+    world.run(5_000);
+    let third = world.join();
+    world.run(590_000);
+    assert_eq!(world.active(), BTreeSet::from([0, spare]));
+    assert_eq!(world.standing(third), Standing::Refused { active: 2 });
+    world.run(30_000);
+    assert_eq!(world.standing(spare), Standing::Standby { active: 1 });
+    world.leave(0);
+    world.run(4_000);
+    assert_eq!(world.active(), BTreeSet::from([spare]));
+}
+
+#[test]
+fn peers_tolerate_a_node_within_the_limit_that_it_announces() {
+    let mut world = World::new(5, 1);
+    world.join();
+    world.run(5_000);
+    let late = world.join();
+    world.machines[late].is_honest = false;
+    world.run(5_000);
+    let id = world.machines[late].licensing.own;
+    world.machines[0].licensing.handle_limit(id, 2);
+    world.run(60_000);
+    assert_eq!((world.active().len(), world.refused()), (2, BTreeSet::new()));
 }
 
 #[test]
@@ -234,7 +260,7 @@ fn only_one_standby_node_takes_a_place_that_becomes_free() {
         } else {
             world.kill(0)
         }
-        world.run(if leaves { 4_000 } else { 66_000 });
+        world.run(if leaves { 4_000 } else { 4_000 + DETECTED });
         assert_eq!(world.active().len(), 2);
         // All nodes that were active at first are gone now, and the cluster goes on.
         world.leave(1);

@@ -49,7 +49,7 @@ pub(super) async fn start(cluster: &Cluster, machine: usize, forget_dead_after: 
     cluster.try_start(machine, configure).await.unwrap();
 }
 
-pub(super) async fn get(node: &Node, target: &str) -> (StatusCode, String) {
+pub(crate) async fn get(node: &Node, target: &str) -> (StatusCode, String) {
     // The route of the simulated nodes matches `/healthz`.
     let request = if target == "/healthz" { Request::options("/") } else { Request::get(target) };
     let request = request.header("host", "localhost").body(Empty::<Bytes>::new());
@@ -89,7 +89,7 @@ pub(super) async fn connect(
         .unwrap()
 }
 
-pub(super) fn serve(Machine { node, dead, .. }: Machine, cut: CancellationToken) -> DuplexStream {
+pub(crate) fn serve(Machine { node, dead, .. }: Machine, cut: CancellationToken) -> DuplexStream {
     let (device, mut near) = duplex(16 << 10);
     let (mut far, served) = duplex(16 << 10);
     let serving = http1::Builder::new().serve_connection(TokioIo::new(served), node.service());

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{
-    cluster::warden::{Denied, Permit, Warden},
+    cluster::warden::{Census, Denied, Permit, Warden},
     license::{Grant, SigningKey, Terms},
 };
 
@@ -20,7 +20,7 @@ impl Licensed {
         let issue = |nodes| vendor.issue(&Grant::new("Example Ltd", nodes).unwrap()).unwrap();
         let (license, unlicensed) = (nodes.map(issue), 1.try_into().ok());
         let vendors = vec![vendor.public_key()];
-        let terms = Terms { license, vendors, unlicensed, waits: false };
+        let terms = Terms { license, vendors, unlicensed, ..Terms::default() };
         let warden = Warden::new(member(id).0, terms, "chat");
         Self { gossip, warden }
     }
@@ -29,14 +29,18 @@ impl Licensed {
         let news = self.gossip.news().borrow().clone();
         self.warden.hear(news.papers);
         let members = self.gossip.members().borrow().clone();
-        self.warden.handle_members(&members, |node| news.left.contains(&node));
+        let members = members.into_iter().map(|(node, addr)| (node, (addr, None))).collect();
+        self.warden.handle_members(&Census { members, ..Census::default() }, |node| {
+            news.left.contains(&node)
+        });
         if let Some(papers) = self.warden.poll_papers() {
             self.gossip.present(&papers).await;
         }
+        self.warden.publish();
     }
 
     fn permit(&self) -> Permit {
-        self.warden.licensed().permits.borrow().clone()
+        self.warden.permits().borrow().clone()
     }
 }
 

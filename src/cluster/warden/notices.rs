@@ -1,0 +1,249 @@
+//! What the warden says to operators: its report, its warnings, the reasons for not being ready, and the log.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant, SystemTime},
+};
+
+use tracing::{info, warn};
+
+use super::{Denied, Permit, Warden};
+use crate::{
+    base::clock,
+    license::{IfFull, License, Licenses, Validity},
+    proto::licensing::{Activity, GRACE, SPARE_FOR},
+    report::{LicenseReport, LicensingReport},
+};
+
+const EXCESS: &str = "license_excess";
+const UNVERIFIED: &str = "license_unverified";
+const EXCLUDED: &str = "license_excluded";
+const REFUSAL: &str = "license_refusal";
+
+/// The kinds of all warnings about licences.
+#[cfg(feature = "control")]
+pub(crate) const WARNING_KINDS: [&str; 7] = [
+    Licenses::ENDS,
+    Licenses::GRACE,
+    Licenses::NOT_IN_FORCE,
+    EXCESS,
+    UNVERIFIED,
+    EXCLUDED,
+    REFUSAL,
+];
+
+const WHY_EXCLUDED: &str = "peers have cut this node off, because it exceeds the licence that they know: \
+    replace them with this version, whose vendor keys or limit differ, or stop this node";
+
+/// How often the node logs a warning again that has not changed.
+const WARN_EVERY: Duration = Duration::from_secs(24 * 60 * 60);
+
+impl Warden {
+    pub(crate) fn report(&self) -> LicensingReport {
+        let wall = clock::calendar();
+        let (seats, spare_seats) = self.licenses.seats(wall);
+        let own = (self.activity() == Activity::Waiting).then_some(self.own);
+        let standbys = self.peers_that(Activity::Waiting).chain(own);
+        let describe = |license| describe(license, self.licenses.cluster(), wall);
+        LicensingReport {
+            license: self.licenses.current().map(describe),
+            next: self.licenses.later().first().map(describe),
+            covered_until: self.licenses.last_covering().and_then(|last| last.grant().expires),
+            seats: seats.get(),
+            spare_seats,
+            used: self.usage.used(),
+            peak: self.usage.peak().max(self.usage.used()),
+            standbys: standbys.map(|node| node.to_string()).collect(),
+            refusals: self.refusals.count(),
+            recent_refusals: self.refusals.report(),
+        }
+    }
+
+    /// Returns the kind and the text of each current warning.
+    pub(crate) fn warnings(&self) -> Vec<(&'static str, String)> {
+        let now = clock::now();
+        let wall = clock::calendar();
+        let seats = self.licenses.seats(wall).0.get();
+        let mut warnings = Vec::from_iter(self.licenses.concern(wall));
+        if self.usage.is_excess(now) {
+            warnings.push((EXCESS, self.describe_excess(seats)));
+        }
+        let is_unverified = |token: &std::sync::Arc<str>| self.licenses.is_unverified(token);
+        if self.told.values().any(|papers| papers.tokens().any(is_unverified)) {
+            let text = "a peer has a licence that no vendor key of this node verifies, so this node ignores it: \
+                        run a version of the application that has the licence's key";
+            warnings.push((UNVERIFIED, text.to_owned()));
+        }
+        if *self.permit.borrow() == Permit::Excluded {
+            warnings.push((EXCLUDED, WHY_EXCLUDED.to_owned()));
+        }
+        if self.refusals.is_recent(now) && self.usage.used() >= seats {
+            let text = "a node has stopped lately, because no licensed seat is free: install a licence for more \
+                        nodes, run fewer, or let nodes wait with `EXOSPHERE_STANDBY=true`";
+            warnings.push((REFUSAL, text.to_owned()));
+        }
+        warnings
+    }
+
+    fn describe_excess(&self, seats: u32) -> String {
+        let used = self.usage.used();
+        let excess = format!("{used} nodes serve clients, and only {seats} may");
+        let advice = "stop a node, or install a licence for more";
+        if !self.rule.is_over() {
+            return format!("{excess}: {advice}");
+        }
+        let ends = if self.if_full == IfFull::Fail { "stops" } else { "waits for a seat again" };
+        let (seconds, minutes) = (GRACE.as_secs(), SPARE_FOR.as_secs() / 60);
+        let when = format!("after {seconds} s, or {minutes} minutes on a spare seat");
+        format!("{excess}; this node came last, so it {ends} {when}: {advice}")
+    }
+
+    pub(super) fn log_permit(&self, permit: &Permit) {
+        if *permit == Permit::Granted && !self.expected.is_empty() {
+            let nodes: Vec<_> = self.expected.keys().map(|node| node.short().to_string()).collect();
+            warn!(
+                "waited in vain for the nodes {}; check that they can reach the cluster port of this node",
+                nodes.join(", ")
+            );
+        }
+        match (permit, self.license.borrow().as_ref().map(License::grant)) {
+            (Permit::Granted, Some(grant)) => {
+                info!(
+                    "licence state: active ({}, {})",
+                    nodes(grant.max_nodes.get()),
+                    grant.customer
+                );
+            }
+            (Permit::Granted, None) => info!("licence state: active without a licence"),
+            (Permit::Standby(denied), _) => info!("licence state: {}", denied.why_waiting()),
+            (Permit::Denied(denied), Some(_)) => {
+                info!("licence state: refused ({})", denied.count())
+            }
+            (Permit::Denied(denied), None) => {
+                info!("licence state: refused ({}, and no licence is in force)", denied.count());
+            }
+            (Permit::Searching | Permit::Pending | Permit::Excluded, _) => {}
+        }
+    }
+
+    pub(super) fn log_warnings(&mut self) {
+        let warnings = self.warnings();
+        self.logged.log_warnings(warnings, clock::now());
+    }
+}
+
+impl Permit {
+    /// Returns why the node is not ready, if that is for want of a seat. A denied node drains, and says so itself.
+    pub(crate) fn obstacle(&self) -> Option<String> {
+        match self {
+            Self::Granted | Self::Denied(_) => None,
+            Self::Searching | Self::Pending => {
+                Some("this node checks whether a seat is free".to_owned())
+            }
+            Self::Standby(denied) => Some(format!("this node is {}", denied.why_waiting())),
+            Self::Excluded => Some(WHY_EXCLUDED.to_owned()),
+        }
+    }
+}
+
+impl Denied {
+    fn why_waiting(&self) -> String {
+        let waiting = format!("waiting for a free licensed seat ({})", self.count());
+        match &self.reason {
+            Some(reason) => format!("{waiting}: {reason}"),
+            None => waiting,
+        }
+    }
+
+    fn count(&self) -> String {
+        format!("the limit is {}, with {} active", nodes(self.max), self.active)
+    }
+}
+
+/// What the warden has logged.
+#[derive(Debug, Default)]
+pub(super) struct Logged {
+    /// The licence in force, the next one, and the node's own if that is passed over.
+    licenses: [Option<License>; 3],
+    /// The text of each standing warning, and when it was logged.
+    warnings: BTreeMap<&'static str, (String, Instant)>,
+}
+
+impl Logged {
+    /// Logs which licence applies and why, if that has changed.
+    pub(super) fn log_licenses(&mut self, licenses: &Licenses, wall: SystemTime) {
+        let all = [licenses.in_force(wall), licenses.later().first(), licenses.passed_over()];
+        let before = std::mem::replace(&mut self.licenses, all.map(Option::<&License>::cloned));
+        let news = |index: usize| all[index].filter(|now| before[index].as_ref() != Some(now));
+        for (license, what) in [(news(0), "is in force"), (news(1), "will take over later")] {
+            let Some(grant) = license.map(License::grant) else { continue };
+            let ends = grant.end().map_or_else(|| "never".to_owned(), |end| end.to_string());
+            info!(
+                customer = grant.customer,
+                nodes = grant.max_nodes.get(),
+                ends,
+                "licence {} {what}",
+                grant.id
+            );
+        }
+        if let (Some(own), Some(other)) = (news(2), licenses.current()) {
+            let passed_over = format!("licence {} of this node is passed over", own.id());
+            if other.grant().issued_ms > own.grant().issued_ms {
+                info!("{passed_over}: licence {} was issued later", other.id());
+            } else if own.check(licenses.cluster(), wall).is_err() {
+                info!("{passed_over}: it is not in force");
+            } else {
+                warn!(
+                    "{passed_over}: licence {} is as large and as long, and their dates of issue do not \
+                     decide; ask the vendor to issue a new one",
+                    other.id()
+                );
+            }
+        }
+    }
+
+    /// Logs each warning when it begins or changes, once a day after that, and when it ends.
+    fn log_warnings(&mut self, standing: Vec<(&'static str, String)>, now: Instant) {
+        let mut before = std::mem::take(&mut self.warnings);
+        for (kind, text) in standing {
+            let known =
+                before.remove(kind).filter(|(old, at)| *old == text && now < *at + WARN_EVERY);
+            if known.is_none() {
+                warn!(kind, "{text}");
+            }
+            self.warnings.insert(kind, known.unwrap_or((text, now)));
+        }
+        for kind in before.into_keys() {
+            info!(kind, "warning is over");
+        }
+    }
+}
+
+fn describe(license: &License, cluster: &str, now: SystemTime) -> LicenseReport {
+    let grant = license.grant();
+    let state = match license.validity(now) {
+        _ if !license.is_for(cluster) => "other_cluster",
+        Validity::NotYet => "not_yet",
+        Validity::Valid => "valid",
+        Validity::Grace => "grace",
+        Validity::Expired => "expired",
+    };
+    LicenseReport {
+        id: grant.id.clone(),
+        customer: grant.customer.clone(),
+        state: state.to_owned(),
+        max_nodes: grant.max_nodes.get(),
+        spare_nodes: grant.spare_nodes,
+        issued_ms: grant.issued_ms,
+        not_before: grant.not_before,
+        expires: grant.expires,
+        grace_days: grant.grace_days,
+        features: grant.features.clone(),
+        cluster: grant.cluster.clone(),
+    }
+}
+
+/// Returns "1 node", "2 nodes" and so on.
+fn nodes(count: u32) -> String {
+    if count == 1 { "1 node".to_owned() } else { format!("{count} nodes") }
+}

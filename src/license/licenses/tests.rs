@@ -1,0 +1,161 @@
+//! Tests of which licence applies.
+
+use super::*;
+use crate::license::{Grant, SigningKey};
+
+fn day(day: u32) -> SystemTime {
+    SystemTime::UNIX_EPOCH + DAY * day
+}
+
+fn vendor() -> SigningKey {
+    SigningKey::from_bytes([7; 32])
+}
+
+/// Returns a grant for this many nodes, from day `start` on for 100 days, with 14 days of grace.
+fn grant(nodes: u32, start: u32, issued_ms: Option<u64>) -> Grant {
+    Grant { issued_ms, ..Grant::new("Example Ltd", nodes).unwrap().for_days(day(start), 100) }
+}
+
+fn undated(nodes: u32) -> License {
+    vendor().issue(&grant(nodes, 100, None)).unwrap()
+}
+
+fn dated(nodes: u32, start: u32, issued_ms: u64) -> License {
+    vendor().issue(&grant(nodes, start, Some(issued_ms))).unwrap()
+}
+
+fn terms(license: Option<&License>) -> Terms {
+    Terms { license: license.cloned(), vendors: vec![vendor().public_key()], ..Terms::default() }
+}
+
+fn licenses(license: &License) -> Licenses {
+    Licenses::new(terms(Some(license)), "chat".to_owned(), day(100))
+}
+
+/// Shows these licences on a day, and returns how many nodes may be active then.
+fn seats(licenses: &mut Licenses, shown: &[&License], at: u32) -> u32 {
+    let tokens = shown.iter().map(|license| Arc::clone(&license.token)).collect();
+    licenses.handle_shown(&tokens, day(at));
+    licenses.seats(day(at)).0.get()
+}
+
+#[test]
+fn an_expired_licence_lets_only_one_node_start() {
+    let mut licenses = licenses(&undated(4));
+    assert_eq!(seats(&mut licenses, &[], 215), 4, "half a day of grace is left");
+    assert_eq!(seats(&mut licenses, &[], 216), 1);
+    assert_eq!(seats(&mut licenses, &[], 100), 4, "a clock may be set back");
+}
+
+#[test]
+fn the_largest_of_undated_licences_applies_and_is_passed_on() {
+    let mut ours = licenses(&undated(4));
+    assert_eq!(seats(&mut ours, &[&undated(9), &undated(7)], 100), 9);
+    assert_eq!(seats(&mut ours, &[], 100), 9);
+    let unlicensed = Terms { unlicensed: NonZeroU32::new(2), ..terms(None) };
+    let mut others = Licenses::new(unlicensed, "chat".to_owned(), day(100));
+    assert_eq!((seats(&mut others, &[], 100), others.tokens(day(100))), (2, (None, vec![])));
+    others.handle_shown(&ours.tokens(day(100)).0.into_iter().collect(), day(100));
+    assert_eq!(seats(&mut others, &[], 100), 9);
+    assert_eq!(seats(&mut others, &[], 216), 2);
+}
+
+#[test]
+fn an_undated_renewal_for_fewer_nodes_applies_once_the_larger_licence_is_over() {
+    let renewal = vendor().issue(&grant(3, 190, None)).unwrap();
+    let mut licenses = licenses(&renewal);
+    assert_eq!(seats(&mut licenses, &[&undated(9)], 195), 9);
+    assert_eq!(licenses.concern(day(195)), None);
+    assert_eq!(seats(&mut licenses, &[], 216), 3);
+}
+
+#[test]
+fn the_licence_that_was_issued_last_applies_from_its_first_day() {
+    for trial in [undated(10), dated(10, 100, 1)] {
+        let mut licenses = licenses(&trial);
+        let (paid, renewal) = (dated(3, 100, 2), dated(2, 200, 3));
+        assert_eq!(seats(&mut licenses, &[&paid, &renewal], 100), 3);
+        assert_eq!(licenses.passed_over(), Some(&trial));
+        let tokens = (Some(paid.token), vec![Arc::clone(&renewal.token)]);
+        assert_eq!(licenses.tokens(day(100)), tokens);
+        assert_eq!(licenses.last_covering(), Some(&renewal));
+        assert_eq!(seats(&mut licenses, &[], 199), 3);
+        assert_eq!(licenses.concern(day(199)), None);
+        assert_eq!(seats(&mut licenses, &[], 200), 2);
+    }
+}
+
+#[test]
+fn an_older_licence_applies_again_after_a_short_newer_one() {
+    let for_ever = Grant { issued_ms: Some(1), ..Grant::new("Example Ltd", 3).unwrap() };
+    let mut licenses = licenses(&dated(10, 100, 2));
+    assert_eq!(seats(&mut licenses, &[&vendor().issue(&for_ever).unwrap()], 100), 10);
+    assert_eq!(licenses.concern(day(190)), None);
+    assert_eq!(seats(&mut licenses, &[], 216), 3);
+}
+
+#[test]
+fn a_licence_that_would_never_apply_is_not_installed() {
+    let paid = dated(3, 100, 2);
+    let mut licenses = licenses(&paid);
+    let mut install = |license: &License| licenses.install(license.token.as_bytes(), day(150));
+    assert_eq!(install(&paid), Ok(paid.clone()));
+    let id = paid.id().to_owned();
+    assert_eq!(install(&dated(9, 100, 1)), Err(InstallError::Superseded { id }));
+    assert!(matches!(install(&dated(9, 1, 3)), Err(InstallError::NotInForce(_))));
+    let forged = SigningKey::from_bytes([8; 32]).issue(&grant(9, 100, Some(3))).unwrap();
+    assert!(matches!(install(&forged), Err(InstallError::Invalid(_))));
+    assert!(install(&dated(9, 300, 3)).is_ok());
+    assert_eq!(licenses.in_force(day(150)), Some(&paid));
+    assert!(licenses.concern(day(190)).unwrap().1.ends_with("begins only on 1970-10-28"));
+}
+
+#[test]
+fn a_stored_licence_applies_unless_it_is_undated_and_the_node_has_its_own() {
+    let own = undated(3);
+    for (own, stored, seats) in
+        [(None, undated(9), 9), (Some(&own), undated(9), 3), (Some(&own), dated(2, 100, 1), 2)]
+    {
+        let terms = Terms { stored: vec!["damaged".to_owned(), stored.to_string()], ..terms(own) };
+        let licenses = Licenses::new(terms, "chat".to_owned(), day(100));
+        assert_eq!(licenses.seats(day(100)).0.get(), seats);
+    }
+}
+
+#[test]
+fn licences_of_other_vendors_and_clusters_are_ignored() {
+    let ours = undated(4);
+    let mut licenses = licenses(&ours);
+    let grant = Grant::new("Example Ltd", 99).unwrap();
+    let forged = SigningKey::from_bytes([8; 32]).issue(&grant).unwrap();
+    let elsewhere = Grant { cluster: Some("other".to_owned()), ..grant };
+    let elsewhere = vendor().issue(&elsewhere).unwrap();
+    assert_eq!(seats(&mut licenses, &[&forged, &elsewhere], 100), 4);
+    assert!(licenses.is_unverified(&forged.token) && !licenses.is_unverified(&elsewhere.token));
+    let more = BTreeSet::from(["EXO1.x.y".into(), "".into(), "x".repeat(9_999).into()]);
+    licenses.handle_shown(&more, day(100));
+    assert_eq!(licenses.tokens(day(100)), (Some(ours.token), vec![]));
+}
+
+#[test]
+fn a_licence_that_does_not_apply_lets_the_first_node_start_and_says_why() {
+    let reason = licenses(&undated(4)).not_in_force(day(99)).unwrap();
+    assert_eq!(reason.to_string(), "the licence of Example Ltd begins on 1970-04-11");
+    let grant = Grant { cluster: Some("other".to_owned()), ..Grant::new("a", 4).unwrap() };
+    let mut other = licenses(&vendor().issue(&grant).unwrap());
+    assert_eq!(seats(&mut other, &[], 100), 1);
+    assert!(matches!(other.not_in_force(day(100)), Some(NotInForce::OtherCluster { .. })));
+    assert_eq!(other.tokens(day(100)), (None, vec![]));
+}
+
+#[test]
+fn an_operator_is_warned_from_a_month_before_the_end_on() {
+    let licenses = licenses(&undated(4));
+    let kind = |at| licenses.concern(day(at)).map(|(kind, _)| kind);
+    assert_eq!(kind(171), None);
+    let (_, text) = licenses.concern(day(172)).unwrap();
+    assert!(text.starts_with("the licence of Example Ltd ends on 1970-07-20: ask "), "{text}");
+    assert_eq!(kind(201), Some(Licenses::ENDS), "its last day has not ended everywhere");
+    assert_eq!([kind(202), kind(215)], [Some(Licenses::GRACE); 2]);
+    assert_eq!(kind(216), Some(Licenses::NOT_IN_FORCE));
+}

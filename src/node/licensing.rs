@@ -1,0 +1,285 @@
+//! A node under a limit: its licence, and how it takes, loses and hands on its seat.
+
+use std::{
+    future::poll_fn,
+    path::PathBuf,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use futures_core::Stream;
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
+use tokio_util::sync::{CancellationToken, ReusableBoxFuture};
+use tracing::{Span, info, warn};
+
+use super::{Node, StartError};
+use crate::{
+    base::{Tasks, logging},
+    cluster::{Denied, Permit},
+    license::{IfFull, InstallError, License},
+    proto::{Close, CloseCode, MemberState, Pace, Roster, licensing::MARGIN},
+    report::LicensingReport,
+    store,
+};
+
+/// How long a start waits for a node that looks for its cluster. The first node of a cluster needs three seconds.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// How often a node without a seat sends away the clients that were connecting when it lost the seat.
+const SWEEP_EVERY: Duration = Duration::from_secs(1);
+
+impl Node {
+    /// Returns the licence that is in force for this node: see [`Builder::license`](crate::Builder::license). `None`
+    /// if there is none, or if the node does not limit the size of the cluster.
+    pub fn license(&self) -> Option<License> {
+        self.licenses()?.borrow().clone()
+    }
+
+    /// Installs a licence in the running cluster. It reaches all nodes within about a second. A licence that begins
+    /// later applies from its first day.
+    ///
+    /// The token may be the bytes of a file. The node verifies it with the vendor keys of the application.
+    ///
+    /// Nodes with a [store](crate::Builder::store) keep the licence there. Without a store, it lasts only while
+    /// one node runs, so also give it to the nodes that you start.
+    ///
+    /// # Errors
+    ///
+    /// [`InstallError`] says why the licence is invalid, or would never apply.
+    pub fn install_license(&self, token: impl AsRef<[u8]>) -> Result<License, InstallError> {
+        let warden = self.inner.mesh.warden().ok_or(InstallError::Unlimited)?;
+        warden.lock().install(token.as_ref())
+    }
+
+    /// Returns the changes of the licence in force, from now on: another one is installed or begins, or it expires.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(node: exosphere::Node) {
+    /// let mut changes = node.license_changes();
+    /// while let Some(license) = changes.next().await {
+    ///     let has_sso = license.is_some_and(|license| license.grant().has_feature("sso"));
+    ///     println!("single sign-on: {has_sso}");
+    /// }
+    /// # }
+    /// ```
+    pub fn license_changes(&self) -> LicenseChanges {
+        LicenseChanges(ReusableBoxFuture::new(next_change(
+            self.licenses(),
+            self.inner.ended.clone(),
+        )))
+    }
+
+    /// Returns the licence with its state, and the use of its seats. `None` if the node does not limit the size of
+    /// the cluster.
+    pub fn licensing(&self) -> Option<LicensingReport> {
+        Some(self.inner.mesh.warden()?.lock().report())
+    }
+
+    /// Returns the licence in force, now and after each change. `None` if the node has no limit.
+    pub(crate) fn licenses(&self) -> Option<watch::Receiver<Option<License>>> {
+        Some(self.inner.mesh.warden()?.lock().license())
+    }
+
+    /// Waits until the node knows whether it has a seat, unless its cluster is slow to appear. Shuts a refused node down.
+    pub(super) async fn take_seat(&self) -> Result<(), StartError> {
+        let Some(warden) = self.inner.mesh.warden() else { return Ok(()) };
+        let mut permits = warden.lock().permits();
+        let blocks = warden.lock().if_full() == IfFull::Block;
+        let ends_start = |permit: &Permit, has_searched: bool| match permit {
+            Permit::Pending => false,
+            Permit::Searching => has_searched && !blocks,
+            Permit::Standby(_) => !blocks,
+            Permit::Granted | Permit::Excluded | Permit::Denied(_) => true,
+        };
+        let _ = timeout(SEARCH_TIMEOUT, permits.wait_for(|permit| ends_start(permit, false))).await;
+        let permit = permits.wait_for(|permit| ends_start(permit, true)).await;
+        let permit = permit.expect("the node holds its warden").clone();
+        if let Permit::Denied(Denied { max, active, reason }) = permit {
+            self.shutdown().await;
+            return Err(match reason {
+                Some(reason) => StartError::LicenseNotInForce { active, reason },
+                None => StartError::MaxLicenses { max, active },
+            });
+        }
+        self.obey(&permit).await;
+        // Spawned outside the node's task set: this task runs the shutdown, which waits for that set.
+        Tasks::guarded().spawn(Span::current(), self.clone().follow_permits(permits));
+        Ok(())
+    }
+
+    /// Obeys each change of the permit. Drains the node once it is denied.
+    async fn follow_permits(self, mut permits: watch::Receiver<Permit>) {
+        let mut permit = permits.borrow().clone();
+        let denied = loop {
+            if let Permit::Denied(denied) = permit {
+                break denied;
+            }
+            self.obey(&permit).await;
+            tokio::select! {
+                biased;
+                () = self.inner.hub.tasks().cancelled() => return,
+                _ = permits.changed() => permit = permits.borrow_and_update().clone(),
+                () = sleep(SWEEP_EVERY), if permit != Permit::Granted => {}
+            }
+        };
+        let reason = denied.reason.as_ref().map(|reason| format!("; {reason}")).unwrap_or_default();
+        warn!("this node leaves the cluster: {}{reason}", too_many(denied.max, denied.active));
+        let _ = self.inner.denied.set(denied); // Only this task sets it.
+        self.drain(Pace::Within(MARGIN)).await;
+    }
+
+    /// Takes clients or sends them away, as the permit says, and announces that. A drain overrules the permit.
+    async fn obey(&self, permit: &Permit) {
+        let hub = &self.inner.hub;
+        let obstacle = permit.obstacle();
+        let state = if obstacle.is_some() { MemberState::Joining } else { MemberState::Active };
+        if self.inner.mesh.announcement().state == MemberState::Draining {
+            return;
+        }
+        hub.arrival().set_lacking_seat(obstacle);
+        if state == MemberState::Joining {
+            let close = Close::new(CloseCode::GoingAway, "this node has no licensed seat");
+            for client in hub.attachments() {
+                hub.send_away(client, close.clone());
+            }
+        }
+        let announcing = self.inner.mesh.announce(|own| {
+            if own.state != MemberState::Draining {
+                own.state = state;
+            }
+        });
+        announcing.await;
+        #[cfg(feature = "grpc")]
+        super::opening::hold_grpc_health(self).await;
+    }
+
+    /// Waits until another node serves, if one is about to take the seat of this draining node, but at most for `patience`.
+    pub(super) async fn await_successor(&self, patience: Duration) {
+        let Some(warden) = self.inner.mesh.warden() else { return };
+        let had_seat = *warden.lock().permits().borrow() == Permit::Granted;
+        // In a rollout without surge, the successor starts only now. Without it, all data would end with this node.
+        let is_expected = warden.lock().if_full() == IfFull::Wait && self.store_state().is_none();
+        let is_over = |roster: &Roster| {
+            let others = roster.members().iter().filter(|member| !member.this && member.has_told());
+            let any_is = |state| others.clone().any(|member| member.state() == state);
+            any_is(MemberState::Active) || !(is_expected || any_is(MemberState::Joining))
+        };
+        let mut roster = self.inner.mesh.roster();
+        if had_seat && !is_over(&roster.borrow()) {
+            info!(?patience, "draining: waiting for a node to take over the seat and the data");
+            let _ = timeout(patience, roster.wait_for(is_over)).await; // The drain warns if the node is alone.
+        }
+    }
+
+    /// Starts the task that saves the cluster's licences in the store at `path`.
+    pub(super) fn keep_licenses(&self, path: PathBuf, span: Span) {
+        let Some(warden) = self.inner.mesh.warden() else { return };
+        let mut tokens = warden.lock().tokens();
+        let tasks = self.inner.hub.tasks().clone();
+        self.inner.hub.tasks().spawn(span, async move {
+            let mut saved = Vec::new();
+            loop {
+                let is_last = tasks.is_cancelled();
+                let current = tokens.borrow_and_update().clone();
+                if current != saved {
+                    saved = current.clone();
+                    save(path.clone(), current).await;
+                }
+                if is_last {
+                    return;
+                }
+                tasks.until_cancelled(tokens.changed()).await;
+            }
+        });
+    }
+}
+
+async fn save(path: PathBuf, tokens: Vec<Arc<str>>) {
+    let write = logging::guard_thread(move || store::licenses::write(&path, &tokens));
+    if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
+        warn!(%error, "cannot save the licence in the store; give it to the nodes when you start them");
+    }
+}
+
+/// The changes of the licence in force, one after the other.
+///
+/// This type is also a [`Stream`], which ends once the node has been shut down.
+#[derive(Debug)]
+pub struct LicenseChanges(ReusableBoxFuture<'static, Change>);
+
+/// The next change, if there is one, and what is needed to wait for a further one.
+type Change =
+    (Option<Option<License>>, Option<watch::Receiver<Option<License>>>, CancellationToken);
+
+impl LicenseChanges {
+    /// Waits for a change, and returns the licence that is in force then, if one is. Returns `None` once the node
+    /// has been shut down. A slow reader gets only the latest change.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future misses nothing.
+    pub async fn next(&mut self) -> Option<Option<License>> {
+        poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
+    }
+}
+
+impl Stream for LicenseChanges {
+    type Item = Option<License>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let (change, licenses, ended) = ready!(self.0.poll(cx));
+        self.0.set(next_change(licenses, ended));
+        Poll::Ready(change)
+    }
+}
+
+async fn next_change(
+    mut licenses: Option<watch::Receiver<Option<License>>>,
+    ended: CancellationToken,
+) -> Change {
+    let changed = async {
+        let Some(licenses) = &mut licenses else { return std::future::pending().await };
+        licenses.changed().await.ok()?;
+        Some(licenses.borrow_and_update().clone())
+    };
+    let change = ended.run_until_cancelled(changed).await.flatten();
+    (change, licenses, ended)
+}
+
+/// Returns the error of a node that gets no seat. The text ends with Atmosphere's wording for this error, which
+/// its operators recognize.
+pub(super) fn too_many(max: u32, active: u32) -> String {
+    let running = match (max, active) {
+        (1, 1) => "one node may run, and it is running".to_owned(),
+        _ if max == active => format!("all {max} licensed nodes are running"),
+        _ => format!("{active} nodes are running, and only {max} may"),
+    };
+    let one = if active == 1 { "it" } else { "one" };
+    let helps = "or install a licence for more";
+    format!("{running}: stop {one}, {helps} (Maximum Licenced Satellite {max})")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_licence_error_says_how_many_nodes_run_and_what_helps() {
+        for (max, active, begin) in [
+            (27, 27, "all 27 licensed nodes are running: stop one, or install a licence for more"),
+            (1, 1, "one node may run, and it is running: stop it, or "),
+            (4, 6, "6 nodes are running, and only 4 may: "),
+        ] {
+            let said = too_many(max, active);
+            assert!(said.starts_with(begin), "{said}");
+            assert!(said.ends_with(&format!(" (Maximum Licenced Satellite {max})")), "{said}");
+        }
+    }
+}

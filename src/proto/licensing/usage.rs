@@ -1,0 +1,93 @@
+//! How many seats are in use, how many were at most, and whether that is too many.
+
+use std::time::{Duration, Instant};
+
+use super::{Allowance, SPARE_FOR};
+
+/// How long a count above the limit must last before it is believed. A node may learn of a successor
+/// before it notices the death of the seat's last holder.
+const BELIEVED_AFTER: Duration = Duration::from_secs(5);
+
+/// The use of a licence's seats, as one node observes it.
+#[derive(Debug, Default)]
+pub struct Usage {
+    used: u32,
+    peak: u32,
+    /// Since when more nodes serve than there are seats.
+    beyond_seats: Option<Instant>,
+    /// Since when the spare seats do not suffice either.
+    beyond_spare: Option<Instant>,
+}
+
+impl Usage {
+    /// Notes how many nodes serve now.
+    pub fn observe(&mut self, used: u32, allowance: Allowance, now: Instant) {
+        let seats = allowance.joining.get();
+        let most = seats.saturating_add(allowance.spare);
+        self.used = used;
+        self.beyond_seats = (used > seats).then(|| self.beyond_seats.unwrap_or(now));
+        self.beyond_spare = (used > most).then(|| self.beyond_spare.unwrap_or(now));
+        if self.beyond_seats.is_none_or(|since| now >= since + BELIEVED_AFTER) {
+            self.peak = self.peak.max(used);
+        }
+    }
+
+    /// Notes the peak that another node has seen under the same licence.
+    pub fn handle_peak(&mut self, peak: u32) {
+        self.peak = self.peak.max(peak);
+    }
+
+    /// Begins to count the peak again, for another licence.
+    pub fn reset_peak(&mut self) {
+        self.peak = 0;
+    }
+
+    /// Returns how many nodes serve.
+    pub fn used(&self) -> u32 {
+        self.used
+    }
+
+    /// Returns the highest count that was believed.
+    pub fn peak(&self) -> u32 {
+        self.peak
+    }
+
+    /// Returns whether more nodes serve than the licence allows, also with its spare seats.
+    pub fn is_excess(&self, now: Instant) -> bool {
+        let has_lasted = |since: Option<Instant>, time| since.is_some_and(|at| now >= at + time);
+        has_lasted(self.beyond_spare, BELIEVED_AFTER)
+            || has_lasted(self.beyond_seats, SPARE_FOR + BELIEVED_AFTER)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::num::NonZeroU32;
+
+    use super::{super::tests::start, *};
+
+    fn one_seat(spare: u32) -> Allowance {
+        Allowance::new(NonZeroU32::MIN, NonZeroU32::MIN).with_spare(spare)
+    }
+
+    #[test]
+    fn a_count_above_the_limit_is_believed_only_if_it_lasts() {
+        let (mut usage, start) = (Usage::default(), start());
+        usage.observe(1, one_seat(0), start);
+        usage.observe(2, one_seat(0), start);
+        assert_eq!((usage.peak(), usage.is_excess(start)), (1, false));
+        let later = start + BELIEVED_AFTER;
+        usage.observe(2, one_seat(0), later);
+        assert_eq!((usage.peak(), usage.is_excess(later)), (2, true));
+        usage.observe(1, one_seat(0), later);
+        assert_eq!((usage.peak(), usage.is_excess(later)), (2, false));
+    }
+
+    #[test]
+    fn a_spare_seat_becomes_an_excess_when_its_time_is_over() {
+        let (mut usage, start) = (Usage::default(), start());
+        usage.observe(2, one_seat(1), start);
+        assert!(!usage.is_excess(start + SPARE_FOR));
+        assert!(usage.is_excess(start + SPARE_FOR + BELIEVED_AFTER));
+    }
+}
