@@ -74,6 +74,9 @@ const MAX_EXPECTED: usize = 256;
 /// How long a starting node waits for a node without a beacon or a link. That node may have left just then.
 const EXPECTED_FOR: Duration = Duration::from_secs(4);
 
+/// How long a node announces its refusal before it stops: some rounds of gossip. Its last words may not arrive.
+const REFUSAL_ANNOUNCED_FOR: Duration = Duration::from_millis(800);
+
 /// Enforces the licensed node limit on one node.
 #[derive(Debug)]
 pub(crate) struct Warden {
@@ -95,6 +98,8 @@ pub(crate) struct Warden {
     is_searching: bool,
     /// When discovery first named a peer that did not answer.
     named_at: Option<Instant>,
+    /// When the node first announced that it is refused.
+    refused_at: Option<Instant>,
     /// The licence claims and tokens that nodes with a node limit currently announce.
     heard: BTreeMap<NodeId, Papers>,
     /// The nodes that gossip has not told this one about while it starts, and when each was last seen.
@@ -135,6 +140,7 @@ impl Warden {
             logged: Logged::default(),
             is_searching: false,
             named_at: None,
+            refused_at: None,
             heard: BTreeMap::new(),
             expected: BTreeMap::new(),
             told: BTreeMap::new(),
@@ -265,9 +271,14 @@ impl Warden {
         is_news.then(|| self.presented.insert(papers).clone())
     }
 
-    /// Updates the permit, and logs what has changed. Call it once the papers are announced, because a refused
-    /// node then leaves.
+    /// Updates the permit, and logs what has changed. Call it once the papers are announced.
     pub(super) fn publish(&mut self) {
+        let now = clock::now();
+        if self.activity() == Activity::Refused
+            && now < *self.refused_at.get_or_insert(now) + REFUSAL_ANNOUNCED_FOR
+        {
+            return;
+        }
         let permit = self.decide().filter(|permit| *permit != *self.permit.borrow());
         if let Some(permit) = permit {
             self.log_permit(&permit);

@@ -28,6 +28,8 @@ pub(super) struct Facts<'a> {
     pub(super) published: usize,
     /// The most pods that were ready at once.
     pub(super) most_ready: usize,
+    /// True if a pod has crashed. The last node cannot tell that from being cut off.
+    pub(super) has_crashed: bool,
 }
 
 impl Facts<'_> {
@@ -100,6 +102,9 @@ impl Facts<'_> {
         let mut kinds: BTreeSet<_> = warnings.iter().map(|warning| &*warning.kind).collect();
         if self.site.refused() > 0 && ready >= self.account.seats() {
             kinds.remove("license_refusal"); // Only the nodes that have seen the refusal warn.
+        }
+        if self.has_crashed && self.site.pods().len() == 1 {
+            kinds.remove("alone");
         }
         expect("true: the warnings are", kinds, due)
             .map_err(|wrong| format!("{wrong}: {warnings:?}"))

@@ -6,8 +6,7 @@ use std::{
 };
 
 use exosphere::client::{Client, Event};
-use futures_util::future::join_all;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout_at};
 
 use super::{
     account::Account,
@@ -29,6 +28,7 @@ struct Year {
     template: Template,
     steps: Steps,
     published: usize,
+    has_crashed: bool,
     most_ready: Arc<Mutex<usize>>,
     /// What the client of the running cluster has seen.
     seen: Arc<Mutex<Vec<String>>>,
@@ -49,6 +49,7 @@ pub(super) async fn live(mut dice: Dice) -> Steps {
         template,
         steps: Steps::default(),
         published: 0,
+        has_crashed: false,
         most_ready: Arc::default(),
         seen: Arc::default(),
     };
@@ -119,8 +120,8 @@ impl Year {
     async fn check_nodes(&self) -> Outcome {
         sleep(SECOND).await;
         let most_ready = self.site.pods().len().max(*self.most_ready.lock().unwrap());
-        let Self { site, account, published, .. } = self;
-        Facts { site, account, published: *published, most_ready }.settle().await
+        let Self { ref site, ref account, published, has_crashed, .. } = *self;
+        Facts { site, account, published, most_ready, has_crashed }.settle().await
     }
 
     async fn publish(&mut self, pod: usize) {
@@ -151,6 +152,7 @@ impl Year {
             until(template.lookup + 6 * SECOND, || self.site.ready().len() > most).await;
         hold(!has_too_many, || format!("excess: {:?} are ready", self.site.ready()))?;
         self.published = 0;
+        self.has_crashed = false;
         self.seen = Arc::default();
         self.check_nodes().await?;
         let client = self.site.connect().await;
@@ -177,11 +179,12 @@ impl Year {
         let installed = self.site.node(pod).unwrap().install_license(license.to_string());
         hold(installed.is_ok(), || format!("served: installing gives {installed:?}"))?;
         let expected = (self.account.in_force() == Some(&license)).then_some(Some(Some(license)));
-        let events = changes
-            .into_iter()
-            .map(async |mut changes| tokio::time::timeout(3 * SECOND, changes.next()).await.ok());
-        let events = join_all(events).await;
-        hold(events.iter().all(|event| *event == expected), || format!("true: events {events:?}"))
+        let end = now() + 3 * SECOND;
+        for mut changes in changes {
+            let event = timeout_at(end, changes.next()).await.ok();
+            hold(event == expected, || format!("true: a node has the event {event:?}"))?;
+        }
+        Ok(())
     }
 
     fn pass_time(&mut self) {
@@ -269,6 +272,7 @@ impl Year {
         let has_standby = !self.site.unready().is_empty();
         let serving = ready.len().min(self.account.seats());
         self.site.crash(pod);
+        self.has_crashed = true;
         if has_standby {
             self.steps.step("takeovers", format!("pod {pod} crashes beside a standby"));
         } else {
