@@ -351,6 +351,11 @@ impl Warden {
     fn publish_licenses(&mut self, wall: SystemTime) {
         let in_force = self.licenses.in_force(wall);
         if self.license.borrow().as_ref() != in_force {
+            if in_force.map(License::max_nodes)
+                > self.license.borrow().as_ref().map(License::max_nodes)
+            {
+                self.refusals.handle_more_seats();
+            }
             if in_force.is_some() {
                 self.usage.reset_peak();
             }

@@ -9,13 +9,13 @@ use std::{
 
 use thiserror::Error;
 
-use super::{InvalidLicense, License, NotInForce, PublicKey, Terms, Validity, grant::DAY};
+use super::{Grant, InvalidLicense, License, NotInForce, PublicKey, Terms, Validity, grant::DAY};
 use crate::base::day::Day;
 
 /// The licences that a node knows of: its own, those that were installed or stored, and those that other nodes send.
 ///
-/// Of those that are in force, the one that was issued last applies. Licences without a date of issue come after all
-/// others. Among them, the one for the most nodes applies. Licences are not added up.
+/// Of those that are in force, the one that was issued last applies, but a valid one comes before one in its
+/// days of grace. Licences without a date of issue come after all others. Among them, the one for the most nodes applies. Licences are not added up.
 #[derive(Debug)]
 pub(crate) struct Licenses {
     cluster: String,
@@ -163,7 +163,11 @@ impl Licenses {
         if let Some(reason) = self.not_in_force(now) {
             let limit = self.unlicensed;
             let effect = format!("running nodes continue, but the limit for new ones is {limit}");
-            return Some((Self::NOT_IN_FORCE, format!("{reason}: {effect}; {}", self.advice())));
+            let advice = match reason {
+                NotInForce::NotYet { .. } => "until then, install the current licence".to_owned(),
+                _ => self.advice(),
+            };
+            return Some((Self::NOT_IN_FORCE, format!("{reason}: {effect}; {advice}")));
         }
         let last = self.last_covering()?;
         let customer = &last.grant.customer;
@@ -193,7 +197,8 @@ impl Licenses {
     fn plan(&mut self, now: SystemTime) {
         let known = self.own.iter().chain(&self.schedule).chain(self.shown.values().flatten());
         let changes = known.clone().flat_map(|license| {
-            [Some(license.grant.start()), license.grant.in_force_until()].into_iter().flatten()
+            let grant = &license.grant;
+            [Some(grant.start()), grant.valid_until(), grant.in_force_until()].into_iter().flatten()
         });
         let changes: BTreeSet<_> = changes.filter(|time| *time > now).collect();
         let mut schedule = Vec::from_iter(self.best(known.clone(), now).cloned());
@@ -215,17 +220,13 @@ impl Licenses {
         at: SystemTime,
     ) -> Option<&'a License> {
         among.max_by_key(|license| {
+            let Grant { issued_ms, max_nodes, expires, .. } = *license.grant;
             let is_ours = license.is_for(&self.cluster);
             let is_in_force = is_ours && license.validity(at).allows_start();
-            let end = license.grant.expires.unwrap_or(u64::MAX);
-            (
-                is_in_force,
-                is_ours,
-                license.grant.issued_ms,
-                license.max_nodes(),
-                end,
-                &license.token,
-            )
+            // Among undated licences, the days of grace count as any others.
+            let is_paid = issued_ms.is_some() && license.validity(at) == Validity::Valid;
+            let end = expires.unwrap_or(u64::MAX);
+            (is_in_force, is_ours, is_paid, issued_ms, max_nodes, end, &license.token)
         })
     }
 }

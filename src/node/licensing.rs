@@ -174,7 +174,11 @@ impl Node {
         let mut roster = self.inner.mesh.roster();
         if had_seat && !is_over(&roster.borrow()) {
             info!(?patience, "draining: waiting for a node to take over the seat and the data");
-            let _ = timeout(patience, roster.wait_for(is_over)).await; // The drain warns if the node is alone.
+            if timeout(patience, roster.wait_for(is_over)).await.is_err() && is_expected {
+                warn!(
+                    "no successor has come: without a store, the messages and sessions end with this node"
+                );
+            }
         }
     }
 

@@ -69,6 +69,9 @@ pub const GRACE: Duration = Duration::from_secs(30);
 /// How long a node may stay on a spare seat.
 pub const SPARE_FOR: Duration = Duration::from_secs(10 * 60);
 
+/// For how long after finding its cluster a node may take a spare seat. Otherwise standbys would take turns on it.
+pub const SPARE_WITHIN: Duration = Duration::from_secs(2 * 60);
+
 /// How much longer than [`GRACE`] the other nodes tolerate a node over the limit, while its clients
 /// move to other nodes.
 pub const MARGIN: Duration = Duration::from_secs(5);
@@ -148,11 +151,9 @@ pub struct Licensing {
     is_searching: bool,
     /// True while the node knows of members that gossip has not told it about.
     is_expecting: bool,
-    /// Until when the node waits for them.
-    patient_until: Instant,
+    /// When the node found its cluster, or else started.
+    found_at: Instant,
     over: Option<Excess>,
-    /// True once the node has had to give way. Otherwise a standby would take a spare seat again and again.
-    has_given_way: bool,
     others: BTreeMap<NodeId, OtherNode>,
 }
 
@@ -198,9 +199,8 @@ impl Licensing {
             since: now,
             is_searching: false,
             is_expecting: false,
-            patient_until: now + TIMEOUT,
+            found_at: now,
             over: None,
-            has_given_way: false,
             others: BTreeMap::new(),
         }
     }
@@ -267,13 +267,11 @@ impl Licensing {
         self.forget(now);
         self.judge(now);
         let active = self.rank();
-        let spare = if self.has_given_way { 0 } else { self.allowance.spare };
+        let spare = if now < self.found_at + SPARE_WITHIN { self.allowance.spare } else { 0 };
         let may_join = active < self.allowance.joining.get().saturating_add(spare);
-        let is_patient = self.is_expecting && now < self.patient_until;
+        let is_patient = self.is_expecting && now < self.found_at + TIMEOUT;
         match self.standing {
-            Standing::Discovering | Standing::Joining if self.is_searching => {
-                self.patient_until = now + TIMEOUT;
-            }
+            Standing::Discovering | Standing::Joining if self.is_searching => self.found_at = now,
             Standing::Discovering | Standing::Joining if is_patient => {}
             Standing::Discovering if now >= self.since + LOOK => self.join(now),
             // Decide only after the probation: a node that ranked before this one may give up until then.
@@ -355,7 +353,6 @@ impl Licensing {
         if now >= over.since + SPARE_FOR || over.uncovered_since.is_some_and(|at| now >= at + GRACE)
         {
             self.over = None;
-            self.has_given_way = true;
             self.give_up(Standing::Exceeded { active }, active);
         }
     }
@@ -374,6 +371,9 @@ impl Licensing {
     /// enough to hear of all others.
     fn judge(&mut self, now: Instant) {
         if self.standing != Standing::Active {
+            for other in self.others.values_mut() {
+                other.over_since = None;
+            }
             return;
         }
         let live = self.others.values().filter(|other| other.is_live());

@@ -77,7 +77,7 @@ impl Warden {
         if *self.permit.borrow() == Permit::Excluded {
             warnings.push((EXCLUDED, WHY_EXCLUDED.to_owned()));
         }
-        if self.refusals.is_recent(now) && self.usage.used() >= seats {
+        if self.refusals.is_open(now) && self.usage.used() >= seats {
             let text = "a node has stopped lately, because no licensed seat is free: install a licence for more \
                         nodes, run fewer, or let nodes wait with `EXOSPHERE_STANDBY=true`";
             warnings.push((REFUSAL, text.to_owned()));

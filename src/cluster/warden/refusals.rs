@@ -22,6 +22,8 @@ const MAX_LISTED: usize = 10;
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
     count: u64,
+    /// How many of them came before the seats were last increased.
+    answered: u64,
     /// The latest first.
     last: VecDeque<Refusal>,
 }
@@ -50,8 +52,15 @@ impl Refusals {
         self.count
     }
 
-    pub(super) fn is_recent(&self, now: Instant) -> bool {
-        self.last.front().is_some_and(|refusal| now < refusal.recent_until)
+    /// Notes that there are more seats than before, which answers all refusals so far.
+    pub(super) fn handle_more_seats(&mut self) {
+        self.answered = self.count;
+    }
+
+    /// Returns whether a node was refused lately, and nothing has been done about it.
+    pub(super) fn is_open(&self, now: Instant) -> bool {
+        let is_recent = self.last.front().is_some_and(|refusal| now < refusal.recent_until);
+        is_recent && self.count > self.answered
     }
 
     /// Returns the address of each refused node and the end of its refusal, the latest last.

@@ -1,7 +1,7 @@
 //! Tests of which licence applies.
 
 use super::*;
-use crate::license::{Grant, SigningKey};
+use crate::license::SigningKey;
 
 fn day(day: u32) -> SystemTime {
     SystemTime::UNIX_EPOCH + DAY * day
@@ -92,6 +92,14 @@ fn an_older_licence_applies_again_after_a_short_newer_one() {
     assert_eq!(seats(&mut licenses, &[&vendor().issue(&for_ever).unwrap()], 100), 10);
     assert_eq!(licenses.concern(day(190)), None);
     assert_eq!(seats(&mut licenses, &[], 216), 3);
+}
+
+#[test]
+fn a_renewal_that_has_begun_comes_before_a_newer_licence_in_its_days_of_grace() {
+    let mut licenses = licenses(&dated(1, 100, 2));
+    assert_eq!(seats(&mut licenses, &[&dated(5, 204, 1)], 203), 1);
+    assert_eq!(seats(&mut licenses, &[], 204), 5);
+    assert_eq!(licenses.concern(day(204)), None);
 }
 
 #[test]

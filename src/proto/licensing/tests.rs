@@ -219,14 +219,34 @@ fn a_node_has_a_spare_seat_for_ten_minutes_and_then_waits_for_a_regular_one() {
     let spare = world.stand_by();
     world.run(5_000);
     let third = world.join();
-    world.run(590_000);
+    world.run(3_000);
+    let fourth = world.stand_by();
+    world.run(587_000);
     assert_eq!(world.active(), BTreeSet::from([0, spare]));
     assert_eq!(world.standing(third), Standing::Refused { active: 2 });
     world.run(30_000);
     assert_eq!(world.standing(spare), Standing::Standby { active: 1 });
+    assert_eq!(world.active(), BTreeSet::from([0]), "no standby inherits the spare seat");
+    world.leave(fourth);
     world.leave(0);
     world.run(4_000);
     assert_eq!(world.active(), BTreeSet::from([spare]));
+}
+
+#[test]
+fn nodes_that_give_way_together_do_not_refuse_each_other() {
+    let mut world = World::new(2, 1);
+    world.allowance.joining = NonZeroU32::MAX;
+    for _ in 0..3 {
+        world.stand_by();
+        world.run(3_000);
+    }
+    world.allowance.joining = NonZeroU32::MIN;
+    world.run(60_000);
+    assert_eq!(world.active(), BTreeSet::from([0]));
+    for machine in &world.machines {
+        assert_eq!(machine.licensing.refused(world.instant()), BTreeSet::new());
+    }
 }
 
 #[test]

@@ -71,7 +71,11 @@ impl Account {
     }
 
     pub(super) fn in_force(&self) -> Option<&License> {
-        self.licenses.iter().rfind(|license| license.validity(self.today).allows_start())
+        let is_paid = |license: &&License| {
+            license.grant().issued_ms.is_some() && license.validity(self.today) == Validity::Valid
+        };
+        let has_grace = |license: &&License| license.validity(self.today).allows_start();
+        self.licenses.iter().rfind(is_paid).or_else(|| self.licenses.iter().rfind(has_grace))
     }
 
     pub(super) fn seats(&self) -> usize {
