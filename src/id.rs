@@ -21,7 +21,6 @@ use uuid::Uuid;
 
 pub use principal::{InvalidPrincipal, Principal};
 pub use push_key::{Cause, InvalidPushKey, PushKey};
-#[cfg(feature = "node")]
 pub(crate) use questions::Answer;
 pub use topic_name::{InvalidTopicName, TopicName};
 

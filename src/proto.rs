@@ -92,6 +92,8 @@ pub use op::Op;
 #[cfg(any(feature = "nats", feature = "redis"))]
 pub(crate) use position::PAST;
 pub use position::{InvalidToken, Position};
+#[cfg(any(feature = "grpc", feature = "socketio"))]
+pub(crate) use pushing::outcomes::PushOutcome;
 pub use pushing::{
     durability::{Durability, Level, SlowConsumers, StoredPush},
     facts::PushFacts,
@@ -101,6 +103,8 @@ pub use pushing::{
 };
 #[cfg(feature = "node")]
 pub(crate) use pushing::{fence::Missing, sharing::Sharing};
+#[cfg(feature = "node")]
+pub(crate) use readers::bookmark::Bookmark;
 pub use readers::{
     attachment::Parting,
     batch::{AttachmentKey, Batch, Budget, Gap, Mark},

@@ -12,6 +12,8 @@ pub(crate) mod feed;
 mod grpc;
 pub(crate) mod history;
 pub(crate) mod http;
+#[cfg(any(feature = "grpc", feature = "socketio"))]
+mod keyed;
 mod marking;
 mod opening;
 mod poll;

@@ -80,8 +80,12 @@ impl Session {
         let session = self.clone();
         let question = current_question(self.id())?;
         Some(Box::new(move |payload| {
-            // This fails if the node is shutting down. The session's next node then handles the push and answers.
-            let _ = session.answer_to(question, Answer::Message, payload.to_answer());
+            // If the node is shutting down, the session's next node handles the push and answers.
+            let is_keyed_event = question.failed().is_some();
+            let sent = session.answer_to(question, Answer::Message, payload.to_answer());
+            if sent.is_err() && is_keyed_event {
+                set_answered(); // The client must learn that the answer is lost, and not get an empty one.
+            }
         }))
     }
 

@@ -113,8 +113,13 @@ impl Answer {
         text.strip_suffix(Self::TEMPORARY).map_or((text, false), |reason| (reason, true))
     }
 
+    /// Returns the kind for which a cause index is reserved.
+    pub(crate) fn of_index(index: u32) -> Option<Self> {
+        [Self::Message, Self::Refusal, Self::Nothing].into_iter().find(|kind| kind.index() == index)
+    }
+
     /// Returns the cause index reserved for this kind. No handler makes that many operations for one push.
-    const fn index(self) -> u32 {
+    pub(crate) const fn index(self) -> u32 {
         match self {
             Self::Message => u32::MAX,
             Self::Refusal => u32::MAX - 1,
@@ -136,8 +141,7 @@ impl Cause {
 
     /// Returns the kind of the answer, if this is the cause of an answer to a client's question.
     pub(crate) fn as_answer(&self) -> Option<Answer> {
-        let kinds = [Answer::Message, Answer::Refusal, Answer::Nothing];
-        kinds.into_iter().find(|kind| self.key.is_question() && self.index == kind.index())
+        Answer::of_index(self.index).filter(|_| self.key.is_question())
     }
 
     /// Returns the id of the question to a client, if this is the cause of one in `topic`.

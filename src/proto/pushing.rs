@@ -5,6 +5,7 @@ pub(super) mod facts;
 pub(super) mod fence;
 pub(super) mod handled_keys;
 pub(super) mod inbox;
+pub(super) mod outcomes;
 pub(super) mod post;
 pub(super) mod posts;
 pub(super) mod pushes;

@@ -28,6 +28,7 @@
 //! The operation that creates something may arrive later than the one that ends it. So a close that
 //! overtakes the claim it closes leaves a tombstone, and so does a membership that ended.
 
+mod answers;
 mod change;
 mod fold;
 mod origins;
@@ -54,7 +55,7 @@ use super::{
     Position, Records, SessionRecord, SessionState, SharedMap, Stamp, TopicKey, Topics,
     log::{published_keys::PublishedKeys, withdrawals::Withdrawals},
     position::PAST,
-    pushing::{handled_keys::HandledKeys, runner::Runner},
+    pushing::{handled_keys::HandledKeys, outcomes::Outcomes, runner::Runner},
 };
 use crate::id::{Cause, Epoch, MessageId, NodeId, PushKey, Seq, SessionId, TopicName};
 use people::People;
@@ -98,6 +99,8 @@ pub(super) struct KnownSession {
     pub(super) departed: VecDeque<(TopicName, Stamp)>,
     /// The pushes of the session's client.
     pub(super) inbox: Inbox,
+    /// The answers to those of them that the client may send again.
+    pub(super) outcomes: Outcomes,
     pub(super) attributes: Attributes,
 }
 
@@ -107,7 +110,7 @@ impl KnownSession {
         let departed = VecDeque::new();
         let inbox = Inbox::default();
         let attributes = Attributes::default();
-        Self { session, topics, departed, inbox, attributes }
+        Self { session, topics, departed, inbox, outcomes: Outcomes::default(), attributes }
     }
 
     /// Returns the session as claims and snapshots carry it.
@@ -156,6 +159,8 @@ pub struct Replica {
     /// The topics that are closed.
     closures: Closures,
     tombstone_order: VecDeque<(Instant, SessionId)>,
+    /// The sessions that keep answers, each with the time of its first answer or its last sweep.
+    answered: VecDeque<(Instant, SessionId)>,
     origins: Origins,
     /// The view of merged snapshots, until [`take_handled`](Self::take_handled) returns it.
     told: Position,
@@ -185,6 +190,7 @@ impl Replica {
             withdrawals: Withdrawals::default(),
             closures: Closures::default(),
             tombstone_order: VecDeque::new(),
+            answered: VecDeque::new(),
             origins: Origins::new(own),
             told: Position::new(),
             merged: Position::new(),
@@ -260,6 +266,7 @@ impl Replica {
     pub fn sweep_tombstones(&mut self, now: Instant) {
         self.topics.horizon_mut().renew(&self.applied, self.origins.own());
         self.changes.extend(self.records.sweep(now).into_iter().map(Change::RecordSet));
+        self.sweep_answers(now);
         while let Some(&(since, session)) = self.tombstone_order.front()
             && (now.saturating_duration_since(since) >= TOMBSTONE_FOR
                 || self.tombstone_order.len() > MAX_TOMBSTONES)
@@ -476,6 +483,9 @@ impl Replica {
         let key = self.topics.open(&entry.topic);
         let addressee = entry.topic.private_session();
         let id = entry.id();
+        if let Some(session) = addressee {
+            self.note_answer(session, &entry, now);
+        }
         self.topics.store(key, entry, now);
         self.withdraw_early(key, id);
         if let Some(session) = addressee {

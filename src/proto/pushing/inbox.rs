@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     facts::PushFacts,
     handled_keys::HandledKeys,
+    outcomes::KeptAnswer,
     runner::{Runner, Running},
 };
 use crate::{
@@ -250,6 +251,7 @@ impl Inbox {
             runs: self.runs.iter().map(|(&epoch, run)| (epoch, run.clone())).collect(),
             named: named.clone().map(|(_, name)| Arc::clone(name)).collect(),
             ages: named.filter_map(|(since, _)| Some(age(*since)?.as_secs() as u16)).collect(),
+            answers: Vec::new(),
         }
     }
 
@@ -399,6 +401,9 @@ pub struct InboxMemory {
     /// The age of each name, in seconds. Frames have them in an array of their own, which older versions skip.
     #[serde(skip)]
     pub(in crate::proto) ages: Vec<u16>,
+    /// The answers to keyed pushes. Frames have them behind the ages.
+    #[serde(skip)]
+    pub(in crate::proto) answers: Vec<KeptAnswer>,
 }
 
 impl InboxMemory {
@@ -418,7 +423,8 @@ impl InboxMemory {
             size_of_val(epoch) + size_of_val(run) + 2 * size_of::<u64>() * run.missing.len()
         };
         let name = |name: &Arc<str>| size_of_val(name) + name.len();
-        self.runs.iter().map(run).chain(self.named.iter().map(name)).sum()
+        let answers = self.answers.iter().map(KeptAnswer::cost);
+        self.runs.iter().map(run).chain(self.named.iter().map(name)).chain(answers).sum()
     }
 
     /// Returns whether nothing is remembered.

@@ -20,6 +20,8 @@ pub struct Post {
     pub pushes: Vec<(PushKey, Message)>,
     /// True if the client is done: its session ends once the handler has received all pushes.
     pub is_done: bool,
+    /// True if the keys name their pushes in all sessions of the client, although their form does not show that.
+    pub has_unique_keys: bool,
 }
 
 impl Post {
@@ -35,12 +37,12 @@ impl Post {
         mut pushes: Vec<(PushKey, Message)>,
     ) -> Self {
         pushes.truncate(Self::MAX_PUSHES);
-        Self { session, confirmed, pushes, is_done: false }
+        Self { session, confirmed, pushes, is_done: false, has_unique_keys: false }
     }
 
     /// Creates a post that ends `session`.
     pub const fn done(session: SessionId) -> Self {
-        Self { session, confirmed: None, pushes: Vec::new(), is_done: true }
+        Self { session, confirmed: None, pushes: Vec::new(), is_done: true, has_unique_keys: false }
     }
 }
 

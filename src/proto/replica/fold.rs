@@ -95,6 +95,7 @@ impl Replica {
         if let Some(known) = self.known_mut(session)
             && known.inbox.accept(push, now)
         {
+            known.outcomes.forget(&key); // The client may use a key again once it is forgotten.
             self.changes.push_back(Change::Pushed { session, key });
         }
     }

@@ -262,7 +262,10 @@ impl Replica {
 
     /// Merges the pushes of a session, once all of them are there.
     fn merge_inbox(&mut self, restoring: &mut Restoring, now: Instant) {
-        if let Some((session, memory, open)) = restoring.inbox.take() {
+        if let Some((session, mut memory, open)) = restoring.inbox.take() {
+            for answer in std::mem::take(&mut memory.answers) {
+                self.keep_answer(session, answer, now);
+            }
             self.merge_pushes(session, memory, open, &restoring.view, now);
         }
     }

@@ -145,8 +145,9 @@ impl Snapshot {
         });
         let state = known.state(memberships.collect());
         self.next.push_back(SnapshotPart::Session(state));
-        let memory = known.inbox.memory(self.made_at);
+        let mut memory = known.inbox.memory(self.made_at);
         if !memory.is_empty() {
+            memory.answers = known.outcomes.iter().cloned().collect();
             self.next.push_back(SnapshotPart::Inbox { session, memory });
         }
         let open = known.inbox.open().cloned();

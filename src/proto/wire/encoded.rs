@@ -77,7 +77,8 @@ impl Encoded {
             messages => messages.iter().flat_map(|message| message.iter().copied()).collect(),
         };
         let head = Head::new(kind::POST).array(&(number, post.session, confirmed, post.is_done));
-        head.array(&pushes).payload(payload)
+        let head = head.array(&pushes);
+        if post.has_unique_keys { head.array(&(true,)) } else { head }.payload(payload)
     }
 
     /// Encodes the frame that returns the result of a post. `number` is the receiver's id for the post.
@@ -227,8 +228,7 @@ impl Encoded {
             }
             SnapshotPart::End { view } => head(kind::SNAPSHOT_END).array(&(view,)).end(),
             SnapshotPart::Inbox { session, memory } => {
-                let head = head(kind::SNAPSHOT_INBOX).array(&(session, memory));
-                if memory.ages.is_empty() { head.end() } else { head.array(&memory.ages).end() }
+                head(kind::SNAPSHOT_INBOX).array(&(session, memory)).ages_and_answers(memory)
             }
             SnapshotPart::Push { session, push } => {
                 let fields = (session, &push.key, push.id, &push.effects);
@@ -367,6 +367,21 @@ impl Deref for HeadBytes {
 pub(super) struct Head(pub(super) Vec<u8>);
 
 impl Head {
+    /// Ends the frame of an inbox with what earlier versions skip.
+    fn ages_and_answers(self, memory: &crate::proto::InboxMemory) -> Encoded {
+        let (ages, answers) = (&memory.ages, &memory.answers);
+        if answers.is_empty() {
+            return if ages.is_empty() { self.end() } else { self.array(ages).end() };
+        }
+        let mut list = Vec::new();
+        let mut payload = Vec::new();
+        for kept in answers {
+            list.push((&kept.key, kept.kind.index(), kept.message.is_text(), kept.message.len()));
+            payload.extend_from_slice(kept.message.as_bytes());
+        }
+        self.array(ages).array(&list).payload(payload.into())
+    }
+
     #[inline]
     pub(super) fn new(kind: u8) -> Self {
         let mut bytes = BUFFER.try_with(Cell::take).unwrap_or_default();

@@ -7,12 +7,12 @@ use serde::Deserialize;
 
 use super::{ClaimAnswer, ClaimQuery, Encoded, Header, Hello, PREFIX_BYTES, WireError, flag, kind};
 use crate::{
-    id::{MessageId, NodeId, Principal, PushKey, Seq, SessionId, TopicName},
+    id::{Answer, MessageId, NodeId, Principal, PushKey, Seq, SessionId, TopicName},
     message::Message,
     proto::{
         Choice, Close, CloseCode, Closed, Closure, Dismissal, Dismissed, Entry, Fleeting,
         InboxMemory, Mark, Op, OpenPush, Position, Post, Posted, PushFacts, Recipients, Released,
-        SessionState, Tick, Time, progress::Report,
+        SessionState, Tick, Time, progress::Report, pushing::outcomes::KeptAnswer,
     },
 };
 
@@ -158,10 +158,9 @@ impl Frame {
                     header.read::<(_, _, Option<(_, u64)>, _)>()?;
                 let confirmed = confirmed.map(|(series, mark)| (series, Mark::new(mark)));
                 let pushes = read_pushes(header, payload)?;
-                Self::Post {
-                    number,
-                    post: Post { is_done, ..Post::new(session, confirmed, pushes) },
-                }
+                let (has_unique_keys,) = header.read_further().unwrap_or_default();
+                let post = Post::new(session, confirmed, pushes);
+                Self::Post { number, post: Post { is_done, has_unique_keys, ..post } }
             }
             kind::POSTED => {
                 let (number, stored) = header.read::<(_, Option<_>)>()?;
@@ -313,6 +312,7 @@ fn read_part(
         kind::SNAPSHOT_INBOX => {
             let (session, mut memory): (_, InboxMemory) = header.read()?;
             memory.ages = header.read_further().unwrap_or_default();
+            memory.answers = read_answers(header, payload)?;
             SnapshotPart::Inbox { session, memory }
         }
         kind::SNAPSHOT_PUSH => {
@@ -350,6 +350,20 @@ fn read_pushes(
         });
     let pushes = pushes.collect::<Result<_, _>>()?;
     if payload.is_empty() { Ok(pushes) } else { Err(WireError::Malformed) }
+}
+
+/// Reads the answers that an inbox keeps. The payload holds their messages, one after another.
+fn read_answers(header: &mut Header<'_>, mut payload: Bytes) -> Result<Vec<KeptAnswer>, WireError> {
+    let list: Vec<(PushKey, u32, bool, usize)> = header.read_further().unwrap_or_default();
+    let mut answers = Vec::new();
+    for (key, index, text, len) in list {
+        if len > payload.len() {
+            return Err(WireError::Malformed);
+        }
+        let message = read_message(payload.split_to(len), text)?;
+        answers.extend(Answer::of_index(index).map(|kind| KeptAnswer { key, kind, message }));
+    }
+    Ok(answers)
 }
 
 /// Reads the pushed message that fills the payload, and the facts that follow its trace.

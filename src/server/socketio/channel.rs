@@ -15,10 +15,7 @@ use std::{
 use bytes::Bytes;
 use socketioxide_core::packet::Packet;
 
-use super::{
-    packet::{self, Sink},
-    retries::Retried,
-};
+use super::packet::{self, Sink};
 use crate::{
     base::{WarningLimiter, clock, logging::warn},
     hub::{
@@ -30,7 +27,7 @@ use crate::{
         AttachmentKey, Batch, Budget, Close, CloseCode, CloseReason, Detachment, Entry, Gap,
         Holder, Mark, Offsets, Position, in_order,
     },
-    server::{Feed, encoding::dialect::form, opening::expire},
+    server::{Feed, encoding::dialect::form, keyed::Awaited, opening::expire},
 };
 
 /// The limit for one read from the topic logs. It is higher than for other transports, because the offset
@@ -58,8 +55,8 @@ pub(super) struct Channel {
     direct: VecDeque<(Seq, DirectPacket)>,
     /// The memory that these packets take, in bytes.
     direct_bytes: usize,
-    /// The events that the client may send again.
-    pub(super) retried: Retried,
+    /// The events that the client may send again, with the ids of their acknowledgements.
+    pub(super) retried: Awaited<i64>,
     /// The client's `auth`, while the connection may still move to a node that must ask the guards again.
     pub(super) auth: Option<Box<str>>,
 }
@@ -100,7 +97,7 @@ impl Channel {
             greeting,
             direct: VecDeque::new(),
             direct_bytes: 0,
-            retried: Retried::default(),
+            retried: Awaited::default(),
             auth: None,
         }
     }
@@ -138,7 +135,7 @@ impl Channel {
         if let Some(greeting) = self.greeting.take() {
             sink.packet(packet::connect(&self.namespace, greeting));
         }
-        let handled = self.handled();
+        let known = self.retried.look_up(&self.feed);
         let written = match self.feed.poll(BUDGET, None, cx) {
             Poll::Ready(Ok((mut batch, _))) => {
                 self.write_batch(&mut batch, sink).map(|()| batch.more)
@@ -147,7 +144,7 @@ impl Channel {
             Poll::Pending => Ok(false),
         };
         if written != Ok(true) {
-            self.conclude(handled);
+            self.retried.conclude(known);
             self.write_answers(sink);
             self.write_direct(None, sink);
         }
@@ -169,7 +166,9 @@ impl Channel {
     }
 
     fn write_batch(&mut self, batch: &mut Batch, sink: &mut dyn Sink) -> Result<(), Close> {
-        batch.acknowledged.drain(..).for_each(|stored| self.set_stored(&stored));
+        for stored in batch.acknowledged.drain(..) {
+            self.retried.set_stored(&stored.key);
+        }
         if let Some(gap) = batch.gaps.first() {
             return Err(self.close_at(gap));
         }
@@ -185,7 +184,7 @@ impl Channel {
         let mut offsets = self.offsets.take();
         let mut write = |entry: Arc<Entry>, offset: Option<&Position>| {
             self.write_direct(Some(entry.id()), sink);
-            if self.take_answer(&entry) {
+            if self.retried.take_answer(&entry) {
                 self.write_answers(sink)
             } else {
                 self.write_entry(&entry, offset, sink)

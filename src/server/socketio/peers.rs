@@ -442,7 +442,7 @@ impl Conn {
                 offset: channel.offset().map(Position::token),
                 greeting: channel.greeting.take(),
                 asides,
-                retried: channel.retried.expected(),
+                retried: channel.retried.iter().map(|(key, id)| (key.clone(), *id)).collect(),
                 auth: channel.auth.take().map(String::from),
             });
         }

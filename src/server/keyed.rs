@@ -1,0 +1,202 @@
+//! Messages to which a client of another protocol gives a key, so that it can send them again.
+//!
+//! Such a message becomes a push. It is stored before its handler runs, and handled once across the cluster. Every node
+//! keeps its [outcome](PushOutcome), so a retry gets the same one wherever it arrives.
+
+use std::{collections::VecDeque, time::Instant};
+
+use ring::digest;
+use uuid::{Uuid, Version};
+
+use super::Feed;
+use crate::{
+    id::{PushKey, SessionId},
+    proto::{Core, Entry, PushFacts, PushOutcome},
+};
+
+/// When a retry runs the handler again.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[allow(dead_code, reason = "each transport uses one variant, and has a feature of its own")]
+pub(super) enum Rerun {
+    /// After any failure, because the client cannot be told of one.
+    AfterFailure,
+    /// After a failure that may pass. A retry gets a final refusal again.
+    AfterTemporaryFailure,
+}
+
+/// Returns the key and the facts of the push for a message with the client's key `text`.
+pub(super) fn push_key(feed: &Feed, text: &str, rerun: Rerun) -> (PushKey, PushFacts) {
+    feed.hub().with(|core, now| key_in(core, feed.session(), text, rerun, now))
+}
+
+/// Does the same as [`push_key`] for any session. The key has an attempt number, so that a rerun is a new push.
+pub(super) fn key_in(
+    core: &Core,
+    session: SessionId,
+    text: &str,
+    rerun: Rerun,
+    now: Instant,
+) -> (PushKey, PushFacts) {
+    let digest = digest::digest(&digest::SHA256, text.as_bytes());
+    let (id, _) = digest.as_ref().split_first_chunk().expect("a digest has 32 bytes");
+    let key = |attempt| PushKey::event(u64::from_be_bytes(*id), attempt);
+    let replica = core.replica();
+    let is_known = |key| replica.inbox(session).is_some_and(|inbox| inbox.has(&key, now));
+    let asks_rerun = |key| match replica.outcome(session, &key, now) {
+        PushOutcome::Refused { is_temporary, .. } => is_temporary || rerun == Rerun::AfterFailure,
+        _ => false,
+    };
+    let mut attempt = 1;
+    while asks_rerun(key(attempt)) || is_known(key(attempt + 1)) {
+        attempt += 1;
+    }
+    let has_unique_key = is_unique(core, session, text);
+    (key(attempt), PushFacts { has_unique_key, ..PushFacts::default() })
+}
+
+/// Returns whether a key names its message beyond its session. The client chooses the key: a counter would begin
+/// again in the next tab, and two guests may both use the UUID of something that they share.
+fn is_unique(core: &Core, session: SessionId, text: &str) -> bool {
+    let version = Uuid::try_parse(text).ok().and_then(|key| key.get_version());
+    let has_user =
+        core.replica().session(session).is_some_and(|known| known.holder.principal.is_some());
+    has_user && matches!(version, Some(Version::Random | Version::SortRand))
+}
+
+/// The keyed pushes for whose outcomes one connection waits. A tag `T` says where each outcome goes.
+#[derive(Debug)]
+pub(super) struct Awaited<T>(VecDeque<AwaitedPush<T>>);
+
+#[derive(Debug)]
+struct AwaitedPush<T> {
+    key: PushKey,
+    tag: T,
+    is_stored: bool,
+    outcome: PushOutcome,
+}
+
+impl<T> Default for Awaited<T> {
+    fn default() -> Self {
+        Self(VecDeque::new())
+    }
+}
+
+impl<T: PartialEq> Awaited<T> {
+    /// How many pushes are awaited at most. At the limit, the oldest one gets no outcome.
+    const MAX: usize = 1_024;
+
+    /// Records that the client waits for the outcome of a push.
+    pub(super) fn expect(&mut self, key: &PushKey, tag: T, is_stored: bool) {
+        self.0.retain(|push| push.tag != tag);
+        if self.0.len() == Self::MAX {
+            self.0.pop_front();
+        }
+        let outcome = PushOutcome::Pending;
+        self.0.push_back(AwaitedPush { key: key.clone(), tag, is_stored, outcome });
+    }
+
+    /// Records that the cluster has stored a push.
+    pub(super) fn set_stored(&mut self, key: &PushKey) {
+        for push in self.0.iter_mut().filter(|push| push.key == *key) {
+            push.is_stored = true;
+        }
+    }
+
+    /// Records `entry` if it is a handler's answer to a push. Returns whether it is.
+    pub(super) fn take_answer(&mut self, entry: &Entry) -> bool {
+        let Some(cause) = entry.cause() else { return false };
+        let Some(kind) = cause.as_answer() else { return false };
+        self.decide(&cause.key, &PushOutcome::of(kind, entry.message()));
+        true
+    }
+
+    /// Records what [`look_up`](Self::look_up) has returned. Call it once the feed has no more messages, so that an
+    /// outcome follows what its handler has sent before.
+    pub(super) fn conclude(&mut self, known: Vec<(PushKey, PushOutcome)>) {
+        for (key, outcome) in known {
+            self.decide(&key, &outcome);
+        }
+    }
+
+    /// Takes the next push that is stored and has an outcome.
+    pub(super) fn take_due(&mut self) -> Option<(T, PushOutcome)> {
+        let is_due = |push: &AwaitedPush<T>| push.is_stored && push.outcome != PushOutcome::Pending;
+        let push = self.0.remove(self.0.iter().position(is_due)?)?;
+        Some((push.tag, push.outcome))
+    }
+
+    /// Returns the outcomes that this node has for the awaited pushes. Call it before the feed is polled. Returns nothing
+    /// while this node asks the previous one for the client's position, because no message can be read until then.
+    pub(super) fn look_up(&self, feed: &Feed) -> Vec<(PushKey, PushOutcome)> {
+        if self.0.is_empty() {
+            return Vec::new();
+        }
+        let session = feed.session();
+        feed.hub().with(|core, now| {
+            if core.is_asking(session) {
+                return Vec::new();
+            }
+            let outcome = |key: &PushKey| (key.clone(), core.replica().outcome(session, key, now));
+            let known = self.0.iter().map(|push| outcome(&push.key));
+            known.filter(|(_, outcome)| *outcome != PushOutcome::Pending).collect()
+        })
+    }
+
+    #[cfg(feature = "grpc")]
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the key and the tag of each awaited push.
+    #[cfg(feature = "socketio")]
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&PushKey, &T)> {
+        self.0.iter().map(|push| (&push.key, &push.tag))
+    }
+
+    fn decide(&mut self, key: &PushKey, outcome: &PushOutcome) {
+        for push in self.0.iter_mut().filter(|push| push.key == *key) {
+            if matches!(push.outcome, PushOutcome::Pending | PushOutcome::Refused { .. }) {
+                push.outcome = outcome.clone();
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        base::clock,
+        id::NodeId,
+        proto::{CoreLimits, derived},
+    };
+
+    #[test]
+    fn an_outcome_is_due_once_its_push_is_stored() {
+        let mut awaited = Awaited::default();
+        let key = PushKey::event(7, 1);
+        awaited.expect(&key, 3, false);
+        awaited.expect(&key, 4, false);
+        awaited.conclude(vec![(key.clone(), PushOutcome::Done)]);
+        assert_eq!(awaited.take_due(), None);
+        awaited.set_stored(&key);
+        let due: Vec<_> = std::iter::from_fn(|| awaited.take_due()).collect();
+        assert_eq!(due, [(3, PushOutcome::Done), (4, PushOutcome::Done)]);
+    }
+
+    #[test]
+    fn the_number_of_awaited_pushes_is_bounded() {
+        let mut awaited = Awaited::default();
+        for id in 0..2_000 {
+            awaited.expect(&PushKey::event(id, 1), id, false);
+        }
+        assert_eq!(awaited.0.len(), Awaited::<u64>::MAX);
+    }
+
+    #[test]
+    fn an_event_has_the_released_push_key() {
+        let core = Core::new(NodeId::from_bits(1), CoreLimits::default());
+        let (key, _) = key_in(&core, derived::SESSION, "a", Rerun::AfterFailure, clock::now());
+        assert_eq!(key.to_string(), derived::text("event key"));
+    }
+}
