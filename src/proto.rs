@@ -69,7 +69,7 @@ pub use explain::{
     view::{Fate, Lag, LimitKind, NearLimit, Pending, Usage, View},
 };
 pub use limits::{CoreLimits, Refused};
-#[cfg(feature = "client")]
+#[cfg(any(feature = "client", feature = "nats", feature = "redis"))]
 pub(crate) use log::published_keys::TWINS_WITHIN;
 pub use log::{
     closure::{Closure, Closures},

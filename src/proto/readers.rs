@@ -3,6 +3,8 @@
 pub(super) mod attachment;
 pub(super) mod attachments;
 pub(super) mod batch;
+#[cfg(feature = "node")]
+pub(super) mod bookmark;
 pub(super) mod durable_readers;
 pub(super) mod held_reports;
 pub(super) mod large_topics;

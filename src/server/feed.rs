@@ -28,7 +28,8 @@ use crate::{
     id::{PushKey, SessionId, TopicName},
     message::Message,
     proto::{
-        Attached, AttachmentKey, Batch, Budget, Close, Detachment, Mark, Position, Push, PushFacts,
+        Attached, AttachmentKey, Batch, Bookmark, Budget, Close, Detachment, Entry, Mark, Position,
+        Push, PushFacts,
     },
 };
 
@@ -44,6 +45,8 @@ pub(crate) struct Feed {
     /// The id of the `Series` of requests that form this connection, for a postman client without a
     /// WebSocket.
     pub(super) series: Option<u64>,
+    /// What the client has received in all its topics, if it reports that by a position token.
+    pub(super) bookmark: Option<Box<Mutex<Bookmark>>>,
     loan: LastLoan,
     is_detached: AtomicBool,
     /// The memory of the pages in the last batch. A transport asks for the next batch once it has written that one.
@@ -53,7 +56,7 @@ pub(crate) struct Feed {
 impl Feed {
     pub(crate) fn new(hub: Arc<Hub>, mailbox: GatedMailbox, attached: Attached) -> Self {
         let (loan, is_detached, pages) = Default::default();
-        Self { hub, mailbox, attached, series: None, loan, is_detached, pages }
+        Self { hub, mailbox, attached, series: None, bookmark: None, loan, is_detached, pages }
     }
 
     /// Detaches the session, which its client may resume. Only the first call has an effect.
@@ -65,6 +68,8 @@ impl Feed {
 
     /// Takes the next batch, and reports its gaps to the handler. Unless there is [more](Batch::more), the
     /// task is woken once there is another one. `mark` asks for a mark under the same lock.
+    ///
+    /// The batch leaves out what the client has by its token, and may be empty for that reason.
     ///
     /// # Errors
     ///
@@ -82,6 +87,9 @@ impl Feed {
         }
         let reader = (self.key(), &self.loan);
         let turn = ready!(self.hub.poll_turn(reader, budget, mark, &mut batch, cx));
+        if let (Some(bookmark), Turn::Write { now }) = (&self.bookmark, &turn) {
+            bookmark.lock().send(&mut batch.entries, self.attached.resumed, *now);
+        }
         for entry in batch.entries.iter_mut().filter(|entry| entry.has_pages()) {
             let held = &mut self.pages.get_or_init(Box::default).lock();
             if let Some(filled) = fill_pages(&self.hub, self.session(), entry, held) {
@@ -122,7 +130,11 @@ impl Feed {
     /// Sets a mark after all messages taken so far, and returns it with its position in `topic`.
     /// Returns `None` if a mark is still unacknowledged or nothing was taken since the last one.
     pub(crate) fn mark(&self, topic: Option<&TopicName>) -> Option<(Mark, Option<Position>)> {
-        self.hub.mark(self.key(), topic)
+        let mark = self.hub.mark(self.key(), topic)?;
+        if let Some(bookmark) = &self.bookmark {
+            bookmark.lock().mark();
+        }
+        Some(mark)
     }
 
     /// Records that the client has everything before `mark`. A mark that is not open has no effect.
@@ -130,17 +142,44 @@ impl Feed {
         self.hub.with(|core, _| core.acknowledge(self.key(), mark));
     }
 
-    /// Returns true if a client at `position` has all messages of `topic` up to the unacknowledged mark, or if
-    /// there is no such mark.
-    pub(super) fn has_reached_mark(&self, topic: &TopicName, position: &Position) -> bool {
-        self.hub.look(|core| {
-            core.marked(self.key(), topic).is_none_or(|marked| position.includes(marked))
-        })
+    /// Returns true if a client with this token has all messages up to the unacknowledged mark, or if there is no
+    /// such mark. `topic` is that of its path.
+    pub(super) fn has_reached_mark(&self, topic: &TopicName, token: &Position) -> bool {
+        let has_path = self.hub.look(|core| {
+            core.marked(self.key(), topic).is_none_or(|marked| token.includes(marked))
+        });
+        has_path
+            && self.bookmark.as_ref().is_none_or(|bookmark| bookmark.lock().has_reached_mark(token))
     }
 
-    /// Returns the position in `topic` after all messages read for the client so far, as a [token](token_of).
+    /// Returns the client's [token](Bookmark) after all messages read for it so far. `topic` is that of its path.
     pub(super) fn token(&self, topic: &TopicName) -> Option<String> {
-        self.hub.look(|core| core.given(self.key(), topic).and_then(token_of))
+        token_of(&self.position(topic)?)
+    }
+
+    /// Returns the client's token after each of `entries`, which are those of the last batch.
+    pub(super) fn tokens(&self, topic: &TopicName, entries: &[Arc<Entry>]) -> Vec<Option<String>> {
+        let mut tokens = vec![None; entries.len()];
+        if let Some((mut position, bookmark)) = self.position(topic).zip(self.bookmark.as_ref()) {
+            let bookmark = bookmark.lock();
+            for (token, entry) in tokens.iter_mut().zip(entries).rev() {
+                *token = token_of(&position);
+                bookmark.step_back(&mut position, entry);
+            }
+        }
+        tokens
+    }
+
+    /// Returns the client's token as a position. `None` once the attachment has ended.
+    fn position(&self, topic: &TopicName) -> Option<Position> {
+        let given = self.hub.look(|core| {
+            core.session_of(self.key())?;
+            Some(core.given(self.key(), topic).cloned())
+        })?;
+        match &self.bookmark {
+            Some(bookmark) => bookmark.lock().token(given.as_ref()),
+            None => given,
+        }
     }
 
     /// Returns whether the client's session `earlier` has accepted a push that is new to this one.

@@ -6,6 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use tracing::Span;
 use uuid::Uuid;
 
@@ -13,8 +14,8 @@ use super::{Feed, Negotiation, presence};
 use crate::{
     base::{Tasks, clock, logging::debug},
     hub::{Application, Call, Hub, Pass},
-    id::SessionId,
-    proto::{Attached, AttachmentKey, Core, Holder, Parting, Position},
+    id::{SessionId, TopicName},
+    proto::{Attached, AttachmentKey, Bookmark, Core, Holder, Parting, Position},
 };
 
 /// How long a returning client may have to wait for its session. A dead node is noticed sooner than
@@ -55,7 +56,8 @@ impl Feed {
         if let Some(asked) = asked {
             catch_up(hub, tasks, asked).await;
         }
-        if let Some(position) = &negotiation.position {
+        let position = negotiation.position.as_ref().map(Bookmark::path_part);
+        if let Some(position) = &position {
             catch_up_with(hub, tasks, position).await;
         }
         let path = pass.topic();
@@ -67,13 +69,15 @@ impl Feed {
             hub.with(|core, _| core.set_series(attached.key, series));
         }
         expire(hub, attached.key, pass.holder());
-        if let Some(position) = &negotiation.position {
+        let bookmark = negotiation.has_tokens().then(|| bookmark(hub, negotiation, path));
+        if let Some(position) = &position {
             hub.with(|core, _| core.resume_at(attached.session, path, position));
         }
         let mailbox =
             application.mailbox(pass, Some(attached.session)).expect("a handler serves the path");
         let mut feed = Self::new(Arc::clone(hub), mailbox, attached);
         feed.series = series;
+        feed.bookmark = bookmark;
         if attached.resumed
             && let Some(first_answers) = application.resume_channels(&attached)
         {
@@ -133,6 +137,14 @@ impl Feed {
         tokio::time::timeout(NEWS_TIMEOUT, self.hub().until(is_told)).await.ok()?;
         self.hub().with(|core, _| core.parting(self.key()))
     }
+}
+
+/// Returns the bookmark of a client that connects to `path`.
+fn bookmark(hub: &Hub, negotiation: &Negotiation, path: &TopicName) -> Box<Mutex<Bookmark>> {
+    let mut token = negotiation.position.clone().unwrap_or_default();
+    token.forget(hub.id()); // No client is ahead of this node's own messages.
+    let known = hub.look(|core| core.replica().known().clone());
+    Box::new(Mutex::new(Bookmark::new(path.clone(), &token, &known, clock::now())))
 }
 
 /// Schedules the end of an attachment for when its client's credential expires.

@@ -153,17 +153,25 @@ impl Stream {
         }
     }
 
-    /// Encodes a batch as one piece, with the client's position after it.
+    /// Encodes a batch as one piece. Each plain event has the client's position after it as its id.
     fn encode(&mut self, batch: &mut Batch, now: Instant) -> Bytes {
+        let has_ids = self.is_events && !self.dialect.is_postman();
+        let mut ids =
+            if has_ids { self.feed.tokens(&self.path, &batch.entries) } else { Vec::new() };
         let last = batch.entries.pop();
+        let last_id = match last {
+            Some(_) => ids.pop().flatten(),
+            None if has_ids => self.feed.token(&self.path),
+            None => None,
+        };
+        let with_ids: Vec<_> = batch.entries.drain(..ids.len()).zip(ids).collect();
         let mut piece = BytesMut::new();
         self.dialect.write(batch, |bytes| piece.extend_from_slice(bytes));
-        if self.is_events
-            && !self.dialect.is_postman()
-            && let Some(token) = self.feed.token(&self.path)
-        {
-            piece.extend_from_slice(format!("id:{token}\r\n").as_bytes());
+        for (entry, id) in with_ids {
+            write_id(id, &mut piece);
+            piece.extend_from_slice(self.dialect.message(&entry));
         }
+        write_id(last_id, &mut piece);
         self.beat_at = now + self.every;
         self.is_given = true;
         let question = self.question();
@@ -209,6 +217,13 @@ impl Stream {
                 return Poll::Ready(self.heartbeat.clone().unwrap_or_default());
             }
         }
+    }
+}
+
+/// Appends the field that gives the next event an id, if there is one.
+fn write_id(token: Option<String>, piece: &mut BytesMut) {
+    if let Some(token) = token {
+        piece.extend_from_slice(format!("id:{token}\r\n").as_bytes());
     }
 }
 

@@ -21,6 +21,7 @@ mod history;
 mod hosts;
 mod pages;
 mod polls;
+mod positions;
 mod posts;
 #[cfg(feature = "client")]
 mod presence;
@@ -46,6 +47,8 @@ mod socketio_behind_nginx;
 #[cfg(all(feature = "sim", feature = "socketio"))]
 mod socketio_connections;
 mod socketio_conversations;
+#[cfg(all(feature = "sim", feature = "socketio"))]
+mod socketio_users;
 mod stock;
 mod surprises;
 #[cfg(all(feature = "client", feature = "sim", feature = "socketio"))]

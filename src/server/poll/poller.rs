@@ -34,7 +34,7 @@ use tokio::sync::Notify;
 use crate::{
     base::{Tasks, clock},
     id::{SessionId, TopicName},
-    proto::{Budget, Close, CloseCode, Detachment, Mark, Position},
+    proto::{Bookmark, Budget, Close, CloseCode, Detachment, Mark, Position},
     server::{Feed, feed::PooledBatch, request::received::TIME_PER_BYTE},
 };
 
@@ -251,11 +251,12 @@ impl Poller {
             }
             self.feed.acknowledge(mark);
         }
-        let Some(at) = at else { return Ok(()) };
+        let Some(token) = at else { return Ok(()) };
+        let at = &Bookmark::path_part(token);
         self.feed.hub().with(|core, _| {
             // A client that is ahead of what this node sent has polled another node. Attaching it
             // again waits until this node has those messages, which avoids duplicates.
-            if self.attached_at.as_ref() != Some(at)
+            if self.attached_at.as_ref() != Some(token)
                 && core.given(self.feed.key(), &self.path).is_some_and(|given| !given.includes(at))
             {
                 return Err(Lost::Attachment { watches: self.watches });

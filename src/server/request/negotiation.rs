@@ -159,6 +159,19 @@ impl Negotiation {
         self.protocol || self.client != ClientVersion::Unknown
     }
 
+    /// Returns true if the client gets position tokens with its messages, or has sent one. Postman and Socket.IO have
+    /// their own ways to report what a client has.
+    pub(crate) fn has_tokens(&self) -> bool {
+        let gets_them = match self.purpose {
+            Purpose::Connect(Transport::EventStream | Transport::Grpc) => true,
+            Purpose::Connect(Transport::SocketIoPolling | Transport::SocketIoWebSocket) => {
+                return false;
+            }
+            purpose => purpose.is_polled(),
+        };
+        !self.postman && (gets_them || self.position.is_some())
+    }
+
     /// Returns true if this client speaks postman, and its connection is a series of requests.
     pub(crate) fn has_series(&self) -> bool {
         self.postman && (self.uses(Transport::EventStream) || self.uses(Transport::LongPolling))

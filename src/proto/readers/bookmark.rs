@@ -1,0 +1,220 @@
+//! [`Bookmark`]: what a client with a single position token has received, in all topics of its session.
+//!
+//! A token of gRPC, an event stream or a poll is the client's position in the topic of its path, plus further
+//! entries. Each of those says that the client has the messages of one origin in one topic, up to some number. They
+//! stand for the session's other topics, and for what the client has from other nodes and this node lacks.
+//!
+//! A further entry has the form of any other, so that nodes of earlier versions can read the token. Its origin is mixed
+//! with the topic's name, and its number has the highest bit set. Such entries only ever prevent duplicates: to forget one
+//! loses no message.
+
+use std::{
+    collections::VecDeque,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use crate::{
+    id::{MessageId, NodeId, Seq, TopicName},
+    proto::{Entry, Position, membership::liveness::hash, position::PAST},
+};
+
+/// The bit that marks the number of a further entry.
+const FURTHER: u64 = 1 << 63;
+
+/// The origin of the further entry that counts the messages of other topics.
+const COUNT: NodeId = NodeId::from_bits(u64::MAX);
+
+/// The bits of that count. A client may send any number, and counting on must not overflow.
+const MAX_COUNT: u64 = u64::MAX >> 2;
+
+/// The most further entries. At the limit, the one that has not changed for longest is forgotten.
+const MAX_FURTHER: usize = 24;
+
+/// How long a further entry is kept without a change. By then all nodes know that the client has those messages.
+const KEPT: Duration = Duration::from_secs(10 * 60);
+
+/// What one client has received, beyond its position in the topic of its path.
+#[derive(Debug)]
+pub(crate) struct Bookmark {
+    path: TopicName,
+    /// The further entries with which the client has connected.
+    had: Position,
+    /// The further entries of now, each with the time of its last change, the latest last.
+    further: VecDeque<(NodeId, Seq, Instant)>,
+    /// How many messages of other topics the client has been sent, and how many of them before the last mark.
+    count: u64,
+    marked: u64,
+}
+
+impl Bookmark {
+    /// Returns the part of a client's token that is its position in the topic of its path.
+    pub(crate) fn path_part(token: &Position) -> Position {
+        token.iter().filter(|&(origin, next)| !is_further(origin, next)).collect()
+    }
+
+    /// Creates the bookmark of a client that has sent `token`, on a node that has the operations `known`.
+    pub(crate) fn new(path: TopicName, token: &Position, known: &Position, now: Instant) -> Self {
+        let mut bookmark = Self {
+            path,
+            had: Position::new(),
+            further: VecDeque::new(),
+            count: count_of(token),
+            marked: 0,
+        };
+        for (origin, next) in token.iter().filter(|&(origin, _)| origin != COUNT) {
+            if is_further(origin, next) {
+                bookmark.advance(origin, next, now);
+            } else if origin != PAST && next > known.get(origin) {
+                bookmark.advance(mix(origin, &bookmark.path), Seq::new(next.get() | FURTHER), now);
+            }
+        }
+        bookmark.had = bookmark.further_part();
+        bookmark
+    }
+
+    /// Removes the messages that the client has, and notes the others as sent. A new session has joined its other
+    /// topics afresh, so it gets all of their messages, such as a last value.
+    pub(crate) fn send(&mut self, entries: &mut Vec<Arc<Entry>>, is_resumed: bool, now: Instant) {
+        if self.had != Position::new() {
+            let may_have = |entry: &Entry| is_resumed || *entry.topic() == self.path;
+            entries.retain(|entry| !(may_have(entry) && self.had.covers(place_of(entry))));
+        }
+        for entry in entries {
+            if *entry.topic() != self.path {
+                let place = place_of(entry);
+                self.advance(place.origin, place.seq.next(), now);
+                self.count += 1;
+            }
+        }
+        while self.further.pop_front_if(|(_, _, changed)| now >= *changed + KEPT).is_some() {}
+    }
+
+    /// Notes that a mark was set behind everything that was sent.
+    pub(crate) fn mark(&mut self) {
+        self.marked = self.count;
+    }
+
+    /// Returns whether a client with this token has the messages of the other topics up to the last mark.
+    pub(crate) fn has_reached_mark(&self, token: &Position) -> bool {
+        count_of(token) >= self.marked
+    }
+
+    /// Returns the client's token after everything that was sent. `given` is its position in the topic of its path, if
+    /// it reads that. `None` if there is nothing to say.
+    pub(crate) fn token(&self, given: Option<&Position>) -> Option<Position> {
+        let mut further = self.further_part();
+        if self.count > 0 {
+            further.advance(COUNT, Seq::new(self.count | FURTHER));
+        }
+        let Some(given) = given else { return (self.count > 0).then_some(further) };
+        further.merge(given);
+        Some(if further.iter().count() <= Position::MAX_ORIGINS { further } else { given.clone() })
+    }
+
+    /// Turns the token after a message into the token before it.
+    pub(crate) fn step_back(&self, token: &mut Position, entry: &Entry) {
+        if *entry.topic() == self.path {
+            token.retreat(entry.place());
+        } else {
+            token.retreat(place_of(entry));
+            token.retreat(MessageId::new(
+                COUNT,
+                Seq::new(count_of(token).saturating_sub(1) | FURTHER),
+            ));
+        }
+    }
+
+    fn advance(&mut self, origin: NodeId, next: Seq, now: Instant) {
+        let known = self.further.iter().position(|&(other, ..)| other == origin);
+        let before = known.and_then(|index| self.further.remove(index));
+        self.further.push_back((origin, before.map_or(next, |(_, old, _)| old.max(next)), now));
+        if self.further.len() > MAX_FURTHER {
+            self.further.pop_front();
+        }
+    }
+
+    fn further_part(&self) -> Position {
+        self.further.iter().map(|&(origin, next, _)| (origin, next)).collect()
+    }
+}
+
+fn is_further(origin: NodeId, next: Seq) -> bool {
+    origin != PAST && next.get() & FURTHER != 0
+}
+
+fn count_of(token: &Position) -> u64 {
+    token.get(COUNT).get() & MAX_COUNT
+}
+
+fn mix(origin: NodeId, topic: &TopicName) -> NodeId {
+    NodeId::from_bits(origin.to_bits() ^ hash(topic.as_str()))
+}
+
+/// Returns the place of a message among the further entries.
+fn place_of(entry: &Entry) -> MessageId {
+    let MessageId { origin, seq } = entry.id();
+    MessageId::new(mix(origin, entry.topic()), Seq::new(seq.get() | FURTHER))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::Recipients;
+
+    fn entry(topic: &str, node: u64, seq: u64) -> Arc<Entry> {
+        let id = MessageId::new(NodeId::from_bits(node), Seq::new(seq));
+        Arc::new(Entry::new(id, TopicName::parse(topic).unwrap(), Recipients::Everyone, "m".into()))
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "some instant to count from")]
+    fn bookmark(token: &Position, known: &Position) -> (Bookmark, Instant) {
+        let now = Instant::now();
+        (Bookmark::new(TopicName::parse("/path").unwrap(), token, known, now), now)
+    }
+
+    fn at(node: u64, next: u64) -> Position {
+        [(NodeId::from_bits(node), Seq::new(next))].into_iter().collect()
+    }
+
+    #[test]
+    fn a_client_gets_exactly_what_follows_the_token_of_any_message() {
+        let all = vec![entry("/a", 7, 5), entry("/a", 8, 1), entry("/b", 7, 2), entry("/b", 7, 9)];
+        let (mut first, now) = bookmark(&Position::new(), &Position::new());
+        first.send(&mut all.clone(), false, now);
+        first.mark();
+        let mut token = first.token(None).unwrap();
+        for had in (1..=all.len()).rev() {
+            assert_eq!(first.has_reached_mark(&token), had == all.len());
+            assert_eq!(Bookmark::path_part(&token), Position::new());
+            let mut again = all.clone();
+            bookmark(&token.token().parse().unwrap(), &at(7, 99)).0.send(&mut again, true, now);
+            assert_eq!(again.len(), all.len() - had);
+            assert!(again.iter().zip(&all[had..]).all(|(one, other)| Arc::ptr_eq(one, other)));
+            first.step_back(&mut token, &all[had - 1]);
+        }
+    }
+
+    #[test]
+    fn a_client_that_is_ahead_of_its_node_skips_what_it_has_also_after_a_further_move() {
+        let (first, now) = bookmark(&at(7, 6), &at(7, 3));
+        let token = first.token(Some(&at(7, 3))).unwrap();
+        assert_eq!(Bookmark::path_part(&token), at(7, 3));
+        for mut bookmark in [first, bookmark(&token, &at(7, 99)).0] {
+            let mut entries = vec![entry("/path", 7, 5), entry("/path", 7, 6)];
+            bookmark.send(&mut entries, false, now);
+            assert_eq!(entries.iter().map(|entry| entry.id().seq.get()).collect::<Vec<_>>(), [6]);
+        }
+    }
+
+    #[test]
+    fn the_token_of_a_client_with_one_topic_is_its_position_and_others_are_bounded() {
+        let (mut bookmark, now) = bookmark(&at(7, 2), &at(7, 2));
+        bookmark.send(&mut vec![entry("/path", 7, 2)], true, now);
+        assert_eq!(bookmark.token(Some(&at(7, 3))), Some(at(7, 3)));
+        bookmark.send(&mut (2..99).map(|node| entry("/a", node, 1)).collect(), true, now);
+        assert_eq!(bookmark.token(None).unwrap().iter().count(), MAX_FURTHER + 1);
+        bookmark.send(&mut Vec::new(), true, now + KEPT);
+        assert_eq!(bookmark.token(None).unwrap().iter().count(), 1);
+    }
+}
