@@ -15,6 +15,7 @@ mod admin;
 mod api;
 mod events;
 mod guard;
+mod keyring;
 mod operator;
 mod page;
 mod problem;
@@ -36,6 +37,7 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use rustix::process::{Resource, getrlimit};
 use thiserror::Error;
 
+pub(crate) use keyring::Keyring;
 pub use service::ControlService;
 pub use token::Role;
 
@@ -97,6 +99,8 @@ const MAX_CONNECTIONS: u64 = 8_192;
 #[must_use = "nothing is served until `Node::serve_control` or `Node::control_service`"]
 pub struct Control {
     tokens: Vec<Token>,
+    /// Takes over `tokens` when the serving begins.
+    keyring: Keyring,
     hosts: Hosts,
     tls: Option<TlsFiles>,
     is_behind_proxy: bool,
@@ -197,6 +201,11 @@ impl Control {
     pub fn behind_proxy(mut self, is_behind_proxy: bool) -> Self {
         self.is_behind_proxy = is_behind_proxy;
         self
+    }
+
+    /// Returns the handle that replaces tokens while they are served.
+    pub(crate) fn keyring(&self) -> Keyring {
+        self.keyring.clone()
     }
 
     fn add(&mut self, token: Token, secret: &str) {

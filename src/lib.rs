@@ -127,7 +127,10 @@ mod environment {
     mod builder;
     #[cfg(feature = "control")]
     mod console;
+    mod keys;
     mod mistakes;
+    #[cfg(feature = "control")]
+    mod token_source;
     mod variables;
 }
 #[cfg(feature = "node")]

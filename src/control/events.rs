@@ -48,6 +48,7 @@ pub(super) struct Events {
     /// messages.
     tools: Topic,
     feed: Arc<Feed>,
+    hub: Arc<Hub>,
 }
 
 /// Handler of the operators who follow the events. They may not send anything.
@@ -105,19 +106,31 @@ impl Events {
             Topic::new(name, Arc::clone(&hub))
         };
         let service = NodeService::http(Arc::new(server));
-        (Self { topic: topic(PATH), tools: topic(ATMOSPHERE_PATH), feed }, service)
+        (Self { topic: topic(PATH), tools: topic(ATMOSPHERE_PATH), feed, hub }, service)
     }
 
     /// Publishes the events of both streams, until the node shuts down.
     pub(super) async fn run(self, state: SharedState) {
         let node = &state.node;
-        let sources = futures_util::future::join4(
+        let sources = futures_util::future::join5(
+            self.end_streams_after_removals(&state),
             self.forward_events(node),
             self.forward_licenses(node),
             state.tracker.run(node, &self.topic),
             self.feed.run(&state.broadcasters, &self.tools),
         );
         node.client_tasks().until_cancelled(sources).await;
+    }
+
+    /// Makes all followers show their tokens again when one is removed. A session may have been resumed with any
+    /// token, so each one ends. Those who come back with their positions miss nothing.
+    async fn end_streams_after_removals(&self, state: &SharedState) {
+        loop {
+            state.tokens.removal().await;
+            for session in [self.topic.members(), self.tools.members()].concat() {
+                self.hub.end(session, Close::new(CloseCode::GoingAway, "the tokens have changed"));
+            }
+        }
     }
 
     async fn forward_events(&self, node: &Node) {

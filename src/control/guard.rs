@@ -13,11 +13,7 @@ use axum::{
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 
 use super::{
-    operator::Operator,
-    problem::Problem,
-    publisher,
-    state::SharedState,
-    token::{Role, Token},
+    operator::Operator, problem::Problem, publisher, state::SharedState, streams, token::Role,
 };
 use crate::{
     base::clock,
@@ -66,11 +62,22 @@ pub(super) async fn admit(
     next: Next,
 ) -> Response {
     let mut response = match check(&state, &mut request) {
+        Ok(()) if streams::is_stream(request.uri().path()) => follow(&state, request, next).await,
         Ok(()) => next.run(request).await,
         Err(problem) => problem.into_response(),
     };
     harden(response.headers_mut());
     response
+}
+
+/// Opens an event stream, unless its token is removed meanwhile: the removal ends only the streams that are open.
+async fn follow(state: &SharedState, request: Request, next: Next) -> Response {
+    let shown = token_of(&request, changes(&request)).unwrap_or_default();
+    let response = next.run(request).await;
+    match state.tokens.find(&shown) {
+        Some(_) => response,
+        None => Problem::new(StatusCode::UNAUTHORIZED, "the token was removed").into_response(),
+    }
 }
 
 fn check(state: &SharedState, request: &mut Request) -> Result<(), Problem> {
@@ -96,7 +103,7 @@ fn check(state: &SharedState, request: &mut Request) -> Result<(), Problem> {
     let unknown = |why: &str| Problem::new(StatusCode::UNAUTHORIZED, why);
     let shown = token_of(request, changes)
         .ok_or_else(|| unknown("missing token: send `Authorization: Bearer TOKEN`"))?;
-    let token = Token::find(&state.tokens, &shown).ok_or_else(|| {
+    let token = state.tokens.find(&shown).ok_or_else(|| {
         state.node.incidents().note(Incident::Token, caller(), &matched);
         unknown("the token is unknown: each node knows only the tokens that it was given")
     })?;
@@ -174,6 +181,7 @@ fn harden(headers: &mut HeaderMap) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::control::token::Token;
 
     #[test]
     fn a_token_identifies_its_operator() {

@@ -110,11 +110,12 @@ impl Base {
 
 /// Returns all routes, behind the access control. The links in answers begin with `base`.
 pub(super) fn router(node: &Node, control: Control, base: &Base, connections: usize) -> Router {
-    let Control { tokens, hosts, .. } = control;
+    let Control { tokens, keyring, hosts, .. } = control;
+    keyring.fill(tokens);
     let (events, streams) = Events::new(node, hosts.clone());
     let state = Arc::new(ControlState {
         node: node.clone(),
-        tokens,
+        tokens: keyring,
         hosts,
         backends: tokio::sync::Semaphore::new(connections / 2),
         tracker: Tracker::default(),

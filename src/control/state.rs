@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use axum::extract::FromRef;
 
-use super::{admin::Broadcasters, page, token::Token, tracker::Tracker};
+use super::{admin::Broadcasters, keyring::Keyring, page, tracker::Tracker};
 use crate::{node::Node, server::Hosts};
 
 /// The state that all routes share.
 pub(super) struct ControlState {
     pub(super) node: Node,
-    pub(super) tokens: Vec<Token>,
+    pub(super) tokens: Keyring,
     pub(super) hosts: Hosts,
     /// A permit for each call of a backend that runs or waits. Operators keep the other connections.
     pub(super) backends: tokio::sync::Semaphore,

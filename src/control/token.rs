@@ -55,6 +55,11 @@ impl Token {
         }
     }
 
+    /// Returns whether one of `tokens` has the same text as this one.
+    pub(super) fn is_among(&self, tokens: &[Self]) -> bool {
+        tokens.iter().any(|other| other.hash.as_ref() == self.hash.as_ref())
+    }
+
     /// Finds the token that a request carries. The comparison takes constant time, whichever token
     /// matches.
     pub(super) fn find<'a>(tokens: &'a [Self], shown: &str) -> Option<&'a Self> {

@@ -6,7 +6,10 @@ use std::{
     path::Path,
 };
 
-use super::variables::{Variables, invalid};
+use super::{
+    keys, mistakes,
+    variables::{Variables, invalid, read_text},
+};
 use crate::{
     app::handler::with_causes,
     cluster::{Discovery, MeshConfig, Security, backplane::BackplaneError, seeds::Seed},
@@ -144,6 +147,11 @@ fn secret(variables: &Variables, name: &str) -> Result<Option<Security>, StartEr
     // The node would create the file, and a mistyped path would give it a cluster of its own.
     if given != name && !Path::new(value).exists() {
         return Err(invalid(given, "there is no such file"));
+    }
+    // A secret in a file may be binary. `Security` reports what else is wrong with the file.
+    let is_file = given != name && Path::new(value).is_file();
+    if is_file && read_text(given, value).is_ok_and(|text| keys::is_only_comments(&text)) {
+        return Err(invalid(given, mistakes::ONLY_COMMENTS));
     }
     let security =
         if given == name { Security::secret(value) } else { Security::secret_file(value) };

@@ -9,13 +9,14 @@ use futures_util::FutureExt;
 use tracing::Span;
 
 use super::{
-    mistakes,
+    keys,
+    token_source::{Purpose, TokenFile},
     variables::{Variables, invalid},
 };
 use crate::{
     app::handler::with_causes,
     base::Tasks,
-    control::{Control, ControlError, Role},
+    control::{Control, ControlError},
     node::{IntoListener, Node, StartError},
     proto::Pattern,
     server::TlsFiles,
@@ -25,6 +26,7 @@ use crate::{
 pub(super) struct Console {
     addr: SocketAddr,
     control: Control,
+    files: Vec<TokenFile>,
 }
 
 impl Console {
@@ -43,7 +45,8 @@ impl Console {
             ));
         }
         let is_behind_proxy = variables.flag("CONTROL_BEHIND_PROXY")?.unwrap_or(false);
-        let mut control = with_tokens(variables)?.behind_proxy(is_behind_proxy);
+        let purposes = purposes(variables)?;
+        let mut control = with_tokens(variables, &purposes)?.behind_proxy(is_behind_proxy);
         for host in variables.hosts("CONTROL_HOSTS")? {
             control = control.allow_host(host);
         }
@@ -63,18 +66,23 @@ impl Console {
         }
         // Only a check. While the node loads its store, callers must be refused, so that they try another node at once.
         drop(listen(addr)?);
-        Ok(Some(Self { addr, control }))
+        let files = purposes.into_iter().filter_map(|purpose| TokenFile::of(purpose, variables));
+        Ok(Some(Self { addr, control, files: files.collect() }))
     }
 
     /// Serves in a task, until the node has ended.
     pub(super) fn serve(self, node: &Node) -> Result<(), StartError> {
-        let node = node.clone();
+        let served = node.clone();
+        let keyring = self.control.keyring();
         let listener = listen(self.addr)?;
         let mut serving =
-            Box::pin(async move { node.serve_control_listener(listener, self.control).await });
+            Box::pin(async move { served.serve_control_listener(listener, self.control).await });
         // The first poll returns any mistake in the settings.
         if let Some(served) = serving.as_mut().now_or_never() {
             return served.map_err(|error| blame(&error));
+        }
+        for file in self.files {
+            file.watch(keyring.clone(), node);
         }
         // Spawned outside the node's task set, because it ends only after the shutdown.
         Tasks::guarded().spawn(Span::current(), async move {
@@ -88,24 +96,25 @@ fn listen(addr: SocketAddr) -> Result<TcpListener, StartError> {
     addr.into_listener().map_err(|error| blame(&ControlError::Bind(error)))
 }
 
-fn with_tokens(variables: &Variables) -> Result<Control, StartError> {
+fn purposes(variables: &Variables) -> Result<[Purpose; 3], StartError> {
     let is_pattern = |pattern: &str| pattern.parse::<Pattern>().is_ok();
     let patterns = variables.list("PUBLISH_TOPICS", "a pattern such as /news/*", is_pattern)?;
+    if patterns.is_empty() && variables.given("PUBLISH_TOKEN").is_some() {
+        return Err(invalid("PUBLISH_TOPICS", "it has no pattern"));
+    }
+    Ok([Purpose::Control, Purpose::Publish { patterns }, Purpose::Metrics])
+}
+
+fn with_tokens(variables: &Variables, purposes: &[Purpose]) -> Result<Control, StartError> {
     let mut control = Control::new();
     let mut owners = BTreeMap::new();
-    for name in ["CONTROL_TOKEN", "PUBLISH_TOKEN", "METRICS_TOKEN"] {
-        for token in variables.token(name, mistakes::tokens)?.unwrap_or_default() {
-            if let Some(other) = owners.insert(token.clone(), name) {
+    for purpose in purposes {
+        let name = purpose.variable();
+        for token in variables.token(name, keys::tokens)?.unwrap_or_default() {
+            control = purpose.grant(control, &token);
+            if let Some(other) = owners.insert(token, name) {
                 return Err(invalid(name, format!("it must differ from EXOSPHERE_{other}")));
             }
-            control = match name {
-                "CONTROL_TOKEN" => control.token("admin", Role::Admin, token),
-                "METRICS_TOKEN" => control.metrics_token("metrics", token),
-                _ if patterns.is_empty() => {
-                    return Err(invalid("PUBLISH_TOPICS", "it has no pattern"));
-                }
-                _ => control.publisher("publisher", token, &patterns),
-            };
         }
     }
     if owners.is_empty() {

@@ -3,8 +3,11 @@
 
 use std::path::Path;
 
-/// The shortest secret or token.
-const MIN_KEY_BYTES: usize = 16;
+use super::keys::{is_key, is_only_comments, words};
+
+/// What to change in a secret that is only a comment.
+pub(super) const ONLY_COMMENTS: &str =
+    "it has only a comment: write at least 16 random bytes, as from `openssl rand -hex 32`";
 
 /// Returns what to change in the value of a variable, if it has a mistake that any variable can have.
 pub(super) fn find(name: &str, value: &str) -> Option<&'static str> {
@@ -26,56 +29,18 @@ pub(super) fn find(name: &str, value: &str) -> Option<&'static str> {
         "write only the tokens, with commas between them"
     } else if (is_secret || is_token) && is_file(value) {
         "it names a file: add _FILE to the name of the variable"
-    } else if is_secret && value.contains(',') && items(value).iter().all(|item| is_key(item)) {
+    } else if is_secret && is_only_comments(value) {
+        ONLY_COMMENTS
+    } else if is_secret && value.contains(',') && words(value).all(is_key) {
         "it looks like a list: write one secret into EXOSPHERE_SECRET, and one into EXOSPHERE_OTHER_SECRET"
     } else {
         return None;
     })
 }
 
-/// Returns the tokens in a value. One that has separators is also a token as a whole.
-#[cfg(feature = "control")]
-pub(super) fn tokens(value: &str) -> Result<Vec<String>, &'static str> {
-    const EXPECTED: &str = "expected at least 16 ASCII characters, as from `openssl rand -hex 32`, or several such \
-                            tokens with commas between them";
-    let is_token = |token: &&str| {
-        token.len() >= MIN_KEY_BYTES && token.bytes().all(|byte| matches!(byte, b' '..=b'~'))
-    };
-    // A comment must never become a token. A single line may be a token that begins with `#`.
-    let is_comment = |line: &&str| {
-        line.trim().starts_with(['#', ';']) && (value.contains('\n') || line.contains(' '))
-    };
-    let mut tokens: Vec<_> =
-        value.lines().filter(|line| !is_comment(line)).flat_map(items).collect();
-    if tokens.is_empty() || !tokens.iter().all(is_token) {
-        if tokens.is_empty() || tokens.iter().any(|item| is_key(item)) {
-            return Err(EXPECTED);
-        }
-        tokens.clear();
-    }
-    tokens.extend(Some(value).filter(is_token));
-    tokens.sort_unstable();
-    tokens.dedup();
-    if tokens.is_empty() {
-        Err(EXPECTED)
-    } else {
-        Ok(tokens.into_iter().map(str::to_owned).collect())
-    }
-}
-
 fn is_file(value: &str) -> bool {
     let folders = ["./", "/etc/", "/mnt/", "/run/", "/secrets/", "/var/"];
     folders.iter().any(|folder| value.starts_with(folder)) || Path::new(value).is_file()
-}
-
-fn items(value: &str) -> Vec<&str> {
-    value.split([',', ';', ' ', '\r', '\n']).filter(|item| !item.is_empty()).collect()
-}
-
-/// Returns whether a text looks like random bytes in hexadecimal or base64.
-fn is_key(text: &str) -> bool {
-    text.len() >= MIN_KEY_BYTES
-        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+/=-_".contains(&byte))
 }
 
 fn is_placeholder(item: &str) -> bool {
@@ -125,21 +90,5 @@ mod tests {
         ] {
             assert_eq!(find("SECRET", text), None, "{text}");
         }
-    }
-
-    #[cfg(feature = "control")]
-    #[test]
-    fn a_value_may_have_several_tokens() {
-        let [old, new] = ["a", "b"].map(|letter| letter.repeat(32));
-        for separator in [",", ", ", " ", ";", "\r\n"] {
-            let found = tokens(&format!("{old}{separator}{new}")).unwrap();
-            assert!(found.contains(&old) && found.contains(&new), "{separator:?}");
-        }
-        assert!(tokens(&format!("{old},")).unwrap().contains(&old));
-        assert!(tokens(&format!("{old},short")).is_err());
-        assert_eq!(tokens(&format!("# the token of the admin\n#{old}\n{new}")).unwrap(), [&*new]);
-        assert!(tokens(&format!("the token of the admin\n{new}")).is_err());
-        assert!(tokens("# the token of the admin").is_err());
-        assert_eq!(tokens("one token, with a comma").unwrap(), ["one token, with a comma"]);
     }
 }

@@ -182,18 +182,7 @@ impl Variables {
     ) -> Result<Option<T>, StartError> {
         let Some(given) = self.given(name) else { return Ok(None) };
         let value = &self.0[given];
-        let parsed = if given == name {
-            parse(value)
-        } else {
-            let bytes = fs::read(value)
-                .map_err(|error| invalid(given, format!("cannot read the file: {error}")))?;
-            let text = decode(&bytes).ok_or_else(|| invalid(given, "the file is not text"))?;
-            let text = text.trim_matches(is_blank);
-            if let Some(why) = mistakes::find(name, text) {
-                return Err(invalid(given, why));
-            }
-            parse(text)
-        };
+        let parsed = if given == name { parse(value) } else { parse(&read_token(given, value)?) };
         parsed.map(Some).map_err(|error| invalid(given, error))
     }
 
@@ -210,6 +199,23 @@ impl Variables {
         }
         Ok(())
     }
+}
+
+/// Returns the text of the token file that the variable `name` names, unless it has a common mistake.
+pub(super) fn read_token(name: &str, path: &str) -> Result<String, StartError> {
+    let text = read_text(name, path)?;
+    match mistakes::find(name.trim_end_matches("_FILE"), &text) {
+        Some(why) => Err(invalid(name, why)),
+        None => Ok(text),
+    }
+}
+
+/// Returns the text of the file that the variable `name` names, without white space around it.
+pub(super) fn read_text(name: &str, path: &str) -> Result<String, StartError> {
+    let bytes =
+        fs::read(path).map_err(|error| invalid(name, format!("cannot read the file: {error}")))?;
+    let text = decode(&bytes).ok_or_else(|| invalid(name, "the file is not text"))?;
+    Ok(text.trim_matches(is_blank).to_owned())
 }
 
 /// Returns the error that names a variable.

@@ -141,6 +141,7 @@ incidents! {
         4,096, and than a quarter of the limit of open files";
     ControlRequests, "control_requests": "Tower Control did not answer a request: ask less often, or for less";
     Token, "token": "refused an unknown token: give all nodes a new token before its callers use it";
+    TokenFile, "token_file": "cannot use a token file, so its old tokens stay in force: correct the file";
     Publish, "publish": "a backend must repeat its call: let it send batches, and look at the load of the nodes";
     PublishRefused, "publish_refused": "refused a backend's message: correct the call, or `EXOSPHERE_PUBLISH_TOPICS`";
     State, "state": "loading a state failed";

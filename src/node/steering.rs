@@ -272,7 +272,7 @@ impl Node {
         self.inner.hooks.log_filter.as_ref().map(|log| log.in_force.lock().clone())
     }
 
-    /// Reloads the files of certificates, and has the application reload its configuration.
+    /// Reloads the files of certificates and tokens, and has the application reload its configuration.
     pub(super) fn reload(&self) -> Result<(), String> {
         self.inner.clients.reload();
         self.inner.hub.tasks().reload();

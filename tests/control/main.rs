@@ -20,4 +20,5 @@ mod schedules;
 mod settings;
 #[cfg(feature = "cli")]
 mod terminal;
+mod token_files;
 mod users;

@@ -43,6 +43,9 @@ impl Api {
         let in_link = in_link.find(|(name, _)| name == "token").map(|(_, token)| token);
         let token = token.map(Cow::Borrowed).or(in_link);
         let token = token.ok_or("there is no token: give --token, or EXOSPHERE_TOKEN")?;
+        if token.trim_matches(is_blank).contains(['\r', '\n']) {
+            return Err("the token has several lines: give one token, and nothing beside it".into());
+        }
         // Rebuild the origin from host and port, which drops any user name and password in the URL.
         let port = authority.port().map(|port| format!(":{port}")).unwrap_or_default();
         let origin = format!("{scheme}://{}{port}", authority.host());

@@ -1,0 +1,116 @@
+//! The variables that give Tower Control its tokens, and the reloading of their files.
+
+use std::{path::Path, time::Duration};
+
+use tracing::{Span, info};
+
+use super::{
+    keys,
+    variables::{Variables, invalid, read_token},
+};
+use crate::{
+    control::{Control, Keyring, Role},
+    hub::Incident,
+    node::{Node, StartError},
+};
+
+/// How long a changed file must stay the same. Somebody may still be writing it.
+const SETTLE_FOR: Duration = Duration::from_millis(250);
+
+/// What the tokens of one variable allow.
+#[derive(Clone, Debug)]
+pub(super) enum Purpose {
+    Control,
+    Publish { patterns: Vec<String> },
+    Metrics,
+}
+
+impl Purpose {
+    pub(super) fn variable(&self) -> &'static str {
+        match self {
+            Self::Control => "CONTROL_TOKEN",
+            Self::Publish { .. } => "PUBLISH_TOKEN",
+            Self::Metrics => "METRICS_TOKEN",
+        }
+    }
+
+    /// Adds a token for this purpose.
+    pub(super) fn grant(&self, control: Control, token: &str) -> Control {
+        match self {
+            Self::Control => control.token("admin", Role::Admin, token),
+            Self::Publish { patterns } => control.publisher("publisher", token, patterns),
+            Self::Metrics => control.metrics_token("metrics", token),
+        }
+    }
+}
+
+/// A file whose tokens follow its text. A mistake in one file does not hold up the others.
+pub(super) struct TokenFile {
+    purpose: Purpose,
+    variable: &'static str,
+    path: String,
+}
+
+impl TokenFile {
+    /// Returns the file for `purpose`, if there is one that can be read again. A pipe cannot.
+    pub(super) fn of(purpose: Purpose, variables: &Variables) -> Option<Self> {
+        let variable = variables.given(purpose.variable())?;
+        let path = variables.text(variable)?.to_owned();
+        let is_file = variable.ends_with("_FILE") && Path::new(&path).is_file();
+        is_file.then_some(Self { purpose, variable, path })
+    }
+
+    /// Starts a task that keeps `keyring` in step with the file, until the node ends.
+    pub(super) fn watch(self, keyring: Keyring, node: &Node) {
+        let tasks = node.client_tasks().clone();
+        let incidents = node.incidents().clone();
+        let watching = async move {
+            loop {
+                // Noted at each look, so that the warning stands for as long as the mistake does.
+                if let Err(error) = self.reload(&keyring).await {
+                    incidents.note(Incident::TokenFile, &self.path, error);
+                }
+                tasks.look_due().await;
+            }
+        };
+        let ending = node.client_tasks().clone();
+        node.client_tasks().spawn(Span::current(), async move {
+            ending.until_cancelled(watching).await;
+        });
+    }
+
+    /// Compares the tokens themselves, because a new file or link can have the time and the size of the old one.
+    async fn reload(&self, keyring: &Keyring) -> Result<(), StartError> {
+        let mut tokens = self.read();
+        if tokens.as_ref().is_ok_and(|tokens| keyring.has_exactly(&self.grant(tokens))) {
+            return Ok(());
+        }
+        loop {
+            tokio::time::sleep(SETTLE_FOR).await;
+            let again = self.read()?;
+            if tokens.is_ok_and(|tokens| tokens == again) {
+                return self.apply(&again, keyring);
+            }
+            tokens = Ok(again);
+        }
+    }
+
+    fn apply(&self, tokens: &[String], keyring: &Keyring) -> Result<(), StartError> {
+        let change = keyring.replace(self.grant(tokens));
+        let change = change.map_err(|error| invalid(self.variable, error))?;
+        info!(path = %self.path, added = change.added, removed = change.removed, "tokens reloaded");
+        Ok(())
+    }
+
+    fn read(&self) -> Result<Vec<String>, StartError> {
+        if !Path::new(&self.path).is_file() {
+            return Err(invalid(self.variable, "there is no such file"));
+        }
+        let text = read_token(self.variable, &self.path)?;
+        keys::tokens(&text).map_err(|why| invalid(self.variable, why))
+    }
+
+    fn grant(&self, tokens: &[String]) -> Control {
+        tokens.iter().fold(Control::new(), |control, token| self.purpose.grant(control, token))
+    }
+}
