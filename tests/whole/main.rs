@@ -7,7 +7,7 @@
 //! | variable | what it does |
 //! |---|---|
 //! | `SEED=n` | runs only this seed, in this process, and prints a summary |
-//! | `STEPS=1` | with `SEED`, prints the steps of a run of pushes or keys, also if it passes |
+//! | `STEPS=1` | with `SEED`, prints the steps of a run of pushes, keys or doors, also if it passes |
 //! | `MACHINES=n` | sets the number of machines |
 //! | `SEEDS=n` | sets the number of seeds; 12 by default |
 //! | `FIRST=n` | sets the first seed; 0 by default |
@@ -26,6 +26,8 @@ mod crowd;
 #[cfg(feature = "client")]
 mod deploys;
 mod dice;
+#[cfg(all(feature = "client", feature = "sim", feature = "socketio"))]
+mod doors;
 mod entropy;
 #[cfg(all(feature = "client", feature = "sim"))]
 mod excuses;

@@ -1,0 +1,30 @@
+//! Goal: the clients of other protocols get the guarantees of our own, as far as their protocols can.
+//!
+//! Method: each seed runs three whole nodes, and one model of each kind of stock client. All nodes publish to the
+//! topics of their sessions. Lines break with data in flight, and nodes are drained, killed and cut off.
+//! `story.rs` draws the actions, `rules.rs` checks what the clients report, and `faults.rs` says what a fault excuses.
+//!
+//! `SEED=n` runs one seed. `SEEDS=n` and `FIRST=n` choose others than the first 6.
+
+mod atmosphere;
+mod device;
+mod faults;
+#[cfg(feature = "grpc")]
+mod grpc;
+mod line;
+mod plain;
+mod rules;
+mod site;
+mod socketio;
+mod story;
+
+use crate::{hold_rules, simulate, variable};
+
+#[test]
+#[ignore = "full tier: slow"]
+fn every_door_keeps_the_guarantees() {
+    match variable("SEED") {
+        Some(seed) => simulate(seed, story::live),
+        None => hold_rules("doors::every_door_keeps_the_guarantees", 6, story::COUNTED),
+    }
+}
