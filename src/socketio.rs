@@ -87,6 +87,19 @@ impl SocketIo {
         self
     }
 
+    /// Sets whether clients may sign in with `auth: { token }`. Defaults to false.
+    ///
+    /// When a client connects to a namespace, [`Builder::authenticate`](crate::Builder::authenticate) then gets its
+    /// request with the header `Authorization: Bearer` and that token. The principal that it returns is the user of the
+    /// namespace's session, as for any other client. A client without a token is known by its request alone.
+    ///
+    /// The token comes after the client has opened its connection. So a client that `authenticate` refuses may open one,
+    /// but can connect to no namespace. It gets `connect_error` with the status of the refusal as its message.
+    pub fn auth_token(mut self, is_on: bool) -> Self {
+        self.settings.auth_token = is_on;
+        self
+    }
+
     /// Sets the path under which clients connect, the client's option `path`. Defaults to `/socket.io`.
     pub fn path(mut self, path: &str) -> Self {
         let path = path.trim_matches('/');

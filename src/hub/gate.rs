@@ -245,7 +245,15 @@ impl Gate {
             Ok((principal, headers)) => {
                 *added = headers;
                 let asked = topic.cloned().or_else(|| path::read(applicant.head().uri.path()).ok());
+                let asked = asked.filter(|_| !applicant.signs_in_later());
                 applicant.set_identity(principal, asked);
+                Ok(applicant)
+            }
+            Err(denial)
+                if applicant.signs_in_later()
+                    && denial.is_final()
+                    && self.authenticate.is_some() =>
+            {
                 Ok(applicant)
             }
             Err(denial) => {
@@ -294,8 +302,7 @@ impl Gate {
                 }
             }
         }
-        let changing = || Denial::for_now(Cause::Guard, "the user's access is changing: try again");
-        let denial = denial.unwrap_or_else(changing);
+        let denial = denial.unwrap_or_else(Denial::of_changing_access);
         Err(self.refusals.refuse(&pass.subject(None), denial))
     }
 
@@ -363,8 +370,9 @@ impl Gate {
         if routes.is_internal(&topic) {
             return Err(Denial::new(Cause::Guard, "this topic belongs to a room: join the room"));
         }
-        // The credential for a route's own guard comes later than the request.
-        if self.authenticate.is_some() && !has_guard && !pass.applicant.is_identified_for(&topic) {
+        // The credential for a route's own guard comes later than the request, where `authenticate` may not see it.
+        let is_asked = !has_guard || pass.applicant.signs_in_later();
+        if self.authenticate.is_some() && is_asked && !pass.applicant.is_identified_for(&topic) {
             let (principal, _) = self.authenticate(&pass.applicant, Some(&topic)).await?;
             pass.set_identity(hub, principal, intent)?;
         }

@@ -17,6 +17,7 @@ mod parts;
 mod peers;
 mod polling;
 mod retries;
+mod sign_in;
 mod websocket;
 
 use std::{
@@ -68,6 +69,8 @@ pub(crate) struct Settings {
     pub(crate) connect_timeout: Duration,
     /// Whether clients recover what they missed. Each event then has an offset as its last argument.
     pub(crate) recovery: bool,
+    /// Whether `authenticate` gets the `token` of a client's `auth` as a bearer token.
+    pub(crate) auth_token: bool,
     /// The most bytes of a client's packet or post, if the application has set that.
     pub(crate) max_payload: Option<usize>,
     /// The stock client's script, if the application has supplied it.
@@ -91,6 +94,7 @@ impl Default for Settings {
             ping_timeout: Duration::from_secs(20),
             connect_timeout: Duration::from_secs(45),
             recovery: false,
+            auth_token: false,
             max_payload: None,
             script: None,
             upgrades: true,
@@ -164,6 +168,7 @@ impl Settings {
             format!("ping timeout: {:?}", self.ping_timeout),
             format!("connect timeout: {:?}", self.connect_timeout),
             format!("recovery: {}", self.recovery),
+            format!("auth token: {}", self.auth_token),
             format!("payload: {} bytes", self.max_bytes()),
             format!("client script: {}", self.script.is_some()),
         ]
@@ -453,7 +458,7 @@ impl Endpoint {
             }
         }
         let left = std::mem::take(&mut *self.conns.lock());
-        left.into_values().for_each(|conn| conn.end(End::SentAway, Some(packet::CLOSE)));
+        left.into_values().for_each(|conn| conn.end(End::SentAway, None));
     }
 
     /// Ends polled connections that have timed out, and forgets those that ended or moved a while ago.

@@ -409,7 +409,7 @@ async fn origins_authentication_and_limits_apply_to_socket_io() {
     let foreign = ["Origin: https://other.example"];
     assert_eq!(support::request(http, "GET", &as_ana, &foreign, b"").await.status, 403);
     // The second connection is closed, because the node has room for one session.
-    for answer in ["40", "1"] {
+    for answer in ["40", r#"{"code":1,"#] {
         let greeting: Value = serde_json::from_str(&get(http, &as_ana).await.body[1..]).unwrap();
         let of = |user| format!("{path}&sid={}&user={user}", greeting["sid"].as_str().unwrap());
         assert_eq!(post(http, &of("bob"), b"40").await.status, 400);

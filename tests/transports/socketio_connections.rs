@@ -280,7 +280,7 @@ async fn a_client_that_has_missed_events_is_disconnected_also_without_recovery()
     for number in 0..50 {
         node.namespace("/").unwrap().emit("n", number).await.unwrap();
     }
-    assert_eq!(get(http, &path).await.body, "1");
+    assert_eq!(get(http, &path).await.status, 400);
 }
 
 #[tokio::test]

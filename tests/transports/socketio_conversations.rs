@@ -1,13 +1,20 @@
 //! Stock clients of Socket.IO see the same of nodes as of Socket.IO's own server.
 
-use std::{path::Path, process::Output};
+use std::{
+    path::Path,
+    process::{Output, Stdio},
+    time::Duration,
+};
 
 use exosphere::{
-    CloseReason, HandlerError, Node,
+    CloseReason, HandlerError, Node, Pace,
     socketio::{Connected, Event, Namespace, Refusal, Socket, SocketIo, Visitor},
 };
 use serde_json::{Value, json};
-use tokio::process::Command;
+use tokio::{
+    io::{AsyncBufReadExt, BufReader},
+    process::Command,
+};
 
 use super::socketio::run;
 use crate::support::{self, Place, TIMEOUT, repository, sees, serve};
@@ -160,4 +167,23 @@ async fn the_python_and_java_clients_send_and_get_bytes() {
     javac.args(["-Xlint:all,-path", "-Werror", "-cp", &classes, "-d"]).arg(place.dir());
     succeeds(javac.arg(driver("drivers/socketio/java/SocketIoBytes.java"))).await;
     succeeds(Command::new("java").args(["-cp", &classes, "SocketIoBytes", &url])).await;
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn the_python_clients_that_poll_connect_again_after_a_drain() {
+    let Some(python) = support::python_with_socket_io() else { return };
+    let place = Place::new("python-drain");
+    let start = || place.node().socket_io(SocketIo::new().ns("/", Namespace::new())).start();
+    let nodes = [start().await.unwrap(), start().await.unwrap()];
+    let mut command = Command::new(python);
+    command.arg(repository().join("tests/clients/drivers/socketio/python_drain.py"));
+    command.args(nodes.each_ref().map(|node| format!("http://{}", serve(node))));
+    let mut clients = command.stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
+    let mut lines = BufReader::new(clients.stdout.take().unwrap()).lines();
+    for _ in 0..2 {
+        assert_eq!(lines.next_line().await.unwrap().as_deref(), Some("connected"));
+    }
+    nodes[0].drain(Pace::Grace(Duration::ZERO)).await;
+    assert!(clients.wait().await.unwrap().success());
 }

@@ -31,6 +31,8 @@ pub(crate) struct Applicant {
     address: Option<SocketAddr>,
     /// The `auth` object of a Socket.IO client.
     auth: Option<Arc<str>>,
+    /// True if the client's credential may follow its request, as the `token` of its `auth`.
+    signs_in_later: bool,
     /// The topic with whose path `authenticate` was asked.
     identified_for: Option<TopicName>,
 }
@@ -43,7 +45,15 @@ impl Applicant {
         browser: Option<BrowserId>,
     ) -> Self {
         let holder = Holder::new(None, browser);
-        Self { holder, head, redacted: None, address, auth: None, identified_for: None }
+        Self {
+            holder,
+            head,
+            redacted: None,
+            address,
+            auth: None,
+            signs_in_later: false,
+            identified_for: None,
+        }
     }
 
     /// Creates an applicant of whom only the principal is known. Guards see an empty request.
@@ -87,6 +97,25 @@ impl Applicant {
     #[cfg(feature = "socketio")]
     pub(crate) fn with_auth(&self, auth: &str) -> Self {
         Self { auth: Some(auth).filter(|auth| *auth != "{}").map(Arc::from), ..self.clone() }
+    }
+
+    /// Lets the client's credential follow its request. `authenticate` then decides about each topic, and its refusal
+    /// of the bare request only leaves the client anonymous.
+    #[cfg(feature = "socketio")]
+    pub(crate) fn allow_later_sign_in(&mut self) {
+        self.signs_in_later = true;
+    }
+
+    /// Shows guards the request as if it had this `Authorization` header.
+    #[cfg(feature = "socketio")]
+    pub(crate) fn set_authorization(&mut self, value: HeaderValue) {
+        if self.has_request() {
+            Arc::make_mut(&mut self.head).headers.insert(http::header::AUTHORIZATION, value);
+        }
+    }
+
+    pub(super) fn signs_in_later(&self) -> bool {
+        self.signs_in_later
     }
 
     pub(super) fn set_identity(&mut self, principal: Option<Principal>, topic: Option<TopicName>) {

@@ -122,7 +122,11 @@ impl Server {
         if sid.is_none() && self.hub.turned_away().is_some() {
             return Err(responses::elsewhere("this node accepts no new clients"));
         }
-        let applicant = self.identify(parts, None, added).await?;
+        let mut applicant = self.reception.receive(parts);
+        if endpoint.settings.auth_token {
+            applicant.allow_later_sign_in();
+        }
+        let applicant = self.application.identify(applicant, None, added).await?;
         let holder = applicant.holder();
         let is_new = sid.is_none();
         let named = sid.map(|sid| ConnRequest { sid, principal: holder.principal.clone(), turn });

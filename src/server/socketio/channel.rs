@@ -19,15 +19,15 @@ use super::packet::{self, Sink};
 use crate::{
     base::{WarningLimiter, clock, logging::warn},
     hub::{
-        Outline, Payload,
+        Outline, Pass, Payload,
         connection::{Connection, Evidence, Transport},
     },
-    id::{MessageId, Seq},
+    id::{MessageId, Principal, Seq},
     proto::{
-        AttachmentKey, Batch, Budget, Close, CloseCode, CloseReason, Detachment, Entry, Gap,
-        Holder, Mark, Offsets, Position, in_order,
+        AttachmentKey, Batch, Budget, Close, CloseCode, CloseReason, Detachment, Entry, Gap, Mark,
+        Offsets, Position, in_order,
     },
-    server::{Feed, encoding::dialect::form, keyed::Awaited, opening::expire},
+    server::{Feed, encoding::dialect::form, keyed::Awaited},
 };
 
 /// The limit for one read from the topic logs. It is higher than for other transports, because the offset
@@ -44,6 +44,8 @@ thread_local! {
 pub(super) struct Channel {
     pub(super) namespace: String,
     pub(super) feed: Feed,
+    /// The user of the session, with the expiry of this connection's credential.
+    user: Option<Principal>,
     /// Whether the handler understands Socket.IO events. If not, any text is sent as a `message` event,
     /// even if it looks like an encoded event.
     pub(super) knows_events: bool,
@@ -85,6 +87,7 @@ impl Channel {
     pub(super) fn new(
         namespace: String,
         feed: Feed,
+        pass: &Pass,
         knows_events: bool,
         offsets: Option<Offsets>,
         greeting: Option<String>,
@@ -92,6 +95,7 @@ impl Channel {
         Self {
             namespace,
             feed,
+            user: pass.principal().cloned(),
             knows_events,
             offsets,
             greeting,
@@ -149,6 +153,13 @@ impl Channel {
             self.write_direct(None, sink);
         }
         written
+    }
+
+    /// Returns whether the client's credential has expired. A client that polls learns of that only with its next poll,
+    /// and its posts carry no token.
+    pub(super) fn has_expired(&self) -> bool {
+        let left = self.user.as_ref().and_then(|user| user.time_left(clock::calendar()));
+        left.is_some_and(|left| left.is_zero())
     }
 
     /// Returns whether the application has ended the session.
@@ -270,10 +281,9 @@ impl Channel {
     }
 
     /// Records that a client which polled has a WebSocket now.
-    pub(super) fn set_upgraded(&self, holder: &Holder) {
+    pub(super) fn set_upgraded(&self) {
         self.set_away(false);
         let connection = Connection::new(Transport::SocketIoWebSocket, Evidence::Pong);
         self.feed.hub().set_connection(self.feed.key(), connection);
-        expire(self.feed.hub(), self.feed.key(), holder);
     }
 }

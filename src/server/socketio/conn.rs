@@ -247,7 +247,7 @@ impl Conn {
         id: Option<i64>,
     ) -> Option<Work> {
         let mut state = self.state.lock();
-        let channel = state.channel_in(&namespace)?;
+        let channel = state.channel_in(&namespace).filter(|channel| !channel.has_expired())?;
         let mailbox = channel.feed.mailbox().clone();
         let session = channel.feed.session();
         drop(state);

@@ -123,7 +123,7 @@ impl Conn {
         }
         match self.try_connect(&namespace, auth).await {
             Ok(()) => {}
-            Err(Denied::Elsewhere) => self.end(End::SentAway, Some(packet::CLOSE)),
+            Err(Denied::Elsewhere) => self.end(End::SentAway, None),
             Err(Denied::Rejected(rejection)) => self.send(packet::refusal(&namespace, rejection)),
         }
     }
@@ -138,10 +138,8 @@ impl Conn {
         }
         let had: RecoveryRequest = serde_json::from_str(&auth)
             .map_err(|_| Rejection::new("`auth` must be a JSON object"))?;
-        let pass = endpoint
-            .application
-            .admit(&self.client.with_auth(&auth), &path, Intent::Connect)
-            .await?;
+        let pass =
+            endpoint.application.admit(&self.applicant(&auth)?, &path, Intent::Connect).await?;
         if matches!(self.state.lock().carrier, ConnTransport::Ended { .. }) {
             return Err(Denied::Elsewhere); // The client may have resumed its session on a new connection.
         }
@@ -184,7 +182,8 @@ impl Conn {
         }
         let greeting = Some(greeting.to_string());
         let knows_events = endpoint.application.knows_events(path.as_str());
-        let mut channel = Channel::new(namespace.to_owned(), feed, knows_events, offsets, greeting);
+        let mut channel =
+            Channel::new(namespace.to_owned(), feed, &pass, knows_events, offsets, greeting);
         if endpoint.application.has_guards() && self.state.lock().carrier != ConnTransport::Socket {
             channel.auth = Some(pass.applicant().auth().into());
         }

@@ -169,7 +169,8 @@ impl Conn {
         let mut has_more = self.check_alive(now).is_ok() && self.is_polling();
         while has_more && packets.has_room() {
             has_more = self.write(&mut packets, cx).unwrap_or_else(|end| {
-                self.end(end, Some(packet::CLOSE));
+                // The Python client takes a CLOSE packet as final. All clients reconnect after a refused poll.
+                self.end(end, None);
                 false
             });
         }
@@ -271,7 +272,7 @@ impl Conn {
         let marks = std::mem::take(&mut state.marks);
         for channel in &state.channels {
             match carrier {
-                ConnTransport::Socket => channel.set_upgraded(self.client.holder()),
+                ConnTransport::Socket => channel.set_upgraded(),
                 _ => channel.set_away(true),
             }
         }

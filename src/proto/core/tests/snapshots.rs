@@ -105,3 +105,32 @@ fn a_snapshot_contains_the_key_of_a_trimmed_message() {
     assert_eq!(core.replica().topics().messages(), 0);
     assert_eq!(copy_of(core, now).effect(&topic(), &cause, now), Some(id));
 }
+
+#[cfg(any(feature = "grpc", feature = "socketio"))]
+#[test]
+fn the_answer_to_a_keyed_push_outlasts_its_message_and_its_node() {
+    use crate::{id::Answer, proto::PushOutcome};
+
+    let mut nodes = Nodes::new([1, 2]);
+    let attachment = nodes.attach(1);
+    let now = nodes.now;
+    let key = PushKey::event(7, 1);
+    let answer = Message::binary(vec![0xff, 1]);
+    let core = nodes.get(1);
+    core.push(attachment, &key, &"order".into(), now);
+    assert_eq!(core.replica().outcome(session(), &key, now), PushOutcome::Pending);
+    let cause = Cause::answer(session(), key.clone(), Answer::Message);
+    core.send(session(), answer.clone(), Some(cause), now).unwrap();
+    core.finish_push(session(), &key, now);
+    nodes.settle();
+    nodes.kill(1);
+
+    let peer = nodes.get(2);
+    let mut parts = parts_of(peer);
+    parts.retain(|part| !matches!(part, SnapshotPart::Message { .. }));
+    let mut copy = Replica::new(NodeId::from_bits(3), CoreLimits::default().log);
+    assert!(copy.restore(peer.replica().known(), parts, now));
+    for replica in [peer.replica(), &copy] {
+        assert_eq!(replica.outcome(session(), &key, now), PushOutcome::Answered(answer.clone()));
+    }
+}
