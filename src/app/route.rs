@@ -4,6 +4,8 @@ mod bound;
 mod channels;
 mod envelopes;
 mod guards;
+#[cfg(feature = "grpc")]
+mod inbox;
 mod pushes;
 mod rights;
 mod table;
@@ -110,8 +112,11 @@ impl Routes {
         if let Some(mailbox) = mailboxes.by_session.get(&(session, queue)).and_then(Weak::upgrade) {
             return Some(mailbox);
         }
-        let bound = BoundSession::new(&self.directory, session, path, principal)?;
-        let mailbox = Arc::new(Mailbox::new(bound, self.directory.clients.clone()));
+        let bound = BoundSession::new(&self.directory, session, path, principal);
+        #[cfg(feature = "grpc")]
+        let bound =
+            bound.or_else(|| BoundSession::of_inbox(&self.directory, session, path, principal));
+        let mailbox = Arc::new(Mailbox::new(bound?, self.directory.clients.clone()));
         if mailboxes.by_session.len() >= mailboxes.sweep_at {
             mailboxes.by_session.retain(|_, mailbox| mailbox.strong_count() > 0);
             mailboxes.sweep_at = 64 + 2 * mailboxes.by_session.len();
@@ -225,8 +230,9 @@ impl Application for Routes {
             }
         };
         let (directory, hub) = (&self.directory, &self.directory.hub);
+        let route = || self.table().sessions_at(pass.topic());
         let names_topics = hub.gate().covers_any()
-            || self.has_guards && self.table().sessions_at(pass.topic())?.handler().names_topics();
+            || self.has_guards && route().is_some_and(|route| route.handler().names_topics());
         if names_topics && directory.applicants.insert(id, &mailbox, pass.applicant()) {
             for topic in hub.with(|core, _| Memberships::of(core, id).hold_all()) {
                 directory.check_later(id, topic, None);
@@ -254,6 +260,14 @@ impl Application for Routes {
             let pass = self.directory.admit_to_channel(pass.applicant(), &topic, intent).await?;
             Ok((topic, pass.applicant().clone()))
         })
+    }
+
+    #[cfg(feature = "grpc")]
+    fn admit_to_inbox<'a>(
+        &'a self,
+        applicant: &'a Applicant,
+    ) -> BoxFuture<'a, Result<Option<Pass>, Denial>> {
+        Box::pin(self.directory.admit_to_inbox(applicant))
     }
 
     fn request<'a>(

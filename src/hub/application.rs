@@ -69,6 +69,13 @@ pub(crate) trait Application: Send + Sync {
         name: &'a str,
     ) -> BoxFuture<'a, Result<(TopicName, Applicant), Denial>>;
 
+    /// Admits a client to a session that reads the inbox of its own user. `None` if the client has not signed in.
+    #[cfg(feature = "grpc")]
+    fn admit_to_inbox<'a>(
+        &'a self,
+        applicant: &'a Applicant,
+    ) -> BoxFuture<'a, Result<Option<Pass>, Denial>>;
+
     /// Returns the handler's answer to a request that does not connect a client. `None` if it does not answer.
     fn request<'a>(
         &'a self,

@@ -217,6 +217,17 @@ impl<C: HandlerCall> Mailbox<C> {
         self.put(QueuedCall { call, answer: None }, &Span::current());
     }
 
+    /// Does the same as [`post`](Self::post), and returns where the handler's result arrives.
+    #[cfg(feature = "grpc")]
+    pub(crate) fn post_and_listen(
+        self: &Arc<Self>,
+        call: C,
+    ) -> oneshot::Receiver<Result<(), Close>> {
+        let (answer, answered) = oneshot::channel();
+        self.put(QueuedCall { call, answer: Some(answer) }, &Span::current());
+        answered
+    }
+
     /// Queues a call, if there is room.
     pub(crate) fn try_post(self: &Arc<Self>, call: C) -> Result<(), Full<C>> {
         let has_room = self.queue.lock().has_room();

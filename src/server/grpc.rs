@@ -21,6 +21,7 @@ mod dialogue;
 mod dispatcher;
 mod message;
 mod metered;
+mod outcomes;
 mod subscription;
 
 use std::{

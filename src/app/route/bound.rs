@@ -70,15 +70,21 @@ impl BoundSession {
         let Route::Sessions(route) = found.value else { return None };
         let name = TopicName::parse(path).ok()?;
         let params = Params::new(&found.params);
-        Some(Self {
-            session: Session::new(id, name, params, principal.cloned(), Arc::clone(directory)),
-            route: Arc::clone(route),
-            share: directory.hub.gate().limiter().share_of(path, id, principal),
+        let session = Session::new(id, name, params, principal.cloned(), Arc::clone(directory));
+        Some(Self::of_route(session, Arc::clone(route)))
+    }
+
+    pub(super) fn of_route(session: Session, route: Arc<SessionRoute>) -> Self {
+        let limiter = session.hub().gate().limiter();
+        Self {
+            share: limiter.share_of(session.path(), session.id(), session.principal()),
+            session,
+            route,
             channel_route: Mutex::default(),
             was_ready: false.into(),
             has_left_push: false.into(),
             _visit: None,
-        })
+        }
     }
 
     /// Binds the handler to a client without a session, for one request.

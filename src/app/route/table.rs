@@ -33,14 +33,7 @@ pub(crate) enum Route {
 impl Route {
     /// Returns a route whose sessions `handler` serves, until the route is switched to another handler.
     pub(crate) fn sessions(template: &str, handler: Arc<dyn AnyHandler>) -> Self {
-        Self::Sessions(Arc::new(SessionRoute {
-            template: template.into(),
-            current: RwLock::new(NamedHandler { name: template.to_owned(), handler }),
-            ended: WarningLimiter::default(),
-            failed: WarningLimiter::default(),
-            no_topics_logged: Once::new(),
-            shared_attributes: OnceLock::new(),
-        }))
+        Self::Sessions(Arc::new(SessionRoute::new(template, handler)))
     }
 }
 
@@ -64,6 +57,17 @@ struct NamedHandler {
 }
 
 impl SessionRoute {
+    pub(super) fn new(template: &str, handler: Arc<dyn AnyHandler>) -> Self {
+        Self {
+            template: template.into(),
+            current: RwLock::new(NamedHandler { name: template.to_owned(), handler }),
+            ended: WarningLimiter::default(),
+            failed: WarningLimiter::default(),
+            no_topics_logged: Once::new(),
+            shared_attributes: OnceLock::new(),
+        }
+    }
+
     /// Logs once that a session of this route has joined no topic. That is a common mistake: a handler
     /// that overrides `ready` loses the default, which joins the topic of the path.
     pub(super) fn log_no_topics(&self) {

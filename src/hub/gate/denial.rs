@@ -64,6 +64,11 @@ impl Denial {
         Self::of_close(cause, Close::new(CloseCode::TryAgainLater, reason))
     }
 
+    /// Creates the refusal of a user who was removed while the guards decided.
+    pub(crate) fn of_changing_access() -> Self {
+        Self::for_now(Cause::Guard, "the user's access is changing: try again")
+    }
+
     /// Creates the refusal of a handler's `ready`, or of a limit that it has met.
     pub(crate) fn of_close(cause: Cause, close: Close) -> Self {
         use CloseCode::{GoingAway, Internal, SlowConsumer, TryAgainLater};

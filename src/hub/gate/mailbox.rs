@@ -86,6 +86,16 @@ impl<C: HandlerCall> GatedMailbox<C> {
         }
     }
 
+    /// See [`Mailbox::post_and_listen`]. Returns `None` if the call is dropped.
+    #[cfg(feature = "grpc")]
+    pub(crate) fn post_and_listen(
+        &self,
+        call: C,
+    ) -> Option<tokio::sync::oneshot::Receiver<Result<(), Close>>> {
+        self.check(&call).ok()?;
+        Some(self.mailbox.post_and_listen(call))
+    }
+
     /// See [`Mailbox::try_post`].
     pub(crate) fn try_post(&self, call: C) -> Result<(), Full<C>> {
         if self.check(&call).is_ok() { self.mailbox.try_post(call) } else { Ok(()) }

@@ -3,13 +3,16 @@
 
 use prost_types::{
     DescriptorProto, EnumDescriptorProto, EnumValueDescriptorProto, FieldDescriptorProto,
-    FileDescriptorProto, FileDescriptorSet, MessageOptions, MethodDescriptorProto,
+    FileDescriptorProto, FileDescriptorSet, FileOptions, MessageOptions, MethodDescriptorProto,
     ServiceDescriptorProto,
     field_descriptor_proto::{Label, Type},
 };
 
 /// The name of the package.
 const PACKAGE: &str = "org.atmosphere.grpc";
+
+/// The folder and the package of the code that `protoc` generates for Go.
+const GO_PACKAGE: &str = "./atmospherepb";
 
 /// The full name of the message type.
 const MESSAGE: &str = ".org.atmosphere.grpc.AtmosphereMessage";
@@ -22,6 +25,10 @@ pub(super) fn file_set() -> FileDescriptorSet {
         message_type: vec![message()],
         enum_type: vec![kinds()],
         service: vec![service()],
+        options: Some(FileOptions {
+            go_package: Some(GO_PACKAGE.to_owned()),
+            ..Default::default()
+        }),
         syntax: Some("proto3".to_owned()),
         ..FileDescriptorProto::default()
     };

@@ -4,12 +4,12 @@
 //! does the node read from the client, one message at a time. So a client that does not read gets
 //! backpressure, and the queue holds at most one batch for each topic and one answer.
 //!
-//! If the client ends its side of the stream, its sessions are closed. If the stream is cut, the
-//! client may resume them.
+//! If the client ends its side of the stream, its sessions are closed once its keyed messages have their outcomes. If the
+//! stream is cut, the client may resume them.
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    future::{Future, poll_fn},
+    future::Future,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
@@ -22,12 +22,12 @@ use tonic::{Status, Streaming};
 
 use super::{
     dispatcher::{self, Dispatcher},
-    message::{AtmosphereMessage, MessageType},
+    message::{AtmosphereMessage, MessageType, Sent},
     subscription::{AskedHistory, GrpcSubscription},
 };
 use crate::{
     base::logging::debug,
-    hub::{Applicant, Call, Full, Intent},
+    hub::{Applicant, Call, Intent},
 };
 
 /// How many topics one stream may subscribe to. One more is refused; the client can open another
@@ -42,8 +42,18 @@ pub(super) struct Dialogue {
     subscriptions: BTreeMap<String, GrpcSubscription>,
     /// The client's request that is in progress. Reading from the client pauses meanwhile.
     work: Option<Work>,
+    /// A message for which the session of this topic has no room yet. Reading pauses for it, too.
+    blocked: Option<(String, Sent)>,
     out: VecDeque<Bytes>,
-    is_over: bool,
+    phase: Phase,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Phase {
+    Open,
+    /// The client has ended its side, and may still wait for outcomes.
+    Closing,
+    Over,
 }
 
 /// The future of a request in progress.
@@ -52,6 +62,7 @@ type Work = Pin<Box<dyn Future<Output = Done> + Send>>;
 /// The output of a `Work` future.
 enum Done {
     Subscribed(Box<GrpcSubscription>, AskedHistory),
+    NotSubscribed(String, Status),
     Delivered,
     Refused(String, Status),
 }
@@ -62,9 +73,16 @@ impl Dialogue {
         caller: Applicant,
         incoming: Streaming<AtmosphereMessage>,
     ) -> Self {
-        let subscriptions = BTreeMap::new();
-        let out = VecDeque::new();
-        Self { dispatcher, caller, incoming, subscriptions, work: None, out, is_over: false }
+        Self {
+            dispatcher,
+            caller,
+            incoming,
+            subscriptions: BTreeMap::new(),
+            work: None,
+            blocked: None,
+            out: VecDeque::new(),
+            phase: Phase::Open,
+        }
     }
 
     fn poll_subscriptions(&mut self, cx: &mut Context<'_>) {
@@ -76,7 +94,7 @@ impl Dialogue {
         }
         for (topic, close) in over {
             self.subscriptions.remove(&topic);
-            self.refuse(&topic, &dispatcher::status_of(&close));
+            self.end(&topic, &dispatcher::status_of(&close));
         }
     }
 
@@ -88,6 +106,8 @@ impl Dialogue {
                 let done = ready!(work.as_mut().poll(cx));
                 self.work = None;
                 self.finish(done);
+            } else if self.blocked.is_some() {
+                ready!(self.poll_blocked(cx));
             } else if self.dispatcher.is_taking_over(self.subscriptions.values()) {
                 // No waker is registered here: polling the subscriptions has already given the hub this task's
                 // waker.
@@ -106,6 +126,8 @@ impl Dialogue {
 
     fn handle(&mut self, message: AtmosphereMessage) {
         let topic = message.topic.clone();
+        let is_new_topic = message.r#type == i32::from(MessageType::Subscribe)
+            && !self.subscriptions.contains_key(&topic);
         let handled = match message.kind() {
             Ok(MessageType::Subscribe) => self.subscribe(message),
             Ok(MessageType::Unsubscribe) => self.unsubscribe(&topic),
@@ -118,13 +140,28 @@ impl Dialogue {
             Ok(MessageType::Error) => Ok(()), // A client's error concerns no handler.
             Err(status) => Err(status),
         };
-        if let Err(status) = handled {
-            self.refuse(&topic, &status);
+        match handled {
+            Err(status) if is_new_topic => self.end(&topic, &status),
+            Err(status) => self.refuse(&topic, &status),
+            Ok(()) => {}
         }
     }
 
+    /// Passes the message that waits to its session. Ready once that has taken or refused it.
+    fn poll_blocked(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let Some((topic, sent)) = &self.blocked else { return Poll::Ready(()) };
+        let taken = match self.subscriptions.get_mut(topic) {
+            Some(subscription) => ready!(subscription.poll_send(sent, &mut self.out, cx)),
+            None => Err(Status::unavailable("the subscription has ended before this message")),
+        };
+        if let (Some((topic, _)), Err(status)) = (self.blocked.take(), taken) {
+            self.refuse(&topic, &status);
+        }
+        Poll::Ready(())
+    }
+
     fn subscribe(&mut self, message: AtmosphereMessage) -> Result<(), Status> {
-        if let Some(known) = self.subscriptions.get(&message.topic) {
+        if let Some(known) = self.subscriptions.get_mut(&message.topic) {
             self.out.extend(known.ack(message.read_history()?));
             return Ok(());
         }
@@ -138,7 +175,7 @@ impl Dialogue {
         self.work = Some(Box::pin(async move {
             match dispatcher.subscribe(&message, &caller, Intent::Connect).await {
                 Ok(subscription) => Done::Subscribed(Box::new(subscription), history),
-                Err(status) => Done::Refused(message.topic, status),
+                Err(status) => Done::NotSubscribed(message.topic, status),
             }
         }));
         Ok(())
@@ -152,32 +189,24 @@ impl Dialogue {
         Ok(())
     }
 
-    /// Passes a message to the topic's handler without waiting. The handler rejects a message by
-    /// closing the session. If the client has no session for the topic, the call waits for the
-    /// handler's result.
+    /// Passes a message to the topic's handler, without waiting for its result. If the client has no session for the
+    /// topic, the call waits for that result.
     fn tell(&mut self, message: AtmosphereMessage) -> Result<(), Status> {
         let topic = message.topic.clone();
-        let call = Call::Message(message.into_message()?);
-        let Some(subscription) = self.subscriptions.get(&topic) else {
-            let dispatcher = Arc::clone(&self.dispatcher);
-            let caller = self.caller.clone();
-            self.work = Some(Box::pin(async move {
-                match dispatcher.post(&topic, &caller, call).await {
-                    Ok(()) => Done::Delivered,
-                    Err(status) => Done::Refused(topic, status),
-                }
-            }));
+        let sent = message.into_sent()?;
+        if self.subscriptions.contains_key(&topic) {
+            self.blocked = Some((topic, sent));
             return Ok(());
-        };
-        let mailbox = subscription.feed.mailbox().clone();
-        mailbox.check_write().map_err(|close| dispatcher::status_of(&close))?;
-        if let Err(Full(call)) = mailbox.try_post(call) {
-            self.work = Some(Box::pin(async move {
-                poll_fn(|cx| mailbox.poll_room(cx)).await;
-                mailbox.post(call);
-                Done::Delivered
-            }));
         }
+        let Sent::Plain(message) = sent else { return Err(dispatcher::key_without_session()) };
+        let dispatcher = Arc::clone(&self.dispatcher);
+        let caller = self.caller.clone();
+        self.work = Some(Box::pin(async move {
+            match dispatcher.post(&topic, &caller, Call::Message(message)).await {
+                Ok(()) => Done::Delivered,
+                Err(status) => Done::Refused(topic, status),
+            }
+        }));
         Ok(())
     }
 
@@ -193,12 +222,15 @@ impl Dialogue {
     }
 
     /// Acknowledges what the client has received, if the message names a position. Otherwise it has
-    /// no effect.
+    /// no effect. The tracking id names the session, or else the topic does.
     fn acknowledge(&mut self, message: &AtmosphereMessage) -> Result<(), Status> {
-        let position = message.read_position()?;
-        if let (Some(subscription), Some(position)) =
-            (self.subscriptions.get_mut(&message.topic), position)
-        {
+        let Some(position) = message.read_position()? else { return Ok(()) };
+        let session = message.tracking_id.parse().ok();
+        let subscription = match session {
+            Some(id) => self.subscriptions.values_mut().find(|known| known.feed.session() == id),
+            None => self.subscriptions.get_mut(&message.topic),
+        };
+        if let Some(subscription) = subscription {
             subscription.acknowledge(&position);
         }
         Ok(())
@@ -206,13 +238,19 @@ impl Dialogue {
 
     fn finish(&mut self, done: Done) {
         match done {
-            Done::Subscribed(subscription, history) => {
+            Done::Subscribed(mut subscription, history) => {
                 self.out.extend(subscription.ack(history));
-                self.subscriptions.insert(subscription.topic.as_str().to_owned(), *subscription);
+                self.subscriptions.insert(subscription.name.clone(), *subscription);
             }
+            Done::NotSubscribed(topic, status) => self.end(&topic, &status),
             Done::Delivered => {}
             Done::Refused(topic, status) => self.refuse(&topic, &status),
         }
+    }
+
+    fn end(&mut self, topic: &str, status: &Status) {
+        debug!(code = ?status.code(), reason = status.message(), "gRPC subscription ended or refused");
+        self.say(&AtmosphereMessage::end(topic, status));
     }
 
     fn refuse(&mut self, topic: &str, status: &Status) {
@@ -226,6 +264,7 @@ impl Dialogue {
 
     /// Closes all sessions of the stream, because the client ended it.
     fn close(&mut self) {
+        self.phase = Phase::Over;
         std::mem::take(&mut self.subscriptions)
             .into_values()
             .for_each(|subscription| subscription.feed.close());
@@ -237,19 +276,26 @@ impl Stream for Dialogue {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = &mut *self;
-        if this.out.is_empty() && !this.is_over {
+        if this.out.is_empty() && this.phase != Phase::Over {
             this.poll_subscriptions(cx);
-            if let Poll::Ready(end) = this.poll_incoming(cx) {
-                this.is_over = true;
-                match end {
-                    Ok(()) => this.close(),
-                    Err(status) => return Poll::Ready(Some(Err(status))),
+            if this.phase == Phase::Open
+                && let Poll::Ready(end) = this.poll_incoming(cx)
+            {
+                if let Err(status) = end {
+                    this.phase = Phase::Over;
+                    return Poll::Ready(Some(Err(status)));
                 }
+                this.phase = Phase::Closing;
+            }
+            if this.phase == Phase::Closing
+                && !this.subscriptions.values().any(GrpcSubscription::awaits_outcomes)
+            {
+                this.close();
             }
         }
         match this.out.pop_front() {
             Some(message) => Poll::Ready(Some(Ok(message))),
-            None if this.is_over => Poll::Ready(None),
+            None if this.phase == Phase::Over => Poll::Ready(None),
             None => Poll::Pending,
         }
     }

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use tonic::{Code, Status};
 
 use super::{
-    message::{AtmosphereMessage, MessageType},
+    message::{AtmosphereMessage, MessageType, Sent},
+    outcomes,
     subscription::GrpcSubscription,
 };
 use crate::{
@@ -15,7 +16,10 @@ use crate::{
         connection::Transport,
     },
     id::{SessionId, TopicName},
-    proto::{Close, CloseCode, CloseReason, SessionRecord},
+    proto::{
+        Close, CloseCode, CloseReason, SessionRecord,
+        wire::channels::{OWN_USER, USERS},
+    },
     server::{Feed, Negotiation, opening},
 };
 
@@ -58,19 +62,21 @@ impl Dispatcher {
         if let Some(close) = self.hub.turned_away() {
             return Err(status_of(&close)); // The session stays on its node, or begins on another.
         }
-        let topic = self.topic(&message.topic)?;
         let position = message.read_position()?;
         let grpc = Transport::Grpc;
         let asked = &message.tracking_id;
         let mut negotiation = Negotiation::of_stream(grpc, asked, position);
         negotiation.presence = message.viewed();
-        let pass = self.application.admit(caller, &topic, intent).await?;
+        let pass = self.admit(caller, &message.topic, intent).await?;
         self.hub.check_session(&pass, negotiation.asked.session(), false)?;
         let feed =
             Feed::open(&self.hub, &*self.application, &self.tasks, &negotiation, &pass).await;
         match feed.ended() {
             Some(close) => Err(status_of(&close)),
-            None => Ok(GrpcSubscription::new(feed, topic)),
+            None => {
+                let name = message.topic.clone();
+                Ok(GrpcSubscription::new(feed, pass.topic().clone(), name, negotiation.position))
+            }
         }
     }
 
@@ -85,7 +91,7 @@ impl Dispatcher {
         caller: &Applicant,
         call: Call,
     ) -> Result<(), Status> {
-        let pass = self.application.admit(caller, &self.topic(topic)?, Intent::Post).await?;
+        let pass = self.admit(caller, topic, Intent::Post).await?;
         self.tell(&pass, None, call).await
     }
 
@@ -115,13 +121,20 @@ impl Dispatcher {
             "" => session.path.to_string(),
             named => named.to_owned(),
         };
-        let is_own = topic == *session.path;
+        let is_own = topic == *session.path || topic == OWN_USER && session.path.starts_with(USERS);
         let is_write = is_own && kind == MessageType::Message;
         let pass = self
             .pass_for(&session, caller, if is_write { Intent::Write } else { Intent::Read })
             .await?;
         let call = match kind {
-            MessageType::Message => Call::Message(message.into_message()?),
+            MessageType::Message => match message.into_sent()? {
+                Sent::Plain(message) => Call::Message(message),
+                Sent::Keyed(keyed) if is_own => {
+                    let outcome = outcomes::send(&self.hub, &pass, session.id, &keyed).await?;
+                    return Ok(AtmosphereMessage::outcome(&topic, session.id, keyed.key, outcome));
+                }
+                Sent::Keyed(_) => return Err(key_without_session()),
+            },
             MessageType::Heartbeat => Call::Heartbeat,
             MessageType::Unsubscribe if is_own => {
                 self.hub.with(|core, now| core.close(session.id, CloseReason::Client, now));
@@ -162,8 +175,23 @@ impl Dispatcher {
         if caller.holder().principal.is_some() && !session.holder.admits(caller.holder()) {
             return Err(unknown_session());
         }
-        let pass = self.application.admit(caller, &self.topic(&session.path)?, intent).await?;
+        let pass = self.admit(caller, &session.path, intent).await?;
         if session.holder.admits(pass.holder()) { Ok(pass) } else { Err(unknown_session()) }
+    }
+
+    /// Admits the caller to the route of the topic `name`, or to its own inbox.
+    async fn admit(&self, caller: &Applicant, name: &str, intent: Intent) -> Result<Pass, Status> {
+        if name != OWN_USER && !name.starts_with(USERS) {
+            return Ok(self.application.admit(caller, &self.topic(name)?, intent).await?);
+        }
+        if matches!(intent, Intent::Write | Intent::Post) {
+            return Err(Status::permission_denied("only the application sends to a user"));
+        }
+        match self.application.admit_to_inbox(caller).await? {
+            Some(pass) if name == OWN_USER || name == pass.topic().as_str() => Ok(pass),
+            Some(_) => Err(Status::permission_denied("a client may read only its own inbox: @me")),
+            None => Err(Status::unauthenticated("only a client that has signed in has an inbox")),
+        }
     }
 
     /// Returns the topic with a name, if a handler serves it.
@@ -182,6 +210,13 @@ impl Dispatcher {
 /// to.
 pub(super) fn not_subscribed() -> Status {
     Status::not_found("this topic is not subscribed to")
+}
+
+/// Returns the status of a keyed message to a topic for which the client has no session.
+pub(super) fn key_without_session() -> Status {
+    Status::failed_precondition(
+        "a message with a key needs a session of its topic: subscribe first",
+    )
 }
 
 /// Returns the status of a call whose session has ended.

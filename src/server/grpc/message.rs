@@ -6,11 +6,18 @@ use bytes::Bytes;
 use prost::Message as _;
 use tonic::Status;
 
+use super::outcomes::Keyed;
 use crate::{
-    id::SessionId,
+    id::{PushKey, SessionId},
     message::Message,
-    proto::{Entry, Gap, Page, Position, wire::MAX_MESSAGE_BYTES},
-    server::request::{history_terms, viewed::Viewed},
+    proto::{
+        Entry, Gap, Page, Position, PushOutcome,
+        wire::{MAX_MESSAGE_BYTES, channels::Envelope},
+    },
+    server::{
+        encoding::dialect::name_of,
+        request::{history_terms, viewed::Viewed},
+    },
 };
 
 /// A message of the gRPC service, with the fields of `atmosphere.proto`.
@@ -57,9 +64,59 @@ impl AtmosphereMessage {
         self
     }
 
+    fn with_payload(mut self, message: &Message) -> Self {
+        match message.as_text() {
+            Some(text) => self.payload = text.into(),
+            None => self.binary_payload = message.as_bytes().to_vec(),
+        }
+        self
+    }
+
+    /// Names the session that this message concerns.
+    #[must_use]
+    pub(super) fn of(self, session: SessionId) -> Self {
+        Self { tracking_id: session.to_string(), ..self }
+    }
+
+    /// Adds the client's position, if there is one.
+    #[must_use]
+    pub(super) fn at(self, token: Option<String>) -> Self {
+        match token {
+            Some(token) => self.with_header(POSITION, token),
+            None => self,
+        }
+    }
+
     /// Returns the confirmation that a request was carried out.
     pub(super) fn ack(topic: &str, session: SessionId) -> Self {
-        Self { tracking_id: session.to_string(), ..Self::new(MessageType::Ack, topic, "") }
+        Self::new(MessageType::Ack, topic, "").of(session)
+    }
+
+    /// Returns the outcome of the message with the client's key `key`. No other message repeats a key.
+    pub(super) fn outcome(
+        topic: &str,
+        session: SessionId,
+        key: String,
+        outcome: PushOutcome,
+    ) -> Self {
+        let error = |status| Self::error(topic, &status).of(session);
+        let said = match outcome {
+            PushOutcome::Answered(answer) => Self::ack(topic, session).with_payload(&answer),
+            PushOutcome::Done => Self::ack(topic, session),
+            PushOutcome::Refused { reason, is_temporary: true } => {
+                error(Status::unavailable(reason))
+            }
+            PushOutcome::Refused { reason, .. } => error(Status::invalid_argument(reason)),
+            PushOutcome::Forgotten | PushOutcome::Pending => error(Status::unknown(
+                "the handler has had this message, but its result is not known",
+            )),
+        };
+        said.with_header(KEY, key)
+    }
+
+    /// Returns the report that a subscription has ended, or has not begun.
+    pub(super) fn end(topic: &str, status: &Status) -> Self {
+        Self::error(topic, status).with_header(ENDED, "1")
     }
 
     /// Returns a message that carries a topic's presence as JSON.
@@ -67,38 +124,33 @@ impl AtmosphereMessage {
         Self::new(MessageType::Message, topic, text).with_header(PRESENCE, "1")
     }
 
-    /// Returns the report that a request failed or that a session ended. The rest of the stream
-    /// continues.
+    /// Returns the report that a request failed. The rest of the stream continues.
     pub(super) fn error(topic: &str, status: &Status) -> Self {
         let code = (status.code() as i32).to_string();
         Self::new(MessageType::Error, topic, status.message()).with_header(STATUS, code)
     }
 
     /// Returns the report that the client will not get some messages.
-    pub(super) fn gap(gap: &Gap) -> Self {
+    pub(super) fn gap(topic: &str, gap: &Gap) -> Self {
         let status = Status::data_loss("messages were dropped, because a limit was reached");
-        Self::error(gap.topic.as_str(), &status)
+        Self::error(topic, &status)
             .with_header(GAP_FROM, gap.from.token())
             .with_header(GAP_TO, gap.to.token())
     }
 
-    /// Encodes a delivery, which is the same for all clients. A message that is sent to one session
-    /// alone carries the topic that the session subscribed to.
-    pub(super) fn delivery(entry: &Entry, subscribed: &str) -> Bytes {
-        let is_private = entry.topic().private_session().is_some();
-        let topic = if is_private { subscribed } else { entry.topic().as_str() };
-        let mut delivery = Self::new(MessageType::Message, topic, "");
-        match entry.message().as_text() {
-            Some(text) => delivery.payload = text.into(),
-            None => delivery.binary_payload = entry.message().as_bytes().to_vec(),
+    /// Encodes the part of a delivery that is the same for all clients who know its topic by the name `topic`.
+    pub(super) fn delivery(entry: &Entry, topic: &str) -> Bytes {
+        let mut delivery = Self::new(MessageType::Message, topic, "").with_payload(entry.message());
+        if !entry.is_fleeting() {
+            delivery = delivery.with_header(ID, id_of(entry));
         }
         delivery.encode_to_vec().into()
     }
 
-    /// Returns bytes that add the client's position to the delivery that they are appended to.
-    /// Protobuf reads two encoded messages in a row as one, with the fields of both.
-    pub(super) fn position(token: String) -> Vec<u8> {
-        Self::default().with_header(POSITION, token).encode_to_vec()
+    /// Appends the fields of this message to an encoded one. Protobuf reads two encoded messages in a row as one, with the
+    /// fields of both.
+    pub(super) fn behind(&self, encoded: &[u8]) -> Bytes {
+        [encoded, &self.encode_to_vec()].concat().into()
     }
 
     /// Reads the position that the client reports, if any.
@@ -150,12 +202,28 @@ impl AtmosphereMessage {
         MessageType::try_from(self.r#type).map_err(|_| Status::invalid_argument(unknown()))
     }
 
+    /// Returns the payload for a handler, with the client's key if it has given one.
+    ///
+    /// # Errors
+    ///
+    /// The key or the payload is invalid.
+    pub(super) fn into_sent(self) -> Result<Sent, Status> {
+        let key = self.header(KEY).map(str::to_owned);
+        let message = self.into_message()?;
+        let Some(key) = key else { return Ok(Sent::Plain(message)) };
+        key.parse::<PushKey>().map_err(|error| Status::invalid_argument(error.to_string()))?;
+        if Envelope::is_one(&message) {
+            return Err(Status::invalid_argument("the first bytes of this message are reserved"));
+        }
+        Ok(Sent::Keyed(Keyed { key, message }))
+    }
+
     /// Returns the payload for a handler.
     ///
     /// # Errors
     ///
     /// The payload is too long, or the message has both a text and bytes.
-    pub(super) fn into_message(self) -> Result<Message, Status> {
+    fn into_message(self) -> Result<Message, Status> {
         let text = self.payload;
         let bytes = self.binary_payload;
         if text.len().max(bytes.len()) > MAX_MESSAGE_BYTES {
@@ -169,6 +237,27 @@ impl AtmosphereMessage {
         }
     }
 }
+
+/// A `MESSAGE` of a client.
+#[derive(Debug)]
+pub(super) enum Sent {
+    Plain(Message),
+    Keyed(Keyed),
+}
+
+/// Returns the id by which a client recognizes a duplicate. A handler that runs twice makes two messages of one cause.
+fn id_of(entry: &Entry) -> String {
+    let Some(cause) = entry.cause() else { return entry.id().to_string() };
+    let name = name_of(cause, entry.topic());
+    match entry.keyed_at() {
+        Some(at) => format!("{name}.{}", at.as_secs() / KEY_PERIOD_SECONDS),
+        None => name,
+    }
+}
+
+/// The application may use a key again after ten minutes, for another message. So the id of a message that was published
+/// with a key includes its period of this length, which is a little shorter.
+const KEY_PERIOD_SECONDS: u64 = 595;
 
 fn parse_position(token: &str) -> Result<Position, Status> {
     let why = "the position is not one that a node gave out; ask again without it";
@@ -189,6 +278,15 @@ const PRESENCE: &str = "X-Exosphere-Presence";
 
 /// The header with the client's position. It has the same name in other transports.
 const POSITION: &str = "X-Exosphere-Position";
+
+/// The header with the id of a delivered message.
+const ID: &str = "X-Exosphere-Id";
+
+/// The header with the client's key for a message. The outcome repeats it.
+const KEY: &str = "X-Exosphere-Key";
+
+/// The header of an error after which the stream has no subscription to the error's topic.
+const ENDED: &str = "X-Exosphere-Ended";
 
 /// The headers of an error that name the range of dropped messages.
 const GAP_FROM: &str = "X-Exosphere-Gap-From";

@@ -7,7 +7,7 @@
 use std::{
     collections::VecDeque,
     pin::Pin,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
 };
 
 use bytes::Bytes;
@@ -15,7 +15,11 @@ use futures_core::Stream;
 use prost::Message as _;
 use tonic::Status;
 
-use super::{dispatcher, message::AtmosphereMessage};
+use super::{
+    dispatcher,
+    message::{AtmosphereMessage, Sent},
+    outcomes::Outcomes,
+};
 use crate::{
     base::{clock, logging::debug},
     id::TopicName,
@@ -23,7 +27,7 @@ use crate::{
     server::{
         Feed,
         encoding::dialect::form,
-        feed::{BUDGET, TimedMark},
+        feed::{BUDGET, TimedMark, token_of},
         history,
         signals::Alarm,
     },
@@ -33,87 +37,190 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct GrpcSubscription {
     pub(super) feed: Feed,
-    pub(super) topic: TopicName,
+    /// The session's path.
+    topic: TopicName,
+    /// The client's name for that topic, which may be `@me`.
+    pub(super) name: String,
+    /// The position with which the client has subscribed, until the first `ACK` has repeated it.
+    asked: Option<Position>,
     mark: TimedMark,
-    /// True if the client acknowledges by position.
-    acknowledges: bool,
+    receipt: Receipt,
     alarm: Alarm,
+    outcomes: Outcomes,
+}
+
+/// What a client has confirmed of the messages that were written for it.
+#[derive(Debug, Default)]
+struct Receipt {
+    /// True if the client acknowledges by position.
+    is_used: bool,
+    /// The last token that was written.
+    last: String,
+    /// True if the last message or gap is the only one with that token.
+    is_last_distinct: bool,
+    /// True if the client has not acknowledged that message or gap.
+    is_behind: bool,
 }
 
 /// A request for history: the maximum number of messages, and the position before which they end.
 pub(super) type AskedHistory = Option<(usize, Option<Position>)>;
 
 impl GrpcSubscription {
-    pub(super) fn new(feed: Feed, topic: TopicName) -> Self {
+    pub(super) fn new(feed: Feed, topic: TopicName, name: String, asked: Option<Position>) -> Self {
         debug!(resumed = feed.attached().resumed, "gRPC client subscribed");
-        let alarm = Alarm::new(clock::now() + TimedMark::SOUND_FOR);
-        Self { feed, topic, mark: TimedMark::default(), acknowledges: false, alarm }
+        Self {
+            feed,
+            topic,
+            name,
+            asked,
+            mark: TimedMark::default(),
+            receipt: Receipt::default(),
+            alarm: Alarm::new(clock::now() + TimedMark::SOUND_FOR),
+            outcomes: Outcomes::default(),
+        }
     }
 
     /// Appends the encoded messages for the client to `out`. Ready once the session is over.
     pub(super) fn poll(&mut self, out: &mut VecDeque<Bytes>, cx: &mut Context<'_>) -> Poll<Close> {
+        self.outcomes.look_up(&self.feed);
+        let mut end = Poll::Pending;
+        let mut has_more = false;
         match self.feed.poll(BUDGET, None, cx) {
-            Poll::Ready(Ok((mut batch, _))) => self.write(&mut batch, out),
-            Poll::Ready(Err(close)) => return Poll::Ready(close),
+            Poll::Ready(Ok((mut batch, _))) => {
+                has_more = batch.more;
+                let had_entries = !batch.entries.is_empty();
+                self.write(&mut batch, out);
+                if out.is_empty() && (has_more || had_entries) {
+                    cx.waker().wake_by_ref(); // No message will make the server ask for the next batch.
+                }
+            }
+            Poll::Ready(Err(close)) => end = Poll::Ready(close),
             Poll::Pending => {}
         }
+        if !has_more {
+            self.outcomes.conclude();
+        }
+        self.write_outcomes(out, cx);
         self.poll_alarm(cx);
-        Poll::Pending
+        end
+    }
+
+    /// Passes a message of the client to the session. Pending while the session has no room for it.
+    ///
+    /// # Errors
+    ///
+    /// The client may only read, or the session is over.
+    pub(super) fn poll_send(
+        &mut self,
+        sent: &Sent,
+        out: &mut VecDeque<Bytes>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<(), Status>> {
+        ready!(match sent {
+            Sent::Plain(message) => self.outcomes.tell(&self.feed, message, cx),
+            Sent::Keyed(keyed) => self.outcomes.push(&self.feed, keyed),
+        })?;
+        self.write_outcomes(out, cx);
+        Poll::Ready(Ok(()))
     }
 
     /// Acknowledges everything up to `position`.
     pub(super) fn acknowledge(&mut self, position: &Position) {
-        self.acknowledges = true;
-        if self.feed.has_reached_mark(&self.topic, position) {
+        self.receipt.handle_ack(position);
+        if self.receipt.has_all() || self.feed.has_reached_mark(&self.topic, position) {
             self.mark.acknowledge(&self.feed);
         }
+        self.acknowledge_unwritten();
     }
 
     /// Returns the ACK of the subscription, followed by the requested history. Without a position,
     /// the history ends where live delivery begins, so that the client gets each message once. A
     /// session that is not in the topic gets only the ACK.
-    pub(super) fn ack(&self, asked: AskedHistory) -> Vec<Bytes> {
-        let ack = AtmosphereMessage::ack(self.topic.as_str(), self.feed.session());
+    pub(super) fn ack(&mut self, asked: AskedHistory) -> Vec<Bytes> {
+        // A client that brings a position may have a gap coming, and must not move past it before it is told.
+        let brought = self.asked.take().as_ref().and_then(token_of);
+        let token = brought.or_else(|| self.feed.token(&self.topic));
+        let ack = AtmosphereMessage::ack(&self.name, self.feed.session()).at(token.clone());
         let page = asked.and_then(|(at_most, before)| {
             let given = |core: &Core| core.given(self.feed.key(), &self.topic).cloned();
             let before = |core: &Core| before.or_else(|| given(core));
             history::page_for(self.feed.hub(), self.feed.session(), &self.topic, before, at_most)
         });
         let Some(page) = page else { return vec![ack.encode_to_vec().into()] };
-        let messages = page.entries.iter().map(|entry| delivery(entry, self.topic.as_str()));
+        let messages = page.entries.iter().map(|entry| self.delivery(entry, token.clone()));
         let ack = Bytes::from(ack.with_history(&page).encode_to_vec());
         [ack].into_iter().chain(messages).collect()
     }
 
+    /// Returns whether the client waits for the outcome of a keyed message.
+    pub(super) fn awaits_outcomes(&self) -> bool {
+        self.outcomes.is_awaited()
+    }
+
     fn write(&mut self, batch: &mut Batch, out: &mut VecDeque<Bytes>) {
+        let session = self.feed.session();
+        self.outcomes.handle_stored(batch);
         if let Some(text) = batch.presence.take() {
-            let shown = AtmosphereMessage::presence(self.topic.as_str(), &text);
+            let shown = AtmosphereMessage::presence(&self.name, &text).of(session);
             out.push_back(shown.encode_to_vec().into());
         }
-        for gap in batch.gaps.drain(..) {
-            out.push_back(AtmosphereMessage::gap(&gap).encode_to_vec().into());
+        let tokens = self.feed.tokens(&self.topic, &batch.entries);
+        let mut messages: Vec<_> = batch.entries.drain(..).zip(tokens).collect();
+        messages.retain(|(entry, _)| !self.outcomes.take_answer(entry));
+        for (index, gap) in batch.gaps.iter().enumerate() {
+            let is_last = messages.is_empty() && index + 1 == batch.gaps.len();
+            let token = if is_last { self.feed.token(&self.topic) } else { None };
+            self.receipt.handle_written(token.as_deref());
+            let gap = AtmosphereMessage::gap(self.name_of(&gap.topic), gap).of(session).at(token);
+            out.push_back(gap.encode_to_vec().into());
         }
-        let subscribed = self.topic.as_str();
-        let last = batch.entries.pop();
-        for entry in batch.fleeting.drain(..).chain(batch.entries.drain(..)) {
-            out.push_back(delivery(&entry, subscribed));
+        for entry in batch.fleeting.drain(..) {
+            out.push_back(self.delivery(&entry, None));
         }
-        if let Some(last) = last {
-            let last = delivery(&last, subscribed);
-            out.push_back(match self.feed.token(&self.topic) {
-                Some(token) => {
-                    Bytes::from([&last[..], &AtmosphereMessage::position(token)[..]].concat())
-                }
-                None => last,
-            });
+        for (entry, token) in messages {
+            self.receipt.handle_written(token.as_deref());
+            out.push_back(self.delivery(&entry, token));
         }
         self.mark.start(&self.feed);
+        self.acknowledge_unwritten();
+    }
+
+    fn write_outcomes(&mut self, out: &mut VecDeque<Bytes>, cx: &mut Context<'_>) {
+        while let Poll::Ready(said) = self.outcomes.poll_next(&self.name, self.feed.session(), cx) {
+            out.push_back(said.encode_to_vec().into());
+        }
+    }
+
+    /// Acknowledges the open mark if the client has all that was written. The mark may lie behind messages for which no
+    /// position was written: answers, and those that the client had before.
+    fn acknowledge_unwritten(&mut self) {
+        if self.receipt.has_all() {
+            self.mark.acknowledge(&self.feed);
+        }
+    }
+
+    /// Encodes a message. The part that all readers of a topic get is encoded once, and kept.
+    fn delivery(&self, entry: &Entry, token: Option<String>) -> Bytes {
+        let name = self.name_of(entry.topic());
+        let encode = |entry: &Entry| AtmosphereMessage::delivery(entry, name);
+        let own = AtmosphereMessage::default().of(self.feed.session()).at(token);
+        if name == entry.topic().as_str() {
+            own.behind(entry.form(form::GRPC, encode))
+        } else {
+            own.behind(&encode(entry))
+        }
+    }
+
+    /// Returns the client's name for a topic. What is sent to the session alone has the name of the subscription.
+    fn name_of<'a>(&'a self, topic: &'a TopicName) -> &'a str {
+        let is_own = *topic == self.topic || topic.private_session().is_some();
+        if is_own { &self.name } else { topic.as_str() }
     }
 
     /// Acknowledges the timed mark once it is due.
     fn poll_alarm(&mut self, cx: &mut Context<'_>) {
         while let Some(due) = self.mark.due()
-            && !self.acknowledges
+            && !self.receipt.is_used
         {
             if self.alarm.due() != due {
                 self.alarm.set(due);
@@ -126,13 +233,25 @@ impl GrpcSubscription {
     }
 }
 
-/// Encodes a message once for all of its readers. A message to one session alone has no other
-/// reader, so its encoded form is not kept.
-fn delivery(entry: &Entry, subscribed: &str) -> Bytes {
-    let encode = |entry: &Entry| AtmosphereMessage::delivery(entry, subscribed);
-    match entry.topic().private_session() {
-        Some(_) => encode(entry),
-        None => entry.form(form::GRPC, encode).clone(),
+impl Receipt {
+    fn handle_written(&mut self, token: Option<&str>) {
+        self.is_last_distinct = token.is_some_and(|token| token != self.last);
+        if let Some(token) = token {
+            token.clone_into(&mut self.last);
+        }
+        self.is_behind = true;
+    }
+
+    fn handle_ack(&mut self, position: &Position) {
+        self.is_used = true;
+        if self.is_last_distinct && self.last == position.token() {
+            self.is_behind = false;
+        }
+    }
+
+    /// Returns whether the client has acknowledged every message and gap that was written.
+    fn has_all(&self) -> bool {
+        self.is_used && !self.is_behind
     }
 }
 
@@ -144,7 +263,7 @@ pub(super) struct SubscribeCall {
 }
 
 impl SubscribeCall {
-    pub(super) fn new(subscription: GrpcSubscription, asked: AskedHistory) -> Self {
+    pub(super) fn new(mut subscription: GrpcSubscription, asked: AskedHistory) -> Self {
         let out = VecDeque::from(subscription.ack(asked));
         Self { subscription: Some(subscription), out }
     }

@@ -72,7 +72,8 @@ impl Core {
         let mut is_taken = post.pushes.is_empty();
         for (name, message) in &post.pushes {
             self.posts.begin_one(key);
-            let facts = PushFacts::of_key(name);
+            let mut facts = PushFacts::of_key(name);
+            facts.has_unique_key |= post.has_unique_keys;
             if self.push_for(attachment, Some(key), name, message, facts, now) != Push::Accepted {
                 self.posts.finish_one(key, None, &mut self.peers);
                 break; // Later pushes must not overtake it.

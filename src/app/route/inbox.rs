@@ -1,0 +1,64 @@
+//! Sessions that only read the inbox of their user, for clients that have no channels.
+//!
+//! The path of such a session is the user's topic, so it resumes, pages and reports gaps as any other session does. No
+//! route of the application serves that path, and nothing else finds this handler. A node of an earlier version has no
+//! handler for the session, and so makes no call for it.
+
+use std::sync::Arc;
+
+use super::{Directory, Params, bound::BoundSession, table::SessionRoute};
+use crate::{
+    app::{session::Session, users::topic_of},
+    hub::{Applicant, Denial, Intent, Pass, Refusal},
+    id::{Principal, SessionId, path},
+    message::Message,
+    proto::{Close, wire::channels::OWN_USER},
+};
+
+impl Directory {
+    /// Admits a client to read the inbox of its own user. Returns `None` if it has not signed in.
+    ///
+    /// # Errors
+    ///
+    /// The client is no longer that user, or a limit refuses it.
+    pub(super) async fn admit_to_inbox(
+        self: &Arc<Self>,
+        applicant: &Applicant,
+    ) -> Result<Option<Pass>, Denial> {
+        let Some(topic) = applicant.holder().principal.as_ref().map(topic_of) else {
+            return Ok(None);
+        };
+        let gate = self.hub.gate();
+        // The topic is no path, so `authenticate` gets the client's own request again.
+        let mut vouched = applicant.clone();
+        vouched.vouch_for(&topic);
+        let pass = gate.admit(&self.hub, self, &vouched, &topic, Intent::Read).await?;
+        if let Ok(path) = path::read(applicant.head().uri.path()) {
+            gate.confirm_user(applicant, &path).await?;
+        }
+        if pass.is_outdated(&self.hub) {
+            return Err(Denial::of_changing_access());
+        }
+        Ok(Some(pass))
+    }
+}
+
+impl BoundSession {
+    /// Binds the built-in handler to a session, if its path is the topic of its own user.
+    pub(super) fn of_inbox(
+        directory: &Arc<Directory>,
+        id: SessionId,
+        path: &str,
+        principal: Option<&Principal>,
+    ) -> Option<Self> {
+        let topic = principal.map(topic_of).filter(|topic| topic.as_str() == path)?;
+        let session =
+            Session::new(id, topic, Params::default(), principal.cloned(), Arc::clone(directory));
+        Some(Self::of_route(session, Arc::new(SessionRoute::new(OWN_USER, Arc::new(refuse)))))
+    }
+}
+
+/// The handler, whose default `ready` joins the topic of the session's path.
+async fn refuse(_: Session, _: Message) -> Result<(), Close> {
+    Err(Refusal::new("only the application sends to a user").into())
+}

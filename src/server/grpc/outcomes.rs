@@ -1,0 +1,230 @@
+//! Tells a client what has become of its messages.
+//!
+//! A message with a key is a [keyed push](crate::server::keyed), and always has an outcome. A message without a key is
+//! a plain call of the handler, and its client hears only of a refusal.
+
+use std::{
+    collections::VecDeque,
+    pin::Pin,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use tokio::{sync::oneshot, time::timeout};
+use tonic::Status;
+
+use super::{dispatcher, message::AtmosphereMessage};
+use crate::{
+    base::clock,
+    hub::{Call, Hub, Pass},
+    id::{PushKey, SessionId},
+    message::Message,
+    proto::{Batch, Close, CloseReason, Entry, Post, Posted, Push, PushOutcome},
+    server::{
+        Feed,
+        keyed::{self, Awaited, Rerun},
+        signals::Alarm,
+    },
+};
+
+/// A client learns of every failure, so only one that may pass is worth another run.
+const RERUN: Rerun = Rerun::AfterTemporaryFailure;
+
+/// How often a stream looks for outcomes whose answers it does not read, because its session has read them before.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// The first and the longest pause of a `Send` between two looks for its outcome.
+const FIRST_PAUSE: Duration = Duration::from_millis(1);
+const LONGEST_PAUSE: Duration = Duration::from_millis(32);
+
+/// How long a `Send` tries again if its session takes no push, as during a takeover.
+const ACCEPTED_WITHIN: Duration = Duration::from_secs(1);
+
+/// How long a `Send` waits until its push is stored.
+const STORED_WITHIN: Duration = Duration::from_secs(10);
+
+/// A client's message with its key.
+#[derive(Debug)]
+pub(super) struct Keyed {
+    pub(super) key: String,
+    pub(super) message: Message,
+}
+
+/// The messages of one subscription whose results are still to come.
+#[derive(Debug, Default)]
+pub(super) struct Outcomes {
+    /// The keyed messages, each with a number of its own and the client's key.
+    keyed: Awaited<(u64, String)>,
+    pushed: u64,
+    /// The outcomes that the node had before the last batch was read.
+    known: Vec<(PushKey, PushOutcome)>,
+    alarm: Option<Alarm>,
+    /// The handler's results for messages without a key, in their order. The mailbox limits their number.
+    plain: VecDeque<oneshot::Receiver<Result<(), Close>>>,
+}
+
+impl Outcomes {
+    /// Pushes a keyed message. Pending while the session takes no push: the feed's task is then woken once it may.
+    ///
+    /// # Errors
+    ///
+    /// The client may only read, or the session is over.
+    pub(super) fn push(&mut self, feed: &Feed, keyed: &Keyed) -> Poll<Result<(), Status>> {
+        let (key, facts) = keyed::push_key(feed, &keyed.key, RERUN);
+        Poll::Ready(match feed.push_with(&key, &keyed.message, facts) {
+            Ok(Push::Later) => return Poll::Pending,
+            Ok(Push::Accepted) => {
+                self.pushed += 1;
+                self.keyed.expect(&key, (self.pushed, keyed.key.clone()), false);
+                Ok(())
+            }
+            Ok(Push::Refused(refused)) => Err(Status::unavailable(refused.to_string())),
+            Err(close) => Err(dispatcher::status_of(&close)),
+        })
+    }
+
+    /// Passes a message without a key to the handler. Pending while the handler's mailbox is full.
+    ///
+    /// # Errors
+    ///
+    /// The client may only read.
+    pub(super) fn tell(
+        &mut self,
+        feed: &Feed,
+        message: &Message,
+        cx: &Context<'_>,
+    ) -> Poll<Result<(), Status>> {
+        let mailbox = feed.mailbox();
+        std::task::ready!(mailbox.poll_room(cx));
+        mailbox.check_write().map_err(|close| dispatcher::status_of(&close))?;
+        self.plain.extend(mailbox.post_and_listen(Call::Message(message.clone())));
+        Poll::Ready(Ok(()))
+    }
+
+    /// Looks for the outcomes that the node has. Call it before the feed is polled.
+    pub(super) fn look_up(&mut self, feed: &Feed) {
+        self.known = self.keyed.look_up(feed);
+    }
+
+    /// Records which pushes a batch reports as stored.
+    pub(super) fn handle_stored(&mut self, batch: &mut Batch) {
+        for stored in batch.acknowledged.drain(..) {
+            self.keyed.set_stored(&stored.key);
+        }
+    }
+
+    /// Records `entry` if it is the handler's answer to a keyed message. Returns whether it is.
+    pub(super) fn take_answer(&mut self, entry: &Entry) -> bool {
+        self.keyed.take_answer(entry)
+    }
+
+    /// Lets the outcomes of [`look_up`](Self::look_up) count, because the feed has no more messages.
+    pub(super) fn conclude(&mut self) {
+        self.keyed.conclude(std::mem::take(&mut self.known));
+    }
+
+    /// Returns the next outcome or refusal for the client of `session`, which has subscribed to `topic`.
+    pub(super) fn poll_next(
+        &mut self,
+        topic: &str,
+        session: SessionId,
+        cx: &mut Context<'_>,
+    ) -> Poll<AtmosphereMessage> {
+        if let Some(((_, key), outcome)) = self.keyed.take_due() {
+            return Poll::Ready(AtmosphereMessage::outcome(topic, session, key, outcome));
+        }
+        while let Some(first) = self.plain.front_mut()
+            && let Poll::Ready(result) = Pin::new(first).poll(cx)
+        {
+            self.plain.pop_front();
+            // Any other error ends the session, and the client is told that.
+            if let Ok(Err(close)) = result
+                && close.failure.is_some()
+            {
+                let status = dispatcher::status_of(&close);
+                return Poll::Ready(AtmosphereMessage::error(topic, &status).of(session));
+            }
+        }
+        self.poll_alarm(cx);
+        Poll::Pending
+    }
+
+    /// Returns whether the client waits for the outcome of a keyed message.
+    pub(super) fn is_awaited(&self) -> bool {
+        !self.keyed.is_empty()
+    }
+
+    /// Has the task woken now and then, while an outcome is awaited.
+    fn poll_alarm(&mut self, cx: &mut Context<'_>) {
+        if !self.is_awaited() {
+            self.alarm = None;
+            return;
+        }
+        let alarm = self.alarm.get_or_insert_with(|| Alarm::new(clock::now() + LOOK_EVERY));
+        while let Poll::Ready(now) = alarm.poll(cx) {
+            alarm.set(now + LOOK_EVERY);
+        }
+    }
+}
+
+/// Pushes the keyed message of a `Send` call, on whichever node its session is, and waits for the outcome.
+///
+/// # Errors
+///
+/// There is no outcome: the session has no subscription now, or has ended.
+///
+/// # Cancel safety
+///
+/// If the future is dropped, the push may be handled all the same.
+pub(super) async fn send(
+    hub: &Hub,
+    pass: &Pass,
+    session: SessionId,
+    keyed: &Keyed,
+) -> Result<PushOutcome, Status> {
+    let (key, facts) = hub.with(|core, now| keyed::key_in(core, session, &keyed.key, RERUN, now));
+    let mut post = Post::new(session, None, vec![(key.clone(), keyed.message.clone())]);
+    post.has_unique_keys = facts.has_unique_key;
+    store(hub, pass, &post).await?;
+    let mut pause = FIRST_PAUSE;
+    loop {
+        tokio::time::sleep(pause).await;
+        pause = LONGEST_PAUSE.min(2 * pause);
+        let outcome = hub.with(|core, now| {
+            let replica = core.replica();
+            match replica.session(session) {
+                // An incomplete snapshot may have a push's key without its answer.
+                Some(_) if core.is_restoring() => Ok(PushOutcome::Pending),
+                Some(_) => Ok(replica.outcome(session, &key, now)),
+                None => Err(ended(replica.closed(session).map(|closed| closed.reason))),
+            }
+        })?;
+        if outcome != PushOutcome::Pending {
+            return Ok(outcome);
+        }
+    }
+}
+
+/// Posts a push until the cluster has stored it.
+async fn store(hub: &Hub, pass: &Pass, post: &Post) -> Result<(), Status> {
+    let end = clock::now() + ACCEPTED_WITHIN;
+    loop {
+        match timeout(STORED_WITHIN, hub.post(pass, post.clone())).await {
+            Ok(Posted::Stored(stored)) if !stored.is_empty() => return Ok(()),
+            Ok(_) if clock::now() < end => tokio::time::sleep(LONGEST_PAUSE).await,
+            _ => {
+                let why = "the session takes no message now; keep it subscribed, and send again with the same key";
+                return Err(Status::unavailable(why));
+            }
+        }
+    }
+}
+
+/// Returns the status of a `Send` whose session has ended before the outcome was known.
+fn ended(reason: Option<CloseReason>) -> Status {
+    let why = "the session has ended; the handler may have had the message";
+    match reason {
+        Some(CloseReason::Application | CloseReason::Client) => Status::failed_precondition(why),
+        _ => Status::not_found(why),
+    }
+}
