@@ -43,7 +43,7 @@ pub(crate) use self::{
         current_push, current_question, next_cause, set_answered,
     },
     push_scope::PushScope,
-    reach::{Links, Reach},
+    reach::{FailedLookup, Links, Reach},
     scribe::Scribe,
     socket_queue::{QueueClosed, SocketCall, SocketQueue, SocketWrite, Subprotocol},
 };

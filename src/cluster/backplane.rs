@@ -13,6 +13,7 @@
 mod line;
 #[cfg(feature = "nats")]
 pub(crate) mod nats;
+mod outage;
 #[cfg(feature = "redis")]
 pub(crate) mod redis;
 
@@ -22,6 +23,7 @@ use thiserror::Error;
 
 pub(super) use line::Plane;
 pub use line::{Datagram, Datagrams};
+pub(crate) use outage::{Outage, OutageStage};
 
 /// The error of a [`Carrier`] or of a broker's client, of any type.
 pub(crate) type Failure = Box<dyn Error + Send + Sync>;

@@ -227,6 +227,8 @@ pub(crate) struct News {
     pub(crate) papers: BTreeMap<NodeId, Papers>,
     /// The members that have announced that they leave.
     pub(crate) left: BTreeSet<NodeId>,
+    /// The addresses whose nodes have left. For some minutes, nodes that start later learn these too.
+    pub(crate) vacated: BTreeMap<SocketAddr, NodeId>,
 }
 
 /// The task that publishes what chitchat believes about the members.
@@ -257,7 +259,8 @@ impl Watcher {
                     return;
                 }
                 Ok(()) = live.changed() => {
-                    let (alive, news) = read_live(&live.borrow_and_update());
+                    let (alive, mut news) = read_live(&live.borrow_and_update());
+                    news.vacated.clone_from(&self.news.borrow().vacated);
                     roster.handle_alive(alive, news.left.clone(), clock::now());
                     send_if_changed(&self.news, &news);
                 }
@@ -276,6 +279,9 @@ impl Watcher {
                 let chitchat = self.chitchat.chitchat().lock_owned().await;
                 let members = chitchat.node_states().keys().filter_map(read_member).collect();
                 self.known.lock().refresh(members);
+                let vacated = read_vacated(chitchat.node_states());
+                let news = News { vacated, ..self.news.borrow().clone() };
+                send_if_changed(&self.news, &news);
             }
         }
         if self.chitchat.initiate_shutdown().is_ok() {
@@ -307,6 +313,22 @@ fn read_live(live: &BTreeMap<ChitchatId, NodeState>) -> (BTreeMap<NodeId, Socket
         news.papers.extend(papers.map(|papers| (node, papers)));
     }
     (alive, news)
+}
+
+/// Returns the addresses at which every known node has announced that it leaves, each with one of those nodes.
+fn read_vacated(all: &BTreeMap<ChitchatId, NodeState>) -> BTreeMap<SocketAddr, NodeId> {
+    let mut vacated = BTreeMap::new();
+    let mut others = BTreeSet::new();
+    for (id, entries) in all {
+        let Some((node, addr)) = read_member(id) else { continue };
+        if entries.get(LEFT).is_some() {
+            vacated.insert(addr, node);
+        } else {
+            others.insert(addr);
+        }
+    }
+    vacated.retain(|addr, _| !others.contains(addr));
+    vacated
 }
 
 /// Returns the latest heartbeat of each member that chitchat believes to be alive.

@@ -20,13 +20,13 @@ use tokio::{
     net::lookup_host,
     time::{sleep_until, timeout},
 };
-use tracing::debug_span;
+use tracing::{debug_span, info};
 
 use super::discovery::{DynDiscover, Scout};
 
 use crate::{
     base::{clock, saved_text::is_blank},
-    hub::Incident,
+    hub::{FailedLookup, Incident},
 };
 
 /// A source of addresses, which the node looks up.
@@ -91,7 +91,14 @@ async fn look_up(number: usize, source: &Source, resolver: Resolver, scout: &Sco
     let mut peers = match source.peers(resolver, scout).await {
         Ok(peers) => peers,
         Err(error) => {
-            scout.incidents.note(Incident::Lookup, source, error);
+            let failure = scout.arrival.reach().handle_lookup_failed(number, clock::now());
+            match failure {
+                FailedLookup::First => {
+                    info!(%source, %error, "cannot look up other nodes; trying again")
+                }
+                FailedLookup::Expected => {}
+                FailedLookup::Lasting => scout.incidents.note(Incident::Lookup, source, error),
+            }
             return false;
         }
     };

@@ -35,8 +35,8 @@ struct Search {
     /// Since when other nodes can answer. `None` while the backplane, or else discovery, has never worked.
     since: Option<Instant>,
     has_backplane: bool,
-    /// When a peer last refused the handshake.
-    refused: Option<Instant>,
+    /// When a peer last refused this node, and why.
+    refused: Option<(Instant, &'static str)>,
     /// When discovery last named another node.
     named: Option<Instant>,
     /// True if this node is among its own seeds, so that it may begin a cluster while the others are down.
@@ -66,10 +66,20 @@ impl Arrival {
 
     pub(crate) fn handle_backplane_works(&self, now: Instant) {
         self.update(now, |search| _ = search.since.get_or_insert(now));
+        self.reach().handle_backplane(true, now);
     }
 
+    /// Notes that a handshake has failed.
     pub(crate) fn handle_refused(&self, now: Instant) {
-        self.update(now, |search| search.refused = Some(now));
+        const WHY: &str = "the other nodes have another secret, cluster name or authority";
+        self.update(now, |search| search.refused = Some((now, WHY)));
+    }
+
+    /// Notes that a peer knows another node at this node's address.
+    pub(crate) fn handle_address_taken(&self, now: Instant) {
+        const WHY: &str =
+            "another node has this node's address: give each its own `EXOSPHERE_ADVERTISE`";
+        self.update(now, |search| search.refused = Some((now, WHY)));
     }
 
     /// Notes that discovery names another node.
@@ -143,9 +153,7 @@ impl Search {
                 Some("this node has never reached its backplane: see its log")
             }
             None => Some("no lookup of the other nodes has succeeded yet: see this node's log"),
-            Some(_) if counts(self.refused) => Some(
-                "the other nodes have another secret, cluster name or authority, or this node's address",
-            ),
+            Some(_) if counts(self.refused.map(|(at, _)| at)) => self.refused.map(|(_, why)| why),
             Some(since) if now < since + ANSWERS_WITHIN => {
                 Some("this node is looking for the other nodes")
             }

@@ -120,7 +120,7 @@ impl Node {
         self.inner.grpc.set_serving(false).await;
         let began = clock::now();
         self.await_successor(time_for_streams(pace)).await;
-        if roster.borrow().members().len() == 1 {
+        if roster.borrow().members().len() == 1 && hub.attachment_count() > 0 {
             warn!(
                 "this is the cluster's only node: its clients have nowhere to go after the drain"
             );

@@ -284,6 +284,6 @@ async fn a_node_starts_without_its_broker_and_joins_later() {
         let mut warnings = chat.since(Mark::default());
         warnings.retain(|line| !line.ends_with(" died") && !line.contains("kind=\"alone\"")); // Other tests can stall a peer.
         let warnings = warnings.iter().filter(|line| line.contains(" WARN ")).count();
-        assert_eq!(warnings, 1);
+        assert!(warnings <= 1, "only a broker that is over 10 s late gives a warning");
     }
 }

@@ -173,10 +173,9 @@ async fn a_repeated_problem_is_logged_as_one_warning() {
         let said = chat.since(Mark::default());
         said.into_iter().filter(|line| line.contains(text)).collect::<Vec<_>>()
     };
-    for text in [LOOKUP, BEACON] {
-        until("the problem is logged repeatedly", || logged(text).len() >= 3).await;
-        let mut warnings = logged(text);
-        warnings.retain(|line| line.contains(" WARN "));
-        assert!(warnings.len() == 1 && warnings[0].contains("times=1"), "{warnings:#?}");
-    }
+    until("the problem is logged repeatedly", || logged(BEACON).len() >= 3).await;
+    let mut warnings = logged(BEACON);
+    warnings.retain(|line| line.contains(" WARN "));
+    assert!(warnings.len() == 1 && warnings[0].contains("times=1"), "{warnings:#?}");
+    assert!(logged(LOOKUP)[0].contains(" INFO "), "the seed may be about to start");
 }

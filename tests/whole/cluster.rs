@@ -17,6 +17,7 @@ use exosphere::{
 };
 use futures_util::future::join_all;
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument;
 
 use super::{
     dice::Dice,
@@ -109,7 +110,8 @@ impl Cluster {
         card.switch_off();
         dead.cancel();
         // Ends the tasks of its node. The network is off, so no peer learns of the shutdown.
-        spawn(async move { node.shutdown().await });
+        let span = tracing::info_span!("node", id = %node.id().short());
+        spawn(async move { node.shutdown().await }.instrument(span));
     }
 
     /// Shuts the machine's node down, and then switches the machine off.

@@ -56,7 +56,7 @@ fn nodes_that_start_on_a_split_network_say_so_until_it_heals() {
                 let build = |builder| seeded(builder, 0..machines).min_nodes(least);
                 cluster.try_start(machine, build).await.unwrap();
             }
-            sleep(Duration::from_secs(15)).await;
+            sleep(Duration::from_secs(35)).await;
             for machine in 0..machines {
                 let node = cluster.node(machine);
                 let size = sides.iter().filter(|side| **side == sides[machine]).count();
@@ -121,6 +121,23 @@ fn a_node_whose_cluster_shrinks_stays_ready_with_a_warning() {
         cluster.crash(1);
         sleep(Duration::from_secs(20)).await;
         assert!(is_ready(&cluster.node(0)).await && warnings(&cluster.node(0)).contains("alone"));
+    });
+}
+
+#[test]
+fn a_seed_that_has_left_gives_no_warning_also_on_a_node_that_starts_later() {
+    simulate(5, async |dice| {
+        let cluster = Cluster::new(3, Weather::CALM, dice);
+        for machine in [0, 1] {
+            cluster.try_start(machine, |builder| seeded(builder, 0..2)).await.unwrap();
+        }
+        sleep(Duration::from_secs(5)).await;
+        cluster.drain(1).await;
+        sleep(Duration::from_secs(70)).await;
+        assert_eq!(warnings(&cluster.node(0)), BTreeSet::new());
+        cluster.try_start(2, |builder| seeded(builder, 0..2)).await.unwrap();
+        sleep(Duration::from_secs(35)).await;
+        assert_eq!(warnings(&cluster.node(2)), BTreeSet::new());
     });
 }
 

@@ -22,7 +22,7 @@ use tokio::{
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::{Span, debug, info, info_span, warn};
 
-use super::{Backplane, BackplaneError, Broker, DynCarrier, Failure};
+use super::{Backplane, BackplaneError, Broker, DynCarrier, Failure, Outage, OutageStage};
 use crate::{
     base::{Tasks, clock, message_of},
     cluster::{
@@ -103,13 +103,29 @@ impl Datagrams {
 #[derive(Debug)]
 struct Health {
     broker: String,
-    /// When the last announcement came back on this connection.
-    heard: Mutex<Option<Instant>>,
+    heard: Mutex<Option<Echoes>>,
+    outage: Mutex<Outage>,
+}
+
+/// When announcements came back on the current connection.
+#[derive(Clone, Copy, Debug)]
+struct Echoes {
+    first: Instant,
+    last: Instant,
 }
 
 impl Health {
+    fn new(broker: String) -> Self {
+        Self { broker, heard: Mutex::default(), outage: Mutex::default() }
+    }
+
     fn handle_echo(&self) {
-        if self.heard.lock().replace(clock::now()).is_none() {
+        let now = clock::now();
+        let mut heard = self.heard.lock();
+        let first = heard.map(|echoes| echoes.first);
+        *heard = Some(Echoes { first: first.unwrap_or(now), last: now });
+        drop(heard);
+        if first.is_none() {
             info!(broker = self.broker, "backplane connected");
         }
     }
@@ -118,15 +134,23 @@ impl Health {
     /// the connection has worked.
     fn handle_lost(&self, error: &Failure, is_first: bool) -> bool {
         let (broker, error): (_, &(dyn Error + 'static)) = (&self.broker, &**error);
-        let has_worked = self.heard.lock().take().is_some();
-        match (has_worked, is_first) {
-            (true, _) => {
-                warn!(broker, error, "backplane lost; this node is alone until it is back");
-            }
-            (false, true) => {
-                warn!(broker, error, "backplane unavailable; this node is alone until it answers");
-            }
-            (false, false) => debug!(broker, error, "backplane still unavailable"),
+        let now = clock::now();
+        let worked_for = self.heard.lock().take().map(|echoes| now - echoes.first);
+        let stage = self.outage.lock().handle_failure(worked_for.unwrap_or_default(), now);
+        let has_worked = worked_for.is_some();
+        if stage == OutageStage::BecomesLong {
+            warn!(
+                broker,
+                error, "backplane unavailable for over 10 s: check the broker and its URL"
+            );
+        } else if has_worked && stage == OutageStage::Long {
+            warn!(broker, error, "backplane lost again: check the broker");
+        } else if has_worked {
+            info!(broker, error, "backplane lost; this node is alone until it is back");
+        } else if is_first {
+            info!(broker, error, "backplane unavailable; this node is alone until it answers");
+        } else {
+            debug!(broker, error, "backplane still unavailable");
         }
         has_worked
     }
@@ -162,7 +186,7 @@ impl BrokerSocket {
             // Wait for room in the queue, so that a busy node does not seem to be silent.
             let _ = timeout(SELDOM, self.outgoing.send(announcement)).await;
             sleep(pauses.next().unwrap_or(SELDOM)).await;
-            let heard = health.heard.lock().unwrap_or(began + CONNECTING);
+            let heard = health.heard.lock().map_or(began + CONNECTING, |echoes| echoes.last);
             if clock::now() > heard + SILENCE {
                 return;
             }
@@ -257,7 +281,7 @@ impl Plane {
             self;
         let BrokerSocket { node, ref prefix, .. } = *line;
         let channels = [format!("{prefix}.{node}"), format!("{prefix}.all")];
-        let health = Arc::new(Health { broker, heard: Mutex::default() });
+        let health = Arc::new(Health::new(broker));
         let datagrams = Datagrams { node, channels, outgoing, incoming, health, scout };
         let ending = CancellationToken::new();
         let guard = ending.clone().drop_guard();
@@ -281,6 +305,7 @@ async fn run(carrier: Arc<dyn DynCarrier>, line: Arc<BrokerSocket>, mut datagram
     let health = Arc::clone(&datagrams.health);
     let mut pause = FIRST_PAUSE;
     let mut is_first = true;
+    datagrams.scout.arrival.reach().handle_backplane(false, clock::now());
     loop {
         while datagrams.try_next().is_some() {} // Those of a lost connection are too old.
         let carried = AssertUnwindSafe(carrier.carry(&mut datagrams)).catch_unwind();
@@ -289,6 +314,7 @@ async fn run(carrier: Arc<dyn DynCarrier>, line: Arc<BrokerSocket>, mut datagram
             () = line.announce(&health, &tasks) => Err("the broker does not answer".into()),
         };
         let error = ended.err().unwrap_or_else(|| Failure::from("the carrier has ended"));
+        datagrams.scout.arrival.reach().handle_backplane(false, clock::now());
         let has_worked = health.handle_lost(&error, is_first);
         pause = if has_worked { FIRST_PAUSE } else { LONGEST_PAUSE.min(pause * 2) };
         is_first = false;
@@ -374,7 +400,7 @@ mod tests {
         let (scout, mut seen, _members) = Scout::for_tests();
         let (_outgoing, outgoing) = mpsc::channel(1);
         let (incoming, mut received) = mpsc::channel(1);
-        let health = Health { broker: String::new(), heard: Mutex::default() };
+        let health = Health::new(String::new());
         let (node, health) = (NodeId::from_bits(1), Arc::new(health));
         let channels = ["a".to_owned(), "b".to_owned()];
         let line = Datagrams { node, channels, outgoing, incoming, health, scout };

@@ -52,6 +52,7 @@ pub(super) async fn establish(
         },
         Err(error) if is_unacceptable(&error) => {
             hub.arrival().handle_refused(clock::now());
+            hub.arrival().reach().handle_rejected(addr, clock::now());
             hub.incidents().note(Incident::Handshake, addr, error);
         }
         Err(error) => debug!(%addr, %error, "cannot connect to peer"),

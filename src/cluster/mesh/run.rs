@@ -106,6 +106,7 @@ pub(super) async fn run(
         silences: Silences::default(),
         live: BTreeMap::new(),
         departed: BTreeMap::new(),
+        vacated: BTreeMap::new(),
         sending: BTreeMap::new(),
         handshakes: 0,
     };
@@ -159,6 +160,8 @@ struct MeshTask {
     live: BTreeMap<NodeId, SocketAddr>,
     /// The nodes that are certainly gone, each with the time and the manner of its departure.
     departed: BTreeMap<NodeId, (Instant, Departure)>,
+    /// The addresses whose nodes have left, as far as gossip remembers.
+    vacated: BTreeMap<SocketAddr, NodeId>,
     /// The connection to send on, for each peer.
     sending: BTreeMap<NodeId, watch::Sender<usize>>,
     handshakes: usize,
@@ -227,7 +230,7 @@ impl MeshTask {
             let (gone, ()) =
                 tokio::join!(link::run(Arc::clone(&local), greeted, is_sending, accept), reporting);
             if link::is_closed_with(&connection, ELSEWHERE) {
-                local.hub.arrival().handle_refused(clock::now());
+                local.hub.arrival().handle_address_taken(clock::now());
                 local.hub.incidents().note(Incident::SameAddress, "this node", local.addr);
             }
             local.note_exclusion(&connection, addr);
@@ -282,6 +285,7 @@ impl MeshTask {
         for node in news.left {
             self.departed.entry(node).or_insert((now, Departure::Left));
         }
+        self.vacated = news.vacated;
         // A member that gossip has lost for a moment may still be shown, so its announcement is kept.
         let told = std::mem::replace(&mut self.told, news.told);
         for (node, announcement) in told {
@@ -519,7 +523,7 @@ impl MeshTask {
             self.departed.get(&member.id).map_or(Departure::Died, |&(_, departure)| departure)
         });
         for event in &events {
-            log_event(event, roster.members().len());
+            self.log_event(event, roster.members().len());
         }
         self.shown.send_replace(roster);
         for event in events {
@@ -535,8 +539,28 @@ impl MeshTask {
         let may_go = members.keys().filter(|node| is_linked(node) && self.may_go(**node)).count();
         let explained = self.local.warden.as_ref().map(|warden| warden.lock().explained());
         let explained = explained.unwrap_or_default();
-        let links = Links { count, may_go, members, answered, explained };
+        let left = self.departed.iter().filter(|(_, (_, how))| *how == Departure::Left);
+        let left = left.map(|(&node, _)| node).collect();
+        let vacated = self.vacated.clone();
+        let links = Links { count, may_go, members, answered, explained, left, vacated };
         self.local.hub.arrival().handle_links(links, clock::now());
+    }
+
+    /// Logs what has happened to a peer, and how many members there are now.
+    fn log_event(&self, event: &MemberEvent, members: usize) {
+        let arrival = self.local.hub.arrival();
+        let may_return = |node| arrival.reach().awaits_after_backplane(node, clock::now());
+        match event {
+            MemberEvent::Draining(member) if member.this => {} // The drain logs that itself.
+            MemberEvent::Died(member) if may_return(member.id) => {
+                info!("Members [{members}]: {event}")
+            }
+            // A node that is replaced has died too, and was restarted before its peers noticed.
+            MemberEvent::Died(_) | MemberEvent::Replaced(_) => {
+                warn!("Members [{members}]: {event}")
+            }
+            _ => info!("Members [{members}]: {event}"),
+        }
     }
 
     fn describe(&self, node: NodeId, addr: SocketAddr) -> Member {
@@ -549,16 +573,6 @@ impl MeshTask {
             connection.close(DUPLICATE.into(), b"duplicate");
         };
         self.local.tasks.spawn(Span::current(), close);
-    }
-}
-
-/// Logs what has happened to a peer, and how many members there are now.
-fn log_event(event: &MemberEvent, members: usize) {
-    match event {
-        MemberEvent::Draining(member) if member.this => {} // The drain logs that itself.
-        // A node that is replaced has died too, and was restarted before its peers noticed.
-        MemberEvent::Died(_) | MemberEvent::Replaced(_) => warn!("Members [{members}]: {event}"),
-        _ => info!("Members [{members}]: {event}"),
     }
 }
 

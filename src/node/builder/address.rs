@@ -62,7 +62,7 @@ impl Builder {
     ///
     /// [`start`](Self::start) does not wait for that. Until then, `/healthz`, clients and backends get 503, and jobs
     /// wait. What your own code publishes stays on this node until it has peers. If the cluster shrinks later, the
-    /// node stays ready, and has the warning `alone`.
+    /// node stays ready, and has the warning `alone`. After a restart it would wait again, so never scale below this size.
     #[doc(alias = "quorum", alias = "min_cluster_size")]
     pub fn min_nodes(mut self, nodes: usize) -> Self {
         self.mesh.min_nodes = nodes;

@@ -61,6 +61,10 @@ pub(in crate::node) async fn watch(hub: Arc<Hub>) {
                 warn!(kind, "{message}");
             }
         }
+        let lost = hub.arrival().reach().take_not_returned(clock::now());
+        for node in lost {
+            warn!(peer = %node.short(), "a node has died or left while the backplane was away");
+        }
         let evicted = hub.look(|core| core.replica().topics().evicted());
         if let Some(messages) = evictions.take_due(evicted, clock::now()) {
             warn!(

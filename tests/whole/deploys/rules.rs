@@ -6,6 +6,7 @@
 //! | age | Nothing is kept longer than its topic says, and no old message is delivered as a new one. |
 //! | gap | A client gets each message once, or a gap. No gap is false. |
 //! | soon | While all running nodes are ready, a connected client's push is handled within 5 s: see `soon.rs`. |
+//! | quiet | Only a crash or a cut gives a warning, and its advice fits: see `quiet.rs`. |
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,7 +16,7 @@ use std::{
 use exosphere::{Message, Node, client::Event};
 use tokio::time::Instant;
 
-use super::site::BRIEF;
+use super::{quiet::Quiet, site::BRIEF};
 use crate::{
     now,
     soon::{Moment, SOON, Wait},
@@ -39,6 +40,7 @@ pub(super) struct Record {
     pub(super) is_node_starting: bool,
     /// The wait of each device that has an open push.
     waits: BTreeMap<usize, Wait>,
+    pub(super) quiet: Quiet,
 }
 
 struct Reading {
@@ -56,7 +58,7 @@ impl Record {
     }
 
     pub(super) fn check(&mut self, holds: bool, what: &str) {
-        if !holds && self.broken.len() < 5 {
+        if !holds && self.broken.len() < 5 && !self.broken.iter().any(|known| known == what) {
             self.step("broken", &format!("!!! {what}"));
             self.broken.push(what.to_owned());
         }

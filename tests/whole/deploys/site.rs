@@ -28,8 +28,19 @@ pub(super) const SESSION_KEPT: Duration = Duration::from_secs(20);
 
 /// Starts a node that knows the addresses of the running ones.
 pub(super) async fn start(cluster: &Cluster, machine: usize, forget_dead_after: Duration) {
+    start_with(cluster, machine, cluster.running(), 1, forget_dead_after).await;
+}
+
+/// Starts a node that knows the addresses of `seeds`, whether they run or not.
+pub(super) async fn start_with(
+    cluster: &Cluster,
+    machine: usize,
+    seeds: Vec<usize>,
+    min_nodes: usize,
+    forget_dead_after: Duration,
+) {
     let configure = |mut builder: Builder| {
-        for other in cluster.running() {
+        for other in seeds {
             builder = builder.seed(addr(other).to_string());
         }
         let mut limits = Limits::default();
@@ -39,6 +50,7 @@ pub(super) async fn start(cluster: &Cluster, machine: usize, forget_dead_after: 
             |request: Parts| Principal::new(request.headers.get("user")?.to_str().ok()?).ok();
         builder
             .limits(limits)
+            .min_nodes(min_nodes)
             .forget_dead_after(forget_dead_after)
             .authenticate(move |request| std::future::ready(Ok(user(request))))
             .authorize("*", async |_| Ok(()))

@@ -13,6 +13,7 @@ use tokio::time::{Instant, interval, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    quiet::{self, MIN_NODES},
     rules::Record,
     site::{self, MACHINES, SESSION_KEPT},
 };
@@ -62,6 +63,7 @@ pub(super) async fn live(mut dice: Dice) -> Arc<Mutex<Record>> {
         "{delay:?}, {lost} of 1,000 lost, {bandwidth} B/s, the dead known for {forget_dead_after:?}"
     );
     story.record().step("runs", &setting);
+    let _log = quiet::watch(&story.cluster, &story.record);
     story.begin().await;
     for _ in 0..STEPS {
         story.step().await;
@@ -105,7 +107,11 @@ impl Story {
     }
 
     async fn begin(&mut self) {
-        site::start(&self.cluster, 0, self.forget_dead_after).await;
+        if self.dice.happens(300) {
+            self.start_cold().await;
+        } else {
+            site::start(&self.cluster, 0, self.forget_dead_after).await;
+        }
         for room in 0..self.dice.pick(&[1, 25, 100]) {
             let topic = format!("/kept/{room}");
             let text = self.record().publish(&topic, 20_000);
@@ -113,8 +119,23 @@ impl Story {
         }
         self.add_device().await;
         self.add_device().await;
-        for _ in 0..self.dice.below(3) {
+        for _ in self.cluster.running().len()..=self.dice.below(3) as usize {
             self.add_node().await;
+        }
+    }
+
+    /// Starts two or three nodes some seconds apart. Each names all of them.
+    async fn start_cold(&mut self) {
+        let all: Vec<_> = (0..self.dice.pick(&[2, 3])).collect();
+        for &machine in &all {
+            sleep(self.dice.between(Duration::ZERO, 10 * SECOND)).await;
+            self.record().step("cold", &format!("node {machine} starts with the others"));
+            let seeds = all.clone();
+            site::start_with(&self.cluster, machine, seeds, MIN_NODES, self.forget_dead_after)
+                .await;
+        }
+        for machine in all {
+            site::until_ready(&self.cluster.node(machine)).await;
         }
     }
 
@@ -132,6 +153,7 @@ impl Story {
             5 if nodes > 1 => {
                 sleep(2 * SECOND).await; // What only this node has would be lost.
                 self.record().step("crashes", &format!("node {machine} crashes"));
+                self.record().quiet.handle_crash(machine, self.cluster.node(machine).id());
                 self.cluster.crash(machine);
             }
             6..9 => self.set_away(device, self.lines[device].1.is_none()),
@@ -195,10 +217,12 @@ impl Story {
         let since = now() - SECOND;
         self.record().step("starts", &format!("node {new} starts"));
         self.record().is_node_starting = true;
+        self.record().quiet.handle_start(new);
         site::start(&self.cluster, new, self.forget_dead_after).await;
         let node = self.cluster.node(new);
         if site::get(&node, "/healthz").await.0 != 200 && self.dice.happens(200) {
             self.record().step("cuts", &format!("node {new} is cut off for 3 s"));
+            self.record().quiet.handle_cut(new, node.id(), 3 * SECOND);
             for &machine in &old {
                 self.cluster.net.cut(machine, new);
                 self.cluster.net.cut(new, machine);
@@ -267,7 +291,8 @@ impl Story {
         self.publish(machine).await;
         // A client that was away for long pauses for long between its attempts.
         try_until(120 * SECOND, || self.record().has_all_last()).await;
-        sleep(5 * SECOND).await;
+        // A node waits a minute before it warns of a peer that it has had.
+        sleep(SECOND * self.dice.pick(&[5, 5, 5, 70])).await;
         for machine in self.cluster.running() {
             let node = self.cluster.node(machine);
             self.record().check_node(machine, &node, now());

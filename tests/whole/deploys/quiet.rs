@@ -1,0 +1,174 @@
+//! The rule "quiet": starts, deploys and scale-downs give no warning, in no node's report and in no node's log.
+//!
+//! | excuse | for which warning | how long |
+//! |---|---|---|
+//! | a crash or a cut | that the node has died, or that a push waits for it | until [`NOTICED_WITHIN`] after the fault |
+//! | the same | `alone` or `peers`, if they name the node's address | until the node is back, and has had that time |
+//! | the same | any warning of that node itself | until that time after the fault |
+//! | fewer nodes than `min_nodes` | `alone`, if it advises changing one of the two | while that is so, and not at once |
+//!
+//! All nodes have one secret and open ports. So no warning may advise checking the secret or UDP, whatever its excuse.
+
+use std::{
+    io,
+    sync::{Arc, Mutex, mpsc},
+    time::Duration,
+};
+
+use exosphere::NodeId;
+use tokio::time::{Instant, sleep};
+use tracing::{Level, Metadata, subscriber::DefaultGuard};
+use tracing_subscriber::{EnvFilter, filter::filter_fn, fmt, prelude::*};
+
+use super::rules::Record;
+use crate::{
+    cluster::{Cluster, addr},
+    now, spawn,
+};
+
+/// The time in which all nodes notice a fault, or its end.
+const NOTICED_WITHIN: Duration = Duration::from_secs(20);
+
+/// How long the warning of an incident stands in a report.
+const INCIDENT_STANDS: Duration = Duration::from_secs(60);
+
+/// How long a cluster may be too small without a warning. After a crash, the warning names the node too.
+const TOO_SMALL_FOR: Duration = Duration::from_secs(25);
+
+/// The `min_nodes` of the nodes of a cold start.
+pub(super) const MIN_NODES: usize = 2;
+
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+
+/// The faults of a run, by which its warnings are judged.
+#[derive(Default)]
+pub(super) struct Quiet {
+    faults: Vec<Fault>,
+    /// From when until when the cluster last had fewer than [`MIN_NODES`].
+    too_small: Option<(Instant, Instant)>,
+}
+
+struct Fault {
+    machine: usize,
+    node: NodeId,
+    began: Instant,
+    /// When the cut has healed, or another node has started on the machine.
+    ended: Option<Instant>,
+    is_crash: bool,
+}
+
+impl Quiet {
+    pub(super) fn handle_crash(&mut self, machine: usize, node: NodeId) {
+        self.faults.push(Fault { machine, node, began: now(), ended: None, is_crash: true });
+    }
+
+    pub(super) fn handle_cut(&mut self, machine: usize, node: NodeId, lasts: Duration) {
+        let ended = Some(now() + lasts);
+        self.faults.push(Fault { machine, node, began: now(), ended, is_crash: false });
+    }
+
+    pub(super) fn handle_start(&mut self, machine: usize) {
+        for fault in self.faults.iter_mut().filter(|fault| fault.machine == machine) {
+            fault.ended.get_or_insert_with(now);
+        }
+    }
+
+    fn handle_size(&mut self, nodes: usize) {
+        if nodes < MIN_NODES {
+            let current = self.too_small.filter(|(_, until)| until.elapsed() <= 2 * LOOK_EVERY);
+            self.too_small = Some((current.map_or_else(now, |(since, _)| since), now()));
+        }
+    }
+
+    /// Returns what is wrong with a warning, if anything. It has the form of a line of the log.
+    fn judge(&self, warning: &str) -> Option<&'static str> {
+        if self.faults.iter().any(|fault| fault.is_crash && fault.is_own(warning)) {
+            return None; // The test shuts a crashed node down, but a killed process logs nothing.
+        }
+        if warning.contains("secret") || warning.contains("UDP") {
+            return Some("wrong advice");
+        }
+        let is_too_small = self.too_small.is_some_and(|(since, until)| {
+            until - since >= TOO_SMALL_FOR && until.elapsed() < NOTICED_WITHIN
+        });
+        let is_excused = is_too_small && warning.contains("lower `min_nodes`")
+            || self.faults.iter().any(|fault| fault.excuses(warning));
+        (!is_excused).then_some("false warning")
+    }
+}
+
+impl Fault {
+    fn is_own(&self, warning: &str) -> bool {
+        warning.contains(&format!("node{{id={}}}", self.node.short()))
+    }
+
+    fn excuses(&self, warning: &str) -> bool {
+        let is_kind = |kind: &str| warning.contains(&format!("kind=\"{kind}\""));
+        let is_named = warning.contains(&self.node.short().to_string())
+            || warning.contains(&addr(self.machine).to_string());
+        if self.is_own(warning) {
+            self.began.elapsed() < NOTICED_WITHIN
+        } else if !is_named {
+            false
+        } else if is_kind("alone") || is_kind("peers") {
+            self.ended.is_none_or(|ended| ended.elapsed() < NOTICED_WITHIN)
+        } else if is_kind("push_wait") {
+            self.began.elapsed() < NOTICED_WITHIN + INCIDENT_STANDS
+        } else {
+            warning.contains("Members [") && self.began.elapsed() < NOTICED_WITHIN
+        }
+    }
+}
+
+/// Holds all nodes to the rule, for as long as the result lives. The simulation must run on the caller's thread.
+pub(super) fn watch(cluster: &Arc<Cluster>, record: &Arc<Mutex<Record>>) -> DefaultGuard {
+    let (lines, logged) = mpsc::channel();
+    let is_wanted =
+        |of: &Metadata<'_>| *of.level() <= if of.is_span() { Level::INFO } else { Level::WARN };
+    let warnings = fmt::layer().without_time().with_ansi(false);
+    let warnings = warnings.with_writer(move || Lines(lines.clone()));
+    let log = tracing_subscriber::registry()
+        .with(warnings.with_filter(filter_fn(is_wanted)))
+        .with(fmt::layer().with_test_writer().with_filter(EnvFilter::from_default_env()));
+    let (cluster, record) = (Arc::clone(cluster), Arc::clone(record));
+    spawn(async move {
+        loop {
+            sleep(LOOK_EVERY).await;
+            let warnings: Vec<_> = logged.try_iter().chain(standing(&cluster)).collect();
+            let mut record = record.lock().unwrap();
+            record.quiet.handle_size(cluster.running().len());
+            for warning in warnings {
+                let wrong = record.quiet.judge(&warning);
+                record
+                    .check(wrong.is_none(), &format!("quiet: {}: {warning}", wrong.unwrap_or("")));
+            }
+        }
+    });
+    tracing::subscriber::set_default(log)
+}
+
+/// Returns the warnings in the reports of all nodes, in the form of lines of the log.
+fn standing(cluster: &Cluster) -> Vec<String> {
+    let mut lines = Vec::new();
+    for node in cluster.running().into_iter().map(|machine| cluster.node(machine)) {
+        for warning in node.report().warnings {
+            let id = node.id().short();
+            lines.push(format!("node{{id={id}}}: {} kind={:?}", warning.message, warning.kind));
+        }
+    }
+    lines
+}
+
+/// Passes on each line of a log.
+struct Lines(mpsc::Sender<String>);
+
+impl io::Write for Lines {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        let _ = self.0.send(String::from_utf8_lossy(line).trim().to_owned()); // The run may be over.
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
