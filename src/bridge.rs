@@ -13,6 +13,7 @@ mod emitter;
 mod intake;
 #[cfg(feature = "nats")]
 mod jetstream;
+mod label;
 #[cfg(feature = "nats")]
 mod nats;
 mod outbox;
@@ -51,16 +52,25 @@ pub(crate) struct Clients {
 /// # Duplicates
 ///
 /// An inbound bridge deduplicates each message with a `publish_once` key, which counts toward the limit on those
-/// keys. A bridge that exports one topic writes no duplicates to Redis. Duplicates are possible in these cases:
+/// keys. An outbound bridge deduplicates by a message's place in its topic, and by the key of `publish_once`.
+/// Duplicates are possible in these cases:
 ///
 /// - The bridge's node stops during a broker outage of over 10 minutes. The last imported messages can then be
 ///   published twice.
 /// - A bridge exports several topics to Redis, and its node dies with more than a batch of messages unsent.
 /// - A message is resent to JetStream after the stream's duplicate window (2 minutes by default).
+/// - A node fails after it has exported a scheduled message or one of a push's handler, and before a peer has that
+///   message. Another node then publishes it again.
+/// - The same happens to a message of `publish_once`, and the bridge cannot recognize the retry. For JetStream, the id
+///   of a key changes every 595 s, because a key may be used again later. So one in 300 retries after 2 s gets through.
+///   For Redis, the bridge needs the right to the keys `exosphere:CLUSTER:NAME:key:*`.
+///
+/// Exported copies have the same `exosphere-key` if they have one, and otherwise the same `exosphere-id`.
 ///
 /// # Failures
 ///
-/// - While the broker is unreachable, the bridge logs the error and retries with a backoff of 0.1 to 5 s.
+/// - While the broker is unreachable, the bridge retries with a backoff of 0.1 to 5 s. It logs the error at once, and
+///   as a warning after 10 s.
 /// - The timeout for broker requests starts at 2 s. It doubles each time it expires, up to 64 s, so that large
 ///   messages get through.
 /// - If a stream was trimmed before the bridge read it, the bridge resumes at the oldest remaining entry. Every topic

@@ -3,7 +3,7 @@
 //! An inbound bridge has a durable consumer, so the server tracks its position. The bridge acknowledges a
 //! message once another node has stored it, too. The server redelivers the rest, and keys deduplicate them.
 //!
-//! An outbound bridge sends each message with its id, by which the stream deduplicates.
+//! An outbound bridge sends each message with its id or its key, by which the stream deduplicates.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -15,7 +15,7 @@ use async_nats::{
     Client, StatusCode,
     jetstream::{
         self, Context, ContextBuilder, ErrorCode,
-        consumer::{AckPolicy, Consumer, DeliverPolicy, pull},
+        consumer::{AckPolicy, Consumer, DeliverPolicy, Info, pull},
         context::{PublishError, PublishErrorKind},
         message::PublishMessage,
         stream::RetentionPolicy,
@@ -28,6 +28,7 @@ use tokio::{
     time::{error::Elapsed, sleep, timeout},
 };
 use tracing::warn;
+use uuid::Uuid;
 
 use super::{
     BridgeTask, Failure,
@@ -60,14 +61,32 @@ pub(super) async fn run(task: &BridgeTask, nats: &Nats) -> Result<Infallible, Fa
 type Forbidden = watch::Sender<BTreeSet<String>>;
 
 /// How far a bridge has read a stream.
-#[derive(Clone, Copy, Deserialize, Serialize)]
+#[derive(Deserialize, Serialize)]
 struct Cursor {
     /// When the stream was created. A recreated stream restarts its sequence numbers.
     stream: SystemTime,
-    /// When the consumer was made.
-    consumer: SystemTime,
+    consumer: Identity,
     /// The number of the last message that was read.
     last: u64,
+}
+
+/// Distinguishes a consumer from an earlier one of the same name.
+#[derive(Deserialize, Serialize)]
+struct Identity {
+    /// It has a random part, if a bridge has made the consumer.
+    description: Option<String>,
+    created: SystemTime,
+}
+
+impl Identity {
+    fn of(info: &Info) -> Self {
+        Self { description: info.config.description.clone(), created: info.created.into() }
+    }
+
+    /// A server that has restarted reports a slightly later time of creation: the one at which it wrote its files.
+    fn is_replaced_by(&self, other: &Self) -> bool {
+        other.description != self.description || other.created > self.created + CREATED_WITHIN
+    }
 }
 
 /// Finds the messages that a stream has removed before any node read them.
@@ -109,13 +128,13 @@ async fn consumer_of(
     let made = SystemTime::from(stream.cached_info().created);
     // If the consumer was deleted, resume from the cursor that this node remembers.
     let known = task.remembered::<Cursor>();
-    let read = known.filter(|known| known.stream == made).map(|known| known.last);
+    let read = known.as_ref().filter(|known| known.stream == made).map(|known| known.last);
     // Consumers of a work queue must begin with the oldest message.
     let is_queue = stream.cached_info().config.retention == RetentionPolicy::WorkQueue;
     let name = consumer(task);
     let settings = pull::Config {
         durable_name: Some(name.clone()),
-        description: Some("a bridge of exosphere".to_owned()),
+        description: Some(format!("a bridge of exosphere ({})", Uuid::new_v4())),
         deliver_policy: match read {
             Some(read) if !is_queue => DeliverPolicy::ByStartSequence { start_sequence: read + 1 },
             _ if is_queue || known.is_some() || task.plan.bridge.starts_at_oldest => {
@@ -129,7 +148,8 @@ async fn consumer_of(
     };
     let consumer = stream.get_or_create_consumer(&name, settings).await?;
     let info = consumer.cached_info();
-    let is_replaced = known.is_some_and(|known| known.consumer != SystemTime::from(info.created));
+    let identity = Identity::of(info);
+    let is_replaced = known.is_some_and(|known| known.consumer.is_replaced_by(&identity));
     let last = match read.filter(|_| is_replaced) {
         Some(read) => read,
         None if info.num_ack_pending > 0 => info.ack_floor.stream_sequence,
@@ -147,7 +167,7 @@ async fn consumer_of(
             "NATS deletes the consumer if no node reads, and the messages of that time are lost without a gap: remove `inactive_threshold` from the stream's `consumer_limits`"
         );
     }
-    let cursor = Cursor { stream: made, consumer: info.created.into(), last };
+    let cursor = Cursor { stream: made, consumer: identity, last };
     task.remember(&cursor);
     let mut losses =
         Losses { message: last, delivery: info.delivered.consumer_sequence, ..Losses::default() };
@@ -417,6 +437,9 @@ fn context(task: &BridgeTask, client: &Client) -> Context {
 /// How long the server waits for an acknowledgement before it redelivers a message. When a node dies, its
 /// successor receives the unacknowledged messages.
 const ACK_WAIT: Duration = Duration::from_secs(1);
+
+/// The longest time that a server takes to create a consumer.
+const CREATED_WITHIN: Duration = Duration::from_secs(10);
 
 /// How long a pull request waits at the server for messages. After that, the bridge sends a new one.
 const PULL_EXPIRY: Duration = Duration::from_secs(1);

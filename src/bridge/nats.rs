@@ -15,6 +15,7 @@ use uuid::Uuid;
 use super::{
     BridgeTask, Failure,
     intake::{Incoming, Origin, message_from},
+    label::Label,
     outbox::{BrokerBatch, Outgoing},
     plan::{Direction, TOPIC},
     reads::MAX_READ,
@@ -175,8 +176,13 @@ fn names_subject(topic: &str, subject: &str) -> bool {
 /// Returns the headers of a message. JetStream deduplicates messages by their id header.
 pub(super) fn headers(task: &BridgeTask, message: &Outgoing) -> HeaderMap {
     let mut headers = HeaderMap::new();
+    let once = message.label.as_ref().and_then(Label::with_period);
+    let once = once.unwrap_or_else(|| message.id.to_string());
     // Two bridges may send one message to the same stream, under different subjects.
-    headers.insert(ONCE, format!("{} {}", task.name(), message.id));
+    headers.insert(ONCE, format!("{} {once}", task.name()));
+    if let Some(label) = &message.label {
+        headers.insert(KEY, label.text.as_str());
+    }
     headers.insert(ID, message.id.to_string());
     headers.insert(FROM, message.topic.as_str());
     headers.insert(CLUSTER, task.cluster.as_str());
@@ -230,6 +236,7 @@ const BINARY: &str = "Exosphere-Binary";
 const CLUSTER: &str = "Exosphere-Cluster";
 const FROM: &str = "Exosphere-Topic";
 const ID: &str = "Exosphere-Id";
+const KEY: &str = "Exosphere-Key";
 const ONCE: &str = "Nats-Msg-Id";
 
 /// The characters that are invalid or unsafe in a subject token.

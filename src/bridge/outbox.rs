@@ -5,7 +5,7 @@ use std::{future::poll_fn, sync::Arc, task::Poll, time::Duration};
 use futures_util::FutureExt;
 use tokio::time::timeout;
 
-use super::{BridgeTask, intake};
+use super::{BridgeTask, intake, label::Label};
 use crate::{
     hub::Hub,
     id::{MessageId, TopicName},
@@ -67,6 +67,7 @@ pub(super) struct Outgoing {
     pub(super) id: MessageId,
     /// Its place in positions.
     pub(super) place: MessageId,
+    pub(super) label: Option<Label>,
     pub(super) topic: TopicName,
     pub(super) message: Message,
 }
@@ -91,7 +92,9 @@ impl BrokerBatch {
                         let topic = entry.topic().clone();
                         let message = entry.message().clone();
                         self.bytes += message.len();
-                        self.messages.push(Outgoing { id, place: entry.place(), topic, message });
+                        let place = entry.place();
+                        let label = Label::of(&entry, &task.cluster);
+                        self.messages.push(Outgoing { id, place, label, topic, message });
                     }
                 }
                 // A gap that an inbound bridge has published is not forwarded.

@@ -3,6 +3,8 @@
 //! Redis keeps the cursor of a bridge, at a key of its own. A bridge that writes changes this key
 //! together with the stream, so each message is added once, whatever fails, and even if two nodes write.
 
+mod sent_keys;
+
 use std::{
     collections::{HashMap, VecDeque},
     convert::Infallible,
@@ -17,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Map;
 use tracing::warn;
 
+use self::sent_keys::SentKeys;
 use super::{
     BridgeTask, Failure,
     intake::{Incoming, Origin, message_from},
@@ -76,13 +79,15 @@ fn key(task: &BridgeTask) -> String {
 async fn writers_key(task: &BridgeTask, redis: &mut Connection) -> Result<String, Failure> {
     let (stream, key) = (task.stream(), key(task));
     match cmd("EXISTS").arg(stream).arg(&key).exec_async(redis).await {
-        Err(error) if error.code() == Some("CROSSSLOT") && stream.contains('{') => {
-            Ok(format!("{stream}:{key}"))
-        }
-        Err(error) if error.code() == Some("CROSSSLOT") => Ok(format!("{{{stream}}}:{key}")),
+        Err(error) if error.code() == Some("CROSSSLOT") => Ok(in_slot_of(stream, &key)),
         Err(error) if error.is_io_error() => Err(error.into()),
         _ => Ok(key),
     }
+}
+
+/// Returns a name for `key` that is in the same slot as `stream`.
+fn in_slot_of(stream: &str, key: &str) -> String {
+    if stream.contains('{') { format!("{stream}:{key}") } else { format!("{{{stream}}}:{key}") }
 }
 
 /// Reports that Redis has something other than a cursor at the key of a bridge.
@@ -428,6 +433,7 @@ async fn append_all(
         return Err(format!("the key {} has a {kind}, not a stream", task.stream()).into());
     }
     let key = writers_key(task, redis).await?;
+    let sent_keys = SentKeys::find(task, redis).await?;
     let mut commands = pipe();
     commands.cmd("WATCH").arg(&key).ignore().cmd("GET").arg(&key);
     let (mut stored,): (Option<Vec<u8>>,) = commands.query_async(redis).await?;
@@ -446,13 +452,18 @@ async fn append_all(
         loop {
             // Store the position even if the batch is empty. Otherwise a restarted bridge would resume from
             // an old position, whose messages the topics no longer keep.
-            let batch = outbox.next(task).await;
+            let mut batch = outbox.next(task).await;
+            sent_keys.remove_copies(&mut batch.messages, redis).await?;
             batches += 1;
             let sent = SentPosition { batches, position: batch.position.clone() };
             let sent = serde_json::to_vec(&sent)?;
-            let (is_done, now) = match append(task, &batch, (&key, &sent), redis).await {
+            let (is_done, now) = match append(task, &batch, &sent_keys, (&key, &sent), redis).await
+            {
                 // A transaction goes on after a command has failed, so the place has moved without the messages.
                 Err(error) if error.to_string().contains("WRONGTYPE") => {
+                    if let names @ [_, ..] = &sent_keys.names(&batch.messages)[..] {
+                        cmd("DEL").arg(names).exec_async(redis).await?;
+                    }
                     let mut undo = cmd(if stored.is_some() { "SET" } else { "DEL" });
                     undo.arg(&key).arg(stored).exec_async(redis).await?;
                     return Err(error);
@@ -473,12 +484,15 @@ async fn append_all(
 async fn append(
     task: &BridgeTask,
     batch: &BrokerBatch,
+    sent_keys: &SentKeys,
     (key, sent): (&str, &[u8]),
     redis: &mut Connection,
 ) -> Result<(bool, Option<Vec<u8>>), Failure> {
     let mut commands = pipe();
     commands.cmd("MULTI").ignore();
-    for Outgoing { id, topic, message, .. } in &batch.messages {
+    for outgoing in &batch.messages {
+        let Outgoing { id, label, topic, message, .. } = outgoing;
+        sent_keys.remember(outgoing, &mut commands);
         commands.cmd("XADD").arg(task.stream());
         if let Some(length) = task.plan.bridge.max_length {
             commands.arg("MAXLEN").arg("~").arg(length);
@@ -486,6 +500,9 @@ async fn append(
         commands.arg("*").arg(&task.plan.bridge.field).arg(&message.as_bytes()[..]);
         commands.arg(TOPIC).arg(topic.as_str()).arg(CLUSTER).arg(&task.cluster);
         commands.arg(ID).arg(id.to_string());
+        if let Some(label) = label {
+            commands.arg(KEY).arg(&label.text);
+        }
         if !message.is_text() {
             commands.arg(BINARY).arg(1);
         }
@@ -498,10 +515,11 @@ async fn append(
 }
 
 /// The fields that bridges add to an entry.
-const OWN_FIELDS: [&str; 4] = [BINARY, CLUSTER, ID, TOPIC];
+const OWN_FIELDS: [&str; 5] = [BINARY, CLUSTER, ID, KEY, TOPIC];
 const BINARY: &str = "exosphere-binary";
 const CLUSTER: &str = "exosphere-cluster";
 const ID: &str = "exosphere-id";
+const KEY: &str = "exosphere-key";
 const TOPIC: &str = "exosphere-topic";
 
 /// How long a command waits for the next entry. An answer must come within two seconds.

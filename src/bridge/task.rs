@@ -1,7 +1,11 @@
 //! A bridge on one node: runs while this node is chosen, reconnects after failures, and keeps counters.
 
 use std::{
-    convert::Infallible, future::pending, panic::AssertUnwindSafe, sync::Arc, time::Duration,
+    convert::Infallible,
+    future::pending,
+    panic::AssertUnwindSafe,
+    sync::Arc,
+    time::{Duration, Instant},
 };
 
 use futures_util::FutureExt;
@@ -18,6 +22,7 @@ use super::{
 };
 use crate::{
     base::{clock, message_of},
+    cluster::backplane::{Outage, OutageStage},
     hub::Hub,
     id::Seq,
     proto::{Gap, PAST, Position, Selection, StartAt},
@@ -47,7 +52,8 @@ pub(crate) struct BridgeTask {
 #[derive(Default)]
 struct Status {
     is_running: bool,
-    is_connected: bool,
+    connected_at: Option<Instant>,
+    outage: Outage,
     /// Whether the bridge has made progress since the last failure.
     has_moved: bool,
     /// How often in a row an answer of the broker took too long.
@@ -133,7 +139,7 @@ impl BridgeTask {
     /// Returns the state of the bridge on this node.
     pub(crate) fn report(&self) -> BridgeReport {
         let status = self.status.lock();
-        let state = match (status.is_running, status.is_connected) {
+        let state = match (status.is_running, status.connected_at.is_some()) {
             (false, _) => "standby",
             (true, false) => "retrying",
             (true, true) => "connected",
@@ -158,7 +164,8 @@ impl BridgeTask {
                     () = self.keep_connected() => {}
                 }
                 let mut status = self.status.lock();
-                (status.is_running, status.is_connected) = (false, false);
+                status.is_running = false;
+                status.connected_at = None;
             }
         };
         tokio::select! {
@@ -172,6 +179,7 @@ impl BridgeTask {
     fn begin_running(&self) {
         let mut status = self.status.lock();
         (status.is_running, status.read) = (true, None);
+        status.outage = Outage::default();
         #[cfg(feature = "nats")]
         status.done.clear();
         if let Direction::From(_) = self.plan.direction {
@@ -250,7 +258,7 @@ impl BridgeTask {
     }
 
     pub(super) fn handle_connected(&self) {
-        self.status.lock().is_connected = true;
+        self.status.lock().connected_at = Some(clock::now());
         info!(bridge = self.plan.name, "bridge connected");
     }
 
@@ -279,7 +287,9 @@ impl BridgeTask {
     fn handle_lost(&self, error: &Failure) -> bool {
         let text = chain(error);
         let mut status = self.status.lock();
-        let has_worked = std::mem::take(&mut status.is_connected);
+        let now = clock::now();
+        let worked_for = status.connected_at.take().map(|since| now - since);
+        let stage = status.outage.handle_failure(worked_for.unwrap_or_default(), now);
         let has_moved = std::mem::take(&mut status.has_moved);
         status.timeouts = match (is_timeout(error), has_moved) {
             (true, false) => status.timeouts.saturating_add(1),
@@ -287,10 +297,15 @@ impl BridgeTask {
         };
         let is_news = status.report.last_error.replace(text.clone()).as_ref() != Some(&text);
         drop(status);
-        if has_worked || is_news {
-            warn!(bridge = self.plan.name, error = text, "bridge interrupted; trying again")
-        } else {
-            debug!(bridge = self.plan.name, error = text, "bridge still interrupted")
+        let bridge = &self.plan.name;
+        match (stage, is_news || worked_for.is_some()) {
+            (OutageStage::Short, true) => {
+                info!(bridge, error = text, "bridge interrupted; trying again")
+            }
+            (OutageStage::BecomesLong, _) | (OutageStage::Long, true) => {
+                warn!(bridge, error = text, "bridge interrupted for over 10 s: check the broker")
+            }
+            (_, false) => debug!(bridge, error = text, "bridge still interrupted"),
         }
         has_moved
     }

@@ -4,6 +4,7 @@
 //! nodes, or leaders of JetStream, under load.
 
 mod faults;
+mod restarts;
 mod servers;
 
 use std::{collections::BTreeMap, time::Duration};

@@ -192,7 +192,7 @@ async fn a_bridge_writes_to_redis_in_cluster_mode_and_waits_while_the_key_has_an
     let node =
         start(&place, Bridge::redis_stream(url(&broker), "chats").from_topics("/chats")).await;
     cmd("SET").arg("chats").arg("a text").exec_async(&mut redis).await.unwrap();
-    node.topic("/chats").unwrap().publish("kept").await.unwrap();
+    node.topic("/chats").unwrap().publish_once("key", "kept").await.unwrap();
     until("the bridge says why it waits", || {
         node.bridges()[0].last_error.as_ref().is_some_and(|why| why.contains("not a stream"))
     })
