@@ -1,6 +1,6 @@
 //! Tells tokens from what people write beside them.
 //!
-//! The rule: a value is split only if every word in it is a random key. Any other value is one token as a whole, or
+//! The rule: a value is split only if all its words are keys of one kind. Any other value is one token as a whole, or
 //! is refused. So a label is never a token by itself. The cluster's secrets are never split.
 
 /// The shortest secret or token.
@@ -25,7 +25,7 @@ pub(super) fn tokens(value: &str) -> Result<Vec<String>, &'static str> {
     let has_retired_key = comments.into_iter().any(has_random_key);
     let mut tokens = match lines[..] {
         [] => return Err(TOO_SHORT),
-        _ if !listed.is_empty() && listed.iter().all(|word| is_random(word)) => listed,
+        _ if are_alike(&listed) => listed,
         [_] if has_retired_key => return Err(MIXED),
         [line] if listed.len() > 1 && is_labelled(line) => return Err(MIXED),
         [line] if !is_token(line) => return Err(TOO_SHORT),
@@ -63,6 +63,14 @@ fn lines(text: &str) -> impl Iterator<Item = &str> {
 fn is_comment(line: &str) -> bool {
     let is_base64 = line.len().is_multiple_of(4) && is_random(line);
     line.starts_with(['#', ';']) || line.starts_with("//") && !is_base64
+}
+
+/// Returns whether the words are all random keys, or several chosen ones of one length. A label is unlike its token.
+#[cfg(feature = "control")]
+fn are_alike(words: &[&str]) -> bool {
+    let Some(first) = words.first() else { return false };
+    let is_chosen = |word: &&str| is_key(word) && !is_random(word) && word.len() == first.len();
+    words.iter().all(|word| is_random(word)) || words.len() > 1 && words.iter().all(is_chosen)
 }
 
 /// Returns whether a line of several words has a key in it, so that it is no passphrase.
@@ -224,6 +232,13 @@ mod tests {
                 assert!(keys.iter().all(|key| found.contains(key)), "{keys:?} {separator:?}");
             }
         }
+    }
+
+    #[test]
+    fn chosen_tokens_form_a_list_only_if_they_have_one_length() {
+        let found = tokens("the-old-one-of-ada,the-new-one-of-ada").unwrap();
+        assert!(found.iter().any(|token| token == "the-new-one-of-ada"));
+        assert!(tokens("operations-laptop\nthe-token-of-these-nodes").is_err());
     }
 
     #[test]

@@ -17,9 +17,8 @@ const TOKENS: [[&str; 3]; 3] = [
 
 /// Replaces `OLD` and `NEW` with the values of a variable.
 fn fill(cell: &str, name: &str) -> String {
-    let hex: String = name.bytes().map(|byte| format!("{byte:02x}")).collect();
-    cell.replace("OLD", &format!("5f0c9a1be37d48a2{hex}"))
-        .replace("NEW", &format!("c6f1d09b7e24a853{hex}"))
+    cell.replace("OLD", &format!("the-old-one-of-{name}"))
+        .replace("NEW", &format!("the-new-one-of-{name}"))
 }
 
 /// Starts a node with the values of a step, in variables or in files.
