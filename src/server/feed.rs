@@ -152,6 +152,11 @@ impl Feed {
             && self.bookmark.as_ref().is_none_or(|bookmark| bookmark.lock().has_reached_mark(token))
     }
 
+    /// Returns true if a client with this token has read its other topics on another node since it came here.
+    pub(super) fn is_behind(&self, token: &Position) -> bool {
+        self.bookmark.as_ref().is_some_and(|bookmark| bookmark.lock().is_behind(token))
+    }
+
     /// Returns the client's [token](Bookmark) after all messages read for it so far. `topic` is that of its path.
     pub(super) fn token(&self, topic: &TopicName) -> Option<String> {
         token_of(&self.position(topic)?)

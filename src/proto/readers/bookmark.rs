@@ -42,9 +42,10 @@ pub(crate) struct Bookmark {
     had: Position,
     /// The further entries of now, each with the time of its last change, the latest last.
     further: VecDeque<(NodeId, Seq, Instant)>,
-    /// How many messages of other topics the client has been sent, and how many of them before the last mark.
+    /// How many messages of other topics the client has been sent.
     count: u64,
-    marked: u64,
+    /// The further entries at the last mark, with that count.
+    marked: Position,
 }
 
 impl Bookmark {
@@ -60,7 +61,7 @@ impl Bookmark {
             had: Position::new(),
             further: VecDeque::new(),
             count: count_of(token),
-            marked: 0,
+            marked: Position::new(),
         };
         for (origin, next) in token.iter().filter(|&(origin, _)| origin != COUNT) {
             if is_further(origin, next) {
@@ -92,12 +93,21 @@ impl Bookmark {
 
     /// Notes that a mark was set behind everything that was sent.
     pub(crate) fn mark(&mut self) {
-        self.marked = self.count;
+        self.marked = self.token(None).unwrap_or_default();
     }
 
     /// Returns whether a client with this token has the messages of the other topics up to the last mark.
+    /// The count alone proves nothing: the client may have missed them, and read as many others on a node that is cut off.
     pub(crate) fn has_reached_mark(&self, token: &Position) -> bool {
-        count_of(token) >= self.marked
+        let is_forgotten = |origin| origin != COUNT && self.next_of(origin).is_none();
+        self.marked.iter().all(|(origin, next)| token.get(origin) >= next || is_forgotten(origin))
+    }
+
+    /// Returns whether a client with this token has messages of other topics that it has got from another node since.
+    pub(crate) fn is_behind(&self, token: &Position) -> bool {
+        token.iter().any(|(origin, next)| {
+            origin != COUNT && is_further(origin, next) && self.next_of(origin) < Some(next)
+        })
     }
 
     /// Returns the client's token after everything that was sent. `given` is its position in the topic of its path, if
@@ -132,6 +142,10 @@ impl Bookmark {
         if self.further.len() > MAX_FURTHER {
             self.further.pop_front();
         }
+    }
+
+    fn next_of(&self, origin: NodeId) -> Option<Seq> {
+        self.further.iter().find(|&&(other, ..)| other == origin).map(|&(_, next, _)| next)
     }
 
     fn further_part(&self) -> Position {
@@ -193,6 +207,19 @@ mod tests {
             assert!(again.iter().zip(&all[had..]).all(|(one, other)| Arc::ptr_eq(one, other)));
             first.step_back(&mut token, &all[had - 1]);
         }
+    }
+
+    #[test]
+    fn messages_from_another_node_do_not_confirm_those_that_the_client_has_missed() {
+        let (mut here, now) = bookmark(&Position::new(), &Position::new());
+        here.send(&mut vec![entry("/a", 7, 1)], true, now);
+        here.mark();
+        let (mut there, _) = bookmark(&Position::new(), &Position::new());
+        there.send(&mut vec![entry("/a", 8, 1), entry("/a", 8, 2)], true, now);
+        let token = there.token(None).unwrap();
+        assert!(!here.has_reached_mark(&token));
+        assert!(here.is_behind(&token));
+        assert!(!there.is_behind(&token));
     }
 
     #[test]

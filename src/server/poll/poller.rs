@@ -253,12 +253,13 @@ impl Poller {
         }
         let Some(token) = at else { return Ok(()) };
         let at = &Bookmark::path_part(token);
+        let is_ahead_in_other_topics = self.feed.is_behind(token);
         self.feed.hub().with(|core, _| {
             // A client that is ahead of what this node sent has polled another node. Attaching it
             // again waits until this node has those messages, which avoids duplicates.
-            if self.attached_at.as_ref() != Some(token)
-                && core.given(self.feed.key(), &self.path).is_some_and(|given| !given.includes(at))
-            {
+            let is_ahead = is_ahead_in_other_topics
+                || core.given(self.feed.key(), &self.path).is_some_and(|given| !given.includes(at));
+            if is_ahead && self.attached_at.as_ref() != Some(token) {
                 return Err(Lost::Attachment { watches: self.watches });
             }
             if given.mark.is_none() {
