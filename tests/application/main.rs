@@ -18,6 +18,7 @@ mod embedding;
 mod errors;
 mod examples;
 mod fair_shares;
+mod guarantees;
 mod handlers;
 mod holders;
 mod hooks;
