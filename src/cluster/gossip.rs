@@ -205,6 +205,9 @@ impl Gossip {
         if timeout(GOSSIP_INTERVAL * 2, untold.wait_for(BTreeSet::is_empty)).await.is_err() {
             debug!("some members were not notified that this node leaves");
         }
+        if !peers.is_empty() {
+            tokio::time::sleep(SENT_WITHIN).await;
+        }
     }
 
     async fn set_entries(&self, entries: &[(&str, String)]) {
@@ -365,6 +368,9 @@ fn config((node, addr): Member, cluster: &str) -> ChitchatConfig {
 
 /// The entry by which a member announces that it leaves.
 const LEFT: &str = "left";
+
+/// How long a queued message needs to leave the node. Closing the links before that would discard it.
+const SENT_WITHIN: Duration = Duration::from_millis(20);
 
 /// How often a node gossips, each time with three others. All members notice a crash within two seconds.
 const GOSSIP_INTERVAL: Duration = Duration::from_millis(200);
