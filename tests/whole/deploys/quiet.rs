@@ -17,7 +17,7 @@ use std::{
 
 use exosphere::NodeId;
 use tokio::time::{Instant, sleep};
-use tracing::{Level, Metadata, subscriber::DefaultGuard};
+use tracing::{Level, Metadata};
 use tracing_subscriber::{EnvFilter, filter::filter_fn, fmt, prelude::*};
 
 use super::rules::Record;
@@ -120,8 +120,8 @@ impl Fault {
     }
 }
 
-/// Holds all nodes to the rule, for as long as the result lives. The simulation must run on the caller's thread.
-pub(super) fn watch(cluster: &Arc<Cluster>, record: &Arc<Mutex<Record>>) -> DefaultGuard {
+/// Holds all nodes to the rule from now on. The caller's thread must run this simulation and nothing else.
+pub(super) fn watch(cluster: &Arc<Cluster>, record: &Arc<Mutex<Record>>) {
     let (lines, logged) = mpsc::channel();
     let is_wanted =
         |of: &Metadata<'_>| *of.level() <= if of.is_span() { Level::INFO } else { Level::WARN };
@@ -144,7 +144,8 @@ pub(super) fn watch(cluster: &Arc<Cluster>, record: &Arc<Mutex<Record>>) -> Defa
             }
         }
     });
-    tracing::subscriber::set_default(log)
+    // The spans of the nodes end with the runtime, and need their subscriber until then.
+    std::mem::forget(tracing::subscriber::set_default(log));
 }
 
 /// Returns the warnings in the reports of all nodes, in the form of lines of the log.

@@ -63,7 +63,7 @@ pub(super) async fn live(mut dice: Dice) -> Arc<Mutex<Record>> {
         "{delay:?}, {lost} of 1,000 lost, {bandwidth} B/s, the dead known for {forget_dead_after:?}"
     );
     story.record().step("runs", &setting);
-    let _log = quiet::watch(&story.cluster, &story.record);
+    quiet::watch(&story.cluster, &story.record);
     story.begin().await;
     for _ in 0..STEPS {
         story.step().await;
