@@ -38,8 +38,8 @@ impl Core {
                 batch.acknowledged.append(&mut attachment.acknowledged);
             }
             let topic = |topic| self.replica.topics().get(topic);
-            let is_asking =
-                self.waits.fence(attachment.session).is_some_and(|fence| fence.holds_reading);
+            let is_asking = !attachment.has_offset
+                && self.waits.fence(attachment.session).is_some_and(|fence| fence.holds_reading);
             if is_slow || is_asking && !attachment.has_told() {
                 attachment.waiting = true;
                 return;
@@ -288,6 +288,10 @@ impl Core {
             for topic in self.replica.topics_of(session).to_vec() {
                 let name = self.replica.topics().get(topic).name.clone();
                 self.resume_at(session, &name, offset);
+            }
+            // While one topic is held back, no offset can cover the messages of the others.
+            if let Some(attachment) = self.attachments.get_mut(key) {
+                attachment.has_offset = *offset != Position::new();
             }
         }
         !self.has_gap(key)

@@ -100,6 +100,8 @@ pub(in crate::proto) struct Attachment {
     pub(in crate::proto) pushed_at: Option<Instant>,
     /// True if the client's return to any node implicitly confirms the outstanding mark.
     pub(in crate::proto) implied: bool,
+    /// True if the client has reported one position for all its topics, also for those that have no reader yet.
+    pub(in crate::proto) has_offset: bool,
     /// True if the client polls and has no connection now. It may poll another node next.
     pub(in crate::proto) away: bool,
     /// How the client left the session's previous owner, once that node has reported it.
@@ -146,6 +148,7 @@ impl Attachment {
             unstored: 0,
             pushed_at: None,
             implied: false,
+            has_offset: false,
             away: false,
             parting: None,
             series: None,
