@@ -42,10 +42,11 @@ impl Model for Events {
     async fn converse(&mut self, device: &Device) -> Option<()> {
         let request = self.0.request("Last-Event-ID").header("Accept", "text/event-stream");
         let (mut response, connection) = device.request(request, String::new()).await?;
-        if response.status() != 200 {
-            return None;
-        }
-        let session = header(&response, TRACKING_ID).unwrap();
+        let status = response.status();
+        let stops = device.door == Door::EventSource && status != 200;
+        device.record().steps.check(!stops, format!("session: an EventSource stops at {status}"));
+        // A node that takes no client now answers with an empty stream, so that an `EventSource` tries again.
+        let session = header(&response, TRACKING_ID).filter(|_| status == 200)?;
         device.record().connect(device.number, &session, connection.node);
         if device.door == Door::EventStream {
             self.0.session = Some(session);

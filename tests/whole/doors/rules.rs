@@ -75,6 +75,7 @@ struct Published {
     id: MessageId,
     target: Target,
     /// The id that gRPC clients were given.
+    #[cfg_attr(not(feature = "grpc"), expect(dead_code, reason = "only gRPC has ids"))]
     label: Option<String>,
 }
 
@@ -349,6 +350,14 @@ impl Record {
     /// Returns the numbers of a client's sends that have no outcome, oldest first.
     pub(super) fn unanswered(&self, client: usize) -> Vec<usize> {
         self.clients[client].unanswered.iter().copied().collect()
+    }
+
+    /// Returns how long a client has waited for its oldest message or outcome.
+    pub(super) fn wait_of(&self, client: usize) -> Duration {
+        let client = &self.clients[client];
+        let message = client.owed.values().next().copied();
+        let send = client.unanswered.first().map(|_| client.waits_since);
+        message.into_iter().chain(send).min().map_or(Duration::ZERO, |since| client.clock - since)
     }
 
     pub(super) fn is_complete(&self) -> bool {

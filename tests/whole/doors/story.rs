@@ -47,6 +47,9 @@ const DOORS: &[Door] = &[
 const TRAFFIC: Duration = Duration::from_secs(25);
 const LAST_SECONDS: Duration = Duration::from_secs(6);
 
+/// A client that has waited this long gets no further break. Each costs up to four round trips, which are no wait in a node.
+const SPARED_AFTER: Duration = Duration::from_millis(1_500);
+
 /// How often the clocks of the rule "soon" advance.
 const TICK: Duration = Duration::from_millis(100);
 
@@ -183,8 +186,13 @@ impl Story {
             let within = Break::WithinWrite(dice.below(1_000) as usize);
             let how = dice.pick(&[Break::Reset, Break::Unnoticed, within]);
             let away = millis(dice.pick(&[0, 0, 0, 1_500]));
-            device.record().steps.step("breaks", format!("{:?} has a break: {how:?}", device.door));
-            device.line.interrupt(how, away);
+            if device.record().wait_of(device.number) < SPARED_AFTER {
+                device
+                    .record()
+                    .steps
+                    .step("breaks", format!("{:?} has a break: {how:?}", device.door));
+                device.line.interrupt(how, away);
+            }
             sleep(dice.between(millis(10), millis(600))).await;
         }
     }
