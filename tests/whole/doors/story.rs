@@ -11,7 +11,7 @@ use super::grpc;
 use super::{
     atmosphere::Atmosphere,
     device::{Device, Door},
-    faults::{CUT_OFF, DOUBT, KILLED, ONLY_COPY},
+    faults::{CUT_OFF, DOUBT, KILLED, NEWCOMER, ONLY_COPY},
     line::Break,
     plain::{Events, Polls},
     rules::Target,
@@ -63,7 +63,7 @@ const fn millis(millis: u64) -> Duration {
 pub(super) async fn live(mut dice: Dice) {
     let mut fork = || Dice::new(dice.below(u64::MAX));
     let site = Site::new(Cluster::new(MACHINES, Weather::CALM, fork()));
-    site.record().steps.excuses.list(&[ONLY_COPY, KILLED, CUT_OFF, DOUBT]);
+    site.record().steps.excuses.list(&[ONLY_COPY, KILLED, NEWCOMER, CUT_OFF, DOUBT]);
     join_all((0..3).map(|machine| site.start(machine))).await;
     until("the nodes meet", PATIENCE, || site.cluster.differs().is_none()).await;
     let devices: Vec<_> = DOORS.iter().map(|&door| start_device(&site, door, fork())).collect();
@@ -214,7 +214,10 @@ impl Story {
                 _ => self.cut_off(machine, &mut dice).await,
             }
             if self.site.cluster.running().len() < 3 {
-                self.site.start(dice.pick(&self.site.cluster.down())).await;
+                let machine = dice.pick(&self.site.cluster.down());
+                let at = self.site.record().steps.now();
+                self.site.start(machine).await;
+                self.site.record().faults.start(self.site.cluster.node(machine).id(), at);
             }
             self.until_linked().await;
         }
