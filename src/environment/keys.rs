@@ -16,7 +16,7 @@ pub(super) fn tokens(value: &str) -> Result<Vec<String>, &'static str> {
         text.len() >= MIN_KEY_BYTES && text.bytes().all(|byte| matches!(byte, b' '..=b'~'))
     };
     // A password may begin with `#` or `;`.
-    if is_comment(value) && is_token(value) && !value.contains(' ') {
+    if is_comment(value) && is_token(value) && is_password(value) {
         return Ok(vec![value.to_owned()]);
     }
     let (comments, lines): (Vec<_>, Vec<_>) = lines(value).partition(|line| is_comment(line));
@@ -71,6 +71,15 @@ fn are_alike(words: &[&str]) -> bool {
     let Some(first) = words.first() else { return false };
     let is_chosen = |word: &&str| is_key(word) && !is_random(word) && word.len() == first.len();
     words.iter().all(|word| is_random(word)) || words.len() > 1 && words.iter().all(is_chosen)
+}
+
+/// Returns whether a text is one word with capitals, digits and symbols, which neither a note nor a key has.
+#[cfg(feature = "control")]
+fn is_password(text: &str) -> bool {
+    let is_symbol = |c: char| !is_of_key(c) && !matches!(c, '#' | ';' | '=' | ':' | '.');
+    let kinds: [fn(char) -> bool; 3] =
+        [|c| c.is_ascii_uppercase(), |c| c.is_ascii_digit(), is_symbol];
+    !text.contains(' ') && kinds.into_iter().all(|kind| text.contains(kind))
 }
 
 /// Returns whether a line of several words has a key in it, so that it is no passphrase.
@@ -248,7 +257,6 @@ mod tests {
             "the-token-of-these-nodes",
             "k$9{x}Lm,2#pQ$Ab(7)zz%",
             "#k$9{x}Lm2pQ$Ab(7)zz%",
-            ";0123456789abcdef",
             "ada:0123456789abcdef",
         ] {
             assert_eq!(tokens(token).unwrap(), [token]);
@@ -265,5 +273,8 @@ mod tests {
             assert!(is_only_comments(text), "{text}");
         }
         assert!(!is_only_comments("# 0123456789abcdef"));
+        for text in ["#paste_your_token_here", "################", ";0123456789abcdef"] {
+            assert!(tokens(text).is_err(), "{text}");
+        }
     }
 }

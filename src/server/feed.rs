@@ -289,31 +289,39 @@ impl Drop for PooledBatch {
 }
 
 /// The open mark of a client that sends no confirmations. The node acknowledges the mark itself
-/// once the connection has outlasted the TCP timeout, which would have revealed a loss.
-#[derive(Debug, Default)]
-pub(super) struct TimedMark(Option<(Mark, Instant)>);
+/// once the connection has outlasted a timeout that would have revealed a loss.
+#[derive(Debug)]
+pub(super) struct TimedMark {
+    open: Option<(Mark, Instant)>,
+    sound_for: Duration,
+}
 
 impl TimedMark {
     /// A bit longer than the TCP timeout for unacknowledged data.
     pub(super) const SOUND_FOR: Duration = Duration::from_secs(32);
 
+    /// Creates the mark of a connection whose loss shows within `sound_for`.
+    pub(super) fn new(sound_for: Duration) -> Self {
+        Self { open: None, sound_for }
+    }
+
     /// Sets a mark after all messages taken so far, unless a mark is still unacknowledged.
     pub(super) fn start(&mut self, feed: &Feed) {
-        if self.0.is_none() {
-            self.0 = feed.mark(None).map(|(mark, _)| (mark, clock::now() + Self::SOUND_FOR));
+        if self.open.is_none() {
+            self.open = feed.mark(None).map(|(mark, _)| (mark, clock::now() + self.sound_for));
         }
     }
 
     /// Acknowledges the open mark, and sets the next one.
     pub(super) fn acknowledge(&mut self, feed: &Feed) {
-        if let Some((mark, _)) = self.0.take() {
+        if let Some((mark, _)) = self.open.take() {
             feed.acknowledge(mark);
             self.start(feed);
         }
     }
 
     pub(super) fn due(&self) -> Option<Instant> {
-        self.0.map(|(_, due)| due)
+        self.open.map(|(_, due)| due)
     }
 }
 

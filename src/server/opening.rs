@@ -13,9 +13,9 @@ use uuid::Uuid;
 use super::{Feed, Negotiation, presence};
 use crate::{
     base::{Tasks, clock, logging::debug},
-    hub::{Application, Call, Hub, Pass},
+    hub::{Application, Call, Hub, Pass, connection::Transport},
     id::{SessionId, TopicName},
-    proto::{Attached, AttachmentKey, Bookmark, Core, Holder, Parting, Position},
+    proto::{Attached, AttachmentKey, Bookmark, Core, Holder, Memberships, Parting, Position},
 };
 
 /// How long a returning client may have to wait for its session. A dead node is noticed sooner than
@@ -71,7 +71,7 @@ impl Feed {
         expire(hub, attached.key, pass.holder());
         let bookmark = negotiation.has_tokens().then(|| bookmark(hub, negotiation, path));
         if let Some(position) = &position {
-            hub.with(|core, _| core.resume_at(attached.session, path, position));
+            hub.with(|core, _| resume(core, attached.session, negotiation, path, position));
         }
         let mailbox =
             application.mailbox(pass, Some(attached.session)).expect("a handler serves the path");
@@ -136,6 +136,26 @@ impl Feed {
         let is_told = |core: &Core| !core.is_taking_over(self.session());
         tokio::time::timeout(NEWS_TIMEOUT, self.hub().until(is_told)).await.ok()?;
         self.hub().with(|core, _| core.parting(self.key()))
+    }
+}
+
+/// Lets a session go on after its client's position in `path`.
+fn resume(
+    core: &mut Core,
+    session: SessionId,
+    negotiation: &Negotiation,
+    path: &TopicName,
+    position: &Position,
+) {
+    core.resume_at(session, path, position);
+    // These two are acknowledged by time, so their own positions are the better evidence.
+    let is_event_stream = negotiation.uses(Transport::EventStream) && !negotiation.postman;
+    if is_event_stream || negotiation.uses(Transport::Grpc) {
+        let mut memberships = Memberships::of(core, session);
+        // The messages that are gone may have been for others. A gRPC client has answered pings since, so it had its own.
+        if let Some(gap) = memberships.rewind(path, position).filter(|_| is_event_stream) {
+            memberships.tell_gap(gap);
+        }
     }
 }
 

@@ -114,7 +114,7 @@ impl Stream {
             heartbeat,
             every,
             beat_at,
-            mark: TimedMark::default(),
+            mark: TimedMark::new(TimedMark::SOUND_FOR),
             is_given: false,
             alarm: Alarm::new(beat_at),
             is_over: false,

@@ -115,3 +115,29 @@ async fn a_sign_out_ends_event_streams_polls_and_stock_clients() {
     assert_eq!(polled.status, 403);
     assert_eq!(topic.members().len(), 0);
 }
+
+/// Goal: the client's position counts, although the node has taken later messages for received.
+///
+/// Method: a poll confirms the messages. That stands for 32 s in which a proxy has hidden the loss of the client.
+#[tokio::test]
+async fn an_event_stream_gets_what_follows_its_position_or_a_gap_whatever_was_acknowledged() {
+    let place = Place::new("rewind");
+    let (node, http) = start(&place).await;
+    let topic = node.topic(ROOM).unwrap();
+    for (lost, kind, data) in [(1, "message", "0"), (20, "gap", "")] {
+        let mut source = Stream::open(http, ROOM, &[EVENTS]).await;
+        let id = source.id();
+        topic.publish("first").await.unwrap();
+        let position = source.event().await.unwrap().id.unwrap();
+        let mut tag = position.clone();
+        for number in 0..=lost {
+            topic.publish(number.to_string()).await.unwrap();
+            tag = poll(http, &id, &tag).await.header("etag").unwrap().to_owned();
+        }
+        let target = format!("{ROOM}?X-Atmosphere-tracking-id={id}");
+        let last = format!("Last-Event-ID: {position}");
+        let event = Stream::open(http, &target, &[EVENTS, &last]).await.event().await.unwrap();
+        assert_eq!(event.kind, kind);
+        assert!(kind == "gap" || event.data == data, "{}", event.data);
+    }
+}

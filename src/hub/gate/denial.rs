@@ -128,6 +128,15 @@ impl Denial {
         self
     }
 
+    /// Returns whether `authenticate` has answered with 401, so that a new credential may help.
+    #[cfg(feature = "grpc")]
+    pub(crate) fn is_unauthorized(&self) -> bool {
+        self.0
+            .response
+            .as_ref()
+            .is_some_and(|response| response.status() == StatusCode::UNAUTHORIZED)
+    }
+
     /// Takes the answer that `authenticate` has made, if that has refused.
     pub(crate) fn take_response(&mut self) -> Option<Response<Bytes>> {
         self.0.response.take()

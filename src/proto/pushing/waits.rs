@@ -15,7 +15,7 @@ use super::{
 use crate::{
     id::{MessageId, NodeId, Seq, SessionId},
     proto::{
-        Replica, Stamp,
+        Presence, Replica, Stamp,
         replication::peers::Peers,
         tools::deadlines::{Deadlines, earlier},
         wire::{ClaimQuery, Encoded},
@@ -152,7 +152,11 @@ impl Waits {
             }
             next_look = fence.poll_timeout(now);
             missing = fence.missing(replica, now);
-            if missing.is_some() && now >= fence.since + WARN_AFTER {
+            // Nobody waits for a session that has neither a push nor a client, such as one that was only adopted.
+            let has_client =
+                replica.session(session).is_some_and(|known| known.presence == Presence::Attached);
+            if missing.is_some() && now >= fence.since + WARN_AFTER && (wait.is_held || has_client)
+            {
                 self.overdue = missing;
             }
         }

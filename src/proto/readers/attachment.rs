@@ -41,6 +41,8 @@ struct Reader {
     /// True if the client has reported its own position in this topic, so no other node knows that position
     /// better.
     is_told: bool,
+    /// True if the client's own position counts, even if the session has acknowledged more.
+    is_rewound: bool,
     /// True while the reader is in a [`LiveTopic`](crate::proto::LiveTopic). `log` lags behind then.
     is_lent: bool,
     gate: Gate,
@@ -174,8 +176,11 @@ impl Attachment {
                     // The session may have joined the topic again. Rewind the cursor, as the session then needs
                     // messages that were skipped after its leave.
                     (reader.until, reader.log.cursor) = (member.until.clone(), Cursor::default());
+                    reader.is_rewound = false;
                 }
-                reader.log.given.merge(&member.acknowledged);
+                if !reader.is_rewound {
+                    reader.log.given.merge(&member.acknowledged);
+                }
                 reader.gate == Gate::Held && before != Gate::Held
             }
             None => {
@@ -185,6 +190,7 @@ impl Attachment {
                     log: LogReader::new(member.acknowledged.clone()),
                     until: member.until.clone(),
                     is_told: false,
+                    is_rewound: false,
                     is_lent: false,
                     gate,
                 });
@@ -252,6 +258,16 @@ impl Attachment {
     pub(in crate::proto) fn set_told(&mut self, topic: TopicKey) {
         let readers = self.readers.iter_mut().filter(|reader| reader.topic == topic);
         readers.for_each(|reader| reader.is_told = true);
+    }
+
+    /// Lets a new connection read `topic` from its client's position, whatever the session has acknowledged.
+    #[cfg(feature = "node")]
+    pub(in crate::proto) fn rewind(&mut self, topic: TopicKey, position: Position) {
+        if let Some(reader) = self.readers.iter_mut().find(|reader| reader.topic == topic) {
+            reader.log = LogReader::new(position);
+            reader.is_told = true;
+            reader.is_rewound = true;
+        }
     }
 
     /// Returns whether the client has reported how far it has read any topic.

@@ -28,8 +28,9 @@ const COUNT: NodeId = NodeId::from_bits(u64::MAX);
 /// The bits of that count. A client may send any number, and counting on must not overflow.
 const MAX_COUNT: u64 = u64::MAX >> 2;
 
-/// The most further entries. At the limit, the one that has not changed for longest is forgotten.
-const MAX_FURTHER: usize = 24;
+/// The most further entries. At the limit, the one that has not changed for longest is forgotten. A token then
+/// has 3 KB, and proxies allow 4 KB for the headers of a response.
+const MAX_FURTHER: usize = 128;
 
 /// How long a further entry is kept without a change. By then all nodes know that the client has those messages.
 const KEPT: Duration = Duration::from_secs(10 * 60);
@@ -239,7 +240,7 @@ mod tests {
         let (mut bookmark, now) = bookmark(&at(7, 2), &at(7, 2));
         bookmark.send(&mut vec![entry("/path", 7, 2)], true, now);
         assert_eq!(bookmark.token(Some(&at(7, 3))), Some(at(7, 3)));
-        bookmark.send(&mut (2..99).map(|node| entry("/a", node, 1)).collect(), true, now);
+        bookmark.send(&mut (2..199).map(|node| entry("/a", node, 1)).collect(), true, now);
         assert_eq!(bookmark.token(None).unwrap().iter().count(), MAX_FURTHER + 1);
         bookmark.send(&mut Vec::new(), true, now + KEPT);
         assert_eq!(bookmark.token(None).unwrap().iter().count(), 1);

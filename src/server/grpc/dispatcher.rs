@@ -244,6 +244,7 @@ impl From<Denial> for Status {
         let reason = &*denial.close().reason;
         match denial.cause() {
             RefusalCause::Expired => Self::unauthenticated(reason),
+            _ if denial.is_unauthorized() => Self::unauthenticated(reason),
             cause if cause.is_rate() || cause == RefusalCause::Sessions => {
                 Self::resource_exhausted(reason)
             }

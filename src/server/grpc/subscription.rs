@@ -2,12 +2,13 @@
 //!
 //! A client may acknowledge messages by sending its position. From then on only these positions
 //! count. If the client has never sent one, its messages count as received once the connection has
-//! outlasted the TCP timeout, as with event streams.
+//! outlasted the timeout of HTTP/2's pings.
 
 use std::{
     collections::VecDeque,
     pin::Pin,
     task::{Context, Poll, ready},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -32,6 +33,9 @@ use crate::{
         signals::Alarm,
     },
 };
+
+/// A bit longer than the node takes to miss the answer to an HTTP/2 ping. Unlike TCP, that crosses a proxy for TCP.
+const SOUND_FOR: Duration = Duration::from_secs(42);
 
 /// A topic that a client reads. Its session is detached when this is dropped.
 #[derive(Debug)]
@@ -73,9 +77,9 @@ impl GrpcSubscription {
             topic,
             name,
             asked,
-            mark: TimedMark::default(),
+            mark: TimedMark::new(SOUND_FOR),
             receipt: Receipt::default(),
-            alarm: Alarm::new(clock::now() + TimedMark::SOUND_FOR),
+            alarm: Alarm::new(clock::now() + SOUND_FOR),
             outcomes: Outcomes::default(),
         }
     }

@@ -117,6 +117,9 @@ impl Story {
             let text = self.record().publish(&topic, 20_000);
             self.cluster.node(0).topic(&topic).unwrap().publish(text).await.unwrap();
         }
+        // After a cold start, a crash may come before a slow link has carried all that.
+        let is_copied = || self.cluster.differs().is_none();
+        try_until(60 * SECOND, is_copied).await.expect("the first nodes agree");
         self.add_device().await;
         self.add_device().await;
         for _ in self.cluster.running().len()..=self.dice.below(3) as usize {

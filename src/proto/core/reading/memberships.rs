@@ -86,12 +86,33 @@ impl<'a> Memberships<'a> {
         self.record(topic, choice, Some(from), now)
     }
 
+    /// Lets a client that is back read `topic` from its own position `from`. A node that cannot ask a client takes
+    /// messages for received after a while, and a proxy may have lost them. Returns the range of those that are gone.
+    #[cfg(feature = "node")]
+    pub(crate) fn rewind(&mut self, topic: &TopicName, from: &Position) -> Option<Gap> {
+        let replica = &self.core.replica;
+        let key = replica.topics().find(topic)?;
+        let member =
+            replica.membership(self.session, topic).filter(|member| member.until.is_none())?;
+        let mut gone = replica.topics().gone(topic).map(|gone| gone.passed()).unwrap_or_default();
+        gone.meet(&member.acknowledged); // The log reports what was dropped unacknowledged.
+        let mut to = replica.place_in(topic, from);
+        let has_missed = to.merge(&gone);
+        self.core.attachments.of_mut(self.session)?.rewind(key, to.clone());
+        has_missed.then(|| Gap { topic: topic.clone(), from: from.clone(), to })
+    }
+
+    /// Makes a gap the next thing that the client gets of its topic.
+    pub(crate) fn tell_gap(&mut self, gap: Gap) {
+        if let Some(attachment) = self.core.attachments.of_mut(self.session) {
+            attachment.set_missed(&gap.topic.clone(), Some(gap));
+        }
+    }
+
     /// Puts a gap before the messages that follow it. They may overtake the answer that tells the client of it.
     pub(crate) fn begin_with(&mut self, gap: Gap) {
-        if self.core.replica.has_messages_after(&gap.topic, &gap.to)
-            && let Some(attachment) = self.core.attachments.of_mut(self.session)
-        {
-            attachment.set_missed(&gap.topic.clone(), Some(gap));
+        if self.core.replica.has_messages_after(&gap.topic, &gap.to) {
+            self.tell_gap(gap);
         }
     }
 
