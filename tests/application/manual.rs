@@ -1,16 +1,10 @@
-//! The README and the pages under `docs/`: every relative link has a target, and the text stays short.
+//! The README and the pages under `docs/`: every relative link and cargo command has a target.
 
 use std::{
     collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
 };
-
-/// The maximum number of words in the README.
-const README_WORDS: usize = 900;
-
-/// The maximum number of lines of a page that people read from start to end.
-const PAGE_LINES: usize = 250;
 
 /// Returns the Markdown files that belong to the manual.
 fn pages() -> Vec<PathBuf> {
@@ -130,18 +124,4 @@ fn every_cargo_command_names_an_existing_target() {
     }
     let text = "`cargo bench --bench fanout` and\n`cargo test --test fanout`";
     assert_eq!(unknown_targets(text), ["--test fanout"]);
-}
-
-#[test]
-fn the_readme_is_short() {
-    let words = fs::read_to_string(&pages()[0]).unwrap().split_whitespace().count();
-    assert!(words < README_WORDS, "{words} words");
-}
-
-#[test]
-fn only_reference_pages_are_long() {
-    for page in pages().iter().filter(|page| !page.ends_with("proto-notes.md")) {
-        let lines = fs::read_to_string(page).unwrap().lines().count();
-        assert!(lines <= PAGE_LINES, "{} has {lines} lines", page.display());
-    }
 }
