@@ -54,7 +54,7 @@ export default [
     rules: { "baseline/functions": ["error", { oldest: { ...OLDEST, firefox: 98 }, optional: ["draw"] }] },
   },
   {
-    files: ["benches/**", "src/server/script/join.mjs", "tests/**"],
+    files: ["benches/**", "src/server/script/{join,pack}.mjs", "tests/**"],
     // These files mix code for Node with functions that run in a browser page.
     languageOptions: { globals: { ...globals.browser, ...globals.node, client: "readonly" } },
   },

@@ -51,13 +51,17 @@ try {
   // Before the name of the archive, npm prints which scripts it runs.
   const archive = npm("pack", source).trim().split("\n").at(-1);
   assert.equal(archive, `exosphere-${version}.tgz`, "the npm package has the version of the crate");
-  npm("install", "--ignore-scripts", "--prefix", home, `./${archive}`);
+  assert.deepEqual(await contentsOf(source), await contentsOf(join(ROOT, "src/server/script")), "packing restores the checkout");
+  npm("install", "--prefix", home, `./${archive}`);
 
   const installed = join(home, "node_modules/exosphere");
   assert.deepEqual((await readdir(installed)).sort(), [
     "LICENSE-APACHE", "LICENSE-MIT", "README.md", "exosphere.d.ts", "exosphere.js", "exosphere.mjs", "join.mjs", "package.json", "parts",
     "react.boundary.mjs", "react.d.ts", "react.mjs", "wrapper.js",
   ]);
+
+  const { scripts } = JSON.parse(await readFile(join(installed, "package.json"), "utf8"));
+  assert.deepEqual(Object.keys(scripts), ["prepack", "postpack"], "pnpm refuses a package with an install script");
 
   const program = join(home, "program.mjs");
   await writeFile(program, `
@@ -76,8 +80,12 @@ try {
   const options = ["--noEmit", "--strict", "--module", "nodenext", "--target", "es2022", "--moduleDetection", "auto"];
   execFileSync(process.execPath, [TSC, ...options, "module.mts", "global.ts"], { cwd: home, stdio: "inherit" });
 
-  const before = await timesOfSource();
+  // As if an earlier `npm pack` had been interrupted.
+  execFileSync(process.execPath, [join(source, "pack.mjs")]);
   await buildCopyOfBoard(served);
+  assert.deepEqual(await contentsOf(source), await contentsOf(join(ROOT, "src/server/script")), "packing again restores the checkout");
+
+  const before = await timesOfSource();
   const linked = join(home, "linked");
   npm("install", "--prefix", linked, source);
   assert.equal(evaluate(linked, 'await import("exosphere/exosphere.js"), typeof exosphere.connect'), "function");
@@ -89,8 +97,12 @@ try {
 async function buildCopyOfBoard(served) {
   const cwd = join(home, "page");
   await cp(join(ROOT, "examples/board/page"), cwd, { recursive: true, filter: (path) => !["node_modules", "dist"].includes(basename(path)) });
-  const [, command] = /^npm (install.*) \/path\/to\/exosphere\/src\/server\/script$/m.exec(await readFile(join(ROOT, "docs/clients.md"), "utf8"));
-  execFileSync("npm", [...command.split(" "), source, "--prefer-offline", "--loglevel=error"], { cwd });
+  const npm = (...args) => execFileSync("npm", [...args, "--prefer-offline", "--no-audit", "--loglevel=error"], { cwd });
+  const commands = (await readFile(join(ROOT, "docs/clients.md"), "utf8")).match(/^npm .*$/gm);
+  assert.equal(commands.length, 2, "the manual packs and installs");
+  for (const command of commands) npm(...command.split(" ").slice(1).map((word) => word.replace("/path/to/exosphere", join(home, "checkout"))));
+  // The package must survive the next install.
+  npm("install");
   assert.equal(await readFile(join(cwd, "node_modules/exosphere/exosphere.js"), "utf8"), served);
   const { status, stdout, stderr } = spawnSync("npm", ["run", "--silent", "build", "--", "--logLevel", "warn"], { cwd, encoding: "utf8" });
   assert.deepEqual([status, stdout, stderr], [0, "", ""], "Vite builds without a warning");
@@ -109,4 +121,9 @@ function evaluate(cwd, expression, ...flags) {
 async function timesOfSource() {
   const names = [".", ...await readdir(source, { recursive: true })];
   return Promise.all(names.map(async (name) => [name, (await stat(join(source, name))).mtimeMs]));
+}
+
+async function contentsOf(folder) {
+  const files = (await readdir(folder, { withFileTypes: true })).filter((entry) => entry.isFile());
+  return Object.fromEntries(await Promise.all(files.map(async ({ name }) => [name, await readFile(join(folder, name), "utf8")])));
 }
