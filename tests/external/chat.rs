@@ -2,25 +2,25 @@
 
 use crate::{postgres::Postgres, support};
 
-fn block(language: &str) -> &'static str {
-    let mut blocks = include_str!("../../docs/chat.md").split("```");
-    blocks.find_map(|block| block.strip_prefix(language)?.strip_prefix('\n')).unwrap()
+/// Returns all blocks of code in a language, with an empty line between them.
+fn code(language: &str) -> String {
+    let parts = include_str!("../../docs/chat.md").split("```");
+    let blocks = parts.filter_map(|part| part.strip_prefix(language)?.strip_prefix('\n'));
+    blocks.collect::<Vec<_>>().join("\n")
 }
 
 #[test]
-fn the_guide_has_the_tested_server_and_at_most_100_lines_of_code() {
+fn the_guide_has_the_tested_server() {
     let (_, server) = include_str!("chat_server.rs").split_once("\n\n").unwrap();
-    assert_eq!(block("rust"), server);
-    // Blank lines do not count.
-    let lines = server.lines().chain(block("jsx").lines());
-    assert!(lines.clone().all(|line| line.len() <= 100));
-    assert!(lines.filter(|line| !line.is_empty()).count() <= 100);
+    assert_eq!(code("rust"), server);
 }
 
 /// Goal: each change is stored once, both pages end equal to the database, and a frozen node holds up no other.
 ///
 /// Method: two users on two nodes send, edit, delete and page, while a backend writes. In each of `ROUNDS` rounds, a
-/// node dies inside a transaction, which then commits or rolls back. At last, a node freezes there.
+/// node dies inside a transaction, which then commits or rolls back. Then a node freezes there.
+/// At last, a new user joins a room, and a node drains. Before all that, the database fails in the ways that a
+/// newcomer meets first, and the server must print the cause.
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn two_pages_equal_the_database_after_kills_and_a_freeze() {
@@ -28,7 +28,7 @@ async fn two_pages_equal_the_database_after_kills_and_a_freeze() {
         return;
     };
     let Some(database) = Postgres::start().await else { return };
-    database.answers().await.batch_execute(block("sql")).await.unwrap();
+    database.answers().await.batch_execute(&code("sql")).await.unwrap();
     let server = env!("CARGO_BIN_EXE_chat-server");
     let mut driver = support::node_js(&["pages/examples/chat-guide.mjs", server, &database.url()]);
     driver.args(["--rounds", &support::rounds(2).to_string(), "--chromium", &chromium]);

@@ -6,9 +6,10 @@ import { randomUUID } from "node:crypto";
 import { once } from "node:events";
 import fs from "node:fs";
 import http from "node:http";
+import { join } from "node:path";
 import { isDeepStrictEqual, promisify } from "node:util";
 import { listen, readArguments, run, TIMEOUT } from "../../support/clients.mjs";
-import { bundle, eventually, gateway, reservedPort, start } from "../../support/processes.mjs";
+import { bundle, eventually, gateway, home, reservedPort, start } from "../../support/processes.mjs";
 import { launch } from "../../support/proxied-site.mjs";
 
 /** Stands in for a connection of psycopg, so that the test needs no package. */
@@ -16,11 +17,15 @@ const PYTHON_DATABASE = `
 import subprocess, sys
 class Database:
     def execute(self, sql, values):
-        self.sql = sql % tuple(f"$q\${value}$q$" for value in values)
+        sql = sql % tuple(f"$q\${value}$q$" for value in values)
+        if sql.split()[0] == "SELECT":
+            sql = f"SELECT to_json(r) FROM ({sql}) r"
+        self.output = subprocess.check_output(["psql", "-XAtc", sql, sys.argv[1]])
         return self
     def fetchone(self):
-        return json.loads(subprocess.check_output(["psql", "-XAtc", f"SELECT to_json(r) FROM ({self.sql}) r", sys.argv[1]])).values()
+        return json.loads(self.output).values()
 `;
+const NODE_LOG = "nodes.log";
 const TOKEN = randomUUID();
 const USERS = ["ana", "bob"];
 
@@ -41,29 +46,107 @@ await run(900_000, async () => {
     await fillDatabase();
     site = await serveSite();
     for (const index of [0, 1]) await startNode(index);
+    await failuresShowTheirCause();
+    await aDeletionBeatsAnEdit();
     await Promise.all(browsers.map(open));
     await useEachFeature();
+    await countUnread();
     const equalAfterMs = [];
     for (let round = 0; round < Number(named.rounds ?? 2); round++) equalAfterMs.push(await kill(round));
     const writtenAfterMs = await freeze();
     for (const page of pages) while (await page.getByText("Older").isVisible()) await loadOlder(page);
     await pagesEqualDatabase();
+    await drain(await joinAsNewUser(browsers[0]));
     assert.deepEqual(errors, []);
     return { equalAfterMs, writtenAfterMs, messages: (await shown(pages[0])).length };
+  } catch (error) {
+    console.error(errors, readLog(NODE_LOG));
+    throw error;
   } finally {
     await Promise.all(browsers.map((browser) => browser.close()));
   }
 });
 
-/** Adds a second room, and 160 messages to the lobby. */
+/** Adds 160 messages to the lobby. */
 async function fillDatabase() {
-  await query(`INSERT INTO rooms VALUES ('news'); INSERT INTO members VALUES ('ana', 'news');
-    SELECT save('lobby', (ARRAY['ana', 'bob'])[i % 2 + 1], json_build_object('id', gen_random_uuid(), 'revision', 1, 'text', 'old ' || i)::text)
+  await query(`SELECT save_message('lobby', (ARRAY['ana', 'bob'])[i % 2 + 1], 'old-' || i, 1, 'old ' || i)
     FROM generate_series(1, 160) i`);
-  version = Number(await query("SELECT version FROM rooms WHERE room = 'lobby'"));
+  version = Number(await query("SELECT version FROM rooms WHERE name = 'lobby'"));
 }
 
-/** Checks paging, typing, unread counts and a refusal. */
+/** Checks that the server prints the database's error, both at its start and in a guard. */
+async function failuresShowTheirCause() {
+  const child = start(program, [], { variables: { DATABASE: `${database}_mistyped` }, log: "mistyped.log" });
+  assert.deepEqual(await once(child, "exit"), [1, null]);
+  assert.match(readLog("mistyped.log"), /_mistyped.* does not exist/);
+
+  await query("ALTER TABLE members RENAME TO missing");
+  assert.equal((await post("/room/lobby?user=ana", {})).status, 503);
+  assert.match(readLog(NODE_LOG), /query failed.*members.* does not exist/);
+  await query("ALTER TABLE missing RENAME TO members");
+}
+
+/** Checks the changes of a device that has not seen an edit. */
+async function aDeletionBeatsAnEdit() {
+  await query("INSERT INTO rooms (name) VALUES ('drafts')");
+  const save = (revision, text) => query(`SELECT message->>'text' FROM save_message('drafts', 'ana', 'draft', ${revision}, ${text})`);
+  await save(1, "'new'");
+  assert.equal(await save(2, "'first edit'"), "first edit");
+  assert.equal(await save(2, "'second edit'"), "first edit");
+  assert.equal(await save(2, "NULL"), "");
+  assert.equal(await save(3, "'late edit'"), "");
+}
+
+/** Checks that pages count without the database, and save a read marker only when the user changes rooms. */
+async function countUnread() {
+  const [ana] = pages;
+  const markers = () => query("SELECT seen FROM members WHERE room = 'lobby' ORDER BY user_name");
+  const before = await markers();
+  // Each load passes a guard that reads this table.
+  const release = await hold("LOCK TABLE members");
+  for (const room of ["news", "lobby", "news"]) await sayInPython(room);
+  await ana.getByText("news: 2").waitFor();
+  await release();
+  await pagesEqualDatabase();
+  assert.equal(await markers(), before);
+
+  await ana.getByText("news: 2").click();
+  await ana.getByText("lobby: 0").waitFor();
+  await sayInPython("lobby");
+  await ana.getByText("lobby: 1").click();
+  await ana.getByText("news: 0").waitFor();
+  await ana.waitForSelector("input");
+  while ((await shown(ana)).length < 100) await loadOlder(ana);
+}
+
+/** Opens the page of a user without rooms, who is then added to two. It has the addresses of both nodes, as in the guide. */
+async function joinAsNewUser(browser) {
+  const cid = await openPage(browser, "cid", nodes.map(({ port }) => `http://127.0.0.1:${port}`));
+  await cid.getByText("No room is open").waitFor();
+  await callPython("add_member", "news", "cid");
+  await cid.getByText("news: 2").waitFor();
+  await sayInPython("news");
+  await cid.getByText("news: 3").click();
+  await callPython("add_member", "lobby", "cid");
+  await cid.getByText("lobby: 50+").click();
+  await cid.getByText("news: 0").waitFor();
+  return cid;
+}
+
+/** Stops a node with a signal. The page must go on, and the node must end without an error. */
+async function drain(page) {
+  const { child } = nodes[0];
+  const exited = once(child, "exit");
+  nodes[0] = null;
+  child.kill("SIGTERM");
+  assert.deepEqual(await exited, [0, null]);
+  version += 1;
+  await page.fill("input", "after the drain");
+  await page.press("input", "Enter");
+  await pagesEqualDatabase();
+}
+
+/** Checks paging, typing and refusals. */
 async function useEachFeature() {
   const [ana, bob] = pages;
   assert.equal((await shown(ana)).length, 50);
@@ -72,11 +155,10 @@ async function useEachFeature() {
     await ana.press("input", "a");
     return bob.getByText("ana is typing").isVisible();
   });
-  await sayInPython("news");
-  await ana.getByText("news: 1").waitFor();
-  await bob.locator("p", { hasText: "ana:" }).last().getByText("Delete").click();
-  await eventually("bob is refused", () => errors.length > 0);
-  assert.match(errors.pop(), /Not your message/);
+  await ana.fill("input", "");
+  const foreign = await post("/room/lobby?user=bob", { id: "old-160", revision: 2, text: null });
+  assert.match(await foreign.text(), /not your message/);
+  assert.equal((await post("/room/news?user=bob", {})).status, 403);
   // These edits are outside of bob's window.
   await write(0);
   await pagesEqualDatabase();
@@ -119,13 +201,19 @@ async function freeze() {
 
 /** Locks the rooms, and lets a user write until that user's node waits for the lock. Returns a function that unlocks. */
 async function holdInTransaction(index) {
-  const psql = spawn("psql", ["-XAtq", database], { stdio: ["pipe", "pipe", "inherit"] });
-  psql.stdin.write("BEGIN; SELECT room FROM rooms FOR UPDATE;\n");
-  await once(psql.stdout, "data");
+  const release = await hold("SELECT FROM rooms FOR UPDATE");
   const hasText = await write(index);
   await pages[index].locator("[aria-busy=true]", { hasText }).waitFor();
   const waiting = `SELECT pid FROM pg_stat_activity WHERE application_name = 'node${index}' AND wait_event_type = 'Lock'`;
   await eventually(`node ${index} waits for the lock`, () => query(waiting));
+  return release;
+}
+
+/** Runs a statement in a transaction that stays open. Returns a function that ends it. */
+async function hold(sql) {
+  const psql = spawn("psql", ["-XAtq", database], { stdio: ["pipe", "pipe", "inherit"] });
+  psql.stdin.write(`BEGIN; ${sql}; SELECT 'held';\n`);
+  await once(psql.stdout, "data");
   return () => (psql.stdin.end(), once(psql, "exit"));
 }
 
@@ -148,14 +236,13 @@ async function write(index) {
 /** Waits until each page shows the newest messages without a hole, and all of them unless it offers older ones. */
 async function pagesEqualDatabase() {
   for (const page of pages) await page.locator("[aria-busy=true]").first().waitFor({ state: "detached" });
-  await eventually("each change is stored once", async () => Number(await query("SELECT version FROM rooms WHERE room = 'lobby'")) === version);
-  const stored = (await query("SELECT author || ': ' || text FROM messages WHERE room = 'lobby' AND text IS NOT NULL ORDER BY n")).split("\n");
+  await eventually("each change is stored once", async () => Number(await query("SELECT version FROM rooms WHERE name = 'lobby'")) === version);
+  const stored = (await query("SELECT author || ': ' || text FROM messages WHERE room = 'lobby' AND text IS NOT NULL ORDER BY number")).split("\n");
   for (const page of pages) {
     await eventually("the page equals the database", async () => {
       const rows = await shown(page);
       return isDeepStrictEqual(rows, await page.getByText("Older").isVisible() ? stored.slice(-rows.length) : stored);
     });
-    await page.getByText("lobby: 0").waitFor();
   }
   assert.ok((await shown(pages[0])).length >= 100, "ana keeps her older page");
 }
@@ -175,9 +262,15 @@ function shown(page) {
 /** Lets the backend write a message. */
 async function sayInPython(room) {
   if (room === "lobby") version += 1;
-  const code = [block("backends", "python").replace(/^print.*/m, ""), block("chat", "python"), PYTHON_DATABASE, "say(Database(), *sys.argv[2:])"];
+  await callPython("say", room, randomUUID());
+}
+
+/** Calls a function of the guide's backend. */
+async function callPython(name, ...values) {
+  const [publish] = blocks("backends", "python");
+  const code = [publish.replace(/^print.*/m, ""), ...blocks("chat", "python"), PYTHON_DATABASE, `${name}(Database(), *sys.argv[2:])`];
   const env = { ...process.env, TOKEN, NODES: nodes.filter(Boolean).map(({ control }) => `http://127.0.0.1:${control}`).join() };
-  await execute("python3", ["-c", code.join("\n"), database, room, randomUUID()], { env });
+  await execute("python3", ["-c", code.join("\n"), database, ...values], { env });
 }
 
 /** Starts a node on free ports, and waits until it is ready. */
@@ -190,28 +283,34 @@ async function startNode(index) {
     EXOSPHERE_MIN_NODES: String(nodes.filter(Boolean).length + 1),
     EXOSPHERE_CONTROL: `127.0.0.1:${control}`,
     EXOSPHERE_PUBLISH_TOKEN: TOKEN,
-    EXOSPHERE_PUBLISH_TOPICS: "/room/*,/unread/*",
+    EXOSPHERE_PUBLISH_TOPICS: "/room/*,/memberships/*",
   };
-  const child = start(program, [], { variables });
+  const child = start(program, [], { variables, log: NODE_LOG });
   await eventually("the node is ready", () => fetch(`http://127.0.0.1:${port}/healthz`).then(({ ok }) => ok, () => false));
   nodes[index] = { child, port, control };
 }
 
 /** Serves the guide's page. Returns its origin. */
 async function serveSite() {
-  const script = await bundle(`${block("chat", "jsx")}
-    import { ExosphereProvider } from "exosphere/react";
-    import { createRoot } from "react-dom/client";
-    const { user, node } = Object.fromEntries(new URLSearchParams(location.search));
-    createRoot(document.querySelector("div")).render(
-      <ExosphereProvider url={node + "/live?user=" + user} options={{ persist: "chat" }}><Chat user={user} room="lobby" /></ExosphereProvider>);`);
-  const html = `<!doctype html><style>${block("chat", "css")}</style><div></div><script src="/page.js"></script>`;
+  const source = blocks("chat", "jsx").join("\n")
+    .replace('import "./index.css";', "")
+    .replace(/^const NODES = .*/m, 'const NODES = new URLSearchParams(location.search).getAll("node");');
+  const script = await bundle(source);
+  const html = `<!doctype html><style>${blocks("chat", "css").join("")}</style><div id="root"></div><script src="/page.js"></script>`;
   return `http://127.0.0.1:${await listen(http.createServer(({ url }, response) => response.end(url === "/page.js" ? script : html)))}`;
 }
 
 /** Opens a user's page. It reaches that user's node, or the other one while that is dead. */
 async function open(browser, index) {
   gateways[index] = await gateway(() => (nodes[index] ?? nodes[1 - index]).port);
+  pages[index] = await openPage(browser, USERS[index], [gateways[index].url]);
+  await pages[index].waitForSelector("input");
+  const marker = `SELECT seen FROM members WHERE user_name = '${USERS[index]}' AND room = 'lobby' AND seen > 0`;
+  await eventually("opening a room marks it as read", () => query(marker));
+}
+
+/** Opens a page that connects to one of these addresses. */
+async function openPage(browser, user, urls) {
   const page = await browser.newPage();
   page.setDefaultTimeout(TIMEOUT);
   page.on("pageerror", (error) => errors.push(error.message));
@@ -219,15 +318,24 @@ async function open(browser, index) {
     if (dialog.type() === "alert") errors.push(dialog.message());
     return dialog.accept(randomUUID());
   });
-  await page.goto(`${site}/?user=${USERS[index]}&node=${gateways[index].url}`);
-  await page.waitForSelector("input");
-  pages[index] = page;
+  await page.goto(`${site}/?user=${user}${urls.map((url) => `&node=${url}`).join("")}`);
+  return page;
 }
 
-/** Returns the first block of code in a language from a page of the manual. */
-function block(name, language) {
+/** Posts JSON to the first node. */
+function post(path, body) {
+  return fetch(`http://127.0.0.1:${nodes[0].port}${path}`, { method: "POST", body: JSON.stringify(body) });
+}
+
+/** Returns what processes have written to a log. */
+function readLog(name) {
+  return fs.readFileSync(join(home, name), { encoding: "utf8", flag: "a+" });
+}
+
+/** Returns the blocks of code in a language from a page of the manual. */
+function blocks(name, language) {
   const text = fs.readFileSync(new URL(`../../../../docs/${name}.md`, import.meta.url), "utf8");
-  return text.split("```").find((part) => part.startsWith(`${language}\n`)).slice(language.length);
+  return text.split("```").filter((part) => part.startsWith(`${language}\n`)).map((part) => part.slice(language.length));
 }
 
 /** Returns the rows of a query, one on each line. */
