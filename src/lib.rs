@@ -104,6 +104,7 @@ mod docs {
     #[doc = include_str!("../docs/deployment.md")]
     #[doc = include_str!("../docs/embedding.md")]
     #[doc = include_str!("../docs/getting-started.md")]
+    #[doc = include_str!("../docs/guarantees.md")]
     #[doc = include_str!("../docs/handlers.md")]
     #[doc = include_str!("../docs/licensing.md")]
     #[doc = include_str!("../docs/migrating-from-atmosphere.md")]

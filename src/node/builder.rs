@@ -191,7 +191,8 @@ impl Builder {
     /// that this node's own host or a peer on loopback serves. May be called several times. Defaults to none.
     ///
     /// `https://*.chat.example` allows all subdomains, and `http://localhost:*` every port of a host. `*` allows all
-    /// origins, but ignores their cookies.
+    /// origins, but ignores their cookies. Use no wildcard for a shared domain such as `github.io`: anybody can have
+    /// a name there.
     pub fn allow_origin(mut self, origin: impl Into<String>) -> Self {
         self.admission.origins.push(origin.into());
         self

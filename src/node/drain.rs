@@ -16,7 +16,7 @@ use tracing::{Span, error, info, warn};
 use super::{Inner, Node, SHUTDOWN_STEP};
 use crate::{
     base::{Failure, OnDrop, Tasks, clock, logging},
-    proto::{Close, CloseCode, MemberState, Pace, Roster, Turns},
+    proto::{Close, CloseCode, MemberState, Pace, Roster, Turns, is_cut_off},
 };
 
 /// How long a drain waits for nodes that have just joined to announce their public URL.
@@ -120,7 +120,10 @@ impl Node {
         self.inner.grpc.set_serving(false).await;
         let began = clock::now();
         self.await_successor(time_for_streams(pace)).await;
-        if roster.borrow().members().len() == 1 && hub.attachment_count() > 0 {
+        // A peer that has just gone silent may be running, and the warning `alone` is about that.
+        let is_only = roster.borrow().members().len() == 1
+            && !hub.look(|core| is_cut_off(core, clock::now()));
+        if is_only && hub.attachment_count() > 0 {
             warn!(
                 "this is the cluster's only node: its clients have nowhere to go after the drain"
             );
