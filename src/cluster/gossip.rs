@@ -204,8 +204,7 @@ impl Gossip {
         let mut untold = self.activity.untold.subscribe();
         if timeout(GOSSIP_INTERVAL * 2, untold.wait_for(BTreeSet::is_empty)).await.is_err() {
             debug!("some members were not notified that this node leaves");
-        }
-        if !peers.is_empty() {
+        } else if !peers.is_empty() {
             tokio::time::sleep(SENT_WITHIN).await;
         }
     }

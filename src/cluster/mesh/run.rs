@@ -118,7 +118,8 @@ pub(super) async fn run(
         let next_tick = ticked.map_or_else(clock::now, |ticked| ticked + pause);
         tokio::select! {
             biased;
-            () = tasks.cancelled() => return,
+            // A connection that is still being greeted would otherwise end as if this node had died.
+            () = tasks.cancelled() => return endpoint.close(link::LEFT.into(), b"left"),
             Some(event) = happened.recv() => mesh.handle_event(event).await,
             Ok(()) = news.changed() => {
                 let news = news.borrow_and_update().clone();

@@ -40,8 +40,11 @@ const LONGEST_PAUSE: Duration = Duration::from_millis(32);
 /// How long a `Send` tries again if its session takes no push, as during a takeover.
 const ACCEPTED_WITHIN: Duration = Duration::from_secs(1);
 
-/// How long a `Send` waits until its push is stored.
-const STORED_WITHIN: Duration = Duration::from_secs(10);
+/// For how long a `Send` posts its push again, until it is stored.
+const STORED_WITHIN: Duration = Duration::from_secs(5);
+
+/// When a `Send` first posts its push again. A post between two nodes is lost if their link is replaced just then.
+const REPEAT_AFTER: Duration = Duration::from_secs(1);
 
 /// A client's message with its key.
 #[derive(Debug)]
@@ -207,11 +210,15 @@ pub(super) async fn send(
 
 /// Posts a push until the cluster has stored it.
 async fn store(hub: &Hub, pass: &Pass, post: &Post) -> Result<(), Status> {
-    let end = clock::now() + ACCEPTED_WITHIN;
+    let began = clock::now();
+    let mut patience = REPEAT_AFTER;
     loop {
-        match timeout(STORED_WITHIN, hub.post(pass, post.clone())).await {
+        match timeout(patience, hub.post(pass, post.clone())).await {
             Ok(Posted::Stored(stored)) if !stored.is_empty() => return Ok(()),
-            Ok(_) if clock::now() < end => tokio::time::sleep(LONGEST_PAUSE).await,
+            Ok(_) if clock::now() < began + ACCEPTED_WITHIN => {
+                tokio::time::sleep(LONGEST_PAUSE).await
+            }
+            Err(_) if clock::now() < began + STORED_WITHIN => patience *= 2,
             _ => {
                 let why = "the session takes no message now; keep it subscribed, and send again with the same key";
                 return Err(Status::unavailable(why));

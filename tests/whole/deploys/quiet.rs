@@ -5,6 +5,8 @@
 //! | a crash or a cut | that the node has died, or that a push waits for it | until [`NOTICED_WITHIN`] after the fault |
 //! | the same | `alone` or `peers`, if they name the node's address | until the node is back, and has had that time |
 //! | the same | any warning of that node itself | until that time after the fault |
+//! | the same | that a leaving node waits for a silent peer, but not that it gives up | until that time after the fault |
+//! | a drain over links that lose datagrams | that this node has died | until that time after its end |
 //! | fewer nodes than `min_nodes` | `alone`, if it advises changing one of the two | while that is so, and not at once |
 //!
 //! All nodes have one secret and open ports. So no warning may advise checking the secret or UDP, whatever its excuse.
@@ -44,6 +46,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 #[derive(Default)]
 pub(super) struct Quiet {
     faults: Vec<Fault>,
+    /// The nodes whose goodbye may have been lost, and when they ended.
+    goodbyes: Vec<(NodeId, Instant)>,
     /// From when until when the cluster last had fewer than [`MIN_NODES`].
     too_small: Option<(Instant, Instant)>,
 }
@@ -65,6 +69,10 @@ impl Quiet {
     pub(super) fn handle_cut(&mut self, machine: usize, node: NodeId, lasts: Duration) {
         let ended = Some(now() + lasts);
         self.faults.push(Fault { machine, node, began: now(), ended, is_crash: false });
+    }
+
+    pub(super) fn handle_lossy_goodbye(&mut self, node: NodeId) {
+        self.goodbyes.push((node, now()));
     }
 
     pub(super) fn handle_start(&mut self, machine: usize) {
@@ -91,7 +99,11 @@ impl Quiet {
         let is_too_small = self.too_small.is_some_and(|(since, until)| {
             until - since >= TOO_SMALL_FOR && until.elapsed() < NOTICED_WITHIN
         });
+        let is_lost = |(node, at): &(NodeId, Instant)| {
+            warning.ends_with(&format!("{} died", node.short())) && at.elapsed() < NOTICED_WITHIN
+        };
         let is_excused = is_too_small && warning.contains("lower `min_nodes`")
+            || self.goodbyes.iter().any(is_lost)
             || self.faults.iter().any(|fault| fault.excuses(warning));
         (!is_excused).then_some("false warning")
     }
@@ -106,7 +118,7 @@ impl Fault {
         let is_kind = |kind: &str| warning.contains(&format!("kind=\"{kind}\""));
         let is_named = warning.contains(&self.node.short().to_string())
             || warning.contains(&addr(self.machine).to_string());
-        if self.is_own(warning) {
+        if self.is_own(warning) || warning.contains("no peer answers; waiting") {
             self.began.elapsed() < NOTICED_WITHIN
         } else if !is_named {
             false

@@ -37,6 +37,8 @@ struct Story {
     cluster: Arc<Cluster>,
     record: Arc<Mutex<Record>>,
     forget_dead_after: Duration,
+    /// True if the links lose datagrams, by chance or because they are narrow enough to overflow.
+    may_lose_datagrams: bool,
     /// The line of each device, and since when it is down.
     lines: Vec<(Arc<Mutex<CancellationToken>>, Option<Instant>)>,
     /// The id of the stream's latest run.
@@ -56,6 +58,7 @@ pub(super) async fn live(mut dice: Dice) -> Arc<Mutex<Record>> {
         cluster,
         record: Arc::default(),
         forget_dead_after,
+        may_lose_datagrams: lost > 0 || bandwidth == 250_000,
         lines: Vec::new(),
         run: None,
     };
@@ -117,9 +120,6 @@ impl Story {
             let text = self.record().publish(&topic, 20_000);
             self.cluster.node(0).topic(&topic).unwrap().publish(text).await.unwrap();
         }
-        // After a cold start, a crash may come before a slow link has carried all that.
-        let is_copied = || self.cluster.differs().is_none();
-        try_until(60 * SECOND, is_copied).await.expect("the first nodes agree");
         self.add_device().await;
         self.add_device().await;
         for _ in self.cluster.running().len()..=self.dice.below(3) as usize {
@@ -154,7 +154,8 @@ impl Story {
             3 if nodes < 3 => self.add_node().await,
             4 if nodes > 1 => self.drain(machine).await,
             5 if nodes > 1 => {
-                sleep(2 * SECOND).await; // What only this node has would be lost.
+                sleep(2 * SECOND).await;
+                self.until_copied().await;
                 self.record().step("crashes", &format!("node {machine} crashes"));
                 self.record().quiet.handle_crash(machine, self.cluster.node(machine).id());
                 self.cluster.crash(machine);
@@ -168,6 +169,12 @@ impl Story {
             self.publish(machine).await;
         }
         sleep(self.dice.between(Duration::ZERO, SECOND)).await;
+    }
+
+    /// Waits until all nodes have the same, however slow their links are. What only one has would be lost in its crash.
+    async fn until_copied(&self) {
+        let is_copied = || self.cluster.differs().is_none();
+        try_until(120 * SECOND, is_copied).await.expect("the nodes agree");
     }
 
     async fn publish(&self, machine: usize) {
@@ -266,7 +273,11 @@ impl Story {
         }
         self.publish(machine).await;
         self.record().step("replaced", &format!("node {machine} drains"));
+        let node = self.cluster.node(machine).id();
         self.cluster.drain(machine).await;
+        if self.may_lose_datagrams {
+            self.record().quiet.handle_lossy_goodbye(node);
+        }
     }
 
     async fn check_stream(&self, node: &Node) {

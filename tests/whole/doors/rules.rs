@@ -25,6 +25,9 @@ use crate::record::Steps;
 
 const SOON: Duration = Duration::from_secs(5);
 
+/// The longest delay of a client's line. A node has decided on a gap that long before its client reports it.
+pub(super) const LONGEST_DELAY: Duration = Duration::from_millis(150);
+
 /// Where a message is published.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) enum Target {
@@ -248,7 +251,7 @@ impl Record {
         let what = format!("{door:?} gets a gap from {node}: {gap}");
         let report = Deed { node, at: self.steps.now() };
         let earlier = last_delivery.filter(|_| door == Door::EventSource);
-        match earlier.and_then(|earlier| self.faults.hid(earlier, report, Duration::ZERO)) {
+        match earlier.and_then(|earlier| self.faults.hid(earlier, report, LONGEST_DELAY)) {
             Some(_) => self.steps.excuse(DOUBT, format!("{report:?}"), what),
             None => self.steps.check(false, format!("all: {what}")),
         }

@@ -95,7 +95,7 @@ pub(super) async fn live(mut dice: Dice) {
 
 fn start_device(site: &Site, door: Door, mut dice: Dice) -> Device {
     // With one message for each round trip, a longer line could not keep up.
-    let longest = if door == Door::Poll { millis(15) } else { millis(150) };
+    let longest = if door == Door::Poll { millis(15) } else { super::rules::LONGEST_DELAY };
     let device = Device::new(site, door, dice.between(millis(2), longest), dice);
     match door {
         #[cfg(feature = "grpc")]
