@@ -177,6 +177,21 @@ export const FINDING_A_NODE = {
     assert.deepEqual(got, ["meanwhile"]);
   },
 
+  async "a subscription that is answered is not posted again, where it would join a second time"({ open, clock, cluster, line }) {
+    const { client } = await open();
+    const bodies = [];
+    const serve = cluster.request.bind(cluster);
+    cluster.request = (request, to) => {
+      bodies.push(request.body);
+      return serve(request, to);
+    };
+    line.postMs = 6000;
+    const channel = client.subscribe("/project/a", { onMessage() {} });
+    await clock.pass(5000);
+    assert.equal(channel.state, "subscribed");
+    assert.ok(bodies.filter((body) => body.includes('"id":"ask:')).length <= 1);
+  },
+
   async "a line with long round trips is only slow"({ open, clock, cluster, line }) {
     cluster.setNodes(urls(hosts(3)));
     for (const latencyMs of [700, 2000, 4000]) {

@@ -326,6 +326,7 @@ export class Client {
       phase.wire = TRANSPORTS[transport].open(address, {
         heard: () => this.#pulse.handleData(),
         posted: () => this.#pulse.handlePosted(),
+        isSettled: (key) => postman.outbox.isSettled(key),
         receive: (text) => this.#receive(text),
         lost: (loss) => this.#lose(loss),
         refused: ({ why, status }) => this.#outage.report(new ConnectionError(`${why}; trying again`, { status })),

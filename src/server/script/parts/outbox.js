@@ -162,6 +162,11 @@ export class Outbox {
     this.#setTimer();
   }
 
+  /** @type {(key: string) => boolean} Returns true for a question or an answer that need not be sent any more. */
+  isSettled(key) {
+    return isNamed(key) && !this.pushes.some((push) => push.key === key);
+  }
+
   /** Removes the pushes whose keys match, without settling their promises. */
   forget(isMeant) {
     this.#take(({ key }) => key !== undefined && isMeant(key));

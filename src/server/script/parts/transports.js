@@ -38,6 +38,7 @@ const BEAT_MS = 10_000;
  * @typedef {object} Hooks
  * @property {() => void} heard The socket, the stream or a poll has brought data.
  * @property {() => void} posted A node has answered a POST.
+ * @property {(key: string) => boolean} isSettled Returns true for a question that has had its answer, or was given up.
  * @property {(frame: string) => void} receive
  * @property {(loss: Loss) => void} lost Called once, unless the client has closed the connection first.
  * @property {(loss: Loss) => void} refused A POST was refused, and is tried again.
@@ -273,8 +274,11 @@ class Requests {
     return null;
   }
 
-  /** @type {(body: string, mayRepeat: boolean) => Promise<import("./http.js").Answer>} Returns the first answer. */
-  async #send(body, mayRepeat) {
+  /**
+   * Returns the first answer, or null if the body is outdated when it would be repeated.
+   * @type {(body: string, mayRepeat: boolean, isOutdated?: () => boolean) => Promise<import("./http.js").Answer | null>}
+   */
+  async #send(body, mayRepeat, isOutdated = () => false) {
     const { credentials, postLimit, progress } = this.#hooks;
     const posting = new AbortController();
     const unlisten = listen(this.#ending.signal, { abort: () => posting.abort() });
@@ -288,8 +292,10 @@ class Requests {
       };
       const repeatIn = (/** @type {number} */ ms) => {
         timer = setTimeout(() => {
-          if (!progress.isBusy) post();
           repeatIn(2 * ms);
+          if (progress.isBusy) return;
+          if (isOutdated()) resolve(null);
+          else post();
         }, ms);
       };
       post();
@@ -298,7 +304,7 @@ class Requests {
     clearTimeout(timer);
     unlisten();
     posting.abort();
-    if (answer.endsConnection) this.#lose(answer);
+    if (answer?.endsConnection) this.#lose(answer);
     return answer;
   }
 
@@ -370,6 +376,9 @@ class Requests {
 
   /** @returns {Promise<Loss | null>} Posts one batch. Null if the node has accepted some. */
   async #postSome() {
+    // If only a dead node had a question, another would run it again: a channel would then join late, and not know it.
+    const isSettled = (/** @type {{ key: string }} */ { key }) => this.#hooks.isSettled(key);
+    this.#pushes = this.#pushes.filter((push) => !isSettled(push));
     const lines = [];
     let length = 0;
     for (const { text } of this.#pushes) {
@@ -381,8 +390,10 @@ class Requests {
     const count = lines.length;
     const confirmation = length <= this.#batchLimit ? this.#confirmation : null;
     if (confirmation !== null) lines.unshift(confirmation.text);
-    const { ok, status, code, text, why = "the answer is not from a node", waitMs = 0 } = await this.#send(lines.join("\n"), length < SHORT_POST);
-    if (this.#isOver) return null;
+    if (lines.length === 0) return null;
+    const answer = await this.#send(lines.join("\n"), length < SHORT_POST, () => this.#pushes.slice(0, count).some(isSettled));
+    if (answer === null || this.#isOver) return null;
+    const { ok, status, code, text, why = "the answer is not from a node", waitMs = 0 } = answer;
     if (status === 413 && count > 0) return this.#shrink(count, length);
     if (code === 1002) this.#lose({ code, why });
     else if (status >= 400 && status < 410) this.#hooks.refused({ status, why });
