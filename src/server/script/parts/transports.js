@@ -376,7 +376,8 @@ class Requests {
 
   /** @returns {Promise<Loss | null>} Posts one batch. Null if the node has accepted some. */
   async #postSome() {
-    // If only a dead node had a question, another would run it again: a channel would then join late, and not know it.
+    // An answered question is not posted again. If its node has died, the next would run it a second time.
+    // A subscription would then begin later than its first answer said, and miss the messages in between.
     const isSettled = (/** @type {{ key: string }} */ { key }) => this.#hooks.isSettled(key);
     this.#pushes = this.#pushes.filter((push) => !isSettled(push));
     const lines = [];
