@@ -255,6 +255,9 @@ mutate 'a node that catches up is not in doubt' core/pushes/turns.rs \
 mutate 'a push of another node raises no fence' core/pushes/turns.rs \
   's/\.is_some_and\(is_foreign\)/$& && false/' \
   a_push_just_after_a_partition_runs_once
+mutate 'a skipped number raises no fence' core/pushes.rs \
+  's/inbox\.is_skipped_to\(key\)/$& && false/' \
+  a_push_that_skips_a_number_waits_for_what_a_live_peer_has
 mutate 'a push that is done is opened again' pushing/inbox.rs \
   's/None if is_done => \{\}/None if is_done \&\& false => {}/'
 mutate 'a push that is handled before it is accepted opens' pushing/inbox.rs \

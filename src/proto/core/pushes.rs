@@ -84,9 +84,14 @@ impl Core {
                 self.pushes.wait_for_room(session, attachment);
                 return Push::Later;
             }
+            let skips = inbox.is_skipped_to(key);
             #[cfg(feature = "node")]
             let facts = facts.with_sender(&self.replica, session, message);
             self.commit(Op::accepting(session, key.clone(), message.clone(), facts), now);
+            if skips {
+                // An earlier owner that was away may have acknowledged the pushes in between.
+                Turns::of(self, session).raise_fence(now);
+            }
         } else {
             self.follow_acceptance(session, key, now);
         }

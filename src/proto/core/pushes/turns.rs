@@ -180,7 +180,7 @@ impl<'a> Turns<'a> {
     }
 
     /// Gives up the right to run the session's pushes, until all peers have answered.
-    fn raise_fence(&mut self, now: Instant) {
+    pub(super) fn raise_fence(&mut self, now: Instant) {
         self.core.replica.note_work(self.session);
         self.core.waits.raise(self.session, &self.core.peers, now);
         self.look(now);

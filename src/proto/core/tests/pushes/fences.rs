@@ -262,6 +262,37 @@ fn a_push_just_after_a_partition_runs_once() {
     }
 }
 
+/// Goal: a push that an earlier owner has acknowledged on its return runs before the client's next one.
+///
+/// Method: the earlier owner has a link to the third node before it has one to the owner.
+#[test]
+fn a_push_that_skips_a_number_waits_for_what_a_live_peer_has() {
+    let mut nodes = Nodes::new([1, 2, 3]);
+    let stale = nodes.attach(1);
+    nodes.part(1, 2);
+    nodes.part(1, 3);
+    nodes.pass_with(Duration::from_secs(3), EVERY_LANE);
+    let attachment = nodes.attach(2);
+    assert_eq!(nodes.offer(1, stale, 1), Push::Accepted);
+    nodes.relink(1, 3);
+    nodes.settle_where(|from, to, _| from != 2 && to != 2);
+    assert_eq!(nodes.push(2, attachment, 2), Push::Accepted);
+    assert_eq!(nodes.begun(2), []);
+    nodes.relink(1, 2);
+    nodes.pass_with(Duration::from_secs(1), EVERY_LANE);
+    assert_eq!(nodes.begun(2), [key(1), key(2)]);
+}
+
+#[test]
+fn a_number_that_nobody_has_delays_one_push_by_a_round_trip() {
+    let mut nodes = Nodes::new([1, 2]);
+    let attachment = nodes.attach(1);
+    assert_eq!(nodes.push(1, attachment, 5), Push::Accepted);
+    assert_eq!(nodes.begun(1), [key(5)]);
+    assert_eq!(nodes.offer(1, attachment, 6), Push::Accepted);
+    assert_eq!(nodes.begun(1), [key(6)]);
+}
+
 #[test]
 fn a_node_that_catches_up_answers_no_old_request_again() {
     let mut nodes = Nodes::new([1, 2]);
