@@ -1,7 +1,10 @@
 //! The smallest chat with a page: run it twice, on two ports, and it is a cluster.
 
+use std::io;
+
 use axum::{Router, response::Html, routing::get};
 use exosphere::{Close, Message, Node, Session};
+use tracing_subscriber::filter::LevelFilter;
 
 /// Publishes what a client says to everyone in its room, on every node.
 async fn chat(session: Session, message: Message) -> Result<(), Close> {
@@ -26,6 +29,12 @@ async fn count_nodes(node: &Node) {
 
 #[tokio::main]
 async fn main() -> Result<(), exosphere::Error> {
+    // A node reports its problems through `tracing`.
+    tracing_subscriber::fmt()
+        .with_max_level(LevelFilter::WARN)
+        .with_writer(io::stderr)
+        .with_ansi(false)
+        .init();
     let addr = std::env::args().nth(1).unwrap_or_else(|| "127.0.0.1:8080".to_owned());
     let node = Node::builder("hello")
         .route("/live", async |_: Session, _: Message| Ok(())) // where pages connect

@@ -11,6 +11,7 @@
 //!
 //! Numbers are big-endian. A reader ignores what follows the port, so that fields can be added.
 
+mod neighbors;
 mod schedule;
 mod sockets;
 mod task;
@@ -22,12 +23,29 @@ use ring::aead::{Aad, MAX_TAG_LEN, NONCE_LEN, Nonce};
 use thiserror::Error;
 
 use super::{
-    address::{is_dialable, read_ip},
+    address::{Interfaces, is_dialable, read_ip},
     credentials::keys::{Keys, TAG_BYTES, random_bytes},
+    discovery::Scout,
 };
 use crate::id::NodeId;
 
-pub(crate) use task::start;
+pub(crate) use neighbors::Tap;
+
+/// Starts to send and receive the beacons of `node` on each choice of interfaces, until the node ends.
+pub(super) fn start(
+    node: NodeId,
+    keys: &[Keys],
+    interfaces: Vec<Interfaces>,
+    tap: &Tap,
+    scout: &Scout,
+) {
+    if interfaces.contains(&Interfaces::Loopback) {
+        tap.start(node, keys.to_vec(), scout.clone());
+    }
+    for on in interfaces {
+        task::start(node, scout.addr, keys.to_vec(), on, scout.clone());
+    }
+}
 
 /// The announcement that a node makes of itself.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

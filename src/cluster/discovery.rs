@@ -35,6 +35,9 @@ pub(super) enum Method {
 impl Discovery {
     /// Finds nodes on this machine, by beacons on its loopback interface, which do not leave it. This is the
     /// default for a node that listens on a loopback address.
+    ///
+    /// The beacons use multicast. A node on a default port, 5701 to 5800, also sends them to the eight default ports
+    /// on each side of its own, so such nodes need no multicast.
     pub fn loopback() -> Self {
         Self(Method::Loopback)
     }

@@ -30,6 +30,7 @@ use crate::{
     base::logging,
     cluster::{
         address::Address,
+        beacon::Tap,
         congestion,
         network::{Network, OwnSocket, QuicSocket},
         thread::PeerRuntime,
@@ -50,6 +51,8 @@ pub(crate) struct Binder {
     pub(super) socket: Option<OwnSocket>,
     /// The runtime that drives the endpoint.
     pub(super) runtime: PeerRuntime,
+    /// Copies the beacons that neighbors send to the endpoint.
+    pub(super) tap: Tap,
     /// After how much silence a connection ends, unless its other side allows less.
     idle: Duration,
 }
@@ -103,6 +106,7 @@ impl Binder {
             network,
             socket: None,
             runtime,
+            tap: Tap::new(),
             idle,
         })
     }
@@ -131,7 +135,7 @@ impl Binder {
     /// Opens the endpoint at `addr`. Port 0 means any free port.
     pub(crate) fn bind(&self, addr: SocketAddr) -> io::Result<Endpoint> {
         let _runtime = self.runtime.handle.enter();
-        let bound = self.socket(addr).and_then(|socket| self.endpoint(socket));
+        let bound = self.socket(addr).and_then(|socket| self.endpoint(self.tap.attach(socket)));
         bound.map_err(|error| match error.kind() {
             AddrInUse => {
                 io::Error::new(AddrInUse, format!("another process listens on UDP {addr}"))

@@ -304,9 +304,7 @@ impl Mesh {
         let gossip =
             start_gossip((id, addr), &config.cluster, &announcement, outgoing, &tasks).await?;
         let scout = scout(&hub, addr, sightings, &gossip, config.network);
-        for on in interfaces {
-            beacon::start(id, addr, keys.clone(), on, scout.clone());
-        }
+        beacon::start(id, &keys, interfaces, &binder.tap, &scout);
         if plane.is_some() || !sources.is_empty() {
             hub.arrival().begin(plane.is_some());
         }

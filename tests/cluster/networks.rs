@@ -105,6 +105,46 @@ fn nodes_find_each_other_once_the_beacon_port_is_free() {
     });
 }
 
+/// Goal: local nodes need no multicast, and do not disturb another cluster on the ports between them.
+///
+/// Method: on one host no socket may join a group, and on the other the beacon port is taken. The nodes of two
+/// clusters start in turn on the default ports, next to a port of another program and to empty ones.
+#[test]
+#[ignore = "full tier: network namespaces"]
+fn local_nodes_find_each_other_without_multicast() {
+    on_hosts(2, "neighbors", async |hosts, place| {
+        let other_place = Place::new("other-neighbors");
+        hosts.forbid_multicast(0);
+        let _beacon_port = hosts.occupy(1, 54570);
+        for host in 0..2 {
+            let _other_program = hosts.occupy(host, 5702);
+            let mut chats = Vec::new();
+            for (port, place) in (8080..).zip([&place, &other_place, &place, &other_place]) {
+                chats.push(hosts.chat(host, port, place, &[]).await);
+            }
+            for pair in [[&chats[0], &chats[2]], [&chats[1], &chats[3]]] {
+                all_see(&pair, 2, &[Mark::default(); 2], Stamp::now()).await;
+                a_message_comes_to_all(&pair).await;
+            }
+            for line in chats.iter().flat_map(|chat| chat.since(Mark::default())) {
+                let is_about_strangers = ["Members [3]", "rejected", "forged", "different cluster"];
+                assert!(!is_about_strangers.iter().any(|text| line.contains(text)), "{line}");
+            }
+        }
+    });
+}
+
+/// Method: start it in the test's own namespace, where the beacon port is taken.
+#[test]
+#[ignore = "full tier: network namespaces"]
+fn hello_prints_warnings() {
+    on_hosts(0, "hello", async |_hosts, place| {
+        let _beacon_port = std::net::UdpSocket::bind("0.0.0.0:54570").unwrap();
+        let hello = Chat::start_program(support::example("hello"), &place, &["127.0.0.1:0"]).await;
+        hello.logs("beacons unavailable", Mark::default()).await;
+    });
+}
+
 #[test]
 #[ignore = "full tier: network namespaces"]
 fn nodes_find_each_other_by_a_shared_dns_name() {

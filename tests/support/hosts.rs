@@ -146,6 +146,12 @@ impl Hosts {
         self.hosts[from].run(&format!("ip neighbour delete {} dev cable", Self::ip(to)));
     }
 
+    /// Lets no socket of a host join a multicast group.
+    pub(crate) fn forbid_multicast(&self, host: usize) {
+        self.within(host, || std::fs::write("/proc/sys/net/ipv4/igmp_max_memberships", "0"))
+            .unwrap();
+    }
+
     /// Limits how many kilobits a host can send per second.
     pub(crate) fn slow_down(&self, host: usize, kilobits: u32) {
         let limit = format!("rate {kilobits}kbit burst 16kbit latency 300ms");
@@ -166,13 +172,18 @@ impl Hosts {
 
     /// Occupies a UDP port of a host, until the socket is dropped.
     pub(crate) fn occupy(&self, host: usize, port: u16) -> UdpSocket {
+        self.within(host, || UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port))).unwrap()
+    }
+
+    /// Runs `act` on a thread in the network of a host.
+    fn within<T: Send>(&self, host: usize, act: impl FnOnce() -> T + Send) -> T {
         let file = File::open(self.hosts[host].file("net")).unwrap();
-        let bind = || {
+        let enter_and_act = || {
             let kind = rustix::thread::LinkNameSpaceType::Network;
             rustix::thread::move_into_link_name_space(file.as_fd(), Some(kind)).unwrap();
-            UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).unwrap()
+            act()
         };
-        std::thread::scope(|scope| scope.spawn(bind).join().unwrap())
+        std::thread::scope(|scope| scope.spawn(enter_and_act).join().unwrap())
     }
 
     /// Starts a chat on a host, and waits until it listens for clients on `port`.

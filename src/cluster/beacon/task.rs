@@ -30,7 +30,7 @@ use crate::{
 ///
 /// The first of `keys` encrypts outgoing beacons. The node does not answer queries of members. Without
 /// multicast there are no beacons until a retry succeeds, which is logged.
-pub(crate) fn start(
+pub(super) fn start(
     node: NodeId,
     addr: SocketAddr,
     keys: Vec<Keys>,
@@ -49,7 +49,7 @@ pub(crate) fn start(
         Ok(_) => {}
         // The failure may be temporary: for example, another program may hold the port for a while.
         Err(error) => {
-            warn!(%error, every = ?REOPEN_EVERY, "beacons unavailable; nodes need seeds until a retry succeeds");
+            warn!(%error, every = ?REOPEN_EVERY, "beacons unavailable by multicast; other nodes may not find this one until a retry succeeds");
         }
     }
     let tasks = scout.tasks.clone();
