@@ -330,7 +330,7 @@ async fn publish_on(connection: &mut TcpStream) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: 10,000 open files"]
-async fn thousands_of_backends_keep_connections_and_leave_room_for_operators_in_time() {
+async fn thousands_of_backends_keep_connections_and_leave_room_for_operators() {
     let place = Place::new("pools");
     let (node, addr) = start(place.node(), control()).await;
     let operate = async || {
