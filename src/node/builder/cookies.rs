@@ -14,7 +14,7 @@ impl Builder {
     ///
     /// The cookie identifies the browser. It is sealed with a key that every node of the cluster derives
     /// from the cluster's secret. With certificates, you must therefore set a secret to
-    /// [seal](Security::sealing) with. A session that began with a request with a cookie is found only by
+    /// [seal](crate::Security::sealing) with. A session that began with a request with a cookie is found only by
     /// requests with the same cookie, even if others know its id.
     ///
     /// A client without a cookie gets one with the answer that begins its session. This first session is
