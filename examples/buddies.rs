@@ -4,8 +4,7 @@
 //! itself.
 
 use std::{
-    env,
-    os::unix::process::CommandExt,
+    env, io,
     process::{Command, ExitCode},
 };
 
@@ -23,7 +22,22 @@ fn main() -> ExitCode {
             cargo.env_remove(variable);
         }
     }
-    let error = cargo.arg("--").args(env::args_os().skip(1)).exec();
+    let error = hand_over(cargo.arg("--").args(env::args_os().skip(1)));
     eprintln!("cannot start cargo: {error}; run `cargo run --package buddies` in the repository");
     ExitCode::FAILURE
+}
+
+/// Replaces this process with the command. Returns only if that fails.
+#[cfg(unix)]
+fn hand_over(command: &mut Command) -> io::Error {
+    std::os::unix::process::CommandExt::exec(command)
+}
+
+/// Windows cannot replace a process, so this one waits for the command and exits with its status.
+#[cfg(windows)]
+fn hand_over(command: &mut Command) -> io::Error {
+    match command.status() {
+        Ok(status) => std::process::exit(status.code().unwrap_or(1)),
+        Err(error) => error,
+    }
 }

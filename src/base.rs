@@ -1,4 +1,5 @@
-//! What the node, the client and the command line all build on: time, tasks, logging and reading files.
+//! What the node, the client and the command line all build on: time, tasks, logging, reading files, and what
+//! differs between operating systems.
 //!
 //! It imports nothing else of this crate.
 
@@ -18,6 +19,8 @@ mod on_drop;
 pub(crate) mod pem;
 #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "a client reads certificates only"))]
 pub(crate) mod saved_text;
+#[cfg(feature = "node")]
+pub(crate) mod system;
 #[cfg(feature = "node")]
 mod tasks;
 #[cfg(feature = "node")]

@@ -31,8 +31,6 @@ pub(crate) mod network;
 mod questions;
 pub(crate) mod seeds;
 mod thread;
-#[cfg(target_os = "linux")]
-mod udp;
 mod warden;
 
 pub use backplane::{Backplane, Carrier, Datagram, Datagrams};

@@ -34,7 +34,6 @@ use std::{
 };
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use rustix::process::{Resource, getrlimit};
 use thiserror::Error;
 
 pub(crate) use keyring::Keyring;
@@ -43,6 +42,7 @@ pub use token::Role;
 
 use self::{publisher::Publisher, service::Base};
 use crate::{
+    base::system::process,
     hub::InvalidPattern,
     node::{IntoListener, Node, ServeError, address_in},
     server::{Hosts, HttpLimits, Tls, TlsError, TlsFiles, service::responder},
@@ -351,7 +351,7 @@ impl Node {
 }
 
 fn max_connections() -> usize {
-    let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    let files = process::max_open_files().unwrap_or(u64::MAX);
     MAX_CONNECTIONS.min(files / 2) as usize
 }
 

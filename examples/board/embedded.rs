@@ -1,6 +1,6 @@
 //! Boards in a file, which the nodes of one machine share. It needs no server, so one command runs the example.
 
-use std::{fs::File, os::unix::fs::OpenOptionsExt, path::Path, sync::Arc};
+use std::{fs::File, path::Path, sync::Arc};
 
 use anyhow::{Context, Result};
 use redb::{ConcurrencyMode, Database, ReadableDatabase, ReadableTable, TableDefinition};
@@ -21,8 +21,11 @@ pub(crate) struct Embedded(Arc<Database>);
 
 impl Embedded {
     pub(crate) fn open(file: &Path) -> Result<Self> {
-        // The file has the key that signs tokens.
-        File::options().create(true).append(true).mode(0o600).open(file)?;
+        let mut options = File::options();
+        // The file has the key that signs tokens. On Windows, it is as private as its folder.
+        #[cfg(unix)]
+        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+        options.create(true).append(true).open(file)?;
         let database =
             Database::builder().set_concurrency_mode(ConcurrencyMode::MultiWriter).create(file)?;
         let transaction = database.begin_write()?;

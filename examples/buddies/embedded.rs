@@ -2,7 +2,6 @@
 
 use std::{
     env, fs,
-    os::unix::fs::OpenOptionsExt,
     path::PathBuf,
     sync::Arc,
     time::{SystemTime, UNIX_EPOCH},
@@ -48,8 +47,11 @@ impl Embedded {
         let file = file_of(cluster);
         let opened = file.as_ref().map(|file| {
             file.parent().map_or(Ok(()), fs::create_dir_all)?;
-            // It has the key that signs tokens, and what people say in private.
-            fs::File::options().create(true).append(true).mode(0o600).open(file)?;
+            let mut options = fs::File::options();
+            // It has the key that signs tokens, and what people say in private. On Windows, it is as private as its folder.
+            #[cfg(unix)]
+            std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+            options.create(true).append(true).open(file)?;
             Database::create(file).map_err(Error::from)
         });
         let advice = "for several nodes, start each with the same --database URL";

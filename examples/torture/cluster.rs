@@ -11,7 +11,6 @@ use std::{
     time::Duration,
 };
 
-use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::{
@@ -53,7 +52,6 @@ pub(crate) struct Cluster {
 struct Node {
     http: SocketAddr,
     process: Child,
-    pid: Pid,
     /// The id of this run of it.
     id: String,
     log: Arc<Mutex<VecDeque<String>>>,
@@ -124,7 +122,7 @@ impl Cluster {
     /// Tells a node to end, and waits until it has.
     pub(crate) async fn drain(&mut self, node: usize) -> Result<(), Box<dyn Error>> {
         let node = &mut self.nodes[node];
-        kill_process(node.pid, Signal::TERM)?;
+        signal(&node.process, Signal::Terminate)?;
         let told = || format!("a node that was told to end does not within {TIMEOUT:?}");
         let status = timeout(TIMEOUT, node.process.wait()).await.map_err(|_| told())??;
         match status.success() {
@@ -141,9 +139,9 @@ impl Cluster {
 
     /// Stops a node for a while.
     pub(crate) async fn stop(&self, node: usize, duration: Duration) -> io::Result<()> {
-        kill_process(self.nodes[node].pid, Signal::STOP)?;
+        signal(&self.nodes[node].process, Signal::Stop)?;
         sleep(duration).await;
-        kill_process(self.nodes[node].pid, Signal::CONT)?;
+        signal(&self.nodes[node].process, Signal::Continue)?;
         Ok(())
     }
 
@@ -220,7 +218,6 @@ impl Cluster {
         command.env("XDG_RUNTIME_DIR", self.dir.path()).kill_on_drop(true);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut process = command.spawn()?;
-        let pid = process.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
         let log = keep(process.stderr.take().ok_or("a process has no standard error")?);
         let stdout = process.stdout.take().ok_or("a process has no standard output")?;
         let mut lines = BufReader::new(stdout).lines();
@@ -231,7 +228,7 @@ impl Cluster {
         }
         let description = describe(http).await?;
         let id = description["id"].as_str().ok_or("a node has no id")?.to_owned();
-        Ok(Node { http, process, pid: pid.ok_or("a process has no id")?, id, log })
+        Ok(Node { http, process, id, log })
     }
 }
 
@@ -284,4 +281,31 @@ pub(crate) fn executable() -> Result<PathBuf, Box<dyn Error>> {
         true => Ok(chat),
         false => Err("build the chat example first".into()),
     }
+}
+
+/// What a process can be told.
+#[derive(Clone, Copy)]
+enum Signal {
+    Terminate,
+    Stop,
+    Continue,
+}
+
+#[cfg(unix)]
+fn signal(child: &Child, signal: Signal) -> io::Result<()> {
+    use rustix::process::{self, Pid};
+
+    let pid = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
+    let pid = pid.ok_or_else(|| io::Error::other("the process has ended"))?;
+    let signal = match signal {
+        Signal::Terminate => process::Signal::TERM,
+        Signal::Stop => process::Signal::STOP,
+        Signal::Continue => process::Signal::CONT,
+    };
+    Ok(process::kill_process(pid, signal)?)
+}
+
+#[cfg(windows)]
+fn signal(_: &Child, _: Signal) -> io::Result<()> {
+    Err(io::Error::other("Windows has no signals: choose the fault `kill` or `all`"))
 }

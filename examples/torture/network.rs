@@ -8,7 +8,6 @@ use std::{
     error::Error,
     fmt,
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    os::unix::process::CommandExt,
     process::Stdio,
 };
 
@@ -20,6 +19,7 @@ use tokio::{
 use crate::Dice;
 
 /// Says that the torture runs in a namespace of its own.
+#[cfg(unix)]
 const INSIDE: &str = "EXOSPHERE_TORTURE_INSIDE";
 
 /// The network's addresses: nodes count from 1, and the torture itself is the last.
@@ -111,7 +111,10 @@ impl fmt::Display for Cut {
 /// # Errors
 ///
 /// This machine has no namespaces for us. The sentence says what is missing.
+#[cfg(unix)]
 pub(crate) async fn enter() -> Result<(), String> {
+    use std::os::unix::process::CommandExt;
+
     if std::env::var_os(INSIDE).is_some() {
         return Ok(());
     }
@@ -127,6 +130,11 @@ pub(crate) async fn enter() -> Result<(), String> {
     let mut again = std::process::Command::new("unshare");
     again.args(&own).arg("--").arg(exe).args(std::env::args_os().skip(1)).env(INSIDE, "1");
     Err(format!("cannot run again: {}", again.exec()))
+}
+
+#[cfg(windows)]
+pub(crate) async fn enter() -> Result<(), String> {
+    Err("a partition needs the network namespaces of Linux".to_owned())
 }
 
 /// A network of the torture's own.

@@ -27,7 +27,7 @@ use super::credentials::{
     keys::Keys,
 };
 use crate::{
-    base::logging,
+    base::{logging, system::udp},
     cluster::{
         address::Address,
         beacon::Tap,
@@ -221,10 +221,12 @@ impl Admission {
 
 /// Registers a socket with the caller's runtime.
 fn wrap(socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-    #[cfg(target_os = "linux")]
-    return super::udp::wrap(socket);
-    #[cfg(not(target_os = "linux"))]
-    TokioRuntime.wrap_udp_socket(socket)
+    if udp::can_wrap(&socket) {
+        return udp::wrap(socket);
+    }
+    debug!("this system lacks socket options of QUIC, so links use plain datagrams");
+    socket.set_nonblocking(true)?;
+    Ok(Arc::new(QuicSocket(Arc::new(tokio::net::UdpSocket::from_std(socket)?))))
 }
 
 /// Opens the socket, which no other process can share.

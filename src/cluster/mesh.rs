@@ -14,7 +14,7 @@ mod silences;
 
 use std::{
     error::Error,
-    io::{self, ErrorKind},
+    io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::Arc,
     time::{Duration, Instant},
@@ -56,7 +56,7 @@ use super::{
     warden::Warden,
 };
 use crate::{
-    base::{Tasks, clock, logging},
+    base::{Tasks, clock, logging, system::udp},
     hub::Hub,
     id::NodeId,
     license::Terms,
@@ -556,7 +556,7 @@ async fn is_refused(addr: SocketAddr) -> bool {
         socket.recv(&mut [0]).await.map(drop)
     };
     let refused: Result<io::Result<()>, _> = time::timeout(REFUSED_WITHIN, refused).await;
-    matches!(refused, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
+    matches!(refused, Ok(Err(error)) if udp::is_port_closed(&error))
 }
 
 #[cfg(test)]

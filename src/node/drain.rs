@@ -7,15 +7,12 @@ use std::{
 };
 
 use futures_util::FutureExt;
-use tokio::{
-    signal::unix::{Signal, SignalKind, signal},
-    time::{sleep, sleep_until, timeout},
-};
+use tokio::time::{sleep, sleep_until, timeout};
 use tracing::{Span, error, info, warn};
 
 use super::{Inner, Node, SHUTDOWN_STEP};
 use crate::{
-    base::{Failure, OnDrop, Tasks, clock, logging},
+    base::{Failure, OnDrop, Tasks, clock, logging, system::process::StopSignals},
     proto::{Close, CloseCode, MemberState, Pace, Roster, Turns, is_cut_off},
 };
 
@@ -74,6 +71,8 @@ impl Node {
     /// Makes the node [drain](Self::drain) at the default pace when the process gets SIGTERM or Ctrl-C, and returns
     /// at once. A second signal cuts the drain short, and [shuts the node down](Self::shutdown).
     /// [`serve`](Self::serve) then returns `Ok`, unless [messages were lost](crate::ServeError::NotHandedOver).
+    ///
+    /// Windows has no SIGTERM. There, the signals are Ctrl-C and Ctrl-Break.
     ///
     /// These signals no longer end the process by themselves. With a server of your own, stop it once the node has
     /// [`ended`](Self::ended).
@@ -184,24 +183,6 @@ impl Node {
         let node = self.clone();
         // Spawned outside the node's task set: this task runs the shutdown, which waits for that set.
         Tasks::guarded().spawn(Span::current(), async move { node.drain(pace).await });
-    }
-}
-
-/// SIGTERM and Ctrl-C.
-struct StopSignals([Signal; 2]);
-
-impl StopSignals {
-    fn listen() -> Self {
-        let kinds = [SignalKind::terminate(), SignalKind::interrupt()];
-        Self(kinds.map(|kind| signal(kind).expect("a process may handle these signals")))
-    }
-
-    async fn next(&mut self) {
-        let [terminate, interrupt] = &mut self.0;
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
-        }
     }
 }
 

@@ -12,7 +12,7 @@ use std::{
 use super::{Limits, Node, limits::warnings, question::Question};
 use crate::{
     app::route::RouteInfo,
-    base::clock,
+    base::{clock, system::process},
     hub::{FilterInfo, connection::Transport},
     id::{NodeId, SessionId},
     proto,
@@ -157,7 +157,7 @@ impl Node {
         MemberReport {
             this: true,
             answered: true,
-            host: Some(rustix::system::uname().nodename().to_string_lossy().into_owned()),
+            host: process::host_name(),
             version: VERSION.to_owned(),
             uptime_ms: millis(clock::now().saturating_duration_since(self.inner.since)),
             sessions: self.inner.hub.with(|core, _| core.view().attached()),

@@ -4,15 +4,10 @@ pub(super) mod warnings;
 
 use std::{num::NonZeroUsize, ops::RangeInclusive, time::Duration};
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use thiserror::Error;
 
 use crate::{
-    base::logging::{info, warn},
-    hub::HEARTBEAT,
-    proto,
-    proto::LogLimits,
-    server::IDLE_CONNECTION,
+    base::system::process, hub::HEARTBEAT, proto, proto::LogLimits, server::IDLE_CONNECTION,
 };
 
 /// The default number of clients that may be connected.
@@ -185,16 +180,8 @@ impl Limits {
     /// Raises the number of files that the process may have open to the most that the system allows, unless
     /// the setting forbids it.
     pub(super) fn raise_open_files(&self) {
-        let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-        let is_lower = current.is_some_and(|soft| maximum.is_none_or(|hard| soft < hard));
-        if !self.raise_open_files || !is_lower {
-            return;
-        }
-        match setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
-            Ok(()) => info!(from = ?current, to = ?maximum, "raised the limit of open files"),
-            Err(error) => {
-                warn!(%error, ?current, "cannot raise the limit of open files: set it with `ulimit -n`")
-            }
+        if self.raise_open_files {
+            process::raise_open_files();
         }
     }
 

@@ -27,7 +27,7 @@ use std::{
 use http::Request;
 use hyper::{body::Incoming, rt::Executor, server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
+use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
@@ -43,7 +43,7 @@ pub(super) use watched::Watched;
 
 use super::{Slots, Tls};
 use crate::{
-    base::{Tasks, logging::debug},
+    base::{Tasks, logging::debug, system::tcp},
     hub::{Incident, Incidents},
 };
 
@@ -89,9 +89,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send + 'static> Io for T {}
 /// The operating system refuses, for example because the address is in use.
 pub(crate) fn listen(addr: SocketAddr) -> io::Result<std::net::TcpListener> {
     let socket = Socket::new(Domain::for_address(addr), Type::STREAM, Some(Protocol::TCP))?;
-    // Otherwise a restarted node would have to wait for its predecessor's connections.
-    #[cfg(unix)]
-    socket.set_reuse_address(true)?;
+    tcp::allow_restart(&socket)?;
     socket.set_nonblocking(true)?;
     socket.bind(&addr.into())?;
     socket.listen(BACKLOG)?;
@@ -118,8 +116,7 @@ pub(crate) async fn serve(
     limits: HttpLimits,
 ) {
     let _serving = hold_shutdown(tasks);
-    #[cfg(target_os = "linux")]
-    let _ = configure(&SockRef::from(&listener)); // On failure, `admit` configures each connection.
+    tcp::configure_listener(&SockRef::from(&listener));
     // The closure owns the service, which need not be `Sync`.
     let admit = move |accepted| admit(accepted, &service, tls, slots, tasks, limits);
     let mut refused = 0;
@@ -195,8 +192,8 @@ fn admit(
 ) {
     let span = debug_span!("http", %peer);
     let socket = SockRef::from(&stream);
-    if !is_configured(&socket)
-        && let Err(error) = configure(&socket)
+    if !tcp::is_configured(&socket)
+        && let Err(error) = tcp::configure(&socket)
     {
         debug!(%error, "cannot set the TCP options of a client's connection");
     }
@@ -421,52 +418,13 @@ async fn speaks_http2(stream: &TcpStream, context: &Context) -> io::Result<bool>
     tokio::time::timeout(context.limits.head_timeout, begins).await?
 }
 
-/// Returns whether a connection has inherited its options from the listener, which saves six system calls.
-/// A connection that arrived before the listener was configured has not.
-fn is_configured(socket: &Socket) -> bool {
-    // `configure` sets this option last.
-    #[cfg(target_os = "linux")]
-    return socket.tcp_notsent_lowat().is_ok_and(|bytes| bytes == MAX_UNSENT_BYTES);
-    #[cfg(not(target_os = "linux"))]
-    {
-        let _ = socket;
-        false
-    }
-}
-
-fn configure(socket: &Socket) -> io::Result<()> {
-    socket.set_tcp_nodelay(true)?;
-    // This notices a vanished client soon after something is sent to it.
-    #[cfg(target_os = "linux")]
-    socket.set_tcp_user_timeout(Some(USER_TIMEOUT))?;
-    // This notices a vanished client although nothing is sent to it.
-    socket.set_tcp_keepalive(&keepalive())?;
-    // Otherwise the system would buffer megabytes for each client that does not read, and report
-    // them as written.
-    #[cfg(target_os = "linux")]
-    socket.set_tcp_notsent_lowat(MAX_UNSENT_BYTES)?;
-    Ok(())
-}
-
 /// Lets the peer of a connection leave data unacknowledged for as long as a proxy needs. Only TCP has such a limit.
 fn wait_for_proxy(io: &dyn std::any::Any) {
     let secure = io.downcast_ref::<tokio_rustls::server::TlsStream<TcpStream>>();
     let stream = secure.map(|secure| secure.get_ref().0).or_else(|| io.downcast_ref());
-    #[cfg(target_os = "linux")]
     if let Some(stream) = stream {
-        // On failure, the shorter limit applies.
-        let _ = SockRef::from(stream).set_tcp_user_timeout(Some(PROXY_USER_TIMEOUT));
+        tcp::wait_for_proxy(&SockRef::from(stream));
     }
-    #[cfg(not(target_os = "linux"))]
-    let _ = stream;
-}
-
-/// Returns the settings that probe a silent connection after a minute. On Linux, it is closed 20 s later.
-fn keepalive() -> TcpKeepalive {
-    let keepalive = TcpKeepalive::new().with_time(KEEPALIVE);
-    #[cfg(target_os = "linux")]
-    let keepalive = keepalive.with_interval(KEEPALIVE_INTERVAL).with_retries(3);
-    keepalive
 }
 
 /// An executor that runs the requests of an HTTP/2 connection as tasks of the node.
@@ -493,21 +451,6 @@ const HTTP2_START: [u8; 4] = *b"PRI ";
 const PEEK_PAUSE: Duration = Duration::from_millis(10);
 const HTTP2_PING_INTERVAL: Duration = Duration::from_secs(20);
 const HTTP2_PING_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long sent data may stay unacknowledged by the client's TCP.
-#[cfg(target_os = "linux")]
-const USER_TIMEOUT: Duration = Duration::from_secs(30);
-/// The same for a proxy, and on loopback, where no line can die. A proxy frees its buffer in large steps, so its window
-/// may stay closed for long while a slow client reads.
-#[cfg(target_os = "linux")]
-const PROXY_USER_TIMEOUT: Duration = Duration::from_secs(75);
-/// How long a connection may be silent before the client's TCP is probed.
-const KEEPALIVE: Duration = Duration::from_secs(60);
-#[cfg(target_os = "linux")]
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
-
-/// How many unsent bytes the kernel buffers for a client (`TCP_NOTSENT_LOWAT`).
-#[cfg(target_os = "linux")]
-const MAX_UNSENT_BYTES: u32 = 128 * 1024;
 
 #[cfg(test)]
 mod tests;

@@ -2,15 +2,13 @@
 
 use std::{
     cell::RefCell,
-    fs::{self, DirBuilder, File, OpenOptions, TryLockError},
+    fs::{self, File, TryLockError},
     io::{self, ErrorKind, Read, Write},
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::{Path, PathBuf},
 };
 
-use rustix::io::Errno;
-
 use super::{OpenError, head::VERSION};
+use crate::base::system::files;
 
 /// The file that identifies the directory as a store.
 const IDENTITY: &str = "exosphere.store";
@@ -51,13 +49,13 @@ impl Directory {
     ///
     /// Returns an [`OpenError`] if the directory cannot be used. Its contents are then unchanged.
     pub(crate) fn open(path: &Path, cluster: &str) -> Result<Self, OpenError> {
-        DirBuilder::new().recursive(true).mode(0o700).create(path)?;
+        files::create_private_dir(path)?;
         let identity = read_identity(path)?;
         if identity.is_none() && has_other_files(path)? {
             return Err(OpenError::Foreign);
         }
-        let mut options = OpenOptions::new();
-        options.read(true).write(true).create(true).truncate(false).mode(0o600);
+        let mut options = files::private_options();
+        options.read(true).write(true).create(true).truncate(false);
         let lock = options.open(path.join(LOCK))?;
         match lock.try_lock() {
             Ok(()) => {}
@@ -97,7 +95,7 @@ impl Directory {
         Files::sync(self)?;
         // The directory may be new, so its entry in the parent must be synced, too.
         let parent = self.path.parent().filter(|parent| !parent.as_os_str().is_empty());
-        File::open(parent.unwrap_or_else(|| Path::new(".")))?.sync_all()
+        files::sync_dir(parent.unwrap_or_else(|| Path::new(".")))
     }
 }
 
@@ -113,8 +111,8 @@ impl Files for Directory {
     }
 
     fn create(&self, name: &str) -> io::Result<File> {
-        let mut options = OpenOptions::new();
-        options.write(true).create(true).truncate(true).mode(0o600);
+        let mut options = files::private_options();
+        options.write(true).create(true).truncate(true);
         self.open_by(|| options.open(self.path.join(name)))
     }
 
@@ -127,7 +125,7 @@ impl Files for Directory {
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.open_by(|| File::open(&self.path))?.sync_all()
+        self.open_by(|| files::sync_dir(&self.path))
     }
 }
 
@@ -143,8 +141,7 @@ impl Append for File {
 
 /// Returns whether the process, or the system, has as many files open as it may.
 fn is_exhausted(error: &io::Error) -> bool {
-    let codes = [Errno::MFILE, Errno::NFILE].map(Errno::raw_os_error);
-    error.raw_os_error().is_some_and(|code| codes.contains(&code))
+    error.raw_os_error().is_some_and(|code| files::TOO_MANY_OPEN.contains(&code))
 }
 
 fn names(path: &Path) -> io::Result<Vec<String>> {

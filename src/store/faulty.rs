@@ -6,9 +6,8 @@ use std::{
     sync::{Arc, Mutex, MutexGuard},
 };
 
-use rustix::io::Errno;
-
 use super::directory::{Append, Files};
+use crate::base::system::files::TOO_MANY_OPEN;
 
 /// A fault of the disk, which lasts once it has begun.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -177,7 +176,7 @@ impl Files for FaultyFiles {
     fn create(&self, name: &str) -> io::Result<FaultyFile> {
         let mut disk = self.lock();
         if disk.fault() == Some(DiskFault::NoDescriptors) {
-            return Err(Errno::MFILE.into());
+            return Err(io::Error::from_raw_os_error(TOO_MANY_OPEN[0]));
         }
         disk.contents.push(Content::default());
         let content = disk.contents.len() - 1;

@@ -7,7 +7,6 @@
 use std::{
     error::Error,
     net::{SocketAddr, UdpSocket},
-    os::unix::fs::{MetadataExt, PermissionsExt},
     path::Path,
     sync::Arc,
     time::Duration,
@@ -249,8 +248,11 @@ async fn a_start_error_names_the_wrong_setting() {
     assert_eq!(within(TIMEOUT, "the port is free", started).await.addr(), addr);
 }
 
+#[cfg(unix)]
 #[tokio::test]
 async fn an_unusable_secret_is_refused_with_its_file_and_advice() {
+    use std::os::unix::fs::{MetadataExt, PermissionsExt};
+
     let place = Place::new("secrets");
     let write = |name: &str, bytes: &[u8], mode| {
         let path = place.dir().join(name);
@@ -265,6 +267,7 @@ async fn an_unusable_secret_is_refused_with_its_file_and_advice() {
         (write("long", &[7; 1025], 0o600), "some other file"),
         (place.dir().to_owned(), "not a regular file"),
         (file.join("secret"), ""),
+        #[cfg(target_os = "linux")]
         (Path::new("/proc/exosphere/secret").to_owned(), "directory writable?"),
     ];
     let foreign = write("foreign", &[7; 32], 0o600);
@@ -289,10 +292,11 @@ async fn a_chat_that_cannot_start_prints_its_error_as_one_sentence() {
     let tcp = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let [udp, tcp] = [udp.local_addr(), tcp.local_addr()].map(|addr| addr.unwrap().to_string());
     let ours = ["--cluster", place.cluster(), "--http"];
+    let folder = place.dir().to_str().unwrap();
     let bad: [(&[&str], &str); 4] = [
         (&["127.0.0.1:0", "--node", &udp], "another process listens on UDP"),
-        (&[&tcp], "ddress already in use"),
-        (&["127.0.0.1:0", "--secret", "/dev/null"], "/dev/null is not a regular file"),
+        (&[&tcp], if cfg!(windows) { "os error 10048" } else { "ddress already in use" }),
+        (&["127.0.0.1:0", "--secret", folder], "is not a regular file"),
         (&["127.0.0.1:0", "--seed", "a b"], "is not a host or host:port"),
     ];
     for (args, sentence) in bad {

@@ -142,6 +142,7 @@ async fn serve_with_stream(node: &Node) -> SocketAddr {
 ///
 /// Method: both nodes and the clients share this process, so it grows more than one node does. The user asks 30 times
 /// in each session, and has 1,000 further connections open at a time.
+#[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "full tier: a large load"]
 async fn at_scale_a_reader_who_takes_nothing_costs_others_nothing() {

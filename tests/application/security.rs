@@ -4,7 +4,6 @@
 use std::{
     error::Error,
     net::SocketAddr,
-    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex,
@@ -139,8 +138,7 @@ async fn a_secret_file_is_read_the_same_whatever_editors_and_shells_add() {
     let mut nodes = vec![with(&place, Security::secret(text)).start().await.unwrap()];
     for (at, saved) in saved.into_iter().enumerate() {
         let path = place.dir().join(format!("{at}.secret"));
-        std::fs::write(&path, saved).unwrap();
-        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).unwrap();
+        crate::support::write_private(&path, &saved);
         nodes.push(with(&place, Security::secret_file(path)).start().await.unwrap());
     }
     for node in &nodes {

@@ -11,6 +11,7 @@ use std::{fs, net::SocketAddr, path::Path, process::Stdio, time::Duration};
 use crate::support::{
     self, Place, Stream, TIMEOUT, example, post, request, reserve, reserved_addr, within,
 };
+#[cfg(unix)]
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::{
     net::TcpStream,
@@ -47,7 +48,10 @@ fn port() -> u16 {
 fn start(home: &Path, port: u16) -> Child {
     let mut node = Command::new(example("tutorial"));
     // The secret is in a directory of its own, so that the node meets no other nodes on this machine.
-    node.arg(port.to_string()).env("HOME", home).env("XDG_RUNTIME_DIR", home);
+    node.arg(port.to_string())
+        .env("HOME", home)
+        .env("USERPROFILE", home)
+        .env("XDG_RUNTIME_DIR", home);
     node.stdout(Stdio::null()).stdin(Stdio::null()).kill_on_drop(true).spawn().unwrap()
 }
 
@@ -89,16 +93,23 @@ async fn three_nodes_of_the_tutorial_exchange_messages() {
         let staff = format!("/chat/staff?user={user}");
         assert_eq!(post(at(ports[1]), &staff, br#"{"text": "hello"}"#).await.status, status);
     }
-    // The last step: a node that is stopped sends its page to another one, which lets the page in.
-    let mut client = support::Client::new(at(ports[1]), room).await;
-    let pid = Pid::from_raw(nodes[1].id().unwrap().try_into().unwrap()).unwrap();
+    #[cfg(unix)]
+    stop(&nodes[1], at(ports[1]), at(ports[0]), room).await;
+    drop(nodes);
+}
+
+/// The last step: a node that is stopped sends its page to another one, which lets the page in.
+#[cfg(unix)]
+async fn stop(node: &Child, addr: SocketAddr, other: SocketAddr, room: &str) {
+    let mut client = support::Client::new(addr, room).await;
+    let pid = Pid::from_raw(node.id().unwrap().try_into().unwrap()).unwrap();
     kill_process(pid, Signal::INT).unwrap();
     let support::Received::Closed(1001, _) = client.next().await else {
         panic!("the client is not sent away")
     };
-    let origin = format!("Origin: http://{}", at(ports[1]));
+    let origin = format!("Origin: http://{}", addr);
     within(TIMEOUT, "another node lets the page in", async {
-        while request(at(ports[0]), "OPTIONS", room, &[&origin], b"").await.status != 200 {
+        while request(other, "OPTIONS", room, &[&origin], b"").await.status != 200 {
             sleep(Duration::from_millis(20)).await;
         }
     })

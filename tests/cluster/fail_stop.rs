@@ -23,9 +23,10 @@ use exosphere::{
 use rcgen::{
     BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, SanType,
 };
+#[cfg(unix)]
+use tokio::net::unix::pipe;
 use tokio::{
     io::{AsyncBufReadExt, BufReader, Lines},
-    net::unix::pipe,
     task::JoinHandle,
 };
 use tracing::subscriber::set_default;
@@ -303,12 +304,14 @@ async fn a_node_stores_serves_and_drains_with_a_log_subscriber_that_panics() {
 }
 
 /// A chat that writes its log to a named pipe.
+#[cfg(unix)]
 struct Piped {
     _process: tokio::process::Child,
     http: SocketAddr,
     path: std::path::PathBuf,
 }
 
+#[cfg(unix)]
 impl Piped {
     /// Starts a chat. Also returns its log.
     async fn start(place: &Place) -> (Self, Lines<BufReader<pipe::Receiver>>) {
@@ -348,6 +351,7 @@ impl Piped {
 }
 
 /// Returns the next line that contains `text`.
+#[cfg(unix)]
 async fn line_with(log: &mut Lines<BufReader<pipe::Receiver>>, text: &str) -> String {
     let found = async {
         loop {
@@ -362,6 +366,7 @@ async fn line_with(log: &mut Lines<BufReader<pipe::Receiver>>, text: &str) -> St
 
 /// Goal: a chat whose log nobody reads any more stays a member while others join and leave. It reports the
 /// number of missing lines once the log is read again.
+#[cfg(unix)]
 #[tokio::test]
 async fn a_chat_survives_the_loss_of_its_log_reader() {
     let place = Place::new("pipe");

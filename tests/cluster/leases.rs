@@ -6,6 +6,7 @@ use std::{
 };
 
 use exosphere::{Durability, Node, StartAt, SubscriptionEvent};
+#[cfg(unix)]
 use rustix::process::Signal;
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
@@ -89,6 +90,7 @@ async fn auctioneer(node: Node, argument: String) {
     }
 }
 
+#[cfg(unix)]
 #[tokio::test]
 #[ignore = "full tier: stops a process for seconds"]
 async fn an_auction_whose_reader_stands_still_has_one_winner_for_each_price() {

@@ -18,6 +18,7 @@ use exosphere::{
     SigningKey, StartError,
 };
 use futures_util::future::join_all;
+#[cfg(unix)]
 use rustix::process::Signal;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
@@ -269,6 +270,7 @@ fn the_vendors_tool_reads_files_that_were_mailed_or_saved_on_windows() {
 ///
 /// Method: start the second chat while the first is suspended, so that it knows no other node. Half a minute
 /// after the first is resumed, the second leaves and disconnects its client.
+#[cfg(unix)]
 #[tokio::test]
 #[ignore = "full tier: slow"]
 async fn a_chat_beyond_the_licence_explains_it_and_exits_with_status_3() {

@@ -1,22 +1,28 @@
 //! Nodes that form a cluster, fail, return, restart and are upgraded. Most of them are real processes.
 
+#![cfg_attr(
+    not(target_os = "linux"),
+    allow(dead_code, unused_imports, reason = "some tests are left out here")
+)]
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
 #[path = "../support/mod.rs"]
 mod support;
 
-#[cfg(all(feature = "nats", feature = "redis"))]
+#[cfg(all(unix, feature = "nats", feature = "redis"))]
 mod backplane;
 mod balancers;
-#[cfg(all(feature = "client", feature = "control", feature = "nats", feature = "redis"))]
+#[cfg(all(unix, feature = "client", feature = "control", feature = "nats", feature = "redis"))]
 mod bridges;
-#[cfg(all(feature = "nats", feature = "redis"))]
+#[cfg(all(unix, feature = "nats", feature = "redis"))]
 #[path = "../support/certificates.rs"]
 mod certificates;
 mod deploys;
 #[cfg(all(feature = "client", feature = "sim"))]
 mod fail_stop;
 mod failover;
+#[cfg(feature = "client")]
+mod first_steps;
 mod growth;
 mod leases;
 mod license;
@@ -24,18 +30,18 @@ mod load;
 mod members;
 #[cfg(target_os = "linux")]
 mod networks;
-#[cfg(all(feature = "nats", feature = "redis"))]
+#[cfg(all(unix, feature = "nats", feature = "redis"))]
 mod outages;
 mod own;
 mod program;
 mod readiness;
 mod released_stores;
-#[cfg(feature = "client")]
+#[cfg(all(unix, feature = "client"))]
 mod rollout;
 mod store;
 mod strangers;
-#[cfg(feature = "client")]
+#[cfg(all(unix, feature = "client"))]
 mod torture;
 mod upgrade;
-#[cfg(all(feature = "cli", feature = "control"))]
+#[cfg(all(unix, feature = "cli", feature = "control"))]
 mod vendor;

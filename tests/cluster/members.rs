@@ -9,6 +9,7 @@ use std::time::Duration;
 use crate::support::{
     Chat, Client, Mark, Place, Publisher, Received, Sequence, Stamp, limit, rounds, until, within,
 };
+#[cfg(unix)]
 use rustix::process::Signal;
 
 /// The time limits for a restarted process to rejoin, and for its peers to notice a death.
@@ -62,6 +63,7 @@ async fn processes_form_one_cluster_and_notice_a_killed_member_in_time() {
     println!("{nodes} nodes, {} rounds: joined {joined}; missed {early}, later {late}", rounds(5));
 }
 
+#[cfg(unix)]
 #[tokio::test]
 #[ignore = "full tier: asserts a time"]
 async fn a_node_logs_each_member_event_once_and_warns_of_a_death_in_time() {
@@ -119,10 +121,10 @@ async fn a_node_of_another_cluster_is_rejected_and_both_sides_warn_once() {
     let other_name = [&common[..], &["--cluster", "x", "--secret", secret.to_str().unwrap()]];
     let other_secret = [&common[..], &["--cluster", place.cluster()]];
     // A node logs the repetitions of a warning at `debug` level only.
-    let launcher = ["env", "RUST_LOG=info,exosphere::cluster::warnings=debug"].map(str::to_owned);
+    let filter = "info,exosphere::cluster::warnings=debug";
     let mut strangers = [
-        Chat::spawn_by(&launcher, &place, &other_name.concat()),
-        Chat::spawn_by(&launcher, &elsewhere, &other_secret.concat()),
+        Chat::spawn_logging(filter, &place, &other_name.concat()),
+        Chat::spawn_logging(filter, &elsewhere, &other_secret.concat()),
     ];
     for stranger in &mut strangers {
         stranger.listening().await;
@@ -157,6 +159,7 @@ fn warnings(mut said: Vec<String>) -> Vec<String> {
     said
 }
 
+#[cfg(unix)]
 #[tokio::test]
 #[ignore = "full tier: asserts a time"]
 async fn peers_notice_a_stopping_node_at_once_and_it_sends_its_clients_away_in_time() {
@@ -216,6 +219,7 @@ async fn a_killed_node_rejoins_at_once_when_restarted_on_its_old_address_in_time
 
 /// Goal: a node that is suspended for five seconds, so that the others remove it, rejoins when it continues.
 /// No client of any node loses a message.
+#[cfg(unix)]
 #[tokio::test]
 async fn a_suspended_node_rejoins_and_no_message_is_lost() {
     let place = Place::new("still");

@@ -3,6 +3,7 @@
 use std::{env, process::Stdio};
 
 use exosphere::{Builder, Node};
+#[cfg(unix)]
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines},
@@ -50,6 +51,7 @@ impl Program {
         }
     }
 
+    #[cfg(unix)]
     pub(crate) fn signal(&self, signal: Signal) {
         let pid = Pid::from_raw(self.child.id().unwrap().try_into().unwrap()).unwrap();
         kill_process(pid, signal).unwrap();

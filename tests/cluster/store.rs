@@ -17,6 +17,7 @@ use crate::support::{
 };
 use exosphere::{Node, StartError, StoreState};
 use futures_util::future::join_all;
+#[cfg(unix)]
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::{Value, json};
 
@@ -224,6 +225,7 @@ async fn a_damaged_journal_is_truncated_and_the_cut_is_reported() {
 }
 
 /// Starts a chat with a store, and with this soft and this hard limit of open files.
+#[cfg(unix)]
 async fn limited(place: &Place, soft: usize, hard: usize) -> Chat {
     let limit = format!("ulimit -Sn {soft} && ulimit -Hn {hard} && exec \"$@\"");
     let launcher = ["sh", "-c", &limit, "sh"].map(str::to_owned);
@@ -247,6 +249,7 @@ async fn crowd(http: SocketAddr, clients: usize) -> Vec<RawSocket> {
 }
 
 /// Goal: a node that a service manager has started accepts as many clients as the system allows.
+#[cfg(unix)]
 #[tokio::test]
 #[ignore = "full tier: slow"]
 async fn a_node_raises_its_limit_of_open_files() {

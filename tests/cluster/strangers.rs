@@ -19,6 +19,7 @@ use tokio::{
 ///
 /// Method: send 10,000 datagrams to the port for peers, some of which look like the beginning of a handshake.
 /// Send garbage over 200 connections and 100 WebSockets to the port for clients. Then let another node join.
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_process_survives_garbage_input_without_memory_growth() {
     const MAX_GROWTH: u64 = 48 << 20;
@@ -158,11 +159,11 @@ const LOOKUP: &str = "cannot look up other nodes";
 async fn a_repeated_problem_is_logged_as_one_warning() {
     let place = Place::new("again");
     // A node logs the repetitions of a warning at `debug` level only.
-    let launcher = ["env", "RUST_LOG=info,exosphere::cluster::warnings=debug"].map(str::to_owned);
+    let filter = "info,exosphere::cluster::warnings=debug";
     let secret = place.secret();
     let secret = ["--cluster", place.cluster(), "--secret", secret.to_str().unwrap()];
     let arguments = [&["--http", "127.0.0.1:0", "--seed", "no-such-host.invalid"], &secret[..]];
-    let mut chat = Chat::spawn_by(&launcher, &place, &arguments.concat());
+    let mut chat = Chat::spawn_logging(filter, &place, &arguments.concat());
     chat.listening().await;
     chat.logs(LOOKUP, Mark::default()).await;
     let own = speaker();

@@ -9,6 +9,7 @@ use std::{
 use axum::body::Body;
 use exosphere::{Builder, Control, ControlError, Durability, History, Message, Node, Role, Topic};
 use futures_util::{FutureExt, future::join_all, stream};
+#[cfg(unix)]
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::{
@@ -381,6 +382,7 @@ async fn plain_http_on_all_addresses_needs_a_proxy() {
     assert!(begin(control().behind_proxy(true)).is_none());
 }
 
+#[cfg(unix)]
 #[tokio::test]
 async fn the_recipe_for_curl_publishes_once() {
     if !has_program("curl") {
@@ -399,6 +401,7 @@ async fn the_recipe_for_curl_publishes_once() {
 /// Goal: a node is killed after it has published and before the job has its answer, and the user gets one message.
 ///
 /// Method: the test is a proxy in front of that node. It passes the first call on, and withholds the answer.
+#[cfg(unix)]
 #[tokio::test]
 async fn the_recipe_for_python_notifies_a_user_once_through_a_kill() {
     if !has_program("python3") {
@@ -440,6 +443,7 @@ async fn the_recipe_for_python_notifies_a_user_once_through_a_kill() {
     assert_eq!(kept(user.topic()), [r#"{"text": "Your export is ready"}"#]);
 }
 
+#[cfg(unix)]
 #[tokio::test]
 #[ignore = "full tier: asserts a time"]
 async fn a_node_that_was_paused_learns_of_a_key_in_time() {

@@ -1,6 +1,6 @@
 //! Goal: only the tokens in a file open Tower Control, and only for as long as they are in it.
 
-use std::{fs, net::SocketAddr, os::unix::fs::symlink};
+use std::{fs, net::SocketAddr};
 
 use exosphere::{Node, StartError};
 
@@ -18,10 +18,15 @@ async fn start(place: &Place, variables: &[(&str, &str)]) -> Result<Node, StartE
 }
 
 /// Replaces a file as Kubernetes does, by swapping a link. Returns its path.
+///
+/// On Windows, only administrators may make symbolic links, so the link is a hard one there.
 fn save(place: &Place, name: &str, text: &str) -> String {
     let (_, target) = tempfile::NamedTempFile::new_in(place.dir()).unwrap().keep().unwrap();
     fs::write(&target, text).unwrap();
-    symlink(target, place.dir().join("link")).unwrap();
+    #[cfg(unix)]
+    std::os::unix::fs::symlink(target, place.dir().join("link")).unwrap();
+    #[cfg(windows)]
+    fs::hard_link(target, place.dir().join("link")).unwrap();
     fs::rename(place.dir().join("link"), place.dir().join(name)).unwrap();
     place.dir().join(name).display().to_string()
 }

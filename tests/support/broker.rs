@@ -2,6 +2,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
+#[cfg(unix)]
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::{
     net::TcpStream,
@@ -44,6 +45,7 @@ impl Broker {
     }
 
     /// Sends a signal, to suspend the server with its connections open or to resume it.
+    #[cfg(unix)]
     pub(crate) fn signal(&self, signal: Signal) {
         let pid = self.server.id().and_then(|pid| Pid::from_raw(pid.try_into().ok()?));
         kill_process(pid.unwrap(), signal).unwrap();

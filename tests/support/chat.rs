@@ -1,7 +1,6 @@
 //! Processes of the chat example, and of other examples that start in the same way.
 
 use std::{
-    ffi::OsStr,
     fmt,
     net::SocketAddr,
     path::PathBuf,
@@ -10,6 +9,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+#[cfg(unix)]
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, BufReader},
@@ -24,7 +24,6 @@ use super::{Place, TIMEOUT, example, spawn, within};
 pub(crate) struct Chat {
     name: String,
     child: Child,
-    pid: Pid,
     stdout: Option<BufReader<ChildStdout>>,
     log: Arc<Log>,
     http: Option<SocketAddr>,
@@ -58,12 +57,20 @@ impl Chat {
 
     /// Starts a process. [`Chat::since`] returns its log from the first line on.
     pub(crate) fn spawn(place: &Place, args: &[&str]) -> Self {
-        Self::spawn_by(&[], place, args)
+        Self::spawn_program(example("chat"), place, args)
+    }
+
+    /// Starts a process that logs what `filter` selects, in the syntax of `RUST_LOG`.
+    pub(crate) fn spawn_logging(filter: &str, place: &Place, args: &[&str]) -> Self {
+        Self::run(Command::new(example("chat")).args(args), place, filter)
     }
 
     /// Starts a process through a launcher, which must replace itself with the chat.
+    #[cfg(unix)]
     pub(crate) fn spawn_by(launcher: &[String], place: &Place, args: &[&str]) -> Self {
-        Self::run(example("chat"), launcher, place, args)
+        let mut command = Command::new(&launcher[0]);
+        command.args(&launcher[1..]).arg(example("chat")).args(args);
+        Self::run(&mut command, place, &usual_filter())
     }
 
     /// Starts another program, which must print its address as the chat does, and waits until it listens.
@@ -79,18 +86,16 @@ impl Chat {
 
     /// Starts another program, and does not wait for it.
     pub(crate) fn spawn_program(path: impl Into<PathBuf>, place: &Place, args: &[&str]) -> Self {
-        Self::run(path.into(), &[], place, args)
+        Self::run(Command::new(path.into()).args(args), place, &usual_filter())
     }
 
-    fn run(executable: PathBuf, launcher: &[String], place: &Place, args: &[&str]) -> Self {
-        let words = launcher.iter().map(OsStr::new).chain([executable.as_os_str()]);
-        let words: Vec<_> = words.chain(args.iter().map(OsStr::new)).collect();
-        let mut child = Command::new(words[0])
-            .args(&words[1..])
-            // The chat stores the user's secret under one of these directories, depending on its version.
+    fn run(command: &mut Command, place: &Place, filter: &str) -> Self {
+        let mut child = command
+            // The chat stores the user's secret under one of these directories, depending on its version and system.
             .env("HOME", place.dir())
+            .env("USERPROFILE", place.dir())
             .env("XDG_RUNTIME_DIR", place.dir())
-            .env("RUST_LOG", std::env::var("CHAT_LOG").unwrap_or_else(|_| "info".to_owned()))
+            .env("RUST_LOG", filter)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -98,7 +103,6 @@ impl Chat {
             .spawn()
             .unwrap();
         let id = child.id().expect("the process has not been waited for");
-        let pid = Pid::from_raw(i32::try_from(id).unwrap()).unwrap();
         let log = Arc::<Log>::default();
         let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
         let written = Arc::clone(&log);
@@ -108,7 +112,7 @@ impl Chat {
             }
         });
         let stdout = child.stdout.take().map(BufReader::new);
-        Self { name: format!("chat {id}"), child, pid, stdout, log, http: None }
+        Self { name: format!("chat {id}"), child, stdout, log, http: None }
     }
 
     /// Waits until the process prints the address where it listens.
@@ -130,6 +134,13 @@ impl Chat {
             .unwrap();
         let url = line.trim_end().strip_prefix("control ");
         url.unwrap_or_else(|| panic!("{} said {line:?}", self.name)).to_owned()
+    }
+
+    /// Waits until the process prints this line.
+    pub(crate) async fn prints(&mut self, line: &str) {
+        let mut lines = self.stdout.as_mut().expect("standard output is piped").lines();
+        let printed = async { while lines.next_line().await.unwrap().expect(line) != line {} };
+        within(TIMEOUT, line, printed).await;
     }
 
     /// Returns the rest of its standard output, until the process closes it.
@@ -206,8 +217,10 @@ impl Chat {
         lines.iter().any(|line| line.contains(&member) && line.ends_with(" joined"))
     }
 
+    #[cfg(unix)]
     pub(crate) fn signal(&self, signal: Signal) {
-        kill_process(self.pid, signal).unwrap();
+        let pid = Pid::from_raw(self.pid().try_into().unwrap()).unwrap();
+        kill_process(pid, signal).unwrap();
     }
 
     /// Kills the process, as `kill -9` does.
@@ -223,12 +236,17 @@ impl Chat {
     }
 
     /// Returns how many bytes of memory the process uses.
+    #[cfg(target_os = "linux")]
     pub(crate) fn resident_bytes(&self) -> u64 {
-        let path = format!("/proc/{}/status", self.pid.as_raw_nonzero());
+        let path = format!("/proc/{}/status", self.pid());
         let status = std::fs::read_to_string(path).unwrap();
         let line = status.lines().find(|line| line.starts_with("VmRSS:")).unwrap();
         line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() * 1024
     }
+}
+
+fn usual_filter() -> String {
+    std::env::var("CHAT_LOG").unwrap_or_else(|_| "info".to_owned())
 }
 
 impl Drop for Chat {

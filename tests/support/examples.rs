@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeSet,
-    env,
+    env::{self, consts::EXE_EXTENSION},
     ffi::OsStr,
     path::PathBuf,
     process::Command,
@@ -14,12 +14,12 @@ use super::repository;
 
 /// Returns the path of an example that was built from the current source.
 pub(crate) fn example(name: &str) -> PathBuf {
-    built("--example", name).join("examples").join(name)
+    built("--example", name).join("examples").join(name).with_extension(EXE_EXTENSION)
 }
 
 /// Returns the path of a program of another package that was built from the current source.
 pub(crate) fn program(name: &str) -> PathBuf {
-    built("--bin", name).join(name)
+    built("--bin", name).join(name).with_extension(EXE_EXTENSION)
 }
 
 /// Builds a target of a kind, and returns the folder of the profile.

@@ -100,6 +100,15 @@ pub(crate) fn repository() -> &'static Path {
     folders.find(|folder| folder.join("tests/support").is_dir()).unwrap()
 }
 
+/// Writes a file for its owner alone, as a secret needs it.
+pub(crate) fn write_private(path: &Path, bytes: &[u8]) {
+    let mut options = std::fs::OpenOptions::new();
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    let mut file = options.write(true).create_new(true).open(path).unwrap();
+    std::io::Write::write_all(&mut file, bytes).unwrap();
+}
+
 /// Returns the default limits, with a change.
 pub(crate) fn limits(change: impl FnOnce(&mut exosphere::Limits)) -> exosphere::Limits {
     let mut limits = exosphere::Limits::default();

@@ -15,7 +15,7 @@ use std::{
 
 use rules::{
     beyond_the_repository, imports_against_the_flow, included_files, leftovers, long_files,
-    long_functions, no_ascii, no_head, random_order, unexplained,
+    long_functions, no_ascii, no_head, random_order, system_specific, unexplained,
 };
 
 /// The top-level modules of the library, the lowest layer first. A module may import only from lower layers,
@@ -41,6 +41,8 @@ const TOP_LEVEL: &[&str] = &[
     ".clippy.toml",
     ".config",
     ".git",
+    ".gitattributes",
+    ".github",
     ".gitignore",
     ".rustfmt.toml",
     "CONTRIBUTING.md",
@@ -65,7 +67,7 @@ const NOT_OURS: &[&str] =
 /// Extensions of the text files that people write.
 const WRITTEN: &[&str] = &[
     "css", "html", "js", "json", "md", "mjs", "npmrc", "proto", "rs", "sh", "toml", "ts", "tsx",
-    "yml", "run", "long", "conf",
+    "yml", "run", "long", "readme", "conf", "c",
 ];
 
 /// Generated files with one of these extensions.
@@ -120,6 +122,16 @@ fn modules_import_only_from_lower_layers() {
     assert_eq!(exported.as_deref(), Some("`hub` may not use `node`"));
     let fine = "//! See [`crate::node::Node`].\nuse crate::{Message, proto::{Op, node}, id};\n";
     assert_eq!(rule(&File::new("src/hub/x.rs", fine)), None);
+}
+
+#[test]
+fn only_one_module_of_the_library_asks_which_system_it_runs_on() {
+    hold(system_specific);
+    for text in ["#[cfg(unix)]", "if cfg!(windows) {}", "#[cfg(not(target_os = \"linux\"))]"] {
+        assert_broken(system_specific, "src/store/x.rs", text);
+    }
+    let of_a_test = File::new("src/x.rs", "#[cfg(test)]\nmod tests {\n    #[cfg(unix)]\n}\n");
+    assert_eq!(system_specific(&of_a_test), None);
 }
 
 #[test]

@@ -101,6 +101,21 @@ pub(crate) fn random_order(file: &File) -> Option<String> {
     file.is_in("src/proto").then(|| format!("`{found}` iterates in a random order"))
 }
 
+/// Finds a condition on the operating system in the library, outside of `base::system` and of tests.
+pub(crate) fn system_specific(file: &File) -> Option<String> {
+    let is_exempt = file.path.with_extension("").starts_with("src/base/system")
+        || file.path.ends_with("tests.rs");
+    if !file.is_rust() || !file.is_in("src") || is_exempt {
+        return None;
+    }
+    let code = code_of(file.text.split("#[cfg(test)]\nmod tests {").next()?);
+    let conditions = code.lines().filter(|line| line.contains("cfg"));
+    let mut words = conditions.flat_map(|line| line.split(['(', ')', ',', ' ']));
+    let found =
+        words.find(|word| ["unix", "windows", "target_os", "target_family"].contains(word))?;
+    Some(format!("the condition `{found}` belongs into `base::system`"))
+}
+
 /// Finds debugging macros, unfinished code and ignored tests.
 pub(crate) fn leftovers(file: &File) -> Option<String> {
     // The names are split so that this file does not break the rule.

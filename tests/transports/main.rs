@@ -3,6 +3,10 @@
 //! Some tests need Node, Chromium, Python or proxies, which `bash tests/all.sh` installs. Without them, they
 //! print that they are skipped, or fail if `CI` is set.
 
+#![cfg_attr(
+    not(target_os = "linux"),
+    allow(dead_code, unused_imports, reason = "some tests are left out here")
+)]
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
 #[path = "../support/mod.rs"]
@@ -39,6 +43,7 @@ mod round_robin;
 mod rust_client;
 #[cfg(feature = "client")]
 mod rust_failover;
+#[cfg(target_os = "linux")]
 mod slow;
 #[cfg(all(feature = "sim", feature = "socketio"))]
 mod socketio;

@@ -6,6 +6,7 @@ use exosphere::{
     CloseReason, Detachment, HandlerError, Limits, Node, Outcome, Pace,
     socketio::{Connected, Event, Namespace, Socket, SocketIo},
 };
+#[cfg(unix)]
 use rustix::process::Signal;
 use serde_json::Value;
 use tokio::sync::{Barrier, mpsc};
@@ -55,6 +56,7 @@ async fn a_full_node_closes_the_websocket_of_a_further_socket_io_client() {
 }
 
 /// Goal: a client that has upgraded stays connected when its node learns that a poll's forwarder has died.
+#[cfg(unix)]
 #[tokio::test]
 async fn an_upgraded_client_outlives_the_node_that_forwarded_its_last_poll() {
     let place = Place::new("forwarded");

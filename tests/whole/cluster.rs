@@ -3,7 +3,6 @@
 use std::{
     collections::BTreeSet,
     net::SocketAddr,
-    os::unix::fs::OpenOptionsExt,
     sync::{
         Arc, Mutex, MutexGuard,
         atomic::{AtomicUsize, Ordering},
@@ -59,7 +58,9 @@ impl Cluster {
     pub(crate) fn new(machines: usize, weather: Weather, dice: Dice) -> Arc<Self> {
         let dir = tempfile::tempdir().expect("a temporary directory can be created");
         let mut secret = std::fs::OpenOptions::new();
-        secret.write(true).create_new(true).mode(0o600);
+        secret.write(true).create_new(true);
+        #[cfg(unix)]
+        std::os::unix::fs::OpenOptionsExt::mode(&mut secret, 0o600);
         let mut secret = secret.open(dir.path().join("secret")).expect("the file can be created");
         std::io::Write::write_all(&mut secret, &[7; 32]).expect("the file can be written");
         let seats = Mutex::new(vec![None; machines]);

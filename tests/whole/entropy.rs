@@ -4,12 +4,12 @@
 //! its own `getrandom`. It draws from a seed in threads that have one, and calls the system in all others.
 //! TLS does not use it, so keys and nonces differ between runs, but neither the length nor the time of a
 //! datagram depends on them.
+//!
+//! Only Linux draws from that function. On other systems, a seed fixes the faults, but not the whole run.
 
 #![allow(unsafe_code, reason = "a function of the C library can only be replaced by unsafe code")]
 
 use std::cell::Cell;
-
-use super::dice::next;
 
 thread_local! {
     static STATE: Cell<Option<u64>> = const { Cell::new(None) };
@@ -25,6 +25,7 @@ pub(crate) fn draw_from(seed: u64) {
 /// # Safety
 ///
 /// The same as for the original: `len` bytes from `buffer` on must be writable.
+#[cfg(target_os = "linux")]
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getrandom(buffer: *mut u8, len: usize, flags: u32) -> isize {
     let Some(mut state) = STATE.get() else {
@@ -33,7 +34,7 @@ unsafe extern "C" fn getrandom(buffer: *mut u8, len: usize, flags: u32) -> isize
     };
     for at in 0..len {
         // SAFETY: the caller guarantees that this many bytes are writable.
-        unsafe { buffer.add(at).write((next(&mut state) >> 56) as u8) };
+        unsafe { buffer.add(at).write((super::dice::next(&mut state) >> 56) as u8) };
     }
     STATE.set(Some(state));
     len as isize

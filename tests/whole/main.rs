@@ -1,8 +1,8 @@
 //! Tests of whole nodes, from their clients down to QUIC and TLS, on a simulated network in virtual time.
 //!
 //! Only the sockets and the clock are simulated. All random choices come from a seed: the delay and loss of
-//! datagrams, the seeds of hash maps, and the choices of gossip. So a seed always gives the same run, and a
-//! failure can be reproduced.
+//! datagrams, the seeds of hash maps, and the choices of gossip. So on Linux a seed always gives the same run,
+//! and a failure can be reproduced.
 //!
 //! | variable | what it does |
 //! |---|---|
@@ -253,6 +253,7 @@ fn add(seen: &mut BTreeMap<String, u64>, lived: &str) {
     }
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 #[ignore = "full tier: slow"]
 fn a_seed_always_gives_the_same_run() {

@@ -11,19 +11,22 @@ use std::{
     collections::BTreeSet,
     future::poll_fn,
     io,
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{Ipv4Addr, SocketAddr},
     sync::Arc,
     task::{Context, Poll},
 };
 
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
-use tokio::{io::ReadBuf, net::UdpSocket};
+use tokio::net::UdpSocket;
 use tracing::debug;
 
-use crate::cluster::{
-    address::{GROUP, Interfaces},
-    network,
-    network::Network,
+use crate::{
+    base::system::udp,
+    cluster::{
+        address::{GROUP, Interfaces},
+        network,
+        network::Network,
+    },
 };
 
 /// The two sockets of one node.
@@ -157,8 +160,7 @@ impl network::Socket for UdpSocket {
         cx: &mut Context<'_>,
         buffer: &mut [u8],
     ) -> Poll<io::Result<(usize, SocketAddr)>> {
-        let mut buffer = ReadBuf::new(buffer);
-        self.poll_recv_from(cx, &mut buffer).map_ok(|from| (buffer.filled().len(), from))
+        udp::poll_receive(self, cx, buffer)
     }
 }
 
@@ -168,15 +170,7 @@ fn to_group() -> SocketAddr {
 
 fn open_group() -> io::Result<UdpSocket> {
     let socket = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP))?;
-    socket.set_reuse_address(true)?;
-    #[cfg(all(unix, not(any(target_os = "linux", target_os = "android"))))]
-    socket.set_reuse_port(true)?;
-    // Otherwise the socket receives datagrams from interfaces that only another socket has joined.
-    #[cfg(target_os = "linux")]
-    socket.set_multicast_all_v4(false)?;
-    // Bound to the group, the socket receives nothing else that is sent to this port.
-    let at: IpAddr = if cfg!(unix) { GROUP.into() } else { Ipv4Addr::UNSPECIFIED.into() };
-    socket.bind(&SocketAddr::new(at, GROUP_PORT).into())?;
+    udp::bind_to_group(&socket, GROUP, GROUP_PORT)?;
     into_tokio(socket)
 }
 

@@ -4,7 +4,7 @@
 //! nodes may do so at the same instant. Each writes a file of its own, and links it to the name that all of
 //! them want. Only one of them succeeds, and the others read its file.
 //!
-//! The node checks who else can access the file.
+//! On Unix, the node checks who else can access the file. On Windows, the file is as private as its folder.
 //!
 //! A file in a home directory is for its owner alone. Orchestrators hand over secrets in another way: as
 //! files that root owns, often readable by everybody in the container, on a mount that nobody can write. The
@@ -13,25 +13,21 @@
 mod place;
 
 use std::{
-    fmt, fs,
-    fs::{DirBuilder, File, OpenOptions},
-    io,
+    fmt, fs, io,
     io::{Read, Write},
-    os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt},
     path::{Path, PathBuf},
 };
 
 use argon2::{Algorithm, Argon2, Params, Version};
 use ring::digest;
-use rustix::{
-    fs::{OFlags, StatVfsMountFlags, fstatvfs},
-    process::geteuid,
-};
 use thiserror::Error;
 use tracing::warn;
 
 use super::keys::random_bytes;
-use crate::base::saved_text::{decode, is_blank};
+use crate::base::{
+    saved_text::{decode, is_blank},
+    system::files::{self, Access},
+};
 
 pub(in crate::cluster) use self::place::encode;
 
@@ -124,20 +120,18 @@ impl Secret {
     /// Reads the secret. It is an error if others can access the file and the node's user could change that.
     fn load(path: &Path) -> Result<Self, SecretError> {
         let read = |source| SecretError::Read { path: path.into(), source };
-        // Without `NONBLOCK`, opening a pipe would wait for its writer.
-        let flags = (OFlags::NONBLOCK | OFlags::NOCTTY).bits();
-        let file = OpenOptions::new().read(true).custom_flags(flags as i32).open(path);
-        let file = file.map_err(read)?;
+        let file = files::open_any(path).map_err(read)?;
         if !file.metadata().map_err(read)?.is_file() {
             return Err(SecretError::NotAFile { path: path.into() });
         }
-        let access = Access::to(&file).map_err(read)?;
-        match access.check() {
-            Ok(()) => {}
-            Err(source) if access.is_tolerable() => {
-                warn!(path = %path.display(), "others may know the cluster secret: {source}");
+        if let Some(access) = files::access_to(&file).map_err(read)? {
+            match access.check() {
+                Ok(()) => {}
+                Err(source) if access.is_tolerable() => {
+                    warn!(path = %path.display(), "others may know the cluster secret: {source}");
+                }
+                Err(source) => return Err(SecretError::Exposed { path: path.into(), source }),
             }
-            Err(source) => return Err(SecretError::Exposed { path: path.into(), source }),
         }
         let mut bytes = Vec::new();
         let limit = Self::MAX_BYTES as u64 + 1;
@@ -150,7 +144,7 @@ impl Secret {
         let create = |source| SecretError::Create { path: path.into(), source };
         let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
         let dir = dir.unwrap_or_else(|| Path::new("."));
-        DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(create)?;
+        files::create_private_dir(dir).map_err(create)?;
         let own = dir.join(format!(".{}.new", hex(&random_bytes::<16>())));
         let linked = self.write_new(&own).and_then(|()| fs::hard_link(&own, path));
         let removed = fs::remove_file(&own);
@@ -163,7 +157,7 @@ impl Secret {
 
     /// Writes the secret to a file that must not exist.
     fn write_new(&self, path: &Path) -> io::Result<()> {
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+        let mut file = files::private_options().write(true).create_new(true).open(path)?;
         file.write_all(&self.0)?;
         file.sync_all()
     }
@@ -232,30 +226,7 @@ fn is_written(c: char) -> bool {
     !c.is_control() || matches!(c, '\n' | '\r' | '\t')
 }
 
-/// The access rights to a file.
-#[derive(Clone, Copy, Debug)]
-struct Access {
-    owner: u32,
-    mode: u32,
-    /// The user that the node runs as.
-    reader: u32,
-    /// True if the file is on a mount that is read-only for the node.
-    is_read_only: bool,
-}
-
 impl Access {
-    /// Returns who can access an open file.
-    fn to(file: &File) -> io::Result<Self> {
-        let facts = file.metadata()?;
-        let flags = fstatvfs(file)?.f_flag;
-        Ok(Self {
-            owner: facts.uid(),
-            mode: facts.mode() & 0o7777,
-            reader: geteuid().as_raw(),
-            is_read_only: flags.contains(StatVfsMountFlags::RDONLY),
-        })
-    }
-
     /// Returns an error if the file's owner or mode exposes the secret. The node still uses the file if
     /// [`is_tolerable`](Self::is_tolerable).
     fn check(self) -> Result<(), Exposure> {
@@ -307,7 +278,6 @@ const ROOT: u32 = 0;
 mod tests {
     use std::{
         env,
-        os::unix::fs::{MetadataExt, PermissionsExt},
         process::{Command, Stdio},
         sync::{Arc, Barrier},
     };
@@ -320,13 +290,16 @@ mod tests {
         tempfile::tempdir().unwrap()
     }
 
+    #[cfg(unix)]
     fn mode(path: &Path) -> u32 {
-        fs::metadata(path).unwrap().mode() & 0o7777
+        std::os::unix::fs::MetadataExt::mode(&fs::metadata(path).unwrap()) & 0o7777
     }
 
-    fn write(path: &Path, bytes: &[u8], mode: u32) {
-        fs::write(path, bytes).unwrap();
-        fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+    /// Writes a file for its owner alone.
+    fn write(path: &Path, bytes: &[u8]) {
+        let mut options = files::private_options();
+        options.write(true).create(true).truncate(true);
+        options.open(path).unwrap().write_all(bytes).unwrap();
     }
 
     #[test]
@@ -336,8 +309,8 @@ mod tests {
         let secret = Secret::load_or_create(&path).unwrap();
         assert_eq!(secret.as_bytes().len(), 32);
         assert_eq!(Secret::load_or_create(&path).unwrap(), secret);
-        assert_eq!(mode(&path), 0o600);
-        assert_eq!(mode(path.parent().unwrap()), 0o700);
+        #[cfg(unix)]
+        assert_eq!((mode(&path), mode(path.parent().unwrap())), (0o600, 0o700));
         assert_eq!(
             fs::read_dir(path.parent().unwrap()).unwrap().count(),
             1,
@@ -408,18 +381,23 @@ mod tests {
         stored
     }
 
+    #[cfg(unix)]
     #[test]
     fn a_file_that_others_can_read_is_refused() {
+        use std::os::unix::fs::PermissionsExt;
+
         let dir = dir();
         let path = dir.path().join("chat.secret");
+        write(&path, &[7; 32]);
+        let set_mode = |mode| fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
         for open in [0o640, 0o604, 0o620, 0o601, 0o660] {
-            write(&path, &[7; 32], open);
+            set_mode(open);
             let error = Secret::load_or_create(&path).unwrap_err();
             let exposed = Exposure::Mode { mode: open, better: 0o600 };
             assert!(matches!(error, SecretError::Exposed { source, .. } if source == exposed));
         }
         for closed in [0o600, 0o400] {
-            write(&path, &[7; 32], closed);
+            set_mode(closed);
             assert_eq!(Secret::load_or_create(&path).unwrap().as_bytes(), [7; 32]);
         }
     }
@@ -428,11 +406,11 @@ mod tests {
     fn a_secret_that_is_too_short_or_too_long_is_refused() {
         let dir = dir();
         let path = dir.path().join("chat.secret");
-        write(&path, &[7; 15], 0o600);
+        write(&path, &[7; 15]);
         let error = Secret::load_or_create(&path).unwrap_err();
         let short = InvalidSecret::TooShort { bytes: 15 };
         assert!(matches!(error, SecretError::Invalid { source, .. } if source == short));
-        write(&path, &[7; 1025], 0o600);
+        write(&path, &[7; 1025]);
         let error = Secret::load_or_create(&path).unwrap_err();
         let long = InvalidSecret::TooLong;
         assert!(matches!(error, SecretError::Invalid { source, .. } if source == long));
@@ -445,16 +423,22 @@ mod tests {
         let dir = dir();
         let error = Secret::load_or_create(dir.path()).unwrap_err();
         assert!(matches!(error, SecretError::NotAFile { .. }), "{error:?}");
-        let error = Secret::load_or_create(Path::new("/dev/null")).unwrap_err();
-        assert!(matches!(error, SecretError::NotAFile { .. }), "{error:?}");
+        if cfg!(unix) {
+            let error = Secret::load_or_create(Path::new("/dev/null")).unwrap_err();
+            assert!(matches!(error, SecretError::NotAFile { .. }), "{error:?}");
+        }
     }
 
     #[test]
     fn the_error_names_the_file_that_cannot_be_created() {
         let dir = dir();
         let file = dir.path().join("file");
-        write(&file, b"", 0o600);
-        for path in [file.join("chat.secret"), "/proc/exosphere/chat.secret".into()] {
+        write(&file, b"");
+        let mut paths = vec![file.join("chat.secret")];
+        if cfg!(target_os = "linux") {
+            paths.push("/proc/exosphere/chat.secret".into());
+        }
+        for path in paths {
             let text = Secret::load_or_create(&path).unwrap_err().to_string();
             assert!(text.contains(&*path.to_string_lossy()), "{text}");
         }

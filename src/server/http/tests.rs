@@ -448,24 +448,26 @@ async fn only_connections_that_arrive_after_the_listener_is_configured_inherit_i
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let connect = async || TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     let _early = connect().await;
-    configure(&SockRef::from(&listener)).unwrap();
+    tcp::configure(&SockRef::from(&listener)).unwrap();
     let (early, _) = listener.accept().await.unwrap();
-    assert!(!is_configured(&SockRef::from(&early)));
+    assert!(!tcp::is_configured(&SockRef::from(&early)));
     let _late = connect().await;
     let (late, _) = listener.accept().await.unwrap();
     let late = SockRef::from(&late);
-    assert!(is_configured(&late) && late.tcp_nodelay().unwrap() && late.keepalive().unwrap());
-    assert_eq!(late.tcp_user_timeout().unwrap(), Some(USER_TIMEOUT));
-    assert_eq!(late.tcp_keepalive_time().unwrap(), KEEPALIVE);
-    assert_eq!(late.tcp_keepalive_interval().unwrap(), KEEPALIVE_INTERVAL);
+    assert!(tcp::is_configured(&late) && late.tcp_nodelay().unwrap() && late.keepalive().unwrap());
+    assert_eq!(late.tcp_user_timeout().unwrap(), Some(tcp::USER_TIMEOUT));
+    assert_eq!(late.tcp_keepalive_time().unwrap(), tcp::KEEPALIVE);
+    assert_eq!(late.tcp_keepalive_interval().unwrap(), tcp::KEEPALIVE_INTERVAL);
 }
 
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_request_through_a_proxy_gives_its_connection_more_time() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    configure(&SockRef::from(&listener)).unwrap();
-    for (header, expected) in [("X-Other", USER_TIMEOUT), ("X-Forwarded-For", PROXY_USER_TIMEOUT)] {
+    tcp::configure(&SockRef::from(&listener)).unwrap();
+    for (header, expected) in
+        [("X-Other", tcp::USER_TIMEOUT), ("X-Forwarded-For", tcp::PROXY_USER_TIMEOUT)]
+    {
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (stream, _) = listener.accept().await.unwrap();
         let socket = SockRef::from(&stream).try_clone().unwrap();

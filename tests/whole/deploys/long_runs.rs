@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::site::{self, MACHINES};
-use crate::{cluster::Cluster, dice::Dice, isolated, net::Weather, now, simulate, spawn};
+use crate::{cluster::Cluster, dice::Dice, net::Weather, now, simulate, spawn};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -117,5 +117,5 @@ fn memory_levels_off_within_a_day_of_restarts_at_scale() {
         println!("KiB after each hour: {sizes:?}");
         assert!(sizes[sizes.len() - 1] <= sizes[5] * 11 / 10);
     };
-    isolated(|| simulate(1, day));
+    crate::isolated(|| simulate(1, day));
 }

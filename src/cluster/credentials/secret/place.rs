@@ -8,17 +8,15 @@
 use std::{
     env,
     error::Error,
-    fs,
-    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use ring::digest;
-use rustix::process::geteuid;
 use tracing::{debug, warn};
 
 use super::{Secret, SecretError, hex};
+use crate::base::system::files;
 
 /// The directories that may hold the secret of a user.
 #[derive(Debug, Default)]
@@ -38,12 +36,13 @@ impl Secret {
 
 impl UserDirs {
     fn of_user() -> Self {
-        let user = geteuid().as_raw();
-        let usual = || Some(PathBuf::from(format!("/run/user/{user}"))).filter(|dir| dir.is_dir());
         let runtime =
             env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from).filter(|dir| dir.is_absolute());
         let home = env::home_dir().filter(|home| home.is_absolute());
-        Self { state: home.map(|home| home.join(".local/state")), runtime: runtime.or_else(usual) }
+        Self {
+            state: home.map(|home| home.join(".local/state")),
+            runtime: runtime.or_else(files::usual_runtime_dir),
+        }
     }
 
     fn load(&self, name: &str) -> Result<Vec<Secret>, SecretError> {
@@ -81,8 +80,7 @@ impl UserDirs {
 /// different secret there, returns that secret first, then `kept`.
 fn share(kept: Secret, path: &Path) -> Vec<Secret> {
     // `su` keeps `XDG_RUNTIME_DIR`, which then names another user's directory.
-    let dir = path.parent().and_then(Path::parent).and_then(|dir| fs::metadata(dir).ok());
-    if dir.is_some_and(|dir| dir.uid() != geteuid().as_raw()) {
+    if path.parent().and_then(Path::parent).is_some_and(files::is_of_another_user) {
         return vec![kept];
     }
     match Secret::load_or_store(path, &kept) {
@@ -207,7 +205,8 @@ mod tests {
     #[test]
     fn a_user_without_a_writable_home_still_has_a_secret() {
         let user = User::new();
-        let missing = [None, Some("/proc/no-such-home".into())];
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let missing = [None, Some(file.path().join("no-such-home"))];
         let [first, second] = missing.map(|state| load(state, Some(user.runtime())));
         assert_eq!(first, second);
         let nowhere = UserDirs::default().load("chat.secret").unwrap_err();

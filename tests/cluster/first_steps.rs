@@ -1,0 +1,57 @@
+//! The first steps of the README, with real processes. They need only a kill, so they run on every system.
+
+use std::net::SocketAddr;
+
+use exosphere::client::{Client, Event};
+
+use crate::support::{Chat, Place, Relay, TIMEOUT, example, within};
+
+const LOBBY: &str = "/chat/lobby";
+
+async fn connect(addr: SocketAddr) -> Client {
+    let connecting = Client::builder([format!("ws://{addr}/live")]).connect();
+    within(TIMEOUT, "the client connects", connecting).await.unwrap()
+}
+
+async fn next_text(client: &mut Client) -> String {
+    loop {
+        match within(TIMEOUT, "a message arrives", client.next()).await.unwrap() {
+            Event::Message(received) => return received.message.as_text().unwrap().to_owned(),
+            Event::Gap { .. } => panic!("messages are lost"),
+            _ => {}
+        }
+    }
+}
+
+/// Goal: two `hello` find each other. When the first is killed, its client moves to the second and misses nothing.
+///
+/// Method: the reader connects through a relay, which leads to the second node only after further messages.
+#[tokio::test]
+async fn two_hello_find_each_other_and_a_kill_loses_nothing() {
+    let place = Place::new("hello");
+    let start = || Chat::start_program(example("hello"), &place, &["127.0.0.1:0"]);
+    let mut first = start().await;
+    let mut second = start().await;
+    first.prints("nodes in the cluster: 2").await;
+    second.prints("nodes in the cluster: 2").await;
+
+    let relay = Relay::to(first.http().port()).await;
+    let mut reader = connect(([127, 0, 0, 1], relay.port).into()).await;
+    let _reading = reader.subscribe(LOBBY).await.unwrap();
+    let session = reader.session();
+    let writer = connect(second.http()).await;
+    let lobby = writer.subscribe(LOBBY).await.unwrap();
+    for number in 0..20 {
+        if number == 10 {
+            first.kill().await;
+        }
+        within(TIMEOUT, "the push is stored", lobby.push(number.to_string())).await.unwrap();
+    }
+
+    relay.switch(second.http().port());
+    for number in 0..20 {
+        assert_eq!(next_text(&mut reader).await, number.to_string());
+    }
+    assert_eq!((reader.session(), reader.node()), (session, writer.node()));
+    second.prints("nodes in the cluster: 1").await;
+}
