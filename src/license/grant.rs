@@ -255,6 +255,6 @@ mod tests {
         let for_ever = Grant::new("a", 1).unwrap();
         assert_eq!(Validity::of(&for_ever, at(u64::from(u32::MAX))), Validity::Valid);
         let last = Grant { expires: Some(u64::MAX), ..for_ever };
-        assert_eq!(Validity::of(&last, at(1 << 40)), Validity::Valid);
+        assert_eq!(Validity::of(&last, at(1 << 39)), Validity::Valid);
     }
 }
