@@ -1,0 +1,43 @@
+# Runs the commands of the README on Linux, macOS and Windows. `.ci/run` has the checks that need other software.
+name: systems
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  readme:
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [ubuntu-latest, macos-latest, windows-latest]
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 90
+    defaults:
+      run:
+        shell: bash
+    env:
+      # Without these, the build takes twice the disk.
+      CARGO_INCREMENTAL: "0"
+      CARGO_PROFILE_DEV_DEBUG: "0"
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 24
+      - name: Install Rust
+        run: |
+          rustup toolchain install 1.95 --profile minimal --no-self-update
+          rustup default 1.95
+      - name: Start hello twice, and kill the first
+        run: bash .ci/readme hello
+      - name: Start board twice, and kill the first
+        run: bash .ci/readme board
+      - name: Run the everyday tests
+        if: ${{ !cancelled() }}
+        run: cargo test --no-fail-fast
