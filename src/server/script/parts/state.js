@@ -285,7 +285,7 @@ class FollowedState {
     const arrivalAt = copy.advance();
     const loadAt = (this.#canLoad ? copy.loadAt : undefined) ?? Infinity;
     const next = Math.min(loadAt, arrivalAt);
-    if (next !== Infinity) this.#timer = setTimeout(() => (next === loadAt ? this.#load(copy) : this.#advance()), Math.ceil(next - now()));
+    if (next !== Infinity) this.#timer = setTimeout(() => (next === loadAt ? this.#load(copy) : this.#advance()), Math.max(0, Math.ceil(next - now())));
     if (copy.wanted === 0) this.#endPaging();
     if (loadAt <= now() && copy.version >= 0) this.#load(copy);
     else this.#render(copy);
