@@ -192,6 +192,27 @@ export const FINDING_A_NODE = {
     assert.ok(bodies.filter((body) => body.includes('"id":"ask:')).length <= 1);
   },
 
+  async "a channel whose POST has failed after its answer gets no gap when its node is lost later"({ open, clock, cluster, line }) {
+    cluster.setNodes(urls(["site", "site:2"]));
+    cluster.unkept.add("/project/a");
+    cluster.stored.level = "replicated";
+    const { client } = await open();
+    const serve = cluster.request.bind(cluster);
+    cluster.request = (request, to) => {
+      if (!request.body?.includes('"id":"ask:')) return serve(request, to);
+      cluster.request = serve;
+      return serve(request, { ...to, head: (_, headers) => to.head(503, headers) });
+    };
+    const got = [];
+    client.subscribe("/project/a", { onMessage: (text) => void got.push(text), onGap: () => got.push("gap") });
+    await clock.pass(5000);
+    cluster.node = "b2";
+    line.setHost("site", "down");
+    cluster.publish("/project/a", "meanwhile");
+    await clock.pass(5000);
+    assert.deepEqual(got, ["meanwhile"]);
+  },
+
   async "a line with long round trips is only slow"({ open, clock, cluster, line }) {
     cluster.setNodes(urls(hosts(3)));
     for (const latencyMs of [700, 2000, 4000]) {

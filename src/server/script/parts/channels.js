@@ -151,7 +151,29 @@ export class Channels {
 
   /** @param {string} [key] Notes that other nodes have a request, or all requests. */
   handleSafe(key) {
-    for (const channel of this.#all.values()) if (key === undefined || channel.unsure?.key === key) channel.unsure = null;
+    for (const channel of this.#all.values()) {
+      const { unsure } = channel;
+      if (key !== undefined && unsure?.key !== key) continue;
+      if (key === undefined || unsure.answer === undefined) channel.unsure = null;
+      else {
+        unsure.answer.then((hasCome) => {
+          if (hasCome && channel.unsure === unsure) channel.unsure = null;
+        });
+      }
+    }
+  }
+
+  /**
+   * Handles a request that gets no acknowledgement. That of a later request shows as well that other nodes have it.
+   * It counts only together with its answer, which follows the hello of any node that has taken the session over.
+   * @param {string} key
+   */
+  handleDropped(key) {
+    const doubted = [...this.#all.values()].filter(({ unsure }) => unsure?.key === key);
+    if (doubted.length === 0) return;
+    const later = this.#postman.questions.nextKey;
+    const answer = this.test().then(() => true, () => false);
+    for (const channel of doubted) channel.unsure = { key: later, at: channel.unsure.at, answer };
   }
 
   /** @param {boolean} wasLost Handles a session that goes on at another node. That may lack what only the last one had. */
