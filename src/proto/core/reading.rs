@@ -260,10 +260,10 @@ impl Core {
         let last_owner = state.session.claim.node;
         let is_dead = last_owner != self.id && !self.peers.liveness.is_live(last_owner);
         let was_gone = resumed && (is_dead || state.session.presence != Presence::Attached);
-        self.end_attachment(session, Ended::Superseded);
-        super::SessionEnd::of(self, session).handle_return(now);
         // After a standstill, the request may be one that its client has given up long ago.
         let is_weak = resumed && self.standstill.stale_until(now).is_some();
+        self.end_attachment(session, if is_weak { Ended::Resumed } else { Ended::Superseded });
+        super::SessionEnd::of(self, session).handle_return(now);
         if is_weak {
             Evidence::mark_weak(&mut state, self.id);
         }

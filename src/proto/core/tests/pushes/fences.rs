@@ -350,6 +350,21 @@ fn a_request_that_waited_for_a_frozen_node_does_not_end_the_newer_connection() {
 }
 
 #[test]
+fn of_two_requests_that_waited_for_a_frozen_node_neither_ends_the_other_for_good() {
+    let mut nodes = Nodes::new([1, 2]);
+    nodes.attach(1);
+    nodes.pass_with(STEP, EVERY_LANE);
+    for _ in 0..30 {
+        nodes.now += STEP;
+        let now = nodes.now;
+        nodes.get(1).handle_timeout(now);
+    }
+    nodes.arrive(2);
+    nodes.arrive(2);
+    assert_eq!(nodes.endings(2), [Ended::Resumed]);
+}
+
+#[test]
 fn a_second_connection_of_a_session_supersedes_the_first() {
     let mut nodes = Nodes::new([1, 2]);
     nodes.attach(1);
