@@ -4,6 +4,7 @@
 //! It imports nothing else of this crate.
 
 pub(crate) mod clock;
+pub(crate) mod crypto;
 #[cfg(feature = "node")]
 pub(crate) mod day;
 #[cfg(any(feature = "client", feature = "nats", feature = "redis"))]

@@ -3,10 +3,7 @@
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
-use rustls::{
-    CertificateError, ClientConfig, RootCertStore, crypto::ring::default_provider,
-    pki_types::CertificateDer,
-};
+use rustls::{CertificateError, ClientConfig, RootCertStore, pki_types::CertificateDer};
 use tokio::{
     net::{TcpStream, lookup_host},
     time::timeout,
@@ -49,7 +46,7 @@ pub(crate) async fn connect(addrs: &[SocketAddr]) -> io::Result<TcpStream> {
 pub(crate) fn trusting(authorities: Vec<CertificateDer<'static>>) -> Option<ClientConfig> {
     let mut roots = RootCertStore::empty();
     let (usable, _) = roots.add_parsable_certificates(authorities);
-    let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
+    let builder = ClientConfig::builder_with_provider(super::crypto::provider());
     let builder = builder
         .with_safe_default_protocol_versions()
         .expect("the provider supports the default versions of TLS");

@@ -473,7 +473,7 @@ mod tests {
         let mut roots = rustls::RootCertStore::empty();
         let identity = Identity::derive(&[keys(1, "chat")], &[]).unwrap();
         roots.add(identity.authority_for_tests()).unwrap();
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = crate::base::crypto::provider();
         let mut tls = rustls::ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])
             .unwrap()

@@ -31,7 +31,6 @@ use ring::{
 use rustls::{
     ClientConfig, RootCertStore, ServerConfig,
     client::{Resumption, WebPkiServerVerifier, danger::ServerCertVerifier},
-    crypto::{CryptoProvider, ring::default_provider},
     pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, UnixTime},
     server::{NoServerSessionStorage, WebPkiClientVerifier},
     time_provider::{DefaultTimeProvider, TimeProvider},
@@ -44,7 +43,7 @@ use super::{
     keys::{Keys, random_bytes},
     secret::encode,
 };
-use crate::{id::NodeId, proto::wire::Proof};
+use crate::{base::crypto::provider, id::NodeId, proto::wire::Proof};
 
 /// A node's TLS identity: its certificate chain, its private key, and the authorities that it trusts.
 pub(crate) struct Identity {
@@ -260,10 +259,6 @@ fn common_name(name: &str) -> DistinguishedName {
 fn ed25519_pkcs8(key: [u8; 32]) -> PrivatePkcs8KeyDer<'static> {
     const HEAD: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
     [&HEAD[..], &key].concat().into()
-}
-
-fn provider() -> Arc<CryptoProvider> {
-    Arc::new(default_provider())
 }
 
 /// Why a node has no certificates. Trying again does not help.

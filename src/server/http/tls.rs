@@ -7,12 +7,12 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use rustls::{ServerConfig, crypto::ring::default_provider, pki_types::pem};
+use rustls::{ServerConfig, pki_types::pem};
 use thiserror::Error;
 use tokio_rustls::TlsAcceptor;
 
 use crate::base::{
-    Stamps, Tasks,
+    Stamps, Tasks, crypto,
     logging::{info, warn},
     pem::{PemError, certificates, private_key},
 };
@@ -39,7 +39,7 @@ impl TlsFiles {
         let chain = certificates(&self.certificates);
         let chain = chain.map_err(|error| TlsError::of(&self.certificates, error))?;
         let key = private_key(&self.key).map_err(|error| TlsError::of(&self.key, error))?;
-        let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()));
+        let builder = ServerConfig::builder_with_provider(crypto::provider());
         let builder = builder.with_safe_default_protocol_versions()?.with_no_client_auth();
         let mut config = builder.with_single_cert(chain, key)?;
         config.alpn_protocols = [HTTP2, HTTP1].map(<[u8]>::to_vec).to_vec();
