@@ -46,7 +46,13 @@ async fn main() -> Result<(), exosphere::Error> {
     node.drain_on_signal();
     let page = get(Html(include_str!("hello.html")));
     let app = Router::new().route("/", page).fallback_service(node.service());
-    let server = node.listen(addr)?;
+    let server = match node.listen(addr) {
+        Ok(server) => server,
+        Err(error) => {
+            node.shutdown().await; // Otherwise the other nodes would report a crash.
+            return Err(error.into());
+        }
+    };
     println!("listening http://{}", server.local_addr());
     let (served, ()) = tokio::join!(server.app(app), count_nodes(&node));
     Ok(served?)
