@@ -58,6 +58,8 @@ class Scenario:
     recovers: bool = False
     # Whether it runs long enough to include the confirmations of clients.
     is_steady: bool = False
+    # For how many seconds it measures then.
+    seconds: int = crowds.SECONDS
     # Further variables of the servers.
     env: dict = dataclasses.field(default_factory=dict)
     # A function of crowds.py that starts the servers and measures, instead of one load generator.
@@ -70,6 +72,15 @@ def rooms(nodes, rate):
         f"500 rooms of two {where}, {rate:,} messages a second in all", f"rooms --rate {rate}",
         [cpu("message" if nodes == 1 else "message, with the broker's"), *CALLS, *LATENCY, CARRIED],
         ONE_NODE if nodes == 1 else SEVERAL_NODES, nodes=nodes, is_fresh=True, recovers=True, is_steady=True,
+    )
+
+
+def scripts(nodes: int) -> Scenario:
+    """Returns `rooms` at 500 messages a second, with the client library of each system."""
+    generated = rooms(nodes, 500)
+    return dataclasses.replace(
+        generated, title=f"{generated.title}, with real clients in Node.js", arguments="scripts",
+        columns=[generated.columns[0], *CALLS, CARRIED], systems="exosphere centrifugo",
     )
 
 
@@ -92,10 +103,13 @@ SCENARIOS = {
         [cpu("delivery"), WORTH, *LATENCY],
     ),
     **SMALL_ROOMS,
-    "scripts": Scenario(
-        "500 rooms of two real clients of `exosphere.js`, 500 messages a second in all", "scripts",
-        [cpu("message"), CALLS[1]], "exosphere", rounds=1, is_fresh=True, is_steady=True,
+    # `signed_rooms` remembers access for 30 s, so the measurement includes one renewal for each client.
+    "tokens": dataclasses.replace(
+        rooms(1, 500), title="500 rooms of two whose clients sign in with tokens, 500 messages a second in all",
+        systems="exosphere exosphere-token exosphere-token-each centrifugo-token", seconds=30,
     ),
+    "scripts": scripts(1),
+    "scripts-two": scripts(2),
     "quiet": Scenario(
         "One room of two, 100 messages a second", "rooms --rooms 1 --rate 100", [cpu("message"), *CALLS, *LATENCY],
         recovers=True, is_steady=True,
@@ -173,10 +187,12 @@ SCENARIOS = {
 
 def measure(scenario, server, load_cpus, is_brief):
     """Runs a scenario once, and returns what it measured."""
-    arguments = scenario.arguments.split() + crowds.STEADY * (scenario.is_steady and not is_brief)
+    arguments = scenario.arguments.split()
+    if scenario.is_steady and not is_brief:
+        arguments += [f"--warm-up={crowds.WARM_SECONDS}", f"--seconds={scenario.seconds}"]
     node = ["taskset", "-c", load_cpus] * bool(load_cpus) + ["node", str(HERE / f"node/{arguments[0]}.mjs")]
     if arguments[0] == "scripts":
-        command = [*node, str(server.ports[0]), str(server.pids[0]), *arguments[1:]]
+        command = [*node, *crowds.target(server), *arguments[1:]]
     elif arguments[0] == "interrupted":
         command = [*node, server.system.protocol, *map(str, server.ports), *arguments[1:]]
         if arguments[-1] == "--kill":
@@ -278,8 +294,8 @@ def arguments():
     parser.add_argument("--rounds", type=int, help="how often each system is measured")
     parser.add_argument("--server-cpus", default="0", help="the processors of servers, as for taskset; empty for all")
     parser.add_argument("--load-cpus", default="1", help="the processors of clients")
-    parser.add_argument("--brief", action="store_true", help="a few seconds of rooms, quiet, fanout and pair: too few for figures")
-    parser.add_argument("--rooms", type=pathlib.Path, default=ROOMS, help="the example `rooms`")
+    parser.add_argument("--brief", action="store_true", help="a few seconds of rooms, tokens, scripts, quiet, fanout and pair: too few for figures")
+    parser.add_argument("--rooms", type=pathlib.Path, default=ROOMS, help="the example `rooms`, with `signed_rooms` next to it")
     parser.add_argument("--changed", type=pathlib.Path, help="another build of it, to compare")
     parser.add_argument("--chat", type=pathlib.Path, default=CHAT, help="the example `chat`")
     parser.add_argument("--changed-chat", type=pathlib.Path, help="another build of it, to compare")

@@ -79,9 +79,17 @@ class Crowd:
 
 def load(server: Server, cpus: str) -> list[str]:
     """Returns the command of the load generator, without its scenario."""
-    command = ["taskset", "-c", cpus] * bool(cpus) + [str(BUILT / "load"), "--protocol", server.system.protocol]
-    command += [f"--at=127.0.0.1:{port}" for port in server.ports]
-    return command + [f"--pid={pid}" for pid in server.pids]
+    return ["taskset", "-c", cpus] * bool(cpus) + [str(BUILT / "load"), *target(server)]
+
+
+def target(server: Server) -> list[str]:
+    """Returns the options that describe a server to its clients."""
+    options = ["--protocol", server.system.protocol]
+    options += [f"--at=127.0.0.1:{port}" for port in server.ports]
+    options += [f"--pid={pid}" for pid in server.pids]
+    if server.signing_key:
+        options.append(f"--signing-key={server.signing_key}")
+    return options
 
 
 @contextlib.contextmanager

@@ -1,8 +1,10 @@
 """The systems: how to start each, which protocol it speaks, and what it guarantees."""
 
 import dataclasses
+import json
 import os
 import pathlib
+import re
 import secrets
 import shutil
 import socket
@@ -31,7 +33,7 @@ BROKER_NAMES = {"redis": "Redis", "nats": "NATS"}
 
 @dataclasses.dataclass(frozen=True)
 class System:
-    """A system. In its commands and variables, PORT, CONTROL, CLUSTER and BROKER are replaced."""
+    """A system. In its commands and variables, PORT, CONTROL, CLUSTER, BROKER, KEY_POINT and KEY_PEM are replaced."""
 
     title: str
     # How the load generator speaks to it: a value of `--protocol`.
@@ -47,6 +49,8 @@ class System:
     recovery_env: dict = dataclasses.field(default_factory=dict)
     recovery_guarantees: str = ""
     env: dict = dataclasses.field(default_factory=dict)
+    # Whether clients sign in with signed tokens. KEY_POINT and KEY_PEM are then the issuer's public key.
+    needs_token: bool = False
 
     def name(self, nodes):
         """Returns the title, with the broker if there is one."""
@@ -71,9 +75,14 @@ def peer(title, protocol, *command, **more):
     return System(title, protocol, [str(part) for part in command], **more)
 
 
+def with_token(system: System, title: str, env: dict[str, str]) -> System:
+    """Returns a system whose clients sign in with signed tokens, which it verifies if it has these variables."""
+    return dataclasses.replace(system, title=title, env=system.env | env, needs_token=True)
+
+
 def systems(rooms, chat):
-    """Returns all systems by name. The arguments are the paths of these two examples."""
-    return {
+    """Returns all systems by name. The arguments are the paths of these two examples. `signed_rooms` is next to `rooms`."""
+    known = {
         "bare": peer("a bare loop of `send`", "bare", BUILT / "bare-rooms", "127.0.0.1:PORT"),
         "exosphere": exosphere(rooms, "exosphere", "script"),
         "exosphere-plain": exosphere(chat, "exosphere, plain WebSockets", "bare"),
@@ -107,6 +116,18 @@ def systems(rooms, chat):
             recovery_guarantees=AT_LEAST_ONCE,
         ),
     }
+    signed = exosphere(rooms.with_name("signed_rooms"), "exosphere", "script")
+    return known | {
+        "exosphere-token": with_token(signed, "exosphere, with tokens", {"TOKEN_KEY": "KEY_POINT"}),
+        "exosphere-token-each": with_token(
+            signed, "exosphere, with tokens verified for each push", {"TOKEN_KEY": "KEY_POINT", "REMEMBER_ACCESS_S": "0"},
+        ),
+        "centrifugo-token": with_token(known["centrifugo"], "Centrifugo, with tokens", {
+            "CENTRIFUGO_CLIENT_INSECURE": "false",
+            "CENTRIFUGO_CLIENT_TOKEN_ECDSA_PUBLIC_KEY": "KEY_PEM",
+            "CENTRIFUGO_CHANNEL_WITHOUT_NAMESPACE_ALLOW_SUBSCRIBE_FOR_CLIENT": "true",
+        }),
+    }
 
 
 class Server:
@@ -116,10 +137,16 @@ class Server:
         self.system, self.cpus, self.processes = system, cpus, []
         # For the port of each process, a further free one: CONTROL.
         self.control_ports = {}
+        # The private key of the issuer of tokens, if the system needs them. Each server gets a new one.
+        self.signing_key = ""
         self.folder = tempfile.TemporaryDirectory(prefix="side-by-side-")
         command, env = list(system.command), dict(system.env)
         words = {"CLUSTER": f"bench-{secrets.token_hex(4)}"}
         try:
+            if system.needs_token:
+                key = json.loads(subprocess.run([BUILT / "token-key"], stdout=subprocess.PIPE).stdout)
+                self.signing_key = key["private"]
+                words |= {"KEY_POINT": key["point"], "KEY_PEM": key["pem"]}
             if nodes > 1 and system.broker:
                 words["BROKER"] = f"{system.broker}://127.0.0.1:{self.start(BROKERS[system.broker], {}, {})}"
                 command += system.joined
@@ -142,9 +169,9 @@ class Server:
             self.control_ports[port] = other.getsockname()[1]
 
         def filled(text):
-            for word, value in {**words, "PORT": str(port), "CONTROL": str(self.control_ports[port])}.items():
-                text = text.replace(word, value)
-            return text
+            values = {**words, "PORT": str(port), "CONTROL": str(self.control_ports[port])}
+            # In one pass, because a key may contain one of the words by chance.
+            return re.sub("|".join(values), lambda word: values[word[0]], text)
 
         command = ["taskset", "-c", self.cpus] * bool(self.cpus) + [filled(part) for part in command]
         env = os.environ | {name: filled(value) for name, value in env.items()}

@@ -16,6 +16,7 @@ use rustix::{
 
 use crate::{
     Target, frame,
+    issuer::Issuer,
     meter::{Segments, now},
     protocol::{Protocol, Session},
 };
@@ -61,6 +62,7 @@ pub(crate) struct Received {
 
 pub(crate) struct Crowd {
     protocol: Protocol,
+    issuer: Option<Issuer>,
     bytes: usize,
     /// How many clients may be joining at the same time.
     max_joining: usize,
@@ -82,6 +84,7 @@ impl Crowd {
     pub(crate) fn new(target: &Target) -> io::Result<Self> {
         Ok(Self {
             protocol: target.protocol,
+            issuer: target.issuer.clone(),
             bytes: target.bytes,
             max_joining: target.connecting,
             poll: epoll::create(CreateFlags::CLOEXEC)?,
@@ -98,11 +101,13 @@ impl Crowd {
 
     /// Adds a client of the node at `at`, and returns its number. It does not connect yet.
     pub(crate) fn add(&mut self, at: SocketAddr, room: String) -> usize {
+        let user = self.clients.len();
+        let token = self.issuer.as_ref().map(|issuer| issuer.token(&format!("user{user}")));
         self.clients.push(Client {
             stream: None,
             state: State::Disconnected,
             at,
-            session: Session::new(room),
+            session: Session::new(room, token),
             rest: Vec::new(),
         });
         self.clients.len() - 1

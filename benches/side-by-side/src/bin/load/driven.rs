@@ -40,6 +40,7 @@ pub(crate) fn run(
     let clients = rooms * members;
     let mut share = Share { crowd, tally: Tally::new(clients, members) };
     let (lines, commands) = mpsc::channel();
+    #[expect(clippy::disallowed_methods, reason = "the thread ends with the process")]
     thread::spawn(move || io::stdin().lines().try_for_each(|line| lines.send(line)));
     loop {
         let command = match commands.try_recv() {

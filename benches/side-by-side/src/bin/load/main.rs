@@ -7,6 +7,7 @@
 mod crowd;
 mod driven;
 mod frame;
+mod issuer;
 mod meter;
 mod protocol;
 mod scenarios;
@@ -15,6 +16,7 @@ mod script;
 use std::net::SocketAddr;
 
 use clap::{Parser, Subcommand};
+use issuer::Issuer;
 use protocol::Protocol;
 
 /// Measures one server.
@@ -38,6 +40,9 @@ struct Target {
     /// A process whose processor time and memory are measured. May be given many times.
     #[arg(long = "pid", value_name = "PID")]
     pids: Vec<u32>,
+    /// A private key from `token-key`. With it, clients of `script` and `centrifugo` sign in with tokens.
+    #[arg(long = "signing-key", value_name = "KEY", value_parser = Issuer::parse)]
+    issuer: Option<Issuer>,
     /// Length of a message.
     #[arg(long, value_name = "N", default_value_t = 128)]
     bytes: usize,

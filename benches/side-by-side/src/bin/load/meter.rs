@@ -13,6 +13,11 @@ pub(crate) fn now() -> Duration {
     read(ClockId::Monotonic)
 }
 
+/// Returns the time since 1970.
+pub(crate) fn unix_time() -> Duration {
+    read(ClockId::Realtime)
+}
+
 fn read(clock: ClockId) -> Duration {
     let time = clock_gettime(clock);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)

@@ -27,6 +27,8 @@ pub(crate) enum Protocol {
 #[derive(Debug, Default)]
 pub(crate) struct Session {
     pub(crate) room: String,
+    /// The token with which the client signs in, if the server needs one.
+    token: Option<String>,
     /// Whether the server has put this connection into the room.
     pub(crate) is_joined: bool,
     /// Whether the client was connected before, so that it asks for what it missed.
@@ -39,8 +41,8 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    pub(crate) fn new(room: String) -> Self {
-        Self { room, ..Self::default() }
+    pub(crate) fn new(room: String, token: Option<String>) -> Self {
+        Self { room, token, ..Self::default() }
     }
 }
 
@@ -48,7 +50,7 @@ impl Protocol {
     /// Returns the path and the query of the request that opens the WebSocket.
     pub(crate) fn target(self, session: &Session, at: SocketAddr) -> String {
         match self {
-            Self::Script => Script::target(at),
+            Self::Script => Script::target(at, session.token.as_deref()),
             Self::Bare => format!("/chat/{}", session.room),
             Self::Exosphere => format!(
                 "/chat/{}?X-atmo-protocol=true&X-Atmosphere-Transport=websocket\
@@ -66,7 +68,7 @@ impl Protocol {
         session.is_joined = self == Self::Bare;
         session.script = Script::default();
         (self == Self::Centrifugo).then(|| {
-            let Session { room, id, offset, resumes, .. } = session;
+            let Session { room, token, id, offset, resumes, .. } = session;
             let recover = match resumes {
                 true if offset.is_empty() => {
                     format!(r#","recover":true,"epoch":"{id}","offset":0"#)
@@ -74,7 +76,10 @@ impl Protocol {
                 true => format!(r#","recover":true,"epoch":"{id}","offset":{offset}"#),
                 false => String::new(),
             };
-            let connect = r#"{"id":1,"connect":{}}"#;
+            let connect = match token {
+                Some(token) => format!(r#"{{"id":1,"connect":{{"token":"{token}"}}}}"#),
+                None => r#"{"id":1,"connect":{}}"#.to_owned(),
+            };
             format!("{connect}\n{{\"id\":2,\"subscribe\":{{\"channel\":\"{room}\"{recover}}}}}")
         })
     }
