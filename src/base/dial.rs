@@ -1,6 +1,6 @@
 //! Opens connections to servers, for the Rust client and for brokers.
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, time::Duration};
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use rustls::{CertificateError, ClientConfig, RootCertStore, pki_types::CertificateDer};
