@@ -4,4 +4,5 @@ pub(super) mod deadlines;
 pub(super) mod id_map;
 pub(super) mod preload;
 pub(super) mod shared_map;
+pub(super) mod small_map;
 pub(super) mod work;

@@ -4,6 +4,7 @@ use std::{
     fmt,
     net::SocketAddr,
     sync::{Arc, LazyLock},
+    time::SystemTime,
 };
 
 use http::{HeaderValue, Request, request::Parts};
@@ -25,8 +26,7 @@ pub(crate) struct Applicant {
     holder: Holder,
     /// The request, with its credentials.
     head: Arc<Parts>,
-    /// The request without its credentials, if it was made already.
-    redacted: Option<ClientRequest>,
+    kept: Kept,
     /// The other end of the client's connection, if the node's own server has accepted it.
     address: Option<SocketAddr>,
     /// The `auth` object of a Socket.IO client.
@@ -35,6 +35,16 @@ pub(crate) struct Applicant {
     signs_in_later: bool,
     /// The topic with whose path `authenticate` was asked.
     identified_for: Option<TopicName>,
+}
+
+/// Whether an applicant is a [lasting](Applicant::lasting) copy.
+#[derive(Clone)]
+enum Kept {
+    No,
+    /// It has had the whole request since this time.
+    Whole(SystemTime),
+    /// It has only the request without its credentials.
+    Redacted(ClientRequest),
 }
 
 impl Applicant {
@@ -48,7 +58,7 @@ impl Applicant {
         Self {
             holder,
             head,
-            redacted: None,
+            kept: Kept::No,
             address,
             auth: None,
             signs_in_later: false,
@@ -76,21 +86,24 @@ impl Applicant {
         is_guarded: bool,
         keep: impl FnOnce(&mut http::Extensions),
     ) -> Self {
-        if self.redacted.is_some() {
+        if !matches!(self.kept, Kept::No) {
             return self.clone(); // It is such a copy already.
         }
-        let mut head = Arc::clone(&NO_REQUEST);
-        if is_guarded {
-            let mut copy = Parts::clone(&self.head);
-            keep(&mut copy.extensions);
-            // The originals are slices of the server's read buffer, and would keep all of it alive.
-            for value in copy.headers.values_mut() {
-                *value = HeaderValue::from_bytes(value.as_bytes()).expect("it was a valid value");
-            }
-            copy.uri = copy.uri.to_string().parse().unwrap_or(copy.uri);
-            head = Arc::new(copy);
+        if !is_guarded {
+            let kept = Kept::Redacted(self.redacted());
+            return Self { head: Arc::clone(&NO_REQUEST), kept, ..self.clone() };
         }
-        Self { head, redacted: Some(self.redacted()), ..self.clone() }
+        let mut copy = Parts::clone(&self.head);
+        keep(&mut copy.extensions);
+        if copy.extensions.is_empty() {
+            copy.extensions = http::Extensions::new(); // An emptied map still takes memory.
+        }
+        // The originals are slices of the server's read buffer, and would keep all of it alive.
+        for value in copy.headers.values_mut() {
+            *value = HeaderValue::from_bytes(value.as_bytes()).expect("it was a valid value");
+        }
+        copy.uri = copy.uri.to_string().parse().unwrap_or(copy.uri);
+        Self { head: Arc::new(copy), kept: Kept::Whole(clock::calendar()), ..self.clone() }
     }
 
     /// Returns a copy that has sent this `auth` object.
@@ -147,9 +160,12 @@ impl Applicant {
 
     /// Returns the request as handlers and operators may see it.
     pub(crate) fn redacted(&self) -> ClientRequest {
-        let Parts { uri, headers, .. } = self.head();
-        let redact = || ClientRequest::new(uri, headers, self.address, clock::calendar());
-        self.redacted.clone().unwrap_or_else(redact)
+        let since = match &self.kept {
+            Kept::No => clock::calendar(),
+            Kept::Whole(since) => *since,
+            Kept::Redacted(request) => return request.clone(),
+        };
+        ClientRequest::new(&self.head.uri, &self.head.headers, self.address, since)
     }
 
     pub(super) fn address(&self) -> Option<SocketAddr> {

@@ -35,7 +35,7 @@ impl Core {
         let is_slow = self.is_to_close(key);
         if let Some(attachment) = self.attachments.get_mut(key) {
             if !attachment.acknowledged.is_empty() {
-                batch.acknowledged.append(&mut attachment.acknowledged);
+                batch.acknowledged.extend(attachment.acknowledged.drain(..));
             }
             let topic = |topic| self.replica.topics().get(topic);
             let is_asking = !attachment.has_offset

@@ -77,7 +77,7 @@ pub struct TopicLog {
     pub(in crate::proto) gone: Gone,
     /// Set when this node learns of sessions that lack messages which it already dropped as settled. Holds the
     /// value of `gone.settled` at that time, and the lowest position of those sessions.
-    late: Option<(Position, Position)>,
+    late: Option<Box<(Position, Position)>>,
     /// The message counts of this topic, except for `pending`, which is computed from the entries. The
     /// [`Ledger`] has those of the whole node, which outlast the topic.
     counted: Accounting,
@@ -379,7 +379,7 @@ impl TopicLog {
         }
         self.gone.lost.merge(&self.gone.settled);
         let mut all = from.clone();
-        if let Some((settled, before)) = &self.late
+        if let Some((settled, before)) = self.late.as_deref()
             && *settled == self.gone.settled
         {
             if from.includes(before) {
@@ -390,7 +390,7 @@ impl TopicLog {
         for id in ledger.revoke(topic, from, &self.gone.settled) {
             self.counted.count(ledger.is_own(id), Tally::revoke);
         }
-        self.late = Some((self.gone.settled.clone(), all));
+        self.late = Some(Box::new((self.gone.settled.clone(), all)));
     }
 
     /// Returns the entry at `cursor`, or the oldest one if that is gone, and the cursor after it.

@@ -32,7 +32,7 @@ use super::{
 use crate::{
     id::{Cause, MessageId, NodeId, PushKey, Seq},
     message::Message,
-    proto::Position,
+    proto::{Position, tools::small_map::SmallMap},
 };
 
 /// How many pushes of one session may be open. At the limit, the node stops reading from its client.
@@ -107,7 +107,7 @@ impl OpenPush {
 /// The inbox of a session: what its client has pushed.
 #[derive(Clone, Debug, Default)]
 pub struct Inbox {
-    runs: BTreeMap<u64, Run>,
+    runs: SmallMap<u64, Run>,
     named: VecDeque<(Instant, Arc<str>)>,
     open: VecDeque<OpenPush>,
     /// For each journal, its last operation that reports a handled push, until
@@ -140,7 +140,9 @@ impl Inbox {
     /// Records that the handler has returned from a push, as operation `by` reports. This may
     /// arrive before the operation that accepted the push. Then the push is done already.
     pub fn finish(&mut self, key: &PushKey, by: MessageId, now: Instant) {
-        self.open.retain(|push| push.key != *key);
+        if let Some(at) = self.open.iter().position(|push| push.key == *key) {
+            self.open.remove(at);
+        }
         self.handled.advance(by.origin, by.seq.next());
         self.remember(key, now);
     }
@@ -300,7 +302,7 @@ impl Inbox {
         for (epoch, run) in memory.runs {
             match self.runs.get_mut(&epoch) {
                 Some(here) => here.merge(&run),
-                None => drop(self.runs.insert(epoch, run)),
+                None => self.runs.insert(epoch, run),
             }
         }
         self.forget_runs();
@@ -322,6 +324,7 @@ impl Inbox {
     /// Adds an open push at the end, or before later ones of the same run.
     fn insert(&mut self, push: OpenPush) {
         let at = self.open.iter().position(|other| push.key.is_before(&other.key));
+        reserve_first(&mut self.open);
         self.open.insert(at.unwrap_or(self.open.len()), push);
     }
 
@@ -333,6 +336,7 @@ impl Inbox {
         match key {
             PushKey::Counted { epoch, number } => self.count(*epoch, *number),
             PushKey::Named(name) => {
+                reserve_first(&mut self.named);
                 self.named.push_back((now, Arc::clone(name)));
                 if self.named.len() > MAX_NAMED {
                     self.named.pop_front();
@@ -343,10 +347,14 @@ impl Inbox {
     }
 
     fn count(&mut self, epoch: u64, number: u64) {
+        if let Some(run) = self.runs.get_mut(&epoch) {
+            return run.take(number);
+        }
         // A new run may start at any number: the client does not resend pushes that another node has
         // acknowledged.
-        let run = self.runs.entry(epoch).or_insert_with(|| Run::new(number));
+        let mut run = Run::new(number);
         run.take(number);
+        self.runs.insert(epoch, run);
         self.forget_runs();
     }
 
@@ -355,6 +363,13 @@ impl Inbox {
             let least = self.runs.iter().min_by_key(|(_, run)| run.next).map(|(&epoch, _)| epoch);
             self.runs.remove(&least.expect("there are more runs than the limit"));
         }
+    }
+}
+
+/// Makes room for one item in an empty queue, which would otherwise get room for four. Most clients need no more.
+fn reserve_first<T>(queue: &mut VecDeque<T>) {
+    if queue.is_empty() {
+        queue.reserve_exact(1);
     }
 }
 
@@ -370,8 +385,12 @@ impl Run {
     }
 
     fn take(&mut self, number: u64) {
-        self.reach(number.saturating_add(1));
-        self.missing.remove(&number);
+        if number == self.next {
+            self.next = number.saturating_add(1);
+        } else {
+            self.reach(number.saturating_add(1));
+            self.missing.remove(&number);
+        }
     }
 
     /// Marks all numbers below `next` that were not heard of as missing.

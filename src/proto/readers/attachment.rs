@@ -96,7 +96,7 @@ pub(in crate::proto) struct Attachment {
     pub(in crate::proto) waiting: bool,
     pub(in crate::proto) fleeting: ClientQueue,
     /// The stored pushes that are still to be acknowledged to the client.
-    pub(in crate::proto) acknowledged: Vec<StoredPush>,
+    pub(in crate::proto) acknowledged: SmallVec<[StoredPush; 1]>,
     /// How many of the client's pushes must be acknowledged once they are stored.
     pub(in crate::proto) unstored: usize,
     pub(in crate::proto) pushed_at: Option<Instant>,
@@ -146,7 +146,7 @@ impl Attachment {
             streak: (TopicKey(0), 0),
             waiting: false,
             fleeting: ClientQueue::default(),
-            acknowledged: Vec::new(),
+            acknowledged: SmallVec::new(),
             unstored: 0,
             pushed_at: None,
             implied: false,

@@ -80,6 +80,11 @@ impl Tail {
         while self.ops.len() > self.limits.stable_ops && self.start < stable {
             self.pop();
         }
+        // A crowd that connects leaves much room behind.
+        let needed = self.ops.len().max(self.limits.stable_ops);
+        if self.ops.capacity() > 4 * needed {
+            self.ops.shrink_to(2 * needed);
+        }
         self.check();
     }
 

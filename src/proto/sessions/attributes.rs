@@ -3,11 +3,11 @@
 //! Each value has a version number, higher than any that the writing node knew, so it replaces
 //! every value that node had seen. Of two concurrent values, all nodes keep the same one.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::NodeId;
+use crate::{id::NodeId, proto::tools::small_map::SmallMap};
 
 /// The attribute of a session that the application has ended, and whose last pushes are still being handled.
 pub(in crate::proto) const ENDED: &str = "exosphere.ended";
@@ -18,7 +18,7 @@ pub(in crate::proto) const DONE: &str = "exosphere.done";
 /// The attributes of a session, by name.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(from = "Vec<Row>", into = "Vec<Row>")]
-pub struct Attributes(BTreeMap<Arc<str>, Attribute>);
+pub struct Attributes(SmallMap<Arc<str>, Attribute>);
 
 /// The wire format of an attribute: name, version number, writing node and value.
 type Row = (Arc<str>, u64, NodeId, Option<Arc<str>>);
@@ -45,13 +45,15 @@ impl Attributes {
 
     /// Creates a set with a single attribute.
     pub fn of(name: Arc<str>, attribute: Attribute) -> Self {
-        Self(BTreeMap::from([(name, attribute)]))
+        let mut attributes = Self::default();
+        attributes.0.insert(name, attribute);
+        attributes
     }
 
     /// Merges what another node knows. Returns whether that changed anything.
     pub fn merge(&mut self, other: &Self) -> bool {
         let mut is_changed = false;
-        for (name, attribute) in &other.0 {
+        for (name, attribute) in other.0.iter() {
             let known = self.0.get(name);
             let is_newer =
                 |known: &Attribute| (attribute.number, attribute.node) > (known.number, known.node);
@@ -94,7 +96,7 @@ impl Attributes {
 
     /// Returns the highest version number of any attribute.
     pub(in crate::proto) fn last_number(&self) -> u64 {
-        self.0.values().map(|attribute| attribute.number).max().unwrap_or_default()
+        self.0.iter().map(|(_, attribute)| attribute.number).max().unwrap_or_default()
     }
 
     /// Returns how much memory the contents take, in bytes.
@@ -118,10 +120,10 @@ impl From<Vec<Row>> for Attributes {
 
 impl From<Attributes> for Vec<Row> {
     fn from(attributes: Attributes) -> Self {
-        let row = |(name, attribute): (Arc<str>, Attribute)| {
-            (name, attribute.number, attribute.node, attribute.value)
+        let row = |(name, attribute): (&Arc<str>, &Attribute)| {
+            (Arc::clone(name), attribute.number, attribute.node, attribute.value.clone())
         };
-        attributes.0.into_iter().map(row).collect()
+        attributes.0.iter().map(row).collect()
     }
 }
 

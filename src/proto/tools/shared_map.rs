@@ -134,6 +134,9 @@ impl<K: Copy + Ord, V: Clone> SharedMap<K, V> {
         }
         self.len += 1;
         let entries = self.entries_mut(chunk);
+        if entries.len() < 4 {
+            entries.reserve_exact(1); // Most topics have one or two members.
+        }
         entries.insert(at, (key, make()));
         if entries.len() == CHUNK_ENTRIES {
             let upper = entries.split_off(CHUNK_ENTRIES / 2);

@@ -38,7 +38,7 @@ fn a_push_that_arrives_after_a_higher_numbered_one_is_accepted() {
     assert!(inbox.accept(push(key(3), 1), now), "its operation comes later");
     assert!(!inbox.accept(push(key(3), 2), now));
     assert!(inbox.accept(push(key(u64::MAX), 3), now));
-    assert!(inbox.runs[&7].missing.len() <= MAX_MISSING);
+    assert!(inbox.runs.get(&7).unwrap().missing.len() <= MAX_MISSING);
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn merging_two_inboxes_combines_their_open_and_handled_pushes() {
     one.merge(other.memory(None), open, |id| id.seq.get() > 3, |id| id.seq.get() <= 3, now);
     let left: Vec<_> = one.open.iter().map(|push| push.key.clone()).collect();
     assert_eq!(left, [2, 3, 4, 5].map(key));
-    assert_eq!(one.runs[&7], Run { next: 6, missing: BTreeSet::new() });
+    assert_eq!(one.runs.get(&7), Some(&Run { next: 6, missing: BTreeSet::new() }));
     // Push 2 is done once a node that knew its acceptance no longer lists it as open.
     one.merge(InboxMemory::default(), Vec::new(), |id| id.seq.get() == 2, |_| true, now);
     assert_eq!(one.open.len(), 3);
