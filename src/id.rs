@@ -278,9 +278,16 @@ impl MessageId {
     }
 }
 
+impl MessageId {
+    /// Returns the id as it is displayed.
+    pub(crate) fn digits(self) -> digits::Digits {
+        digits::Digits::new(self.origin.to_bits(), b'-', self.seq.get())
+    }
+}
+
 impl fmt::Display for MessageId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(digits::Digits::new(self.origin.to_bits(), b'-', self.seq.get()).as_str())
+        f.write_str(self.digits().as_str())
     }
 }
 

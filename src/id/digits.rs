@@ -1,16 +1,29 @@
 //! The text of an id that consists of two numbers. Each push needs several, and `format!` costs ten times as much.
 
+/// The two hexadecimal digits of each byte.
+static PAIRS: [[u8; 2]; 256] = {
+    let digits = b"0123456789abcdef";
+    let mut pairs = [[0; 2]; 256];
+    let mut byte = 0;
+    while byte < pairs.len() {
+        pairs[byte] = [digits[byte >> 4], digits[byte & 15]];
+        byte += 1;
+    }
+    pairs
+};
+
 /// Sixteen hexadecimal digits, a separator, and a decimal number.
-pub(super) struct Digits {
+pub(crate) struct Digits {
     bytes: [u8; 16 + 1 + 20],
     len: usize,
 }
 
 impl Digits {
+    #[inline]
     pub(super) fn new(hexadecimal: u64, separator: u8, mut decimal: u64) -> Self {
         let mut bytes = [separator; _];
-        for (at, byte) in bytes[..16].iter_mut().rev().enumerate() {
-            *byte = b"0123456789abcdef"[(hexadecimal >> (4 * at)) as usize & 15];
+        for (pair, byte) in bytes.as_chunks_mut().0.iter_mut().zip(hexadecimal.to_be_bytes()) {
+            *pair = PAIRS[usize::from(byte)];
         }
         let len = 18 + decimal.checked_ilog10().unwrap_or(0) as usize;
         for byte in bytes[17..len].iter_mut().rev() {
@@ -21,7 +34,31 @@ impl Digits {
     }
 
     pub(super) fn as_str(&self) -> &str {
-        str::from_utf8(&self.bytes[..self.len]).expect("digits are ASCII")
+        str::from_utf8(self.as_ref()).expect("digits are ASCII")
+    }
+
+    /// Reads the two numbers. The text must be exactly what [`new`](Self::new) makes of them.
+    pub(super) fn parse(text: &str, separator: u8) -> Option<(u64, u64)> {
+        let (digits, rest) = text.as_bytes().split_first_chunk::<16>()?;
+        if rest.first() != Some(&separator) || !matches!(rest[1..], [b'0'] | [b'1'..=b'9', ..]) {
+            return None;
+        }
+        let mut hexadecimal = 0;
+        for digit in digits {
+            let value = match digit {
+                b'0'..=b'9' => digit - b'0',
+                b'a'..=b'f' => digit - b'a' + 10,
+                _ => return None,
+            };
+            hexadecimal = hexadecimal << 4 | u64::from(value);
+        }
+        Some((hexadecimal, text[17..].parse().ok()?))
+    }
+}
+
+impl AsRef<[u8]> for Digits {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes[..self.len]
     }
 }
 
@@ -36,6 +73,21 @@ mod tests {
                 Digits::new(number, b'-', number).as_str(),
                 format!("{number:016x}-{number}")
             );
+        }
+    }
+
+    #[test]
+    fn only_the_text_that_is_written_is_read() {
+        for number in [0, 9, 10, 0xabc_def0, u64::MAX] {
+            let text = Digits::new(number, b'.', number);
+            assert_eq!(Digits::parse(text.as_str(), b'.'), Some((number, number)));
+        }
+        for end in ["", ".", "-1", ".+1", ".01", ".1 ", ".1.1", ".\u{e9}", ".18446744073709551616"]
+        {
+            assert_eq!(Digits::parse(&format!("00000000000000ab{end}"), b'.'), None, "{end}");
+        }
+        for text in ["00000000000000AB.1", "+0000000000000ab.1", "000000000000000\u{e9}.1"] {
+            assert_eq!(Digits::parse(text, b'.'), None, "{text}");
         }
     }
 }

@@ -38,6 +38,14 @@ impl PushKey {
     /// The most bytes that a key may have.
     pub const MAX_BYTES: usize = 128;
 
+    /// Returns the key as it is displayed, in UTF-8.
+    pub(crate) fn text(&self) -> KeyText<'_> {
+        match self {
+            Self::Counted { epoch, number } => KeyText::Counted(Digits::new(*epoch, b'.', *number)),
+            Self::Named(name) => KeyText::Named(name),
+        }
+    }
+
     /// Returns how much memory the key's text takes, in bytes.
     pub(crate) fn cost(&self) -> usize {
         match self {
@@ -103,11 +111,23 @@ impl<'de> Deserialize<'de> for PushKey {
 
 /// Parses a counted key. The text must be exactly what the key is displayed as.
 pub(super) fn counted(text: &str) -> Option<PushKey> {
-    let (epoch, number) = text.split_once('.')?;
-    let epoch = u64::from_str_radix(epoch, 16).ok()?;
-    let number = number.parse().ok().filter(|&number| number > 0)?;
-    (Digits::new(epoch, b'.', number).as_str() == text)
-        .then_some(PushKey::Counted { epoch, number })
+    let (epoch, number) = Digits::parse(text, b'.')?;
+    (number > 0).then_some(PushKey::Counted { epoch, number })
+}
+
+/// The text of a key, without an allocation.
+pub(crate) enum KeyText<'a> {
+    Counted(Digits),
+    Named(&'a str),
+}
+
+impl AsRef<[u8]> for KeyText<'_> {
+    fn as_ref(&self) -> &[u8] {
+        match self {
+            Self::Counted(digits) => digits.as_ref(),
+            Self::Named(name) => name.as_bytes(),
+        }
+    }
 }
 
 /// The cause of an operation: the push that a handler received, and how many operations the push had led to

@@ -7,7 +7,7 @@ use serde::{Serialize, de::IgnoredAny};
 
 use super::{Hello, PREFIX_BYTES, SnapshotPart, flag, kind};
 use crate::{
-    id::{Cause, MessageId, NodeId, Principal, Seq, TopicName},
+    id::{Cause, MessageId, NodeId, Principal, PushKey, Seq, SessionId, TopicName},
     message::Message,
     proto::{
         Choice, Dismissal, Dismissed, Fleeting, Op, Position, Post, Posted, PushFacts, Recipients,
@@ -128,10 +128,10 @@ impl Encoded {
         let head = |kind| Head::new(kind).flag(flag::OPERATION).place(id.origin, id.seq);
         match op {
             Op::Accepted { session, key, message } => {
-                head(kind::ACCEPTED).array(&(session, key)).message(message)
+                head(kind::ACCEPTED).fields(2).push_key(*session, key).message(message)
             }
             Op::AcceptedWith { session, key, message, facts } => {
-                head(kind::ACCEPTED).array(&(session, key)).push(message, *facts)
+                head(kind::ACCEPTED).fields(2).push_key(*session, key).push(message, *facts)
             }
             Op::AttributeSet { session, name, number, value } => {
                 head(kind::ATTRIBUTE_SET).array(&(session, name, number, value)).end()
@@ -147,7 +147,9 @@ impl Encoded {
                 head(kind::DISMISSED).array(&fields).end()
             }
             Op::Follows { after } => head(kind::FOLLOWS).array(&(after,)).end(),
-            Op::Handled { session, key } => head(kind::HANDLED).array(&(session, key)).end(),
+            Op::Handled { session, key } => {
+                head(kind::HANDLED).fields(2).push_key(*session, key).end()
+            }
             Op::Departed { session, topic, left } => {
                 head(kind::DEPARTED).array(&(session, topic, left)).end()
             }
@@ -331,6 +333,12 @@ const BUFFER_BYTES: usize = 256;
 /// MessagePack for an array. Its length, below 16, is added.
 const ARRAY: u8 = 0x90;
 
+/// The same for a text of fewer than 32 bytes.
+const TEXT: u8 = 0xa0;
+
+/// Begins bytes in MessagePack, if their length follows in one byte.
+const BYTES: u8 = 0xc4;
+
 thread_local! {
     /// The buffer of the last head, for the next one.
     static BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
@@ -428,6 +436,18 @@ impl Head {
         self
     }
 
+    /// Appends two fields: a session, and the key of one of its pushes.
+    fn push_key(mut self, session: SessionId, key: &PushKey) -> Self {
+        self.0.extend_from_slice(&[BYTES, 16]);
+        self.0.extend_from_slice(&session.to_bits().to_be_bytes());
+        let text = key.text();
+        let text = text.as_ref();
+        let Ok(len @ ..32) = u8::try_from(text.len()) else { return self.field(key) };
+        self.0.push(TEXT + len);
+        self.0.extend_from_slice(text);
+        self
+    }
+
     /// Appends a place in a journal.
     fn place(self, origin: NodeId, seq: Seq) -> Self {
         self.fields(2).number(origin.to_bits()).number(seq.get())
@@ -457,7 +477,12 @@ impl Head {
             Recipients::Everyone => head.fields(2).number(0).fields(0),
             some => head.field(some),
         };
-        let head = head.field(&cause);
+        let head = match cause {
+            Some(Cause { session, key, index }) => {
+                head.fields(3).push_key(*session, key).number((*index).into())
+            }
+            None => head.field(&cause),
+        };
         let frame = match message.time {
             0 => head.message(message),
             time => head.array(&message.trace()).fields(1).number(time).content(message),
@@ -545,6 +570,19 @@ mod tests {
             position.advance(NodeId::from_bits(number), Seq::new(number));
             let own = Head::new(0).number(number).position(&position);
             assert_eq!(own.0, Head::new(0).field(&number).field(&position).0);
+        }
+    }
+
+    #[test]
+    fn sessions_and_keys_have_the_bytes_that_serde_writes() {
+        let session = SessionId::from_bits(u128::MAX / 7);
+        let counted = [1, u64::MAX].map(|number| PushKey::Counted { epoch: 0xab, number });
+        let named = [1, 31, 32, 128].map(|len| PushKey::Named("x".repeat(len).into()));
+        for key in counted.iter().chain(&named) {
+            assert_eq!(
+                Head::new(0).push_key(session, key).0,
+                Head::new(0).field(&session).field(key).0
+            );
         }
     }
 }

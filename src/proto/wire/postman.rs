@@ -80,13 +80,16 @@
 //! also have `keyed`, the time of their publication in milliseconds, and are copies only if that differs by less than 595 s.
 //! An answer with an `error` has `"temporary": true` if asking again may help.
 
+mod object;
+
 use std::{borrow::Cow, collections::BTreeMap};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use serde::{Deserialize, Serialize, Serializer, ser::SerializeMap};
+use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use thiserror::Error;
 
+use self::object::Object;
 use crate::{
     id::{MessageId, NodeId, PushKey, SessionId, TopicName},
     message::Message,
@@ -265,7 +268,9 @@ impl FromClient {
         let (key, message) = match (id, message, binary, confirm) {
             (Some(key), Some(message), None, None) => (key, Message::text(text_of(message))),
             (Some(key), None, Some(Text(binary)), None) => {
-                (key, Message::binary(STANDARD.decode(&*binary)?))
+                let mut bytes = Vec::new();
+                STANDARD.decode_vec(&*binary, &mut bytes)?;
+                (key, Message::binary(bytes))
             }
             (None, None, None, Some(0)) if had.is_some() => return Ok(Self::Had(parse(had)?)),
             (None, None, None, Some(number)) => return Ok(Self::Confirm(number)),
@@ -280,123 +285,20 @@ impl FromClient {
 
     /// Returns the frame as JSON text.
     pub(crate) fn encode(&self) -> String {
-        to_text(self)
-    }
-}
-
-impl Serialize for FromClient {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut out = Object(serializer.serialize_map(None)?);
+        let mut out = Object::new();
         match self {
             Self::Push { key, message, was } => {
                 let ids: Vec<_> = was.iter().map(ToString::to_string).collect();
                 let was = (!ids.is_empty()).then(|| ids.join(" "));
-                out.field("id", key)?.body(message)?.optional("was", &was)?
+                out.text("id", key.text()).body(message).optional("was", &was)
             }
             Self::Fleeting { key, message } => {
-                out.field("id", key)?.body(message)?.field("fleeting", true)?
+                out.text("id", key.text()).body(message).field("fleeting", true)
             }
-            Self::Had(id) => out.field("confirm", 0)?.field("had", id.to_string())?,
-            Self::Confirm(number) => out.field("confirm", number)?,
+            Self::Had(id) => out.field("confirm", 0).plain("had", id.digits()),
+            Self::Confirm(number) => out.field("confirm", number),
         };
-        out.0.end()
-    }
-}
-
-impl Serialize for FromNode {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut out = Object(serializer.serialize_map(None)?);
-        match self {
-            Self::Hello {
-                session,
-                node,
-                resumed,
-                series,
-                expires,
-                answers,
-                channels,
-                user,
-                closes,
-                bound,
-                cluster,
-            } => out
-                .field("hello", VERSION)?
-                .field("session", session.to_string())?
-                .field("node", node.to_string())?
-                .field("resumed", resumed)?
-                .optional("series", series)?
-                .optional("expires", expires)?
-                .field("answers", answers)?
-                .field("channels", channels)?
-                .optional("user", user)?
-                .optional("closes", &closes.then_some(true))?
-                .optional("bound", &bound.then_some(true))?
-                .optional("cluster", cluster)?,
-            Self::Cluster(view) => out.field("cluster", view)?,
-            Self::Message { id, topic, cause, message, ask } => out
-                .field("id", format_args!("{id}"))?
-                .field("topic", topic)?
-                .optional("cause", &cause.as_ref().map(|cause| &cause.name))?
-                .optional("keyed", &cause.as_ref().and_then(|cause| cause.keyed_at))?
-                .body(message)?
-                .optional("ask", ask)?,
-            Self::Answer { to, said: Ok(None) } => out.field("answer", to)?,
-            Self::Answer { to, said: Ok(Some(body)) } => out.field("answer", to)?.body(body)?,
-            Self::Answer { to, said: Err(why) } => out
-                .field("answer", to)?
-                .field("error", &why.reason)?
-                .optional("temporary", &why.is_temporary.then_some(true))?,
-            Self::Fleeting { topic, message, sender } => {
-                out.field("fleeting", topic)?.body(message)?.optional("sender", sender)?
-            }
-            Self::Mark { number, position } => {
-                out.field("mark", number)?.optional("position", position)?
-            }
-            Self::Gap { topic, from, to } => {
-                out.field("gap", topic)?.field("from", from)?.field("to", to)?
-            }
-            Self::Presence { topic, present: Ok(Present { count, people }) } => {
-                out.field("presence", topic)?.field("count", count)?.optional("people", people)?
-            }
-            Self::Presence { topic, present: Err(error) } => {
-                out.field("presence", topic)?.field("error", error)?
-            }
-            Self::Acknowledged { key, level, nodes, had } => out
-                .field("ack", key)?
-                .field("level", level)?
-                .field("nodes", nodes)?
-                .optional("had", &had.then_some(true))?,
-            Self::Refused { key, error } => out.field("refused", key)?.field("error", error)?,
-            Self::Closed { code, reason } => out.field("close", code)?.field("reason", reason)?,
-        };
-        out.0.end()
-    }
-}
-
-/// Writes the fields of a frame, in the order of the calls.
-struct Object<M>(M);
-
-impl<M: SerializeMap> Object<M> {
-    fn field(&mut self, name: &str, value: impl Serialize) -> Result<&mut Self, M::Error> {
-        self.0.serialize_entry(name, &value)?;
-        Ok(self)
-    }
-
-    /// Writes a field, unless it has no value.
-    fn optional(
-        &mut self,
-        name: &str,
-        value: &Option<impl Serialize>,
-    ) -> Result<&mut Self, M::Error> {
-        if value.is_some() { self.field(name, value) } else { Ok(self) }
-    }
-
-    /// Writes the body of a message: a text, or bytes as base64.
-    fn body(&mut self, message: &Message) -> Result<&mut Self, M::Error> {
-        match message.as_text() {
-            Some(text) => self.field("message", text),
-            None => self.field("binary", STANDARD.encode(message.as_bytes())),
-        }
+        out.end(str::to_owned)
     }
 }
 
@@ -464,7 +366,76 @@ impl FromNode {
 
     /// Returns the frame as JSON text.
     pub(crate) fn encode(&self) -> String {
-        to_text(self)
+        self.with_text(str::to_owned)
+    }
+
+    /// Lends the frame's JSON text to `read`.
+    pub(crate) fn with_text<T>(&self, read: impl FnOnce(&str) -> T) -> T {
+        let mut out = Object::new();
+        match self {
+            Self::Hello {
+                session,
+                node,
+                resumed,
+                series,
+                expires,
+                answers,
+                channels,
+                user,
+                closes,
+                bound,
+                cluster,
+            } => out
+                .field("hello", VERSION)
+                .field("session", session.to_string())
+                .field("node", node.to_string())
+                .field("resumed", resumed)
+                .optional("series", series)
+                .optional("expires", expires)
+                .field("answers", answers)
+                .field("channels", channels)
+                .optional("user", user)
+                .optional("closes", &closes.then_some(true))
+                .optional("bound", &bound.then_some(true))
+                .optional("cluster", cluster),
+            Self::Cluster(view) => out.field("cluster", view),
+            Self::Message { id, topic, cause, message, ask } => {
+                out.plain("id", id.digits()).text("topic", topic.as_str());
+                if let Some(NamedCause { name, keyed_at }) = cause {
+                    out.text("cause", name).optional("keyed", keyed_at);
+                }
+                out.body(message).optional("ask", ask)
+            }
+            Self::Answer { to, said: Ok(None) } => out.field("answer", to),
+            Self::Answer { to, said: Ok(Some(body)) } => out.field("answer", to).body(body),
+            Self::Answer { to, said: Err(why) } => out
+                .field("answer", to)
+                .field("error", &why.reason)
+                .optional("temporary", &why.is_temporary.then_some(true)),
+            Self::Fleeting { topic, message, sender } => {
+                out.field("fleeting", topic).body(message).optional("sender", sender)
+            }
+            Self::Mark { number, position } => {
+                out.field("mark", number).optional("position", position)
+            }
+            Self::Gap { topic, from, to } => {
+                out.field("gap", topic).field("from", from).field("to", to)
+            }
+            Self::Presence { topic, present: Ok(Present { count, people }) } => {
+                out.field("presence", topic).field("count", count).optional("people", people)
+            }
+            Self::Presence { topic, present: Err(error) } => {
+                out.field("presence", topic).field("error", error)
+            }
+            Self::Acknowledged { key, level, nodes, had } => out
+                .text("ack", key.text())
+                .field("level", level)
+                .field("nodes", nodes)
+                .optional("had", &had.then_some(true)),
+            Self::Refused { key, error } => out.field("refused", key).field("error", error),
+            Self::Closed { code, reason } => out.field("close", code).field("reason", reason),
+        };
+        out.end(read)
     }
 
     /// Reads a node's frame. Returns `None` for a kind that this version does not know.
@@ -553,12 +524,6 @@ fn parse<T: std::str::FromStr>(field: Option<String>) -> Result<T, InvalidFrame>
 fn text_of(value: &RawValue) -> String {
     let json = crate::message::surrogates::well_formed(value.get());
     serde_json::from_str(&json).unwrap_or_else(|_| json.into_owned())
-}
-
-fn to_text(frame: &impl Serialize) -> String {
-    let mut json = Vec::with_capacity(512); // Most frames then need no second allocation.
-    serde_json::to_writer(&mut json, frame).expect("every frame can be written as JSON");
-    String::from_utf8(json).expect("JSON is UTF-8")
 }
 
 #[cfg(test)]

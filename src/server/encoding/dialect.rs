@@ -5,7 +5,7 @@
 //! Atmosphere client may speak postman too, with a plugin. It keeps Atmosphere's framing, handshake
 //! and heartbeats, and carries each postman frame as a message.
 
-use std::{collections::BTreeMap, fmt::Write, time::Duration};
+use std::{collections::BTreeMap, io::Write, time::Duration};
 
 use base64::{
     Engine as _,
@@ -13,6 +13,7 @@ use base64::{
 };
 use bytes::Bytes;
 use ring::digest;
+use uuid::Uuid;
 
 use super::{envelope::Envelope, greeting};
 use crate::{
@@ -304,7 +305,7 @@ impl Dialect {
     }
 
     fn frame(&self, said: &FromNode) -> Bytes {
-        self.envelope.wrap(self.framing, &said.encode())
+        said.with_text(|text| self.envelope.wrap(self.framing, text))
     }
 }
 
@@ -346,14 +347,21 @@ fn is_final(code: CloseCode) -> bool {
 /// Returns a stable hash of a message's `Cause` (the push or publish key that produced it). The hash hides the
 /// session's id, with which anybody could take over the session.
 pub(in crate::server) fn name_of(cause: &Cause, topic: &TopicName) -> String {
-    let mut named = String::with_capacity(128);
-    let written = match cause.published_key() {
-        Some(key) => write!(named, "{topic} {key}"),
-        None => write!(named, "{} {} {}", cause.session, cause.index, cause.key),
-    };
-    written.expect("writing to memory does not fail");
-    let digest = digest::digest(&digest::SHA256, named.as_bytes());
-    URL_SAFE_NO_PAD.encode(&digest.as_ref()[..CAUSE_BYTES])
+    // The hash is that of "TOPIC KEY" or "SESSION INDEX KEY". The name then takes the place of that text.
+    let mut text = Vec::with_capacity(128);
+    if cause.published_key().is_some() {
+        text.extend_from_slice(topic.as_bytes());
+    } else {
+        let session = Uuid::from_u128(cause.session.to_bits()).hyphenated();
+        text.extend_from_slice(session.encode_lower(&mut Uuid::encode_buffer()).as_bytes());
+        write!(text, " {}", cause.index).expect("writing to memory does not fail");
+    }
+    text.push(b' ');
+    text.extend_from_slice(cause.key.text().as_ref());
+    let digest = digest::digest(&digest::SHA256, &text);
+    text.resize((CAUSE_BYTES * 4).div_ceil(3), 0);
+    URL_SAFE_NO_PAD.encode_slice(&digest.as_ref()[..CAUSE_BYTES], &mut text).expect("it fits");
+    String::from_utf8(text).expect("base64 is ASCII")
 }
 
 /// How many bytes of the digest are used: enough to avoid collisions.

@@ -310,7 +310,7 @@ impl SessionProtocol {
         }
         if self.beaten.take_if(|ping| *ping <= number).is_some() {
             // The heartbeat call is dropped if the handler's mailbox is full.
-            let _ = self.feed.mailbox().try_post(Call::Heartbeat);
+            let _ = self.feed.mailbox().try_call(Call::Heartbeat);
         }
         if !self.dialect.is_postman()
             && let Some((mark, ping)) = self.marked
