@@ -1,6 +1,8 @@
 //! The program of the README, which `benches/side-by-side` measures. The variables of `docs/settings.md` set its
 //! address, its cluster and its metrics.
 
+use std::time::Duration;
+
 use exosphere::{Access, Close, Message, Node, Principal, Refusal, Session, http::request::Parts};
 
 /// Trusts `?user=ana`. Check your cookie or token here.
@@ -25,6 +27,7 @@ async fn main() -> Result<(), exosphere::Error> {
         .route("/live", async |_: Session, _: Message| Ok(())) // where pages connect
         .authenticate(async |request: Parts| Ok(user_of(&request)))
         .authorize("/chat/{room}", signed_in)
+        .remember_access(Duration::from_secs(30)) // instead of asking both for each push
         .route("/chat/{room}", chat)
         .from_env()
         .start()

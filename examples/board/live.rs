@@ -21,6 +21,7 @@ pub(crate) fn routes(builder: Builder, store: Store) -> Builder {
     builder
         .route(BOARD, with_state(store, handle))
         .authorize(BOARD, move |access| members_only(members.clone(), access))
+        .remember_access(Duration::from_secs(10))
         .state(BOARD, move |access| load(boards.clone(), access))
         .state_version(BOARD, Duration::from_secs(2), move |access| {
             version(versions.clone(), access)

@@ -6,7 +6,10 @@
 //!
 //! The folder `deploy` has files that run it on three nodes: see `docs/deployment.md`.
 
-use std::io::{self, IsTerminal};
+use std::{
+    io::{self, IsTerminal},
+    time::Duration,
+};
 
 use axum::{
     Router,
@@ -114,6 +117,7 @@ async fn main() -> Result<(), exosphere::Error> {
         .route("/live", who_am_i)
         .route("/project/{id}", post_to_project)
         .authorize("/project/{id}", members_only)
+        .remember_access(Duration::from_secs(30))
         .share_presence("/project/{id}", &[])
         .history("/project/{id}", History::default())
         .inbox(History { messages: 100, ..History::default() })

@@ -51,7 +51,7 @@ async fn members_only(access: Access) -> Result<(), Refusal> {
     }
 }
 
-use std::{env, error::Error};
+use std::{env, error::Error, time::Duration};
 
 use axum::{Router, response::Html, routing::get};
 use exosphere::{Control, Message, Node, Rate, Rates, Role, json};
@@ -67,6 +67,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .route("/chat/{room}", json(chat))
         .authenticate(authenticate)
         .authorize("/chat/{room}", members_only)
+        .remember_access(Duration::from_secs(30)) // instead of asking both for each push
         .rate_limit("*", rates)
         .from_env()
         .start()
@@ -87,8 +88,6 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use exosphere::{json, sim::Cluster};
 
     use super::*;

@@ -2,6 +2,7 @@
 
 mod bound;
 mod channels;
+mod consents;
 mod envelopes;
 mod guards;
 #[cfg(feature = "grpc")]

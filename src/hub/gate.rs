@@ -94,6 +94,8 @@ pub(crate) struct Gate {
     pub(crate) states: States,
     reads: Reads,
     recent: RecentAnswers,
+    /// How long a pass for pushes to a channel may be used again.
+    pub(crate) remembers_for: Duration,
     refusals: Refusals,
     /// Set once the node has its secret.
     pub(crate) user_keys: OnceLock<UserKeys>,

@@ -384,7 +384,7 @@ impl<C> fmt::Debug for Mailbox<C> {
 
 tokio::task_local! {
     /// The push that this task handles.
-    static PUSH: Arc<Push>;
+    static PUSH: Push;
 }
 
 struct Push {
@@ -399,21 +399,21 @@ struct Push {
 
 /// Runs `handler` for a push. What the handler publishes is tagged with that push, so that it is deduplicated
 /// if the push is handled again.
-pub(crate) async fn because<F: Future>(
+pub(crate) fn because<F: Future>(
     session: SessionId,
     key: PushKey,
     scope: PushScope,
     handler: F,
-) -> F::Output {
+) -> impl Future<Output = F::Output> {
     let is_answered = AtomicBool::new(!key.is_question());
     let push = Push { session, key, scope, effects: AtomicU32::new(0), is_answered };
-    PUSH.scope(Arc::new(push), handler).await
+    PUSH.scope(push, handler)
 }
 
 /// Returns the deduplication tag (`Cause`) for the handler's next effect, such as a publish. `None` if this
 /// task handles no push, which includes tasks that the handler spawns.
 pub(crate) fn next_cause() -> Option<Cause> {
-    let count = |push: &Arc<Push>| {
+    let count = |push: &Push| {
         let index = push.effects.fetch_add(1, Ordering::Relaxed);
         Cause::new(push.session, push.key.clone(), index)
     };

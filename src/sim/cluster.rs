@@ -297,6 +297,16 @@ impl Builder {
         self
     }
 
+    /// Lets every node remember that a client may push: see [`Builder::remember_access`](crate::Builder::remember_access).
+    pub fn remember_access(mut self, time: Duration) -> Self {
+        let set = move |gate: &mut Gate| {
+            gate.remembers_for = time;
+            Ok(())
+        };
+        self.settings.gate.push((String::new(), Box::new(set)));
+        self
+    }
+
     /// Gives topics a state on every node: see [`Builder::state`](crate::Builder::state).
     pub fn state<F, Fut>(mut self, pattern: &str, load: F) -> Self
     where

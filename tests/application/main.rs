@@ -36,6 +36,7 @@ mod presence;
 #[cfg(feature = "sim")]
 mod publishing;
 mod reading;
+mod remembered;
 mod rights;
 mod security;
 #[cfg(feature = "sim")]

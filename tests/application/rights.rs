@@ -23,16 +23,16 @@ use crate::{
 
 /// The projects of each user who is signed in. A guest has the further word `guest`.
 #[derive(Clone, Default)]
-struct Database {
+pub(crate) struct Database {
     users: Arc<Mutex<HashMap<String, String>>>,
     /// How often the guard was asked.
-    guarded: Arc<AtomicUsize>,
+    pub(crate) guarded: Arc<AtomicUsize>,
     /// What the handler of the projects has heard.
     heard: Arc<Mutex<Vec<String>>>,
 }
 
 impl Database {
-    fn set(&self, user: &str, projects: &str) {
+    pub(crate) fn set(&self, user: &str, projects: &str) {
         self.users.lock().unwrap().insert(user.to_owned(), projects.to_owned());
     }
 
@@ -40,7 +40,7 @@ impl Database {
         self.heard.lock().unwrap().push(format!("{what} {}", session.path()));
     }
 
-    async fn hears(&self, expected: &[&str]) {
+    pub(crate) async fn hears(&self, expected: &[&str]) {
         until("the handler has heard", || self.heard.lock().unwrap().len() >= expected.len()).await;
         assert_eq!(std::mem::take(&mut *self.heard.lock().unwrap()), expected);
     }
@@ -68,7 +68,7 @@ impl Handler for Database {
 }
 
 /// The guard of the manual, which reads the claims that `authenticate` has taken from the database.
-fn site(place: &Place, database: &Database) -> Builder {
+pub(crate) fn site(place: &Place, database: &Database) -> Builder {
     let Database { users, guarded, .. } = database.clone();
     let builder = place.node().authenticate(move |request: http::request::Parts| {
         let name = request.headers["user"].to_str().unwrap();
@@ -107,14 +107,14 @@ async fn refusal(client: &Client, name: &str) -> String {
     }
 }
 
-async fn reconnect(client: &mut Client, relay: &Relay, addr: SocketAddr) {
+pub(crate) async fn reconnect(client: &mut Client, relay: &Relay, addr: SocketAddr) {
     relay.cut();
     relay.switch(addr.port());
     let resumed = async { while !matches!(client.next().await.unwrap(), Event::Resumed { .. }) {} };
     within(TIMEOUT, "the client is back", resumed).await;
 }
 
-async fn failure(client: &mut Client) -> String {
+pub(crate) async fn failure(client: &mut Client) -> String {
     loop {
         let event = within(TIMEOUT, "a failure", client.next()).await.unwrap();
         if let Event::PushFailed { topic, message, reason, .. } = event {

@@ -1,6 +1,6 @@
 //! The server of `docs/chat.md`. A test checks that they are the same.
 
-use std::error::Error;
+use std::{error::Error, time::Duration};
 
 use deadpool_postgres::tokio_postgres::{NoTls, Row, types::ToSql};
 use deadpool_postgres::{Manager, Pool};
@@ -186,6 +186,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         })
         .authorize("/memberships/{user}", guard_memberships)
         .state("/memberships/{user}", move |access| load_memberships(pool.clone(), access))
+        .remember_access(Duration::from_secs(10)) // saves the guard's query for most messages
         .from_env()
         .start()
         .await?;

@@ -61,6 +61,11 @@ impl From<Retry> for HandlerError {
 pub(in crate::app) struct Retries(u32);
 
 impl Retries {
+    /// Returns whether the handler has asked for a further run.
+    pub(in crate::app) fn has_begun(&self) -> bool {
+        self.0 > 0
+    }
+
     /// Returns the pause before the next run, if the handler asks for one and has one left.
     pub(in crate::app) fn pause_after(&mut self, result: &Result<(), Close>) -> Option<Duration> {
         if self.0 == MAX_RETRIES || !result.as_ref().is_err_and(|close| close.is_retry) {

@@ -19,7 +19,7 @@ use futures_util::{FutureExt, future::BoxFuture};
 use http::{Request, Response};
 use parking_lot::Mutex;
 
-use super::{Directory, Params, Route, internal_error, table::SessionRoute};
+use super::{Directory, Params, Route, consents::Consents, internal_error, table::SessionRoute};
 use crate::{
     app::{
         handler::Retries,
@@ -48,6 +48,7 @@ pub(super) struct BoundSession {
     pub(super) session: Session,
     pub(super) route: Arc<SessionRoute>,
     pub(super) share: Share,
+    pub(super) consents: Consents,
     /// The route of the channel whose handler runs, or has just failed.
     channel_route: Mutex<Option<Arc<SessionRoute>>>,
     /// True once the handler's `ready` is known to be done, so that later messages need not lock the core
@@ -80,6 +81,7 @@ impl BoundSession {
             share: limiter.share_of(session.path(), session.id(), session.principal()),
             session,
             route,
+            consents: Consents::default(),
             channel_route: Mutex::default(),
             was_ready: false.into(),
             has_left_push: false.into(),
@@ -122,6 +124,29 @@ impl BoundSession {
         answer
     }
 
+    /// Runs a call and counts it. One that the client has written first waits for its rate limits.
+    async fn serve<F>(&self, is_written: bool, call: impl FnOnce(Instant) -> F) -> Result<(), Close>
+    where
+        F: Future<Output = Result<(), Close>>,
+    {
+        let mut began = clock::now();
+        if is_written && self.must_wait(began) {
+            if !Box::pin(self.wait_for_rate()).await {
+                return Ok(());
+            }
+            began = clock::now();
+        }
+        // `metered` holds copies of its argument, so it gets a pointer.
+        let result = self.metered(pin!(call(began))).await;
+        self.session.hub().counters().end_call(began);
+        if let Err(close) = &result
+            && close.is_for_want_of_topics()
+        {
+            let _ = self.refuse(close.clone());
+        }
+        result
+    }
+
     /// Passes a message of the client to its handler.
     async fn message(&self, call: Call, now: Instant) -> Result<(), Close> {
         self.session.hub().counters().received();
@@ -145,12 +170,11 @@ impl BoundSession {
         }
     }
 
-    /// Handles any call that is not a message.
+    /// Handles any call that is neither a message nor a push.
     async fn dispatch(&self, call: Call) -> Result<(), Close> {
         let hub = self.session.hub();
         match call {
             Call::Ready => self.ready().await,
-            Call::Push => self.push().await,
             Call::Request => Box::pin(self.answer_request()).await,
             // The client may have reconnected or left since this was queued. Report its current state.
             Call::Detached(_) => match hub.absence(self.id()) {
@@ -208,7 +232,8 @@ impl BoundSession {
     /// Calls the handler of a channel. If it fails, the session of `connected` logs that with this route.
     async fn call_for(&self, connected: &Self, call: Call) -> Result<(), Close> {
         *connected.channel_route.lock() = Some(Arc::clone(&self.route));
-        self.metered(self.route.handler().call(&self.session, call)).await?;
+        let handler = self.route.handler();
+        self.metered(handler.call(&self.session, call)).await?;
         *connected.channel_route.lock() = None;
         Ok(())
     }
@@ -315,30 +340,13 @@ impl Drop for BoundSession {
 }
 
 impl Callee for BoundSession {
+    /// Each kind of call has a future of its own, so that the frequent ones allocate no room for the others.
     fn call(&self, call: Call) -> BoxFuture<'_, Result<(), Close>> {
-        Box::pin(async move {
-            let is_written = call.is_message() || matches!(call, Call::Push | Call::Request);
-            let mut began = clock::now();
-            if is_written && self.must_wait(began) {
-                if !self.wait_for_rate().await {
-                    return Ok(());
-                }
-                began = clock::now();
-            }
-            // Each message allocates this future. So `metered`, which holds copies of its argument, gets a pointer.
-            let result = if call.is_message() {
-                self.metered(pin!(self.message(call, began))).await
-            } else {
-                self.metered(Box::pin(self.dispatch(call))).await
-            };
-            self.session.hub().counters().end_call(began);
-            if let Err(close) = &result
-                && close.is_for_want_of_topics()
-            {
-                let _ = self.refuse(close.clone());
-            }
-            result
-        })
+        match call {
+            Call::Push => Box::pin(self.serve(true, |_| self.push())),
+            _ if call.is_message() => Box::pin(self.serve(true, |now| self.message(call, now))),
+            _ => Box::pin(self.serve(matches!(call, Call::Request), |_| self.dispatch(call))),
+        }
     }
 
     fn end(&self, close: Close) {

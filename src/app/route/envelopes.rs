@@ -9,7 +9,11 @@
 
 use std::time::{Duration, Instant};
 
-use super::{bound::BoundSession, rights::pauses};
+use super::{
+    bound::BoundSession,
+    consents::{Asked, Consent},
+    rights::pauses,
+};
 use crate::{
     base::clock,
     hub::{Denial, Intent, Pass, Refusal, RefusalCause, Subject, tell},
@@ -153,7 +157,17 @@ impl BoundSession {
             let reason = "the client had not subscribed with the right to write, and is gone";
             return Err(Denial::new(RefusalCause::Authentication, reason));
         }
-        directory.admit_to_channel(&applicant, topic, case.intent).await
+        let is_remembered = !directory.hub.gate().remembers_for.is_zero()
+            && (case.standing, case.intent) == (Standing::Connected, Intent::Member)
+            && !lacks_request;
+        let asked = is_remembered.then(|| Asked::now(&applicant));
+        let pass = directory.admit_to_channel(&applicant, topic, case.intent).await?;
+        if let Some(asked) = asked
+            && let Some(channel) = Self::new(directory, self.id(), topic, pass.principal())
+        {
+            self.consents.keep(Consent::new(channel, &pass, asked), clock::now());
+        }
+        Ok(pass)
     }
 
     /// Asks the client to connect again, with its latest credential. Returns until when it has time for that.

@@ -2,44 +2,47 @@
 
 use std::{
     sync::{Arc, atomic::Ordering},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use tracing::Span;
 
-use super::bound::BoundSession;
+use super::{bound::BoundSession, consents::Consent};
 use crate::{
     app::handler::Retries,
-    base::{clock, logging::debug},
+    base::logging::debug,
     hub::{Call, PushScope, because},
     id::PushKey,
     message::Message,
-    proto::{Close, Core, PushFacts, Turns, wire::channels::Envelope},
+    proto::{Close, Core, Memberships, PushFacts, Turns, wire::channels::Envelope},
 };
 
 /// How often a node looks whether the pushes of a session still wait, so that it still needs the client's request.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
+/// A push that this node has begun.
+struct Begun {
+    key: PushKey,
+    message: Message,
+    facts: PushFacts,
+    at: Instant,
+    /// True if the core has nothing against a [consent](super::consents) to its channel.
+    may_skip_gate: bool,
+}
+
 impl BoundSession {
     /// Passes the next push to the handler. Does nothing if no push is pending, or if it is another node's turn.
     pub(super) async fn push(&self) -> Result<(), Close> {
-        let (id, hub) = (self.id(), self.session.hub());
+        let hub = self.session.hub();
         if self.has_left_push.load(Ordering::Relaxed) {
             return Ok(());
         }
         let _running = hub.begin_run();
         self.ready_for_message().await?;
-        let begun = hub.with(|core, now| {
-            let was_held = Turns::are_held(core, id);
-            let (key, message) =
-                core.begin_push(id, now).ok_or_else(|| !was_held && Turns::are_held(core, id))?;
-            let facts = core.replica().open_push(id, &key).map(|push| push.facts);
-            Ok((key, message, facts.unwrap_or_default()))
-        });
-        match begun {
-            Ok((key, message, facts)) => self.run(&key, &message, facts).await,
+        match &hub.with(|core, now| self.begin(core, now)) {
+            Ok(push) => self.run(push).await,
             Err(is_newly_held) => {
-                if is_newly_held {
+                if *is_newly_held {
                     self.keep_request();
                 }
                 Ok(())
@@ -49,16 +52,33 @@ impl BoundSession {
 
     /// Answers the client's next request about its channels, if there is one for this node.
     pub(super) async fn answer_request(&self) -> Result<(), Close> {
-        match self.session.hub().with(|core, now| Turns::of(core, self.id()).begin_request(now)) {
-            Some((key, message)) => self.run(&key, &message, PushFacts::default()).await,
+        let begun = self.session.hub().with(|core, now| {
+            let (key, message) = Turns::of(core, self.id()).begin_request(now)?;
+            Some(Begun { key, message, facts: PushFacts::default(), at: now, may_skip_gate: false })
+        });
+        match &begun {
+            Some(request) => self.run(request).await,
             None => Ok(()),
         }
     }
 
+    /// Begins the next push. Without one, the error says whether the pushes have just begun to wait for another node.
+    fn begin(&self, core: &mut Core, now: Instant) -> Result<Begun, bool> {
+        let id = self.id();
+        let was_held = Turns::are_held(core, id);
+        let (key, message) =
+            core.begin_push(id, now).ok_or_else(|| !was_held && Turns::are_held(core, id))?;
+        let facts = core.replica().open_push(id, &key).map(|push| push.facts).unwrap_or_default();
+        let may_skip_gate = !self.session.hub().gate().remembers_for.is_zero()
+            && Envelope::topic_of(&message)
+                .is_some_and(|topic| Memberships::is_connected_writer(core, id, topic));
+        Ok(Begun { key, message, facts, at: now, may_skip_gate })
+    }
+
     /// Handles a push that this node has begun, or leaves it to the session's next owner.
-    async fn run(&self, key: &PushKey, message: &Message, facts: PushFacts) -> Result<(), Close> {
-        let (id, hub) = (self.id(), self.session.hub());
-        self.charge(message.len(), clock::now());
+    async fn run(&self, push: &Begun) -> Result<(), Close> {
+        let (id, hub, key) = (self.id(), self.session.hub(), &push.key);
+        self.charge(push.message.len(), push.at);
         if key.answered().is_some() {
             // This push is the client's reply to `Session::ask`. The caller has it already, so skip the handler.
             hub.with(|core, now| core.finish_push(id, key, now));
@@ -68,7 +88,7 @@ impl BoundSession {
         let mut retries = Retries::default();
         // Each run numbers its effects from the start, so that a later one does not repeat them.
         while let Some((result, pause)) =
-            because(id, key.clone(), self.scope(facts), self.run_once(key, message, &mut retries))
+            because(id, key.clone(), self.scope(push.facts), self.run_once(push, &mut retries))
                 .await
         {
             let Some(pause) = pause else {
@@ -104,11 +124,13 @@ impl BoundSession {
     /// to another node.
     async fn run_once(
         &self,
-        key: &PushKey,
-        message: &Message,
+        push: &Begun,
         retries: &mut Retries,
     ) -> Option<(Result<(), Close>, Option<Duration>)> {
-        let result = if Envelope::is_one(message) {
+        let Begun { key, message, .. } = push;
+        let result = if let Some((consent, pushed)) = self.consented(push, retries) {
+            consent.channel.handle_from(self, pushed).await
+        } else if Envelope::is_one(message) {
             Box::pin(self.open(message, Some(key))).await?
         } else {
             self.route.handler().call(&self.session, Call::Message(message.clone())).await
@@ -121,6 +143,16 @@ impl BoundSession {
             }
         }
         Some((result, pause))
+    }
+
+    /// Returns the gate's consent to the channel of a push, if it holds, and the message in the envelope. A further run
+    /// comes after a pause, so it asks the gate.
+    fn consented(&self, push: &Begun, retries: &Retries) -> Option<(Arc<Consent>, Message)> {
+        if !push.may_skip_gate || retries.has_begun() {
+            return None;
+        }
+        let (topic, message) = Envelope::push_of(&push.message)?;
+        Some((self.consents.find(topic, push.at)?, message))
     }
 
     /// Waits before a handler's next run. Returns false if the node shuts down first.

@@ -191,7 +191,7 @@ fn is_alike(one: &Applicant, other: &Applicant) -> bool {
 /// The latest request of each session whose client may name further topics. Each lasts as long as the session's
 /// mailbox.
 #[derive(Default)]
-pub(super) struct Applicants(Mutex<FxHashMap<SessionId, Latest>>);
+pub(super) struct Applicants(Mutex<FxHashMap<SessionId, Box<Latest>>>);
 
 struct Latest {
     mailbox: Weak<Mailbox>,
@@ -216,8 +216,8 @@ impl Applicants {
             .get_mut(&session)
             .map(|before| std::mem::take(&mut before.doubts))
             .unwrap_or_default();
-        let before =
-            all.insert(session, Latest { mailbox, applicant: lasting, at: clock::now(), doubts });
+        let latest = Latest { mailbox, applicant: lasting, at: clock::now(), doubts };
+        let before = all.insert(session, Box::new(latest)); // Up to half of the map is empty.
         before.is_some_and(|before| !is_alike(&before.applicant, applicant))
     }
 
@@ -248,6 +248,13 @@ impl Applicants {
     /// Returns the mailbox that keeps a session's request.
     pub(super) fn mailbox(&self, session: SessionId) -> Option<Arc<Mailbox>> {
         self.0.lock().get(&session)?.mailbox.upgrade()
+    }
+
+    /// Returns whether the latest request of a session is from this user, with the same claims.
+    pub(super) fn is_from(&self, session: SessionId, user: Option<&Principal>) -> bool {
+        self.0.lock().get(&session).is_some_and(|latest| {
+            Principal::are_alike(latest.applicant.holder().principal.as_ref(), user)
+        })
     }
 
     /// Returns the latest request of a session, and when it came.

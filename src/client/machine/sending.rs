@@ -105,7 +105,7 @@ impl Machine {
         !self.lacks_channels
             && self.channels.is_any_rejoining()
             && pushes.any(|message| {
-                Envelope::topic_of(message).is_some_and(|topic| self.channels.is_rejoining(&topic))
+                Envelope::topic_of(message).is_some_and(|topic| self.channels.is_rejoining(topic))
             })
     }
 

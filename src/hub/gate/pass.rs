@@ -103,6 +103,11 @@ impl Pass {
         self.holder().principal.as_ref()
     }
 
+    /// Returns the count of the person's removals before the guards were asked.
+    pub(crate) fn removals(&self) -> Option<u32> {
+        self.removals
+    }
+
     /// Returns whether the person may have been removed since the guards were asked.
     pub(crate) fn is_outdated(&self, hub: &Hub) -> bool {
         self.removals

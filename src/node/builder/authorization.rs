@@ -1,5 +1,7 @@
 //! The settings for who may read and write a topic, and how fast.
 
+use std::time::Duration;
+
 use http::request::Parts;
 
 use super::Builder;
@@ -25,7 +27,8 @@ impl Builder {
     /// application does itself is not checked.
     ///
     /// A channel's guard is asked when the client subscribes, and again for each push, after a reconnect, and when
-    /// the user's claims change. For fleeting messages, an answer is reused for 5 s.
+    /// the user's claims change. For fleeting messages, an answer is reused for 5 s. To do the same for pushes, call
+    /// [`remember_access`](Self::remember_access).
     ///
     /// After a reconnect, delivery to channels and Socket.IO rooms pauses until their guards allow access. A slow
     /// guard delays the client's other channels by at most 2 s.
@@ -71,6 +74,33 @@ impl Builder {
                 why,
             });
         }
+        self
+    }
+
+    /// Lets this node remember for some time that a client may push to a channel that it has subscribed to. Such a push
+    /// calls neither [`authenticate`](Self::authenticate) nor a [guard](Self::authorize). By default, each push calls both.
+    ///
+    /// Use this if they verify a token or ask a database. The node forgets at once when:
+    ///
+    /// - the application [removes the user](crate::Topic::remove_person) or
+    ///   [signs them out](crate::ClusterHandle::close_sessions), on any node;
+    /// - the client comes with other claims, or its credential [expires](crate::Principal::until);
+    /// - the channel ends.
+    ///
+    /// Any other change takes up to `time` to stop a user's pushes, such as a row that was deleted in your database. So
+    /// does a removal on a node that this one cannot reach. A refusal is never remembered.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    ///
+    /// let builder = exosphere::Node::builder("app").remember_access(Duration::from_secs(30));
+    /// # drop(builder);
+    /// ```
+    #[doc(alias = "cache")]
+    pub fn remember_access(mut self, time: Duration) -> Self {
+        self.gate.remembers_for = time;
         self
     }
 

@@ -19,6 +19,7 @@ use crate::{
 const SETTINGS: &[[&str; 4]] = &[
     ["access", "authenticate", "Authentication", "none"],
     ["access", "authorize", "Guards", "none"],
+    ["access", "remember_access", "Access remembered for", "not remembered"],
     ["access", "namespace_guards", "Guards of namespaces", "none"],
     ["access", "subscribe", "Open to subscribe", "none"],
     ["access", "rate_limit", "Rate limits", "none"],
@@ -118,6 +119,8 @@ impl Builder {
         shown.set("authenticate", gate.authenticate.is_some().then_some("by the application"));
         shown.set("subscribe", shown.0.get("authorize").cloned().unwrap_or_default());
         shown.add("subscribe", OWN_USER);
+        let remembered = Some(gate.remembers_for).filter(|time| !time.is_zero());
+        shown.set("remember_access", remembered.map(|time| format!("{time:?}")));
         shown.add("rate_limit", format!("by default: {}", Rates::default().describe()));
         let has_key = gate.limiter.visitor_key.is_some();
         shown.set("anonymous_key", has_key.then_some("counted by the application's key"));

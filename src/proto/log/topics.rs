@@ -417,12 +417,17 @@ impl Topics {
 
     /// Returns the key of the topic `name`.
     pub fn find(&self, name: &TopicName) -> Option<TopicKey> {
+        self.find_text(name)
+    }
+
+    /// Does the same as [`find`](Self::find) for a name that may be invalid.
+    pub(in crate::proto) fn find_text(&self, name: &str) -> Option<TopicKey> {
         self.guess(name).or_else(|| self.names.get(name).copied())
     }
 
-    fn guess(&self, name: &TopicName) -> Option<TopicKey> {
+    fn guess(&self, name: &str) -> Option<TopicKey> {
         let key = self.guesses.get(name)?;
-        (self.slots.get(key.0)?.name == *name).then_some(key)
+        (*self.slots.get(key.0)?.name == *name).then_some(key)
     }
 
     /// Returns the topic `name`, if it is open.

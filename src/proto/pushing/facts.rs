@@ -40,7 +40,7 @@ impl PushFacts {
     ) -> Self {
         let topic = Envelope::topic_of(message);
         Self {
-            is_from_writer: topic.is_some_and(|topic| replica.is_writer(session, &topic)),
+            is_from_writer: topic.is_some_and(|topic| replica.is_writer(session, topic)),
             ..self
         }
     }

@@ -96,8 +96,10 @@ impl Replica {
 
     /// Returns whether a session is in a channel to which the gate has let it write.
     #[cfg(feature = "node")]
-    pub(crate) fn is_writer(&self, session: SessionId, topic: &TopicName) -> bool {
-        self.choice(session, topic).is_some_and(Choice::is_writer)
+    pub(crate) fn is_writer(&self, session: SessionId, topic: &str) -> bool {
+        let topic = self.topics.find_text(topic).map(|key| self.topics.get(key));
+        let member = topic.and_then(|topic| topic.members.get(&session));
+        member.is_some_and(|member| member.until.is_none() && member.choice.is_writer())
     }
 
     /// Returns whether the application has ended a session that still has to be closed.

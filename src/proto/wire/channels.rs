@@ -171,26 +171,25 @@ impl Envelope {
 
     /// Reads an envelope. Returns `None` if the message is none, or an invalid one.
     pub(crate) fn decode(message: &Message) -> Option<Self> {
-        let bytes = message.as_bytes();
-        let (&kind, rest) = bytes.strip_prefix(MAGIC)?.split_first()?;
-        if kind == b'r' {
-            return serde_json::from_slice(rest).ok().map(Self::Request);
+        if let [b'r', request @ ..] = message.as_bytes().strip_prefix(MAGIC)? {
+            return serde_json::from_slice(request).ok().map(Self::Request);
         }
-        let (topic, body) = rest.split_at(rest.iter().position(|&byte| byte == b'\n')?);
-        let body = bytes.slice_ref(&body[1..]);
-        let message = match kind {
-            b't' => Message::from_utf8(body).ok()?,
-            b'b' => Message::binary(body),
-            _ => return None,
-        };
-        Some(Self::Push { topic: str::from_utf8(topic).ok()?.to_owned(), message })
+        let (topic, message) = Self::push_of(message)?;
+        Some(Self::Push { topic: topic.to_owned(), message })
     }
 
-    /// Returns the topic of an envelope with a push, without reading its message.
-    pub(crate) fn topic_of(message: &Message) -> Option<TopicName> {
+    /// Returns the topic and the message of an envelope with a push. The topic's name may be invalid.
+    pub(crate) fn push_of(message: &Message) -> Option<(&str, Message)> {
+        let (bytes, topic) = (message.as_bytes(), Self::topic_of(message)?);
+        let body = bytes.slice(MAGIC.len() + 1 + topic.len() + 1..);
+        let is_text = bytes[MAGIC.len()] == b't';
+        Some((topic, if is_text { Message::from_utf8(body).ok()? } else { Message::binary(body) }))
+    }
+
+    /// Does the same as [`push_of`](Self::push_of), without reading the message.
+    pub(crate) fn topic_of(message: &Message) -> Option<&str> {
         let [b't' | b'b', rest @ ..] = message.as_bytes().strip_prefix(MAGIC)? else { return None };
-        let topic = rest.split(|&byte| byte == b'\n').next()?;
-        TopicName::parse(str::from_utf8(topic).ok()?).ok()
+        str::from_utf8(&rest[..rest.iter().position(|&byte| byte == b'\n')?]).ok()
     }
 
     pub(crate) fn encode(&self) -> Message {
@@ -247,7 +246,7 @@ mod tests {
             if let Some(push @ Envelope::Push { .. }) = Envelope::decode(&message) {
                 assert_eq!(push.encode(), message);
                 let Envelope::Push { topic, .. } = push else { continue };
-                assert_eq!(Envelope::topic_of(&message), TopicName::parse(&topic).ok());
+                assert_eq!(Envelope::topic_of(&message), Some(&*topic));
             }
         }
     }

@@ -55,6 +55,8 @@ pub(super) struct Record {
     healed_at: Option<Millis>,
     /// When the last slow call of a guard ends.
     pub(super) slow_until: Millis,
+    /// How long nodes remember that a client may push.
+    pub(super) remembered: Millis,
     broken: Vec<String>,
     /// Each right of a user in a topic, with the time from which it held.
     rights: BTreeMap<(String, String), Vec<(Millis, Right)>>,
@@ -456,6 +458,12 @@ impl Record {
         let is_first_session = first.session == handling.session;
         let (device, is_there) = (push.device, push.topic == topic);
         let mut since = push.at.saturating_sub(if is_fleeting { REUSE + DECIDING } else { 0 });
+        if !is_fleeting && self.remembered > 0 {
+            // A consent lasts for its time, or until a removal.
+            let removals = self.removals.iter().filter(|(_, who, of)| *who == user && of == topic);
+            let removed = removals.map(|(at, ..)| *at).filter(|at| *at <= since).max();
+            since = since.saturating_sub(self.remembered + DECIDING).max(removed.unwrap_or(0));
+        }
         // `ready` is asked once for a connection.
         if topic.starts_with("/vip") {
             since = since.min(self.last_fence(device, topic, since));

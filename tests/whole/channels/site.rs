@@ -96,6 +96,12 @@ pub(super) fn start(seed: u64, record: &Shared) -> Cluster {
         builder = builder.authorize("*", signed_in);
         record.lock().count("wide");
     }
+    if seed % 3 == 1 {
+        let mut record = record.lock();
+        record.remembered = 10_000;
+        record.count("remembered");
+        builder = builder.remember_access(Duration::from_millis(record.remembered));
+    }
     let cluster = builder.start().unwrap();
     record.lock().began = Some(cluster.run(async { crate::now() }));
     cluster

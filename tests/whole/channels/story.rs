@@ -20,6 +20,7 @@ pub(super) const COUNTED: &[&str] = &[
     "ended",
     "expired",
     "removals",
+    "remembered",
     "plain",
     "crashes",
     "partitions",

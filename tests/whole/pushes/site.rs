@@ -64,6 +64,7 @@ pub(super) fn start(seed: u64, nodes: usize, guard_time: Duration, record: &Shar
             let is_granted = grants.lock().has_run(access.param("push").unwrap().parse().unwrap());
             std::future::ready(if is_granted { Ok(()) } else { Err(Refusal::new("not yet")) })
         })
+        .remember_access(Duration::from_secs(if seed % 4 == 3 { 5 } else { 0 }))
         .start()
         .unwrap()
 }

@@ -203,6 +203,15 @@ impl<'a> Memberships<'a> {
         core.replica.is_member(session, topic) && !core.attachment_of(session).is_some_and(is_held)
     }
 
+    /// Returns whether a session goes on, and has a connection here that the gate has admitted to a channel as a writer.
+    #[cfg(feature = "node")]
+    pub(crate) fn is_connected_writer(core: &Core, session: SessionId, topic: &str) -> bool {
+        let Some(key) = core.attachment_of(session) else { return false };
+        core.replica.is_writer(session, topic)
+            && Self::held(core, key).all(|held| **held != *topic)
+            && !core.is_ending(session)
+    }
+
     /// Writes a join. Without `from`, a member goes on where it is.
     fn record(
         &mut self,
