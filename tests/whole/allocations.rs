@@ -6,12 +6,15 @@
 use std::{
     alloc::{GlobalAlloc, Layout, System},
     cell::Cell,
-    net::{TcpListener, TcpStream},
+    net::{SocketAddr, TcpListener, TcpStream},
     sync::{Arc, Mutex},
     time::Duration,
 };
 
-use exosphere::{Close, Message, Node, Session};
+use exosphere::{
+    Builder, Close, Message, Node, Session,
+    client::{Client, Event},
+};
 use tokio_tungstenite::tungstenite;
 
 use super::{
@@ -22,9 +25,10 @@ use super::{
 
 const MESSAGES: u64 = 1_000;
 
-/// Method: the node has one thread, and its clients another. Timers allocate too, so the median counts.
-#[tokio::test]
-async fn a_message_to_a_room_of_two_allocates_little() {
+/// Returns how often a node allocates for each message that `talk` sends to its room.
+///
+/// The node has one thread, and its clients another. Timers allocate too, so the median counts.
+async fn allocations(builder: Builder, talk: fn(SocketAddr)) -> u64 {
     let counts = Arc::new(Mutex::new(Vec::new()));
     let noted = Arc::clone(&counts);
     let publish = move |session: Session, message: Message| {
@@ -34,15 +38,25 @@ async fn a_message_to_a_room_of_two_allocates_little() {
             Ok::<_, Close>(())
         }
     };
-    let cluster = format!("allocations-{}", std::process::id());
-    let builder = Node::builder(cluster).bind("127.0.0.1:0");
-    let node = builder.route(ROOM, publish).start().await.unwrap();
+    let node = builder.bind("127.0.0.1:0").route(ROOM, publish).start().await.unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = listener.local_addr().unwrap();
     let serving = node.clone();
     spawn(async move { serving.listen(listener).unwrap().await.unwrap() });
 
-    let talk = move || {
+    // The sockets have no timeouts: a read with one fails if the process is stopped and continued.
+    let talking = tokio::task::spawn_blocking(move || talk(addr));
+    tokio::time::timeout(Duration::from_secs(120), talking).await.unwrap().unwrap();
+    node.shutdown().await;
+
+    let mut counts = counts.lock().unwrap();
+    counts.sort_unstable();
+    counts[counts.len() / 2]
+}
+
+#[tokio::test]
+async fn a_message_to_a_room_of_two_allocates_little() {
+    let talk = |addr: SocketAddr| {
         let mut clients = Vec::new();
         for number in 0..MESSAGES {
             if number < 2 {
@@ -56,15 +70,31 @@ async fn a_message_to_a_room_of_two_allocates_little() {
             }
         }
     };
-    // The sockets have no timeouts: a read with one fails if the process is stopped and continued.
-    let talking = tokio::task::spawn_blocking(talk);
-    tokio::time::timeout(Duration::from_secs(120), talking).await.unwrap().unwrap();
-    node.shutdown().await;
-
-    let mut counts = counts.lock().unwrap();
-    counts.sort_unstable();
-    let median = counts[counts.len() / 2];
+    let builder = Node::builder(format!("allocations-{}", std::process::id()));
+    let median = allocations(builder, talk).await;
     assert!((1..=8).contains(&median), "a message has {median} allocations");
+}
+
+#[tokio::test]
+async fn a_push_whose_access_is_remembered_allocates_little() {
+    let talk = |addr: SocketAddr| {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(async {
+            let mut client =
+                Client::builder([format!("ws://{addr}/live")]).connect().await.unwrap();
+            let channel = client.subscribe(ROOM).await.unwrap();
+            for _ in 0..MESSAGES {
+                channel.push("x".repeat(128)).await.unwrap();
+                while !matches!(client.next().await.unwrap(), Event::Message(_)) {}
+            }
+        });
+    };
+    let builder = Node::builder(format!("push-allocations-{}", std::process::id()))
+        .route("/live", async |_: Session, _: Message| Ok(()))
+        .authorize(ROOM, async |_| Ok(()))
+        .remember_access(Duration::from_secs(600));
+    let median = allocations(builder, talk).await;
+    assert!((1..=16).contains(&median), "a push has {median} allocations");
 }
 
 /// Method: count all allocations of three nodes and of their simulated network.
