@@ -230,6 +230,7 @@ fn with_everything(place: &Place) -> Builder {
         .filter("sign", "*", signed("!"))
         .authenticate(async |_| Ok(None))
         .authorize("/chat/{room}", async |_| Ok(()))
+        .remember_access(Duration::from_secs(30))
         .rate_limit("/chat/*", Rates::UNLIMITED.messages(Rate::per_second(10)))
         .anonymous_key(|_| None)
         .transport(Transport::Streaming, false)
