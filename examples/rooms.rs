@@ -27,7 +27,7 @@ async fn main() -> Result<(), exosphere::Error> {
         .route("/live", async |_: Session, _: Message| Ok(())) // where pages connect
         .authenticate(async |request: Parts| Ok(user_of(&request)))
         .authorize("/chat/{room}", signed_in)
-        .remember_access(Duration::from_secs(30)) // instead of asking both for each push
+        .remember_access(Duration::from_secs(30)) // or else each push signs in again
         .route("/chat/{room}", chat)
         .from_env()
         .start()

@@ -67,7 +67,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .route("/chat/{room}", json(chat))
         .authenticate(authenticate)
         .authorize("/chat/{room}", members_only)
-        .remember_access(Duration::from_secs(30)) // instead of asking both for each push
+        .remember_access(Duration::from_secs(30)) // or else each push signs in again
         .rate_limit("*", rates)
         .from_env()
         .start()

@@ -17,6 +17,8 @@
 //!    the route's own pattern replaces the trial.
 //!
 //! A guard that panics or takes too long refuses. If the person is removed meanwhile, all are asked again.
+//!
+//! If the application allows it, the pass of one push also covers later pushes: see `app/route/consents.rs`.
 
 mod access;
 mod answers;

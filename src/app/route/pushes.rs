@@ -26,7 +26,7 @@ struct Begun {
     message: Message,
     facts: PushFacts,
     at: Instant,
-    /// True if the core has nothing against a [consent](super::consents) to its channel.
+    /// True if access is remembered, and the client is connected here as a writer of the push's channel.
     may_skip_gate: bool,
 }
 

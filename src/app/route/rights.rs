@@ -189,7 +189,7 @@ fn is_alike(one: &Applicant, other: &Applicant) -> bool {
 }
 
 /// The latest request of each session whose client may name further topics. Each lasts as long as the session's
-/// mailbox.
+/// mailbox. They are boxed, so that the map's empty places take little memory.
 #[derive(Default)]
 pub(super) struct Applicants(Mutex<FxHashMap<SessionId, Box<Latest>>>);
 
@@ -217,7 +217,7 @@ impl Applicants {
             .map(|before| std::mem::take(&mut before.doubts))
             .unwrap_or_default();
         let latest = Latest { mailbox, applicant: lasting, at: clock::now(), doubts };
-        let before = all.insert(session, Box::new(latest)); // Up to half of the map is empty.
+        let before = all.insert(session, Box::new(latest));
         before.is_some_and(|before| !is_alike(&before.applicant, applicant))
     }
 
