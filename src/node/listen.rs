@@ -452,7 +452,7 @@ impl<A: ToSocketAddrs> IntoListener for Address<A> {
     /// Listens on the first of the addresses that is available.
     fn into_listener(self) -> io::Result<TcpListener> {
         let mut bound = Err(io::ErrorKind::AddrNotAvailable.into());
-        for addr in self.0.to_socket_addrs()? {
+        for addr in self.0.to_socket_addrs().map_err(with_example)? {
             bound = listen(addr).map_err(|cause| NotBound { addr, cause }.into());
             if bound.is_ok() {
                 break;
@@ -464,6 +464,14 @@ impl<A: ToSocketAddrs> IntoListener for Address<A> {
     fn is_address(&self) -> bool {
         true
     }
+}
+
+/// Says how to write an address, if that is what `error` is about.
+fn with_example(error: io::Error) -> io::Error {
+    if error.kind() != io::ErrorKind::InvalidInput {
+        return error;
+    }
+    io::Error::new(error.kind(), format!("{error}: give a host and a port, such as 127.0.0.1:8080"))
 }
 
 /// Implements [`IntoListener`] for types of addresses.
