@@ -299,6 +299,8 @@ search polls soon 'the right to run pushes depends on one frame' pushing/fence.r
 
 whole channels::rights rights 'a returning client is not checked again' app/route/rights.rs \
   's/if topic\.starts_with\(USERS\) \{\n(\s+Ok)/if true {\n$1/'
+whole channels::rights rights 'a consent never ends' app/route/consents.rs \
+  's/self\.is_fresh\(now\)\n\s+&& removals == self\.removals/(true || self.is_fresh(now) && removals == self.removals)/'
 whole channels::rights once 'a channel resumes at the end' app/route/channels.rs \
   's/from = Some\(position\);//'
 whole channels::rights outcome 'a failed push is not reported' app/route/pushes.rs \

@@ -60,6 +60,7 @@ pub(super) fn live(seed: u64, dice: Dice) -> Shared {
     for _ in 0..STEPS {
         story.step();
     }
+    story.keep_pushing();
     story.finish();
     story.record
 }
@@ -305,6 +306,27 @@ impl Story {
         self.cluster.heal();
         self.wait(2_000, 2_000);
         self.bar(node, false);
+    }
+
+    /// A user loses a right, which only the database knows, and pushes for longer than nodes remember access.
+    fn keep_pushing(&mut self) {
+        if self.record.lock().remembered == 0 {
+            return;
+        }
+        let device = self.below(DEVICES.len());
+        let (user, topic) = (DEVICES[device], TOPICS[0]);
+        self.now(|| self.record.lock().set_health(Health::Works));
+        self.now(|| self.record.lock().set_right(user, topic, Right::Write));
+        self.command(device, Command::Subscribe(topic, 0));
+        self.wait(2_000, 2_000);
+        self.command(device, Command::Push(topic, false));
+        self.wait(1_000, 1_000);
+        self.say("rights", format!("{user} may only read {topic}, and keeps pushing"));
+        self.now(|| self.record.lock().set_right(user, topic, Right::Read));
+        for _ in 0..3 {
+            self.wait(6_000, 6_000);
+            self.command(device, Command::Push(topic, false));
+        }
     }
 
     /// The faults stop. A last message shows whether each channel is alive.
