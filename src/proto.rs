@@ -52,8 +52,8 @@ pub mod wire;
 pub use core::{Attached, Core, CoreEvent, Ended, Outputs, Push};
 #[cfg(feature = "node")]
 pub(crate) use core::{
-    Memberships, Patience, SessionEnd, Turns, hold_back, is_cut_off, linked_peers, note_gone,
-    unshared,
+    Memberships, Patience, SessionEnd, Turns, ask_peers, have_answered, hold_back, is_cut_off,
+    linked_peers, note_gone, unshared,
 };
 pub use duties::{
     exclusives::{ExclusiveReader, LeaseState},

@@ -12,14 +12,41 @@ let source;
 let scrolling = 0;
 /** The id of the answer that is shown. */
 let run = "";
+let retry = 0;
+
+/** A node sends something every 3 s, so a longer silence means a dead connection. */
+const SILENCE_MS = 8000;
+
+/** @param {number} ms Reads the answer again after this time, unless something arrives. */
+function followAfter(ms) {
+  clearTimeout(retry);
+  retry = setTimeout(follow, ms);
+}
+
+/** An `EventSource` does not tell "there is no answer" from an error of a proxy, so this asks again. */
+async function afterRefusal() {
+  const own = source;
+  const response = await fetch(`/api/chat/${id}/events`, { method: "HEAD" }).catch(() => null);
+  if (own !== source) return;
+  if (response?.status !== 204) return followAfter(1000);
+  clearTimeout(retry);
+  show("idle", "Ready");
+}
 
 function follow() {
   source?.close();
+  followAfter(SILENCE_MS);
+  if (run) show("lost", "Reconnecting");
   $("#answer").textContent = run = "";
   const own = (source = new EventSource(`/api/chat/${id}/events`));
   own.onopen = () => show("writing", "Writing");
-  own.onerror = () => (own.readyState === own.CLOSED ? show("idle", "Ready") : show("lost", "Reconnecting"));
+  own.onerror = () => {
+    if (run) show("lost", "Reconnecting");
+    if (own.readyState === own.CLOSED) afterRefusal();
+  };
+  own.addEventListener("alive", () => followAfter(SILENCE_MS));
   own.onmessage = ({ data, lastEventId }) => {
+    followAfter(SILENCE_MS);
     [run] = lastEventId.split(".");
     $("#answer").append(JSON.parse(data));
     // Once for each frame: a reload brings thousands of parts at once.
@@ -32,6 +59,7 @@ function follow() {
   own.addEventListener("end", ({ data }) => {
     const { end, reason } = JSON.parse(data);
     own.close();
+    clearTimeout(retry);
     show(end, { finished: "Finished", stopped: "Stopped" }[end] ?? `Failed: ${reason}`);
   });
 }
@@ -47,10 +75,14 @@ $("form").addEventListener("submit", async (/** @type {Event} */ event) => {
   event.preventDefault();
   const body = JSON.stringify({ id, messages: [{ parts: [{ text: $("#question").value }] }] });
   try {
-    const response = await fetch("/api/chat", { method: "POST", headers: { "Content-Type": "application/json" }, body });
+    const post = () => fetch("/api/chat", { method: "POST", headers: { "Content-Type": "application/json" }, body });
+    let response = await post();
+    // A node that drains starts no answer. The balancer gives the next request to another one.
+    for (let tries = 1; response.status === 503 && tries < 5; tries++) response = await post();
     if (!response.ok) throw new Error(await response.text());
     // The response has the answer for the AI SDK. Leaving it stops nothing.
     response.body.cancel();
+    run = "";
     follow();
   } catch (error) {
     show("failed", `Failed: ${error.message}`);

@@ -76,7 +76,9 @@ pub(crate) use pushes::{session_end::SessionEnd, turns::Turns};
 pub(crate) use reading::memberships::Memberships;
 pub(crate) use reading::patience::Patience;
 #[cfg(feature = "node")]
-pub(crate) use standstill::{hold_back, is_cut_off, linked_peers, note_gone, unshared};
+pub(crate) use standstill::{
+    ask_peers, have_answered, hold_back, is_cut_off, linked_peers, note_gone, unshared,
+};
 use takeover::Takeover;
 
 use super::limits::{CoreLimits, Refused};

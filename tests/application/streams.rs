@@ -4,7 +4,10 @@ mod faults;
 
 use std::time::Duration;
 
-use exosphere::{Node, StreamBody, StreamEnd, StreamError, StreamEvent, StreamReader, TextStream};
+use exosphere::{
+    MemberState, Node, Pace, PublishError, StreamBody, StreamEnd, StreamError, StreamEvent,
+    StreamReader, TextStream,
+};
 use futures_util::StreamExt;
 use http::{HeaderMap, Response, StatusCode};
 use serde_json::{Value, json};
@@ -182,6 +185,23 @@ async fn parts_of_json_keep_their_places_and_a_late_stop_spares_the_next_run() {
     );
     let events = text(answer(&b).event_source_response(&HeaderMap::new()).await).await;
     assert!(events.contains(&format!("id: {id}.3\nevent: json\ndata: {{\"type\":\"data-step\"}}")));
+}
+
+#[tokio::test]
+async fn a_draining_node_finishes_its_streams_and_starts_no_further_one() {
+    let place = Place::new("stream-drain");
+    let [a, b] = pair(&place).await;
+    let writer = answer(&a).start().await.unwrap();
+    let reader = reader_of(&b, &writer.id()).await;
+    let meanwhile = async {
+        let state = || a.members().current().get(a.id()).map(exosphere::Member::state);
+        until("the node drains", || state() == Some(MemberState::Draining)).await;
+        let further = a.cluster().stream("further").unwrap().start().await;
+        assert_eq!(further.err(), Some(PublishError::ShuttingDown));
+        writer.finish().await.unwrap();
+    };
+    tokio::join!(a.drain(Pace::default()), meanwhile);
+    assert_eq!(rest(reader).await.1, StreamEnd::Finished);
 }
 
 #[tokio::test]

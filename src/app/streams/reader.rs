@@ -19,7 +19,7 @@ use crate::{
     },
     base::clock,
     id::NodeId,
-    proto::{Core, StartAt},
+    proto::{Core, StartAt, ask_peers, have_answered},
 };
 
 /// How long a node waits for a stream of which it has not heard.
@@ -125,6 +125,7 @@ impl TextStream {
     pub(super) async fn find(&self, is_expected: impl Fn(&Run) -> bool) -> Option<Run> {
         let hub = &self.topic.hub;
         hub.until_caught_up().await; // A node that has just started may know no run, or an earlier one.
+        self.until_current().await;
         if let Some(run) = Run::latest(&self.topic).filter(&is_expected) {
             return Some(run);
         }
@@ -138,6 +139,15 @@ impl TextStream {
             }
             tokio::time::timeout_at(until.into(), news.next()).await.ok()??;
         }
+    }
+
+    /// Waits until a node that stood still knows the runs that have begun meanwhile.
+    async fn until_current(&self) {
+        let hub = &self.topic.hub;
+        let Some(until) = hub.look(|core| core.view().stale_until(clock::now())) else { return };
+        let asked = hub.with(ask_peers);
+        let answered = hub.until(|core| have_answered(core, asked));
+        let _ = tokio::time::timeout_at(until.into(), answered).await; // The peers may have died.
     }
 
     fn reader(&self, latest: Run, from: Option<(u64, usize)>) -> StreamReader {

@@ -16,8 +16,8 @@ use serde_json::{Value, json};
 use super::{StreamEnd, StreamEvent, StreamReader, TextStream, reader::Piece};
 use crate::base::clock;
 
-/// How often a silent stream sends a comment, so that proxies keep it open.
-const KEEP_ALIVE: Duration = Duration::from_secs(15);
+/// How often a silent stream sends something. Proxies then keep it open, and a page can tell it from a dead connection.
+const KEEP_ALIVE: Duration = Duration::from_secs(3);
 
 /// The size from which no more events are added to one write, in bytes.
 const WRITE_BYTES: usize = 16 << 10;
@@ -34,6 +34,7 @@ pub struct StreamBody(BoxStream<'static, io::Result<Bytes>>);
 impl TextStream {
     /// Answers the request of an `EventSource`, which has these headers. Each part is an event whose data is the part
     /// as a JSON string. The last event has the type `end`, and data such as `{"end": "failed", "reason": "..."}`.
+    /// While no part comes, an event of the type `alive` comes every 3 s.
     ///
     /// An `EventSource` that reconnects continues where it has stopped, on any node. It gets 204, which closes it,
     /// after the end, and if there is no such stream. A node that has just lost all its peers cannot tell whether an
@@ -60,7 +61,11 @@ impl TextStream {
         let (run, mut parts) = (reader.id(), from.map_or(0, |(_, parts)| parts));
         respond(
             reader,
-            [format!("retry: 500\nid: {run}.{parts}\n\n"), String::new()],
+            Texts {
+                start: format!("retry: 500\nid: {run}.{parts}\n\n"),
+                alive: "event: alive\ndata: \"\"\n\n",
+                farewell: String::new(),
+            },
             move |piece| {
                 parts += 1;
                 match piece {
@@ -101,7 +106,8 @@ impl TextStream {
         // Behind a proxy that speaks HTTP/1.0, a body that breaks looks like one that ends.
         let farewell = chunk(&json!({ "type": "error", "errorText": SHUTTING_DOWN }));
         let mut message = AiMessage::default();
-        let mut response = respond(reader, [start, farewell], move |piece| message.encode(piece));
+        let texts = Texts { start, alive: ":\n\n", farewell };
+        let mut response = respond(reader, texts, move |piece| message.encode(piece));
         let version = HeaderName::from_static("x-vercel-ai-ui-message-stream");
         response.headers_mut().insert(version, HeaderValue::from_static("v1"));
         response
@@ -152,19 +158,27 @@ fn chunk(json: &Value) -> String {
     format!("data: {json}\n\n")
 }
 
-/// Returns an event stream of `start`, and then of each piece as `encode` writes it. If the node shuts down before
-/// the end, `farewell` follows, and the body fails.
+/// What a response has besides the pieces of its stream.
+struct Texts {
+    start: String,
+    /// Comes after each silence of [`KEEP_ALIVE`].
+    alive: &'static str,
+    /// Comes if the node shuts down before the end. The body then fails.
+    farewell: String,
+}
+
+/// Returns an event stream of each piece as `encode` writes it.
 fn respond(
     reader: StreamReader,
-    [start, farewell]: [String; 2],
+    Texts { start, alive, farewell }: Texts,
     encode: impl FnMut(Piece) -> String + Send + 'static,
 ) -> Response<StreamBody> {
-    let writes = stream::unfold(Some((reader, encode, Some(farewell))), async |state| {
+    let writes = stream::unfold(Some((reader, encode, Some(farewell))), move |state| async move {
         let (mut reader, mut encode, mut farewell) = state?;
         let mut text = String::new();
         while text.is_empty() || text.len() < WRITE_BYTES && reader.is_ready() {
             match tokio::time::timeout(KEEP_ALIVE, reader.next_piece()).await {
-                Err(_) => text += ":\n\n",
+                Err(_) => text += alive,
                 Ok(Some(end @ Piece::Event(StreamEvent::End(_)))) => {
                     return Some((Ok((text + &encode(end)).into()), None));
                 }

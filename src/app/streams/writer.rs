@@ -22,7 +22,8 @@ use crate::{
         topic::{PublishError, Receipt, Topic},
     },
     base::clock,
-    proto::StartAt,
+    id::NodeId,
+    proto::{MemberState, StartAt},
 };
 
 /// How long parts are gathered into one message, at first. Each message adds [`SLOWER_EACH`], so that the messages
@@ -50,6 +51,9 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often an idle writer looks at the clock, and after how long without a look readers may have given it up.
 const AWAKE_EVERY: Duration = Duration::from_millis(500);
 const STILL_FROM: Duration = Duration::from_secs(2);
+
+/// Among how many numbers a run picks its own, if the time of day is too low.
+const RUN_SPREAD: u64 = 1 << 16;
 
 /// How many parts may wait for the next message.
 const WAITING_PARTS: usize = 256;
@@ -92,16 +96,20 @@ impl TextStream {
     ///
     /// # Errors
     ///
-    /// [`PublishError`]: nothing was started.
+    /// [`PublishError`]: nothing was started. A node that [drains](crate::Node::drain) returns
+    /// [`ShuttingDown`](PublishError::ShuttingDown) once its clients have left, because it could not finish the stream.
     ///
     /// # Cancel safety
     ///
     /// If the future is dropped, the stream may have been started, and has then failed.
     pub async fn start(&self) -> Result<StreamWriter, PublishError> {
         let hub = &self.topic.hub;
+        if self.is_about_to_stop() {
+            return Err(PublishError::ShuttingDown);
+        }
         let last = Run::latest(&self.topic).map_or(0, |run| run.number);
         let today = clock::calendar().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let run = last.saturating_add(1).max(today.as_micros() as u64);
+        let run = run_after(last, hub.id(), today);
         let others = self.topic.subscribe(StartAt::Now);
         let (id, _) = Entry::new(run, Step::Start(hub.id().to_string())).publish(&self.topic)?;
         let (orders, taken) = mpsc::channel(WAITING_PARTS);
@@ -166,6 +174,15 @@ impl TextStream {
         !run.has_ended() && self.has_writer(&run).await
     }
 
+    /// Returns whether this node drains, and only its streams keep it running.
+    fn is_about_to_stop(&self) -> bool {
+        let hub = &self.topic.hub;
+        let members = self.cluster.members().current();
+        members.get(hub.id()).is_some_and(|own| own.state() == MemberState::Draining)
+            && hub.attachment_count() == 0
+            && hub.runs() == 0
+    }
+
     async fn stop_if(&self, is_meant: impl Fn(&Run) -> bool) -> Result<bool, PublishError> {
         let Some(run) = self.find(is_meant).await.filter(|run| !run.has_ended()) else {
             return Ok(false);
@@ -185,6 +202,14 @@ impl TextStream {
             None => writer.is_none_or(|node| self.cluster.members().current().get(node).is_some()),
         })
     }
+}
+
+/// Returns the number for a run that `node` starts. Two runs with one number would be read as one text, so nodes
+/// whose clocks are behind the `last` run must not all pick the next number.
+fn run_after(last: u64, node: NodeId, since_1970: Duration) -> u64 {
+    let micros = since_1970.as_micros() as u64;
+    let step = 1 + node.to_bits().wrapping_add(micros) % RUN_SPREAD;
+    last.saturating_add(step).max(micros)
 }
 
 impl StreamWriter {

@@ -12,14 +12,12 @@ impl Core {
         if stood_still {
             self.waits.handle_new_peers(now);
             if self.scheduled() > 0 || !self.exclusives.is_empty() {
-                ask_peers(self, now);
+                let asked = ask_peers(self, now);
+                self.standstill.wait_for(Awaited::Answers(asked), now);
             }
         }
         let is_over = match self.standstill.awaited() {
-            Some(Awaited::Answers(id)) => {
-                !self.peers.liveness.is_alone()
-                    && self.peers.have_answered(id, self.replica.applied())
-            }
+            Some(Awaited::Answers(asked)) => have_answered(self, asked),
             Some(Awaited::Peers) => !self.peers.liveness.is_alone() && self.is_caught_up(),
             Some(Awaited::Size) | None => false,
         };
@@ -30,12 +28,16 @@ impl Core {
     }
 }
 
-/// Holds a node back until its peers have answered.
-fn ask_peers(core: &mut Core, now: Instant) {
-    let next = core.replica.applied().get(core.id);
-    core.standstill.wait_for(Awaited::Answers(MessageId::new(core.id, next)), now);
-    // This changes nothing, but peers confirm it at once.
+/// Commits an operation that changes nothing, but that peers confirm at once. Returns its id.
+pub(crate) fn ask_peers(core: &mut Core, now: Instant) -> MessageId {
+    let asked = MessageId::new(core.id, core.replica.applied().get(core.id));
     core.update_record(&"awake".into(), None, now);
+    asked
+}
+
+/// Returns whether a node has peers, all have confirmed `asked`, and it has what they did before.
+pub(crate) fn have_answered(core: &Core, asked: MessageId) -> bool {
+    !core.peers.liveness.is_alone() && core.peers.have_answered(asked, core.replica.applied())
 }
 
 /// Keeps a node that is catching up, or whose cluster `is_too_small`, from acting for the cluster, for a moment.

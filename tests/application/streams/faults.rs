@@ -1,8 +1,10 @@
 //! All readers of a stream get one text and one end, whatever happens between nodes.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use exosphere::{StreamEnd, StreamError, StreamWriter, TextStream, sim::Cluster};
+use exosphere::{
+    StreamEnd, StreamError, StreamWriter, TextStream, network::set_calendar, sim::Cluster,
+};
 use futures_util::future::join_all;
 use http::{HeaderMap, StatusCode};
 use tokio::time::{advance, sleep};
@@ -59,6 +61,45 @@ fn readers_agree_on_a_stream_that_another_node_stops_or_replaces() {
             assert_eq!(again.contains("finished"), written.is_ok(), "seed {seed}");
         });
     }
+}
+
+#[test]
+fn two_runs_that_begin_at_once_stay_apart_after_a_clock_was_ahead() {
+    let (cluster, streams) = start(1);
+    let year_2100 = SystemTime::UNIX_EPOCH + 4_102_444_800 * SECOND;
+    let [first, second] = cluster.run(async {
+        set_calendar(year_2100 + 5 * SECOND);
+        streams[0].start().await.unwrap().finish().await.unwrap();
+        set_calendar(year_2100);
+        <[_; 2]>::from(tokio::join!(streams[1].start(), streams[2].start()))
+    });
+    assert_ne!(first.unwrap().id(), second.unwrap().id());
+}
+
+/// Method: the reader's node is cut off, and a jump of the clock makes that a pause.
+#[test]
+fn a_node_that_has_just_woken_returns_the_run_that_began_meanwhile() {
+    let (cluster, streams) = start(1);
+    cluster.run(async { streams[0].start().await.unwrap().finish().await.unwrap() });
+    cluster.partition(0, 2);
+    cluster.partition(1, 2);
+    let writer = cluster.run(streams[0].start()).unwrap();
+    cluster.run(advance(2 * SECOND));
+    cluster.heal();
+    assert_eq!(cluster.run(streams[2].read()).unwrap().id(), writer.id());
+}
+
+#[test]
+fn a_silent_stream_shows_an_event_source_that_it_is_alive() {
+    let (cluster, streams) = start(1);
+    let writer = cluster.run(streams[0].start()).unwrap();
+    let response = cluster.run(streams[1].event_source_response(&HeaderMap::new()));
+    let thinks = async {
+        sleep(7 * SECOND).await;
+        writer.finish().await.unwrap();
+    };
+    let (events, ()) = cluster.run(async { tokio::join!(text(response), thinks) });
+    assert_eq!(events.matches("event: alive").count(), 2, "{events}");
 }
 
 #[test]

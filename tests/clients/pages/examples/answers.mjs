@@ -66,6 +66,8 @@ await run(400_000, async () => {
   await page.route("**/api/chat", (route) => route.fulfill({ status: 429, body: "too many questions" }), { times: 1 });
   await page.click("text=Ask");
   await alerts("too many questions");
+  // A draining node refuses the question, and the page asks again.
+  await page.route("**/api/chat", (route) => route.fulfill({ status: 503, body: "draining" }), { times: 1 });
   await page.click("text=Ask");
   await page.waitForFunction(`document.querySelectorAll("p").length === 4 && ${answer}.length > 20`);
   await page.click("text=Stop");
@@ -79,6 +81,12 @@ await run(400_000, async () => {
   assert.equal(resumes, 0);
   target = last;
   await failing.kill();
+  await alerts("the writer's node is gone");
+
+  // The GET after a reload meets an error of the proxy, and then a node that never answers.
+  await page.route("**/stream", () => {}, { times: 1 });
+  await page.route("**/stream", (route) => route.fulfill({ status: 502 }), { times: 1 });
+  await page.reload();
   await alerts("the writer's node is gone");
   const atFailure = resumes;
 
@@ -99,6 +107,7 @@ await run(400_000, async () => {
   await page.goto(`${writer.url}/#own`);
   await ask("count to 60000");
   assert.equal(await other.evaluate("document.body.scrollWidth"), 375);
+  await other.route("**/events", (route) => route.fulfill({ status: 502 }), { times: 1 });
   front.cut();
   await other.waitForFunction(`answer.textContent.length > ${(await text(other)).length} + 1000`);
   await other.click("#stop");
