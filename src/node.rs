@@ -46,7 +46,7 @@ use crate::{
     cluster::{Denied, Mesh},
     hub::{Hub, InvalidPattern, Scribe},
     id::{InvalidTopicName, MessageId, NodeId, TopicName},
-    proto::{Accounting, Close, CloseCode, Turns},
+    proto::{Accounting, Close, CloseCode, Turns, unshared},
     server::{Server, Slots, service::NodeService},
     store::{Recovered, StoreState},
 };
@@ -328,13 +328,22 @@ impl Node {
                     "shutdown: handlers are still running, so another node will run their pushes again: drain with a longer pace"
                 );
             }
-            if let messages @ 1.. = mesh.leave(SHUTDOWN_STEP, end).await
-                && self.store_state() != Some(StoreState::Working)
-            {
-                let _ = lost.set(messages); // Another call may have set it.
-            }
+            let not_taken = mesh.leave(SHUTDOWN_STEP, end).await;
+            let only_here = hub.look(unshared);
             hub.tasks().shutdown(SHUTDOWN_STEP).await;
             hub.close_store(SHUTDOWN_STEP).await;
+            let messages = match self.store_state() {
+                None => not_taken,
+                Some(StoreState::Closed) => 0,
+                Some(_) => only_here,
+            };
+            if messages > 0 {
+                warn!(
+                    messages,
+                    "shutdown: messages and pushes are lost: no peer and no store is known to have them"
+                );
+                let _ = lost.set(messages); // Another call may have set it.
+            }
             mesh.close().await;
             ended.cancel();
         };

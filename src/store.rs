@@ -126,7 +126,7 @@ pub(crate) enum OpenError {
 pub enum StoreState {
     /// The store is writing all changes to the disk.
     Working,
-    /// The disk has failed, or is full, or the process has too many files open. Everything that was reported
+    /// The disk has failed, hangs or is full, or the process has too many files open. Everything that was reported
     /// as stored is on the disk, as far as that can be read. Nothing more is reported as stored. The node
     /// continues in memory. It tries the disk again, at first after 1 s and later every 30 s. The store is
     /// [`Working`](Self::Working) again once all that the node knows is on the disk.

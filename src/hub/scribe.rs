@@ -4,14 +4,15 @@
 //! repeats. The more callers wait, the more share a sync. No other thread ever blocks on the disk.
 //!
 //! If the disk fails, the node continues in memory. After a pause the thread begins new files with
-//! a checkpoint. Once that is stored, the store works again.
+//! a checkpoint. Once that is stored, the store works again. A disk that hangs counts as failed
+//! until its write returns.
 
 use std::{
     io,
     panic::{self, AssertUnwindSafe},
     sync::{
         Arc, Weak,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     thread::{self, Thread},
     time::Duration,
@@ -34,6 +35,13 @@ const TASK: &str = "store";
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
+/// How often the node looks whether a write has returned, and after how many looks the disk counts as stalled.
+/// Counting looks, and not time, keeps a pause of the whole process from counting.
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+const STALLED_FROM_LOOKS: u32 = 10;
+
+const STALLED: &str = "a write has not returned for 5 s";
+
 /// A node's handle to the thread that writes its store.
 #[derive(Debug)]
 pub(crate) struct Scribe {
@@ -46,6 +54,9 @@ pub(crate) struct Scribe {
 #[derive(Debug)]
 struct StoreStatus {
     state: watch::Sender<StoreState>,
+    /// Rises before and after each batch, so it is odd while the thread writes.
+    steps: AtomicU64,
+    is_stalled: AtomicBool,
     is_closing: AtomicBool,
     /// True once the thread has released the directory.
     has_ended: watch::Sender<bool>,
@@ -67,9 +78,19 @@ impl Scribe {
     ) -> io::Result<Self> {
         let status = Arc::new(StoreStatus {
             state: watch::Sender::new(StoreState::Working),
+            steps: AtomicU64::new(0),
+            is_stalled: AtomicBool::new(false),
             is_closing: AtomicBool::new(false),
             has_ended: watch::Sender::new(false),
         });
+        // A paused clock runs ahead of any disk.
+        if !clock::is_paused() {
+            let watching = watch_for_stalls(Arc::downgrade(hub), Arc::clone(&status));
+            let tasks = hub.tasks().clone();
+            hub.tasks().spawn(span.clone(), async move {
+                tasks.until_cancelled(watching).await;
+            });
+        }
         let weak = Arc::downgrade(hub);
         let own_status = Arc::clone(&status);
         #[cfg(feature = "sim")]
@@ -93,7 +114,12 @@ impl Scribe {
 
     /// Returns the state of the store.
     pub(crate) fn state(&self) -> StoreState {
-        self.status.state()
+        match self.status.state() {
+            StoreState::Working if self.status.is_stalled.load(Ordering::Acquire) => {
+                StoreState::Failed { reason: STALLED.to_owned() }
+            }
+            state => state,
+        }
     }
 
     /// Flushes queued records, and releases the directory. Waits for `timeout` at most.
@@ -108,16 +134,45 @@ impl Scribe {
     }
 }
 
+/// Reports a write that does not return, so that nothing waits for it and operators see it.
+async fn watch_for_stalls(hub: Weak<Hub>, status: Arc<StoreStatus>) {
+    let mut last_step = 0;
+    let mut looks: u32 = 0;
+    loop {
+        tokio::time::sleep(LOOK_EVERY).await;
+        let Some(hub) = hub.upgrade() else { return };
+        let step = status.steps.load(Ordering::Acquire);
+        let is_same_write = step % 2 == 1 && step == last_step;
+        last_step = step;
+        looks = if is_same_write { looks.saturating_add(1) } else { 0 };
+        let is_stalled = looks >= STALLED_FROM_LOOKS;
+        if status.is_stalled.swap(is_stalled, Ordering::AcqRel) == is_stalled {
+            continue;
+        }
+        hub.with(|core, now| core.set_disk_stalled(is_stalled, now));
+        if is_stalled {
+            warn!(
+                "the store has failed: {STALLED}; check the disk. Nothing waits for it meanwhile"
+            );
+        } else {
+            info!("the store's write has returned");
+        }
+    }
+}
+
 /// Writes until the node has ended or the store is closed.
 fn write(hub: &Weak<Hub>, status: &StoreStatus, mut store: DiskStore<impl Files>) {
     let written = AssertUnwindSafe(|| {
         let mut pause = FIRST_PAUSE;
-        while let Err(error) = write_all(hub, status, &mut store) {
+        loop {
+            // The disk gets a last try when the store is closed: the operator may just have mended it.
+            let is_last_try = status.is_closing.load(Ordering::Acquire);
+            let Err(error) = write_all(hub, status, &mut store) else { return };
             if status.state() == StoreState::Working {
                 pause = FIRST_PAUSE;
             }
             fail(hub, status, &error, pause);
-            if !back_off(hub, status, pause) {
+            if is_last_try || !back_off(hub, status, pause) {
                 return;
             }
             pause = (2 * pause).min(LONGEST_PAUSE);
@@ -148,21 +203,21 @@ fn fail(hub: &Weak<Hub>, status: &StoreStatus, error: &io::Error, pause: Duratio
         _ => warn!(
             %error,
             "the store has failed: everything is kept only in memory until the disk works again. \
-             Free some space, or allow more open files (ulimit -n, LimitNOFILE=)"
+             Check the disk, its free space, and the limit of open files (ulimit -n, LimitNOFILE=)"
         ),
     }
     status.fail(hub, reason);
 }
 
-/// Waits until the disk is to be tried again. Returns false if the node ends before that.
+/// Waits until the disk is to be tried again, or the store is closed. Returns false if the node ends before that.
 fn back_off(hub: &Weak<Hub>, status: &StoreStatus, pause: Duration) -> bool {
     let until = clock::now() + pause;
     loop {
-        if status.is_closing.load(Ordering::Acquire) || hub.strong_count() == 0 {
+        if hub.strong_count() == 0 {
             return false;
         }
         let left = until.saturating_duration_since(clock::now());
-        if left.is_zero() {
+        if left.is_zero() || status.is_closing.load(Ordering::Acquire) {
             return true;
         }
         thread::park_timeout(left);
@@ -186,8 +241,12 @@ fn write_all(
         let Some(hub) = hub.upgrade() else { return Ok(()) };
         #[cfg(feature = "sim")]
         hub.tasks().expose_thread(TASK);
-        let is_busy = write_batch(&hub, status, store, &mut is_checkpointing)?;
-        if !is_busy && status.is_closing.load(Ordering::Acquire) {
+        let is_closing = status.is_closing.load(Ordering::Acquire);
+        status.steps.fetch_add(1, Ordering::AcqRel);
+        let written = write_batch(&hub, status, store, &mut is_checkpointing);
+        status.steps.fetch_add(1, Ordering::AcqRel);
+        let is_busy = written?;
+        if !is_busy && is_closing {
             return Ok(());
         }
         drop(hub); // A sleeping thread must not keep the hub alive.
@@ -314,6 +373,32 @@ mod tests {
             let recovered = recover(&files, load).unwrap();
             assert_eq!((stored, recovered.cuts), (3, vec![]), "{fault:?}");
         }
+    }
+
+    #[tokio::test]
+    async fn nothing_waits_for_a_disk_that_hangs_and_it_loses_nothing() {
+        let files = FaultyFiles::default();
+        let hub = hub(&files);
+        assert!(is_durable(&hub, publish(&hub)).await);
+        let hang = files.hang();
+        let meanwhile = publish(&hub);
+        assert!(!is_durable(&hub, meanwhile).await);
+        assert!(matches!(hub.scribe().unwrap().state(), StoreState::Failed { .. }));
+        drop(hang);
+        hub.until(|core| core.durable().is_some()).await;
+        assert!(is_durable(&hub, meanwhile).await);
+        assert_eq!(hub.scribe().unwrap().state(), StoreState::Working);
+    }
+
+    #[tokio::test]
+    async fn a_store_that_is_closed_tries_its_failed_disk_again() {
+        let files = FaultyFiles::default();
+        let hub = hub(&files);
+        files.fail_after(0, DiskFault::Full);
+        assert!(!is_durable(&hub, publish(&hub)).await);
+        files.mend();
+        hub.close_store(LONGEST_PAUSE).await;
+        assert_eq!(hub.scribe().unwrap().state(), StoreState::Closed);
     }
 
     fn is_message(part: &SnapshotPart) -> bool {

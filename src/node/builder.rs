@@ -415,6 +415,8 @@ impl Builder {
         let mesh = start_mesh(self.mesh, key, &hub).instrument(span.clone()).await?;
         if let Some(store) = store {
             store.begin(&hub, &span)?;
+        } else if self.core.durability == Durability::Disk {
+            span.in_scope(|| tracing::warn!("`Durability::Disk` has no effect without a store: set `Builder::store` or EXOSPHERE_STORE"));
         }
         let members = Members::new(mesh.roster());
         let routes = Routes::new(self.routes, hub.clone(), clients.clone(), members, span.clone());

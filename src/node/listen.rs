@@ -524,10 +524,10 @@ pub enum ServeError {
         /// How many active nodes rank ahead of this one because they came earlier.
         active: u32,
     },
-    /// The node has stopped while its peers were silent, and has no working store. The messages and pushes that only
+    /// The node has stopped while its peers were silent or its store had failed. The messages and pushes that only
     /// it had may be lost. A longer [`Pace`](crate::Pace) gives the peers more time.
     #[error(
-        "the node has stopped while its peers were silent, and {messages} messages that no peer has confirmed may be lost; drain with a longer pace, or add a store"
+        "the node has stopped, and {messages} messages that no peer and no store has confirmed may be lost; drain with a longer pace, or give it a store that works"
     )]
     #[non_exhaustive]
     NotHandedOver {

@@ -135,7 +135,11 @@ impl Append for File {
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        self.sync_data()
+        self.sync_data()?;
+        if files::is_removed(self)? {
+            return Err(io::Error::other("its files were removed or replaced"));
+        }
+        Ok(())
     }
 }
 

@@ -82,6 +82,12 @@ impl FaultyFiles {
         self.lock().fault = Some((calls, fault));
     }
 
+    /// Makes every call wait, until the result is dropped.
+    #[cfg(test)]
+    pub(crate) fn hang(&self) -> impl Sized {
+        self.lock()
+    }
+
     /// Ends the fault.
     #[cfg(test)]
     pub(crate) fn mend(&self) {

@@ -196,6 +196,20 @@ async fn a_message_is_durable_once_it_is_on_disk_and_never_without_a_store() {
 }
 
 /// Goal: the node reports how many bytes it truncated from the journal, and recovers everything before them.
+#[cfg(unix)]
+#[tokio::test]
+async fn a_store_that_was_removed_confirms_nothing_and_the_node_reports_its_loss() {
+    let place = Place::new("store-removed");
+    let dir = place.dir().join("store");
+    let node = place.node().store(&dir).history("/a", Default::default()).start().await.unwrap();
+    let topic = node.topic("/a").unwrap();
+    topic.publish("before").await.unwrap().durable().await.unwrap();
+    fs::remove_dir_all(&dir).unwrap();
+    assert!(topic.publish("after").await.unwrap().durable().await.is_err());
+    node.shutdown().await;
+    assert!(matches!(node.ended().await, Err(exosphere::ServeError::NotHandedOver { .. })));
+}
+
 #[tokio::test]
 async fn a_damaged_journal_is_truncated_and_the_cut_is_reported() {
     let place = Place::new("torn");

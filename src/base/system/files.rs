@@ -63,6 +63,11 @@ mod unix {
         File::open(path)?.sync_all()
     }
 
+    /// Returns whether an open file has lost its name, so that what is written to it is lost.
+    pub(crate) fn is_removed(file: &File) -> io::Result<bool> {
+        Ok(file.metadata()?.nlink() == 0)
+    }
+
     /// Returns who can access an open file.
     pub(crate) fn access_to(file: &File) -> io::Result<Option<Access>> {
         let facts = file.metadata()?;
@@ -119,6 +124,11 @@ mod windows {
     /// Does nothing: Windows documents no way to sync a directory.
     pub(crate) fn sync_dir(_: &Path) -> io::Result<()> {
         Ok(())
+    }
+
+    /// Returns false: stable Rust cannot read the number of a file's names.
+    pub(crate) fn is_removed(_: &File) -> io::Result<bool> {
+        Ok(false)
     }
 
     /// Returns `None`: access control lists are not read.

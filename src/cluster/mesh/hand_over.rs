@@ -46,10 +46,7 @@ impl Mesh {
                     continue;
                 }
             }
-            warn!(
-                messages,
-                "shutdown: no peer has taken these messages and pushes; they are lost without a store"
-            );
+            warn!(messages, "shutdown: no peer has taken these messages and pushes");
             return messages;
         }
     }

@@ -117,6 +117,12 @@ impl Core {
         self.handle_disk_changed(now);
     }
 
+    /// Notes whether a write takes too long. Meanwhile, no push or watch waits for the disk.
+    pub fn set_disk_stalled(&mut self, is_stalled: bool, now: Instant) {
+        self.disk.set_stalled(is_stalled);
+        self.handle_disk_changed(now);
+    }
+
     /// Retries a failed disk. The disk counts as working once it has stored a checkpoint. Until then, no push or
     /// watch waits for it.
     pub fn retry_disk(&mut self) {

@@ -22,9 +22,10 @@ pub enum Durability {
     /// In the memory of this many further nodes. The default is one, if there is another node.
     Replicated(usize),
     /// On the disk of the node that accepted it, and stored by one further node, if there is
-    /// another. The disk preserves the push if all nodes die. The second copy preserves the order
-    /// of a client's pushes: all nodes may die, and the client may reach another node before the
-    /// one with the disk is back.
+    /// another. The disk preserves the push if all nodes die. The further node may have it only in memory.
+    /// So if all nodes die and the others return first, a client's later pushes can overtake it.
+    ///
+    /// This needs [a store](crate::Builder::store).
     Disk,
     /// In the memory of this many further nodes, and never of fewer. A node that has too few peers accepts no
     /// pushes, sends the clients that push to other nodes, and answers its health check with 503.

@@ -17,6 +17,8 @@ pub(crate) struct Disk {
     recorder: Option<Recorder>,
     /// How far this node's own journal is stored. `None` without a working disk.
     durable: Option<Seq>,
+    /// True while a write takes so long that nothing should wait for the disk.
+    is_stalled: bool,
     checkpoints_made: u64,
     /// A node without a disk counts it too, for the disks of its peers.
     pub(in crate::proto) uptime: Uptime,
@@ -35,7 +37,7 @@ impl Disk {
 
     /// Returns how far this node's own journal is stored, if the disk works.
     pub(crate) fn durable(&self) -> Option<Seq> {
-        self.durable
+        self.durable.filter(|_| !self.is_stalled)
     }
 
     /// Returns whether the disk has this operation of the node's own journal.
@@ -87,6 +89,11 @@ impl Disk {
         if let Some(recorder) = &mut self.recorder {
             recorder.suspend();
         }
+    }
+
+    /// A stalled disk counts as failed, but keeps its records: its write may still succeed.
+    pub(crate) fn set_stalled(&mut self, is_stalled: bool) {
+        self.is_stalled = is_stalled;
     }
 
     /// Tries a failed disk again, beginning with a checkpoint.
