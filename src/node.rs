@@ -292,7 +292,7 @@ impl Node {
         }
     }
 
-    /// Ends this node: sends its clients to another node, waits for its handlers, hands its peers the
+    /// Ends this node: sends its clients to another node, waits for its handlers and exclusive readers, hands its peers the
     /// operations that they lack, and announces that it leaves. Harmless if the node has ended already.
     ///
     /// Each step takes at most five seconds, but the hand-over goes on while it makes progress. If all peers are
@@ -311,6 +311,8 @@ impl Node {
         let Inner { hub, mesh, clients, ended, lost, .. } = &*self.inner;
         let steps = async {
             hub.end_attachments(&Close::new(CloseCode::GoingAway, "the node is shutting down"));
+            hub.with(|core, _| core.end_exclusives());
+            let step_end = clock::now() + SHUTDOWN_STEP;
             // A push that begins late would still run when its next owner begins it.
             let stopping = async {
                 tokio::time::sleep(SHUTDOWN_STEP / 2).await;
@@ -328,6 +330,7 @@ impl Node {
                     "shutdown: handlers are still running, so another node will run their pushes again: drain with a longer pace"
                 );
             }
+            self.finish_exclusives(step_end).await;
             let not_taken = mesh.leave(SHUTDOWN_STEP, end).await;
             let only_here = hub.look(unshared);
             hub.tasks().shutdown(SHUTDOWN_STEP).await;

@@ -198,7 +198,7 @@ impl Topic {
     ///   late, it also publishes it late.
     /// - A node that starts from its store first checks for cancellations, which can delay the message by two
     ///   seconds. After a process pause, this check can take five seconds.
-    /// - A node whose clock is ahead can publish the message early after loading it from its store.
+    /// - A node can publish the message early if its clock was set ahead between its stop and its start from a store.
     /// - During a partition, both sides publish the message, and each client gets it once. A cancellation reaches the
     ///   other side only when the partition heals.
     ///

@@ -13,7 +13,7 @@ use tracing::{Span, error, info, warn};
 use super::{Inner, Node, SHUTDOWN_STEP};
 use crate::{
     base::{Failure, OnDrop, Tasks, clock, logging, system::process::StopSignals},
-    proto::{Close, CloseCode, MemberState, Pace, Roster, Turns, is_cut_off},
+    proto::{Close, CloseCode, Core, MemberState, Pace, Roster, Turns, is_cut_off},
 };
 
 /// How long a drain waits for nodes that have just joined to announce their public URL.
@@ -174,6 +174,18 @@ impl Node {
         until_idle(end - LEAST_PATIENCE).await;
         hub.with(|core, _| Turns::stop(core));
         until_idle(end).await;
+    }
+
+    /// Waits until the exclusive subscriptions have handled their last messages, but only until `end`.
+    pub(super) async fn finish_exclusives(&self, end: Instant) {
+        while self.inner.hub.look(Core::is_handling_exclusively) {
+            if clock::now() >= end {
+                return warn!(
+                    "shutdown: an exclusive subscription is still handling a message, so another node will get it again"
+                );
+            }
+            sleep(LOOK_EVERY).await;
+        }
     }
 
     /// Starts to drain the node, and returns at once, so that the operator's request can be answered first.

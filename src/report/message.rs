@@ -242,7 +242,7 @@ pub struct ScheduleReport {
     pub due_ms: u64,
     /// The interval at which the message repeats. None if it is published once.
     pub period_ms: Option<u64>,
-    /// How often it has been published.
+    /// How often it has been due. A period that passed while no node could publish it counts too.
     pub published: u64,
 }
 

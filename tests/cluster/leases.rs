@@ -154,6 +154,29 @@ async fn a_job_runs_on_one_node_and_moves_with_a_higher_epoch() {
 }
 
 #[tokio::test]
+async fn a_busy_reader_whose_node_shuts_down_hands_over_without_a_repeat() {
+    let place = Place::new("lease-busy");
+    let first = place.node().start().await.unwrap();
+    let subscribe =
+        |node: &Node| node.topic("/a").unwrap().subscribe_exclusive("a", StartAt::Oldest);
+    let mut reader = subscribe(&first);
+    for text in ["1", "2", "3"] {
+        first.topic("/a").unwrap().publish(text).await.unwrap();
+    }
+    reader.next().await.unwrap();
+    let second = place.node().start().await.unwrap();
+    meet([&first, &second]).await;
+    let mut standby = subscribe(&second);
+    let handling = async {
+        tokio::time::sleep(Duration::from_secs(1)).await; // The work on the first message.
+        assert_eq!(reader.next().await, None);
+    };
+    tokio::join!(biased; first.shutdown(), handling);
+    let Some(SubscriptionEvent::Message(next)) = standby.next().await else { panic!() };
+    assert_eq!(next.message.as_text(), Some("2"));
+}
+
+#[tokio::test]
 async fn a_node_with_strict_durability_is_healthy_only_with_its_peers() {
     let place = Place::new("strict");
     let node = place.node().durability(Durability::Strict(1)).start().await.unwrap();

@@ -68,7 +68,7 @@ impl Core {
         self.flight.set_now(now);
         self.flight.handle_missed();
         if let Some(today) = self.calendar.at(now) {
-            Schedules::date(&mut self.replica, today, now);
+            Schedules::date(&mut self.replica, |id| replay.stored_for(id), today, now);
         }
         self.handle_changes(now);
     }
@@ -447,6 +447,22 @@ mod tests {
             let seconds = [0, 1, 2].map(|offset| published(&mut core, Duration::from_secs(offset)));
             assert_eq!(seconds, [0, 0, 1], "it may have been cancelled meanwhile");
         }
+    }
+
+    #[test]
+    fn a_stored_timer_does_not_depend_on_the_clock_of_the_node_that_set_it() {
+        const MINUTE: Duration = Duration::from_secs(60);
+        let (now, mut disk) = (start(), Disk::default());
+        let mut core = node(&mut disk, now);
+        core.set_calendar(MINUTE, now); // The plan gets a time that is long past.
+        core.publish_later((&topic(), "end"), &"m".into(), 60 * MINUTE, None, now).unwrap();
+        core.set_calendar(600 * MINUTE, now);
+        core.flush_progress(now + 10 * MINUTE);
+        disk.store(&mut core, now);
+        disk.loaded_at = 640 * MINUTE;
+        let core = disk.load(2, now);
+        let due = core.view().scheduled_after("").next().unwrap().due;
+        assert_eq!((due - now).as_secs(), 20 * 60);
     }
 
     #[test]

@@ -82,6 +82,16 @@ impl Core {
         self.exclusives.expect_peers(now);
     }
 
+    /// Gives this node's exclusive subscriptions no further message, because the node is about to leave.
+    pub fn end_exclusives(&mut self) {
+        self.subscriptions.are_ending = true;
+    }
+
+    /// Returns whether an exclusive subscription has a message that the application has not confirmed.
+    pub fn is_handling_exclusively(&self) -> bool {
+        self.subscriptions.are_handling()
+    }
+
     /// Returns whether an exclusive subscription is the one that reads, at the [last known time](Self::set_now).
     pub fn lease_state(&self, key: SubscriptionKey) -> LeaseState {
         match self.exclusives.held(key) {
@@ -235,6 +245,7 @@ impl Core {
         let Some(claim) = lease.held() else { return };
         let number = claim.number();
         let every = if handled == told.handled { RENEW_EVERY } else { TELL_EVERY };
+        let is_last_word = self.leaving && handled != told.handled;
         let is_blind = record.number < number;
         let has_won = !is_blind || !self.peers.liveness.is_alone() && self.is_caught_up();
         let may_claim = !self.leaving && self.standstill.is_current(now);
@@ -247,7 +258,7 @@ impl Core {
             // The claim was made alone. Later epochs must be higher than its own.
             let value = Some(ReaderRecord { handled, ..told }.encode());
             self.commit(Op::RecordSet { name: Arc::clone(name), number, value }, now);
-        } else if now.saturating_duration_since(record.since) >= every {
+        } else if is_last_word || now.saturating_duration_since(record.since) >= every {
             self.set_handled(name, handled, true, now);
         }
     }

@@ -176,8 +176,8 @@ impl Exclusives {
         replica.records().of_kind(SUBSCRIPTION, after).filter_map(|(key, record, value)| {
             let turn = ReaderRecord::decode(value)?;
             let (topics, name) = key.trim_start_matches('\n').split_once('\n')?;
-            let node = Some(record.by.origin)
-                .filter(|&node| turn.is_taken && !has_gone(node, replica, peers));
+            let is_live = |node| node == replica.origins().own() || peers.liveness.is_live(node);
+            let node = Some(record.by.origin).filter(|&node| turn.is_taken && is_live(node));
             Some(ExclusiveReader { key, topics, name, node, since: record.since })
         })
     }

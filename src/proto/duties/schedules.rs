@@ -41,10 +41,10 @@ pub(in crate::proto) struct Plan {
     period: Option<Duration>,
     /// The operation that scheduled the message. Together with `turn`, it forms the idempotency key.
     accepted: MessageId,
-    /// How often it has been published.
+    /// How many periods have passed. Those that were skipped count, so that all nodes give a moment the same key.
     turn: u64,
     is_text: bool,
-    /// When the record was set, as the time since 1970. Only a node that loads it from a store needs that.
+    /// When the record was set, as the time since 1970. Only a store without ticks needs that.
     #[serde(default)]
     set_at: Option<Duration>,
 }
@@ -63,7 +63,7 @@ pub struct Scheduled<'a> {
     pub due: Instant,
     /// The interval between repetitions, if the message is periodic.
     pub period: Option<Duration>,
-    /// How often it has been published.
+    /// How often it has been due.
     pub published: u64,
 }
 
@@ -139,11 +139,22 @@ impl Schedules {
     }
 
     /// Computes the age of the scheduled messages that were loaded from a store.
-    pub(in crate::proto) fn date(replica: &mut Replica, today: Duration, now: Instant) {
+    ///
+    /// `stored_for` returns how long the store has had an operation, by this machine's clock alone. Only if it
+    /// cannot tell does the clock of the scheduling node count, which may differ from this one.
+    pub(in crate::proto) fn date(
+        replica: &mut Replica,
+        stored_for: impl Fn(MessageId) -> Option<Duration>,
+        today: Duration,
+        now: Instant,
+    ) {
         let records = replica.records().iter().filter(|(name, _)| name.starts_with(SCHEDULE));
         let dated = records.filter_map(|(name, record)| {
             let (plan, _) = Plan::decode(record.value.as_ref()?)?;
-            let since = now.checked_sub(today.saturating_sub(plan.set_at?))?;
+            let since = match stored_for(record.by) {
+                Some(time) => record.since.checked_sub(time)?,
+                None => now.checked_sub(today.saturating_sub(plan.set_at?))?,
+            };
             Some((Arc::clone(name), Record { since, ..record.clone() }))
         });
         for (name, record) in dated.collect::<Vec<_>>() {
@@ -185,9 +196,10 @@ impl Due {
     ) -> Option<Bytes> {
         let period = self.plan.period?;
         // Skip the periods that were missed while no node was running.
-        let late = now.saturating_duration_since(self.at).as_nanos() % period.as_nanos().max(1);
-        let delay = period.saturating_sub(Duration::from_nanos(late as u64));
-        let turn = self.plan.turn.saturating_add(1);
+        let late_nanos = now.saturating_duration_since(self.at).as_nanos();
+        let period_nanos = period.as_nanos().max(1);
+        let delay = period.saturating_sub(Duration::from_nanos((late_nanos % period_nanos) as u64));
+        let turn = self.plan.turn.saturating_add(1 + (late_nanos / period_nanos) as u64);
         Some(Plan { delay, turn, set_at: today, ..self.plan }.encode(self.message.as_bytes()))
     }
 }

@@ -94,6 +94,8 @@ pub(in crate::proto) struct Subscriptions {
     pub(in crate::proto) durable: DurableReaders,
     /// True once this node has had a link.
     has_joined: bool,
+    /// True once the node stops. Its exclusive subscriptions then get no further message.
+    pub(in crate::proto) are_ending: bool,
     pub(in crate::proto) wakes: Vec<SubscriptionKey>,
 }
 
@@ -151,8 +153,7 @@ impl Subscriptions {
     pub(in crate::proto) fn make_exclusive(&mut self, key: SubscriptionKey) {
         if let Some(subscription) = self.all.get_mut(&key) {
             let handled = subscription.given.clone();
-            subscription.exclusive =
-                Some(Exclusivity { handled, is_ours: false, is_first: true, has_read: false });
+            subscription.exclusive = Some(Exclusivity::waiting(handled));
         }
     }
 
@@ -193,8 +194,7 @@ impl Subscriptions {
             subscription.is_waiting = is_waiting;
         }
         let handled = subscription.given.clone();
-        subscription.exclusive =
-            Some(Exclusivity { handled, is_ours: true, is_first: false, has_read: true });
+        subscription.exclusive = Some(Exclusivity::reading(handled));
         self.wake(key);
     }
 
@@ -214,8 +214,15 @@ impl Subscriptions {
         let subscription = self.all.get_mut(&key)?;
         let exclusive = subscription.exclusive.as_mut().filter(|exclusive| exclusive.is_ours)?;
         exclusive.handled.clone_from(&subscription.given);
+        exclusive.is_handling = false;
         subscription.is_waiting = true;
         Some(Vec::new())
+    }
+
+    /// Returns whether the application is handling a message of an exclusive subscription.
+    pub(in crate::proto) fn are_handling(&self) -> bool {
+        let mut exclusives = self.all.values().filter_map(|one| one.exclusive.as_ref());
+        exclusives.any(|exclusive| exclusive.is_ours && exclusive.is_handling)
     }
 
     /// Returns whether a subscriber waits for more, which implies that it has handled everything.

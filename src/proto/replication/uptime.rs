@@ -52,6 +52,7 @@ impl Uptime {
         self.before = tick.total;
         let downtime = today.zip(tick.today).map(|(today, then)| today.saturating_sub(then));
         self.downtime = downtime.unwrap_or_default();
+        self.replay.downtime = downtime;
         self.replay.elapsed = self.replay.elapsed.saturating_add(tick.elapsed);
     }
 
@@ -118,11 +119,18 @@ impl Uptime {
 #[derive(Debug, Default)]
 pub(in crate::proto) struct Replay {
     elapsed: Duration,
+    /// The time of day that has passed since the last tick, if that has one.
+    downtime: Option<Duration>,
     /// The first operation of each origin after a tick, and the time of that tick.
     stored: BTreeMap<MessageId, Duration>,
 }
 
 impl Replay {
+    /// Returns at least how long the store has had an operation, including the time in which no node ran.
+    pub(in crate::proto) fn stored_for(&self, id: MessageId) -> Option<Duration> {
+        Some(self.age_of(id).saturating_add(self.downtime?).saturating_sub(PRECISION))
+    }
+
     /// Returns the time since an operation was stored, or since the checkpoint if that has it.
     pub(in crate::proto) fn age_of(&self, id: MessageId) -> Duration {
         match self.stored.range(..=id).next_back() {

@@ -232,6 +232,8 @@ fn missed_periods_are_skipped_and_an_unreadable_schedule_is_ignored() {
     assert_eq!(published(&mut nodes), 1);
     nodes.pass(Duration::from_secs(2), STEP);
     assert_eq!(published(&mut nodes), 2, "the next one comes in time");
+    let turns = nodes.get(1).view().scheduled_after("").next().unwrap().published;
+    assert_eq!(turns, 4, "skipped periods use up their keys");
     let now = nodes.now;
     assert!(nodes.get(1).cancel_later(&topic(), "tick", now).unwrap());
 }

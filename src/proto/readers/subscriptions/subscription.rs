@@ -64,6 +64,18 @@ pub(super) struct Exclusivity {
     pub(super) is_first: bool,
     /// True if this subscription has been the reader, so that `handled` is what it has confirmed itself.
     pub(super) has_read: bool,
+    /// True while the application has a message that it has not confirmed.
+    pub(super) is_handling: bool,
+}
+
+impl Exclusivity {
+    pub(super) fn waiting(handled: Position) -> Self {
+        Self { handled, is_ours: false, is_first: true, has_read: false, is_handling: false }
+    }
+
+    pub(super) fn reading(handled: Position) -> Self {
+        Self { handled, is_ours: true, is_first: false, has_read: true, is_handling: false }
+    }
 }
 
 impl Subscription {
@@ -172,10 +184,11 @@ impl Subscription {
             left.messages = left.messages.min(1);
         }
         let read = self.read_on(replica, left);
-        if read.is_empty()
-            && let Some(exclusive) = &mut self.exclusive
-        {
-            exclusive.handled.clone_from(&self.given); // Skipped messages are not for subscribers.
+        if let Some(exclusive) = &mut self.exclusive {
+            exclusive.is_handling = !read.is_empty();
+            if read.is_empty() {
+                exclusive.handled.clone_from(&self.given); // Skipped messages are not for subscribers.
+            }
         }
         read
     }
