@@ -120,6 +120,8 @@ impl Events {
             self.feed.run(&state.broadcasters, &self.tools),
         );
         node.client_tasks().until_cancelled(sources).await;
+        // An application's own server would wait for these streams for ever.
+        self.hub.end_attachments(&Close::new(CloseCode::GoingAway, "the node is shutting down"));
     }
 
     /// Makes all followers show their tokens again when one is removed. A session may have been resumed with any

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use crate::support::{Answer, Place, publish, request, spawn};
+use crate::support::{Answer, Place, Stream, TIMEOUT, get, publish, request, spawn, within};
 use axum::Router;
 use exosphere::{Control, ControlError, Node, Role};
 use serde_json::Value;
@@ -34,6 +34,19 @@ async fn ask(http: SocketAddr, token: &str, method: &str, path: &str, body: &str
     let headers = [&*token, "Content-Type: application/json"];
     request(http, method, path, &headers[usize::from(token.ends_with(' '))..], body.as_bytes())
         .await
+}
+
+#[tokio::test]
+async fn a_node_that_has_ended_in_a_server_that_goes_on_ends_its_event_streams_and_is_not_live() {
+    let place = Place::new("mounted-end");
+    let node = place.node().start().await.unwrap();
+    let http = serve(&node).await;
+    let token = format!("Authorization: Bearer {READER}");
+    let headers = [&*token, "Accept: text/event-stream"];
+    let mut events = Stream::open(http, "/ops/tower/api/v1/events", &headers).await;
+    node.shutdown().await;
+    within(TIMEOUT, "the stream ends", events.rest()).await;
+    assert_eq!(get(http, "/livez").await.status, 503);
 }
 
 /// Goal: under a path prefix of another server, the console and the tools find every endpoint, and

@@ -39,7 +39,8 @@ impl Server {
         };
         let ok = || responses::text(responses::TEXT_PLAIN, Body::from(Bytes::from_static(b"ok\n")));
         is_asked.then(|| {
-            if path == LIVENESS && self.hub.tasks().failure().is_none() {
+            let tasks = self.hub.tasks();
+            if path == LIVENESS && tasks.failure().is_none() && !tasks.is_cancelled() {
                 ok()
             } else if let Some(why) = self.hub.why_unready(&self.tasks) {
                 responses::elsewhere(&why)
