@@ -441,7 +441,11 @@ impl Core {
                     }
                 }
                 Change::Closed { session, owner, reason, topics } => {
+                    let (id, claim) = (session.id, session.claim);
                     self.handle_closed(session, owner, reason, topics);
+                    if claim.node == self.id {
+                        SessionEnd::of(self, id).confirm_close(now);
+                    }
                 }
                 Change::AttributesChanged(session) => SessionEnd::of(self, session).check(now),
                 Change::Detached(_) => {}

@@ -223,6 +223,16 @@ async fn try_poll(http: SocketAddr, query: &str) -> Answer {
 }
 
 #[tokio::test]
+async fn a_numbered_poll_whose_session_is_gone_learns_of_its_new_one_at_once() {
+    let two = Two::start("polls-expired").await;
+    let gone = "&X-Atmosphere-tracking-id=2c1f0000-1234-4abc-8def-0123456789ab\
+                &X-Exosphere-Series=0000000000000001.7";
+    // Any heartbeat comes later than this.
+    let answer = within(Duration::from_secs(20), "the hello comes", poll(two.http[0], gone)).await;
+    assert_eq!(answer[0]["resumed"], false);
+}
+
+#[tokio::test]
 async fn numbered_polls_recover_a_lost_response_and_may_reach_any_node() {
     let two = Two::start("polls").await;
     let [a, b] = two.http;

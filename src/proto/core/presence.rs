@@ -67,9 +67,16 @@ impl Core {
         now: Instant,
     ) -> Result<(), Refused> {
         self.check_staying()?;
-        self.replica.session(session).ok_or(Refused::NoSession)?;
+        let record = self.replica.session(session).ok_or(Refused::NoSession)?;
         let known = self.replica.attributes(session).ok_or(Refused::NoSession)?;
-        if known.get(name).map(|known| &**known) != value {
+        // The same value is news if another session of the user has set a different one since.
+        let user = record.holder.principal.iter();
+        let is_news = known.get(name).map(|known| &**known) != value
+            || user
+                .flat_map(|user| self.replica.people().sessions_of(user))
+                .filter_map(|other| self.replica.attributes(other))
+                .any(|other| known.is_overridden(name, other));
+        if is_news {
             let name = name.into();
             let value = value.map(Into::into);
             let number = self.replica.next_attribute();

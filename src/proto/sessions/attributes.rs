@@ -72,6 +72,17 @@ impl Attributes {
         is_changed
     }
 
+    /// Returns whether both have the same version of some attribute.
+    pub(in crate::proto) fn overlaps(&self, other: &Self) -> bool {
+        other.0.iter().any(|(name, attribute)| self.0.get(name) == Some(attribute))
+    }
+
+    /// Returns whether `other` has a later and different value for `name`.
+    pub(in crate::proto) fn is_overridden(&self, name: &str, other: &Self) -> bool {
+        let (Some(own), Some(other)) = (self.0.get(name), other.0.get(name)) else { return false };
+        other.value != own.value && (other.number, other.node) > (own.number, own.node)
+    }
+
     /// Returns the value of an attribute, as JSON.
     pub fn get(&self, name: &str) -> Option<&Arc<str>> {
         self.0.get(name)?.value.as_ref()

@@ -25,7 +25,7 @@ use std::{
 
 use crate::{
     id::{Principal, SessionId, TopicName},
-    proto::Attributes,
+    proto::{Attributes, Replica},
 };
 
 /// How long an unused audience stays cached, in case it is requested again soon.
@@ -98,7 +98,7 @@ struct Attendance {
     sessions: Vec<SessionId>,
     /// When the person leaves, if no session is attached.
     leaves_at: Option<Instant>,
-    /// The merged attributes of all sessions that the person has had in this audience.
+    /// The merged attributes of `sessions`.
     attributes: Attributes,
 }
 
@@ -289,7 +289,13 @@ impl Audiences {
                 if let Some(at) = here.leaves_at.take() {
                     self.dues.remove(&(at, key, Some(identity.clone())));
                     here.sessions = vec![*session];
-                } else if let Err(at) = here.sessions.binary_search(session) {
+                    let before = std::mem::replace(&mut here.attributes, seen.attributes.clone());
+                    if !before.iter().eq(seen.attributes.iter()) {
+                        self.report(key, identity);
+                    }
+                    return;
+                }
+                if let Err(at) = here.sessions.binary_search(session) {
                     here.sessions.insert(at, *session);
                 }
                 if here.attributes.merge(&seen.attributes) {
@@ -311,6 +317,24 @@ impl Audiences {
                 self.expire(now);
             }
             (Entry::Vacant(_), false) => {}
+        }
+    }
+
+    /// Takes the attributes of a session from its person, if the person is present without that session.
+    fn drop_attributes(&mut self, key: AudienceKey, seen: &SeenSession, replica: &Replica) {
+        let Some(audience) = self.audiences.get_mut(&key) else { return };
+        let Some(here) = audience.people.get_mut(&seen.identity) else { return };
+        if here.sessions.binary_search(&seen.session).is_ok()
+            || !here.attributes.overlaps(&seen.attributes)
+        {
+            return;
+        }
+        let before = std::mem::take(&mut here.attributes);
+        for attributes in here.sessions.iter().filter_map(|&id| replica.attributes(id)) {
+            here.attributes.merge(attributes);
+        }
+        if !before.iter().eq(here.attributes.iter()) {
+            self.report(key, &seen.identity);
         }
     }
 

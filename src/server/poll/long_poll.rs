@@ -121,7 +121,9 @@ impl LongPoll {
             _ => heartbeat,
         };
         debug!(?dialect, greeted = greeting.is_some(), "poll received");
-        poller.feed().hub().counters().park();
+        feed.hub().counters().park();
+        // A client whose session was replaced gets nothing until it has subscribed again.
+        let is_waited_for = negotiation.series.is_none() || !feed.attached().resumed;
         Self {
             poller,
             ticket,
@@ -131,7 +133,7 @@ impl LongPoll {
             padding: (!padding.is_empty()).then(|| padding.freeze()),
             greeting,
             hello,
-            is_waited_for: negotiation.series.is_none(),
+            is_waited_for,
             idle,
             held: None,
             callback: negotiation.callback.clone(),

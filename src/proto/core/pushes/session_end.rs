@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use crate::{
     id::SessionId,
     proto::{
-        CloseReason, Detachment, Op, Presence,
+        CloseReason, Closed, Detachment, Op, Presence,
         core::{Core, Ended, steering},
         sessions::attributes::{DONE, ENDED},
     },
@@ -51,6 +51,17 @@ impl<'a> SessionEnd<'a> {
                 core.deadlines.set(*session, now + OWNER_TIMEOUT);
             }
             self.set(ENDED, true, now);
+        }
+    }
+
+    /// Repeats another node's close of a session that this node has owned. After a long partition, that node has forgotten
+    /// its close, and a claim that this node made meanwhile revives the session there.
+    pub(in crate::proto::core) fn confirm_close(&mut self, now: Instant) {
+        let Self { core, session } = self;
+        let Some(closed) = core.replica.closed(*session) else { return };
+        if closed.by.origin != core.id && core.restoring.is_none() {
+            let Closed { owner, reason, .. } = closed;
+            core.commit(Op::SessionClosed { session: *session, owner, reason }, now);
         }
     }
 

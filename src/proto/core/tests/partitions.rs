@@ -40,6 +40,22 @@ fn a_node_reclaims_thousands_of_sessions_without_overflowing_the_stack() {
     assert_eq!(owned_by(&mut nodes, 2), 0);
 }
 
+/// Method: node 1 closes the session, and forgets that. Only then does it hear of a later claim of node 2.
+#[test]
+fn a_session_that_one_side_of_a_long_partition_has_closed_ends_on_both() {
+    let mut nodes = Nodes::new([1, 2]);
+    nodes.attach(2);
+    nodes.settle();
+    let now = nodes.now;
+    nodes.get(1).close(session(), CloseReason::Application, now);
+    nodes.get(2).attach(Some(session()), SessionId::from_bits(99), "/a", &Holder::default(), now);
+    nodes.get(1).replica.sweep_tombstones(now + Duration::from_secs(601));
+    nodes.settle_where(|from, _, _| from == 2);
+    assert!(nodes.get(1).replica().session(session()).is_some(), "the claim has revived it");
+    nodes.settle();
+    assert_eq!([1, 2].map(|id| nodes.get(id).replica().session_count()), [0, 0]);
+}
+
 /// Goal: a topic that seemed to have no members drops a message and is forgotten. A member that is heard of
 /// later still gets a gap.
 ///

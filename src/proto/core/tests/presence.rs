@@ -9,6 +9,34 @@ fn count(nodes: &mut Nodes, id: u64) -> usize {
     nodes.get(id).audience(key).unwrap().len()
 }
 
+fn status(nodes: &mut Nodes, id: u64) -> Option<String> {
+    nodes.settle();
+    let now = nodes.now;
+    let key = nodes.get(id).enter_audience(None, now);
+    let person = nodes.get(id).audience(key).unwrap().people().next().unwrap();
+    person.attributes.get("status").map(ToString::to_string)
+}
+
+#[test]
+fn a_person_has_the_latest_attributes_of_the_connected_sessions_on_every_node() {
+    let mut nodes = Nodes::new([1, 2, 3]);
+    let now = nodes.now;
+    let holder = Holder { principal: Principal::new("ana").ok(), ..Holder::default() };
+    let [laptop, phone, reloaded] = [1, 2, 3].map(SessionId::from_bits);
+    for session in [laptop, phone] {
+        nodes.get(1).attach(None, session, "/a", &holder, now);
+    }
+    for (session, value) in [(laptop, "free"), (phone, "busy"), (laptop, "free"), (phone, "busy")] {
+        nodes.get(1).set_attribute(session, "status", Some(value), now).unwrap();
+        assert_eq!(status(&mut nodes, 1).as_deref(), Some(value));
+    }
+    nodes.get(1).close(phone, CloseReason::Client, now);
+    assert_eq!([1, 2].map(|id| status(&mut nodes, id).unwrap()), ["free", "free"]);
+    nodes.get(1).close(laptop, CloseReason::Client, now);
+    nodes.get(1).attach(None, reloaded, "/a", &holder, now);
+    assert_eq!([1, 2, 3].map(|id| status(&mut nodes, id)), [None, None, None]);
+}
+
 #[test]
 fn a_node_that_is_first_asked_during_the_grace_lists_the_person() {
     let step = Duration::from_secs(1);

@@ -84,10 +84,12 @@ impl Audiences {
         let seen = see(replica, session, grace, now);
         if let Some(cluster) = self.find(None) {
             self.update(cluster, &seen, true, now);
+            self.drop_attributes(cluster, &seen, replica);
         }
         for topic in topics.iter().filter_map(|&key| replica.topics().try_get(key)) {
             if let Some(key) = self.find(Some(&topic.name)) {
                 self.update(key, &seen, is_in(topic, id), now);
+                self.drop_attributes(key, &seen, replica);
             }
         }
     }
@@ -108,6 +110,7 @@ impl Audiences {
         for topic in names.map(|topic| Some(&topic.name)).chain([None]) {
             if let Some(key) = self.find(topic) {
                 self.update(key, &seen, false, now);
+                self.drop_attributes(key, &seen, replica);
             }
         }
     }

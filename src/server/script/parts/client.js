@@ -388,6 +388,8 @@ export class Client {
       // A node of an earlier version may send a long message in one piece, behind a prompt answer.
       if (isNew && hello.cluster?.id !== undefined) this.#pulse.measure();
       if (expired) this.#postman.tell("onState", "expired");
+      // A poll can lead to a new session while the client stays connected.
+      if (expired && this.#state === "connected") this.#postman.tell("onState", "connected");
       if (this.#phase === phase) this.#tell("connected");
       if (this.#phase === phase) this.#settleRenewals();
       this.#updateView();
