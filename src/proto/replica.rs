@@ -264,7 +264,7 @@ impl Replica {
 
     /// Drops tombstones so old that their session's claim can no longer arrive.
     pub fn sweep_tombstones(&mut self, now: Instant) {
-        self.topics.horizon_mut().renew(&self.applied, self.origins.own());
+        self.topics.horizons_mut().renew(&self.applied, self.origins.own());
         self.changes.extend(self.records.sweep(now).into_iter().map(Change::RecordSet));
         self.sweep_answers(now);
         while let Some(&(since, session)) = self.tombstone_order.front()

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{horizon::Horizon, last_dropped::LastDropped};
+use super::{horizon::Horizons, last_dropped::LastDropped};
 use crate::{
     id::{MessageId, NodeId, Seq, TopicName},
     proto::{Position, Time, position::PAST, replica::Origins},
@@ -19,12 +19,11 @@ pub(crate) struct ForgottenTopics {
     /// The topics, in the order in which they were forgotten.
     order: BTreeMap<u64, TopicName>,
     turn: u64,
-    pub(crate) horizon: Horizon,
+    pub(crate) horizons: Horizons,
 }
 
 impl ForgottenTopics {
-    /// How many topics are remembered. At the limit, the topic that was forgotten first is dropped. If it had a
-    /// history, the horizon takes it.
+    /// How many topics are remembered. At the limit, the topic that was forgotten first moves to a horizon.
     const MAX: usize = 4_096;
 
     /// Saves the drop positions of a topic that is being removed.
@@ -39,9 +38,10 @@ impl ForgottenTopics {
         if self.order.len() > Self::MAX
             && let Some((_, first)) = self.order.pop_first()
             && let Some((_, gone)) = self.topics.remove(&first)
-            && gone.last.time() != Time::NONE
         {
-            self.horizon.add(&first, &gone.passed());
+            let Horizons { histories, others } = &mut self.horizons;
+            let horizon = if gone.last.time() == Time::NONE { others } else { histories };
+            horizon.add(&first, &gone.passed());
         }
     }
 

@@ -1,4 +1,4 @@
-//! What is left of the histories that no longer fit into the [forgotten topics](super::forgotten_topics): a Bloom filter
+//! What is left of the topics that no longer fit into the [forgotten topics](super::forgotten_topics): a Bloom filter
 //! of their names, and one position after all their messages. A reader of such a topic from before that position gets a
 //! gap, because nobody knows what it has missed.
 
@@ -12,7 +12,39 @@ use crate::{
 /// The size of the filter: 32 KiB. The fuller it is, the more readers of other topics get a needless gap.
 const WORDS: usize = 4_096;
 
-/// The histories of which nothing else is remembered.
+/// Topics with and without a history have a horizon each, so that many of one kind cause no gaps in the other.
+#[derive(Debug, Default)]
+pub(crate) struct Horizons {
+    pub(crate) histories: Horizon,
+    pub(crate) others: Horizon,
+}
+
+impl Horizons {
+    /// Adds those that another node has [encoded](Self::encode). An earlier version has only the first.
+    pub(crate) fn merge(&mut self, mut encoded: &[u8]) {
+        for own in [&mut self.histories, &mut self.others] {
+            let Ok(other) = rmp_serde::from_read(&mut encoded) else { return };
+            own.merge(&other);
+        }
+    }
+
+    pub(crate) fn renew(&mut self, applied: &Position, own: NodeId) {
+        self.histories.renew(applied, own);
+        self.others.renew(applied, own);
+    }
+
+    /// Appends both to `bytes`, unless both are empty.
+    pub(crate) fn encode(&self, bytes: &mut Vec<u8>) {
+        if self.histories.is_empty() && self.others.is_empty() {
+            return;
+        }
+        for horizon in [&self.histories, &self.others] {
+            rmp_serde::encode::write(bytes, horizon).expect("writing to memory does not fail");
+        }
+    }
+}
+
+/// The topics of which nothing else is remembered.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct Horizon {
     /// Covers all their messages. If it names the past, no reader has reached it until it is [renewed](Self::renew).
@@ -32,7 +64,10 @@ impl Horizon {
     }
 
     /// Adds the topics of another node.
-    pub(crate) fn merge(&mut self, other: &Self) {
+    fn merge(&mut self, other: &Self) {
+        if other.is_empty() {
+            return;
+        }
         self.end.merge(&other.end);
         self.names.resize(WORDS, 0);
         for (own, other) in self.names.iter_mut().zip(&other.names) {
@@ -41,7 +76,7 @@ impl Horizon {
     }
 
     /// Moves the end to what is `applied` now, if it names an origin that positions no longer do.
-    pub(crate) fn renew(&mut self, applied: &Position, own: NodeId) {
+    fn renew(&mut self, applied: &Position, own: NodeId) {
         let is_retired = |origin: NodeId| applied.get(origin) == Seq::FIRST;
         if self.end.iter().any(|(origin, _)| is_retired(origin)) {
             self.end.clone_from(applied);
@@ -51,7 +86,7 @@ impl Horizon {
         }
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    fn is_empty(&self) -> bool {
         self.names.is_empty()
     }
 

@@ -126,7 +126,7 @@ impl Replica {
                 self.origins.active.retain(|&active| active != origin);
             }
         }
-        self.topics.horizon_mut().renew(&self.applied, self.origins.own);
+        self.topics.horizons_mut().renew(&self.applied, self.origins.own);
         self.topics.retire(origins)
     }
 
@@ -238,14 +238,11 @@ impl Replica {
         self.origins.active.iter().copied().filter(|&origin| !self.is_alive(origin)).collect()
     }
 
-    /// Encodes the retired and the active origins for a snapshot, and then the horizon if there is one.
+    /// Encodes the retired and the active origins for a snapshot, and then the horizons.
     pub(in crate::proto) fn encode_origins(&self) -> Bytes {
         let origins = (&self.origins.order, &self.origins.active);
         let mut bytes = rmp_serde::to_vec(&origins).expect("writing to memory does not fail");
-        if !self.topics.horizon().is_empty() {
-            rmp_serde::encode::write(&mut bytes, self.topics.horizon())
-                .expect("writing to memory does not fail");
-        }
+        self.topics.horizons().encode(&mut bytes);
         bytes.into()
     }
 
@@ -258,9 +255,7 @@ impl Replica {
     ) -> BTreeSet<NodeId> {
         let (retired, active): (Vec<NodeId>, Vec<NodeId>) =
             rmp_serde::from_read(&mut encoded).unwrap_or_default();
-        if let Ok(horizon) = rmp_serde::from_slice(encoded) {
-            self.topics.horizon_mut().merge(&horizon);
-        }
+        self.topics.horizons_mut().merge(encoded);
         let mut new = BTreeSet::new();
         // The oldest may be missing here because they have given way, and must not push out the latest.
         let taken =

@@ -71,8 +71,10 @@ impl Replica {
         let first = self.topics.by_name(topic).and_then(|topic| topic.log.iter().next());
         let dropped = self.topics.gone(topic).into_iter().flat_map(|gone| gone.last.iter());
         let mut traces = dropped.chain(first.map(|entry| (entry.id, entry.time)));
-        self.topics.horizon().hides(topic, had)
-            && self.topics.history_of(topic).messages > 0
+        let horizons = self.topics.horizons();
+        let has_history = self.topics.history_of(topic).messages > 0;
+        let horizon = if has_history { &horizons.histories } else { &horizons.others };
+        horizon.hides(topic, had)
             && !traces.any(|trace| LastDropped::is_covered(trace, had) == Some(true))
     }
 

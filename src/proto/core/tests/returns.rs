@@ -85,6 +85,35 @@ fn a_topic_that_gave_way_long_ago_is_a_gap_and_an_unused_one_is_none() {
     }
 }
 
+/// Publishes a message to each topic, and waits until node 1 has closed them.
+fn publish_and_close(nodes: &mut Nodes, topics: impl IntoIterator<Item = String>) {
+    for topic in topics {
+        let (topic, now) = (TopicName::parse(&topic).unwrap(), nodes.now);
+        nodes.get(1).publish(&topic, Recipients::Everyone, "m".into(), now).unwrap();
+    }
+    while nodes.get(1).replica().topics().named() > 0 {
+        nodes.pass(Duration::from_secs(1), Duration::from_millis(250));
+    }
+}
+
+#[test]
+fn a_topic_without_a_history_that_was_closed_long_ago_is_a_gap_on_every_node() {
+    for gaps in [1, 0] {
+        let mut nodes = Nodes::new([1]);
+        publish_and_close(&mut nodes, ["/first".to_owned()]);
+        let position = nodes.get(1).replica().applied().clone();
+        publish_and_close(&mut nodes, vec![topic().to_string(); gaps]);
+        publish_and_close(&mut nodes, (0..4_500).map(|other| format!("/{other}")));
+        nodes.start(2);
+        nodes.pass(Duration::from_secs(1), Duration::from_millis(10)); // It restores a snapshot.
+        for id in [1, 2] {
+            let start = StartAt::Position(position.clone());
+            let (key, _) = nodes.get(id).subscribe(Selection::Topic(topic()), &start);
+            assert_eq!(nodes.get(id).read_subscription(key, ALL).unwrap().len(), gaps, "node {id}");
+        }
+    }
+}
+
 #[test]
 fn a_session_keeps_its_gap_when_the_publisher_is_long_dead() {
     let mut cluster = Cluster::new();

@@ -7,7 +7,7 @@ use crate::{
     id::{MessageId, NodeId, Seq, SessionId, TopicName},
     proto::{
         Membership, Position, Selection, Time,
-        log::{forgotten_topics::Gone, horizon::Horizon, last_dropped::LastDropped},
+        log::{forgotten_topics::Gone, horizon::Horizons, last_dropped::LastDropped},
         position::PAST,
         tools::preload,
     },
@@ -171,12 +171,12 @@ impl Topics {
         public.map(|(name, gone)| (name, &gone.last))
     }
 
-    pub(in crate::proto) fn horizon(&self) -> &Horizon {
-        &self.forgotten.horizon
+    pub(in crate::proto) fn horizons(&self) -> &Horizons {
+        &self.forgotten.horizons
     }
 
-    pub(in crate::proto) fn horizon_mut(&mut self) -> &mut Horizon {
-        &mut self.forgotten.horizon
+    pub(in crate::proto) fn horizons_mut(&mut self) -> &mut Horizons {
+        &mut self.forgotten.horizons
     }
 
     /// Notes the last message of an origin that a topic has dropped on another node, unless it is still kept here.

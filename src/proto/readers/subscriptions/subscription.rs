@@ -185,7 +185,7 @@ impl Subscription {
         }
         let read = self.read_on(replica, left);
         if let Some(exclusive) = &mut self.exclusive {
-            exclusive.is_handling = !read.is_empty();
+            exclusive.is_handling = read.iter().any(|one| matches!(one, Reading::Message { .. }));
             if read.is_empty() {
                 exclusive.handled.clone_from(&self.given); // Skipped messages are not for subscribers.
             }
