@@ -1,14 +1,15 @@
 //! Reads certificates and keys from PEM files, tolerating variations in encoding and layout. Also detects
-//! file changes by size and modification time.
+//! changes of their contents.
 //!
 //! A file is first parsed unchanged, except that a byte order mark is stripped: it would hide just the first
 //! certificate. Lines are repaired only if that finds nothing, because a certificate may be indented on
 //! purpose, for example.
 
 use std::{
-    fs, io,
+    fs,
+    hash::{DefaultHasher, Hasher},
     path::Path,
-    time::{Duration, SystemTime},
+    time::Duration,
 };
 
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem, pem::PemObject};
@@ -114,18 +115,26 @@ impl PemKind {
 /// How often files such as certificates are checked for changes.
 pub(crate) const LOOK_EVERY: Duration = Duration::from_secs(5);
 
-/// The sizes of some files, and when they were last changed.
+/// The hashes of the contents of some files.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct Stamps(Vec<Option<(SystemTime, u64)>>);
+pub(crate) struct Stamps(Vec<Option<u64>>);
 
 impl Stamps {
-    /// Reads the stamps of the files at `paths`, in this order. A missing file has no stamp.
+    /// Reads the stamps of the files at `paths`, in this order. An unreadable file has no stamp.
+    /// Neither has a pipe, which can be read only once.
     pub(crate) fn of<'a>(paths: impl IntoIterator<Item = &'a Path>) -> Self {
-        let stamp = |path: &Path| -> io::Result<_> {
-            let found = fs::metadata(path)?;
-            Ok((found.modified()?, found.len()))
+        let stamp = |path: &Path| {
+            let contents = if path.is_file() { fs::read(path).ok() } else { None };
+            let mut hasher = DefaultHasher::new();
+            hasher.write(&contents?);
+            Some(hasher.finish())
         };
-        Self(paths.into_iter().map(|path| stamp(path).ok()).collect())
+        Self(paths.into_iter().map(stamp).collect())
+    }
+
+    /// Returns whether each file has a stamp.
+    pub(crate) fn are_complete(&self) -> bool {
+        self.0.iter().all(Option::is_some)
     }
 }
 

@@ -9,6 +9,7 @@ mod connect;
 mod dials;
 mod hand_over;
 mod peers;
+mod renewal;
 mod run;
 mod silences;
 
@@ -31,7 +32,7 @@ use tokio::{
     time,
 };
 use tokio_util::sync::DropGuard;
-use tracing::{Span, debug, info, info_span, warn};
+use tracing::{Span, debug, info, info_span};
 
 use super::{
     Discovery, NodeKey, Security,
@@ -41,7 +42,7 @@ use super::{
     credentials::{
         identity::Identity,
         keys::Keys,
-        security::{Credentials, PkiError, PkiFiles, SecurityError},
+        security::{Credentials, SecurityError},
     },
     discovery::{Method, Scout, Sighting},
     endpoint::{Binder, PORTS, first_free},
@@ -326,7 +327,7 @@ impl Mesh {
             warden: warden.map(|warden| Arc::new(Mutex::new(warden))),
         });
         if let Some(files) = files {
-            start_renewal(Arc::clone(&local), files);
+            renewal::start_renewal(Arc::clone(&local), files);
         }
         if scout.network.is_none() && config.backplane.is_none() {
             hub.tasks().spawn(Span::current(), probe_awaited_peers(Arc::clone(&local)));
@@ -490,29 +491,6 @@ async fn wait_for_a_peer(roster: &mut watch::Receiver<Roster>) {
     if tokio::time::timeout(FIRST_PEER_TIMEOUT, roster.changed()).await.is_err() {
         debug!("no peer found during startup; continuing alone while discovery goes on");
     }
-}
-
-/// Starts to watch the certificate files. Without renewal, a node is cut off once its certificate expires.
-fn start_renewal(local: Arc<LocalNode>, files: PkiFiles) {
-    let span = info_span!(parent: Span::current(), "certificate");
-    local.hub.tasks().clone().spawn_essential("certificate", span, async move {
-        let mut stamps = files.stamps();
-        while local.hub.tasks().until_cancelled(local.hub.tasks().look_due()).await.is_some() {
-            if std::mem::replace(&mut stamps, files.stamps()) == stamps {
-                continue;
-            }
-            let renewed = files.load(&local.cluster).and_then(|identity| {
-                local.binder.lock().renew(&local.endpoint, &identity).map_err(PkiError::Made)
-            });
-            match renewed {
-                Ok(()) => info!("new certificate in use for links to peers"),
-                Err(error) => {
-                    let error: &dyn Error = &error;
-                    warn!(error, "cannot use the new certificate; keeping the old one");
-                }
-            }
-        }
-    });
 }
 
 fn transport(err: impl Error + Send + Sync + 'static) -> MeshError {

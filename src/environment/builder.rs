@@ -125,6 +125,10 @@ fn apply_to_mesh(variables: &Variables, mesh: &mut MeshConfig) -> Result<(), Sta
         mesh.backplane = Some(url.into());
     }
     if let Some(own) = secret(variables, "SECRET")? {
+        if mesh.security.name() == "pki" {
+            let why = "it would replace the certificates of `Security::pki`, and let in each node that has it: remove the variable";
+            return Err(invalid(variables.given("SECRET").unwrap_or("SECRET"), why));
+        }
         mesh.security =
             secret(variables, "OTHER_SECRET")?.into_iter().fold(own, Security::accepting);
     }

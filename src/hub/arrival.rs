@@ -71,7 +71,7 @@ impl Arrival {
 
     /// Notes that a handshake has failed.
     pub(crate) fn handle_refused(&self, now: Instant) {
-        const WHY: &str = "the other nodes have another secret, cluster name or authority";
+        const WHY: &str = "the other nodes have another secret, cluster name or authority, or a certificate has expired";
         self.update(now, |search| search.refused = Some((now, WHY)));
     }
 

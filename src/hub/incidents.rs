@@ -121,7 +121,9 @@ incidents! {
     Multicast, "multicast": "cannot send beacons, so other nodes may not find this one: check the interfaces, or use seeds";
     Lookup, "lookup": "cannot look up other nodes: check the name and the name servers";
     Handshake, "handshake": "rejected a peer: its secret, cluster name or certificate authority differs from this \
-        node's. Check `EXOSPHERE_SECRET` or `Builder::security` on both";
+        node's, or a certificate has expired. Check `EXOSPHERE_SECRET` or `Builder::security` on both";
+    Certificate, "certificate": "this node's certificate files are expired or unusable. It keeps the certificate that it \
+        has, and cannot open links once that has expired: replace the files";
     Handshakes, "handshakes": "too many handshakes at once, so peers may not get through: open the UDP port only to nodes";
     Greeting, "greeting": "rejected a peer";
     SameAddress, "same_address": "a node was rejected, because it claims another node's address: give each its own \

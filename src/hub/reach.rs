@@ -124,7 +124,9 @@ impl Advice {
                 "start that node, or remove it from the seeds or the name server. If it runs, \
                 check that UDP passes between all nodes in both directions"
             }
-            Self::Secret => "give all nodes the same secret, cluster name and authority",
+            Self::Secret => {
+                "give all nodes the same secret, cluster name and authority, and renew expired certificates"
+            }
             Self::Silent => {
                 "see whether that node has crashed or hangs. If it runs, the network or the backplane \
                 between the nodes has failed"

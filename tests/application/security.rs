@@ -209,6 +209,37 @@ async fn certificates_are_renewed_while_nodes_run() {
 }
 
 #[tokio::test]
+async fn a_secret_in_the_environment_does_not_replace_certificates() {
+    let place = Place::new("no-downgrade");
+    let authority = Authority::new(&place);
+    let ca = write(place.dir(), "ca.pem", &authority.pem);
+    let variables = [("EXOSPHERE_SECRET".into(), "8fa3c1d97b20e6458fa3c1d97b20e645".into())];
+    let builder = with(&place, pki(&ca, &authority.node("own")));
+    let error = builder.with_variables(variables.into_iter().collect()).start().await.unwrap_err();
+    assert!(sentence(&error).contains("would replace the certificates"), "{error}");
+}
+
+#[tokio::test]
+async fn a_node_warns_while_its_certificate_files_are_expired() {
+    let place = Place::new("expired");
+    let authority = Authority::new(&place);
+    let ca = write(place.dir(), "ca.pem", &authority.pem);
+    let node = with(&place, pki(&ca, &authority.node("own"))).start().await.unwrap();
+    authority.issue("own", &format!("{}/node", place.cluster()), 2000);
+    let warning = async {
+        loop {
+            let warnings = node.cluster_report().await.warnings;
+            if let Some(found) = warnings.into_iter().find(|one| one.kind == "certificate") {
+                return found.message;
+            }
+            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        }
+    };
+    let warning = support::within(support::TIMEOUT, "the node warns", warning).await;
+    assert!(warning.contains("certificate expired"), "{warning}");
+}
+
+#[tokio::test]
 async fn a_passphrase_is_replaced_by_a_secret_while_nodes_run() {
     let place = Place::new("rotation");
     let (old, new) = (Security::passphrase("correct horse battery"), Security::secret([7; 32]));

@@ -106,7 +106,10 @@ impl Api {
         answer: Result<ureq::http::Response<ureq::Body>, ureq::Error>,
     ) -> Result<Value, Box<dyn Error>> {
         let place = &self.place;
-        let silent = |error| Unreachable(format!("cannot reach {place}: {error}; {URL_HINT}"));
+        let silent = |error: ureq::Error| {
+            let hint = if error.to_string().contains("certificate") { TLS_HINT } else { URL_HINT };
+            Unreachable(format!("cannot reach {place}: {error}; {hint}"))
+        };
         let mut answer = answer.map_err(silent)?;
         let status = answer.status();
         let value: Option<Value> = answer.body_mut().read_json().ok();
@@ -173,6 +176,9 @@ const NO_URL: &str =
 /// The hint if there is no Tower Control at the URL.
 const URL_HINT: &str = "--url, or EXOSPHERE_URL, must be where a node serves Tower Control, \
                      not where its clients connect";
+
+/// The hint for a certificate that is rejected.
+const TLS_HINT: &str = "check the certificate's name and dates, and give its authority with --ca";
 
 /// The hint if a node does not know the token.
 const TOKEN_HINT: &str = "use one that the node accepts, with --token, EXOSPHERE_TOKEN or the link at \

@@ -1,0 +1,44 @@
+//! Follows the certificate files of a node.
+
+use std::{error::Error, iter::successors, sync::Arc};
+
+use tracing::{Span, info, info_span};
+
+use crate::{
+    base::Stamps,
+    cluster::{
+        credentials::security::{PkiError, PkiFiles},
+        link::LocalNode,
+    },
+    hub::Incident,
+};
+
+/// Starts to watch the certificate files. Without renewal, a node is cut off once its certificate expires.
+pub(super) fn start_renewal(local: Arc<LocalNode>, files: PkiFiles) {
+    let span = info_span!(parent: Span::current(), "certificate");
+    local.hub.tasks().clone().spawn_essential("certificate", span, async move {
+        let mut in_use = files.stamps();
+        while local.hub.tasks().until_cancelled(local.hub.tasks().look_due()).await.is_some() {
+            if let Err(error) = renew(&local, &files, &mut in_use) {
+                let causes = successors(error.source(), |&cause| cause.source());
+                let why = causes.last().map(ToString::to_string).unwrap_or_default();
+                local.hub.incidents().note(Incident::Certificate, why, error);
+            }
+        }
+    });
+}
+
+/// Uses the certificate files if they have changed. Checks them even if not, because a certificate expires.
+fn renew(local: &LocalNode, files: &PkiFiles, in_use: &mut Stamps) -> Result<(), PkiError> {
+    let stamps = files.stamps();
+    if stamps == *in_use && !stamps.are_complete() {
+        return Ok(());
+    }
+    let identity = files.load(&local.cluster)?;
+    if stamps != *in_use {
+        local.binder.lock().renew(&local.endpoint, &identity).map_err(PkiError::Made)?;
+        *in_use = stamps;
+        info!("new certificate in use for links to peers");
+    }
+    Ok(())
+}
