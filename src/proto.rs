@@ -53,7 +53,7 @@ pub use core::{Attached, Core, CoreEvent, Ended, Outputs, Push};
 #[cfg(feature = "node")]
 pub(crate) use core::{
     Memberships, Patience, SessionEnd, Turns, ask_peers, have_answered, hold_back, is_cut_off,
-    linked_peers, note_gone, unshared,
+    linked_peers, note_gone, unshared, vanished,
 };
 pub use duties::{
     exclusives::{ExclusiveReader, LeaseState},

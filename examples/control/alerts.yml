@@ -40,16 +40,22 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has no link to some nodes that it knows of"
+      # Each node counts the messages of all nodes, also of those that are gone.
       - alert: ExosphereMessagesLost
-        expr: sum by (cause) (increase(exosphere_messages_dropped_total{cause!="withdrawn"}[10m])) > 0
+        expr: max by (cause) (increase(exosphere_stored_messages_dropped_total{cause!="withdrawn"}[10m])) > 0
         labels: { severity: warning }
         annotations:
           summary: "{{ $value }} messages were dropped in ten minutes: {{ $labels.cause }}"
       - alert: ExosphereMessagesExpired
-        expr: sum(increase(exosphere_messages_expired_total[10m])) > 0
+        expr: max(increase(exosphere_stored_messages_expired_total[10m])) > 0
         labels: { severity: warning }
         annotations:
           summary: "{{ $value }} messages expired in ten minutes before all clients had them"
+      - alert: ExospherePushesLost
+        expr: sum(increase(exosphere_pushes_lost_total[10m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "no handler got {{ $value }} pushes in ten minutes: the log has the reasons"
       # Each node counts for the whole cluster. Messages that only a history keeps do not count.
       # Pages confirm within 6 s, so keep the threshold above the messages of that time.
       - alert: ExosphereBacklog

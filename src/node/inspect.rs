@@ -16,6 +16,7 @@ use crate::{
     hub::{FilterInfo, connection::Transport},
     id::{NodeId, SessionId},
     proto,
+    proto::vanished,
     proto::{Core, Member, wire::MAX_MESSAGE_BYTES},
     report::{
         AccountingReport, ClusterReport, FilterReport, JournalReport, LicenseReport,
@@ -134,6 +135,8 @@ impl Node {
                 }
             }
         }
+        cluster.vanished =
+            self.inner.hub.look(|core| vanished(core).map(|node| node.to_string()).collect());
         let nodes = cluster.nodes.into_iter();
         cluster.nodes = nodes.map(|member| with_standby(member, licensing.as_ref())).collect();
         ClusterReport { licensing, ..cluster }

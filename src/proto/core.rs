@@ -77,7 +77,7 @@ pub(crate) use reading::memberships::Memberships;
 pub(crate) use reading::patience::Patience;
 #[cfg(feature = "node")]
 pub(crate) use standstill::{
-    ask_peers, have_answered, hold_back, is_cut_off, linked_peers, note_gone, unshared,
+    ask_peers, have_answered, hold_back, is_cut_off, linked_peers, note_gone, unshared, vanished,
 };
 use takeover::Takeover;
 

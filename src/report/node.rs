@@ -286,6 +286,8 @@ pub struct ClusterReport {
     pub nodes: Vec<MemberReport>,
     /// The ids of the nodes that did not answer in time. What only they know is missing here.
     pub unanswered: Vec<String>,
+    /// The ids of the nodes that have lately vanished without saying goodbye: they died, hang or are cut off.
+    pub vanished: Vec<String>,
     /// The number of sessions, attached or not.
     pub sessions: usize,
     /// The number of topics, without the private topics of sessions.

@@ -61,6 +61,30 @@ fn texts(client: &Client) -> Vec<String> {
 }
 
 #[test]
+fn a_push_that_ends_its_session_at_once_is_acknowledged_and_runs_once() {
+    for panics in [true, false] {
+        let runs = Arc::new(AtomicUsize::new(0));
+        let counted = Arc::clone(&runs);
+        let handler = move |_: Session, _: Message| {
+            counted.fetch_add(1, Ordering::Relaxed);
+            async move {
+                assert!(!panics, "a bug in the handler");
+                Err::<(), _>(Close::new(exosphere::CloseCode::Internal, "a failure"))
+            }
+        };
+        let builder = Cluster::builder(1).route("/chat/{room}", move || handler.clone());
+        let cluster = builder.start().unwrap();
+        let client = cluster.client(0, ROOM);
+        cluster.run_for(seconds(1));
+        client.push("fatal");
+        cluster.run_for(seconds(5));
+        client.connect(1);
+        cluster.run_for(seconds(30));
+        assert_eq!((runs.load(Ordering::Relaxed), client.unacknowledged()), (1, 0), "{panics}");
+    }
+}
+
+#[test]
 #[ignore = "full tier: slow"]
 fn a_message_published_in_a_partition_arrives_after_it_heals() {
     for seed in 0..30 {

@@ -72,7 +72,7 @@ impl Api {
         })
     }
 
-    /// Sends a `GET` request. The error is [`Unreachable`] if the node does not answer at all.
+    /// Sends a `GET` request. The error is [`Unreachable`] if no connection can be made.
     pub(crate) fn get(&self, path: &str, query: &[(&str, &str)]) -> Result<Value, Box<dyn Error>> {
         let request = self.agent.get(format!("{}/api/v1/{path}", self.base));
         let request = request.query_pairs(query.iter().copied());
@@ -106,9 +106,15 @@ impl Api {
         answer: Result<ureq::http::Response<ureq::Body>, ureq::Error>,
     ) -> Result<Value, Box<dyn Error>> {
         let place = &self.place;
-        let silent = |error: ureq::Error| {
+        let silent = |error: ureq::Error| -> Box<dyn Error> {
+            if matches!(error, ureq::Error::Timeout(_)) {
+                return format!(
+                    "{place} does not answer: it may hang or be cut off, so ask another node"
+                )
+                .into();
+            }
             let hint = if error.to_string().contains("certificate") { TLS_HINT } else { URL_HINT };
-            Unreachable(format!("cannot reach {place}: {error}; {hint}"))
+            Unreachable(format!("cannot reach {place}: {error}; {hint}")).into()
         };
         let mut answer = answer.map_err(silent)?;
         let status = answer.status();

@@ -27,7 +27,7 @@ pub(crate) fn drain(
     per_second: Option<u32>,
     json: bool,
 ) -> Result<(), Box<dyn Error>> {
-    let nodes = nodes(api)?;
+    let nodes = list(&api.get("cluster", &[])?, "nodes");
     let Some(found) = find(&nodes, node) else {
         let ids: Vec<_> = nodes.iter().map(|node| show::text(&node["id"])).collect();
         return Err(format!("there is no node {node:?}; there are: {}", ids.join(", ")).into());
@@ -44,8 +44,13 @@ pub(crate) fn drain(
     let mut silent = 0;
     let mut said = String::new();
     loop {
-        match self::nodes(api) {
-            Ok(nodes) => {
+        match api.get("cluster", &[]) {
+            Ok(cluster) if list(&cluster, "vanished").iter().any(|id| id == node) => {
+                let why = "it has died, hangs or is cut off, and may have data that its peers lack";
+                return Err(format!("node {node} has not finished its drain: {why}").into());
+            }
+            Ok(cluster) => {
+                let nodes = list(&cluster, "nodes");
                 let Some(found) = find(&nodes, node) else { break };
                 let says = progress(found);
                 if !json && says != said {
@@ -68,9 +73,8 @@ pub(crate) fn drain(
     Ok(())
 }
 
-fn nodes(api: &Api) -> Result<Vec<Value>, Box<dyn Error>> {
-    let cluster = api.get("cluster", &[])?;
-    Ok(cluster["nodes"].as_array().cloned().unwrap_or_default())
+fn list(cluster: &Value, name: &str) -> Vec<Value> {
+    cluster[name].as_array().cloned().unwrap_or_default()
 }
 
 fn find<'a>(nodes: &'a [Value], id: &str) -> Option<&'a Value> {
@@ -119,6 +123,15 @@ mod tests {
             }
         });
         url
+    }
+
+    #[test]
+    fn drain_fails_if_the_node_vanishes_without_a_goodbye() {
+        const NODE: &str = r#"{"nodes":[{"id":"feed","answered":true}]}"#;
+        let answers = &[(200, NODE), (202, "{}"), (200, r#"{"nodes":[],"vanished":["feed"]}"#)];
+        let api = Api::new(&served(answers), None, None).unwrap();
+        let said = drain(&api, "feed", None, true).unwrap_err().to_string();
+        assert!(said.contains("has not finished its drain"), "{said}");
     }
 
     #[test]

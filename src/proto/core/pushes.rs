@@ -234,17 +234,22 @@ impl Core {
         let (own, durability) = (self.replica.applied().get(self.id), self.limits.durability);
         let stored = self.pushes.stored_as_asked(own, durability, &self.peers, &self.disk, now);
         while let Some(push) = self.pushes.pop_stored(stored, durability, &self.disk) {
-            let (key, post) = (push.attachment, push.post);
-            let mut acknowledgement = Some(push.acknowledgement(self.id, &self.peers, &self.disk));
-            if let Some(post) = post {
-                self.posts.finish_one(post, acknowledgement.take(), &mut self.peers);
-            }
-            if let Some(attachment) = self.attachments.get_mut(key) {
-                attachment.unstored -= 1;
-                attachment.acknowledged.extend(acknowledgement);
-                attachment.waiting = false;
-                self.attachments.wake_pusher(key);
-            }
+            self.acknowledge_push(push);
+        }
+    }
+
+    /// Acknowledges a push with the level that it has reached.
+    fn acknowledge_push(&mut self, push: Unstored) {
+        let (key, post) = (push.attachment, push.post);
+        let mut acknowledgement = Some(push.acknowledgement(self.id, &self.peers, &self.disk));
+        if let Some(post) = post {
+            self.posts.finish_one(post, acknowledgement.take(), &mut self.peers);
+        }
+        if let Some(attachment) = self.attachments.get_mut(key) {
+            attachment.unstored -= 1;
+            attachment.acknowledged.extend(acknowledgement);
+            attachment.waiting = false;
+            self.attachments.wake_pusher(key);
         }
     }
 

@@ -62,6 +62,12 @@ pub(crate) fn is_cut_off(core: &Core, now: Instant) -> bool {
         && (!liveness.is_alone() || liveness.silent.iter().any(is_recent))
 }
 
+/// Returns the dead nodes that have not said goodbye.
+#[cfg(feature = "node")]
+pub(crate) fn vanished(core: &Core) -> impl Iterator<Item = crate::id::NodeId> {
+    core.peers.liveness.silent.iter().copied()
+}
+
 /// Notes that a dead node will not return. Gossip may report a node's death although that has said goodbye.
 #[cfg(feature = "node")]
 pub(crate) fn note_gone(core: &mut Core, node: crate::id::NodeId) {

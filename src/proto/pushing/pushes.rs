@@ -96,6 +96,18 @@ impl Pushes {
         std::mem::take(&mut self.unstored)
     }
 
+    /// Takes the pushes of an attachment that wait to be stored, and whose keys are as wanted.
+    pub(crate) fn take_unstored_of(
+        &mut self,
+        attachment: AttachmentKey,
+        is_wanted: impl Fn(&PushKey) -> bool,
+    ) -> VecDeque<Unstored> {
+        let is_taken = |push: &Unstored| push.attachment == attachment && is_wanted(&push.key);
+        let (taken, others) = self.take_unstored().into_iter().partition(is_taken);
+        self.unstored = others;
+        taken
+    }
+
     /// Returns up to where this node's journal, which ends at `own`, has the `durability`, or the best one available.
     pub(crate) fn stored_as_asked(
         &mut self,

@@ -16,7 +16,7 @@
 use std::time::{Duration, Instant};
 
 use crate::{
-    id::SessionId,
+    id::{PushKey, SessionId},
     proto::{
         CloseReason, Closed, Detachment, Op, Presence,
         core::{Core, Ended, steering},
@@ -41,6 +41,7 @@ impl<'a> SessionEnd<'a> {
 
     /// Ends the session's connection now, and the session once its pushes are handled. Harmless if it has ended.
     pub(crate) fn begin(&mut self, now: Instant) {
+        self.acknowledge_begun();
         let Self { core, session } = self;
         let Some(owner) = core.replica.owner(*session) else { return };
         let is_elsewhere = owner != core.id && core.peers.liveness.is_live(owner);
@@ -51,6 +52,19 @@ impl<'a> SessionEnd<'a> {
                 core.deadlines.set(*session, now + OWNER_TIMEOUT);
             }
             self.set(ENDED, true, now);
+        }
+    }
+
+    /// Acknowledges the pushes that a handler has got, without waiting for their copies. The client would otherwise send
+    /// them again in its next session, and a push that ends its session would run for ever.
+    fn acknowledge_begun(&mut self) {
+        let Self { core, session } = self;
+        let Some(attachment) = core.attachment_of(*session) else { return };
+        let has_begun = |key: &PushKey| {
+            core.replica.open_push(*session, key).is_none_or(|push| push.runner.is_some())
+        };
+        for push in core.pushes.take_unstored_of(attachment, has_begun) {
+            core.acknowledge_push(push);
         }
     }
 

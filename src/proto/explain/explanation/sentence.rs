@@ -78,7 +78,10 @@ pub(super) fn away(why: Detachment) -> String {
 
 /// Returns the sentence for a message that was lost with its node.
 pub(super) fn died(message: MessageId) -> String {
-    format!("it was lost with node {}: no live node has ever had it", message.origin)
+    let node = message.origin;
+    format!(
+        "no live node has ever had it, and node {node} is gone: it is lost, unless that node is only cut off or has never used this id"
+    )
 }
 
 /// Returns the sentence for an unknown outcome: what is missing, and which nodes did not answer.
