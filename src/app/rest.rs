@@ -24,7 +24,8 @@ use crate::{
 /// The service receives a request without a transport unchanged. A client that connects, by WebSocket or
 /// any other transport, reads the topic that has the name of its path. Each message that it sends becomes a
 /// POST to that path, and the client receives the body of the response. A text of the form `@@/below@@body`
-/// becomes a POST of `body` to the path `/below` under the client's path.
+/// becomes a POST of `body` to the path `/below` under the client's path. A stock client without a WebSocket posts its
+/// messages itself, so the service receives those requests unchanged.
 ///
 /// A text is sent as `text/plain`, unless [`Rest::texts_as`] sets another type, and bytes as
 /// `application/octet-stream`. A client that used `ask` gets the response as its answer, or a refusal if the

@@ -13,6 +13,7 @@ use http_body::Body as HttpBody;
 use hyper::upgrade::OnUpgrade;
 use tracing::{Span, debug_span};
 
+use super::request::successor;
 use super::{
     Admission, Body, ClientVersion, Feed, Negotiation, Purpose, Slot,
     http::responses,
@@ -220,6 +221,9 @@ impl Server {
         let waiter = is_connecting.then(|| self.waiting.enter(clock::now()));
         let applicant = self.identify(parts, Some(path), added).await?;
         negotiation.holder = applicant.holder().clone();
+        if let Some(kept) = successor::kept_id(&negotiation) {
+            self.hub.look(|core| successor::follow(&mut negotiation, kept, path, core.replica()));
+        }
         negotiation.vantage = vantage_of(parts, &self.hub);
         if is_connecting && negotiation.vantage.is_some() {
             self.failover.check_page(parts, &self.admission.origins, &self.hub);

@@ -28,6 +28,29 @@ fn target(version: &str, room: &str, session: &str) -> String {
     )
 }
 
+#[tokio::test]
+async fn a_stock_client_whose_session_is_gone_gets_one_new_session_and_keeps_it() {
+    const GONE: &str = "2c1f0000-1234-4abc-8def-0123456789ab";
+    let (_place, nodes, http) = three("polls-successor").await;
+    let topics = nodes.each_ref().map(|node| node.topic("/chat/a").unwrap());
+    let target = target(VERSIONS[0], "a", GONE);
+    let mut sessions = Vec::new();
+    for _ in 0..2 {
+        let session = Stream::open(http[0], &target, &["Connection: close"]).await.id();
+        let has = |count| topics.iter().all(|topic| topic.members().len() == count);
+        support::until("the client has joined", || has(1)).await;
+        topics[0].publish("between two polls").await.unwrap();
+        let mut next = Stream::open(http[1], &target, &["Connection: close"]).await;
+        assert_eq!(next.id(), session);
+        assert_eq!(next.framed().await.unwrap(), "between two polls");
+        let close = exosphere::Close::new(exosphere::CloseCode::Normal, "over");
+        nodes[1].locate(session.parse().unwrap()).unwrap().close(close);
+        support::until("the session is over", || has(0)).await;
+        sessions.push(session);
+    }
+    assert!(sessions[0] != sessions[1] && !sessions.contains(&GONE.to_owned()));
+}
+
 /// Polls one node after the other until `last` has come. Returns all the numbers that came.
 async fn follow(
     version: &str,

@@ -221,7 +221,7 @@ impl Core {
 
     /// Attaches a client that is connected to `path` and has shown that it is `holder`. It resumes the
     /// session `asked` if that session is known, has the same path, and belongs to `holder`. Otherwise it
-    /// gets a new session with the id `fresh`, which belongs to `holder`.
+    /// gets the session `fresh`, which belongs to `holder`. That is new, unless an equal request has just begun it.
     ///
     /// A session has one attachment: an older one, here or elsewhere, is ended.
     pub fn attach(
@@ -235,7 +235,9 @@ impl Core {
         if let Some(session) = asked {
             self.apply_deferred_reports_to(session);
         }
-        let usable = asked.and_then(|id| self.replica.session_of(id, path, holder));
+        // Two requests that name one lost session may have been given the same fresh id.
+        let find = |id| self.replica.session_of(id, path, holder);
+        let usable = asked.and_then(|id| find(id).or_else(|| find(fresh)));
         let known = usable.and_then(|session| self.replica.state_of(session.id));
         let resumed = known.is_some();
         let mut state = known.unwrap_or_else(|| SessionState {

@@ -44,7 +44,7 @@ pub(crate) struct Negotiation {
     pub(crate) series: Option<Series>,
     /// The name of the function that a JSONP client wants to be called.
     pub(crate) callback: Option<Callback>,
-    /// The id for a new session, if the simulator chooses it. Otherwise it is random.
+    /// The id for a new session, if it is a successor or the simulator chooses it. Otherwise it is random.
     pub(crate) fresh: Option<SessionId>,
     /// The identity of the client. The caller sets this after authentication.
     pub(crate) holder: Holder,

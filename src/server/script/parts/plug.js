@@ -54,7 +54,12 @@ export function plug(/** @type {any} */ atmosphere, /** @type {any} */ request, 
       takeOver(fallbackTransport);
     };
     const hasFallback = !["websocket", "none"].includes(fallbackTransport);
-    const events = { message: (/** @type {any} */ { responseBody }) => receive(responseBody), reconnect: losing("reconnect"), close: losing("close") };
+    const close = (/** @type {any} */ response) => {
+      // Version 5 would reconnect even after its own `close`.
+      if (isClosed && !legacy) response.request.reconnect = false;
+      losing("close")(response);
+    };
+    const events = { message: (/** @type {any} */ { responseBody }) => receive(responseBody), reconnect: losing("reconnect"), close };
     if (hasFallback) Object.assign(events, { error: (/** @type {any} */ error) => client === null && (legacy || socket !== null) && call("error", error) }, legacy && { transportFailure: fallBack });
     const callbacks = Object.fromEntries(Object.entries(events).map(([event, callback]) => [nameOf(event), callback]));
     const presence = options.onPresence === undefined ? "" : `&X-Exosphere-Presence=${encodeURIComponent(viewed(options.watch))}`;

@@ -1,0 +1,59 @@
+//! Gives a stock client whose session is gone one new session, although it keeps sending the old id.
+//!
+//! atmosphere.js up to 4.x reads only its first handshake, and a poll has none. A random id would give such a client a
+//! new session with each request. So the ids of its later sessions are derived from the one that it sends.
+
+use ring::digest::{Context, SHA256};
+
+use crate::{
+    id::{SessionId, TopicName},
+    proto::{Holder, Replica},
+    server::{Negotiation, TrackingId, encoding::greeting::Greeting},
+};
+
+/// How many successors an id has. A closed one is free again once its close is forgotten. If none is free, the new
+/// session gets a random id.
+const SUCCESSORS: u8 = 16;
+
+/// Returns the id that a request names, if its client would not learn another one.
+pub(in crate::server) fn kept_id(negotiation: &Negotiation) -> Option<SessionId> {
+    let learns = !negotiation.is_stock()
+        || negotiation.postman
+        || Greeting::of(negotiation) == Greeting::Handshake;
+    negotiation.asked.session().filter(|_| !learns)
+}
+
+/// If the session `kept` is gone, lets the request ask for its successor, or names the id for that.
+pub(in crate::server) fn follow(
+    negotiation: &mut Negotiation,
+    kept: SessionId,
+    path: &TopicName,
+    replica: &Replica,
+) {
+    let holder = &negotiation.holder;
+    let is_usable = |&id: &SessionId| replica.session_of(id, path, holder).is_some();
+    if is_usable(&kept) {
+        return;
+    }
+    let mut successors = (0..SUCCESSORS).map(|number| derive(kept, number, path, holder));
+    if let Some(open) = successors.clone().find(is_usable) {
+        negotiation.asked = TrackingId::Resume(open);
+    } else {
+        let is_free =
+            |&id: &SessionId| replica.session(id).is_none() && replica.closed(id).is_none();
+        negotiation.fresh = successors.find(is_free);
+    }
+}
+
+fn derive(kept: SessionId, number: u8, path: &TopicName, holder: &Holder) -> SessionId {
+    let mut hash = Context::new(&SHA256);
+    hash.update(&kept.to_bits().to_be_bytes());
+    hash.update(&[number]);
+    hash.update(path.as_str().as_bytes());
+    if let Some(user) = &holder.principal {
+        hash.update(b"\n");
+        hash.update(user.as_str().as_bytes());
+    }
+    let bytes = *hash.finish().as_ref().first_chunk().expect("a digest has 32 bytes");
+    SessionId::from_bits(uuid::Builder::from_random_bytes(bytes).into_uuid().as_u128())
+}
