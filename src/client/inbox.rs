@@ -75,6 +75,9 @@ impl ReceiveQueue {
     /// read from the node.
     pub(super) const MAX_BYTES: usize = 4 << 20;
 
+    /// By what factor both limits rise while the application waits for the node. They then exceed those of a topic.
+    const READ_AHEAD: usize = 16;
+
     /// How many fleeting messages may wait for the application. At the limit, the oldest is dropped.
     const MAX_FLEETING: usize = 32;
 
@@ -270,6 +273,12 @@ impl ReceiveQueue {
     /// Returns whether the client should not read more until the application takes an event.
     pub(super) const fn is_full(&self) -> bool {
         self.messages >= Self::MAX_MESSAGES || self.bytes >= Self::MAX_BYTES
+    }
+
+    /// Returns whether the client should not read more even for an answer that the application waits for.
+    pub(super) const fn is_overfull(&self) -> bool {
+        self.messages >= Self::MAX_MESSAGES * Self::READ_AHEAD
+            || self.bytes >= Self::MAX_BYTES * Self::READ_AHEAD
     }
 
     fn is_followed(&self, topic: &str) -> bool {

@@ -278,6 +278,7 @@ impl Machine {
     ///
     /// Calling this early, late or twice does no harm.
     pub(super) fn handle_timeout(&mut self, now: Instant) {
+        let has_room = self.has_room();
         match &mut self.state {
             State::Dialing { since } | State::Greeting { since } => {
                 if self.nodes.give_up(*since, now) {
@@ -285,7 +286,7 @@ impl Machine {
                 }
             }
             // While the client does not read, it cannot know that the node is silent.
-            State::Live { .. } if self.inbox.is_full() => self.handle_heard(now),
+            State::Live { .. } if !has_room => self.handle_heard(now),
             State::Live { liveness, .. }
                 if liveness.dead_at(self.heartbeat, &self.slack) <= now =>
             {
@@ -475,8 +476,15 @@ impl Machine {
     }
 
     /// Returns whether the client should read from the node.
-    pub(super) const fn has_room(&self) -> bool {
-        !self.inbox.is_full()
+    ///
+    /// A hello, an acknowledgement or an answer comes behind the messages. An application that waits for one takes no
+    /// event meanwhile, so the client reads ahead.
+    pub(super) fn has_room(&self) -> bool {
+        let awaits_node = || {
+            !self.is_live()
+                || self.outbox.messages().chain(self.questions.messages()).next().is_some()
+        };
+        !self.inbox.is_full() || !self.inbox.is_overfull() && awaits_node()
     }
 
     /// Returns the session, and the node that it is or was connected to. `None` before the first connection.

@@ -32,7 +32,8 @@ use crate::{base::clock, id::SessionId, proto::wire::postman};
 /// How long the client may take to notify a node that the session ends.
 pub(super) const CLOSE_WITHIN: Duration = Duration::from_secs(2);
 
-/// How long a client that receives may send nothing. The node's pings wait behind a long message.
+/// How long a client that receives may send nothing. The node's pings wait behind a long message, or
+/// behind those that the application has yet to take.
 const SPEAK_WITHIN: Duration = Duration::from_secs(15);
 
 /// The payload of the client's pings. With any other pong, a node reports that a long frame is arriving.
@@ -355,8 +356,7 @@ impl Task {
         let mut written_at = clock::now();
         loop {
             let mut has_written = false;
-            let is_overdue =
-                written_at + SPEAK_WITHIN <= clock::now() && self.shared.look(Machine::has_room);
+            let is_overdue = written_at + SPEAK_WITHIN <= clock::now();
             let mut ping = is_overdue.then_some(Transmit::Ping);
             while let Some(transmit) =
                 self.shared.with_quietly(Machine::poll_transmit).or_else(|| ping.take())

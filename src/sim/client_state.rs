@@ -5,13 +5,18 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     task::Waker,
+    time::{Duration, Instant},
 };
 
 use crate::{
+    base::clock,
     id::{Answer, Cause, MessageId, PushKey, SessionId},
     message::{AnswerError, Message},
     proto::{Close, Entry},
 };
+
+/// After how long the key of a publish names a new message.
+const KEY_LIVES_FOR: Duration = Duration::from_secs(600);
 
 /// The state of a simulated client.
 #[derive(Default)]
@@ -32,7 +37,8 @@ pub(super) struct ClientState {
     pub(super) next_fleeting: Option<Message>,
     pub(super) questions: SimQuestions,
     ids: BTreeSet<MessageId>,
-    causes: BTreeSet<Cause>,
+    /// The causes of the messages, and when each was first received.
+    causes: BTreeMap<Cause, Instant>,
     pub(super) gaps: usize,
     pub(super) expired: usize,
     pub(super) is_connected: bool,
@@ -111,10 +117,21 @@ impl ClientState {
     /// Adds a message that arrived, unless the client has it already.
     pub(super) fn handle_message(&mut self, entry: &Entry) {
         let is_first = self.ids.insert(entry.id())
-            && entry.cause().is_none_or(|cause| self.causes.insert(cause.clone()));
+            && entry.cause().is_none_or(|cause| self.is_first_of(cause));
         if is_first && !self.questions.take(entry) {
             self.received.push(entry.message().clone());
         }
+    }
+
+    fn is_first_of(&mut self, cause: &Cause) -> bool {
+        let now = clock::now();
+        let has_expired =
+            |&first: &Instant| cause.published_key().is_some() && now >= first + KEY_LIVES_FOR;
+        let is_first = self.causes.get(cause).is_none_or(has_expired);
+        if is_first {
+            self.causes.insert(cause.clone(), now);
+        }
+        is_first
     }
 }
 

@@ -142,7 +142,7 @@ async fn connect(
     let network = Arc::clone(&dialer.network);
     let asked = state.lock().session;
     if let Some(asked) = asked {
-        catch_up(&machine.hub, asked).await;
+        catch_up(&machine.hub, asked, network.len()).await;
     }
     let applicant = Applicant::without_request(holder.principal.clone());
     let admitted = machine.routes.admit(&applicant, path, hub::Intent::Connect).await;
@@ -171,15 +171,20 @@ async fn connect(
         feed.close();
     }
     let is_final = |close: &Close| {
-        matches!(close.code, CloseCode::Normal | CloseCode::Forbidden | CloseCode::Superseded)
+        matches!(
+            close.code,
+            CloseCode::Normal | CloseCode::Policy | CloseCode::Forbidden | CloseCode::Superseded
+        )
     };
     ended.filter(is_final)
 }
 
-/// Waits until this node learns of a session that it does not know yet.
-async fn catch_up(hub: &Hub, asked: SessionId) {
+/// Waits until this node learns of a session that it does not know yet. A node that has just started must meet one of
+/// the other `nodes` first.
+async fn catch_up(hub: &Hub, asked: SessionId, nodes: usize) {
     let is_known = |core: &Core| core.replica().session(asked).is_some();
-    let news = hub.until(|core| is_known(core) || core.is_caught_up());
+    let knows_all = |core: &Core| core.is_caught_up() && (nodes == 1 || !core.is_alone());
+    let news = hub.until(|core| is_known(core) || knows_all(core));
     let _ = timeout(CATCH_UP_TIMEOUT, news).await; // After that, the client begins a new session.
 }
 

@@ -61,6 +61,31 @@ fn texts(client: &Client) -> Vec<String> {
 }
 
 #[test]
+fn a_client_keeps_its_session_when_its_running_node_is_restarted() {
+    for seed in 0..10 {
+        let cluster = cluster(seed, &Chat::default());
+        let client = cluster.client(0, ROOM);
+        cluster.run_for(seconds(1));
+        cluster.restart(0);
+        cluster.run_for(seconds(10));
+        assert_eq!((client.is_connected(), client.expired()), (true, 0), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_key_that_is_used_again_after_ten_minutes_reaches_a_client_again() {
+    let cluster =
+        Cluster::builder(1).nodes(1).route("/chat/{room}", Chat::default).start().unwrap();
+    let client = cluster.client(0, ROOM);
+    cluster.run_for(seconds(1));
+    for (text, pause) in [("first", 1), ("duplicate", 700), ("second", 1)] {
+        cluster.run(cluster.topic(0, ROOM).unwrap().publish_once("key", text)).unwrap();
+        cluster.run_for(seconds(pause));
+    }
+    assert_eq!(texts(&client), ["first", "second"]);
+}
+
+#[test]
 fn a_push_that_ends_its_session_at_once_is_acknowledged_and_runs_once() {
     for panics in [true, false] {
         let runs = Arc::new(AtomicUsize::new(0));

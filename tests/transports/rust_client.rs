@@ -63,6 +63,41 @@ async fn text(client: &mut Client) -> String {
 }
 
 #[tokio::test]
+async fn a_client_that_answers_each_message_gets_through_a_burst_that_fills_its_buffer() {
+    let place = Place::new("rust-relay");
+    let (node, url) = start(&place).await;
+    let mut client = Client::builder([&url]).connect().await.unwrap();
+    let topic = node.topic(PATH).unwrap();
+    for number in 0..1_500 {
+        topic.publish(number.to_string()).await.unwrap();
+    }
+    for number in 0..3 {
+        assert_eq!(text(&mut client).await, number.to_string());
+        within(TIMEOUT, "the push is acknowledged", client.push("reply")).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_client_whose_handler_closes_with_1008_runs_its_push_once_and_does_not_return() {
+    let place = Place::new("rust-policy");
+    let runs = Arc::new(AtomicUsize::new(0));
+    let start = async || {
+        let runs = Arc::clone(&runs);
+        let kick = move |_: Session, _: Message| {
+            runs.fetch_add(1, Ordering::Relaxed);
+            async { Err::<(), _>(Close::new(CloseCode::Policy, "kicked")) }
+        };
+        place.node().route("/chat/{room}", kick).start().await.unwrap()
+    };
+    let nodes = [start().await, start().await];
+    meet(nodes.each_ref()).await;
+    let mut client = Client::builder([url(serve(&nodes[0]))]).connect().await.unwrap();
+    within(TIMEOUT, "the push is acknowledged", client.push("rude")).await.unwrap();
+    assert!(matches!(next(&mut client).await, Event::Ended { code: 1008, .. }));
+    assert_eq!(runs.load(Ordering::Relaxed), 1);
+}
+
+#[tokio::test]
 async fn a_push_is_stored_handled_and_received_by_all() {
     let place = Place::new("rust-client");
     let (node, url) = start(&place).await;

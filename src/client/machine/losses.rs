@@ -126,5 +126,9 @@ impl Machine {
 }
 
 /// The close codes after which the client does not reconnect.
-const FINAL_CODES: [u16; 3] =
-    [CloseCode::Normal.get(), CloseCode::Forbidden.get(), CloseCode::Superseded.get()];
+const FINAL_CODES: [u16; 4] = [
+    CloseCode::Normal.get(),
+    CloseCode::Policy.get(),
+    CloseCode::Forbidden.get(),
+    CloseCode::Superseded.get(),
+];

@@ -460,7 +460,7 @@ pub enum CloseCode {
     Protocol = 1002,
     /// The client's data is marked as text but is not UTF-8. The client may reconnect and send valid data.
     NotText = 1007,
-    /// The client's data breaks a rule of the application. The client may reconnect and send valid data.
+    /// The client's data breaks a rule of the application. `exosphere.js` and `exosphere::client` do not reconnect.
     Policy = 1008,
     /// The client's data is too large. The client may reconnect and send less.
     TooLarge = 1009,
