@@ -171,6 +171,27 @@ async fn the_python_and_java_clients_send_and_get_bytes() {
 
 #[tokio::test]
 #[ignore = "full tier: other software"]
+async fn the_java_client_notices_that_a_drain_ends_its_websocket() {
+    let Some(jars) = support::java_socket_io() else { return };
+    let place = Place::new("java-drain");
+    let namespaces = SocketIo::new().ns("/", Namespace::new());
+    let node = place.node().socket_io(namespaces).start().await.unwrap();
+    let classes = format!("{}/*:{}", jars.display(), place.dir().display());
+    let source = repository().join("tests/clients/drivers/socketio/java/SocketIoDrain.java");
+    let mut javac = Command::new("javac");
+    javac.args(["-Xlint:all,-path", "-Werror", "-cp", &classes, "-d"]).arg(place.dir());
+    succeeds(javac.arg(source)).await;
+    let mut java = Command::new("java");
+    java.args(["-cp", &classes, "SocketIoDrain", &format!("http://{}", serve(&node))]);
+    let mut client = java.stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
+    let mut lines = BufReader::new(client.stdout.take().unwrap()).lines();
+    assert_eq!(lines.next_line().await.unwrap().as_deref(), Some("connected"));
+    node.drain(Pace::Grace(Duration::ZERO)).await;
+    assert!(client.wait().await.unwrap().success());
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
 async fn the_python_clients_that_poll_connect_again_after_a_drain() {
     let Some(python) = support::python_with_socket_io() else { return };
     let place = Place::new("python-drain");

@@ -326,6 +326,11 @@ impl SocketProtocol for EngineProtocol {
     fn finish(&mut self, socket: &mut Socket<impl Io>, why: End) {
         self.conn.end(why, None);
         self.conn.endpoint.remove(&self.conn);
+        // After a close frame, the Java client ignores the end of the connection until its ping times out.
+        let agent = self.conn.client.head().headers.get(http::header::USER_AGENT);
+        if agent.is_some_and(|agent| agent.as_bytes().starts_with(b"okhttp/")) {
+            return;
+        }
         let code = match why {
             End::SentAway => CloseCode::GoingAway,
             End::Malformed => CloseCode::Protocol,
