@@ -19,7 +19,7 @@ use std::{
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
-use tracing::{Instrument, Span, info, info_span};
+use tracing::{Instrument, Span, info, info_span, warn};
 
 pub use address::IntoAddress;
 pub(super) use settings::ShownSettings;
@@ -394,6 +394,9 @@ impl Builder {
     fn check(&mut self) -> Result<(), StartError> {
         check_cluster(&self.mesh.cluster)?;
         self.mistake.take().map_or(Ok(()), Err)?;
+        if self.core.durability == Durability::Disk && self.store.is_none() {
+            warn!("`Durability::Disk` needs a store: set `Builder::store` or EXOSPHERE_STORE");
+        }
         Ok(self.limits.check()?)
     }
 
@@ -415,8 +418,6 @@ impl Builder {
         let mesh = start_mesh(self.mesh, key, &hub).instrument(span.clone()).await?;
         if let Some(store) = store {
             store.begin(&hub, &span)?;
-        } else if self.core.durability == Durability::Disk {
-            span.in_scope(|| tracing::warn!("`Durability::Disk` has no effect without a store: set `Builder::store` or EXOSPHERE_STORE"));
         }
         let members = Members::new(mesh.roster());
         let routes = Routes::new(self.routes, hub.clone(), clients.clone(), members, span.clone());

@@ -3,6 +3,7 @@
 mod probes;
 #[cfg(feature = "socketio")]
 mod socketio;
+mod successor;
 mod without_connection;
 
 use std::{error::Error as StdError, fmt, sync::Arc, time::Duration};
@@ -13,7 +14,6 @@ use http_body::Body as HttpBody;
 use hyper::upgrade::OnUpgrade;
 use tracing::{Span, debug_span};
 
-use super::request::successor;
 use super::{
     Admission, Body, ClientVersion, Feed, Negotiation, Purpose, Slot,
     http::responses,

@@ -18,6 +18,5 @@ pub(super) mod preflight;
 pub(super) mod received;
 pub(super) mod reception;
 pub(super) mod resume_point;
-pub(super) mod successor;
 pub(super) mod viewed;
 pub(super) mod waiting;

@@ -16,7 +16,7 @@ use crate::{
 const SUCCESSORS: u8 = 16;
 
 /// Returns the id that a request names, if its client would not learn another one.
-pub(in crate::server) fn kept_id(negotiation: &Negotiation) -> Option<SessionId> {
+pub(super) fn kept_id(negotiation: &Negotiation) -> Option<SessionId> {
     let learns = !negotiation.is_stock()
         || negotiation.postman
         || Greeting::of(negotiation) == Greeting::Handshake;
@@ -24,7 +24,7 @@ pub(in crate::server) fn kept_id(negotiation: &Negotiation) -> Option<SessionId>
 }
 
 /// If the session `kept` is gone, lets the request ask for its successor, or names the id for that.
-pub(in crate::server) fn follow(
+pub(super) fn follow(
     negotiation: &mut Negotiation,
     kept: SessionId,
     path: &TopicName,
