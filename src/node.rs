@@ -46,7 +46,7 @@ use crate::{
     cluster::{Denied, Mesh},
     hub::{Hub, InvalidPattern, Scribe},
     id::{InvalidTopicName, MessageId, NodeId, TopicName},
-    proto::{Accounting, Close, CloseCode, Turns, unshared},
+    proto::{Accounting, Close, CloseCode, Turns},
     server::{Server, Slots, service::NodeService},
     store::{Recovered, StoreState},
 };
@@ -332,7 +332,7 @@ impl Node {
             }
             self.finish_exclusives(step_end).await;
             let not_taken = mesh.leave(SHUTDOWN_STEP, end).await;
-            let only_here = hub.look(unshared);
+            let only_here = self.kept_by_no_peer();
             hub.tasks().shutdown(SHUTDOWN_STEP).await;
             hub.close_store(SHUTDOWN_STEP).await;
             let messages = match self.store_state() {

@@ -13,7 +13,7 @@ use tracing::{Span, error, info, warn};
 use super::{Inner, Node, SHUTDOWN_STEP};
 use crate::{
     base::{Failure, OnDrop, Tasks, clock, logging, system::process::StopSignals},
-    proto::{Close, CloseCode, Core, MemberState, Pace, Roster, Turns, is_cut_off},
+    proto::{Close, CloseCode, Core, MemberState, Pace, Roster, Turns, is_cut_off, unshared},
 };
 
 /// How long a drain waits for nodes that have just joined to announce their public URL.
@@ -186,6 +186,17 @@ impl Node {
             }
             sleep(LOOK_EVERY).await;
         }
+    }
+
+    /// Returns how many messages and pushes no peer is known to keep after this node has stopped.
+    pub(super) fn kept_by_no_peer(&self) -> usize {
+        let roster = self.members().current();
+        let stays = |member: &crate::Member| !member.this && member.state() == MemberState::Active;
+        let is_last = !roster.members().iter().any(stays);
+        self.inner.hub.look(|core| {
+            let all = if is_last { core.replica().topics().messages() } else { 0 };
+            unshared(core).max(all)
+        })
     }
 
     /// Starts to drain the node, and returns at once, so that the operator's request can be answered first.

@@ -111,6 +111,8 @@ impl Files for Directory {
     }
 
     fn create(&self, name: &str) -> io::Result<File> {
+        // New files would have neither an identity nor a lock.
+        check_named(&self.lock)?;
         let mut options = files::private_options();
         options.write(true).create(true).truncate(true);
         self.open_by(|| options.open(self.path.join(name)))
@@ -136,11 +138,16 @@ impl Append for File {
 
     fn sync(&mut self) -> io::Result<()> {
         self.sync_data()?;
-        if files::is_removed(self)? {
-            return Err(io::Error::other("its files were removed or replaced"));
-        }
-        Ok(())
+        check_named(self)
     }
+}
+
+/// Fails if somebody has removed a file of the store.
+fn check_named(file: &File) -> io::Result<()> {
+    if files::is_removed(file)? {
+        return Err(io::Error::other("its files were removed or replaced: restart the node"));
+    }
+    Ok(())
 }
 
 /// Returns whether the process, or the system, has as many files open as it may.

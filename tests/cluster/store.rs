@@ -195,7 +195,6 @@ async fn a_message_is_durable_once_it_is_on_disk_and_never_without_a_store() {
     assert_eq!((plain.store_state(), plain.recovered()), (None, None));
 }
 
-/// Goal: the node reports how many bytes it truncated from the journal, and recovers everything before them.
 #[cfg(unix)]
 #[tokio::test]
 async fn a_store_that_was_removed_confirms_nothing_and_the_node_reports_its_loss() {
@@ -210,6 +209,28 @@ async fn a_store_that_was_removed_confirms_nothing_and_the_node_reports_its_loss
     assert!(matches!(node.ended().await, Err(exosphere::ServeError::NotHandedOver { .. })));
 }
 
+#[cfg(unix)]
+#[tokio::test]
+async fn the_last_node_reports_its_loss_if_its_store_was_emptied() {
+    let place = Place::new("store-emptied");
+    let dir = place.dir().join("store");
+    let start = || place.node().history("/a", Default::default());
+    let (first, last) =
+        (start().start().await.unwrap(), start().store(&dir).start().await.unwrap());
+    support::meet([&first, &last]).await;
+    let topic = last.topic("/a").unwrap();
+    topic.publish("before").await.unwrap().durable().await.unwrap();
+    for file in fs::read_dir(&dir).unwrap() {
+        fs::remove_file(file.unwrap().path()).unwrap();
+    }
+    assert!(!topic.publish("after").await.unwrap().stored(1).await.short);
+    first.shutdown().await;
+    support::sees(&last, 1).await;
+    last.shutdown().await;
+    assert!(matches!(last.ended().await, Err(exosphere::ServeError::NotHandedOver { .. })));
+}
+
+/// Goal: the node reports how many bytes it truncated from the journal, and recovers everything before them.
 #[tokio::test]
 async fn a_damaged_journal_is_truncated_and_the_cut_is_reported() {
     let place = Place::new("torn");
