@@ -299,6 +299,10 @@ pub struct ClientBuilder {
 impl UnwindSafe for ClientBuilder {}
 impl RefUnwindSafe for ClientBuilder {}
 
+/// The limits of [`ClientBuilder::ack_interval`] and [`ClientBuilder::heartbeat`].
+const SHORTEST_INTERVAL: Duration = Duration::from_millis(10);
+const LONGEST_INTERVAL: Duration = Duration::from_secs(86_400);
+
 impl ClientBuilder {
     /// Sets how long the client waits for an acknowledgement before it sends pushes again. While
     /// none comes, this time doubles, with some jitter, to 60 s at most. A long push gets a second more for each 4 KB.
@@ -445,8 +449,8 @@ impl ClientBuilder {
         connector.dialer = self.dialer;
         let config = Config {
             nodes: addresses,
-            ack_interval: self.ack_interval,
-            heartbeat: self.heartbeat,
+            ack_interval: self.ack_interval.clamp(SHORTEST_INTERVAL, LONGEST_INTERVAL),
+            heartbeat: self.heartbeat.clamp(SHORTEST_INTERVAL, LONGEST_INTERVAL),
             is_push_only: self.is_push_only,
             seed: seed(),
         };

@@ -481,8 +481,7 @@ impl Machine {
     /// event meanwhile, so the client reads ahead.
     pub(super) fn has_room(&self) -> bool {
         let awaits_node = || {
-            !self.is_live()
-                || self.outbox.messages().chain(self.questions.messages()).next().is_some()
+            !self.is_live() || self.outbox.messages().next().is_some() || self.questions.are_open()
         };
         !self.inbox.is_full() || !self.inbox.is_overfull() && awaits_node()
     }

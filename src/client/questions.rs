@@ -203,6 +203,11 @@ impl ClientQuestions {
         self.unstored.iter().map(|unstored| &unstored.message)
     }
 
+    /// Returns whether any question waits for its answer. Requests about channels are questions too.
+    pub(super) fn are_open(&self) -> bool {
+        !self.open.is_empty()
+    }
+
     /// Returns whether a question still waits for its answer.
     pub(super) fn is_open(&self, key: &PushKey) -> bool {
         self.open.contains_key(key)

@@ -118,7 +118,7 @@ impl Shared {
         let done = self.update(act);
         self.news.wake();
         self.changed.notify_waiters();
-        self.transmit.notify_one();
+        self.wake_connection();
         self.timer.notify_one();
         done
     }
@@ -127,10 +127,15 @@ impl Shared {
     /// Each poll for an event calls this, so waking the application would never end.
     pub(super) fn command<T>(&self, act: impl FnOnce(&mut Machine) -> T) -> T {
         let done = self.update(|machine, _| act(machine));
-        self.reading.notify_one();
-        self.transmit.notify_one();
+        self.wake_connection();
         self.timer.notify_one();
         done
+    }
+
+    /// Wakes the writer, and also the reader: it reads ahead for the answer to what is written.
+    fn wake_connection(&self) {
+        self.reading.notify_one();
+        self.transmit.notify_one();
     }
 
     /// Returns `Ready` if `look` returns `Some`. Otherwise the caller is woken when the client's state changes.
@@ -257,7 +262,7 @@ impl Shared {
             let ticket = state.machine.push(message).ok_or(PushError::Ended)?;
             state.waiting.insert(ticket, Waiting { result, _room: room });
         }
-        self.transmit.notify_one();
+        self.wake_connection();
         Ok(Pushed(settled))
     }
 
@@ -307,7 +312,7 @@ impl Shared {
             state.machine.questions.forget(&key);
             state.asking.remove(&key);
         });
-        self.transmit.notify_one();
+        self.wake_connection();
         answer.await.unwrap_or(Err(AnswerError::SessionOver))
     }
 

@@ -11,12 +11,13 @@
 
 use std::{
     fmt,
+    pin::pin,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use parking_lot::Mutex;
-use tokio::{sync::watch, time::timeout};
+use tokio::{sync::Notify, time::timeout};
 
 use super::{Arrival, Hub, Incident, Incidents};
 use crate::{
@@ -42,13 +43,18 @@ const LOOK_EVERY: Duration = Duration::from_millis(25);
 #[derive(Debug)]
 pub(super) struct Progress {
     state: Mutex<CatchingUp>,
-    /// Wakes those who wait for another phase.
-    phase: watch::Sender<Phase>,
+    phase: Mutex<Phase>,
+    /// Wakes those who wait for another phase, in a fixed order, so that a simulation can be repeated.
+    changed: Notify,
 }
 
 impl Default for Progress {
     fn default() -> Self {
-        Self { state: Mutex::new(CatchingUp::new()), phase: watch::Sender::new(Phase::Ready) }
+        Self {
+            state: Mutex::new(CatchingUp::new()),
+            phase: Mutex::new(Phase::Ready),
+            changed: Notify::new(),
+        }
     }
 }
 
@@ -294,9 +300,12 @@ impl Hub {
     }
 
     async fn until_phase(&self, is_awaited: fn(Phase) -> bool) {
-        let mut changes = self.catching_up.phase.subscribe();
-        while !is_awaited(self.phase()) && !self.tasks().is_cancelled() {
-            self.tasks().until_cancelled(changes.changed()).await;
+        loop {
+            let mut changed = pin!(self.catching_up.changed.notified());
+            changed.as_mut().enable();
+            if is_awaited(self.phase()) || self.tasks().until_cancelled(changed).await.is_none() {
+                return;
+            }
         }
     }
 
@@ -315,7 +324,10 @@ impl Hub {
         } else {
             Phase::Stranded
         };
-        self.catching_up.phase.send_if_modified(|last| std::mem::replace(last, phase) != phase);
+        let last = std::mem::replace(&mut *self.catching_up.phase.lock(), phase);
+        if last != phase {
+            self.catching_up.changed.notify_waiters();
+        }
         phase
     }
 

@@ -73,6 +73,25 @@ fn a_client_keeps_its_session_when_its_running_node_is_restarted() {
 }
 
 #[test]
+fn a_run_in_which_clients_wait_for_a_restarted_node_repeats_exactly() {
+    let run = |seed| {
+        let cluster = cluster(seed, &Chat::default());
+        let reader = cluster.client(1, ROOM);
+        let clients = [0; 8].map(|node| cluster.client(node, ROOM));
+        cluster.run_for(seconds(1));
+        cluster.restart(0);
+        for (number, client) in clients.iter().enumerate() {
+            client.push(number.to_string());
+        }
+        cluster.run_for(seconds(10));
+        texts(&reader)
+    };
+    for seed in 0..10 {
+        assert_eq!(run(seed), run(seed), "seed {seed}");
+    }
+}
+
+#[test]
 fn a_key_that_is_used_again_after_ten_minutes_reaches_a_client_again() {
     let cluster =
         Cluster::builder(1).nodes(1).route("/chat/{room}", Chat::default).start().unwrap();

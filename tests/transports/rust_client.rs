@@ -66,14 +66,17 @@ async fn text(client: &mut Client) -> String {
 async fn a_client_that_answers_each_message_gets_through_a_burst_that_fills_its_buffer() {
     let place = Place::new("rust-relay");
     let (node, url) = start(&place).await;
-    let mut client = Client::builder([&url]).connect().await.unwrap();
+    // No timer helps this client.
+    let builder = Client::builder([&url]).heartbeat(Duration::MAX).ack_interval(Duration::MAX);
+    let mut client = builder.connect().await.unwrap();
     let topic = node.topic(PATH).unwrap();
     for number in 0..1_500 {
         topic.publish(number.to_string()).await.unwrap();
     }
-    for number in 0..3 {
+    for number in 0..100 {
         assert_eq!(text(&mut client).await, number.to_string());
         within(TIMEOUT, "the push is acknowledged", client.push("reply")).await.unwrap();
+        client.ask("question", TIMEOUT).await.unwrap();
     }
 }
 
