@@ -327,8 +327,8 @@ impl SocketProtocol for EngineProtocol {
         self.conn.end(why, None);
         self.conn.endpoint.remove(&self.conn);
         // After a close frame, the Java client ignores the end of the connection until its ping times out.
-        let agent = self.conn.client.head().headers.get(http::header::USER_AGENT);
-        if agent.is_some_and(|agent| agent.as_bytes().starts_with(b"okhttp/")) {
+        let request = self.conn.client.redacted();
+        if request.user_agent().is_some_and(|agent| agent.starts_with("okhttp/")) {
             return;
         }
         let code = match why {
