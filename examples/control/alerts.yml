@@ -51,11 +51,6 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $value }} messages expired in ten minutes before all clients had them"
-      - alert: ExospherePushesLost
-        expr: sum(increase(exosphere_pushes_lost_total[10m])) > 0
-        labels: { severity: warning }
-        annotations:
-          summary: "no handler got {{ $value }} pushes in ten minutes: the log has the reasons"
       # Each node counts for the whole cluster. Messages that only a history keeps do not count.
       # Pages confirm within 6 s, so keep the threshold above the messages of that time.
       - alert: ExosphereBacklog
