@@ -37,16 +37,22 @@ function follow() {
   source?.close();
   followAfter(SILENCE_MS);
   if (run) show("lost", "Reconnecting");
-  $("#answer").textContent = run = "";
   const own = (source = new EventSource(`/api/chat/${id}/events`));
-  own.onopen = () => show("writing", "Writing");
+  // What is shown stays until the answer begins again.
+  let hasBegun = false;
+  const handleEvent = () => {
+    if (!hasBegun) $("#answer").textContent = "";
+    hasBegun = true;
+    followAfter(SILENCE_MS);
+    if (document.body.dataset.state !== "writing") show("writing", "Writing");
+  };
   own.onerror = () => {
     if (run) show("lost", "Reconnecting");
     if (own.readyState === own.CLOSED) afterRefusal();
   };
-  own.addEventListener("alive", () => followAfter(SILENCE_MS));
+  own.addEventListener("alive", handleEvent);
   own.onmessage = ({ data, lastEventId }) => {
-    followAfter(SILENCE_MS);
+    handleEvent();
     [run] = lastEventId.split(".");
     $("#answer").append(JSON.parse(data));
     // Once for each frame: a reload brings thousands of parts at once.
@@ -58,6 +64,7 @@ function follow() {
   };
   own.addEventListener("end", ({ data }) => {
     const { end, reason } = JSON.parse(data);
+    handleEvent();
     own.close();
     clearTimeout(retry);
     show(end, { finished: "Finished", stopped: "Stopped" }[end] ?? `Failed: ${reason}`);
@@ -82,7 +89,7 @@ $("form").addEventListener("submit", async (/** @type {Event} */ event) => {
     if (!response.ok) throw new Error(await response.text());
     // The response has the answer for the AI SDK. Leaving it stops nothing.
     response.body.cancel();
-    run = "";
+    $("#answer").textContent = run = "";
     follow();
   } catch (error) {
     show("failed", `Failed: ${error.message}`);

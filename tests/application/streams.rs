@@ -143,7 +143,7 @@ async fn an_event_source_continues_after_its_last_id_and_a_finished_stream_expir
     assert_eq!(after(&format!("{run}.end")).await.status(), StatusCode::NO_CONTENT);
     let chat = text(answer(&node).ai_sdk_response().await).await;
     assert!(
-        chat.contains(r#""delta":"a""#)
+        chat.contains(r#""delta":"ab\r\n""#)
             && chat.ends_with("data: {\"type\":\"finish\"}\n\ndata: [DONE]\n\n")
     );
 

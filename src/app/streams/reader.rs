@@ -210,6 +210,18 @@ impl StreamReader {
         self.progress.ready.pop_front()
     }
 
+    /// Takes the next piece, if it is a text and [ready](Self::is_ready).
+    pub(super) fn take_text(&mut self) -> Option<String> {
+        self.is_ready();
+        match self.progress.ready.pop_front()? {
+            Piece::Event(StreamEvent::Part(text)) => Some(text),
+            other => {
+                self.progress.ready.push_front(other);
+                None
+            }
+        }
+    }
+
     /// Returns whether [`next_piece`](Self::next_piece) returns without waiting.
     pub(super) fn is_ready(&mut self) -> bool {
         while self.progress.ready.is_empty()

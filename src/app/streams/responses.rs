@@ -66,7 +66,7 @@ impl TextStream {
                 alive: "event: alive\ndata: \"\"\n\n",
                 farewell: String::new(),
             },
-            move |piece| {
+            move |piece, _| {
                 parts += 1;
                 match piece {
                     Piece::Event(StreamEvent::Part(part)) => {
@@ -90,8 +90,8 @@ impl TextStream {
     /// The message's `metadata.stream` is `open`, until it names the end: `finished`, `stopped` or `failed`. So a page
     /// can tell an answer that was cut off, whatever a proxy makes of that.
     ///
-    /// A finished stream is replayed too. If your page loads finished answers from a database, return 204 yourself
-    /// when `is_running` is false.
+    /// A finished stream is replayed too. If your page loads finished answers from a database, save each one under
+    /// [its writer's id](super::StreamWriter::id), so that the replay replaces it.
     ///
     /// # Cancel safety
     ///
@@ -107,11 +107,23 @@ impl TextStream {
         let farewell = chunk(&json!({ "type": "error", "errorText": SHUTTING_DOWN }));
         let mut message = AiMessage::default();
         let texts = Texts { start, alive: ":\n\n", farewell };
-        let mut response = respond(reader, texts, move |piece| message.encode(piece));
+        let mut response =
+            respond(reader, texts, move |piece, reader| message.encode(joined(piece, reader)));
         let version = HeaderName::from_static("x-vercel-ai-ui-message-stream");
         response.headers_mut().insert(version, HeaderValue::from_static("v1"));
         response
     }
+}
+
+/// Joins a text with those that are ready behind it. A chunk for each token would make a replay many times as long.
+fn joined(piece: Piece, reader: &mut StreamReader) -> Piece {
+    let Piece::Event(StreamEvent::Part(mut text)) = piece else { return piece };
+    while text.len() < WRITE_BYTES
+        && let Some(next) = reader.take_text()
+    {
+        text += &next;
+    }
+    Piece::Event(StreamEvent::Part(text))
 }
 
 /// Turns a stream into the chunks of one message of the AI SDK.
@@ -171,7 +183,7 @@ struct Texts {
 fn respond(
     reader: StreamReader,
     Texts { start, alive, farewell }: Texts,
-    encode: impl FnMut(Piece) -> String + Send + 'static,
+    encode: impl FnMut(Piece, &mut StreamReader) -> String + Send + 'static,
 ) -> Response<StreamBody> {
     let writes = stream::unfold(Some((reader, encode, Some(farewell))), move |state| async move {
         let (mut reader, mut encode, mut farewell) = state?;
@@ -180,9 +192,9 @@ fn respond(
             match tokio::time::timeout(KEEP_ALIVE, reader.next_piece()).await {
                 Err(_) => text += alive,
                 Ok(Some(end @ Piece::Event(StreamEvent::End(_)))) => {
-                    return Some((Ok((text + &encode(end)).into()), None));
+                    return Some((Ok((text + &encode(end, &mut reader)).into()), None));
                 }
-                Ok(Some(part)) => text += &encode(part),
+                Ok(Some(part)) => text += &encode(part, &mut reader),
                 Ok(None) => {
                     let Some(farewell) = farewell.take() else {
                         tokio::task::yield_now().await; // The server drops what it has not written when a body fails.
