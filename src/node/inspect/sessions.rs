@@ -482,9 +482,15 @@ fn presence_sentence(
         );
     }
     let is_elsewhere = others.iter().any(|other| other.detached.is_none());
+    let is_orphaned = others.iter().any(|other| other.detached.as_deref() == Some("NodeDied"));
     match count {
         0 if is_elsewhere => "none of this person's connected sessions is in the topic".to_owned(),
         0 if others.is_empty() => "there is no session of this person".to_owned(),
+        0 if is_orphaned => {
+            "the node of this person's client has died or is cut off, and the client may still be \
+            connected there; the listed node has taken the session over"
+                .to_owned()
+        }
         0 => "no client of this person is connected".to_owned(),
         1 => format!("a session of this person is {place}"),
         _ => format!("{count} sessions of this person are {place}"),

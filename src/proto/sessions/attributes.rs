@@ -79,7 +79,8 @@ impl Attributes {
 
     /// Returns whether `other` has a later and different value for `name`.
     pub(in crate::proto) fn is_overridden(&self, name: &str, other: &Self) -> bool {
-        let (Some(own), Some(other)) = (self.0.get(name), other.0.get(name)) else { return false };
+        let Some(other) = other.0.get(name) else { return false };
+        let Some(own) = self.0.get(name) else { return other.value.is_some() };
         other.value != own.value && (other.number, other.node) > (own.number, own.node)
     }
 

@@ -26,6 +26,9 @@ fn a_person_has_the_latest_attributes_of_the_connected_sessions_on_every_node() 
     for session in [laptop, phone] {
         nodes.get(1).attach(None, session, "/a", &holder, now);
     }
+    nodes.get(1).set_attribute(laptop, "status", Some("away"), now).unwrap();
+    nodes.get(1).set_attribute(phone, "status", None, now).unwrap();
+    assert_eq!(status(&mut nodes, 1), None);
     for (session, value) in [(laptop, "free"), (phone, "busy"), (laptop, "free"), (phone, "busy")] {
         nodes.get(1).set_attribute(session, "status", Some(value), now).unwrap();
         assert_eq!(status(&mut nodes, 1).as_deref(), Some(value));
