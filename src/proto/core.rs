@@ -511,7 +511,7 @@ impl Core {
 
     /// Sets a replicated record to a value, or removes it.
     fn set_record(&mut self, name: &Arc<str>, value: Option<Bytes>, now: Instant) -> MessageId {
-        let number = self.replica.records().next_number();
+        let number = self.replica.records().next_number_at(self.calendar.at(now));
         self.commit(Op::RecordSet { name: Arc::clone(name), number, value }, now)
     }
 

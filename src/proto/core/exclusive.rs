@@ -250,7 +250,7 @@ impl Core {
         let has_won = !is_blind || !self.peers.liveness.is_alone() && self.is_caught_up();
         let may_claim = !self.leaving && self.standstill.is_current(now);
         if handled.merge(&told.ahead) {
-            self.subscriptions.resume(key, handled.clone(), &self.replica);
+            self.subscriptions.skip_to(key, handled.clone(), &self.replica);
             self.set_handled(name, handled, true, now);
         } else if told.epoch > claim.epoch(self.id) && has_won && may_claim {
             self.claim_reader(key, name, Some(ReaderRecord { handled, ..told }), now);

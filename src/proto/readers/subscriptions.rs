@@ -198,6 +198,28 @@ impl Subscriptions {
         self.wake(key);
     }
 
+    /// Lets the active reader go on behind `handled`. It does not get the message that it is handling again.
+    pub(in crate::proto) fn skip_to(
+        &mut self,
+        key: SubscriptionKey,
+        handled: Position,
+        replica: &Replica,
+    ) {
+        let Some(subscription) = self.all.get(&key) else { return };
+        let is_handling = subscription.exclusive.as_ref().is_some_and(|own| own.is_handling);
+        let mut from = handled.clone();
+        if is_handling {
+            from.merge(&subscription.given);
+        }
+        self.resume(key, from, replica);
+        if is_handling
+            && let Some(own) = self.all.get_mut(&key).and_then(|own| own.exclusive.as_mut())
+        {
+            own.handled = handled;
+            own.is_handling = true;
+        }
+    }
+
     /// Returns the handled position of an exclusive subscription, if it is the active reader.
     pub(in crate::proto) fn reading_from(&self, key: SubscriptionKey) -> Option<&Position> {
         let exclusive = self.all.get(&key)?.exclusive.as_ref()?;

@@ -171,6 +171,13 @@ impl Records {
         (self.last_number.saturating_add(Self::UPDATES) | Self::UPDATES).saturating_add(1)
     }
 
+    /// Does the same, but follows the time of day. So of two nodes that have not heard of each other's values, the later
+    /// one wins, and not the one that has seen more changes of other records.
+    pub(in crate::proto) fn next_number_at(&self, since_1970: Option<Duration>) -> u64 {
+        let millis = since_1970.map_or(0, |since| since.as_millis().min(1 << 42) as u64);
+        self.next_number().max(millis * (Self::UPDATES + 1))
+    }
+
     /// Returns the version number for an update of a record. An unknown record gets the lowest number, so that
     /// the update loses against a concurrent set on another node.
     pub(in crate::proto) fn next_update(&self, name: &str) -> u64 {

@@ -127,6 +127,40 @@ fn exclusive_subscriptions_that_begin_together_read_a_message_once() {
     }
 }
 
+#[test]
+fn a_later_cancel_wins_although_another_node_has_set_more_timers() {
+    let mut nodes = Nodes::new([1, 2]);
+    let (now, minute) = (nodes.now, Duration::from_secs(60));
+    for id in [1, 2] {
+        nodes.get(id).set_calendar(Duration::from_secs(1_800_000_000), now);
+    }
+    let set = |nodes: &mut Nodes, name| {
+        nodes.get(2).publish_later((&topic(), name), &"m".into(), minute, None, now).unwrap();
+    };
+    set(&mut nodes, "end");
+    nodes.settle();
+    for name in ["a", "b", "c", "end"] {
+        set(&mut nodes, name);
+    }
+    assert!(nodes.get(1).cancel_later(&topic(), "end", now + Duration::from_secs(1)).unwrap());
+    nodes.settle();
+    assert_eq!([1, 2].map(|id| nodes.get(id).is_waiting(&topic(), "end")), [false, false]);
+}
+
+#[test]
+fn a_reader_that_learns_of_a_further_position_does_not_get_its_current_message_again() {
+    let mut nodes = Nodes::new([1]);
+    let (topics, now) = (Selection::Topic(topic()), nodes.now);
+    let (key, start) = nodes.get(1).subscribe_exclusively("a", topics, &StartAt::Now, now);
+    nodes.pass(Duration::from_secs(1), STEP);
+    say(&mut nodes, 1, "first");
+    say(&mut nodes, 1, "second");
+    let core = nodes.get(1);
+    assert_eq!(core.read_subscription(key, ALL).unwrap().len(), 1);
+    core.subscriptions.skip_to(key, start, &core.replica);
+    assert_eq!(read(&mut nodes, 1, key), ["second"]);
+}
+
 /// Goal: after a partition heals, the side that missed a cancellation stops publishing the periodic message.
 #[test]
 fn a_periodic_message_stays_cancelled_after_a_long_partition() {
