@@ -2,7 +2,7 @@
 //! changes of their contents.
 //!
 //! A file is first parsed unchanged, except that a byte order mark is stripped: it would hide just the first
-//! certificate. Lines are repaired only if that finds nothing, because a certificate may be indented on
+//! certificate. Lines are repaired only if that misses a certificate that is not indented, because a certificate may be indented on
 //! purpose, for example.
 
 use std::{
@@ -21,15 +21,27 @@ use super::saved_text::{Contents, decoded, repair_pem};
 pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, PemError> {
     let bytes = read(path)?;
     let all = |pem: &[u8]| CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
-    let found = match all(&decoded(&bytes)) {
-        Ok(found) if !found.is_empty() => return Ok(found),
+    let text = decoded(&bytes);
+    let begun = count_begun(&String::from_utf8_lossy(&text)).max(1);
+    let found = match all(&text) {
+        Ok(found) if found.len() >= begun => return Ok(found),
         Ok(_) => pem::Error::NoItemsFound,
         Err(error) => error,
     };
     match all(repair_pem(&bytes).as_bytes()) {
-        Ok(repaired) if !repaired.is_empty() => Ok(repaired),
+        Ok(repaired) if repaired.len() >= begun => Ok(repaired),
+        Ok(repaired) if !repaired.is_empty() => Err(PemError::Contents(format!(
+            "only {} of its {begun} certificates are complete",
+            repaired.len()
+        ))),
         _ => Err(PemError::of(&bytes, PemKind::Certificate, found)),
     }
+}
+
+/// Returns how many certificates begin in a text, except those that are indented or commented out.
+fn count_begun(text: &str) -> usize {
+    let lines = text.lines().filter(|line| !line.starts_with([' ', '\t', '#']));
+    lines.map(|line| line.matches("-----BEGIN CERTIFICATE-----").count()).sum()
 }
 
 /// Reads the first private key in a file.
@@ -151,6 +163,19 @@ mod tests {
 
     fn utf16(text: &str) -> Vec<u8> {
         format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect()
+    }
+
+    #[test]
+    fn a_chain_is_read_whole_or_not_at_all() {
+        let (chain, _) = pem();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let count = |text: &str| {
+            fs::write(file.path(), text).unwrap();
+            certificates(file.path()).ok().map(|found| found.len())
+        };
+        let chain = chain.replace('\r', "");
+        assert_eq!(count(&chain.replace("-----\n-----", "----------")), Some(2));
+        assert_eq!(count(&chain[..chain.len() - 100]), None);
     }
 
     #[test]

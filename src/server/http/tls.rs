@@ -7,9 +7,13 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use rustls::{ServerConfig, pki_types::pem};
+use rustls::{
+    ServerConfig,
+    pki_types::{UnixTime, pem},
+};
 use thiserror::Error;
 use tokio_rustls::TlsAcceptor;
+use webpki::{EndEntityCert, KeyUsage};
 
 use crate::base::{
     Stamps, Tasks, crypto,
@@ -20,8 +24,8 @@ use crate::base::{
 /// The files of a certificate and its key, in PEM format.
 ///
 /// The node reloads both when one of them changes, so you can renew a certificate while clients are
-/// connected. New connections get the new one. If the node cannot use the new files, it logs a
-/// warning and keeps the old certificate. So write the key first, or replace both at once.
+/// connected. New connections get the new one. If the node cannot use the new files, or their
+/// certificate is not valid now, it logs a warning and keeps the old certificate. So write the key first, or replace both at once.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct TlsFiles {
     certificates: PathBuf,
@@ -44,6 +48,22 @@ impl TlsFiles {
         let mut config = builder.with_single_cert(chain, key)?;
         config.alpn_protocols = [HTTP2, HTTP1].map(<[u8]>::to_vec).to_vec();
         Ok(config)
+    }
+
+    /// Fails if the certificate has expired, or is not valid yet.
+    fn check_dates(&self) -> Result<(), TlsError> {
+        let chain = certificates(&self.certificates);
+        let chain = chain.map_err(|error| TlsError::of(&self.certificates, error))?;
+        let Ok(leaf) = EndEntityCert::try_from(&chain[0]) else { return Ok(()) };
+        // Without authorities this always fails, but it looks at the dates first.
+        let usage = KeyUsage::server_auth();
+        let problem = match leaf.verify_for_usage(&[], &[], &[], UnixTime::now(), usage, None, None)
+        {
+            Err(webpki::Error::CertExpired { .. }) => "the certificate has expired",
+            Err(webpki::Error::CertNotValidYet { .. }) => "the certificate is not valid yet",
+            _ => return Ok(()),
+        };
+        Err(TlsError::Contents { path: self.certificates.clone(), problem: problem.to_owned() })
     }
 
     fn stamps(&self) -> Stamps {
@@ -104,10 +124,11 @@ impl Tls {
         let watched = Arc::downgrade(&tls);
         let ending = tasks.clone();
         tasks.spawn(tracing::Span::current(), async move {
-            let mut stamps = stamps;
+            let mut in_use = stamps;
+            let mut refused = None;
             while ending.until_cancelled(ending.look_due()).await.is_some() {
                 match watched.upgrade() {
-                    Some(tls) => tls.reload(&mut stamps),
+                    Some(tls) => tls.reload(&mut in_use, &mut refused),
                     None => return,
                 }
             }
@@ -127,19 +148,21 @@ impl Tls {
         TlsAcceptor::from(Arc::new(config))
     }
 
-    /// Reloads the files if they have changed.
-    fn reload(&self, stamps: &mut Stamps) {
+    /// Reloads the files if they differ from those `in_use`. Warns only once of files that were `refused`.
+    fn reload(&self, in_use: &mut Stamps, refused: &mut Option<Stamps>) {
         let now = self.files.stamps();
-        if now == *stamps {
+        if now == *in_use {
             return;
         }
-        *stamps = now;
-        match self.files.load() {
+        match self.files.check_dates().and_then(|()| self.files.load()) {
             Ok(config) => {
+                *in_use = now;
                 *self.config.lock() = Arc::new(config);
                 info!(path = %self.files.certificates.display(), "TLS certificate reloaded");
             }
+            Err(_) if refused.as_ref() == Some(&now) => {}
             Err(error) => {
+                *refused = Some(now);
                 // As a field, the error is logged with its causes.
                 let error: &dyn Error = &error;
                 warn!(error, "cannot use the new TLS certificate, the old one stays in use");
@@ -151,3 +174,34 @@ impl Tls {
 /// The names of the HTTP versions in a TLS handshake (ALPN, RFC 7301).
 pub(in crate::server) const HTTP2: &[u8] = b"h2";
 const HTTP1: &[u8] = b"http/1.1";
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, KeyPair, date_time_ymd};
+
+    use super::*;
+
+    #[test]
+    fn only_a_certificate_that_is_valid_now_replaces_the_one_in_use() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = TlsFiles::new(dir.path().join("cert.pem"), dir.path().join("key.pem"));
+        let write = |from, until| {
+            let key = KeyPair::generate().unwrap();
+            let mut params = CertificateParams::new(["localhost".to_owned()]).unwrap();
+            params.not_before = date_time_ymd(from, 1, 1);
+            params.not_after = date_time_ymd(until, 1, 1);
+            std::fs::write(&files.certificates, params.self_signed(&key).unwrap().pem()).unwrap();
+            std::fs::write(&files.key, key.serialize_pem()).unwrap();
+        };
+        write(2000, 4000);
+        let tls = Tls { files: files.clone(), config: Mutex::new(Arc::new(files.load().unwrap())) };
+        for (from, until, is_taken) in
+            [(2000, 2001, false), (3000, 4000, false), (2000, 4000, true)]
+        {
+            let (before, mut in_use) = (Arc::clone(&tls.config.lock()), files.stamps());
+            write(from, until);
+            tls.reload(&mut in_use, &mut None);
+            assert_eq!(!Arc::ptr_eq(&before, &tls.config.lock()), is_taken, "{from} to {until}");
+        }
+    }
+}
