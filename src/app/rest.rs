@@ -11,7 +11,7 @@ use tower_service::Service;
 use super::{json::Reply, route::internal_error};
 use crate::{
     app::{handler::Handler, session::Session},
-    base::logging::debug,
+    base::logging::warn,
     hub::{Denial, Refusal, current_question},
     id::path,
     message::Message,
@@ -109,7 +109,7 @@ where
         match Limited::new(body, MAX_MESSAGE_BYTES).collect().await {
             Ok(body) => Response::from_parts(parts, body.to_bytes()),
             Err(error) => {
-                debug!(%error, "cannot read the response of a service");
+                warn!(%error, "cannot read the response of a service: it may have at most 1 MiB");
                 internal_error("")
             }
         }

@@ -43,8 +43,8 @@ async fn a_stock_client_whose_session_is_gone_gets_one_new_session_and_keeps_it(
         let mut next = Stream::open(http[1], &target, &["Connection: close"]).await;
         assert_eq!(next.id(), session);
         assert_eq!(next.framed().await.unwrap(), "between two polls");
-        let close = exosphere::Close::new(exosphere::CloseCode::Normal, "over");
-        nodes[1].locate(session.parse().unwrap()).unwrap().close(close);
+        let close = format!("/chat/a?X-Atmosphere-Transport=close&X-Atmosphere-tracking-id={GONE}");
+        assert_eq!(support::get(http[1], &close).await.status, 200);
         support::until("the session is over", || has(0)).await;
         sessions.push(session);
     }

@@ -8,7 +8,7 @@ use ring::digest::{Context, SHA256};
 use crate::{
     id::{SessionId, TopicName},
     proto::{Holder, Replica},
-    server::{Negotiation, TrackingId, encoding::greeting::Greeting},
+    server::{Negotiation, Purpose, TrackingId, encoding::greeting::Greeting},
 };
 
 /// How many successors an id has. A closed one is free again once its close is forgotten. If none is free, the new
@@ -17,9 +17,10 @@ const SUCCESSORS: u8 = 16;
 
 /// Returns the id that a request names, if its client would not learn another one.
 pub(super) fn kept_id(negotiation: &Negotiation) -> Option<SessionId> {
-    let learns = !negotiation.is_stock()
-        || negotiation.postman
-        || Greeting::of(negotiation) == Greeting::Handshake;
+    // A stock client's request to close does not show its version.
+    let may_be_stock = negotiation.is_stock() || negotiation.purpose == Purpose::Close;
+    let learns =
+        !may_be_stock || negotiation.postman || Greeting::of(negotiation) == Greeting::Handshake;
     negotiation.asked.session().filter(|_| !learns)
 }
 

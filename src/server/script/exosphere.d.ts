@@ -497,10 +497,10 @@ export function connect<In, Out, Fleeting>(urls: string | string[], options?: Op
 
 /**
  * Subscribes with atmosphere.js 2.3, 3 or 5, with the given `request`. Without `options.onMessage`, messages go to
- * the request's `onMessage`, or in version 5 to `handlers.message`. For any transport but a WebSocket, and with
- * `persist`, this script makes the connections in place of atmosphere.js. It also does so if WebSockets fail.
+ * the request's `onMessage`, or in version 5 to `handlers.message`. This script makes the connections in place of
+ * atmosphere.js.
  *
- * On its own connections, it sends `request.headers` as query parameters, and ignores the request's reconnect
+ * It sends `request.headers` and `authToken` as query parameters, and ignores the request's reconnect
  * settings. It still calls the request's `onOpen`, `onMessage`, `onReconnect`, `onReopen` and `onClose`.
  */
 export function plug(

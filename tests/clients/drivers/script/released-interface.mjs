@@ -23,7 +23,8 @@ const PROBE = `
 
   // It never gets its parameters, so it opens no connection.
   const client = script.connect("http://127.0.0.1/live", { parameters: () => new Promise(() => {}) });
-  const plugged = script.plug({ subscribe: () => ({}) }, { url: "/chat" });
+  const plugged = script.plug({ subscribe: () => ({ close() {} }) }, { url: "http://127.0.0.1/chat" });
+  plugged.close();
   const errors = Object.fromEntries(["ConnectionError", "Refusal", "TimeoutError"].map((name) => [name, new script[name]("why")]));
   export const objects = { script, global: globalThis.exosphere, hooks, client, channel: client.subscribe("/a"), plugged, ...errors };
   objects.state = client.follow?.("/b", (state) => state) ?? null;
