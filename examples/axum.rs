@@ -4,7 +4,7 @@
 //! cargo run --example axum -- [ADDR]
 //! ```
 
-use std::error::Error;
+use std::{error::Error, time::Duration};
 
 use axum::{Router, extract::State, routing::get};
 use exosphere::{Close, Message, Node, Session};
@@ -37,6 +37,15 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .fallback_service(node.service());
     let listener = tokio::net::TcpListener::bind(addr).await?;
     println!("listening http://{}", listener.local_addr()?);
-    axum::serve(listener, app).with_graceful_shutdown(ended(node.clone())).await?;
+    let serving = axum::serve(listener, app).with_graceful_shutdown(ended(node.clone()));
+    // A client that has gone silent would keep the server for ever.
+    let too_late = async {
+        ended(node.clone()).await;
+        tokio::time::sleep(Duration::from_secs(5)).await;
+    };
+    tokio::select! {
+        served = serving.into_future() => served?,
+        () = too_late => {}
+    }
     Ok(node.ended().await?)
 }

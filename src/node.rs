@@ -366,6 +366,10 @@ impl Node {
         &self.inner.clients
     }
 
+    pub(crate) fn has_ended(&self) -> bool {
+        self.inner.ended.is_cancelled()
+    }
+
     pub(crate) fn incidents(&self) -> &crate::hub::Incidents {
         self.inner.hub.incidents()
     }

@@ -4,7 +4,7 @@
 use std::{fmt, sync::Arc};
 
 use axum::{Router, extract::State, middleware, response::IntoResponse, routing::get};
-use http::{Extensions, Request, StatusCode, Uri, header};
+use http::{Extensions, Method, Request, StatusCode, Uri, header};
 use hyper::upgrade::OnUpgrade;
 use tower_service::Service;
 use tracing::Span;
@@ -137,6 +137,7 @@ pub(super) fn router(node: &Node, control: Control, base: &Base, connections: us
             (node.client_tasks().clone(), node.incidents().clone()),
             throttle::limit,
         ))
+        .layer(middleware::from_fn_with_state(node.clone(), refuse_if_ended))
         .layer(middleware::from_fn(problem::explain))
         .layer(middleware::from_fn_with_state(state.clone(), guard::admit))
         .layer(middleware::from_fn(admin::name_errors))
@@ -145,6 +146,20 @@ pub(super) fn router(node: &Node, control: Control, base: &Base, connections: us
 }
 
 /// Returns the metrics of this node, with the content type that Prometheus defines.
+/// An application's server may outlive the node, whose last view of the cluster would mislead.
+async fn refuse_if_ended(
+    State(node): State<Node>,
+    request: axum::extract::Request,
+    next: middleware::Next,
+) -> axum::response::Response {
+    // A backend's publish gets its own 503, which asks for a retry.
+    if node.has_ended() && request.method() == Method::GET {
+        return Problem::new(StatusCode::GONE, "this node has ended: ask another one")
+            .into_response();
+    }
+    next.run(request).await
+}
+
 async fn metrics(State(node): State<Node>) -> impl IntoResponse {
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], node.metrics())
 }

@@ -47,6 +47,7 @@ async fn a_node_that_has_ended_in_a_server_that_goes_on_ends_its_event_streams_a
     node.shutdown().await;
     within(TIMEOUT, "the stream ends", events.rest()).await;
     assert_eq!(get(http, "/livez").await.status, 503);
+    assert_eq!(ask(http, READER, "GET", "/ops/tower/api/v1/cluster", "").await.status, 410);
 }
 
 /// Goal: under a path prefix of another server, the console and the tools find every endpoint, and

@@ -72,7 +72,7 @@ impl Api {
         })
     }
 
-    /// Sends a `GET` request. The error is [`Unreachable`] if no connection can be made.
+    /// Sends a `GET` request. The error is [`Unreachable`] if no connection can be made, or the node has ended.
     pub(crate) fn get(&self, path: &str, query: &[(&str, &str)]) -> Result<Value, Box<dyn Error>> {
         let request = self.agent.get(format!("{}/api/v1/{path}", self.base));
         let request = request.query_pairs(query.iter().copied());
@@ -128,6 +128,9 @@ impl Api {
             }
             _ if status.as_u16() == 401 => {
                 Err(format!("{place} rejects this token: {TOKEN_HINT}").into())
+            }
+            (_, Some(detail)) if status == StatusCode::GONE => {
+                Err(Unreachable(format!("{place}: {}", plain(detail))).into())
             }
             (_, Some(detail)) => Err(Refused { status, detail: plain(detail) }.into()),
         }
