@@ -332,13 +332,12 @@ impl Node {
             }
             self.finish_exclusives(step_end).await;
             let not_taken = mesh.leave(SHUTDOWN_STEP, end).await;
-            let only_here = self.kept_by_no_peer();
             hub.tasks().shutdown(SHUTDOWN_STEP).await;
             hub.close_store(SHUTDOWN_STEP).await;
             let messages = match self.store_state() {
                 None => not_taken,
                 Some(StoreState::Closed) => 0,
-                Some(_) => only_here,
+                Some(_) => self.kept_by_no_peer(),
             };
             if messages > 0 {
                 warn!(

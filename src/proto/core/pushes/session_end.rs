@@ -60,6 +60,10 @@ impl<'a> SessionEnd<'a> {
     fn acknowledge_begun(&mut self) {
         let Self { core, session } = self;
         let Some(attachment) = core.attachment_of(*session) else { return };
+        // The search below goes through the waiting pushes of all clients.
+        if core.attachments.get(attachment).is_none_or(|attached| attached.unstored == 0) {
+            return;
+        }
         let has_begun = |key: &PushKey| {
             core.replica.open_push(*session, key).is_none_or(|push| push.runner.is_some())
         };
