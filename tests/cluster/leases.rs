@@ -167,11 +167,10 @@ async fn a_busy_reader_whose_node_shuts_down_hands_over_without_a_repeat() {
     let second = place.node().start().await.unwrap();
     meet([&first, &second]).await;
     let mut standby = subscribe(&second);
-    let handling = async {
-        tokio::time::sleep(Duration::from_secs(1)).await; // The work on the first message.
-        assert_eq!(reader.next().await, None);
-    };
-    tokio::join!(biased; first.shutdown(), handling);
+    let mut shutdown = std::pin::pin!(first.shutdown());
+    let early = tokio::time::timeout(Duration::from_secs(1), &mut shutdown).await;
+    assert!(early.is_err(), "the node waits while its reader handles the first message");
+    assert_eq!(tokio::join!(reader.next(), shutdown).0, None);
     let Some(SubscriptionEvent::Message(next)) = standby.next().await else { panic!() };
     assert_eq!(next.message.as_text(), Some("2"));
 }
