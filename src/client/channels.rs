@@ -16,7 +16,7 @@
 //! them. One request at a time tells the node what has changed, so none overtakes another.
 
 mod holds;
-mod unsure;
+mod moves;
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -25,7 +25,7 @@ use std::{
 };
 
 pub(super) use self::holds::{Hold, Holder};
-use self::{holds::Holds, unsure::Unsure};
+use self::{holds::Holds, moves::Unsure};
 use super::{
     errors::SubscribeError,
     inbox::{Event, ReceiveQueue},
@@ -62,8 +62,8 @@ pub(super) struct Channels {
     all: BTreeMap<String, Channel>,
     /// The request that has no answer yet, and the channels that it leaves.
     asked: Option<(PushKey, Vec<String>)>,
-    /// The last request and all its channels, while only one node may have it.
-    unsure: Option<(Unsure, Vec<String>)>,
+    /// The last request, while only one node may have it.
+    unsure: Option<Unsure>,
     /// False if nothing has changed since the last look.
     may_differ: bool,
     retry_at: Option<Instant>,
@@ -87,8 +87,6 @@ struct Channel {
     accepted: Option<usize>,
     /// True if the client has connected again, because `authenticate` has refused the channel.
     has_renewed: bool,
-    /// The request with which it has joined, while only one node may have that.
-    unsure: Option<Unsure>,
 }
 
 #[derive(Debug)]
@@ -131,7 +129,6 @@ impl Channels {
             wants_presence: false,
             accepted: None,
             has_renewed: false,
-            unsure: None,
         });
         if matches!(channel.state, State::Leaving) {
             channel.state = State::Opening { history: 0, held: Vec::new() };
@@ -429,7 +426,7 @@ impl Channels {
             let joined = request.subscribe.iter().map(|wanted| &wanted.topic);
             let names = joined.chain(&left).cloned().collect();
             let key = questions.ask(Envelope::Request(request).encode());
-            self.handle_asked(&key, names, now);
+            self.unsure = Some(Unsure { key: key.clone(), since: now, names });
             self.asked = Some((key, left));
         }
     }

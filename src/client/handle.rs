@@ -520,6 +520,7 @@ mod tests {
                 user: None,
                 closes: false,
                 bound: false,
+                joined: None,
                 cluster: None,
             }
             .encode(),

@@ -32,8 +32,6 @@ pub(super) struct Nodes {
     heir: Option<Address>,
     cluster_id: Option<String>,
     size: Option<usize>,
-    /// True once the client has seen more than one node.
-    pub(super) are_several: bool,
     /// The node that the client is connected to, or has dialed last.
     current: Address,
     /// The node that has last accepted the client.
@@ -107,7 +105,6 @@ impl Nodes {
             heir: None,
             cluster_id: None,
             size: None,
-            are_several: false,
             current: own.first().expect("a client has a URL").clone(),
             accepted: None,
             backoff: Backoff::new(own.len()),
@@ -136,7 +133,6 @@ impl Nodes {
     /// Replaces the learned nodes with those that the current node names.
     pub(super) fn handle_view(&mut self, view: &ClusterView, dice: &mut Dice) {
         self.size = Some(view.size);
-        self.are_several |= view.size > 1;
         self.cluster_id = view.id.clone().or_else(|| self.cluster_id.take());
         if !self.discovers {
             return;

@@ -276,9 +276,6 @@ impl Task {
             machine.wait_clock.handle_lost(now);
             let Lost::Refused(answer) = lost else { return machine.handle_lost(lost, now) };
             let target = answer.drain_target(&dial.address);
-            if target.is_some() {
-                machine.handle_farewell();
-            }
             let retry_after = answer.retry_after.unwrap_or_default();
             machine.handle_rejected(
                 Rejection { status: answer.status.as_u16(), retry_after, is_silent: false },

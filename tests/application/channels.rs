@@ -2,13 +2,15 @@
 
 use std::{
     collections::BTreeSet,
+    fs,
     net::SocketAddr,
+    path::Path,
     sync::{Arc, Mutex},
     time::Duration,
 };
 
 use exosphere::{
-    Access, AnswerError, Builder, Close, CloseCode, History, Message, Node, Principal, Refusal,
+    Access, AnswerError, Builder, Close, CloseCode, Durability, History, Message, Node, Principal, Refusal,
     Session,
     client::{Client, Event, PushError, SubscribeError},
 };
@@ -258,6 +260,46 @@ async fn after_a_restart_without_a_store_an_inbox_begins_with_one_gap() {
         laptop.subscribe("/kept/1").await.unwrap();
         ana.send("live").await.unwrap();
         assert_eq!(next(&mut laptop).await, "@user/ana live");
+    }
+}
+
+#[tokio::test]
+async fn after_a_restart_from_a_backup_a_newer_channel_goes_on() {
+    let place = Place::new("outdated-store");
+    let (store, backup) = (place.dir().join("store"), place.dir().join("backup"));
+    let start = async |store: &Path| {
+        let builder = site(&place, &Banned::default()).store(store).durability(Durability::Disk);
+        let node = builder.start().await.unwrap();
+        let port = serve(&node).port();
+        (node, port)
+    };
+    let (before, port) = start(&store).await;
+    let relay = Relay::to(port).await;
+    let mut laptop = connect(([127, 0, 0, 1], relay.port).into(), "ana", false).await;
+    let older = laptop.subscribe("/plain/older").await.unwrap();
+    older.push("stored").await.unwrap();
+    assert_eq!(next(&mut laptop).await, "/plain/older stored");
+    fs::create_dir(&backup).unwrap();
+    for file in fs::read_dir(&store).unwrap().map(Result::unwrap) {
+        if file.file_name() != "lock" {
+            fs::copy(file.path(), backup.join(file.file_name())).unwrap();
+        }
+    }
+    laptop.subscribe("/plain/newer").await.unwrap();
+    relay.cut();
+    before.shutdown().await;
+
+    let (after, port) = start(&backup).await;
+    relay.switch(port);
+    let newer = after.topic("/plain/newer").unwrap();
+    until("the client has subscribed again", || !newer.members().is_empty()).await;
+    newer.publish("heard").await.unwrap();
+    loop {
+        let event = next(&mut laptop).await;
+        assert_ne!(event, "/live gap", "the session has not resumed");
+        if event == "/plain/newer heard" {
+            break;
+        }
     }
 }
 

@@ -14,7 +14,7 @@ use crate::{
         inbox::{Event, ReceivedMark},
         outbox::Acknowledgement,
     },
-    id::{NodeId, PushKey, SessionId},
+    id::{NodeId, PushKey, SessionId, TopicName},
     message::{AnswerError, Message},
     proto::{
         Level,
@@ -28,7 +28,7 @@ use crate::{
 impl Machine {
     /// Handles a node's hello. It arrives on a new connection, or when a connection resumes on the same or another
     /// node.
-    fn handle_hello(&mut self, session: SessionId, node: NodeId, resumed: bool, now: Instant) {
+    fn handle_hello(&mut self, session: SessionId, node: NodeId, resumed: bool, joined: Option<&[TopicName]>, now: Instant) {
         let is_new_connection = matches!(self.state, State::Greeting { .. });
         let is_renewed = self.renewal.finish();
         let is_new_session = !resumed || self.session.is_none_or(|(known, _)| known != session);
@@ -44,8 +44,8 @@ impl Machine {
             }
             Some((_, before)) => {
                 if before != node {
-                    self.nodes.are_several = true;
                     self.channels.handle_move(
+                        joined,
                         is_new_connection && !is_renewed,
                         &mut self.questions,
                         now,
@@ -78,6 +78,7 @@ impl Machine {
                 user,
                 cluster,
                 series,
+                joined,
                 ..
             } => {
                 let former = self.owner.handle_hello(user, resumed, self.written());
@@ -87,7 +88,7 @@ impl Machine {
                 self.nodes.handle_hello(cluster.as_ref(), &mut self.dice, now);
                 self.allow_for_handshake(series.is_some());
                 self.lacks_channels = !channels;
-                self.handle_hello(session, node, resumed, now);
+                self.handle_hello(session, node, resumed, joined.as_deref(), now);
                 if mem::take(&mut self.is_forgotten) || former.is_some() {
                     self.inbox.clear();
                     self.inbox.handle_event(Event::UserChanged { session, node });
@@ -147,11 +148,8 @@ impl Machine {
 
     fn handle_acknowledged(&mut self, key: &PushKey, stored: Acknowledgement, now: Instant) {
         self.questions.handle_acknowledged(key);
-        // Only questions have named keys, so a stream of pushes costs nothing here.
-        if matches!(key, PushKey::Named(_))
-            && (stored.level != Level::Local || !self.nodes.are_several)
-        {
-            self.channels.handle_safe(Some(key));
+        if stored.level != Level::Local {
+            self.channels.handle_safe(key);
         }
         self.wait_clock.handle_arrived(now);
         self.outbox.handle_acknowledged(key, stored, self.wait_clock.read(now));

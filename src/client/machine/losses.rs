@@ -18,7 +18,6 @@ impl Machine {
         if !self.is_connected() && self.is_forgotten {
             return;
         }
-        self.handle_farewell();
         let lost = format!("closed with {code} {reason}");
         let may_be_own = self.gave_up.is_some_and(|at| now < at + Self::STRAGGLES_FOR);
         if code == CloseCode::Superseded.get() && may_be_own {
@@ -34,13 +33,6 @@ impl Machine {
         self.handle_lost(&lost, now);
         if let Some(target) = target {
             self.handle_redirect(target, now);
-        }
-    }
-
-    /// Notes that the node itself ends the connection, so it can still pass on what it has.
-    pub(in crate::client) fn handle_farewell(&mut self) {
-        if self.is_live() {
-            self.channels.handle_safe(None);
         }
     }
 

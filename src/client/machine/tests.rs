@@ -3,7 +3,7 @@
 mod failover;
 mod racing;
 mod slowness;
-mod unsure;
+mod moves;
 
 use super::*;
 use crate::{
@@ -51,6 +51,10 @@ impl World {
     }
 
     fn connect(&mut self, session: u128, node: u64, resumed: bool) -> Dial {
+        self.connect_with(session, node, resumed, None)
+    }
+
+    fn connect_with(&mut self, session: u128, node: u64, resumed: bool, joined: Option<Vec<TopicName>>) -> Dial {
         let dial = self.dial();
         self.machine.handle_open();
         let (session, node) = (SessionId::from_bits(session), NodeId::from_bits(node));
@@ -65,6 +69,7 @@ impl World {
             user: None,
             closes: false,
             bound: false,
+            joined,
             cluster: None,
         });
         dial
@@ -137,6 +142,7 @@ fn a_session_resumes_on_another_node_at_the_applications_position() {
         user: None,
         closes: false,
         bound: false,
+        joined: None,
         cluster: None,
     });
     world.hear_message(1);
@@ -315,6 +321,7 @@ fn a_connection_can_continue_on_another_node() {
             user: None,
             closes: false,
             bound: false,
+            joined: None,
             cluster: None,
         });
         world.hear_message(1);
@@ -335,6 +342,7 @@ fn a_connection_can_continue_on_another_node() {
         user: None,
         closes: false,
         bound: false,
+        joined: None,
         cluster: None,
     });
     let pushes = world.pushes();
@@ -428,6 +436,7 @@ fn a_credential_is_renewed_before_expiry_but_not_twice_for_the_same_expiry() {
             user: None,
             closes: false,
             bound: false,
+            joined: None,
             cluster: None,
         });
     };
@@ -464,6 +473,7 @@ fn a_renewal_requested_while_connecting_happens_after_the_hello() {
         user: None,
         closes: false,
         bound: false,
+        joined: None,
         cluster: None,
     });
     assert!(!world.machine.is_connected(), "its headers may be older");

@@ -16,7 +16,7 @@
 //! | client | the same with `"fleeting": true` | a message that is neither stored nor acknowledged |
 //! | client | `{"confirm": NUMBER}` | the application has everything before this mark |
 //! | client | `{"confirm": 0, "had": MESSAGE ID}` | the application has everything up to this message |
-//! | node | `{"hello": 1, "session": UUID, "node": ID, "resumed": BOOL}`, optional `"series"`, `"expires"`, `"user"`, `"bound"` | always the first |
+//! | node | `{"hello": 1, "session": UUID, "node": ID, "resumed": BOOL}`, optional `"series"`, `"expires"`, `"user"`, `"bound"`, `"joined"` | always the first |
 //! | node | `{"id": MESSAGE ID, "topic": NAME, "cause": optional TEXT, "message": TEXT}` | a message |
 //! | node | `{"id": MESSAGE ID, "topic": NAME, "cause": optional TEXT, "binary": BASE64}` | the same, as bytes |
 //! | node | `{"fleeting": NAME, "message": TEXT, "sender": optional PERSON}`, or `binary` | a fleeting message of this topic |
@@ -64,6 +64,8 @@
 //! An upgrade with `X-Exosphere-Postman: probe` is accepted without the gate and without a session, and closed at once.
 //! It shows whether WebSockets get through. Without an upgrade, the node answers with a [`ProbeAnswer`]. Earlier versions
 //! answer with 501.
+//!
+//! `joined` lists the topics of a resumed session's channels. A client subscribes again to those that it misses there.
 //!
 //! `bound` is true if only requests with the same cookie of a browser can resume the session.
 //!
@@ -142,6 +144,8 @@ pub(crate) enum FromNode {
         closes: bool,
         /// True if the session is bound to a browser's cookie.
         bound: bool,
+        /// The topics of the session's channels, if it is resumed. Earlier versions do not say.
+        joined: Option<Vec<TopicName>>,
         /// The nodes, if the client has asked for them.
         cluster: Option<ClusterView>,
     },
@@ -320,6 +324,7 @@ struct NodeFields {
     closes: bool,
     #[serde(default)]
     bound: bool,
+    joined: Option<Vec<TopicName>>,
     cluster: Option<ClusterView>,
     sender: Option<Shown>,
     answer: Option<PushKey>,
@@ -384,6 +389,7 @@ impl FromNode {
                 user,
                 closes,
                 bound,
+                joined,
                 cluster,
             } => out
                 .field("hello", VERSION)
@@ -397,6 +403,7 @@ impl FromNode {
                 .optional("user", user)
                 .optional("closes", &closes.then_some(true))
                 .optional("bound", &bound.then_some(true))
+                .optional("joined", joined)
                 .optional("cluster", cluster),
             Self::Cluster(view) => out.field("cluster", view),
             Self::Message { id, topic, cause, message, ask } => {
@@ -453,6 +460,7 @@ impl FromNode {
                 user: fields.user,
                 closes: fields.closes,
                 bound: fields.bound,
+                joined: fields.joined,
                 cluster: fields.cluster,
             }
         } else if let Some(view) = fields.cluster {

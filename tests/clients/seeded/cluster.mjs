@@ -250,7 +250,7 @@ export class Cluster {
     const seesNodes = request.query.has("X-Exosphere-Cluster");
     const link = { ...wire, ...more, seesNodes, session, sent: new Set(), marks: 0, marked: null, isCurrent: () => session.link === link };
     Object.assign(session, { link, request });
-    link.write({ hello: 1, session: session.id, node: this.node, resumed: known !== undefined, expires: left, answers: true, channels: true, user: user && `key of ${user}`, bound: session.browser !== undefined || undefined, cluster: seesNodes ? { ...this.#view, id: this.id } : undefined, ...more });
+    link.write({ hello: 1, session: session.id, node: this.node, resumed: known !== undefined, expires: left, answers: true, channels: true, joined: known && this.id && [...session.topics], user: user && `key of ${user}`, bound: session.browser !== undefined || undefined, cluster: seesNodes ? { ...this.#view, id: this.id } : undefined, ...more });
     const beat = () => link.isCurrent() && (link.beat(), this.#clock.after(HEARTBEAT_MS, beat));
     this.#clock.after(HEARTBEAT_MS, beat);
     if (left !== undefined) this.#clock.after(left, () => link.isCurrent() && this.#detach(session, 1001, "the credential has expired"));

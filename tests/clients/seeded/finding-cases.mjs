@@ -158,14 +158,14 @@ export const FINDING_A_NODE = {
     assert.ok(hellos.length > 1);
   },
 
-  async "a channel that only the last node knew is joined again, and no other"({ open, clock, cluster, line }) {
+  async "a channel that the next node does not know is joined again, and no other"({ open, clock, cluster, line }) {
     cluster.setNodes(urls(["site", "site:2"]));
+    cluster.stored.level = "replicated";
     cluster.unkept.add("/project/safe");
     const { client } = await open();
     const got = [];
     const reading = { onMessage: (text) => void got.push(text), onGap: () => got.push("gap") };
-    for (const [topic, level] of [["/project/safe", "replicated"], ["/project/a", "local"]]) {
-      cluster.stored.level = level;
+    for (const topic of ["/project/safe", "/project/a"]) {
       client.subscribe(topic, reading);
       await clock.pass(500);
     }

@@ -108,6 +108,11 @@ export class Journey {
       "all nodes but one are silent": [1, () => setAll(setup.nodes.toSpliced(dice.below(setup.nodes.length), 1))],
       "a node is back": [4, () => delete line.hosts[dice.pick(Object.keys(line.hosts))]],
       "a node drains": [1, () => cluster.sendAway(1001, `go to http://${dice.pick([...setup.nodes, "site:99"])}`)],
+      "all nodes restart from a store that lacks the channel": [1, () => {
+        cluster.sendAway(1001);
+        cluster.node = `c${this.steps.length}`;
+        cluster.forgetMembers(ROOM);
+      }],
       "a tunnel": [2, () => this.#hit(() => line.set("dead"))],
       "only the way back dies": [1, () => this.#hit(() => line.deafen())],
       "the connections die, and the line works": [1, () => this.#hit(() => line.killConnections())],

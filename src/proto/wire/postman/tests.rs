@@ -76,6 +76,7 @@ fn node_frames_survive_encoding_and_decoding() {
             user: None,
             closes: false,
             bound: true,
+            joined: None,
             cluster: None,
         },
         FromNode::Hello {
@@ -89,6 +90,7 @@ fn node_frames_survive_encoding_and_decoding() {
             user: None,
             closes: false,
             bound: true,
+            joined: None,
             cluster: None,
         },
         FromNode::Message { id, topic: topic(), cause: None, message: "{}".into(), ask: None },

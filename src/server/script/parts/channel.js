@@ -65,8 +65,6 @@ export class Channel {
   presence = null;
   /** @type {{ place: Place, causes: import("./inbox.js").Cause[] } | null} Where the page before has stopped. */
   saved = null;
-  /** @type {{ key: string, at: number, answer?: Promise<boolean> } | null} The request by which it has joined, until a second node is known to have that. */
-  unsure = null;
 
   /**
    * @param {string | null} name

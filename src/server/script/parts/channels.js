@@ -33,6 +33,8 @@ export class Channels {
   #failures = 0;
   #retry = undefined;
   #limit = new Limit(REQUEST_LIMIT_MS);
+  /** @type {{ key: string, at: number } | null} The last request, until a second node is known to have it. */
+  #unsure = null;
   /** @type {Error | null} Why the client has ended. */
   #closed = null;
 
@@ -49,7 +51,7 @@ export class Channels {
 
   /** @type {(topic: string) => Channel} Returns the channel that the frames of a topic belong to. */
   of(topic) {
-    const channel = this.#all.get(topic.startsWith("@user/") ? "@me" : topic);
+    const channel = this.#all.get(channelOf(topic));
     return channel?.has(topic) ? channel : this.own;
   }
 
@@ -149,40 +151,25 @@ export class Channels {
     for (const channel of [...this.#all.values()]) channel.handleNewSession();
   }
 
-  /** @param {string} [key] Notes that other nodes have a request, or all requests. */
+  /** @param {string} key Notes that other nodes have a request. */
   handleSafe(key) {
-    for (const channel of this.#all.values()) {
-      const { unsure } = channel;
-      if (key !== undefined && unsure?.key !== key) continue;
-      if (key === undefined || unsure.answer === undefined) channel.unsure = null;
-      else {
-        unsure.answer.then((hasCome) => {
-          if (hasCome && channel.unsure === unsure) channel.unsure = null;
-        });
-      }
-    }
+    if (this.#unsure?.key === key) this.#unsure = null;
   }
 
   /**
-   * Handles a request that gets no acknowledgement. That of a later request shows as well that other nodes have it.
-   * It counts only together with its answer, which follows the hello of any node that has taken the session over.
-   * @param {string} key
+   * Handles a session that goes on at another node. That may lack what only the last one had.
+   * @param {string[] | undefined} joined The topics of the channels that the node knows of. A released node does not say.
+   * @param {boolean} wasLost
    */
-  handleDropped(key) {
-    const doubted = [...this.#all.values()].filter(({ unsure }) => unsure?.key === key);
-    if (doubted.length === 0) return;
-    const later = this.#postman.questions.nextKey;
-    const answer = this.test().then(() => true, () => false);
-    for (const channel of doubted) channel.unsure = { key: later, at: channel.unsure.at, answer };
-  }
-
-  /** @param {boolean} wasLost Handles a session that goes on at another node. That may lack what only the last one had. */
-  handleMove(wasLost) {
-    const doubted = [...this.#all.values()].filter(({ unsure }) => unsure !== null && (wasLost || now() - unsure.at > UNSURE_MS));
-    const keys = doubted.map(({ unsure }) => unsure.key);
-    for (const channel of doubted) if (channel.isMember) channel.rejoin();
+  handleMove(joined, wasLost) {
+    const known = new Set(joined?.map(channelOf));
+    if (joined !== undefined || wasLost) {
+      for (const channel of this.#all.values()) if (channel.isMember && !known.has(channel.name)) channel.rejoin();
+    }
+    const unsure = this.#unsure;
+    if (unsure === null || !(wasLost || now() - unsure.at > UNSURE_MS)) return;
     // A request that only the last node has stored would never be answered.
-    this.#postman.questions.fail(new ConnectionError("the node has changed"), ({ isStored }, key) => isStored && keys.includes(key));
+    this.#postman.questions.fail(new ConnectionError("the node has changed"), ({ isStored }, key) => isStored && key === unsure.key);
   }
 
   /** Lets the channels that have ended ask again. */
@@ -262,7 +249,7 @@ export class Channels {
     const { session } = postman;
     const asked = joining.flatMap((channel) => channel.ask(session).map((question) => ({ channel, question }))).slice(0, 128);
     let needs = ["wait"];
-    for (const channel of joining) if (!channel.isMember) channel.unsure = { key: postman.questions.nextKey, at: now() };
+    this.#unsure = { key: postman.questions.nextKey, at: now() };
     postman.save();
     try {
       const outcomes = await this.#ask({ subscribe: asked.map(({ question }) => question.wanted), unsubscribe: leaving.map(({ name }) => name) });
@@ -339,6 +326,11 @@ export class Channels {
   #fail(channel, error, pushed) {
     for (const listener of channel.listeners) listener.fail(error, pushed);
   }
+}
+
+/** @type {(topic: string) => string} Returns the name of the channel that has this topic. */
+function channelOf(topic) {
+  return topic.startsWith("@user/") ? "@me" : topic;
 }
 
 /** @type {(head: string, body?: Uint8Array) => Uint8Array} */

@@ -327,7 +327,6 @@ export class Client {
         heard: () => this.#pulse.handleData(),
         posted: () => this.#pulse.handlePosted(),
         isSettled: (key) => postman.outbox.isSettled(key),
-        dropped: (key) => postman.channels.handleDropped(key),
         receive: (text) => this.#receive(text),
         lost: (loss) => this.#lose(loss),
         refused: ({ why, status }) => this.#outage.report(new ConnectionError(`${why}; trying again`, { status })),

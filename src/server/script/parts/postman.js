@@ -63,7 +63,6 @@ export class Postman {
   #options;
   /** @type {import("./storage/store.js").Store | null} */
   #store = null;
-  #hasSeenPeers = false;
   /** @type {Error | null} Why the client has last ended. */
   #closed = null;
   /** @type {string | null | undefined} What the page has last saved, while it takes a slot again. */
@@ -199,11 +198,7 @@ export class Postman {
     else if (frame.answer?.startsWith(NEWS)) {
       if (this.#news.isFirst({ cause: frame.answer, id: randomEpoch() })) this.channels.handleNews(JSON.parse(frame.message));
     } else if (frame.answer !== undefined) this.questions.receive(frame);
-    else if (frame.close !== undefined) {
-      // A node that drains hands over all that it has.
-      this.channels.handleSafe();
-      this.wire.onClose?.(frame.close, frame.reason);
-    }
+    else if (frame.close !== undefined) this.wire.onClose?.(frame.close, frame.reason);
     // Later versions may send other frames. This one ignores them.
   }
 
@@ -354,7 +349,7 @@ export class Postman {
 
   /** @param {any} frame With `had`, an earlier session has accepted the push, and has got the answer too. */
   #acknowledge(frame) {
-    if (isNamed(frame.ack) && (frame.level !== "local" || !this.#hasSeenPeers)) this.channels.handleSafe(frame.ack);
+    if (frame.level !== "local") this.channels.handleSafe(frame.ack);
     this.outbox.acknowledge(frame);
     if (frame.had) this.questions.fail(new Error(SESSION_ENDED), (_, key) => key === frame.ack);
   }
@@ -372,7 +367,7 @@ export class Postman {
     const [from, isOther] = [this.node, hasChanged && this.user !== null];
     const expired = this.session !== null && !resumed && !hasChanged;
     const tellClient = this.wire.onHello?.(hello, expired);
-    if (resumed && from !== node) this.channels.handleMove(!this.isOpen);
+    if (resumed && from !== node) this.channels.handleMove(hello.joined, !this.isOpen);
     // Nothing is sent until the pushes of others are gone.
     this.lost();
     const { connection } = this;
@@ -429,7 +424,6 @@ export class Postman {
   #count({ size = null, urls, id }) {
     const before = this.nodes;
     this.nodes = size;
-    this.#hasSeenPeers ||= size > 1;
     if (urls !== undefined) this.wire.onCluster?.({ urls, id });
     if (size !== before && size !== null) this.tell("onNodes", size);
   }

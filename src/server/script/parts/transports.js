@@ -39,7 +39,6 @@ const BEAT_MS = 10_000;
  * @property {() => void} heard The socket, the stream or a poll has brought data.
  * @property {() => void} posted A node has answered a POST.
  * @property {(key: string) => boolean} isSettled Returns true for a question that has had its answer, or was given up.
- * @property {(key: string) => void} dropped Such a question is not posted again, so it gets no acknowledgement.
  * @property {(frame: string) => void} receive
  * @property {(loss: Loss) => void} lost Called once, unless the client has closed the connection first.
  * @property {(loss: Loss) => void} refused A POST was refused, and is tried again.
@@ -380,10 +379,7 @@ class Requests {
     // An answered question is not posted again. If its node has died, the next would run it a second time.
     // A subscription would then begin later than its first answer said, and miss the messages in between.
     const isSettled = (/** @type {{ key: string }} */ { key }) => this.#hooks.isSettled(key);
-    const settled = this.#pushes.filter(isSettled);
     this.#pushes = this.#pushes.filter((push) => !isSettled(push));
-    // Later, because the client may push, and this batch is not complete yet.
-    for (const { key } of settled) queueMicrotask(() => this.#hooks.dropped(key));
     const lines = [];
     let length = 0;
     for (const { text } of this.#pushes) {

@@ -1,4 +1,4 @@
-//! Tests of channels that only one node may know of.
+//! Tests of channels that the next node does not know of.
 
 use serde_json::json;
 
@@ -25,9 +25,9 @@ impl World {
         self.hear(&FromNode::Answer { to, said: Ok(Some(outcomes.into())) });
     }
 
-    fn with_unsure_channel(mut self) -> Self {
-        for (name, level) in [("/unsure", Level::Local), ("/safe", Level::Replicated)] {
-            let key = self.ask_for(name, level);
+    fn with_two_channels(mut self) -> Self {
+        for name in ["/lost", "/known"] {
+            let key = self.ask_for(name, Level::Replicated);
             self.agree(key, name, "first");
         }
         self
@@ -35,36 +35,34 @@ impl World {
 }
 
 #[test]
-fn only_an_unsure_channel_is_subscribed_again_after_a_failover() {
-    let mut world = World::told_of(&[]).with_unsure_channel();
+fn only_a_channel_that_the_next_node_lacks_is_subscribed_again() {
+    let mut world = World::told_of(&[]).with_two_channels();
     world.lose();
-    world.connect(1, 1, true);
-    assert_eq!(world.said(), [], "it is the same node");
-    world.lose();
-    world.connect(1, 2, true);
+    world.connect_with(1, 2, true, Some(vec![TopicName::parse("/known").unwrap()]));
     let (key, text) = world.request();
-    assert!(text.contains("/unsure") && text.contains("first") && !text.contains("/safe"));
-    world.agree(key, "/unsure", "later");
+    assert!(text.contains("/lost") && text.contains("first") && !text.contains("/known"));
+    world.agree(key, "/lost", "later");
     let mut events = std::iter::from_fn(|| world.machine.inbox.next());
     assert!(events.any(|event| matches!(event, Event::Gap { .. })));
 }
 
 #[test]
-fn no_channel_is_unsure_after_a_drain_or_with_a_single_node() {
-    let mut drained = World::told_of(&[]).with_unsure_channel();
-    drained.machine.handle_closed(1001, "", drained.now);
-    let mut single = World::connected(1).with_unsure_channel();
-    single.lose();
-    for mut world in [drained, single] {
-        world.connect(1, 2, true);
-        assert_eq!(world.said(), []);
-    }
+fn a_released_node_is_asked_for_all_channels_after_a_loss() {
+    let mut world = World::told_of(&[]).with_two_channels();
+    world.lose();
+    world.connect(1, 1, true);
+    assert_eq!(world.said(), [], "it is the same node");
+    world.lose();
+    world.connect(1, 2, true);
+    let (_, text) = world.request();
+    assert!(text.contains("/lost") && text.contains("/known"));
 }
 
 #[test]
 fn a_move_without_a_loss_asks_again_only_after_a_second() {
     for (millis, requests) in [(900, 0), (1_100, 1)] {
-        let mut world = World::told_of(&[]).with_unsure_channel();
+        let mut world = World::told_of(&[]);
+        world.ask_for("/room", Level::Local);
         world.now += Duration::from_millis(millis);
         world.machine.reconnect(world.now);
         world.connect(1, 2, true);

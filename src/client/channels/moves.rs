@@ -1,0 +1,69 @@
+//! Makes up for what the next node of a session does not know.
+//!
+//! A node that is cut off from its peers still answers requests, and a cluster may restart from an outdated store. The
+//! session then resumes without some of its topics, or without a request that is still to be answered.
+
+use std::time::{Duration, Instant};
+
+use super::{Channels, State};
+use crate::{
+    client::questions::ClientQuestions,
+    id::{PushKey, TopicName},
+};
+
+/// How long a request may be on its way to the peers of a healthy node.
+const SPREADS_WITHIN: Duration = Duration::from_secs(1);
+
+/// A request that no other node is known to have.
+#[derive(Debug)]
+pub(super) struct Unsure {
+    pub(super) key: PushKey,
+    pub(super) since: Instant,
+    /// The channels that it names.
+    pub(super) names: Vec<String>,
+}
+
+impl Channels {
+    /// Notes that a request outlasts its node.
+    pub(in crate::client) fn handle_safe(&mut self, key: &PushKey) {
+        self.unsure.take_if(|unsure| unsure.key == *key);
+    }
+
+    /// Handles a session that resumes at another node. `joined` has the topics of the channels that this node knows
+    /// of. A released node does not say.
+    pub(in crate::client) fn handle_move(
+        &mut self,
+        joined: Option<&[TopicName]>,
+        was_lost: bool,
+        questions: &mut ClientQuestions,
+        now: Instant,
+    ) {
+        for channel in self.all.values_mut() {
+            let is_unknown = match (joined, &channel.topic) {
+                (Some(joined), Some(topic)) => !joined.contains(topic),
+                _ => was_lost,
+            };
+            if let State::Open(open) = &mut channel.state
+                && is_unknown
+                && !open.is_rejoining
+            {
+                open.session = None;
+                open.is_rejoining = true;
+                channel.is_due = true;
+                channel.is_joined = false;
+                self.may_differ = true;
+            }
+        }
+        // A stored request is not sent again, and no other would follow while it has no answer.
+        let is_lost = |unsure: &mut Unsure| {
+            (was_lost || unsure.since + SPREADS_WITHIN < now) && questions.is_stored(&unsure.key)
+        };
+        if let Some(Unsure { key, names, .. }) = self.unsure.take_if(is_lost) {
+            questions.forget(&key);
+            self.asked = None;
+            for (_, channel) in self.all.iter_mut().filter(|(name, _)| names.contains(name)) {
+                channel.is_due = true;
+            }
+        }
+    }
+}
