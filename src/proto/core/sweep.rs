@@ -47,6 +47,7 @@ impl Core {
         }
         Turns::look_at_due(self, now);
         self.audiences.expire(now);
+        self.audiences.fade(&self.replica, now);
         self.acknowledge_pushes(now);
         self.continue_restoration(now);
         if let Some(after) = self.orphans.take_due(now) {

@@ -174,6 +174,8 @@ pub(in crate::proto) struct Audiences {
     audiences: BTreeMap<AudienceKey, Audience>,
     /// The times at which people leave. An entry without an identity expires the audience itself.
     dues: BTreeSet<(Instant, AudienceKey, Option<Identity>)>,
+    /// The times at which people who are still present lose the attributes of a session that is away.
+    fadings: BTreeSet<(Instant, AudienceKey, Identity)>,
     watches: BTreeMap<AudienceKey, PeopleWatch>,
     /// An index of the watches: audience, watched principal, and key of the watch.
     watchers: BTreeSet<(AudienceKey, Principal, AudienceKey)>,
@@ -320,27 +322,48 @@ impl Audiences {
         }
     }
 
-    /// Takes the attributes of a session from its person, if the person is present without that session.
+    /// Takes the attributes of a session from its person, if the person is present without that session. Those of a
+    /// session that may return stay for the grace time.
     fn drop_attributes(&mut self, key: AudienceKey, seen: &SeenSession, replica: &Replica) {
-        let Some(audience) = self.audiences.get_mut(&key) else { return };
-        let Some(here) = audience.people.get_mut(&seen.identity) else { return };
+        let Some(audience) = self.audiences.get(&key) else { return };
+        let Some(here) = audience.people.get(&seen.identity) else { return };
         if here.sessions.binary_search(&seen.session).is_ok()
             || !here.attributes.overlaps(&seen.attributes)
         {
             return;
         }
+        if !seen.is_attached && replica.session(seen.session).is_some() {
+            self.fadings.insert((seen.leaves_at, key, seen.identity.clone()));
+        } else {
+            self.merge_again(key, &seen.identity, replica);
+        }
+    }
+
+    /// Takes away the attributes of the sessions that have not returned in time.
+    pub(in crate::proto) fn fade(&mut self, replica: &Replica, now: Instant) {
+        while self.fadings.first().is_some_and(|(due, ..)| *due <= now)
+            && let Some((_, key, identity)) = self.fadings.pop_first()
+        {
+            self.merge_again(key, &identity, replica);
+        }
+    }
+
+    fn merge_again(&mut self, key: AudienceKey, identity: &Identity, replica: &Replica) {
+        let Some(audience) = self.audiences.get_mut(&key) else { return };
+        let Some(here) = audience.people.get_mut(identity).filter(|here| here.leaves_at.is_none()) else { return };
         let before = std::mem::take(&mut here.attributes);
         for attributes in here.sessions.iter().filter_map(|&id| replica.attributes(id)) {
             here.attributes.merge(attributes);
         }
         if !before.iter().eq(here.attributes.iter()) {
-            self.report(key, &seen.identity);
+            self.report(key, identity);
         }
     }
 
-    /// Returns when [`expire`](Self::expire) is due.
+    /// Returns when [`expire`](Self::expire) or [`fade`](Self::fade) is due.
     pub(in crate::proto) fn next_due(&self) -> Option<Instant> {
-        self.dues.first().map(|&(due, ..)| due)
+        let leaving = self.dues.first().map(|&(due, ..)| due);
+        leaving.into_iter().chain(self.fadings.first().map(|&(due, ..)| due)).min()
     }
 
     /// Removes the people whose grace time is over, and drops unused audiences.

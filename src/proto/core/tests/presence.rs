@@ -63,3 +63,22 @@ fn a_node_that_is_first_asked_during_the_grace_lists_the_person() {
         assert_eq!([1, 2, 3, 4].map(|id| count(&mut nodes, id)), [0; 4], "{way}");
     }
 }
+
+#[test]
+fn the_attributes_of_one_of_several_devices_outlast_its_connection_for_the_grace() {
+    let step = Duration::from_secs(1);
+    let mut nodes = Nodes::new([1, 2]);
+    let now = nodes.now;
+    let holder = Holder { principal: Principal::new("ana").ok(), ..Holder::default() };
+    let [laptop, phone] = [1, 2].map(SessionId::from_bits);
+    nodes.get(1).attach(None, laptop, "/a", &holder, now);
+    let key = nodes.get(1).attach(None, phone, "/a", &holder, now).key;
+    nodes.get(1).set_attribute(phone, "status", Some("busy"), now).unwrap();
+    assert_eq!(status(&mut nodes, 2).as_deref(), Some("busy"));
+    nodes.get(1).detach(key, Detachment::Lost, 60 * step, now);
+    nodes.settle();
+    nodes.pass(3 * step, step);
+    assert_eq!(status(&mut nodes, 2).as_deref(), Some("busy"));
+    nodes.pass(3 * step, step);
+    assert_eq!(status(&mut nodes, 2), None);
+}
