@@ -45,12 +45,17 @@ groups:
         expr: max by (cause) (increase(exosphere_stored_messages_dropped_total{cause!="withdrawn"}[10m])) > 0
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} messages were dropped in ten minutes: {{ $labels.cause }}"
+          summary: "{{ $value | printf \"%.0f\" }} messages were dropped in ten minutes: {{ $labels.cause }}"
       - alert: ExosphereMessagesExpired
         expr: max(increase(exosphere_stored_messages_expired_total[10m])) > 0
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} messages expired in ten minutes before all clients had them"
+          summary: "{{ $value | printf \"%.0f\" }} messages expired in ten minutes before all clients had them"
+      - alert: ExospherePushesLost
+        expr: sum(increase(exosphere_pushes_lost_total[10m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "no handler got {{ $value | printf \"%.0f\" }} acknowledged pushes, and their clients were not told"
       # Each node counts for the whole cluster. Messages that only a history keeps do not count.
       # Pages confirm within 6 s, so keep the threshold above the messages of that time.
       - alert: ExosphereBacklog
@@ -92,7 +97,7 @@ groups:
         expr: sum by (instance) (increase(exosphere_slow_consumers_total[10m])) > 10
         labels: { severity: warning }
         annotations:
-          summary: "clients of {{ $labels.instance }} were too slow {{ $value }} times in ten minutes"
+          summary: "clients of {{ $labels.instance }} were too slow {{ $value | printf \"%.0f\" }} times in ten minutes"
       - alert: ExosphereHandlersSlow
         expr: histogram_quantile(0.99, sum by (le, instance) (rate(exosphere_handler_seconds_bucket[5m]))) > 5
         for: 5m

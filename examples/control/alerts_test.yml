@@ -126,6 +126,7 @@ tests:
       - { series: 'exosphere_stored_messages_dropped_total{job="exosphere", instance="a", cause="topic_bytes"}', values: "0x10 10x20" }
       - { series: 'exosphere_stored_messages_dropped_total{job="exosphere", instance="a", cause="withdrawn"}', values: "0+10x30" }
       - { series: 'exosphere_stored_messages_expired_total{job="exosphere", instance="a"}', values: "0x10 10x20" }
+      - { series: 'exosphere_pushes_lost_total{job="exosphere", instance="a"}', values: "0x10 3x20" }
       - { series: 'exosphere_slow_consumers_total{job="exosphere", instance="a"}', values: "0x10 20x20" }
       - { series: 'exosphere_disconnects_total{job="exosphere", instance="a", reason="lost"}', values: "0+10x60" }
       - { series: 'exosphere_disconnects_total{job="exosphere", instance="a", reason="left"}', values: "0+5x60" }
@@ -141,6 +142,11 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning }
             exp_annotations: { summary: "10 messages expired in ten minutes before all clients had them" }
+      - alertname: ExospherePushesLost
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations: { summary: "no handler got 3 acknowledged pushes, and their clients were not told" }
       - alertname: ExosphereSlowConsumers
         eval_time: 15m
         exp_alerts:

@@ -309,7 +309,7 @@ fn describe_step(what: What) -> (&'static str, String) {
         What::Attached { resumed: true, .. } => ("attached", say("the client was back")),
         What::Attached { resumed: false, .. } => ("attached", say("the session began")),
         What::Adopted { from } => {
-            ("adopted", format!("the node took over the session, because node {from} is dead"))
+            ("adopted", format!("the node took over the session, because node {from} is gone"))
         }
         What::Detached(why) => ("detached", format!("the client was away: {why:?}")),
         What::Claimed { by } => ("claimed", format!("the session moved to node {by}")),

@@ -205,7 +205,7 @@ async fn the_clients_of_a_drained_node_move_to_another() {
 
     let own = towers[0].node.id().to_string();
     let said = asked(&towers[0], &["drain", &own]).await;
-    assert!(said.ends_with(&format!("node {own} has stopped\n")), "{said}");
+    assert!(said.contains(&format!("node {own} no longer answers: its exit status")), "{said}");
     sees(&towers[1].node, 1).await;
 }
 

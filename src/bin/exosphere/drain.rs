@@ -20,6 +20,10 @@ const EVERY: Duration = Duration::from_millis(500);
 /// How many requests in a row may fail before the program gives up.
 const MAX_SILENT: usize = 4;
 
+/// A node stops answering before it hands its data over, so it cannot report how that ends.
+const SEE_ITS_END: &str =
+    "its exit status and its log will show whether it has handed everything over";
+
 /// Drains a node, and waits until it has stopped.
 pub(crate) fn drain(
     api: &Api,
@@ -59,7 +63,12 @@ pub(crate) fn drain(
                 (silent, said) = (0, says);
             }
             Err(_) if silent < MAX_SILENT => silent += 1,
-            Err(error) if is_asked && error.is::<Unreachable>() => break,
+            Err(error) if is_asked && error.is::<Unreachable>() => {
+                if !json {
+                    writeln!(out, "node {node} no longer answers: {SEE_ITS_END}")?;
+                }
+                return Ok(());
+            }
             Err(error) => {
                 let unknown = format!("cannot tell whether node {node} has stopped: {error}");
                 return Err(unknown.into());

@@ -101,7 +101,9 @@ pub(crate) fn sessions(page: &Value) -> String {
             text(&session["pending"]),
         ]);
     }
-    table.to_string() + &more(page, "--limit shows up to 1000, and --help lists the filters")
+    table.to_string()
+        + &more(page, "--limit shows up to 1000, and --help lists the filters")
+        + &unanswered(page)
 }
 
 fn more(page: &Value, helps: &str) -> String {
@@ -147,11 +149,12 @@ pub(crate) fn presence(answer: &Value) -> String {
 
 /// Formats a verdict with its reason, its evidence, and the nodes that did not answer.
 fn explained(verdict: &str, table: &Table, answer: &Value) -> String {
-    let mut output = format!("{verdict}: {}\n\n{table}", text(&answer["sentence"]));
-    for silent in items(&answer["unanswered"]) {
-        output += &format!("node {} did not answer: its information is missing\n", text(silent));
-    }
-    output
+    format!("{verdict}: {}\n\n{table}{}", text(&answer["sentence"]), unanswered(answer))
+}
+
+fn unanswered(answer: &Value) -> String {
+    let line = |node| format!("node {} did not answer: its information is missing\n", text(node));
+    items(&answer["unanswered"]).map(line).collect()
 }
 
 /// Formats the receipt of a published message.

@@ -139,6 +139,8 @@ async function stream(signal) {
 }
 
 function happened(event) {
+  // A gap in the stream, as after a restart of its node, has no type.
+  if (event.type === undefined) return;
   heard += 1;
   live.events.unshift({ ...event, heard });
   live.events.length = Math.min(live.events.length, EVENTS_KEPT);
@@ -171,7 +173,7 @@ function take(cluster) {
 function noteGone(before, cluster, now) {
   const there = new Set(cluster.nodes.map((node) => node.id));
   for (const node of before?.nodes ?? []) {
-    if (!there.has(node.id)) live.gone.set(node.id, { ...node, goneAt: now });
+    if (!there.has(node.id)) live.gone.set(node.id, { ...node, self: false, goneAt: now });
   }
   for (const [id, node] of live.gone) {
     if (there.has(id) || now - node.goneAt > GHOST_MS) live.gone.delete(id);

@@ -36,7 +36,7 @@ export function configuration({ signal, search, setSearch }) {
 
 /** Fetches a node's report. Without an id, fetches the report of the node that serves the API. */
 function report(id, signal) {
-  const of = id || live.who.node || live.cluster?.nodes.find((it) => it.self)?.id;
+  const of = id || live.cluster?.nodes.find((it) => it.self)?.id || live.who.node;
   return get(path("nodes", of), signal);
 }
 
