@@ -25,7 +25,7 @@ mod outcomes;
 mod subscription;
 
 use std::{
-    convert::Infallible, error::Error as StdError, fmt, future::Future, pin::Pin, sync::Arc,
+    convert::Infallible, error::Error as StdError, fmt, future::Future, mem, pin::Pin, sync::Arc,
 };
 
 use bytes::Bytes;
@@ -133,7 +133,7 @@ impl Grpc {
             let metered = |body| MeteredBody::new(GrpcBody::new(body), self.partial.reservation());
             match self.route(request.map(|body| GrpcBody::new(metered(body)))).await {
                 Ok(answer) => answer,
-                Err(refused) => return refused.into(),
+                Err(refused) => return refusal(refused),
             }
         };
         answer.map(|body| Body::from(Answer::new(body, self.dispatcher.tasks.clone())))
@@ -182,6 +182,22 @@ impl fmt::Debug for Grpc {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Grpc").finish_non_exhaustive()
     }
+}
+
+/// Returns a refusal as a gRPC status, with the headers that `authenticate` has set. Behind a proxy, some clients
+/// take any other response for an internal error.
+fn refusal(denial: Denial) -> Response<Body> {
+    let status = Status::from(&denial);
+    let plain = Response::<Body>::from(denial);
+    if plain.headers().contains_key(Status::GRPC_STATUS) {
+        return plain;
+    }
+    let mut headers = plain.into_parts().0.headers;
+    headers.remove(header::CONTENT_LENGTH);
+    let mut response = status.into_http::<()>().map(|()| Body::from(Bytes::new()));
+    headers.extend(mem::take(response.headers_mut()));
+    *response.headers_mut() = headers;
+    response
 }
 
 /// Refuses requests that a page in a browser could send.

@@ -152,8 +152,7 @@ fn resume(
     let is_event_stream = negotiation.uses(Transport::EventStream) && !negotiation.postman;
     if is_event_stream || negotiation.uses(Transport::Grpc) {
         let mut memberships = Memberships::of(core, session);
-        // The messages that are gone may have been for others. A gRPC client has answered pings since, so it had its own.
-        if let Some(gap) = memberships.rewind(path, position).filter(|_| is_event_stream) {
+        if let Some(gap) = memberships.rewind(path, position) {
             memberships.tell_gap(gap);
         }
     }

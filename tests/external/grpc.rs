@@ -267,9 +267,11 @@ async fn knowing_a_tracking_id_gives_no_access_to_its_session() {
         }
         let refused = send_by(addr, "mallory", Said::message("/chat/a", "m").of(&id)).await;
         assert_eq!(refused.unwrap_err().code(), Code::Unauthenticated);
-        let mut feed = subscribe_by(addr, "mallory", asked()).await.unwrap();
-        let refused = within(TIMEOUT, "an answer", feed.next()).await.unwrap();
-        assert_eq!(refused.unwrap_err().code(), Code::Unauthenticated);
+        let refused = subscribe_by(addr, "mallory", asked()).await.unwrap_err();
+        assert_eq!(
+            (refused.code(), refused.message()),
+            (Code::Unauthenticated, "401 Unauthorized")
+        );
         send_by(addr, "alice", Said::message("/chat/a", "own").of(&id)).await.unwrap();
         assert_eq!(alice.text("/chat/a").await, "own", "nothing else was published");
     }

@@ -241,6 +241,12 @@ fn unknown_session() -> Status {
 
 impl From<Denial> for Status {
     fn from(denial: Denial) -> Self {
+        Self::from(&denial)
+    }
+}
+
+impl From<&Denial> for Status {
+    fn from(denial: &Denial) -> Self {
         let reason = &*denial.close().reason;
         match denial.cause() {
             RefusalCause::Expired => Self::unauthenticated(reason),

@@ -80,3 +80,23 @@ async fn the_position_of_the_ack_shows_a_later_session_its_gap() {
     assert_eq!((gap.code(), gap.headers.get(ENDED)), (Code::DataLoss, None));
     assert_ne!(gap.headers[POSITION], ack.headers[POSITION]);
 }
+
+/// Goal: a client whose proxy has hidden a lost connection learns of what it has missed.
+///
+/// Method: the client acknowledges a message, as the node does after 42 s, and returns with the position before.
+#[tokio::test]
+async fn a_position_before_what_counts_as_received_brings_a_gap() {
+    let place = Place::new("grpc-hidden");
+    let (node, grpc) = chat(&place).await;
+    let mut call = Call::new(grpc).await;
+    call.say(Said::new(SUBSCRIBE, "/chat/a")).await;
+    let ack = call.next().await;
+    node.topic("/chat/a").unwrap().publish("lost in a tunnel").await.unwrap();
+    let lost = call.next().await;
+    call.say(Said::new(ACK, "/chat/a").at(&lost.headers[POSITION])).await;
+    until("it is dropped", || node.look(|core| core.replica().topics().messages()) == 0).await;
+    call = Call::new(grpc).await;
+    let back = Said::new(SUBSCRIBE, "/chat/a").of(&ack.tracking_id).at(&ack.headers[POSITION]);
+    assert_eq!(call.subscribe(back).await, ack.tracking_id);
+    assert_eq!(call.next().await.code(), Code::DataLoss);
+}
