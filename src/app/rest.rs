@@ -4,7 +4,7 @@
 use std::{convert::Infallible, error::Error as StdError, fmt};
 
 use bytes::Bytes;
-use http::{HeaderValue, Method, Request, Response, Uri, header};
+use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Limited};
 use tower_service::Service;
 
@@ -15,7 +15,7 @@ use crate::{
     hub::{Denial, Refusal, current_question},
     id::path,
     message::Message,
-    proto::{Close, CloseCode, wire::MAX_MESSAGE_BYTES},
+    proto::{Close, wire::MAX_MESSAGE_BYTES},
     server::service::Body,
 };
 
@@ -29,7 +29,7 @@ use crate::{
 ///
 /// A text is sent as `text/plain`, unless [`Rest::texts_as`] sets another type, and bytes as
 /// `application/octet-stream`. A client that used `ask` gets the response as its answer, or a refusal if the
-/// status is 400 or higher. The request does not repeat the headers and the query with which the client
+/// status is 400 or higher. That is temporary for 429, and for 500 or higher. The request does not repeat the headers and the query with which the client
 /// connected. [`Builder::authenticate`](crate::Builder::authenticate) and layers run only when the client
 /// connects. So the service alone decides who may send to a subpath.
 ///
@@ -140,7 +140,11 @@ where
         let body = response.into_body();
         if status.as_u16() >= 400 && current_question(session.id()).is_some() {
             let reason = Some(String::from_utf8_lossy(&body)).filter(|reason| !reason.is_empty());
-            return Err(Refusal::new(reason.unwrap_or_else(|| status.to_string().into())).into());
+            let reason = reason.unwrap_or_else(|| status.to_string().into());
+            let may_pass = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
+            return Err(
+                if may_pass { Refusal::temporary(reason) } else { Refusal::new(reason) }.into()
+            );
         }
         if !body.is_empty() {
             session.answer(to_message(body)).await?;
@@ -187,9 +191,9 @@ async fn path_and_body(session: &Session, message: &Message) -> Result<(Uri, Byt
     };
     let path = path::write(session.path());
     let path = format!("{path}{below}").parse::<Uri>();
-    let path = path.map_err(|_| Close::new(CloseCode::Policy, "the path is invalid"))?;
+    let path = path.map_err(|_| Refusal::new("the path is invalid: percent-encode it"))?;
     let read = path::read(path.path());
-    let topic = read.map_err(|invalid| Close::new(CloseCode::Policy, invalid.to_string()))?;
+    let topic = read.map_err(|invalid| Refusal::new(invalid.to_string()))?;
     if topic != *session.path() {
         let refused = |denial: Denial| Refusal::new(&*denial.reason());
         session.pass_gate(&topic, true).await.map_err(refused)?;

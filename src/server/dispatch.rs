@@ -43,7 +43,7 @@ use crate::{
     hub::{Applicant, Application, Denial, Hub, Incident, Intent, Pass, connection::Transport},
     id::{SessionId, TopicName, path, path::InvalidPath},
     proto::Parting,
-    server::{Greeting, http::is_kept},
+    server::{Greeting, request::local::is_kept_by_client},
 };
 
 /// How long a client may take for the body of a request. Each piece that arrives adds some time.
@@ -538,9 +538,9 @@ async fn answer_series(mut poll: LongPoll) -> Answer {
     })
 }
 
-/// Returns the request's connection, if the client is expected to reuse it (keep-alive).
+/// Returns the request's connection, if the client is expected to reuse it.
 fn connection_of(negotiation: &Negotiation, parts: &Parts) -> Option<Connection> {
-    let is_kept = parts.version != Version::HTTP_10 && is_kept(&parts.headers);
-    let slot = parts.extensions.get::<Slot>().filter(|_| is_kept && negotiation.is_stock());
+    let is_own = is_kept_by_client(parts);
+    let slot = parts.extensions.get::<Slot>().filter(|_| is_own && negotiation.is_stock());
     slot.map(Slot::connection)
 }

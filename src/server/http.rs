@@ -37,7 +37,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tracing::{Span, debug_span};
 
-pub(super) use handover::{GoesOn, is_kept};
+pub(super) use handover::GoesOn;
 pub(crate) use responder::{BoxBody, BoxError, Responder, boxed};
 pub(super) use watched::Watched;
 

@@ -10,8 +10,8 @@ use std::{
 };
 
 use exosphere::{
-    Access, AnswerError, Builder, Close, CloseCode, Durability, History, Message, Node, Principal, Refusal,
-    Session,
+    Access, AnswerError, Builder, Close, CloseCode, Durability, History, Message, Node, Principal,
+    Refusal, Session,
     client::{Client, Event, PushError, SubscribeError},
 };
 

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use thiserror::Error;
 
-use crate::message::Message;
+use crate::message::{Message, surrogates::well_formed};
 
 /// A dialect of the protocol.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
@@ -105,7 +105,7 @@ struct MemberFields {
 
 impl ClientFrame {
     pub(super) fn decode(text: &str) -> Result<Self, InvalidFrame> {
-        let frame: ClientFields = serde_json::from_str(text)?;
+        let frame: ClientFields = serde_json::from_str(&well_formed(text))?;
         let room = frame.room;
         let action = match &*frame.r#type {
             "join" => {
@@ -222,6 +222,16 @@ mod tests {
             let error = ClientFrame::decode(text).unwrap_err().to_string();
             assert!(error.contains(what_helps), "{text}: {error}");
         }
+    }
+
+    #[test]
+    fn numbers_stay_exact_and_half_an_emoji_is_replaced() {
+        let text = r#"{"type":"broadcast","room":"a","data":[164.04330177662519,"\ud83d"]}"#;
+        let action = Action::Broadcast(json!([164.043_301_776_625_19, "\u{fffd}"]));
+        assert_eq!(
+            ClientFrame::decode(text).unwrap(),
+            ClientFrame::Act { room: "a".into(), action }
+        );
     }
 
     #[test]

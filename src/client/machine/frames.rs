@@ -28,7 +28,14 @@ use crate::{
 impl Machine {
     /// Handles a node's hello. It arrives on a new connection, or when a connection resumes on the same or another
     /// node.
-    fn handle_hello(&mut self, session: SessionId, node: NodeId, resumed: bool, joined: Option<&[TopicName]>, now: Instant) {
+    fn handle_hello(
+        &mut self,
+        session: SessionId,
+        node: NodeId,
+        resumed: bool,
+        joined: Option<&[TopicName]>,
+        now: Instant,
+    ) {
         let is_new_connection = matches!(self.state, State::Greeting { .. });
         let is_renewed = self.renewal.finish();
         let is_new_session = !resumed || self.session.is_none_or(|(known, _)| known != session);

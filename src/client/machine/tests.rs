@@ -1,9 +1,9 @@
 //! Tests of the machine, with frames of nodes in various orders.
 
 mod failover;
+mod moves;
 mod racing;
 mod slowness;
-mod moves;
 
 use super::*;
 use crate::{
@@ -54,7 +54,13 @@ impl World {
         self.connect_with(session, node, resumed, None)
     }
 
-    fn connect_with(&mut self, session: u128, node: u64, resumed: bool, joined: Option<Vec<TopicName>>) -> Dial {
+    fn connect_with(
+        &mut self,
+        session: u128,
+        node: u64,
+        resumed: bool,
+        joined: Option<Vec<TopicName>>,
+    ) -> Dial {
         let dial = self.dial();
         self.machine.handle_open();
         let (session, node) = (SessionId::from_bits(session), NodeId::from_bits(node));

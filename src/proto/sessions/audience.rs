@@ -350,7 +350,10 @@ impl Audiences {
 
     fn merge_again(&mut self, key: AudienceKey, identity: &Identity, replica: &Replica) {
         let Some(audience) = self.audiences.get_mut(&key) else { return };
-        let Some(here) = audience.people.get_mut(identity).filter(|here| here.leaves_at.is_none()) else { return };
+        let Some(here) = audience.people.get_mut(identity).filter(|here| here.leaves_at.is_none())
+        else {
+            return;
+        };
         let before = std::mem::take(&mut here.attributes);
         for attributes in here.sessions.iter().filter_map(|&id| replica.attributes(id)) {
             here.attributes.merge(attributes);

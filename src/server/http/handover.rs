@@ -134,7 +134,7 @@ pub(super) fn can_lend_to<B: Body>(request: &Request<B>) -> bool {
 }
 
 /// Returns true if these headers allow HTTP/1.1 keep-alive.
-pub(crate) fn is_kept(headers: &HeaderMap) -> bool {
+pub(super) fn is_kept(headers: &HeaderMap) -> bool {
     let mut values = headers.get_all(header::CONNECTION).iter();
     !values
         .any(|value| value.to_str().is_ok_and(|value| value.to_ascii_lowercase().contains("close")))

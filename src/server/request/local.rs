@@ -1,6 +1,6 @@
 //! Recognizes clients on the node's own machine, which may use all of its nodes without a setting.
 
-use http::{Extensions, HeaderMap, header, request::Parts};
+use http::{Extensions, HeaderMap, Version, header, request::Parts};
 
 use super::negotiation::name;
 use crate::{hub::Hub, proto::Vantage, server::Parameters};
@@ -45,6 +45,21 @@ pub(in crate::server) fn has_passed_proxy(headers: &HeaderMap) -> bool {
     FORWARDED.iter().any(|name| headers.contains_key(*name))
 }
 
+/// Returns whether a request's connection is the client's own, and meant to be used again. A proxy closes its
+/// connections at any time.
+pub(in crate::server) fn is_kept_by_client(request: &Parts) -> bool {
+    // Browsers ask for that in each request of HTTP/1.1, and proxies do not pass it on.
+    let connection = request.headers.get(header::CONNECTION);
+    let is_kept = match request.version {
+        Version::HTTP_10 => false,
+        Version::HTTP_11 => {
+            connection.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"keep-alive"))
+        }
+        _ => true,
+    };
+    is_kept && !has_passed_proxy(&request.headers)
+}
+
 /// Returns the host and port that a request names, unless it has passed a proxy.
 fn direct_host(request: &Parts) -> Option<&str> {
     if has_passed_proxy(&request.headers) {
@@ -53,5 +68,24 @@ fn direct_host(request: &Parts) -> Option<&str> {
     match request.headers.get(header::HOST) {
         Some(host) => host.to_str().ok(),
         None => Some(request.uri.authority()?.as_str()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_connection_of_a_proxy_is_not_taken_for_the_clients() {
+        let is_kept = |headers: &[(&str, &str)]| {
+            let add = |request: http::request::Builder, &(name, value): &(&str, &str)| {
+                request.header(name, value)
+            };
+            let request = headers.iter().fold(http::Request::builder(), add);
+            is_kept_by_client(&request.body(()).unwrap().into_parts().0)
+        };
+        assert!(is_kept(&[("connection", "Keep-Alive")]));
+        assert!(!is_kept(&[]) && !is_kept(&[("connection", "upgrade")]));
+        assert!(!is_kept(&[("connection", "keep-alive"), ("x-forwarded-for", "192.0.2.1")]));
     }
 }

@@ -71,7 +71,7 @@ export class Client {
 
   /**
    * @param {string | string[]} urls
-   * @param {import("../exosphere.js").Options<any, any>} options
+   * @param {import("../exosphere.js").Options<any, any> & { onHeaders?: (headers: Headers) => void }} options `onHeaders` is for `plug`.
    * @param {Postman} [postman] That of a plugged client, which goes on by these connections.
    */
   constructor(urls, options, postman = new Postman(options)) {
@@ -333,6 +333,7 @@ export class Client {
         progress: postman.progress,
         isAlone: hasOneTransport,
         postLimit: this.#limits.post,
+        onHeaders: this.#options.onHeaders,
         credentials,
       });
     } catch (error) {

@@ -17,14 +17,14 @@ const CODE_OF = { 400: 1002, 403: 4403, 410: 1000, 503: 1001 };
  * @typedef {import("./transports.js").Loss & { ok?: boolean, text?: string, isNodes?: boolean, endsConnection?: boolean }} Answer
  * `isNodes` is true for a node's refusal. `endsConnection` is true if only another credential or another node helps.
  *
- * @typedef {RequestInit & { body?: string, limit?: import("./common.js").Limit, onPiece?: (piece: string) => void }} Asking
+ * @typedef {RequestInit & { body?: string, limit?: import("./common.js").Limit, onPiece?: (piece: string) => void, onHeaders?: (headers: Headers) => void }} Asking
  * `limit` is for silence. `onPiece` gets the body of a success as it arrives, in place of `text`.
  *
  * @typedef {(query: object) => Promise<Answer>} Get Makes a GET in the client's session.
  */
 
 /** @type {(url: string, how: Asking) => Promise<Answer>} Never rejects. */
-export async function request(url, { limit, onPiece, signal, ...init }) {
+export async function request(url, { limit, onPiece, onHeaders, signal, ...init }) {
   const ending = new AbortController();
   const abort = () => ending.abort();
   let text = "";
@@ -41,6 +41,7 @@ export async function request(url, { limit, onPiece, signal, ...init }) {
     const response = await fetchWithinOrigin(url, { cache: "no-store", ...init, credentials: init.credentials ?? "same-origin", signal: ending.signal });
     watch();
     if (!response.ok || isWebPage(response)) return await failureOf(url, response, init);
+    onHeaders?.(response.headers);
     await readPieces(response, (piece) => {
       watch();
       if (onPiece === undefined) text += piece;

@@ -9,6 +9,9 @@ import { Postman } from "./postman.js";
 // Our transports for each of atmosphere.js. All others become long polls.
 const LIKE = { websocket: ["websocket"], sse: ["sse", "long-polling"], streaming: ["sse", "long-polling"], none: [] };
 
+/** @type {WeakMap<object, Set<() => void>>} The functions that close the plugged clients of each atmosphere.js. */
+const closers = new WeakMap();
+
 /** @type {typeof import("../exosphere.js").plug} */
 export function plug(/** @type {any} */ atmosphere, /** @type {any} */ request, options = {}) {
   const { handlers = {}, ...rest } = options;
@@ -16,7 +19,8 @@ export function plug(/** @type {any} */ atmosphere, /** @type {any} */ request, 
   const own = legacy ? request : handlers;
   const nameOf = (/** @type {string} */ event) => (legacy ? `on${event[0].toUpperCase()}${event.slice(1)}` : event);
   const call = (/** @type {string} */ event, /** @type {any[]} */ ...args) => own[nameOf(event)]?.(...args);
-  const postman = new Postman({ ...rest, onMessage: options.onMessage ?? ((message) => call("message", { responseBody: message })) });
+  const onMessage = (/** @type {any} */ responseBody) => call("message", { status: 200, state: "messageReceived", transport: client.transport, request, responseBody });
+  const postman = new Postman({ ...rest, onMessage: options.onMessage ?? onMessage });
   const { transport = legacy ? "long-polling" : "websocket", fallbackTransport = legacy ? "streaming" : "none" } = request;
   const transports = [...new Set([transport, fallbackTransport].flatMap((name) => LIKE[name] ?? "long-polling"))];
   const parameters = () => {
@@ -28,31 +32,55 @@ export function plug(/** @type {any} */ atmosphere, /** @type {any} */ request, 
   let isClosed = false;
   postman.listen("onState", (/** @type {string} */ state, /** @type {Error | undefined} */ why) => {
     const response = { transport: client.transport, request };
+    if (state === "connected") Reflect.set(request, "uuid", postman.session);
     if (state === "connected" && hasOpened) call("reopen", ...(legacy ? [request, response] : [response]));
     else if (state === "connected") {
       if (client.transport !== transports[0]) call("transportFailure", `${transport} has failed`, request);
       call("open", response);
       hasOpened = true;
     } else if (state === "reconnecting" || state === "offline") call("reconnect", request, response);
+    else if (state === "unauthorized") call("error", legacy ? { ...response, status: 401, reasonPhrase: why?.message } : why);
     else if (state === "closed") {
+      open.delete(close);
       if (!isClosed) call("error", legacy ? { ...response, reasonPhrase: why?.message } : why);
       call("close", response);
     }
   });
+  const onHeaders = (/** @type {Headers} */ headers) => {
+    const token = headers.get("X-Atmosphere-Auth-Refresh");
+    if (token === null || token === request.authToken) return;
+    Reflect.set(request, "authToken", token);
+    queueMicrotask(() => call("authTokenRefresh", token));
+  };
   const credentials = request.withCredentials ? "include" : undefined;
   const { persist, discover } = options;
-  const client = new Client(request.url, { transports, parameters, persist, discover, credentials }, postman);
+  const client = new Client(request.url, { transports, parameters, persist, discover, credentials, onHeaders }, postman);
+  const close = async () => {
+    isClosed = true;
+    return client.close();
+  };
+  const open = closedWithAll(atmosphere, legacy ? "unsubscribe" : "closeAll").add(close);
 
   return {
     push: (message) => postman.push(message),
     ask: (message, how) => postman.ask(message, how),
     pushFleeting: (message) => postman.pushFleeting(message),
-    close: async () => {
-      isClosed = true;
-      return client.close();
-    },
+    close,
     get pending() {
       return postman.outbox.pending;
     },
   };
+}
+
+/** @type {(atmosphere: any, name: string) => Set<() => void>} Returns what is called when the library's method `name` closes all its connections. */
+function closedWithAll(atmosphere, name) {
+  if (!closers.has(atmosphere)) {
+    const [own, original] = [new Set(), atmosphere[name]];
+    closers.set(atmosphere, own);
+    Reflect.set(atmosphere, name, (/** @type {any[]} */ ...args) => {
+      for (const close of [...own]) close();
+      return original?.apply(atmosphere, args);
+    });
+  }
+  return closers.get(atmosphere);
 }

@@ -46,6 +46,7 @@ const BEAT_MS = 10_000;
  * @property {boolean} isAlone True if the client has no other transport.
  * @property {import("./common.js").Limit} postLimit
  * @property {RequestCredentials} [credentials]
+ * @property {(headers: Headers) => void} [onHeaders] Gets the headers of each successful stream, poll and POST.
  *
  * @typedef {object} Wire
  * @property {(text: string, key?: string | null) => boolean} send
@@ -260,7 +261,8 @@ class Requests {
     const series = this.#series;
     const url = this.#url({ "X-Atmosphere-Transport": transport, ...(isScarce && { "X-Heartbeat-Server": TURN_S }), ...(this.#isCut && { "X-Exosphere-Series": null }) });
     let frames = 0;
-    const answer = await request(url, { credentials: this.#hooks.credentials, signal: this.#listening.signal, onPiece: (piece) => (frames += this.#read(piece)) });
+    const { credentials, onHeaders } = this.#hooks;
+    const answer = await request(url, { credentials, onHeaders, signal: this.#listening.signal, onPiece: (piece) => (frames += this.#read(piece)) });
     this.#rest = "";
     if (!answer.ok) return answer;
     if (frames === 0 && (answer.status === 200 || this.#series === null)) return { why: "the answer is not from a node" };
@@ -286,7 +288,7 @@ class Requests {
     const answer = await new Promise((resolve) => {
       const post = async () => {
         const began = now();
-        const own = await request(this.#url({}), { method: "POST", body, credentials, limit: postLimit, signal: posting.signal });
+        const own = await request(this.#url({}), { method: "POST", body, credentials, onHeaders: this.#hooks.onHeaders, limit: postLimit, signal: posting.signal });
         if (own.ok && mayRepeat) this.patienceMs = 2 * (now() - began);
         resolve(own);
       };
