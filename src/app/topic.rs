@@ -312,6 +312,16 @@ impl Topic {
         self.publish_because(&[&self.name], to, message, next_cause)
     }
 
+    /// Publishes a message of the library itself, which belongs in no trace of the application.
+    #[cfg(feature = "control")]
+    pub(crate) fn publish_untraced(&self, message: Message) -> Result<(), PublishError> {
+        let message = self.filter_as(&[&self.name], message)?;
+        self.hub.with(|core, now| {
+            core.publish_because(&self.name, Recipients::Everyone, message, None, now)
+        })?;
+        Ok(())
+    }
+
     /// Publishes a message that passes the filters of `path` as well as those of this topic.
     pub(super) fn publish_from(
         &self,

@@ -149,7 +149,7 @@ impl Events {
                 },
             };
             let Some(event) = event else { return };
-            publish(&self.topic, &event).await;
+            publish(&self.topic, &event);
         }
     }
 
@@ -158,7 +158,7 @@ impl Events {
         licenses.mark_unchanged();
         while licenses.changed().await.is_ok() {
             let event = license_event(node.id(), licenses.borrow_and_update().as_ref());
-            publish(&self.topic, &event).await;
+            publish(&self.topic, &event);
         }
     }
 }

@@ -16,9 +16,9 @@ pub(super) fn is_stream(path: &str) -> bool {
 }
 
 /// Sends an event to all who follow a stream.
-pub(super) async fn publish(topic: &Topic, event: &impl Serialize) {
+pub(super) fn publish(topic: &Topic, event: &impl Serialize) {
     let Ok(text) = serde_json::to_string(event) else { return };
-    if let Err(error) = topic.publish(text).await {
+    if let Err(error) = topic.publish_untraced(text.into()) {
         warn!(%error, "cannot publish an event to the Tower Control event stream");
     }
 }

@@ -111,7 +111,7 @@ impl Feed {
         let Some(published) = self.published(stream).await else { return };
         name_transports(&self.node, &mut waiting).await;
         for event in waiting.into_iter().chain(published) {
-            streams::publish(stream, &event).await;
+            streams::publish(stream, &event);
         }
     }
 
