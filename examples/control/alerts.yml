@@ -128,7 +128,7 @@ groups:
           unless on (job) last_over_time(exosphere_license_seats[30d])
         labels: { severity: warning }
         annotations:
-          summary: "{{ if lt $value 0.0 }}the licence has reached its end{{ else }}the licence ends in {{ $value | humanizeDuration }}{{ end }}"
+          summary: "{{ if lt $value 0.0 }}the licence has reached its last day{{ else }}the licence ends in {{ $value | humanizeDuration }}{{ end }}"
       - alert: ExosphereLicenseInGrace
         expr: max by (job) (exosphere_warnings{kind="license_grace"}) > 0
         labels: { severity: warning }

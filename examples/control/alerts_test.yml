@@ -290,7 +290,7 @@ tests:
         eval_time: 40m
         exp_alerts:
           - exp_labels: { job: exosphere, severity: warning }
-            exp_annotations: { summary: "the licence has reached its end" }
+            exp_annotations: { summary: "the licence has reached its last day" }
 
   - name: an earlier version with a licence that is renewed on one node
     interval: 1m

@@ -85,7 +85,7 @@ impl Tracker {
             }
             ticks.tick().await;
             for event in self.look(node).await {
-                publish(topic, &event).await;
+                publish(topic, &event);
             }
         }
     }

@@ -10,7 +10,7 @@ use std::{
 use thiserror::Error;
 
 use super::{Grant, InvalidLicense, License, NotInForce, PublicKey, Terms, Validity, grant::DAY};
-use crate::base::day::Day;
+use crate::{base::day::Day, proto::licensing::Papers};
 
 /// The licences that a node knows of: its own, those that were installed or stored, and those that other nodes send.
 ///
@@ -85,8 +85,14 @@ impl Licenses {
             Ok(()) | Err(NotInForce::NotYet { .. }) => {}
             Err(reason) => return Err(reason.into()),
         }
+        let before = self.schedule.clone();
         self.schedule.push(license.clone());
         self.plan(now);
+        // Further ones would stay on this node, and end with it.
+        if self.schedule.len() > before.len() && self.tokens(now).1.len() > Papers::MAX_LATER {
+            self.schedule = before;
+            return Err(InstallError::TooManyLater);
+        }
         if self.schedule.contains(&license) {
             return Ok(license);
         }
@@ -231,7 +237,7 @@ impl Licenses {
     }
 }
 
-/// Why a licence was not installed. Nothing was changed, and trying again does not help.
+/// Why a licence was not installed. Nothing was changed, and trying again at once does not help.
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
 #[non_exhaustive]
 pub enum InstallError {
@@ -253,6 +259,11 @@ pub enum InstallError {
         /// The id of the other licence.
         id: String,
     },
+    /// The nodes pass on only three licences that apply after the current one.
+    #[error(
+        "three licences already wait for their turn: install this one when the first of them has begun"
+    )]
+    TooManyLater,
 }
 
 #[cfg(test)]

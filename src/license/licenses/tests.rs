@@ -167,3 +167,15 @@ fn an_operator_is_warned_from_a_month_before_the_end_on() {
     assert_eq!([kind(202), kind(215)], [Some(Licenses::GRACE); 2]);
     assert_eq!(kind(216), Some(Licenses::NOT_IN_FORCE));
 }
+
+#[test]
+fn a_renewal_that_no_peer_would_learn_is_refused_until_there_is_room() {
+    let mut licenses = licenses(&dated(2, 100, 1));
+    let mut install = |turn: u32, today| {
+        let renewal = dated(2, 100 + 100 * turn, 1 + u64::from(turn));
+        licenses.install(renewal.token.as_bytes(), day(today)).map(drop)
+    };
+    assert_eq!([1, 2, 3].map(|turn| install(turn, 100)), [const { Ok(()) }; 3]);
+    assert_eq!(install(4, 100), Err(InstallError::TooManyLater));
+    assert_eq!(install(4, 220), Ok(()));
+}
