@@ -90,6 +90,7 @@ $("form").addEventListener("submit", async (/** @type {Event} */ event) => {
     // The response has the answer for the AI SDK. Leaving it stops nothing.
     response.body.cancel();
     $("#answer").textContent = run = "";
+    show("writing", "Writing");
     follow();
   } catch (error) {
     show("failed", `Failed: ${error.message}`);

@@ -153,7 +153,7 @@ impl Node {
             sleep(LOOK_EVERY).await;
         }
         if let streams @ 1.. = hub.writers() {
-            warn!(streams, "drain timed out: streams that are still being written will fail");
+            warn!(streams, "drain timed out: streams that are still being written may fail");
         }
         let left = time_for_streams(pace).saturating_sub(clock::now() - began);
         let end = clock::now() + left.clamp(LEAST_PATIENCE, LONGEST_PATIENCE);

@@ -22,7 +22,7 @@ use super::{
     connect::{dial, establish},
     dials::Dials,
     peers::{Established, Next, Peers},
-    silences::Silences,
+    silences::{Silences, Suspect},
 };
 use crate::{
     base::clock,
@@ -465,20 +465,29 @@ impl MeshTask {
         self.local.warden.is_none()
             && self.local.hub.arrival().reach().to_dial().is_empty()
             && self.live.keys().all(|&node| node == own || self.peers.has(node))
-            && self.peers.iter().all(|(node, _)| self.live.contains_key(&node))
+            && self.peers.iter().all(|(node, _)| !self.is_suspected(node))
     }
 
-    /// Closes the links on which nothing arrives, if gossip has given up their peers too.
+    /// Returns whether a peer's connections may be dead: gossip has given it up, or it has dialed again.
+    fn is_suspected(&self, node: NodeId) -> bool {
+        !self.live.contains_key(&node) || !self.peers.spare(node).is_empty()
+    }
+
+    /// Closes the dead connections that QUIC has not ended.
     fn close_silent(&mut self, now: Instant) {
-        let received = |connection: &Connection| connection.stats().udp_rx.datagrams;
-        let suspects = self.peers.iter().filter(|(node, _)| !self.live.contains_key(node));
-        let suspects =
-            suspects.map(|(node, _)| (node, self.peers.connections(node).map(received).sum()));
-        let limit = self.local.binder.lock().idle_timeout();
-        for node in self.silences.observe(suspects, limit, now) {
+        let (mut connections, mut suspects) = (BTreeMap::new(), Vec::new());
+        for (node, _) in self.peers.iter().filter(|&(node, _)| self.is_suspected(node)) {
+            let is_given_up = !self.live.contains_key(&node);
             for connection in self.peers.connections(node) {
-                connection.close(SILENT.into(), b"silent");
+                let (stable_id, datagrams) =
+                    (connection.stable_id(), connection.stats().udp_rx.datagrams);
+                suspects.push(Suspect { node, stable_id, datagrams, is_given_up });
+                connections.insert(stable_id, connection);
             }
+        }
+        let limit = self.local.binder.lock().idle_timeout();
+        for dead in self.silences.observe(&suspects, limit, now) {
+            connections[&dead].close(SILENT.into(), b"silent");
         }
     }
 

@@ -1,7 +1,8 @@
-//! Finds the links that stay silent after gossip has given up their peers.
+//! Finds the connections that are dead, although QUIC has not ended them.
 //!
 //! QUIC ends a silent connection after its idle timeout, but never before three round trips. A queue on the link, or a
-//! pause of this process, can stretch those to half a minute. A dead node would keep its sessions for all that time.
+//! pause of this process, can stretch those to a minute. A dead node would keep its sessions for all that time, and a
+//! live one that has dialed again would get no answers.
 
 use std::{
     collections::BTreeMap,
@@ -10,25 +11,41 @@ use std::{
 
 use crate::id::NodeId;
 
-/// For each suspected peer, how many datagrams it has sent, and since when that number has stood still.
+/// A connection of which there is a reason to doubt.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Suspect {
+    pub(super) node: NodeId,
+    pub(super) stable_id: usize,
+    /// How many datagrams it has received.
+    pub(super) datagrams: u64,
+    /// True if gossip has given up its peer.
+    pub(super) is_given_up: bool,
+}
+
+/// For each suspected connection, how many datagrams it has received, and since when that number has stood still.
 #[derive(Debug, Default)]
-pub(super) struct Silences(BTreeMap<NodeId, (u64, Instant)>);
+pub(super) struct Silences(BTreeMap<usize, (u64, Instant)>);
 
 impl Silences {
-    /// Takes the number of datagrams from each suspected peer. Returns the peers that have sent none for `limit`.
+    /// Returns the dead ones among the suspects. Such a connection has received nothing for `limit`, while gossip has
+    /// given up its peer, or another connection to that peer works.
     pub(super) fn observe(
         &mut self,
-        suspects: impl Iterator<Item = (NodeId, u64)>,
+        suspects: &[Suspect],
         limit: Duration,
         now: Instant,
-    ) -> Vec<NodeId> {
+    ) -> Vec<usize> {
         let before = std::mem::take(&mut self.0);
-        for (node, datagrams) in suspects {
-            let unchanged = before.get(&node).filter(|(earlier, _)| *earlier == datagrams);
-            self.0.insert(node, unchanged.copied().unwrap_or((datagrams, now)));
+        for &Suspect { stable_id, datagrams, .. } in suspects {
+            let unchanged = before.get(&stable_id).filter(|(earlier, _)| *earlier == datagrams);
+            self.0.insert(stable_id, unchanged.copied().unwrap_or((datagrams, now)));
         }
-        let silent = self.0.iter().filter(|(_, (_, since))| now >= *since + limit);
-        silent.map(|(&node, _)| node).collect()
+        let is_silent = |suspect: &Suspect| now >= self.0[&suspect.stable_id].1 + limit;
+        let is_heard = |node| suspects.iter().any(|other| other.node == node && !is_silent(other));
+        let is_dead = |suspect: &&Suspect| {
+            is_silent(suspect) && (suspect.is_given_up || is_heard(suspect.node))
+        };
+        suspects.iter().filter(is_dead).map(|suspect| suspect.stable_id).collect()
     }
 }
 
@@ -37,14 +54,18 @@ mod tests {
     use super::*;
     use crate::base::clock;
 
+    const LIMIT: Duration = Duration::from_secs(2);
+
+    fn suspect(stable_id: usize, datagrams: u64, is_given_up: bool) -> Suspect {
+        Suspect { node: NodeId::from_bits(1), stable_id, datagrams, is_given_up }
+    }
+
     #[test]
     fn a_datagram_or_the_end_of_the_suspicion_begins_the_count_again() {
-        let (node, start) = (NodeId::from_bits(1), clock::now());
-        let mut silences = Silences::default();
+        let (mut silences, start) = (Silences::default(), clock::now());
         let mut is_silent = |second, datagrams: Option<u64>| {
-            let suspects = datagrams.map(|datagrams| (node, datagrams)).into_iter();
-            let now = start + Duration::from_secs(second);
-            silences.observe(suspects, Duration::from_secs(2), now) == [node]
+            let suspects = Vec::from_iter(datagrams.map(|datagrams| suspect(1, datagrams, true)));
+            silences.observe(&suspects, LIMIT, start + Duration::from_secs(second)) == [1]
         };
         assert!(!is_silent(0, Some(5)));
         assert!(!is_silent(2, Some(6)));
@@ -52,5 +73,17 @@ mod tests {
         assert!(!is_silent(4, Some(6)));
         assert!(!is_silent(5, Some(6)));
         assert!(is_silent(6, Some(6)));
+    }
+
+    #[test]
+    fn a_connection_of_a_live_peer_is_dead_only_beside_one_that_works() {
+        let (mut silences, start) = (Silences::default(), clock::now());
+        let mut dead = |second, datagrams| {
+            let suspects = [suspect(1, 5, false), suspect(2, datagrams, false)];
+            silences.observe(&suspects, LIMIT, start + Duration::from_secs(second))
+        };
+        assert!(dead(0, 7).is_empty());
+        assert!(dead(2, 7).is_empty(), "this process may have stood still");
+        assert_eq!(dead(3, 8), [1]);
     }
 }
