@@ -22,6 +22,22 @@ export const FINDING_A_NODE = {
     }
   },
 
+  async "a page leaves a frozen node although a middleware refuses its probes"({ open, clock, cluster, line }) {
+    cluster.setNodes(urls(["site", "site:2"]));
+    const serve = cluster.request.bind(cluster);
+    cluster.request = (request, to) => {
+      if (request.query.get("X-Exosphere-Postman") !== "probe") return serve(request, to);
+      to.head(401, {});
+      to.end();
+      return () => {};
+    };
+    const { client } = await open();
+    line.setHost("site", "down");
+    line.setHost("site", "dead");
+    await clock.pass(20_000);
+    assert.deepEqual([client.state, client.url], ["connected", "http://site:2/live?"]);
+  },
+
   async "the one ready node among sixteen silent ones is found within 5 s"({ open, clock, cluster, line }) {
     cluster.setNodes(urls(hosts(16)));
     for (const ready of ["site", "site:1", "site:9", "site:16"]) {

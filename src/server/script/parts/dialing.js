@@ -11,7 +11,8 @@ const LONGEST_DELAY_MS = 4000;
  * A round tries each URL by the best transport, then by the next one, and so on. It begins with the favorite: the node
  * of the last connection, the target of a drain, or the winner of a `Race`. Then come the application's URLs.
  *
- * Other learned nodes get one attempt in the first round, while their addresses are fresh. Later they must win a race.
+ * Other learned nodes get one attempt in the first round, while their addresses are fresh, unless their probes are silent.
+ * Later they must win a race.
  */
 export class Dialing {
   nodes;
@@ -27,6 +28,8 @@ export class Dialing {
   /** The URLs that this transport has failed for, and whether an answer has said that no transport would help. */
   #tried = new Set();
   #isShared = false;
+  /** @type {Set<string>} The URLs whose probes have had no answer since the last connection. */
+  #silent = new Set();
   #roams = true;
   /** True if the last attempt has failed for the client's credential. Other nodes do not help against that. */
   #isUnwelcome = false;
@@ -71,8 +74,7 @@ export class Dialing {
     const { nodes, url, isUnproven } = this;
     this.obey(waitMs, status);
     this.#isUnwelcome = Boolean(isClients) && !isUnproven;
-    // After a timeout, a race has probed the learned nodes in vain.
-    if (isLate || this.#isUnwelcome) this.#roams = false;
+    if (this.#isUnwelcome) this.#roams = false;
     this.#isShared ||= !isUnproven && (isShared || waitMs > 0);
     this.#favorite = nodes.learnTarget(url, origin) ?? this.#favorite;
     this.#tried.add(url);
@@ -105,6 +107,11 @@ export class Dialing {
     }
     const delay = FIRST_DELAY_MS * 2 ** Math.max(0, this.#shorts - 2);
     return this.delay(isBroken ? Math.min(1000, delay) : delay);
+  }
+
+  /** @param {string} url Notes that a probe has timed out. One that fails otherwise may only lack a credential. */
+  handleSilence(url) {
+    this.#silent.add(url);
   }
 
   /**
@@ -161,7 +168,7 @@ export class Dialing {
   get #candidates() {
     const { nodes } = this;
     const roams = this.#roams && this.ladder.transport === this.last?.transport;
-    const urls = [this.#favorite, ...nodes.own, ...(roams ? nodes.learned : [])];
+    const urls = [this.#favorite, ...nodes.own, ...(roams ? nodes.learned.filter((url) => !this.#silent.has(url)) : [])];
     return urls.filter((url) => url !== null && !this.#tried.has(url));
   }
 
@@ -170,6 +177,7 @@ export class Dialing {
     this.#favorite = favorite;
     this.#rounds = 0;
     this.#roams = true;
+    this.#silent.clear();
     this.#isUnwelcome = this.hasTriedAll = false;
     this.#beginPass();
   }

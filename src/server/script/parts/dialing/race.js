@@ -126,7 +126,10 @@ export class Race {
   async #probe(url) {
     const { nodes } = this.#dialing;
     const ending = new AbortController();
-    const timer = setTimeout(() => ending.abort(), PROBE_LIFE_MS);
+    const timer = setTimeout(() => {
+      this.#dialing.handleSilence(url);
+      ending.abort();
+    }, PROBE_LIFE_MS);
     // The application's query may have a token.
     const probe = withQuery(url.split("?")[0], { "X-Exosphere-Postman": "probe", "X-Exosphere-Cluster-Id": nodes.clusterAt(url) });
     this.#probes.add(ending);
