@@ -318,6 +318,11 @@ impl GreetError {
             || is_closed_with(connection, Refusal::Oneself.code())
     }
 
+    /// Returns whether the peer is no node of this cluster.
+    pub(super) fn is_stranger(&self) -> bool {
+        matches!(self, Self::Identity(_) | Self::Refused(Refusal::Cluster { .. }))
+    }
+
     /// Returns whether the peer broke the protocol. A lost connection or a self-dial does not count.
     pub(super) fn is_offence(&self) -> bool {
         match self {

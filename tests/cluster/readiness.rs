@@ -38,6 +38,10 @@ async fn only_a_node_that_has_met_its_seed_is_ready() {
         says(http, status, text).await;
         assert_eq!(get(http, "/livez").await.status, 200);
     }
+    // This node accepts its seed, so its own half of the handshake succeeds.
+    let both = Security::secret([4; 32]).accepting(Security::secret([1; 32]));
+    let node = builder(4).security(both).seed(first.addr().to_string()).start().await.unwrap();
+    says(serve(&node), 503, "another secret").await;
     says(serve(&first), 200, "ok").await;
 }
 

@@ -184,10 +184,11 @@ const NO_URL: &str =
 
 /// The hint if there is no Tower Control at the URL.
 const URL_HINT: &str = "--url, or EXOSPHERE_URL, must be where a node serves Tower Control, \
-                     not where its clients connect";
+                     not where its clients connect. With TLS, it begins with https://";
 
 /// The hint for a certificate that is rejected.
-const TLS_HINT: &str = "check the certificate's name and dates, and give its authority with --ca";
+const TLS_HINT: &str = "check the certificate's name and dates, and give its authority with --ca; \
+                        a self-signed one needs basicConstraints=CA:FALSE";
 
 /// The hint if a node does not know the token.
 const TOKEN_HINT: &str = "use one that the node accepts, with --token, EXOSPHERE_TOKEN or the link at \

@@ -242,9 +242,18 @@ fn set_lifetime(params: &mut CertificateParams) {
 #[derive(Debug)]
 struct AnyTime;
 
+const YEAR_2070: u64 = 3_155_760_000;
+
+/// Returns why a handshake has failed. A node with a secret takes any certificate from a file for expired.
+pub(crate) fn explained(error: String) -> String {
+    if error.contains(&format!("verification time {YEAR_2070}")) {
+        return "one of the two nodes has a secret, and the other has certificates".to_owned();
+    }
+    error
+}
+
 impl TimeProvider for AnyTime {
     fn current_time(&self) -> Option<UnixTime> {
-        const YEAR_2070: u64 = 3_155_760_000;
         Some(UnixTime::since_unix_epoch(Duration::from_secs(YEAR_2070)))
     }
 }

@@ -8,7 +8,7 @@ use tracing::debug;
 use crate::{
     base::clock,
     cluster::{
-        credentials::identity::SERVER_NAME,
+        credentials::identity::{SERVER_NAME, explained},
         endpoint::is_unacceptable,
         link::{Greeted, LocalNode, greet},
     },
@@ -35,6 +35,14 @@ pub(super) async fn establish(
     dialed: bool,
 ) -> Option<Greeted> {
     let hub = &local.hub;
+    let refused = || {
+        hub.arrival().handle_refused(clock::now());
+        hub.arrival().reach().handle_rejected(addr, clock::now());
+    };
+    let unacceptable = |error: ConnectionError| {
+        refused();
+        hub.incidents().note(Incident::Handshake, addr, explained(error.to_string()));
+    };
     let connected = tokio::time::timeout(DIAL_TIMEOUT, handshake).await;
     match connected.unwrap_or(Err(ConnectionError::TimedOut)) {
         Ok(connection) => match greet(local, connection.clone(), dialed).await {
@@ -43,18 +51,21 @@ pub(super) async fn establish(
                 hub.arrival().reach().handle_own(addr, clock::now())
             }
             Err(error) if error.is_offence() => {
+                if dialed && error.is_stranger() {
+                    refused();
+                }
                 hub.incidents().note(Incident::Greeting, addr, error)
             }
-            Err(error) => {
-                local.note_exclusion(&connection, addr);
-                debug!(%error, "greeting failed");
-            }
+            // In TLS 1.3, the node that dials has finished its handshake before the other one checks its certificate.
+            Err(error) => match connection.close_reason().filter(is_unacceptable) {
+                Some(reason) => unacceptable(reason),
+                None => {
+                    local.note_exclusion(&connection, addr);
+                    debug!(%error, "greeting failed");
+                }
+            },
         },
-        Err(error) if is_unacceptable(&error) => {
-            hub.arrival().handle_refused(clock::now());
-            hub.arrival().reach().handle_rejected(addr, clock::now());
-            hub.incidents().note(Incident::Handshake, addr, error);
-        }
+        Err(error) if is_unacceptable(&error) => unacceptable(error),
         Err(error) => debug!(%addr, %error, "cannot connect to peer"),
     }
     None

@@ -10,6 +10,7 @@ impl Core {
     pub(super) fn check_standstill(&mut self, now: Instant) {
         let stood_still = self.standstill.handle_awake(!self.peers.liveness.is_alone(), now);
         if stood_still {
+            self.waits.woke_at = Some(now);
             self.waits.handle_new_peers(now);
             if self.scheduled() > 0 || !self.exclusives.is_empty() {
                 let asked = ask_peers(self, now);

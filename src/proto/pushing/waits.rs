@@ -46,6 +46,8 @@ pub(crate) struct Waits {
     pub(crate) has_asked: bool,
     /// What an overdue fence was last seen to wait for.
     pub(crate) overdue: Option<Missing>,
+    /// When this node last went on after it had stood still. No peer is to blame for the time before.
+    pub(crate) woke_at: Option<Instant>,
 }
 
 /// The wait of one session.
@@ -155,8 +157,8 @@ impl Waits {
             // Nobody waits for a session that has neither a push nor a client, such as one that was only adopted.
             let has_client =
                 replica.session(session).is_some_and(|known| known.presence == Presence::Attached);
-            if missing.is_some() && now >= fence.since + WARN_AFTER && (wait.is_held || has_client)
-            {
+            let since = self.woke_at.map_or(fence.since, |at| at.max(fence.since));
+            if missing.is_some() && now >= since + WARN_AFTER && (wait.is_held || has_client) {
                 self.overdue = missing;
             }
         }

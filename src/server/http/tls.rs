@@ -50,20 +50,31 @@ impl TlsFiles {
         Ok(config)
     }
 
-    /// Fails if the certificate has expired, or is not valid yet.
+    /// Fails if the certificate or its issuer has expired, or is not valid yet. Further ones may be cross-signatures
+    /// that clients do without.
     fn check_dates(&self) -> Result<(), TlsError> {
         let chain = certificates(&self.certificates);
         let chain = chain.map_err(|error| TlsError::of(&self.certificates, error))?;
-        let Ok(leaf) = EndEntityCert::try_from(&chain[0]) else { return Ok(()) };
-        // Without authorities this always fails, but it looks at the dates first.
-        let usage = KeyUsage::server_auth();
-        let problem = match leaf.verify_for_usage(&[], &[], &[], UnixTime::now(), usage, None, None)
-        {
-            Err(webpki::Error::CertExpired { .. }) => "the certificate has expired",
-            Err(webpki::Error::CertNotValidYet { .. }) => "the certificate is not valid yet",
-            _ => return Ok(()),
-        };
-        Err(TlsError::Contents { path: self.certificates.clone(), problem: problem.to_owned() })
+        for (der, name) in chain.iter().zip(["the certificate", "the intermediate certificate"]) {
+            let Ok(certificate) = EndEntityCert::try_from(der) else { continue };
+            // Without authorities this always fails, but it looks at the dates first.
+            let usage = KeyUsage::server_auth();
+            let problem = match certificate.verify_for_usage(
+                &[],
+                &[],
+                &[],
+                UnixTime::now(),
+                usage,
+                None,
+                None,
+            ) {
+                Err(webpki::Error::CertExpired { .. }) => format!("{name} has expired"),
+                Err(webpki::Error::CertNotValidYet { .. }) => format!("{name} is not valid yet"),
+                _ => continue,
+            };
+            return Err(TlsError::Contents { path: self.certificates.clone(), problem });
+        }
+        Ok(())
     }
 
     fn stamps(&self) -> Stamps {
@@ -203,5 +214,10 @@ mod tests {
             tls.reload(&mut in_use, &mut None);
             assert_eq!(!Arc::ptr_eq(&before, &tls.config.lock()), is_taken, "{from} to {until}");
         }
+        let valid = std::fs::read_to_string(&files.certificates).unwrap();
+        write(2000, 2001);
+        let expired = std::fs::read_to_string(&files.certificates).unwrap();
+        std::fs::write(&files.certificates, valid + &expired).unwrap();
+        assert!(files.check_dates().unwrap_err().to_string().contains("intermediate"));
     }
 }

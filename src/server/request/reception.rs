@@ -127,8 +127,9 @@ impl Admission {
             return true;
         }
         if let Some(requests) = self.refused_origins.count(clock::now()) {
-            let [origin, host] =
-                [header::ORIGIN, header::HOST].map(|name| request.headers.get(name));
+            let origin = request.headers.get(header::ORIGIN);
+            let host = request.headers.get(header::HOST).and_then(|host| host.to_str().ok());
+            let host = host.or_else(|| Some(request.uri.authority()?.as_str()));
             warn!(
                 ?origin,
                 ?host,
