@@ -285,9 +285,9 @@ impl Topic {
     /// The first subscription begins at `start`, and every later one where the last reader was. Messages wait for it
     /// on all nodes, within the limits of the topic. [`Subscription::with_epochs`] says when its turn begins and ends.
     ///
-    /// At startup, a node with seeds or a store waits up to 2 s for its peers before reading. After a process pause,
-    /// such as a suspended VM, it waits up to 5 s. Tower Control's `GET /api/v1/subscriptions` shows which node is
-    /// reading.
+    /// At startup, a node with seeds or a store waits up to 2 s for its peers before reading. After a pause of its
+    /// process, it waits up to 5 s. It cannot notice a pause that also stops its monotonic clock, as a suspend of the machine
+    /// does. Tower Control's `GET /api/v1/subscriptions` shows which node is reading.
     ///
     /// # Examples
     ///

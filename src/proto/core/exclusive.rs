@@ -243,6 +243,7 @@ impl Core {
             return self.set_handled(name, handled, false, now);
         }
         let Some(claim) = lease.held() else { return };
+        let may_be_outranked = lease.is_outdated() || told.epoch > claim.epoch(self.id);
         let number = claim.number();
         let every = if handled == told.handled { RENEW_EVERY } else { TELL_EVERY };
         let is_last_word = self.leaving && handled != told.handled;
@@ -252,7 +253,7 @@ impl Core {
         if handled.merge(&told.ahead) {
             self.subscriptions.skip_to(key, handled.clone(), &self.replica);
             self.set_handled(name, handled, true, now);
-        } else if told.epoch > claim.epoch(self.id) && has_won && may_claim {
+        } else if may_be_outranked && has_won && may_claim {
             self.claim_reader(key, name, Some(ReaderRecord { handled, ..told }), now);
         } else if is_blind && has_won {
             // The claim was made alone. Later epochs must be higher than its own.

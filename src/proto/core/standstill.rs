@@ -22,7 +22,12 @@ impl Core {
             Some(Awaited::Peers) => !self.peers.liveness.is_alone() && self.is_caught_up(),
             Some(Awaited::Size) | None => false,
         };
-        if self.standstill.poll_caught_up(is_over && self.restoring.is_none(), now) || stood_still {
+        let has_asked = matches!(self.standstill.awaited(), Some(Awaited::Answers(_)));
+        let goes_on = self.standstill.poll_caught_up(is_over && self.restoring.is_none(), now);
+        if goes_on && has_asked && self.peers.iter().all(|(_, peer)| !peer.linked) {
+            self.exclusives.outdate();
+        }
+        if goes_on || stood_still {
             self.check_exclusives(now);
             self.subscriptions.wake_all();
         }

@@ -105,6 +105,10 @@ impl Exclusives {
         self.named.get(name).into_iter().flatten().copied().collect()
     }
 
+    pub(in crate::proto) fn outdate(&mut self) {
+        self.all.values_mut().for_each(|exclusive| exclusive.lease.outdate());
+    }
+
     pub(in crate::proto) fn lease(&mut self, key: SubscriptionKey) -> Option<&mut Lease> {
         self.all.get_mut(&key).map(|exclusive| &mut exclusive.lease)
     }

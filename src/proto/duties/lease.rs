@@ -13,7 +13,8 @@
 //! partition has a holder. The epoch of a claim lets a database refuse the older one. A holder that learns of a
 //! higher epoch than its own claims again.
 //!
-//! A node that stood still may have been replaced meanwhile. [`Standstill`] holds it back until it knows.
+//! A node that stood still may have been replaced meanwhile. [`Standstill`] holds it back until it knows. If no peer
+//! is left to tell it, it claims again.
 
 use std::time::{Duration, Instant};
 
@@ -51,6 +52,8 @@ enum State {
         since: Instant,
     },
     Holding(Claim),
+    /// It holds the lease, but a node that is gone may have had a higher epoch.
+    Outdated(Claim),
 }
 
 /// The rank of a claim. It follows the time of day, so that it also grows if a whole cluster loses its memory.
@@ -116,7 +119,7 @@ impl Lease {
                 self.0 = State::Waiting;
                 Step::Wait
             }
-            (Holder::This, State::Holding(_)) => Step::GoOn,
+            (Holder::This, State::Holding(_) | State::Outdated(_)) => Step::GoOn,
             (Holder::This, &State::Claimed { claim, since, .. }) => {
                 if !is_answered && now < since + ANSWER_TIMEOUT {
                     return Step::Wait;
@@ -146,7 +149,18 @@ impl Lease {
 
     /// Returns the claim with which this node holds the lease.
     pub(crate) fn held(&self) -> Option<Claim> {
-        if let State::Holding(claim) = self.0 { Some(claim) } else { None }
+        if let State::Holding(claim) | State::Outdated(claim) = self.0 { Some(claim) } else { None }
+    }
+
+    /// Notes that this node stood still, and that no peer is left to say who has held the lease meanwhile.
+    pub(crate) fn outdate(&mut self) {
+        if let State::Holding(claim) = self.0 {
+            self.0 = State::Outdated(claim);
+        }
+    }
+
+    pub(crate) fn is_outdated(&self) -> bool {
+        matches!(self.0, State::Outdated(_))
     }
 }
 

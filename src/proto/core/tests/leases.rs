@@ -237,3 +237,42 @@ fn a_claim_with_an_old_position_does_not_move_the_reader_back() {
         assert_eq!(read(&mut nodes, 3, key), (1, 0), "{stable_ops}, {is_reader_gone}");
     }
 }
+
+#[test]
+fn a_holder_that_wakes_without_peers_gets_a_higher_epoch_than_its_successor_had() {
+    let mut nodes = Nodes::new([]);
+    for id in [1, 2] {
+        nodes.add(timed(id, 1_000, 1_000, &nodes));
+    }
+    let first = subscribe(&mut nodes, 1, "a");
+    nodes.pass(SECOND, STEP);
+    let second = subscribe(&mut nodes, 2, "a");
+    let mut frozen = nodes.cores.remove(&NodeId::from_bits(1)).unwrap();
+    nodes.kill(1);
+    nodes.pass(5 * SECOND, STEP);
+    let fence = epoch(nodes.get(2), second).unwrap();
+    nodes.kill(2);
+
+    frozen.handle_timeout(nodes.now);
+    frozen.handle_link_down(NodeId::from_bits(2));
+    frozen.handle_dead(NodeId::from_bits(2), nodes.now);
+    nodes.add(frozen);
+    nodes.pass(9 * SECOND, STEP);
+    assert!(epoch(nodes.get(1), first) > Some(fence));
+}
+
+#[test]
+fn the_last_position_of_a_reader_is_part_of_the_hand_over() {
+    let mut nodes = Nodes::new([1, 2]);
+    let first = subscribe(&mut nodes, 1, "a");
+    nodes.pass(SECOND, STEP);
+    let second = subscribe(&mut nodes, 2, "a");
+    nodes.publish(2);
+    assert_eq!(read(&mut nodes, 1, first), (1, 0));
+    nodes.get(1).begin_leaving();
+    nodes.settle();
+    nodes.kill(1);
+    nodes.pass(SECOND, STEP);
+    assert!(holds(&mut nodes, 2, second));
+    assert_eq!(read(&mut nodes, 2, second), (0, 0));
+}
