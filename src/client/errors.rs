@@ -37,7 +37,7 @@ pub enum ConnectError {
         /// A human-readable reason.
         reason: String,
     },
-    /// No node answered, or none that understands this client. Trying again may help.
+    /// No node answered, or none that understands this client. Trying again may help, unless the client has ended.
     #[error("no node can be reached; the last one tried: {reason}")]
     Unreachable {
         /// The human-readable error of the last attempt.

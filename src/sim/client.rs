@@ -38,8 +38,8 @@ impl Client {
         self.send(|state| state.next_fleeting = Some(message.into()));
     }
 
-    /// Pushes a message to which the client expects an [answer](Self::answers). As with `exosphere::client`,
-    /// questions keep their order among themselves, but not with other pushes.
+    /// Pushes a message to which the client expects an [answer](Self::answers). Questions keep their order among
+    /// themselves. Unlike those of a real client, they are sent after all other pushes that wait.
     pub fn ask(&self, message: impl Into<Message>) {
         self.send(|state| state.questions.ask(message.into()));
     }
@@ -106,7 +106,7 @@ impl Client {
         self.state.lock().unacknowledged()
     }
 
-    /// Returns how many pushes were refused for good, because they are too large.
+    /// Returns how many pushes were refused for good, for example because they are too large.
     pub fn refused(&self) -> usize {
         self.state.lock().refused
     }

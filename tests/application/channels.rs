@@ -5,7 +5,10 @@ use std::{
     fs,
     net::SocketAddr,
     path::Path,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -301,6 +304,29 @@ async fn after_a_restart_from_a_backup_a_newer_channel_goes_on() {
             break;
         }
     }
+}
+
+#[tokio::test]
+async fn the_guards_of_several_channels_decide_side_by_side() {
+    let place = Place::new("guards-at-once");
+    // Each running guard holds a clone.
+    let (running, has_overlapped) = (Arc::new(()), Arc::new(AtomicBool::new(false)));
+    let seen = Arc::clone(&has_overlapped);
+    let guard = move |_: Access| {
+        let own = Arc::clone(&running);
+        seen.fetch_or(Arc::strong_count(&own) > 2, Ordering::Relaxed);
+        async move {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+            drop(own);
+            Ok(())
+        }
+    };
+    let builder = place.node().route("/live", tag).route("/room/{id}", tag);
+    let node = builder.authorize("/room/{id}", guard).start().await.unwrap();
+    let client = connect(serve(&node), "ana", false).await;
+    let all = ["/room/1", "/room/2", "/room/3"].map(|name| client.subscribe(name).into_future());
+    within(TIMEOUT, "the channels", futures_util::future::try_join_all(all)).await.unwrap();
+    assert!(has_overlapped.load(Ordering::Relaxed));
 }
 
 #[tokio::test]

@@ -6,6 +6,8 @@
 
 use std::time::{Duration, Instant};
 
+use futures_util::{StreamExt, stream};
+
 use super::{
     bound::BoundSession,
     rights::{adopt_unrecorded, pauses},
@@ -27,6 +29,9 @@ use crate::{
 
 /// The most origins of which a client may name its last message.
 const SEEN_ORIGINS: usize = 256;
+
+/// For how many channels of a request the guards run side by side. A client can exceed its rates by so many.
+const DECIDED_AT_ONCE: usize = 16;
 
 /// How long an answer that decides nothing waits for earlier pushes, and how often it looks whether they are handled.
 const UNDECIDED_FOR: Duration = Duration::from_millis(200);
@@ -54,18 +59,10 @@ impl BoundSession {
         left?;
         let is_ready = self.wait_for_ready().await;
         let earlier = hub.look(|core| Turns::last_before(core, id, &question));
-        let mut outcomes = Vec::new();
-        for wanted in subscribe {
-            let outcome = if is_ready {
-                self.subscribe(&wanted, earlier.as_ref()).await
-            } else {
-                Err(moving())
-            };
-            let outcome = outcome.unwrap_or_else(|refusal| *refusal);
-            let topic = wanted.topic.chars().take(TopicName::MAX_BYTES + 1).collect();
-            let joined = self.is_joined_anyway(&wanted.topic);
-            outcomes.push(Outcome { topic, joined, ..outcome });
-        }
+        let deciding =
+            subscribe.iter().map(|wanted| self.outcome_of(wanted, is_ready, earlier.as_ref()));
+        let outcomes: Vec<_> =
+            stream::iter(Vec::from_iter(deciding)).buffered(DECIDED_AT_ONCE).collect().await;
         if let Some(key) =
             earlier.filter(|_| !outcomes.is_empty() && outcomes.iter().all(is_undecided))
         {
@@ -87,6 +84,18 @@ impl BoundSession {
         set_answered();
         hub.counters().answered();
         Ok(())
+    }
+
+    async fn outcome_of(
+        &self,
+        wanted: &Wanted,
+        is_ready: bool,
+        earlier: Option<&PushKey>,
+    ) -> Outcome {
+        let outcome = if is_ready { self.subscribe(wanted, earlier).await } else { Err(moving()) };
+        let outcome = outcome.unwrap_or_else(|refusal| *refusal);
+        let topic = wanted.topic.chars().take(TopicName::MAX_BYTES + 1).collect();
+        Outcome { topic, joined: self.is_joined_anyway(&wanted.topic), ..outcome }
     }
 
     /// Waits for the handler's `ready`, which may refuse the client. Returns false if the client leaves first.

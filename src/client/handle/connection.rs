@@ -28,12 +28,12 @@ impl Client {
     }
 
     /// Waits until the client is connected. After [`renew`](Self::renew), that is with the new credential, and with the
-    /// new rights in its channels.
+    /// new rights in its channels. It waits for their guards for at most 30 s, and then succeeds without them.
     ///
     /// # Errors
     ///
     /// [`ConnectError::Refused`], [`ConnectError::Unreachable`]: each node has failed since the last connection or
-    /// renewal. The client keeps trying, unless it has ended.
+    /// renewal. The client keeps trying, unless it has ended: see [`state`](Self::state).
     ///
     /// # Cancel safety
     ///
