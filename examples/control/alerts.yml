@@ -51,8 +51,10 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $value | printf \"%.0f\" }} messages expired in ten minutes before all clients had them"
+      # A series appears with its first loss, which `increase` does not see.
       - alert: ExospherePushesLost
-        expr: sum(increase(exosphere_pushes_lost_total[10m])) > 0
+        expr: >
+          sum((exosphere_pushes_lost_total unless exosphere_pushes_lost_total offset 10m) or increase(exosphere_pushes_lost_total[10m])) > 0
         labels: { severity: warning }
         annotations:
           summary: "no handler got {{ $value | printf \"%.0f\" }} acknowledged pushes, and their clients were not told"
@@ -92,7 +94,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "one message in a hundred takes {{ $value | humanizeDuration }} to a connection"
+          summary: "one message in a hundred takes more than a second to a connection"
       - alert: ExosphereSlowConsumers
         expr: sum by (instance) (increase(exosphere_slow_consumers_total[10m])) > 10
         labels: { severity: warning }
@@ -103,7 +105,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "one call of a handler in a hundred takes {{ $value | humanizeDuration }} on {{ $labels.instance }}"
+          summary: "one call of a handler in a hundred takes more than 5 s on {{ $labels.instance }}"
       # Fifty connections at least, in ten minutes.
       - alert: ExosphereClientsLost
         expr: >

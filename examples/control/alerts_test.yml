@@ -126,7 +126,7 @@ tests:
       - { series: 'exosphere_stored_messages_dropped_total{job="exosphere", instance="a", cause="topic_bytes"}', values: "0x10 10x20" }
       - { series: 'exosphere_stored_messages_dropped_total{job="exosphere", instance="a", cause="withdrawn"}', values: "0+10x30" }
       - { series: 'exosphere_stored_messages_expired_total{job="exosphere", instance="a"}', values: "0x10 10x20" }
-      - { series: 'exosphere_pushes_lost_total{job="exosphere", instance="a"}', values: "0x10 3x20" }
+      - { series: 'exosphere_pushes_lost_total{job="exosphere", instance="a"}', values: "_x10 3x20" }
       - { series: 'exosphere_slow_consumers_total{job="exosphere", instance="a"}', values: "0x10 20x20" }
       - { series: 'exosphere_disconnects_total{job="exosphere", instance="a", reason="lost"}', values: "0+10x60" }
       - { series: 'exosphere_disconnects_total{job="exosphere", instance="a", reason="left"}', values: "0+5x60" }
@@ -181,12 +181,12 @@ tests:
         eval_time: 20m
         exp_alerts:
           - exp_labels: { severity: warning }
-            exp_annotations: { summary: "one message in a hundred takes 4.92s to a connection" }
+            exp_annotations: { summary: "one message in a hundred takes more than a second to a connection" }
       - alertname: ExosphereHandlersSlow
         eval_time: 20m
         exp_alerts:
           - exp_labels: { instance: a, severity: warning }
-            exp_annotations: { summary: "one call of a handler in a hundred takes 29.5s on a" }
+            exp_annotations: { summary: "one call of a handler in a hundred takes more than 5 s on a" }
 
   - name: a licence that ends in thirty days alerts once, until one without an end replaces it
     interval: 1m

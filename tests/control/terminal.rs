@@ -204,7 +204,7 @@ async fn the_clients_of_a_drained_node_move_to_another() {
     assert_eq!(count_members(&members), 2, "{members}");
 
     let own = towers[0].node.id().to_string();
-    let said = asked(&towers[0], &["drain", &own]).await;
+    let said = asked(&towers[0], &["drain", &own[..8]]).await;
     assert!(said.contains(&format!("node {own} no longer answers: its exit status")), "{said}");
     sees(&towers[1].node, 1).await;
 }

@@ -20,6 +20,9 @@ const EVERY: Duration = Duration::from_millis(500);
 /// How many requests in a row may fail before the program gives up.
 const MAX_SILENT: usize = 4;
 
+/// How much of an id must be given.
+const SHORTEST_ID: usize = 4;
+
 /// A node stops answering before it hands its data over, so it cannot report how that ends.
 const SEE_ITS_END: &str =
     "its exit status and its log will show whether it has handed everything over";
@@ -32,10 +35,15 @@ pub(crate) fn drain(
     json: bool,
 ) -> Result<(), Box<dyn Error>> {
     let nodes = list(&api.get("cluster", &[])?, "nodes");
-    let Some(found) = find(&nodes, node) else {
+    // Logs and the console show only the beginning of an id.
+    let named: Vec<_> =
+        nodes.iter().filter(|other| show::text(&other["id"]).starts_with(node)).collect();
+    let ([found], true) = (&named[..], node.len() >= SHORTEST_ID) else {
         let ids: Vec<_> = nodes.iter().map(|node| show::text(&node["id"])).collect();
         return Err(format!("there is no node {node:?}; there are: {}", ids.join(", ")).into());
     };
+    let id = show::text(&found["id"]);
+    let node = id.as_str();
     // If the node that we query is the one being drained, it becomes unreachable instead of reporting that it is
     // gone.
     let is_asked = found["self"] == true;

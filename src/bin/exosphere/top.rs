@@ -58,7 +58,7 @@ fn screen(cluster: &Value, before: Option<&(Instant, Value)>) -> String {
     });
     format!(
         "cluster {}   {} sessions   {} topics   {rate:.0} messages/s\n\
-         accepted {}   acknowledged {}   kept {}   pending {}   expired {}   dropped {}   unaccounted {}\n{}\n{}",
+         accepted {}   settled {}   kept {}   pending {}   expired {}   dropped {}   unaccounted {}\n{}\n{}",
         show::text(&cluster["name"]),
         show::text(&cluster["sessions"]),
         show::text(&cluster["topics"]),

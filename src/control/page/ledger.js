@@ -24,7 +24,7 @@ export function ledger(title) {
     // The API's `pending` is all that is kept. A node's own report does not say how much of that is awaited.
     const awaited = Math.min(told.awaited ?? 0, told.pending);
     const parts = [
-      { name: "Acknowledged", tint: "good", value: told.acknowledged },
+      { name: "Settled", tint: "good", value: told.acknowledged },
       ...(Number.isFinite(told.awaited) ? [{ name: "Pending", tint: "websocket", value: awaited }] : []),
       { name: Number.isFinite(told.awaited) ? "Kept, nobody waits" : "Kept", tint: "none", value: told.pending - awaited },
       { name: "Expired", tint: "warn", value: told.expired },
