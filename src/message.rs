@@ -54,6 +54,15 @@ impl Message {
         Ok(Self::of(Content::Text(bytes)))
     }
 
+    /// Lets a short message have memory of its own, so that it does not keep a larger buffer from being freed.
+    pub(crate) fn unshare(&mut self) {
+        const SHORT_BYTES: usize = 8 << 10;
+        let (Content::Binary(bytes) | Content::Text(bytes)) = &mut self.content;
+        if bytes.len() < SHORT_BYTES {
+            *bytes = Bytes::copy_from_slice(bytes);
+        }
+    }
+
     /// Returns the text, or `None` if this is a binary message.
     pub fn as_text(&self) -> Option<&str> {
         match &self.content {

@@ -38,7 +38,7 @@ const COPY_BELOW_BYTES: usize = 2 << 10;
 const STORE_BELOW_BYTES: usize = 160;
 
 /// How many chunks are read at once. A chunk is usually one packet. Their frames share one allocation, all of which
-/// stays while any of their messages is kept.
+/// stays while any of their messages is kept. So histories keep copies.
 const READ_CHUNKS: usize = 4;
 
 /// How many frames are passed to the core at once. After as many, a lane lets the other tasks of its thread run.

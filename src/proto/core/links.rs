@@ -251,9 +251,14 @@ impl Core {
         }
     }
 
-    pub(super) fn handle_op(&mut self, id: MessageId, op: Op, encoded: Encoded, now: Instant) {
+    pub(super) fn handle_op(&mut self, id: MessageId, mut op: Op, encoded: Encoded, now: Instant) {
         if id.origin == self.id || !self.replica.has_room_for(id.origin) {
             return;
+        }
+        if let Op::Published { topic, message, .. } = &mut op
+            && self.replica.topics().history_of(topic).messages > 0
+        {
+            message.unshare(); // It is a part of what a link has read.
         }
         if let Some(restoration) = &mut self.restoring {
             restoration.hold(id, op, encoded);
