@@ -120,16 +120,7 @@ struct Open {
 /// What the application asks for.
 impl Channels {
     pub(super) fn subscribe(&mut self, name: &str, holder: Holder) -> Hold {
-        let channel = self.all.entry(name.to_owned()).or_insert_with(|| Channel {
-            state: State::Leaving,
-            holds: Holds::default(),
-            topic: TopicName::parse(name).ok().filter(|_| name != OWN_USER),
-            is_due: true,
-            is_joined: false,
-            wants_presence: false,
-            accepted: None,
-            has_renewed: false,
-        });
+        let channel = self.all.entry(name.to_owned()).or_insert_with(|| Channel::leaving(name));
         if matches!(channel.state, State::Leaving) {
             channel.state = State::Opening { history: 0, held: Vec::new() };
             channel.holds = Holds::default();
@@ -455,6 +446,20 @@ impl Channels {
 }
 
 impl Channel {
+    /// Creates a channel that nobody holds.
+    fn leaving(name: &str) -> Self {
+        Self {
+            state: State::Leaving,
+            holds: Holds::default(),
+            topic: TopicName::parse(name).ok().filter(|_| name != OWN_USER),
+            is_due: true,
+            is_joined: false,
+            wants_presence: false,
+            accepted: None,
+            has_renewed: false,
+        }
+    }
+
     /// Returns what the node is asked for, or `None` if it should leave the topic.
     fn wanted(&self, name: &str, seen: &Seen) -> Option<Wanted> {
         let presence = self.wants_presence;

@@ -520,7 +520,7 @@ mod tests {
                 user: None,
                 closes: false,
                 bound: false,
-                joined: None,
+                subscribed: None,
                 cluster: None,
             }
             .encode(),

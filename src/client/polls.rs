@@ -396,7 +396,7 @@ mod tests {
             user: None,
             closes: false,
             bound: false,
-            joined: None,
+            subscribed: None,
             cluster: None,
         };
         assert!(!polls.count(&hello.encode()), "it is the first series");

@@ -527,11 +527,11 @@ pub enum ServeError {
     /// The node has stopped while its peers were silent or its store had failed. The messages and pushes that only
     /// it had may be lost. A longer [`Pace`](crate::Pace) gives the peers more time.
     #[error(
-        "the node has stopped, and {messages} messages that no peer and no store has confirmed may be lost; drain with a longer pace, or give it a store that works"
+        "the node has stopped, and up to {messages} messages that no peer and no store has confirmed may be lost; drain with a longer pace, or give it a store that works"
     )]
     #[non_exhaustive]
     NotHandedOver {
-        /// How many messages and pushes no other node has.
+        /// How many messages and pushes no other node has. A store that has failed may still have most of them.
         messages: usize,
     },
     /// The node cannot use the certificate. The node goes on. Use other files.

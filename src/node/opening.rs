@@ -81,7 +81,8 @@ fn load(directory: &Directory, core: &mut Core, now: Instant) -> std::io::Result
 fn log_recovery(recovered: &Recovered) {
     let Recovered { records, unfit, cuts } = recovered;
     info!(records, "loaded the store");
-    for cut in cuts {
+    // A full disk leaves empty files behind.
+    for cut in cuts.iter().filter(|cut| cut.bytes > 0) {
         warn!(%cut, "a store file is damaged or incomplete, and was read up to its last good record");
     }
     if *unfit > 0 {

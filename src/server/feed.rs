@@ -28,8 +28,8 @@ use crate::{
     id::{PushKey, SessionId, TopicName},
     message::Message,
     proto::{
-        Attached, AttachmentKey, Batch, Bookmark, Budget, Close, Detachment, Entry, Mark, Position,
-        Push, PushFacts,
+        Attached, AttachmentKey, Batch, Bookmark, Budget, Choice, Close, Detachment, Entry, Mark,
+        Position, Push, PushFacts, wire::postman::Subscribed,
     },
 };
 
@@ -198,6 +198,18 @@ impl Feed {
         self.hub.look(|core| {
             let session = core.replica().session(self.session());
             session.is_some_and(|session| session.holder.browser.is_some())
+        })
+    }
+
+    /// Returns the session's channels.
+    pub(super) fn subscribed(&self) -> Subscribed {
+        let session = self.session();
+        self.hub.look(|core| {
+            let with_choice = |topic| {
+                let choice = core.replica().choice(session, &topic);
+                (topic, choice.is_some_and(|choice| choice.has(Choice::APPLICATION)))
+            };
+            core.replica().channels_of(session).into_iter().map(with_choice).collect()
         })
     }
 

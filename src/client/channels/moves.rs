@@ -1,14 +1,18 @@
 //! Makes up for what the next node of a session does not know.
 //!
 //! A node that is cut off from its peers still answers requests, and a cluster may restart from an outdated store. The
-//! session then resumes without some of its topics, or without a request that is still to be answered.
+//! session then resumes with other channels than its client has, or without a request that is still to be answered.
 
 use std::time::{Duration, Instant};
 
-use super::{Channels, State};
+use super::{Channel, Channels, State};
 use crate::{
     client::questions::ClientQuestions,
-    id::{PushKey, TopicName},
+    id::PushKey,
+    proto::wire::{
+        channels::{OWN_USER, USERS},
+        postman::Subscribed,
+    },
 };
 
 /// How long a request may be on its way to the peers of a healthy node.
@@ -29,18 +33,23 @@ impl Channels {
         self.unsure.take_if(|unsure| unsure.key == *key);
     }
 
-    /// Handles a session that resumes at another node. `joined` has the topics of the channels that this node knows
-    /// of. A released node does not say.
+    /// Handles a session that resumes at another node. `subscribed` has the channels that this node knows of. A
+    /// released node does not say.
     pub(in crate::client) fn handle_move(
         &mut self,
-        joined: Option<&[TopicName]>,
+        subscribed: Option<&Subscribed>,
         was_lost: bool,
         questions: &mut ClientQuestions,
         now: Instant,
     ) {
+        for (topic, &is_joined) in subscribed.into_iter().flatten() {
+            let name = if topic.starts_with(USERS) { OWN_USER } else { topic };
+            let left = || Channel { is_joined, ..Channel::leaving(name) };
+            self.all.entry(name.to_owned()).or_insert_with(left);
+        }
         for channel in self.all.values_mut() {
-            let is_unknown = match (joined, &channel.topic) {
-                (Some(joined), Some(topic)) => !joined.contains(topic),
+            let is_unknown = match (subscribed, &channel.topic) {
+                (Some(subscribed), Some(topic)) => !subscribed.contains_key(topic),
                 _ => was_lost,
             };
             if let State::Open(open) = &mut channel.state

@@ -14,13 +14,13 @@ use crate::{
         inbox::{Event, ReceivedMark},
         outbox::Acknowledgement,
     },
-    id::{NodeId, PushKey, SessionId, TopicName},
+    id::{NodeId, PushKey, SessionId},
     message::{AnswerError, Message},
     proto::{
         Level,
         wire::{
             channels::is_news,
-            postman::{FromNode, Unanswered},
+            postman::{FromNode, Subscribed, Unanswered},
         },
     },
 };
@@ -33,7 +33,7 @@ impl Machine {
         session: SessionId,
         node: NodeId,
         resumed: bool,
-        joined: Option<&[TopicName]>,
+        subscribed: Option<&Subscribed>,
         now: Instant,
     ) {
         let is_new_connection = matches!(self.state, State::Greeting { .. });
@@ -52,7 +52,7 @@ impl Machine {
             Some((_, before)) => {
                 if before != node {
                     self.channels.handle_move(
-                        joined,
+                        subscribed,
                         is_new_connection && !is_renewed,
                         &mut self.questions,
                         now,
@@ -85,7 +85,7 @@ impl Machine {
                 user,
                 cluster,
                 series,
-                joined,
+                subscribed,
                 ..
             } => {
                 let former = self.owner.handle_hello(user, resumed, self.written());
@@ -95,7 +95,7 @@ impl Machine {
                 self.nodes.handle_hello(cluster.as_ref(), &mut self.dice, now);
                 self.allow_for_handshake(series.is_some());
                 self.lacks_channels = !channels;
-                self.handle_hello(session, node, resumed, joined.as_deref(), now);
+                self.handle_hello(session, node, resumed, subscribed.as_ref(), now);
                 if mem::take(&mut self.is_forgotten) || former.is_some() {
                     self.inbox.clear();
                     self.inbox.handle_event(Event::UserChanged { session, node });

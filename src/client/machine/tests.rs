@@ -9,7 +9,7 @@ use super::*;
 use crate::{
     client::{backoff::Backoff, nodes::Rejection},
     id::{MessageId, PushKey, Seq, TopicName},
-    proto::{Close, Level},
+    proto::{Close, Level, wire::postman::Subscribed},
 };
 
 const HEARTBEAT: Duration = Duration::from_secs(5);
@@ -59,7 +59,7 @@ impl World {
         session: u128,
         node: u64,
         resumed: bool,
-        joined: Option<Vec<TopicName>>,
+        subscribed: Option<Subscribed>,
     ) -> Dial {
         let dial = self.dial();
         self.machine.handle_open();
@@ -75,7 +75,7 @@ impl World {
             user: None,
             closes: false,
             bound: false,
-            joined,
+            subscribed,
             cluster: None,
         });
         dial
@@ -148,7 +148,7 @@ fn a_session_resumes_on_another_node_at_the_applications_position() {
         user: None,
         closes: false,
         bound: false,
-        joined: None,
+        subscribed: None,
         cluster: None,
     });
     world.hear_message(1);
@@ -327,7 +327,7 @@ fn a_connection_can_continue_on_another_node() {
             user: None,
             closes: false,
             bound: false,
-            joined: None,
+            subscribed: None,
             cluster: None,
         });
         world.hear_message(1);
@@ -348,7 +348,7 @@ fn a_connection_can_continue_on_another_node() {
         user: None,
         closes: false,
         bound: false,
-        joined: None,
+        subscribed: None,
         cluster: None,
     });
     let pushes = world.pushes();
@@ -442,7 +442,7 @@ fn a_credential_is_renewed_before_expiry_but_not_twice_for_the_same_expiry() {
             user: None,
             closes: false,
             bound: false,
-            joined: None,
+            subscribed: None,
             cluster: None,
         });
     };
@@ -479,7 +479,7 @@ fn a_renewal_requested_while_connecting_happens_after_the_hello() {
         user: None,
         closes: false,
         bound: false,
-        joined: None,
+        subscribed: None,
         cluster: None,
     });
     assert!(!world.machine.is_connected(), "its headers may be older");

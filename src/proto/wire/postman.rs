@@ -16,7 +16,7 @@
 //! | client | the same with `"fleeting": true` | a message that is neither stored nor acknowledged |
 //! | client | `{"confirm": NUMBER}` | the application has everything before this mark |
 //! | client | `{"confirm": 0, "had": MESSAGE ID}` | the application has everything up to this message |
-//! | node | `{"hello": 1, "session": UUID, "node": ID, "resumed": BOOL}`, optional `"series"`, `"expires"`, `"user"`, `"bound"`, `"joined"` | always the first |
+//! | node | `{"hello": 1, "session": UUID, "node": ID, "resumed": BOOL}`, optional `"series"`, `"expires"`, `"user"`, `"bound"`, `"subscribed"` | always the first |
 //! | node | `{"id": MESSAGE ID, "topic": NAME, "cause": optional TEXT, "message": TEXT}` | a message |
 //! | node | `{"id": MESSAGE ID, "topic": NAME, "cause": optional TEXT, "binary": BASE64}` | the same, as bytes |
 //! | node | `{"fleeting": NAME, "message": TEXT, "sender": optional PERSON}`, or `binary` | a fleeting message of this topic |
@@ -65,7 +65,7 @@
 //! It shows whether WebSockets get through. Without an upgrade, the node answers with a [`ProbeAnswer`]. Earlier versions
 //! answer with 501.
 //!
-//! `joined` lists the topics of a resumed session's channels. A client subscribes again to those that it misses there.
+//! `subscribed` has the topics of a resumed session's channels, each with whether the application has joined it too.
 //!
 //! `bound` is true if only requests with the same cookie of a browser can resume the session.
 //!
@@ -110,6 +110,9 @@ pub(crate) const CLUSTER_ID: &str = "X-Exosphere-Cluster-Id";
 /// The version of the protocol that this crate speaks.
 pub(crate) const VERSION: u8 = 1;
 
+/// The topics of a session's channels, each with whether the application has joined the session to it, too.
+pub(crate) type Subscribed = BTreeMap<TopicName, bool>;
+
 /// A frame from a client.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum FromClient {
@@ -144,8 +147,8 @@ pub(crate) enum FromNode {
         closes: bool,
         /// True if the session is bound to a browser's cookie.
         bound: bool,
-        /// The topics of the session's channels, if it is resumed. Earlier versions do not say.
-        joined: Option<Vec<TopicName>>,
+        /// The session's channels, if it is resumed. Earlier versions do not say.
+        subscribed: Option<Subscribed>,
         /// The nodes, if the client has asked for them.
         cluster: Option<ClusterView>,
     },
@@ -324,7 +327,7 @@ struct NodeFields {
     closes: bool,
     #[serde(default)]
     bound: bool,
-    joined: Option<Vec<TopicName>>,
+    subscribed: Option<Subscribed>,
     cluster: Option<ClusterView>,
     sender: Option<Shown>,
     answer: Option<PushKey>,
@@ -389,7 +392,7 @@ impl FromNode {
                 user,
                 closes,
                 bound,
-                joined,
+                subscribed,
                 cluster,
             } => out
                 .field("hello", VERSION)
@@ -403,7 +406,7 @@ impl FromNode {
                 .optional("user", user)
                 .optional("closes", &closes.then_some(true))
                 .optional("bound", &bound.then_some(true))
-                .optional("joined", joined)
+                .optional("subscribed", subscribed)
                 .optional("cluster", cluster),
             Self::Cluster(view) => out.field("cluster", view),
             Self::Message { id, topic, cause, message, ask } => {
@@ -460,7 +463,7 @@ impl FromNode {
                 user: fields.user,
                 closes: fields.closes,
                 bound: fields.bound,
-                joined: fields.joined,
+                subscribed: fields.subscribed,
                 cluster: fields.cluster,
             }
         } else if let Some(view) = fields.cluster {

@@ -140,7 +140,7 @@ impl Dialect {
             user: feed.hub().gate().key_of(holder.principal.as_ref()),
             closes: self.announces_close,
             bound: holder.browser.is_some() && feed.is_bound(),
-            joined: resumed.then(|| feed.hub().look(|core| core.replica().channels_of(session))),
+            subscribed: resumed.then(|| feed.subscribed()),
             cluster: vantage.and_then(|vantage| feed.hub().show_cluster(feed.key(), vantage)),
         };
         Some(self.frame(&hello))

@@ -94,9 +94,18 @@ export class Cluster {
     for (const session of this.#sessions.values()) this.#leave(session, topic);
   }
 
+  /** Forgets that sessions have left a channel, as an outdated store does. */
+  forgetLeaves(topic) {
+    for (const session of this.#sessions.values()) for (const set of [session.topics, session.channels]) set.add(topic);
+  }
+
   /** Forgets all sessions, as a restart of all nodes does. */
   forgetSessions() {
     for (const session of this.#sessions.values()) this.#close(session);
+  }
+
+  isRead(topic) {
+    return [...this.#sessions.values()].some(({ topics }) => topics.has(topic));
   }
 
   isOpen(session) {
@@ -242,7 +251,7 @@ export class Cluster {
   #attach(request, wire, more) {
     const { user, left } = this.#identify(request);
     const known = this.#find(request, user);
-    const session = known ?? { id: `s${++this.#count}`, user, browser: this.bindsSessions ? request.cookie : undefined, topics: new Set(["/live"]), frames: [], keys: new Set(), queues: {}, link: null };
+    const session = known ?? { id: `s${++this.#count}`, user, browser: this.bindsSessions ? request.cookie : undefined, topics: new Set(["/live"]), channels: new Set(), frames: [], keys: new Set(), queues: {}, link: null };
     this.#sessions.set(session.id, session);
     this.hasHadSessions = true;
     this.#detach(session, 4409, "a newer connection of this session has taken over");
@@ -250,7 +259,7 @@ export class Cluster {
     const seesNodes = request.query.has("X-Exosphere-Cluster");
     const link = { ...wire, ...more, seesNodes, session, sent: new Set(), marks: 0, marked: null, isCurrent: () => session.link === link };
     Object.assign(session, { link, request });
-    link.write({ hello: 1, session: session.id, node: this.node, resumed: known !== undefined, expires: left, answers: true, channels: true, joined: known && this.id && [...session.topics], user: user && `key of ${user}`, bound: session.browser !== undefined || undefined, cluster: seesNodes ? { ...this.#view, id: this.id } : undefined, ...more });
+    link.write({ hello: 1, session: session.id, node: this.node, resumed: known !== undefined, expires: left, answers: true, channels: true, subscribed: known && this.id && Object.fromEntries([...session.channels].map((topic) => [topic, false])), user: user && `key of ${user}`, bound: session.browser !== undefined || undefined, cluster: seesNodes ? { ...this.#view, id: this.id } : undefined, ...more });
     const beat = () => link.isCurrent() && (link.beat(), this.#clock.after(HEARTBEAT_MS, beat));
     this.#clock.after(HEARTBEAT_MS, beat);
     if (left !== undefined) this.#clock.after(left, () => link.isCurrent() && this.#detach(session, 1001, "the credential has expired"));
@@ -373,6 +382,7 @@ export class Cluster {
     const kept = !this.unkept.has(topic) || undefined;
     const from = kept && position ? numberOf(position) : this.#count + 1;
     const isHad = ({ id }) => numberOf(id) < from || seen.some((last) => last.slice(0, 2) === id.slice(0, 2) && numberOf(id) <= numberOf(last));
+    session.channels.add(topic);
     if (!session.topics.has(topic)) {
       session.topics.add(topic);
       for (const frame of this.log(topic)) if (!isHad(frame)) this.#queue(session, { ...frame });
@@ -395,6 +405,7 @@ export class Cluster {
 
   #leave(session, topic) {
     session.frames = session.frames.filter((frame) => frame.topic !== topic);
+    session.channels.delete(topic);
     return session.topics.delete(topic);
   }
 

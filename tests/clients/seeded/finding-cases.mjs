@@ -193,6 +193,25 @@ export const FINDING_A_NODE = {
     assert.deepEqual(got, ["meanwhile"]);
   },
 
+  async "a channel that the page has left is left again at a node that does not know that"({ open, clock, cluster }) {
+    const got = [];
+    const { client } = await open({ onMessage: (text) => void got.push(text) });
+    const channel = client.subscribe("/project/a", { onMessage: (text) => void got.push(text) });
+    await clock.pass(500);
+    channel.unsubscribe();
+    await clock.pass(3000);
+    cluster.sendAway(1001);
+    cluster.node = "b2";
+    cluster.forgetLeaves("/project/a");
+    cluster.publish("/project/a", "meanwhile");
+    await clock.pass(3000);
+    cluster.publish("/project/a", "later");
+    assert.equal(cluster.isRead("/project/a"), false);
+    cluster.publish("/live", "path");
+    await clock.pass(1000);
+    assert.deepEqual(got, ["path"]);
+  },
+
   async "a subscription that is answered is not posted again, where it would join a second time"({ open, clock, cluster, line }) {
     const { client } = await open();
     const bodies = [];

@@ -35,12 +35,14 @@ impl World {
 }
 
 #[test]
-fn only_a_channel_that_the_next_node_lacks_is_subscribed_again() {
+fn the_next_node_hears_only_of_the_channels_that_it_has_wrong() {
     let mut world = World::told_of(&[]).with_two_channels();
     world.lose();
-    world.connect_with(1, 2, true, Some(vec![TopicName::parse("/known").unwrap()]));
+    let known = ["/known", "/left"].map(|name| (TopicName::parse(name).unwrap(), false));
+    world.connect_with(1, 2, true, Some(known.into()));
     let (key, text) = world.request();
     assert!(text.contains("/lost") && text.contains("first") && !text.contains("/known"));
+    assert!(text.contains(r#""unsubscribe":["/left"]"#), "{text}");
     world.agree(key, "/lost", "later");
     let mut events = std::iter::from_fn(|| world.machine.inbox.next());
     assert!(events.any(|event| matches!(event, Event::Gap { .. })));

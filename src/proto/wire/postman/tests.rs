@@ -76,7 +76,7 @@ fn node_frames_survive_encoding_and_decoding() {
             user: None,
             closes: false,
             bound: true,
-            joined: None,
+            subscribed: None,
             cluster: None,
         },
         FromNode::Hello {
@@ -90,7 +90,7 @@ fn node_frames_survive_encoding_and_decoding() {
             user: None,
             closes: false,
             bound: true,
-            joined: None,
+            subscribed: None,
             cluster: None,
         },
         FromNode::Message { id, topic: topic(), cause: None, message: "{}".into(), ask: None },

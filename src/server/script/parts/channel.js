@@ -274,6 +274,13 @@ export class Channel {
     this.#wake();
   }
 
+  /** @type {(session: string, topic: string, isJoined: boolean) => void} Leaves a topic in which a node still has the session. */
+  leaveAgain(session, topic, isJoined) {
+    this.#asked = session;
+    this.#said = { ...this.#said, name: topic, joined: isJoined };
+    this.#state = "leaving";
+  }
+
   /** Leaves at once if the channel only lingers. */
   stopLingering() {
     if (this.#state === "joined" && this.#listeners.size === 0) this.leave();

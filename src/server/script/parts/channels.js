@@ -158,12 +158,17 @@ export class Channels {
 
   /**
    * Handles a session that goes on at another node. That may lack what only the last one had.
-   * @param {string[] | undefined} joined The topics of the channels that the node knows of. A released node does not say.
+   * @param {Record<string, boolean> | undefined} subscribed The topics of the channels that the node knows of, each with
+   * whether the application has joined it too. A released node does not say.
    * @param {boolean} wasLost
    */
-  handleMove(joined, wasLost) {
-    const known = new Set(joined?.map(channelOf));
-    if (joined !== undefined || wasLost) {
+  handleMove(subscribed, wasLost) {
+    const known = new Set(Object.keys(subscribed ?? {}).map(channelOf));
+    for (const [topic, isJoined] of Object.entries(subscribed ?? {})) {
+      const channel = this.#open(channelOf(topic));
+      if (channel.isIdle) channel.leaveAgain(this.#postman.session, topic, isJoined);
+    }
+    if (subscribed !== undefined || wasLost) {
       for (const channel of this.#all.values()) if (channel.isMember && !known.has(channel.name)) channel.rejoin();
     }
     const unsure = this.#unsure;

@@ -367,7 +367,7 @@ export class Postman {
     const [from, isOther] = [this.node, hasChanged && this.user !== null];
     const expired = this.session !== null && !resumed && !hasChanged;
     const tellClient = this.wire.onHello?.(hello, expired);
-    if (resumed && from !== node) this.channels.handleMove(hello.joined, !this.isOpen);
+    if (resumed && from !== node) this.channels.handleMove(hello.subscribed, !this.isOpen);
     // Nothing is sent until the pushes of others are gone.
     this.lost();
     const { connection } = this;
