@@ -64,6 +64,7 @@ pub(super) struct Channels {
     asked: Option<(PushKey, Vec<String>)>,
     /// The last request, while only one node may have it.
     unsure: Option<Unsure>,
+    answered_at: Option<Instant>,
     /// False if nothing has changed since the last look.
     may_differ: bool,
     retry_at: Option<Instant>,
@@ -289,6 +290,7 @@ impl Channels {
     ) {
         let left = self.asked.take().map(|(_, left)| left).unwrap_or_default();
         self.may_differ = true;
+        self.answered_at = Some(now);
         let Some(outcomes) = answer.and_then(|answer| answer.parse_json::<Vec<Outcome>>().ok())
         else {
             self.retry_at = Some(now + RETRY_AFTER);

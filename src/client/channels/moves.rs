@@ -42,26 +42,10 @@ impl Channels {
         questions: &mut ClientQuestions,
         now: Instant,
     ) {
-        for (topic, &is_joined) in subscribed.into_iter().flatten() {
-            let name = if topic.starts_with(USERS) { OWN_USER } else { topic };
-            let left = || Channel { is_joined, ..Channel::leaving(name) };
-            self.all.entry(name.to_owned()).or_insert_with(left);
-        }
-        for channel in self.all.values_mut() {
-            let is_unknown = match (subscribed, &channel.topic) {
-                (Some(subscribed), Some(topic)) => !subscribed.contains_key(topic),
-                _ => was_lost,
-            };
-            if let State::Open(open) = &mut channel.state
-                && is_unknown
-                && !open.is_rejoining
-            {
-                open.session = None;
-                open.is_rejoining = true;
-                channel.is_due = true;
-                channel.is_joined = false;
-                self.may_differ = true;
-            }
+        // Polls go from node to node faster than the last change does.
+        let has_spread = self.answered_at.is_none_or(|at| at + SPREADS_WITHIN < now);
+        if let Some(subscribed) = subscribed.filter(|_| was_lost || has_spread) {
+            self.correct(subscribed);
         }
         // A stored request is not sent again, and no other would follow while it has no answer.
         let is_lost = |unsure: &mut Unsure| {
@@ -73,6 +57,26 @@ impl Channels {
             for (_, channel) in self.all.iter_mut().filter(|(name, _)| names.contains(name)) {
                 channel.is_due = true;
             }
+        }
+    }
+
+    /// Joins the channels that a node lacks, and leaves those that it has too many.
+    fn correct(&mut self, subscribed: &Subscribed) {
+        for channel in self.all.values_mut() {
+            if let State::Open(open) = &mut channel.state
+                && !open.is_rejoining
+                && channel.topic.as_ref().is_some_and(|topic| !subscribed.contains_key(topic))
+            {
+                open.session = None;
+                open.is_rejoining = true;
+                channel.is_due = true;
+                channel.is_joined = false;
+            }
+        }
+        for (topic, &is_joined) in subscribed {
+            let name = if topic.starts_with(USERS) { OWN_USER } else { topic };
+            let left = || Channel { is_joined, ..Channel::leaving(name) };
+            self.all.entry(name.to_owned()).or_insert_with(left);
         }
     }
 }

@@ -73,6 +73,13 @@ impl Machine {
         self.state = State::Live { since: now, liveness: Liveness::new(now) };
     }
 
+    fn note_version(&mut self, has_answers: bool) {
+        self.is_old_node = !has_answers;
+        if self.is_old_node {
+            self.questions.handle_old_node();
+        }
+    }
+
     pub(super) fn handle_frame(&mut self, frame: FromNode, now: Instant) {
         match frame {
             FromNode::Hello {
@@ -100,10 +107,7 @@ impl Machine {
                     self.inbox.clear();
                     self.inbox.handle_event(Event::UserChanged { session, node });
                 }
-                self.is_old_node = !answers;
-                if self.is_old_node {
-                    self.questions.handle_old_node();
-                }
+                self.note_version(answers);
                 self.renewal.handle_accepted(expires, &mut self.dice, now);
             }
             FromNode::Message { id, topic, cause, message, ask: Some(ask) }

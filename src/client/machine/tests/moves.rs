@@ -49,15 +49,22 @@ fn the_next_node_hears_only_of_the_channels_that_it_has_wrong() {
 }
 
 #[test]
-fn a_released_node_is_asked_for_all_channels_after_a_loss() {
+fn a_move_without_a_loss_gives_the_last_change_a_second_to_arrive() {
+    for (millis, requests) in [(900, 0), (1_100, 1)] {
+        let mut world = World::told_of(&[]).with_two_channels();
+        world.now += Duration::from_millis(millis);
+        world.machine.reconnect(world.now);
+        world.connect_with(1, 2, true, Some(Subscribed::new()));
+        assert_eq!(world.said().len(), requests);
+    }
+}
+
+#[test]
+fn a_released_node_is_trusted() {
     let mut world = World::told_of(&[]).with_two_channels();
     world.lose();
-    world.connect(1, 1, true);
-    assert_eq!(world.said(), [], "it is the same node");
-    world.lose();
     world.connect(1, 2, true);
-    let (_, text) = world.request();
-    assert!(text.contains("/lost") && text.contains("/known"));
+    assert_eq!(world.said(), []);
 }
 
 #[test]

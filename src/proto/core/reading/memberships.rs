@@ -16,7 +16,10 @@ use std::time::Instant;
 
 use crate::{
     id::{NodeId, SessionId, TopicName},
-    proto::{AttachmentKey, Choice, Core, CoreEvent, Gap, Op, Position, Refused, SessionState},
+    proto::{
+        AttachmentKey, Choice, Core, CoreEvent, Gap, Membership, Op, Position, Refused,
+        SessionState,
+    },
 };
 
 /// The memberships of one session.
@@ -69,10 +72,15 @@ impl<'a> Memberships<'a> {
     ) -> Result<(), Refused> {
         let Self { core, session } = self;
         core.check_staying()?;
-        core.replica.session(*session).ok_or(Refused::NoSession)?;
+        let claim = core.replica.session(*session).ok_or(Refused::NoSession)?.claim;
         if let Some(before) = core.replica.choice(*session, topic) {
+            // An earlier owner may have a leave that has not arrived here. The subscription must outrank it.
+            let is_older = |member: &Membership| member.stamp.epoch < claim.epoch;
+            let is_outdated = choice.has(Choice::CHANNEL)
+                && core.replica.membership(*session, topic).is_some_and(is_older);
             let choice = before.joined_again(choice);
-            return if choice == before { Ok(()) } else { self.record(topic, choice, None, now) };
+            let is_news = choice != before || is_outdated;
+            return if is_news { self.record(topic, choice, None, now) } else { Ok(()) };
         }
         let left = core.replica.membership(*session, topic);
         let unread = left.filter(|_| !choice.has(Choice::CHANNEL));

@@ -58,41 +58,32 @@ fn people() -> Option<Vec<Shown>> {
     Some(vec![guest, Shown { principal: Some("ana".into()), guest: None, attributes }])
 }
 
+fn hello(resumed: bool) -> FromNode {
+    FromNode::Hello {
+        session: SessionId::from_bits(7),
+        node: NodeId::from_bits(9),
+        resumed,
+        series: (!resumed).then(|| "ab".into()),
+        expires: resumed.then_some(7),
+        answers: !resumed,
+        channels: !resumed,
+        user: None,
+        closes: false,
+        bound: true,
+        subscribed: resumed.then(|| [(TopicName::parse("/a").unwrap(), true)].into()),
+        cluster: None,
+    }
+}
+
 #[test]
 fn node_frames_survive_encoding_and_decoding() {
     let key: PushKey = "00000000000000ab.7".parse().unwrap();
-    let (session, node) = (SessionId::from_bits(7), NodeId::from_bits(9));
+    let session = SessionId::from_bits(7);
     let topic = || TopicName::parse("/chat/lobby").unwrap();
     let id: MessageId = "0000000000000009-17".parse().unwrap();
     for said in [
-        FromNode::Hello {
-            session,
-            node,
-            resumed: true,
-            series: None,
-            expires: Some(7),
-            answers: false,
-            channels: false,
-            user: None,
-            closes: false,
-            bound: true,
-            subscribed: None,
-            cluster: None,
-        },
-        FromNode::Hello {
-            session,
-            node,
-            resumed: false,
-            series: Some("ab".into()),
-            expires: None,
-            answers: true,
-            channels: true,
-            user: None,
-            closes: false,
-            bound: true,
-            subscribed: None,
-            cluster: None,
-        },
+        hello(true),
+        hello(false),
         FromNode::Message { id, topic: topic(), cause: None, message: "{}".into(), ask: None },
         FromNode::Message {
             id,

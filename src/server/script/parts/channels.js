@@ -21,7 +21,7 @@ const CHANNELS_LIMIT = 256;
 const REQUEST_CHANNELS = 32;
 // With more channels than this, none outlasts its last listener.
 const LINGERING_LIMIT = 100;
-// How long the acknowledgement of a request may take while polls go from node to node.
+// How long a request may be on its way to the peers of a healthy node.
 const UNSURE_MS = 1000;
 
 /** One request at a time tells the node what has changed, so none overtakes another. */
@@ -35,6 +35,7 @@ export class Channels {
   #limit = new Limit(REQUEST_LIMIT_MS);
   /** @type {{ key: string, at: number } | null} The last request, until a second node is known to have it. */
   #unsure = null;
+  #answeredAt = -Infinity;
   /** @type {Error | null} Why the client has ended. */
   #closed = null;
 
@@ -163,14 +164,8 @@ export class Channels {
    * @param {boolean} wasLost
    */
   handleMove(subscribed, wasLost) {
-    const known = new Set(Object.keys(subscribed ?? {}).map(channelOf));
-    for (const [topic, isJoined] of Object.entries(subscribed ?? {})) {
-      const channel = this.#open(channelOf(topic));
-      if (channel.isIdle) channel.leaveAgain(this.#postman.session, topic, isJoined);
-    }
-    if (subscribed !== undefined || wasLost) {
-      for (const channel of this.#all.values()) if (channel.isMember && !known.has(channel.name)) channel.rejoin();
-    }
+    // Polls go from node to node faster than the last change does.
+    if (subscribed !== undefined && (wasLost || now() - this.#answeredAt > UNSURE_MS)) this.#correct(subscribed);
     const unsure = this.#unsure;
     if (unsure === null || !(wasLost || now() - unsure.at > UNSURE_MS)) return;
     // A request that only the last node has stored would never be answered.
@@ -216,6 +211,16 @@ export class Channels {
     }
   }
 
+  /** @param {Record<string, boolean>} subscribed Joins the channels that a node lacks, and leaves those that it has too many. */
+  #correct(subscribed) {
+    const known = new Set(Object.keys(subscribed).map(channelOf));
+    for (const channel of this.#all.values()) if (channel.isMember && !known.has(channel.name)) channel.rejoin();
+    for (const [topic, isJoined] of Object.entries(subscribed)) {
+      const channel = this.#open(channelOf(topic));
+      if (channel.isIdle) channel.leaveAgain(this.#postman.session, topic, isJoined);
+    }
+  }
+
   /** @type {(channel: Channel, listener: Listener) => void} */
   #add(channel, listener) {
     const { saved } = channel;
@@ -258,6 +263,7 @@ export class Channels {
     postman.save();
     try {
       const outcomes = await this.#ask({ subscribe: asked.map(({ question }) => question.wanted), unsubscribe: leaving.map(({ name }) => name) });
+      this.#answeredAt = now();
       if (postman.session === session) leaving.forEach((channel) => channel.handleLeft());
       needs = asked.map(({ channel, question }, at) => {
         const need = channel.settle(question, outcomes[at]);
