@@ -16,7 +16,7 @@ pub(super) fn tokens(value: &str) -> Result<Vec<String>, &'static str> {
         text.len() >= MIN_KEY_BYTES && text.bytes().all(|byte| matches!(byte, b' '..=b'~'))
     };
     // A password may begin with `#` or `;`.
-    if is_comment(value) && is_token(value) && is_password(value) {
+    if is_token(value) && is_ambiguous(value) {
         return Ok(vec![value.to_owned()]);
     }
     let (comments, lines): (Vec<_>, Vec<_>) = lines(value).partition(|line| is_comment(line));
@@ -43,6 +43,17 @@ pub(super) fn tokens(value: &str) -> Result<Vec<String>, &'static str> {
 /// Returns whether a text is only comments, as in a template that nobody has filled in.
 pub(super) fn is_only_comments(text: &str) -> bool {
     text.contains(' ') && lines(text).all(is_comment) && !has_random_key(text)
+}
+
+/// Returns whether a value is one line that may be a comment as well as a password.
+#[cfg(feature = "control")]
+pub(super) fn is_ambiguous(value: &str) -> bool {
+    is_comment(value) && is_password(value)
+}
+
+/// Returns the lines of a token file that are no comments.
+pub(super) fn without_comments(text: &str) -> String {
+    Vec::from_iter(lines(text).filter(|line| !is_comment(line))).join("\n")
 }
 
 /// Returns the parts of a text between commas, semicolons and white space.

@@ -96,6 +96,13 @@ impl TokenFile {
     }
 
     fn apply(&self, tokens: &[String], keyring: &Keyring) -> Result<(), StartError> {
+        // Whoever deletes the last key may leave its label behind.
+        if tokens.iter().any(|token| keys::is_ambiguous(token)) {
+            return Err(invalid(
+                self.variable,
+                "it seems to have only a comment: add a random key",
+            ));
+        }
         let change = keyring.replace(self.grant(tokens));
         let change = change.map_err(|error| invalid(self.variable, error))?;
         info!(path = %self.path, added = change.added, removed = change.removed, "tokens reloaded");

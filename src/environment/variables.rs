@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, ffi::OsString, fmt::Display, fs, net::SocketAddr};
 
-use super::mistakes;
+use super::{keys, mistakes};
 use crate::{
     base::saved_text::{decode, is_blank},
     node::StartError,
@@ -204,7 +204,7 @@ impl Variables {
 /// Returns the text of the token file that the variable `name` names, unless it has a common mistake.
 pub(super) fn read_token(name: &str, path: &str) -> Result<String, StartError> {
     let text = read_text(name, path)?;
-    match mistakes::find(name.trim_end_matches("_FILE"), &text) {
+    match mistakes::find(name.trim_end_matches("_FILE"), &keys::without_comments(&text)) {
         Some(why) => Err(invalid(name, why)),
         None => Ok(text),
     }

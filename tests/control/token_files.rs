@@ -116,7 +116,13 @@ async fn a_replaced_token_file_takes_effect_unless_it_is_invalid() {
     until("the node warns of the shared token", || warns("another use")).await;
     assert!(!warns(NEW));
 
-    save(&place, "scrapers", OLD);
+    // The label of a deleted key may look like a password.
+    save(&place, "scrapers", "#Ada's-laptop-2026");
+    assert_eq!(call(control, "POST", "/api/v1/reload", NEW).await, 200);
+    until("the node warns of the label", || warns("only a comment")).await;
+    assert_eq!(call(control, "GET", "/metrics", "#Ada's-laptop-2026").await, 401);
+
+    save(&place, "scrapers", &format!("  # Ada, ticket # 12\n{OLD}"));
     reload_until(control, SCRAPER, 401).await;
     assert_eq!(call(control, "GET", "/metrics", OLD).await, 200);
     assert_eq!(call(control, "GET", "/api/v1/settings", OLD).await, 403);

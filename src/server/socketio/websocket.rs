@@ -64,6 +64,9 @@ impl Upgrade for Opening {
                 Some(request) => endpoint.upgrade(&mut socket, &request, client).await,
             };
             let Some((conn, parser)) = conn else { return close(&mut socket).await };
+            if is_java(&conn) {
+                socket.omit_close();
+            }
             let task = SocketTask::new(socket, EngineProtocol::new(Arc::clone(&conn), parser));
             conn.state.lock().set_writable(task.target());
             let tasks = endpoint.tasks.clone();
@@ -221,6 +224,11 @@ async fn close<IO: AsyncRead + AsyncWrite + Unpin>(socket: &mut Socket<IO>) {
     let _ = tokio::time::timeout(CLOSE_TIMEOUT, closed).await; // The client may be gone.
 }
 
+/// After a close frame, the Java client ignores the end of the connection until its ping times out.
+fn is_java(conn: &Conn) -> bool {
+    conn.client.redacted().user_agent().is_some_and(|agent| agent.starts_with("okhttp/"))
+}
+
 impl<IO: AsyncRead + AsyncWrite + Unpin> Sink for Socket<IO> {
     fn text(&mut self, parts: &[&str]) {
         self.push(frame::text_of(parts));
@@ -326,9 +334,7 @@ impl SocketProtocol for EngineProtocol {
     fn finish(&mut self, socket: &mut Socket<impl Io>, why: End) {
         self.conn.end(why, None);
         self.conn.endpoint.remove(&self.conn);
-        // After a close frame, the Java client ignores the end of the connection until its ping times out.
-        let request = self.conn.client.redacted();
-        if request.user_agent().is_some_and(|agent| agent.starts_with("okhttp/")) {
+        if is_java(&self.conn) {
             return;
         }
         let code = match why {

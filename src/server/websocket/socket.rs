@@ -58,6 +58,8 @@ pub(crate) struct Socket<IO> {
     /// True if the last write had to wait for the client.
     is_stalled: bool,
     has_progressed: bool,
+    /// True if a failure ends the connection without a close frame.
+    omits_close: bool,
 }
 
 impl<IO: AsyncRead + AsyncWrite + Unpin> Socket<IO> {
@@ -75,6 +77,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Socket<IO> {
             pong: None,
             is_stalled: false,
             has_progressed: false,
+            omits_close: false,
         }
     }
 
@@ -83,6 +86,12 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Socket<IO> {
     pub(crate) fn within(mut self, memory: Reservation) -> Self {
         self.memory = Some(memory);
         self
+    }
+
+    /// Lets a failure end the connection without a close frame, for a client that would not notice the end after one.
+    #[cfg(feature = "socketio")]
+    pub(crate) fn omit_close(&mut self) {
+        self.omits_close = true;
     }
 
     /// Appends frames to the queue. [`poll_flush`](Self::poll_flush) writes them.
@@ -284,6 +293,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Socket<IO> {
 
     fn fail(&mut self, error: SocketError) -> Incoming {
         match &error {
+            SocketError::Violation(_) | SocketError::NoRoom if self.omits_close => {}
             SocketError::Violation(violation) => {
                 self.start_close(violation.code(), &violation.to_string());
             }
