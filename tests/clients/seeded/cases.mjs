@@ -36,6 +36,25 @@ const CASES = {
     assert.deepEqual([[...world.cluster.board.stored], again.state.length], [[["offline", 1]], 1]);
   },
 
+  async "plug adopts a refreshed token, and ends with the library's closeAll"({ open, clock, cluster }) {
+    const { loaded, client } = await open();
+    client.close();
+    const [serve, tokens, calls] = [cluster.request.bind(cluster), [], []];
+    cluster.request = (request, to) => {
+      if (request.query.has("X-Atmosphere-Auth")) tokens.push(request.query.get("X-Atmosphere-Auth"));
+      return serve(request, { ...to, head: (status, headers) => to.head(status, { ...headers, "X-Atmosphere-Auth-Refresh": "new" }) });
+    };
+    const atmosphere = { closeAll: () => calls.push("its own") };
+    const handlers = { authTokenRefresh: (token) => calls.push(token), close: () => calls.push("closed") };
+    loaded.plug(atmosphere, { url: "/live", transport: "long-polling", authToken: "old" }, { handlers });
+    await clock.pass(1000);
+    cluster.sendAway(1001);
+    await clock.pass(2000);
+    atmosphere.closeAll();
+    await clock.pass(1000);
+    assert.deepEqual([tokens[0], tokens.at(-1), calls.toSorted()], ["old", "new", ["closed", "its own", "new"]]);
+  },
+
   async "a reload keeps the window and its rows, and a window can shrink"(world) {
     const { board } = world.cluster;
     for (const text of "abcdefg") board.change(text);
