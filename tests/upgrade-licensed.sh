@@ -53,9 +53,10 @@ old_serves() {
     grep -qs '^listening' "$1.out"
 }
 
+# The oldest versions word it as Atmosphere does.
 is_refused() {
     local status=0
-    eventually grep -qs '^chat: all 2 licensed nodes are running' "$1.log"
+    eventually grep -Eqs '^chat: (all 2 licensed nodes are running|Maximum Licenced Satellite 2)' "$1.log"
     wait "${pids[$1]}" || status=$?
     ((status == 3))
 }
