@@ -5,10 +5,7 @@ use std::{
     fs,
     net::SocketAddr,
     path::Path,
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -309,15 +306,14 @@ async fn after_a_restart_from_a_backup_a_newer_channel_goes_on() {
 #[tokio::test]
 async fn the_guards_of_several_channels_decide_side_by_side() {
     let place = Place::new("guards-at-once");
-    // Each running guard holds a clone.
-    let (running, has_overlapped) = (Arc::new(()), Arc::new(AtomicBool::new(false)));
-    let seen = Arc::clone(&has_overlapped);
-    let guard = move |_: Access| {
-        let own = Arc::clone(&running);
-        seen.fetch_or(Arc::strong_count(&own) > 2, Ordering::Relaxed);
+    // The first channel may have a request of its own. The guards of the other two wait for each other.
+    let both_are_asked = Arc::new(tokio::sync::Barrier::new(2));
+    let guard = move |access: Access| {
+        let both_are_asked = Arc::clone(&both_are_asked);
         async move {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-            drop(own);
+            if !access.is_write() && access.param("id") != Some("1") {
+                both_are_asked.wait().await;
+            }
             Ok(())
         }
     };
@@ -326,7 +322,6 @@ async fn the_guards_of_several_channels_decide_side_by_side() {
     let client = connect(serve(&node), "ana", false).await;
     let all = ["/room/1", "/room/2", "/room/3"].map(|name| client.subscribe(name).into_future());
     within(TIMEOUT, "the channels", futures_util::future::try_join_all(all)).await.unwrap();
-    assert!(has_overlapped.load(Ordering::Relaxed));
 }
 
 #[tokio::test]
