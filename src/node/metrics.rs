@@ -146,6 +146,8 @@ fn write_refusals(page: &mut MetricsPage, counts: &[RefusalCount]) {
         ),
     ] {
         let mut metric = page.counter(&format!("{name}_{action}_total"), help);
+        // Alerts name these counters before they have a series.
+        metric.text.extend(metric.head.take());
         for count in counts.iter().filter(|count| count.action == action) {
             metric.series("", &[("route", &count.route), ("cause", &count.cause)], count.total);
         }

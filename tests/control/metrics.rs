@@ -152,8 +152,7 @@ async fn metrics_follow_the_naming_rules_and_are_correct() {
     for (file, text) in [("grafana.json", GRAFANA), ("alerts.yml", ALERTS)] {
         let named = names_in(text);
         assert!(named.len() > 5, "{file} names {named:?}");
-        // This one appears with the first loss.
-        for name in named.into_iter().filter(|name| *name != "exosphere_pushes_lost_total") {
+        for name in named {
             let family = family_of(name, &typed);
             assert!(typed.contains(family), "{file} names {name}, which is not measured");
         }
