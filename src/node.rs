@@ -342,7 +342,7 @@ impl Node {
             if messages > 0 {
                 warn!(
                     messages,
-                    "shutdown: up to so many messages and pushes may be lost: no peer and no working store has confirmed them"
+                    "shutdown: messages and pushes may be lost: no peer and no working store has confirmed them"
                 );
                 let _ = lost.set(messages); // Another call may have set it.
             }

@@ -34,7 +34,7 @@ impl Channels {
     }
 
     /// Handles a session that resumes at another node. `subscribed` has the channels that this node knows of. A
-    /// released node does not say.
+    /// node of an earlier version does not say.
     pub(in crate::client) fn handle_move(
         &mut self,
         subscribed: Option<&Subscribed>,
@@ -42,7 +42,7 @@ impl Channels {
         questions: &mut ClientQuestions,
         now: Instant,
     ) {
-        // Polls go from node to node faster than the last change does.
+        // A polling client can reach the next node before its last subscription does.
         let has_spread = self.answered_at.is_none_or(|at| at + SPREADS_WITHIN < now);
         if let Some(subscribed) = subscribed.filter(|_| was_lost || has_spread) {
             self.correct(subscribed);
@@ -60,7 +60,7 @@ impl Channels {
         }
     }
 
-    /// Joins the channels that a node lacks, and leaves those that it has too many.
+    /// Joins the channels that a node lacks, and leaves those that the client no longer wants.
     fn correct(&mut self, subscribed: &Subscribed) {
         for channel in self.all.values_mut() {
             if let State::Open(open) = &mut channel.state

@@ -258,7 +258,7 @@ impl Core {
         if let Op::Published { topic, message, .. } = &mut op
             && self.replica.topics().history_of(topic).messages > 0
         {
-            message.unshare(); // It is a part of what a link has read.
+            message.unshare(); // Otherwise the history would keep the link's whole read buffer.
         }
         if let Some(restoration) = &mut self.restoring {
             restoration.hold(id, op, encoded);

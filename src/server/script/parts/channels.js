@@ -160,11 +160,11 @@ export class Channels {
   /**
    * Handles a session that goes on at another node. That may lack what only the last one had.
    * @param {Record<string, boolean> | undefined} subscribed The topics of the channels that the node knows of, each with
-   * whether the application has joined it too. A released node does not say.
+   * whether the application has joined it too. A node of an earlier version does not say.
    * @param {boolean} wasLost
    */
   handleMove(subscribed, wasLost) {
-    // Polls go from node to node faster than the last change does.
+    // A polling client can reach the next node before its last subscription does.
     if (subscribed !== undefined && (wasLost || now() - this.#answeredAt > UNSURE_MS)) this.#correct(subscribed);
     const unsure = this.#unsure;
     if (unsure === null || !(wasLost || now() - unsure.at > UNSURE_MS)) return;
@@ -211,7 +211,7 @@ export class Channels {
     }
   }
 
-  /** @param {Record<string, boolean>} subscribed Joins the channels that a node lacks, and leaves those that it has too many. */
+  /** @param {Record<string, boolean>} subscribed Joins the channels that a node lacks, and leaves those that the page no longer wants. */
   #correct(subscribed) {
     const known = new Set(Object.keys(subscribed).map(channelOf));
     for (const channel of this.#all.values()) if (channel.isMember && !known.has(channel.name)) channel.rejoin();
