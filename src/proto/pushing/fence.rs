@@ -121,7 +121,8 @@ impl Fence {
         if !matches!(self.handover, Handover::Expected(epoch) if epoch <= released.epoch) {
             return;
         }
-        let is_whole = !released.left_out.iter().any(|&node| peers.liveness.is_live(node));
+        let is_whole = !released.left_out.iter().any(|&node| peers.liveness.is_live(node))
+            && !released.running.has_lost_runner(&peers.liveness);
         // An earlier owner may not know that the last one has taken it for dead, and runs the pushes too.
         let is_last = self.last_owner == Some(from);
         let Some(next) = released.next.filter(|_| is_whole && is_last) else {

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! A node names its run in its handover, and in its answers to [queries](super::fence). The owner begins no push for a
-//! handler while that run lasts.
+//! handler while that run lasts. If the runner is lost, the owner asks all peers, because one may know that the run has ended.
 
 use std::time::Instant;
 
@@ -51,6 +51,11 @@ impl Running {
             let is_open = inbox.open().any(|push| push.key == *key);
             is_open && liveness.is_live(runner.0.origin) && !inbox.has(&runner.resignation(), now)
         });
+    }
+
+    /// Returns whether one of the runners is no longer live.
+    pub(crate) fn has_lost_runner(&self, liveness: &Liveness) -> bool {
+        self.0.iter().any(|(_, runner)| !liveness.is_live(runner.0.origin))
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -63,11 +63,11 @@ impl<'a> Turns<'a> {
     pub(in crate::proto::core) fn look(&mut self, now: Instant) {
         let Self { core, session } = self;
         let claim = core.replica.session(*session).map(|known| known.claim);
-        let Some(claim) =
-            claim.filter(|claim| claim.node == core.id && core.waits.get(*session).is_some())
-        else {
-            return;
-        };
+        let Some(claim) = claim.filter(|claim| claim.node == core.id) else { return };
+        let Some(wait) = core.waits.get(*session) else { return };
+        if wait.fence.is_none() && wait.running.has_lost_runner(&core.peers.liveness) {
+            return self.raise_fence(now);
+        }
         let was_asking = core.is_asking(*session);
         let passed = core.waits.look(*session, claim, &mut core.peers, &core.replica, now);
         if passed.is_some() || was_asking && !core.is_asking(*session) {

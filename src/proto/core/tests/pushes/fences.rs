@@ -173,6 +173,35 @@ fn a_third_node_passes_queries_around_a_broken_link() {
     assert_eq!(nodes.begun(3), [key(2)]);
 }
 
+/// Goal: the death of a runner repeats no push that a survivor knows to be handled.
+///
+/// Method: only node 4 learns that the handler has returned. The owner hears of the run from the runner itself, or after
+/// its death from a node that had the session in between.
+#[test]
+fn the_owner_asks_all_peers_before_it_repeats_the_push_of_a_lost_runner() {
+    for owner in [2, 3] {
+        let mut nodes = Nodes::new([1, 2, 3, 4]);
+        let attachment = nodes.attach(1);
+        nodes.push(1, attachment, 1);
+        assert_eq!(nodes.begun(1), [key(1)]);
+        nodes.push(1, attachment, 2);
+        nodes.attach(2);
+        let now = nodes.now;
+        nodes.get(1).finish_push(session(), &key(1), now);
+        nodes.settle_where(|from, to, _| (from, to) == (1, 4));
+        nodes.cores.remove(&NodeId::from_bits(1));
+        nodes.get(owner).handle_dead(NodeId::from_bits(1), now);
+        if owner == 3 {
+            nodes.arrive(3);
+        }
+        nodes.settle_where(|from, to, _| from != 4 && to != 4);
+        assert_eq!(nodes.begun(owner), [], "on {owner}");
+        nodes.kill(1);
+        nodes.pass_with(Duration::from_secs(1), EVERY_LANE);
+        assert_eq!(nodes.begun(owner), [key(2)], "on {owner}");
+    }
+}
+
 #[test]
 fn a_live_peer_that_nobody_can_reach_holds_pushes_up_for_four_seconds() {
     let mut nodes = Nodes::new([1, 2]);
