@@ -63,8 +63,15 @@ pub(super) struct Excuses {
     forks: BTreeMap<SessionId, BTreeSet<usize>>,
     /// When two nodes were last apart.
     apart_at: BTreeMap<(usize, usize), Micros>,
-    /// For each dead node, what the others knew when it died.
-    known_at_death: BTreeMap<usize, Vec<(usize, Position)>>,
+    deaths: BTreeMap<usize, Death>,
+}
+
+/// The moment at which a node has crashed or said goodbye.
+#[derive(Debug)]
+struct Death {
+    at: Micros,
+    /// The other nodes, and what each knew then.
+    survivors: Vec<(usize, Position)>,
 }
 
 impl World {
@@ -73,7 +80,7 @@ impl World {
         let known = |other| (other, self.core(other).replica().known().clone());
         let survivors =
             self.alive().into_iter().filter(|&other| other != node).map(known).collect();
-        self.excuses.known_at_death.entry(node).or_insert(survivors);
+        self.excuses.deaths.entry(node).or_insert(Death { at: self.now, survivors });
     }
 
     /// Records the forks of the sessions that `node` owns.
@@ -120,7 +127,7 @@ impl World {
 
     /// Returns whether a node has died or said goodbye.
     pub(super) fn is_gone(&self, node: usize) -> bool {
-        self.excuses.known_at_death.contains_key(&node)
+        self.excuses.deaths.contains_key(&node)
     }
 
     /// Returns why `node` cannot be expected to have an operation on a session, if there is a reason.
@@ -141,11 +148,10 @@ impl World {
     /// Returns whether the origin of an operation is gone, and none of the nodes that had it then has stayed with `node`.
     pub(super) fn has_died_with_its_node(&self, node: usize, id: MessageId) -> bool {
         let Some(origin) = self.index_of(id.origin) else { return false };
-        let Some(survivors) = self.excuses.known_at_death.get(&origin) else { return false };
-        let died_at = self.nodes[origin].died_at.unwrap_or(self.now);
+        let Some(Death { at, survivors }) = self.excuses.deaths.get(&origin) else { return false };
         !survivors.iter().any(|(other, known)| {
             let apart_at = self.excuses.apart_at.get(&(node.min(*other), node.max(*other)));
-            known.covers(id) && !self.is_gone(*other) && apart_at.is_none_or(|&then| then < died_at)
+            known.covers(id) && !self.is_gone(*other) && apart_at.is_none_or(|then| then < at)
         })
     }
 
