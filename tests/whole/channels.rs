@@ -10,6 +10,7 @@ mod board;
 mod crowds;
 mod device;
 mod rules;
+mod sessions;
 mod site;
 mod story;
 

@@ -71,6 +71,10 @@ impl Absence {
         self.is_over = is_connected;
     }
 
+    pub(crate) fn millis(self) -> u64 {
+        self.time.as_millis() as u64
+    }
+
     /// Returns whether the client had a connection at the last tick.
     pub(crate) fn is_over(self) -> bool {
         self.is_over

@@ -13,7 +13,7 @@
 //! |---|---|
 //! | `twin` | A node that was cut off and a peer have both handled a push. The older pages of a channel that opened in that partition lack it. |
 //! | `expired` | The news of a failed push ends with its session, if the client has left before it could get that news. |
-//! | `apart` | A session ends in a partition or as it heals, if it began in that partition or its client had been away for too long. |
+//! | `apart` | A session ends in a partition or as it heals, if it began in that partition, or if one side saw its client away for too long. Its waiting pushes end with it. |
 //! | `reused` | A list that was restored without an epoch shows a mix: see `board.rs`. |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,14 +21,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use exosphere::{NodeId, Session, id::SessionId};
 use tokio::time::Instant;
 
-use super::site::{Health, Right, SESSION_KEPT, STAFF, millis_since};
+use super::{
+    sessions::{Cause, Sessions},
+    site::{Health, Right, STAFF, millis_since},
+};
 use crate::{
     excuses::Excuses,
-    soon::{Absence, Moment, SOON, Wait},
+    soon::{Moment, SOON, Wait},
 };
 
 /// Milliseconds of virtual time since the beginning of the run.
-type Millis = u64;
+pub(super) type Millis = u64;
 
 /// How long a message may take to reach all nodes while none is cut off.
 const SPREAD: Millis = 8_000;
@@ -82,18 +85,7 @@ struct DeviceRecord {
     user: &'static str,
     session: SessionId,
     cuts: Vec<Millis>,
-    absence: Absence,
-    /// True if one side of a partition may not know its session, or may let it expire.
-    is_at_risk: bool,
-    /// When it last lost its connection.
-    left_at: Millis,
-    expiries: Vec<Expiry>,
-}
-
-/// A device has lost its connection at `left_at`, and has got a new session at `at`.
-struct Expiry {
-    left_at: Millis,
-    at: Millis,
+    sessions: Sessions,
 }
 
 /// A run of a handler.
@@ -172,10 +164,7 @@ impl Record {
             user,
             session,
             cuts: Vec::new(),
-            absence: Absence::default(),
-            is_at_risk: false,
-            left_at: 0,
-            expiries: Vec::new(),
+            sessions: Sessions::default(),
         });
     }
 
@@ -190,11 +179,8 @@ impl Record {
 
     /// Looks at a device, once in every tick.
     pub(super) fn watch(&mut self, device: usize, are_linked: bool, is_connected: bool) {
-        if !is_connected && self.devices[device].absence.is_over() {
-            self.devices[device].left_at = self.now();
-        }
-        self.devices[device].absence.pass(is_connected);
-        self.devices[device].is_at_risk |= self.devices[device].absence.outlasts(SESSION_KEPT);
+        let (now, apart_since) = (self.now(), self.partition.map(|partition| partition.since));
+        self.devices[device].sessions.pass(is_connected, apart_since, now);
         let is_slow = self.health == Health::Slow || self.now() < self.slow_until;
         let moment = Moment::new(are_linked, is_connected).unless(is_slow);
         let mut overdue = Vec::new();
@@ -227,17 +213,14 @@ impl Record {
 
     pub(super) fn expire(&mut self, device: usize, session: SessionId) {
         let now = self.count("expired").now();
-        let left_at = self.devices[device].left_at;
-        self.devices[device].expiries.push(Expiry { left_at, at: now });
-        let is_due = self.devices[device].absence.take_expiry(SESSION_KEPT);
-        let is_apart =
-            self.partition.is_some() || self.healed_at.is_some_and(|at| now < at + 1_000);
-        if !is_due && is_apart && self.devices[device].is_at_risk {
-            self.excuses.cover("apart", session);
-        } else {
-            self.check(is_due, &format!("session: device {device} loses its session"));
+        let is_healing = self.healed_at.is_some_and(|at| now < at + 1_000);
+        match self.devices[device].sessions.expire(self.partition.is_some(), is_healing, now) {
+            Cause::Absence => {}
+            Cause::Partition => self.excuses.cover("apart", session),
+            Cause::Unknown => {
+                self.check(false, &format!("session: device {device} loses its session"))
+            }
         }
-        self.devices[device].is_at_risk = self.partition.is_some();
         self.devices[device].session = session;
         // The application's own join begins anew with each session.
         if self.open(device, STAFF).is_some() {
@@ -473,7 +456,7 @@ impl Record {
         let may = self.has_had(device, topic, since, Right::Write);
         self.check(may, &format!("rights: device {device} writes {text} to {topic}"));
         if !was_handled && !is_fleeting && !text.ends_with('!') {
-            let session = self.devices[device].expiries.len();
+            let session = self.devices[device].sessions.expiries.len();
             self.add_message(text, topic, &format!("d{device}.{session}"));
         }
         !is_fleeting && is_first_session
@@ -490,12 +473,14 @@ impl Record {
     fn check_push(&self, text: &str, push: &Push, excuses: &mut Excuses) -> Option<String> {
         let Push { device, topic, at, .. } = push;
         let fails = text.ends_with('!');
-        let expiry = self.devices[*device].expiries.iter().find(|expiry| expiry.at >= *at);
+        let expiry = self.devices[*device].sessions.expiries.iter().find(|expiry| expiry.at >= *at);
         let has_left_before_news = expiry.is_some_and(|expiry| {
             push.first_handling.is_none_or(|first| expiry.left_at <= first.at + DECIDING)
         });
         let is_untold =
             has_left_before_news && (fails || self.has_lacked(*device, topic, *at, Right::Write));
+        let is_dropped = push.first_handling.is_none()
+            && expiry.is_some_and(|expiry| expiry.cause == Cause::Partition);
         let is_kept = self.kept[topic].contains(text);
         let is_told = push.is_told;
         let what = match push.is_acknowledged {
@@ -504,6 +489,10 @@ impl Record {
             Some(false) if push.first_handling.is_some() => "is refused, and handled",
             Some(true) if !is_kept && !is_told && is_untold => {
                 excuses.cover("expired", text);
+                return None;
+            }
+            Some(true) if !is_kept && !is_told && is_dropped => {
+                excuses.cover("apart", text);
                 return None;
             }
             Some(true) if !is_kept && !is_told => "is lost in silence",
