@@ -6,7 +6,7 @@
 //! | the same | `alone` or `peers`, if they name the node's address | until the node is back, and has had that time |
 //! | the same | any warning of that node itself | until that time after the fault |
 //! | the same | that a leaving node waits for a silent peer, but not that it gives up | until that time after the fault |
-//! | a drain over links that lose datagrams | that this node has died | until that time after its end |
+//! | a drain over links that lose datagrams | that this node has died or was replaced | until that time after its end |
 //! | fewer nodes than `min_nodes` | `alone`, if it advises changing one of the two | while that is so, and not at once |
 //!
 //! All nodes have one secret and open ports. So no warning may advise checking the secret or UDP, whatever its excuse.
@@ -100,7 +100,8 @@ impl Quiet {
             until - since >= TOO_SMALL_FOR && until.elapsed() < NOTICED_WITHIN
         });
         let is_lost = |(node, at): &(NodeId, Instant)| {
-            warning.ends_with(&format!("{} died", node.short())) && at.elapsed() < NOTICED_WITHIN
+            let says = |what: &str| warning.ends_with(&format!("{} {what}", node.short()));
+            (says("died") || says("was replaced")) && at.elapsed() < NOTICED_WITHIN
         };
         let is_excused = is_too_small && warning.contains("lower `min_nodes`")
             || self.goodbyes.iter().any(is_lost)
