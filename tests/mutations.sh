@@ -222,6 +222,9 @@ mutate 'the push of a lost runner is repeated at once' pushing/runner.rs \
 mutate 'a weak claim ends a connection for good' sessions/evidence.rs \
   's/is_away \|\| !is_weak &&/is_away ||/' \
   a_request_that_waited_for_a_frozen_node_does_not_end_the_newer_connection
+mutate 'a request that has waited counts as new' core/reading.rs \
+  's/waited >= Evidence::OLD_AFTER/$& && false/' \
+  a_request_that_waited_for_its_node_to_catch_up_does_not_end_the_newer_connection
 mutate 'the handler is told again after each takeover' pushing/inbox.rs \
   's/push\.runner = Some\(runner\);//' \
   a_node_that_has_a_session_again_continues_with_the_first_open_push
@@ -255,6 +258,9 @@ mutate 'a fence waits for no answer' pushing/fence.rs \
 mutate 'a node that catches up is not in doubt' core/pushes/turns.rs \
   's/core\.peers\.has_backlog\(&core\.replica\)/false/' \
   a_node_that_returns_begins_no_push_that_its_peers_have_handled
+mutate 'a session expires on a node that catches up' core/sweep.rs \
+  's/Turns::of\(self, session\)\.ask_if_in_doubt\(now\);//' \
+  a_node_that_catches_up_asks_its_peers_before_a_session_expires
 mutate 'a push of another node raises no fence' core/pushes/turns.rs \
   's/\.is_some_and\(is_foreign\)/$& && false/' \
   a_push_just_after_a_partition_runs_once

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!             identify                 admit
-//!   request ----------> Applicant -------------> Pass ---> Hub::attach, Application::mailbox, Application::request, ...
+//!   request ----------> Applicant -------------> Pass ---> Hub::attach_after, Application::mailbox, Application::request, ...
 //!                |                       |
 //!                +-------> Denial <------+
 //! ```

@@ -322,7 +322,8 @@ impl Hub {
         self.locked(|state| look(&state.core))
     }
 
-    /// Attaches a client that has passed the gate: see [`Core::attach`].
+    /// Attaches a client whose request has not waited.
+    #[cfg(test)]
     pub(crate) fn attach(
         &self,
         asked: Option<SessionId>,
@@ -331,8 +332,22 @@ impl Hub {
         connection: Connection,
         request: Option<ClientRequest>,
     ) -> Attached {
+        self.attach_after(Duration::ZERO, asked, fresh, pass, connection, request)
+    }
+
+    /// Attaches a client that has passed the gate, and has `waited` for this node to catch up: see [`Core::attach`].
+    pub(crate) fn attach_after(
+        &self,
+        waited: Duration,
+        asked: Option<SessionId>,
+        fresh: SessionId,
+        pass: &Pass,
+        connection: Connection,
+        request: Option<ClientRequest>,
+    ) -> Attached {
         self.change(|state, now| {
-            let attached = state.core.attach(asked, fresh, pass.topic(), pass.holder(), now);
+            let (path, holder) = (pass.topic(), pass.holder());
+            let attached = state.core.attach_after(waited, asked, fresh, path, holder, now);
             let slot = Slot {
                 session: attached.session,
                 waker: None,

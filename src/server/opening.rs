@@ -52,6 +52,7 @@ impl Feed {
         negotiation: &Negotiation,
         pass: &Pass,
     ) -> Self {
+        let arrived = clock::now();
         let asked = negotiation.asked.session();
         if let Some(asked) = asked {
             catch_up(hub, tasks, asked).await;
@@ -63,7 +64,9 @@ impl Feed {
         let path = pass.topic();
         let fresh = negotiation.fresh.unwrap_or_else(SessionId::random);
         let request = Some(pass.applicant().redacted());
-        let attached = hub.attach(asked, fresh, pass, negotiation.connection(), request);
+        let waited = clock::now() - arrived;
+        let connection = negotiation.connection();
+        let attached = hub.attach_after(waited, asked, fresh, pass, connection, request);
         let series = negotiation.has_series().then(|| Uuid::new_v4().as_u64_pair().0);
         if let Some(series) = series {
             hub.with(|core, _| core.set_series(attached.key, series));

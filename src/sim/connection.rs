@@ -12,6 +12,7 @@ use tokio::{
 
 use super::{Client, client_state::ClientState, machine::Machine, network::Network};
 use crate::{
+    base::clock,
     hub,
     hub::{
         Applicant, Application, Call, Hub, connection,
@@ -141,9 +142,11 @@ async fn connect(
 ) -> Option<Close> {
     let network = Arc::clone(&dialer.network);
     let asked = state.lock().session;
+    let arrived = clock::now();
     if let Some(asked) = asked {
         catch_up(&machine.hub, asked, network.len()).await;
     }
+    let waited = clock::now() - arrived;
     let applicant = Applicant::without_request(holder.principal.clone());
     let admitted = machine.routes.admit(&applicant, path, hub::Intent::Connect).await;
     let admitted =
@@ -152,7 +155,8 @@ async fn connect(
         Ok(pass) => pass,
         Err(denial) => return Some(denial.close().clone()).filter(|_| denial.is_final()),
     };
-    let attached = machine.hub.attach(asked, network.fresh_session(), &pass, CONNECTED, None);
+    let attached =
+        machine.hub.attach_after(waited, asked, network.fresh_session(), &pass, CONNECTED, None);
     let mailbox = machine.routes.mailbox(&pass, Some(attached.session));
     let mailbox = mailbox.expect("there is a route for the path");
     if attached.ready_due {

@@ -5,7 +5,7 @@ pub(super) mod lending;
 pub(super) mod memberships;
 pub(super) mod patience;
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::{Attached, AttachmentKey, Core, CoreEvent, Ended, Happened, Patience, Takeover};
 use crate::{
@@ -232,6 +232,19 @@ impl Core {
         holder: &Holder,
         now: Instant,
     ) -> Attached {
+        self.attach_after(Duration::ZERO, asked, fresh, path, holder, now)
+    }
+
+    /// Like [`attach`](Self::attach), for a request that has `waited` for this node to catch up.
+    pub(crate) fn attach_after(
+        &mut self,
+        waited: Duration,
+        asked: Option<SessionId>,
+        fresh: SessionId,
+        path: &str,
+        holder: &Holder,
+        now: Instant,
+    ) -> Attached {
         if let Some(session) = asked {
             self.apply_deferred_reports_to(session);
         }
@@ -262,8 +275,9 @@ impl Core {
         let last_owner = state.session.claim.node;
         let is_dead = last_owner != self.id && !self.peers.liveness.is_live(last_owner);
         let was_gone = resumed && (is_dead || state.session.presence != Presence::Attached);
-        // After a standstill, the request may be one that its client has given up long ago.
-        let is_weak = resumed && self.standstill.stale_until(now).is_some();
+        // The client may have given an old request up, and connected elsewhere.
+        let is_old = waited >= Evidence::OLD_AFTER || self.standstill.stale_until(now).is_some();
+        let is_weak = resumed && is_old;
         self.end_attachment(session, if is_weak { Ended::Resumed } else { Ended::Superseded });
         super::SessionEnd::of(self, session).handle_return(now);
         if is_weak {

@@ -152,6 +152,7 @@ impl Core {
             && known.claim.node == self.id
             && let Presence::Detached(why) = known.presence
         {
+            Turns::of(self, session).ask_if_in_doubt(now); // A peer may have the client.
             self.close_when_idle(session, CloseReason::Abandoned(why), now);
         }
     }

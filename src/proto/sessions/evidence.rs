@@ -1,10 +1,10 @@
 //! [`Evidence`]: what a node does with a client's connection when another node's claim wins the session.
 //!
 //! A node cannot tell a quiet connection from one whose end never arrived. So only a client's arrival is evidence of where
-//! it is. A claim without one is *weak*: it was made for an old connection, or just after a standstill, when the
-//! request may be old. A weak claim ends no connection for good.
+//! it is. A claim without one is *weak*: it was made for an old connection, or for a request that may be old. That
+//! is one that has waited for the node to catch up, or through a standstill. A weak claim ends no connection for good.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use crate::{
     id::{Epoch, NodeId},
@@ -37,6 +37,9 @@ pub(crate) enum Loss {
 }
 
 impl Evidence {
+    /// How long a request may wait for its node before it no longer shows where its client is.
+    pub(crate) const OLD_AFTER: Duration = Duration::from_millis(500);
+
     pub(crate) fn new(epoch: Epoch, is_weak: bool) -> Self {
         Self { epoch, is_weak, has_rival: false, successor: None }
     }

@@ -138,6 +138,13 @@ impl<'a> Turns<'a> {
             && !core.waits.confirmed.contains(session)
     }
 
+    /// Raises the fence if this node is [in doubt](Self::is_in_doubt).
+    pub(in crate::proto::core) fn ask_if_in_doubt(&mut self, now: Instant) {
+        if !self.core.is_taking_over(self.session) && self.is_in_doubt(now) {
+            self.raise_fence(now);
+        }
+    }
+
     /// Returns whether a handler has asked in vain for a push of a session, which still waits.
     pub(crate) fn are_held(core: &Core, session: SessionId) -> bool {
         core.waits.get(session).is_some_and(|wait| wait.is_held)
@@ -171,9 +178,7 @@ impl<'a> Turns<'a> {
         if core.replica.owner(*session) != Some(core.id) || core.leaving || is_stopping {
             return false;
         }
-        if !core.is_taking_over(*session) && self.is_in_doubt(now) {
-            self.raise_fence(now);
-        }
+        self.ask_if_in_doubt(now);
         let Some(wait) = self.core.waits.get_mut(self.session) else { return true };
         wait.is_held |= !is_request;
         is_request && wait.fence.is_none()

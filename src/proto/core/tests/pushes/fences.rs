@@ -267,6 +267,23 @@ fn a_node_that_returns_begins_no_push_that_its_peers_have_handled() {
     assert_eq!(nodes.begun(1), []);
 }
 
+/// Goal: a node that lags does not let a session expire whose client is connected to a peer.
+///
+/// Method: node 3 adopts the session during a short partition, and then gets no operation for longer than a session waits.
+#[test]
+fn a_node_that_catches_up_asks_its_peers_before_a_session_expires() {
+    let mut nodes = Nodes::new([2, 3]);
+    nodes.get(3).limits.session_kept = Duration::from_secs(10);
+    let attachment = nodes.attach(2);
+    nodes.part(2, 3);
+    nodes.publish(2);
+    nodes.relink(2, 3);
+    nodes.pass_with(Duration::from_secs(15), NARROW);
+    nodes.pass_with(Duration::from_secs(3), EVERY_LANE);
+    assert_eq!(nodes.endings(2), []);
+    assert_eq!(nodes.push(2, attachment, 1), Push::Accepted);
+}
+
 #[test]
 fn a_push_just_after_a_partition_runs_once() {
     for is_running_already in [false, true] {
@@ -374,6 +391,17 @@ fn a_request_that_waited_for_a_frozen_node_does_not_end_the_newer_connection() {
         nodes.get(1).handle_timeout(now);
     }
     nodes.attach(2);
+    assert_eq!(nodes.get(1).attachment_of(session()), Some(attachment));
+    assert_eq!(nodes.endings(2), [Ended::Resumed]);
+}
+
+#[test]
+fn a_request_that_waited_for_its_node_to_catch_up_does_not_end_the_newer_connection() {
+    let mut nodes = Nodes::new([1, 2]);
+    let attachment = nodes.attach(1);
+    let (waited, holder, now) = (Duration::from_secs(1), Holder::default(), nodes.now);
+    nodes.get(2).attach_after(waited, Some(session()), session(), "/a", &holder, now);
+    nodes.settle();
     assert_eq!(nodes.get(1).attachment_of(session()), Some(attachment));
     assert_eq!(nodes.endings(2), [Ended::Resumed]);
 }
