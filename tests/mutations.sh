@@ -217,7 +217,7 @@ mutate 'a promise is forgotten' core/takeover.rs \
   's/can_answer && !has_promised/can_answer && (true || has_promised)/' \
   a_node_that_has_answered_a_higher_claim_takes_no_handover
 mutate 'the push of a lost runner is repeated at once' pushing/runner.rs \
-  's/\.any\(\|\(_, runner\)\| !liveness/.any(|(_, runner)| false \&\& !liveness/' \
+  's/liveness\.is_lost\(runner\.0\.origin\)/$& && false/' \
   the_owner_asks_all_peers_before_it_repeats_the_push_of_a_lost_runner
 mutate 'a weak claim ends a connection for good' sessions/evidence.rs \
   's/is_away \|\| !is_weak &&/is_away ||/' \

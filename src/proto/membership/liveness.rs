@@ -86,6 +86,11 @@ impl Liveness {
         self.live.contains(&node)
     }
 
+    /// Returns whether `node` is another node, and not alive.
+    pub(crate) fn is_lost(&self, node: NodeId) -> bool {
+        node != self.own && !self.is_live(node)
+    }
+
     pub(crate) fn is_dead(&self, node: NodeId) -> bool {
         self.dead.contains_key(&node)
     }

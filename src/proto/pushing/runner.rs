@@ -53,9 +53,9 @@ impl Running {
         });
     }
 
-    /// Returns whether one of the runners is no longer live.
+    /// Returns whether one of the runners is a peer that is no longer live.
     pub(crate) fn has_lost_runner(&self, liveness: &Liveness) -> bool {
-        self.0.iter().any(|(_, runner)| !liveness.is_live(runner.0.origin))
+        self.0.iter().any(|(_, runner)| liveness.is_lost(runner.0.origin))
     }
 
     pub(crate) fn is_empty(&self) -> bool {
