@@ -103,7 +103,7 @@ mutate 'a log drops what not all live nodes have' log/topic_log.rs \
   only_settled_and_replicated_messages_are_trimmed_after_the_minimum_age
 mutate 'a handover overtakes the end of an earlier run' core/takeover.rs \
   's/core\.follow_handled\(\*session, now\);//' \
-  each_push_runs_once_however_frames_overtake_each_other
+  a_handover_does_not_overtake_the_end_of_an_earlier_owners_run
 mutate 'a log drops what not all sessions have' log/topic_log.rs \
   's/if is_settled && \(/if (true || is_settled) && (/'
 mutate 'a log drops at once, without the floor' log/topic_log.rs \

@@ -146,6 +146,24 @@ fn a_push_waits_for_a_last_owner_that_lags_and_the_wait_is_reported() {
 }
 
 #[test]
+fn a_handover_does_not_overtake_the_end_of_an_earlier_owners_run() {
+    let mut nodes = Nodes::new([1, 2, 3]);
+    let attachment = nodes.attach(2);
+    nodes.push(2, attachment, 1);
+    assert_eq!(nodes.begun(2), [key(1)]);
+    nodes.attach(1);
+    let now = nodes.now;
+    nodes.get(2).finish_push(session(), &key(1), now);
+    nodes.pass_with(STEP, NARROW);
+    nodes.arrive(3);
+    nodes.pass_with(2 * STEP, NARROW);
+    assert_eq!(nodes.begun(3), []);
+    nodes.pass_with(Duration::from_secs(1), EVERY_LANE);
+    assert!(!nodes.get(3).is_taking_over(session()));
+    assert_eq!(nodes.begun(3), []);
+}
+
+#[test]
 fn no_push_waits_for_more_than_a_minute() {
     let mut nodes = Nodes::new([2, 3]);
     nodes.attach(2);
@@ -269,14 +287,17 @@ fn a_node_that_returns_begins_no_push_that_its_peers_have_handled() {
 
 /// Goal: a node that lags does not let a session expire whose client is connected to a peer.
 ///
-/// Method: node 3 adopts the session during a short partition, and then gets no operation for longer than a session waits.
+/// Method: node 3 adopts the session during a short partition, in which the client reconnects to node 2. Then node 3 gets
+/// no operation for longer than a session waits.
 #[test]
 fn a_node_that_catches_up_asks_its_peers_before_a_session_expires() {
     let mut nodes = Nodes::new([2, 3]);
     nodes.get(3).limits.session_kept = Duration::from_secs(10);
-    let attachment = nodes.attach(2);
+    nodes.attach(2);
     nodes.part(2, 3);
-    nodes.publish(2);
+    nodes.attach(2);
+    let attachment = nodes.attach(2);
+    nodes.endings(2);
     nodes.relink(2, 3);
     nodes.pass_with(Duration::from_secs(15), NARROW);
     nodes.pass_with(Duration::from_secs(3), EVERY_LANE);
