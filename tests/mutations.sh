@@ -237,6 +237,9 @@ mutate 'both messages with one key are delivered' replica.rs \
 mutate 'a snapshot does not say which keys are known' replication/snapshot.rs \
   's/replica\.keys\.iter\(now\)/$&.take(0)/' \
   a_snapshot_contains_the_key_of_a_trimmed_message
+mutate 'a key gets younger in a snapshot' log/published_keys.rs \
+  's/self\.insert\(place, id, age, /self.insert(place, id, Duration::ZERO, /' \
+  a_key_keeps_its_age_in_a_snapshot_without_its_message
 mutate 'each node publishes with a key of its own what is due' duties/schedules.rs \
   's/self\.plan\.accepted, self\.plan\.turn\)/format_args!("{:p}", &self.plan), self.plan.turn)/'
 mutate 'a snapshot does not say what is to be published' replication/snapshot.rs \
@@ -336,8 +339,8 @@ whole pushes:: 'users first' 'a refusal does not wait for earlier pushes' app/ro
   's/Turns::last_before\(core, id, &question\)/$&.filter(|_| false)/'
 whole pushes:: told 'a failure looks like a refusal' app/handler/errors.rs \
   's/matches!\(self\.code, CloseCode::Internal \| CloseCode::TryAgainLater\)/false/'
-whole keys:: 'one lifetime' 'a key gets younger in a snapshot' proto/log/published_keys.rs \
-  's/self\.insert\(place, id, age, /self.insert(place, id, Duration::ZERO, /'
+whole keys:: 'one lifetime' 'the key of an old message starts its life again' proto/log/published_keys.rs \
+  's/entry\.age, entry\.keyed_at\(\)/Duration::ZERO, None/'
 whole keys:: 'one lifetime' 'a client keeps a key for ever' client/seen.rs \
   's/match first\.1\.zip\(cause\.keyed_at\)/$&.filter(|_| false)/'
 whole silence::nodes_that 'no silence' 'a node does not wait for its least size' hub/arrival.rs \

@@ -280,6 +280,14 @@ mod tests {
     }
 
     #[test]
+    fn a_key_keeps_its_age_in_a_snapshot_without_its_message() {
+        let (mut keys, now) = (PublishedKeys::default(), start());
+        keys.learn((topic("/a"), key(1)), id(1), KEPT_FOR - SECOND, now);
+        let found = [now, now + SECOND].map(|time| keys.get(&topic("/a"), &key(1), time));
+        assert_eq!(found, [Some(id(1)), None]);
+    }
+
+    #[test]
     fn a_key_known_only_from_a_snapshot_does_not_suppress_the_next_message() {
         let (mut keys, now) = (PublishedKeys::default(), start());
         keys.learn((topic("/a"), key(1)), id(1), SECOND, now);
