@@ -50,7 +50,10 @@ impl Cluster {
         self.serving[1] = Chat::join(&self.place).await;
         // The member list still contains the dead node until that node is removed.
         self.serving[1].logs("Members [", Mark::default()).await;
-        until("the new node is known", || self.serving[1].knows(&self.serving[0])).await;
+        // Its only contact must not be the node that is killed next.
+        for other in [&self.serving[0], &self.publishing] {
+            until("the new node knows the others", || self.serving[1].knows(other)).await;
+        }
     }
 }
 

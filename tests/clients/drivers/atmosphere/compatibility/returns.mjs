@@ -183,9 +183,15 @@ export async function newest(cell) {
   try {
     const { door, room } = subject;
     const query = `X-Atmosphere-tracking-id=${door.named[0]}&X-Atmosphere-Framework=3.1.3-javascript&X-Atmosphere-Transport=websocket&X-atmo-protocol=true`;
-    const newer = new WebSocket(`${cell.urls[1]}${room.path}?${query}`.replace(/^http/, "ws"));
     const received = [];
-    newer.on("message", (data) => received.push(data.toString()));
+    let newer;
+    const connect = () => {
+      newer = new WebSocket(`${cell.urls[1]}${room.path}?${query}`.replace(/^http/, "ws"));
+      newer.on("message", (data) => received.push(data.toString()));
+      // A node that has just stood still takes the request for an old one, and asks the client to connect again.
+      newer.on("close", (code, reason) => code === 1001 && /connect again/.test(reason) && connect());
+    };
+    connect();
     await within(15_000, "the newer client opens", new Promise((resolve) => newer.on("open", resolve)));
     await until(() => subject.events.length > 1, 15_000, () => `the older client ends; events ${subject.events}`);
     await room.publishes("the end");
