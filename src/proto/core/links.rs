@@ -75,9 +75,10 @@ impl Core {
     /// Handles the loss of a node. `may_return` is true if the node may still be alive.
     fn lose(&mut self, node: NodeId, may_return: bool, now: Instant) {
         self.queues.note_news();
-        let was_live = self.peers.liveness.is_live(node);
+        // A node that this one has never met has stored nothing for it, so nothing waits for its return.
+        let is_missed = may_return && self.peers.liveness.is_live(node);
         self.replica.set_alive(node, node == self.id);
-        if was_live && may_return {
+        if is_missed {
             self.peers.liveness.silent.insert(node);
             self.standstill.handle_lost_peer(now);
             self.orphans.doubt(node, self.limits.at_once.get(), now);
@@ -91,7 +92,7 @@ impl Core {
             self.peers.confirm_now();
             self.peers.pull_missing(&self.replica, now);
             self.watches.handle_nodes(&self.peers);
-            self.handle_reachable(may_return, now);
+            self.handle_reachable(is_missed, now);
             Turns::look_at_due(self, now);
             self.check_exclusives(now);
             self.sweeps.soon(now);

@@ -273,7 +273,7 @@ impl Core {
         let session = state.session.id;
         let ready_due = !state.session.ready;
         let last_owner = state.session.claim.node;
-        let is_dead = last_owner != self.id && !self.peers.liveness.is_live(last_owner);
+        let is_dead = self.peers.liveness.is_lost(last_owner);
         let was_gone = resumed && (is_dead || state.session.presence != Presence::Attached);
         // The client may have given an old request up, and connected elsewhere.
         let is_old = waited >= Evidence::OLD_AFTER || self.standstill.stale_until(now).is_some();

@@ -81,6 +81,25 @@ fn a_lone_node_acknowledges_a_push_at_once_unless_it_just_lost_its_peer() {
 }
 
 #[test]
+fn a_push_does_not_wait_for_a_dead_node_that_was_never_a_peer() {
+    let mut nodes = Nodes::new([2, 3]);
+    nodes.publish(3);
+    nodes.kill(3);
+    nodes.start(1);
+    let attachment = nodes.attach(1);
+    nodes.pass(Duration::from_secs(2), Duration::from_millis(100));
+    assert!(nodes.get(1).replica().known().get(NodeId::from_bits(3)) > Seq::FIRST);
+    nodes.kill(2);
+    nodes.pass(Duration::from_secs(2), Duration::from_millis(100));
+    // Meanwhile node 1 gives up on node 3, which it knows only from a message.
+    for number in 1..=8 {
+        nodes.pass(Duration::from_secs(1), Duration::from_millis(100));
+        nodes.push(1, attachment, number);
+        assert_eq!(nodes.acknowledged(1, attachment), [(key(number), Level::Local, 1)]);
+    }
+}
+
+#[test]
 fn a_push_does_not_wait_for_a_peer_that_has_left() {
     let mut nodes = Nodes::new([1, 2]);
     let attachment = nodes.attach(1);
