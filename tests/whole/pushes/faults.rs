@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `killed` | A push runs again, because its node has died before the peers knew of the run's end. |
 //! | `apart` | A node that is taken for dead and one of its peers both run pushes of a session, until they are linked again. |
+//! | `passed` | A push runs beside one that began during a false death, because the session has since passed through that node. |
 //! | `surplus` | A later push runs beside one of two such runs, once the other has handled their push. |
 //! | `stranded` | A later push overtakes one that was acknowledged on the other side of such a node's partition. |
 //! | `narrow` | A session waits while a link is narrow, because it has been at both ends of that link. |
@@ -94,6 +95,8 @@ struct Fault {
     is_false_death: bool,
     /// The visits that have been at each node during the fault, as `(visit, place)`.
     guests: BTreeSet<(usize, usize)>,
+    /// When each visit was first at the fault's node after the end.
+    returns: BTreeMap<usize, Duration>,
 }
 
 impl Fault {
@@ -148,14 +151,18 @@ impl Faults {
             end: None,
             is_false_death: false,
             guests,
+            returns: BTreeMap::new(),
         });
     }
 
     /// Notes that a visit has a connection to the node with the index `place`.
     pub(super) fn see(&mut self, visit: usize, place: usize, now: Duration) {
         self.seen_at.entry(visit).or_default().insert(place, now);
-        if let Some(fault) = self.faults.last_mut().filter(|fault| fault.end.is_none()) {
+        let Some(fault) = self.faults.last_mut() else { return };
+        if fault.end.is_none() {
             fault.guests.insert((visit, place));
+        } else if place == fault.target.place {
+            fault.returns.entry(visit).or_insert(now);
         }
     }
 
@@ -197,6 +204,21 @@ impl Faults {
                 && (are_beside && first.since <= fault.end.unwrap_or(Duration::MAX)
                     || fault.hides(second))
         })
+    }
+
+    /// Returns whether `second` began beside `first`, after the session had passed through a node that took the runner of
+    /// `first` for dead. That node may begin a push itself then, so it hands the right over without naming `first`.
+    pub(super) fn has_passed_through(&self, visit: usize, first: &Span, second: &Span) -> bool {
+        let are_beside =
+            first.begin <= second.begin && first.end.is_none_or(|end| second.begin < end);
+        are_beside
+            && self.false_deaths().any(|fault| {
+                first.node != fault.target.node
+                    && first.node != second.node
+                    && fault.has_had(visit)
+                    && !fault.is_over_by(first.since)
+                    && fault.returns.get(&visit).is_some_and(|at| *at <= second.begin)
+            })
     }
 
     /// Returns whether a false death has kept a push from the node that began `later`, a run of a later push.

@@ -31,7 +31,7 @@ use crate::{
 };
 
 const EXCUSES: &[&str] =
-    &["killed", "apart", "surplus", "stranded", "narrow", "expired", "token", "signout"];
+    &["killed", "apart", "passed", "surplus", "stranded", "narrow", "expired", "token", "signout"];
 
 /// How long a channel may take to open, with a slow line, a slow guard and a renewal. Slow handlers take 5 s.
 const USUAL_OPENING: Duration = Duration::from_secs(4);
@@ -467,6 +467,8 @@ impl Record {
             Some("killed")
         } else if self.faults.keeps_apart(&first.span, &second.span, are_beside) {
             Some("apart")
+        } else if self.faults.has_passed_through(first.visit, &first.span, &second.span) {
+            Some("passed")
         } else if are_beside
             && first.push != second.push
             && self.is_surplus(first, second.span.begin)
@@ -484,6 +486,7 @@ impl Record {
         others.any(|other| {
             let are_apart = |first: &Run, second: &Run| {
                 self.faults.keeps_apart(&first.span, &second.span, true)
+                    || self.faults.has_passed_through(run.visit, &first.span, &second.span)
             };
             other.span.end.is_some_and(|end| end <= time)
                 && (are_apart(run, other) || are_apart(other, run))
