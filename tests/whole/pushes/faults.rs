@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `killed` | A push runs again, because its node has died before the peers knew of the run's end. |
 //! | `apart` | A node that is taken for dead and one of its peers both run pushes of a session, until they are linked again. |
-//! | `passed` | A push runs beside one that has outlasted a false death, because the session has since visited the fault's node. |
+//! | `passed` | A push runs again beside its run that has outlasted a false death, because the session has since visited the fault's node. |
 //! | `surplus` | A later push runs beside one of two such runs, once the other has handled their push. |
 //! | `stranded` | A later push overtakes one that was acknowledged on the other side of such a node's partition. |
 //! | `narrow` | A session waits while a link is narrow, because it has been at both ends of that link. |

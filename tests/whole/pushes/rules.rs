@@ -467,7 +467,9 @@ impl Record {
             Some("killed")
         } else if self.faults.keeps_apart(&first.span, &second.span, are_beside) {
             Some("apart")
-        } else if self.faults.has_passed_through(first.visit, &first.span, &second.span) {
+        } else if first.push == second.push
+            && self.faults.has_passed_through(first.visit, &first.span, &second.span)
+        {
             Some("passed")
         } else if are_beside
             && first.push != second.push
