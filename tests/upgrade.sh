@@ -11,7 +11,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 root=$PWD
-commit=$(git rev-parse --short=12 --verify "${1:-3fd43d68}^{commit}")
+commit=$(git rev-parse --short=12 --verify "${1:-c314758e}^{commit}")
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 released=$target/released
 old_chat=$released/chat-$commit

@@ -27,5 +27,7 @@ mod released_interface_b0ac285;
 mod released_interface_3fd43d68;
 #[path = "../released/784da0be.rs"]
 mod released_interface_784da0be;
+#[path = "../released/c314758e.rs"]
+mod released_interface_c314758e;
 #[path = "../released/f88091c8.rs"]
 mod released_interface_f88091c8;

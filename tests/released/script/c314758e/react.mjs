@@ -1,0 +1,356 @@
+// Hooks for React 18 and later. Importing and rendering them connects nothing, so they are safe on a server.
+
+import { createContext, createElement, useCallback, useContext, useEffect, useInsertionEffect, useMemo, useReducer, useRef, useState, useSyncExternalStore } from "react";
+import { connect, ConnectionError } from "./exosphere.mjs";
+
+/**
+ * @typedef {object} Tenure One user's time with one provider's settings. All that a hook keeps belongs to one.
+ * @property {import("./exosphere.js").Client<any, any> | null} client
+ * @property {string | null} user
+ * @property {Tenure["client"]} greeted The last client that has learned its user.
+ * @property {number} turn How many tenures the client has ended before.
+ * @property {boolean} isOver
+ * @property {Write[]} waiting The pushes of all hooks that wait for the client or for an effect, oldest first.
+ *
+ * @typedef {{ binding: Binding, send: (channel: any) => any, resolve: (result: any) => void, reject: (why: Error) => void }} Write
+ */
+
+/** @type {import("react").Context<{ client: Tenure["client"], tenure: Tenure } | undefined>} */
+const Context = createContext(undefined);
+
+/** @type {WeakMap<object, unknown>} For which value of the prop `user` each client has connected. A client may outlast its provider. */
+const USERS = new WeakMap();
+
+const CALLBACKS = ["onMessage", "onGap", "onFleeting", "onError", "onState", "onMove", "onNodes", "onUser", "onQuestion", "onPresence", "onAckSuccess", "onAckFailed", "parameters"];
+
+const FIRST_VIEW = { state: "subscribing", error: null, messages: [] };
+/** @type {import("./exosphere.js").StateView<any>} */
+const LOADING = { state: undefined, confirmed: undefined, version: undefined, status: "loading", error: null, hasOlder: false };
+
+/** @type {typeof import("./react.js").ExosphereProvider} */
+export function ExosphereProvider(props) {
+  const { url, options = {}, client: given, children } = props;
+  const user = "user" in props ? props.user ?? null : undefined;
+  const latest = useLatest(options);
+  const latestUser = useLatest(user);
+  // Callbacks may change without a new connection. JSON leaves them out.
+  const settings = given === undefined && url !== undefined && url !== null ? JSON.stringify([url, options]) : null;
+  const [made, setMade] = useState(null);
+  const existing = given ?? (made?.settings === settings ? made.client : null);
+  useEffect(() => {
+    if (settings === null) return undefined;
+    const [urls, fixed] = JSON.parse(settings);
+    let own = null;
+    // A moment later, so that StrictMode's trial mount opens no connection.
+    const timer = setTimeout(() => {
+      own = connect(urls, forward(latest, { ...latest.current, ...fixed }, () => isFor(own, latestUser.current)));
+      USERS.set(own, latestUser.current);
+      setMade({ settings, client: own });
+    });
+    return () => {
+      clearTimeout(timer);
+      setMade(null);
+      own?.close();
+    };
+  }, [settings, latest, latestUser]);
+  useLateOptions(given === undefined ? existing : null, options);
+  const client = useClientFor(existing, user);
+  const tenure = useTenure(client, given ?? settings, user);
+  return createElement(Context.Provider, { value: useMemo(() => ({ client, tenure }), [client, tenure]) }, children);
+}
+
+/** @type {typeof import("./react.js").useClient} */
+export function useClient() {
+  return useProvided().client;
+}
+
+/** @type {typeof import("./react.js").useConnection} */
+export function useConnection() {
+  const client = useClient();
+  const subscribe = useCallback((changed) => client?.on("state", changed) ?? (() => {}), [client]);
+  return useSyncExternalStore(subscribe, () => client?.state ?? "connecting", () => "connecting");
+}
+
+/**
+ * @param {string | null | undefined} topic
+ * @param {import("./exosphere.js").ChannelOptions<any> & { keep?: number }} options
+ * @returns {import("./react.js").UsedChannel<any, any>}
+ */
+export function useChannel(topic, options = {}) {
+  const { client, tenure } = useProvided();
+  const { history = 0, keep = options.onMessage === undefined ? Math.max(100, history) : 0 } = options;
+  const binding = useMemo(() => new Binding(tenure, topic ?? null), [tenure, topic]);
+  const reading = useMemo(() => ({ binding, history, view: FIRST_VIEW, bookmark: undefined }), [binding, history]);
+  const latest = useLatest({ ...options, keep, reading });
+  const [shown, setShown] = useState({ reading, view: FIRST_VIEW });
+  const wantsPresence = options.onPresence !== undefined;
+  useEffect(() => {
+    if (client === null || reading.binding.topic === null) return undefined;
+    // A render for another topic or user ends the callbacks at once. This effect ends later.
+    const isCurrent = () => latest.current.reading === reading && !reading.binding.tenure.isOver;
+    const show = (/** @type {object} */ change) => setShown({ reading, view: (reading.view = { ...reading.view, ...change }) });
+    const channel = reading.binding.subscribe(client, forward(latest, { history: reading.history, after: reading.bookmark }, isCurrent, {
+      onMessage: (/** @type {any} */ message, /** @type {object} */ info) => {
+        const { keep: most, onMessage } = latest.current;
+        if (most > 0) show({ messages: [...reading.view.messages, { ...info, message }].slice(-most) });
+        return onMessage?.(message, /** @type {any} */ (info));
+      },
+      onState: (/** @type {any} */ state, error = null) => {
+        show({ state, error });
+        latest.current.onState?.(state, error ?? undefined);
+      },
+    }));
+    if (reading.view.error !== null) show({ state: "subscribing", error: null });
+    return () => {
+      channel.unsubscribe();
+      // `<Activity>` may show the component again.
+      reading.bookmark = channel.bookmark();
+    };
+  }, [client, reading, latest, wantsPresence]);
+  // Never show what belongs to the topic or the user before.
+  const { state, error, messages } = shown.reading === reading && !hasEnded(tenure) ? shown.view : FIRST_VIEW;
+  const kept = useMemo(() => (messages.length > keep ? messages.slice(messages.length - keep) : messages), [messages, keep]);
+  return /** @type {any} */ ({ state, error, messages: kept, ...binding.actions });
+}
+
+/** @type {typeof import("./react.js").usePresence} */
+export function usePresence(topic) {
+  const { tenure } = useProvided();
+  const [seen, setSeen] = useState(null);
+  const { state, push } = useChannel(topic, { keep: 0, onPresence: (presence) => setSeen({ presence, push }) });
+  // `push` stands for the topic and the user.
+  return seen?.push === push && !hasEnded(tenure) && state !== "refused" && state !== "closed" ? seen.presence : null;
+}
+
+/** @type {typeof import("./react.js").useSharedState} */
+export function useSharedState(topic, reduce, { rows } = {}) {
+  const { client, tenure } = useProvided();
+  const binding = useMemo(() => new Binding(tenure, topic ?? null, follow), [tenure, topic]);
+  const latest = useLatest(binding);
+  // A render for another topic may have a function for another type, and other hooks may share this one's copy.
+  const own = useMemo(() => ({ binding, reduce, rows }), [binding]);
+  useInsertionEffect(() => void Object.assign(own, { reduce, rows }));
+  const [shown, setShown] = useState({ binding, view: LOADING });
+  useEffect(() => {
+    if (client === null || binding.topic === null) return undefined;
+    return binding.subscribe(client, {
+      reduce: own.reduce && ((/** @type {any} */ state, /** @type {any} */ change, /** @type {any} */ info) => own.reduce(state, change, info)),
+      kind: String(own.reduce),
+      rows: own.rows,
+      onChange: (/** @type {any} */ view) => latest.current === binding && setShown({ binding, view }),
+    }).unsubscribe;
+  }, [client, binding, own, latest]);
+  // The prop `client` may be one of an earlier script.
+  useEffect(() => binding.channel?.shared.wantRows?.(rows), [binding, rows]);
+  return { ...(shown.binding === binding && !hasEnded(tenure) ? shown.view : LOADING), change: binding.actions.ask, ...binding.paging };
+}
+
+/** @type {(client: any, topic: string, options: any) => any} Returns a shared state in the shape of a channel. */
+function follow(client, topic, { reduce, ...options }) {
+  const shared = client.follow(topic, reduce, options);
+  return { shared, ask: shared.change.bind(shared), unsubscribe: () => shared.close() };
+}
+
+/** The functions of a hook for one topic and one user. They outlast the component, and may come before its effect. */
+class Binding {
+  /** @type {{ client: any, channel: any } | null} */
+  #last = null;
+
+  /**
+   * @param {Tenure} tenure
+   * @param {string | null} topic
+   * @param {(client: any, topic: string, options: object) => any} open
+   */
+  constructor(tenure, topic, open = (client, name, options) => client.subscribe(name, options)) {
+    this.open = open;
+    this.tenure = tenure;
+    this.topic = topic;
+    this.paging = {
+      older: (/** @type {number} */ rows) => this.channel?.shared.older(rows) ?? Promise.resolve(),
+      shrink: (/** @type {number} */ rows) => this.channel?.shared.shrink(rows),
+    };
+    this.actions = {
+      push: (/** @type {any} */ message) => this.#write((channel) => channel.push(message)),
+      ask: (/** @type {any} */ message, /** @type {any} */ how) => this.#write((channel) => channel.ask(message, how)),
+      pushFleeting: (/** @type {any} */ message) => this.channel?.pushFleeting(message) ?? false,
+    };
+  }
+
+  /** @type {(client: any, options: object) => any} */
+  subscribe(client, options) {
+    const channel = this.open(client, this.topic, Object.assign(options, { lasts: true }));
+    this.#last = { client, channel };
+    sendWaiting(this.tenure);
+    return channel;
+  }
+
+  get channel() {
+    return !this.tenure.isOver && this.#last !== null && this.#last.client === this.tenure.client ? this.#last.channel : null;
+  }
+
+  /** @type {(send: (channel: any) => Promise<any>) => Promise<any>} */
+  #write(send) {
+    const { tenure, channel } = this;
+    if (channel !== null && tenure.waiting.length === 0) return send(channel);
+    const written = new Promise((resolve, reject) => {
+      if (this.topic === null) reject(new ConnectionError("the channel has no topic"));
+      else tenure.waiting.push({ binding: this, send, resolve, reject });
+    });
+    written.catch(() => {});
+    // Later, because the component's own effect may be about to run.
+    setTimeout(() => flush(tenure));
+    return written;
+  }
+}
+
+/** @param {Tenure} tenure Sends the pushes that wait, up to the first whose hook has no channel. */
+function sendWaiting({ waiting }) {
+  while (waiting[0]?.binding.channel) {
+    const { binding, send, resolve } = waiting.shift();
+    resolve(send(binding.channel));
+  }
+}
+
+/** @param {Tenure} tenure Sends or rejects all pushes that wait, unless the client is yet to come. */
+function flush(tenure) {
+  const { client, isOver, waiting } = tenure;
+  if (isOver) for (const { reject } of waiting.splice(0)) reject(new ConnectionError("the client of this channel is gone, or is another user now"));
+  sendWaiting(tenure);
+  // The components of the others are hidden or gone.
+  while (client !== null && !tenure.isOver && waiting.length > 0) waiting[0].binding.subscribe(client, {}).unsubscribe();
+}
+
+/**
+ * Renews the client when the prop `user` changes. Until then it returns null, because the client has another user's data.
+ * @param {Tenure["client"]} client
+ * @param {unknown} user Null for nobody, and undefined without the prop.
+ * @returns {Tenure["client"]}
+ */
+function useClientFor(client, user) {
+  const [, renderAgain] = useReducer(() => ({}), {});
+  const isTheirs = isFor(client, user);
+  useEffect(() => {
+    if (client === null || user === undefined) return;
+    const before = USERS.get(client);
+    USERS.set(client, user);
+    // Before its first user, a page may hold that user's saved session.
+    if (before !== undefined && before !== user) client.renew({ forget: before !== null || client.user !== null });
+    if (!isTheirs) renderAgain();
+  }, [client, user, isTheirs]);
+  return isTheirs ? client : null;
+}
+
+/** @type {(client: Tenure["client"], user: unknown) => boolean} */
+function isFor(client, user) {
+  return user === undefined || USERS.get(client) === undefined || USERS.get(client) === user;
+}
+
+/**
+ * Returns the current tenure. A new one begins with another source, and whenever the page or the client has another user.
+ * @param {Tenure["client"]} client
+ * @param {unknown} source
+ * @param {unknown} user
+ * @returns {Tenure}
+ */
+function useTenure(client, source, user) {
+  const [turns] = useState(() => new Turns());
+  const turn = useSyncExternalStore(turns.subscribe, turns.read, turns.read);
+  const tenure = useMemo(() => ({ turn, client: null, user: null, greeted: null, isOver: false, waiting: [] }), [source, user, turn]);
+  // Neither StrictMode nor `<Activity>` ends these effects, and they run before all others.
+  useInsertionEffect(() => void (tenure.client = client), [tenure, client]);
+  useInsertionEffect(() => {
+    turns.tenure = tenure;
+    tenure.isOver = false;
+    return () => end(tenure);
+  }, [tenure]);
+  useEffect(() => {
+    if (client === null) return undefined;
+    const change = () => tenure.isOver || (end(tenure), turns.changed());
+    // The first hello of a new client calls no `onUser`.
+    const compare = () => {
+      if (client.user === null) return;
+      tenure.user ??= client.user;
+      tenure.greeted = client;
+      if (hasEnded(tenure)) change();
+    };
+    const stops = [client.on("user", change), client.on("state", compare)];
+    compare();
+    flush(tenure);
+    return () => stops.forEach((stop) => stop());
+  }, [tenure, client]);
+  return tenure;
+}
+
+/** Counts tenures. It is an external store, because React may put off a change of state behind a render for the next user. */
+class Turns {
+  /** @type {Tenure | null} The tenure on the screen. */
+  tenure = null;
+  changed = () => {};
+  read = () => (this.tenure === null ? 0 : this.tenure.turn + Number(hasEnded(this.tenure)));
+  subscribe = (/** @type {() => void} */ changed) => {
+    this.changed = changed;
+    return () => (this.changed = () => {});
+  };
+}
+
+/** @type {(tenure: Tenure) => boolean} Also true before the provider has heard of the next user. */
+function hasEnded({ isOver, greeted, user }) {
+  return isOver || (greeted !== null && greeted.user !== user);
+}
+
+/** @param {Tenure} tenure */
+function end(tenure) {
+  tenure.isOver = true;
+  flush(tenure);
+}
+
+/**
+ * Connects again for the callbacks that a connection depends on, if they come after the client.
+ * @param {Tenure["client"]} client
+ * @param {import("./exosphere.js").Options<any, any>} options
+ */
+function useLateOptions(client, { parameters, onPresence }) {
+  const [hasParameters, wantsPresence] = [parameters !== undefined, onPresence !== undefined];
+  const had = useRef(hasParameters);
+  useEffect(() => {
+    if (had.current !== hasParameters) client?.renew();
+    had.current = hasParameters;
+  }, [client, hasParameters]);
+  useEffect(() => (wantsPresence ? client?.on("presence", () => {}) : undefined), [client, wantsPresence]);
+}
+
+function useProvided() {
+  const provided = useContext(Context);
+  if (provided === undefined) throw new Error("exosphere's hooks need an <ExosphereProvider> above them");
+  return provided;
+}
+
+/**
+ * Returns a reference to the value of the last render. The effects of children see it, too.
+ * @template T
+ * @param {T} value
+ * @returns {{ current: T }}
+ */
+function useLatest(value) {
+  const latest = useRef(value);
+  useInsertionEffect(() => {
+    latest.current = value;
+  });
+  return latest;
+}
+
+/**
+ * Gives `options` the callbacks of the last render, also those that come later.
+ * @param {{ current: object }} latest
+ * @param {object} options
+ * @param {() => boolean} isCurrent While this is false, the callbacks do nothing.
+ * @param {object} own Callbacks that take the place of the component's.
+ * @returns {any}
+ */
+function forward(latest, options, isCurrent = () => true, own = {}) {
+  for (const name of CALLBACKS) {
+    const get = () => (isCurrent() ? own[name] ?? latest.current[name] : name === "onError" ? undefined : own[name] && (() => {}));
+    Object.defineProperty(options, name, { get });
+  }
+  return options;
+}
