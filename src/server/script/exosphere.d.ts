@@ -32,6 +32,89 @@ export interface Info {
   history?: boolean;
 }
 
+/** What a listener of `on` learns about an event. */
+export interface EventInfo extends Partial<Info>, FleetingInfo {
+  topic: string;
+  /** The id of a stored event, which is the same for all clients. A fleeting event has none. */
+  id?: string;
+  /** The version of the shared state, if the event is a change. */
+  version?: number;
+}
+
+/**
+ * The shape of a table, which describes one kind of channel. Pass your table as the type argument of `subscribe`,
+ * `follow` or a hook. Then a wrong name, field or answer is a compile error. Nothing is checked at run time.
+ *
+ * ```ts
+ * type Project = {
+ *   calls: { comment(data: { text: string }): number; typing(): void };
+ *   events: { commented: { author: string; text: string }; typing: null };
+ * };
+ * ```
+ *
+ * For a handler that returns `Changed`, declare the type of its answer's `data`.
+ */
+export interface Table {
+  calls?: object;
+  events?: object;
+}
+
+// These types name `T` only before an `extends`. Otherwise a raw `Channel<Task>` would no longer fit `Channel<unknown>`.
+// The first test rules out `any`.
+type IsTable<T> = [T & 1] extends [0] ? false : [T] extends [{ calls: object } | { events: object }] ? true : false;
+type CallsOf<T> = IsTable<T> extends true ? ([T] extends [{ calls: infer Calls }] ? Calls : {}) : Record<string, (data?: any) => any>;
+type EventsOf<T> = IsTable<T> extends true ? ([T] extends [{ events: infer Named }] ? Named : {}) : Record<string, any>;
+
+/** The names of a table's calls, and those of its events. */
+export type CallName<T> = keyof CallsOf<T> & string;
+export type EventName<T> = keyof EventsOf<T> & string;
+
+/** The data of a call as a list of arguments, so that a call without data needs none. */
+type DataArguments<Call> = Call extends (...data: infer Data) => unknown ? (Data extends [] ? [data?: null] : Data) : never;
+type CallArguments<Call> = [...DataArguments<Call>, options?: CallOptions];
+type AnswerOf<Call> = Call extends (...data: any) => infer Answer ? VoidAsNull<Awaited<Answer>> : never;
+type VoidAsNull<Value> = Value extends void ? null : Value;
+
+export interface CallOptions {
+  /** After so many ms, the call rejects with a `TimeoutError`, also while the client is offline. If it was not sent yet, it never is. */
+  timeout?: number;
+}
+
+/** Hears one kind of event. Later events wait for a promise that it returns. If it throws, `onError` gets the error. */
+export type EventListener<Data> = (data: Data, info: EventInfo) => unknown;
+
+/** Listeners by the name of their event. */
+export type EventListeners<T = unknown> = { [Name in EventName<T>]?: EventListener<EventsOf<T>[Name]> };
+
+/** A stored event. Its `name` tells the compiler the type of its `data`. A change of a shared state has a `version`. */
+export type StoredEvent<T = unknown> = { [Name in EventName<T>]: { name: Name; data: EventsOf<T>[Name]; id: string; version?: number } }[EventName<T>];
+
+/** Calls the handlers of a channel. `T` is its `Table`. */
+export interface Calling<T = unknown> {
+  /**
+   * Calls a handler, and resolves with its answer, or with null if it has none. Rejects with a `Refusal` if the handler
+   * refuses or fails, or if the channel is refused. `onError` does not get that error.
+   *
+   * A call waits while the client is offline, unless it has a `timeout`. A reload drops it. It also rejects if a node has
+   * stored it, and then no answer comes within 30 s or the session ends. In those cases the handler may have run.
+   */
+  call<Name extends CallName<T>>(name: Name, ...rest: CallArguments<CallsOf<T>[Name]>): Promise<AnswerOf<CallsOf<T>[Name]>>;
+  /**
+   * Calls a handler without an answer, such as for a cursor. The call is neither stored nor sent again. Returns false
+   * if it was dropped because the channel is not subscribed, or the client is not connected.
+   */
+  callFleeting<Name extends CallName<T>>(name: Name, ...data: DataArguments<CallsOf<T>[Name]>): boolean;
+}
+
+/** Hears the events of a channel. `T` is its `Table`. */
+export interface Listening<T = unknown> {
+  /**
+   * Adds a listener for the events of one name: the requested history, then live events, changes and fleeting events.
+   * A listener that is added right after `subscribe` misses none. Returns a function that removes it.
+   */
+  on<Name extends EventName<T>>(name: Name, listener: EventListener<EventsOf<T>[Name]>): () => void;
+}
+
 export interface Acknowledged {
   key: string;
   level: Level;
@@ -59,14 +142,23 @@ export interface Gap {
   to: string;
 }
 
-/** The error of a message or a channel that the node, a guard or a handler refused, or for which a handler failed. Its `message` is the reason. */
+/** The error of a call, a channel, a load or a sign-in that was refused, or whose function has failed. Its `message` is the reason. */
 export class Refusal extends Error {
   name: "Refusal";
   /** True if the handler has failed, or has refused for now, so that trying again may help. */
   temporary?: boolean;
+  /**
+   * What a page can switch on: the application's own code, or `refused`, `forbidden`, `unauthorized`, `not_found`,
+   * `unknown_event`, `invalid_data`, `internal` or `unavailable`. A raw route may give none.
+   */
+  code?: string;
+  /** What the application has added with `Refusal::with_data`. */
+  data?: any;
+  /** The HTTP status of a refused sign-in or load. */
+  status?: number;
 }
 
-/** The error of a question that was not answered in time. */
+/** The error of a call or a question that was not answered in time. */
 export class TimeoutError extends Error {
   name: "TimeoutError";
 }
@@ -90,6 +182,11 @@ export interface History<In = Incoming> {
   older: "kept" | "dropped" | "none";
 }
 
+/** Some older events of a channel, the oldest first. */
+export interface ChannelHistory<In = Incoming> extends History<In> {
+  events: StoredEvent<In>[];
+}
+
 /** Someone who is in the topic. */
 export interface Person {
   /** The principal, if the application has authenticated the person. */
@@ -103,7 +200,7 @@ export interface Person {
 /** What is known of a fleeting message. */
 export interface FleetingInfo {
   topic: string;
-  /** Who has sent it, if a handler has passed it on by `broadcast_fleeting` and the topic shares its presence. */
+  /** Who has sent it, if a handler has passed it on by `emit_to_others` or `broadcast_fleeting`, and the topic shares its presence. */
   from?: Person;
 }
 
@@ -190,7 +287,7 @@ export interface PostmanOptions<In = Incoming, Out = Outgoing, Fleeting = In> {
    * Clear what the page shows: the pushes of the user before are rejected, and the channels begin again.
    */
   onUser?(user: string | null): void;
-  /** Called when the state changes. `why` says why the client is not connected. */
+  /** Called when the state changes. `why` says why the client is not connected. For a sign-in that an `App` refuses, it is a `Refusal`. */
   onState?(state: State, why?: Error): void;
   /** Called when a push is stored. */
   onAckSuccess?(acknowledged: Acknowledged & { message: Outgoing }): void;
@@ -273,7 +370,7 @@ export type ChannelState = "subscribing" | "subscribed" | "refused" | "closed";
 
 export interface ChannelOptions<In = Incoming, Fleeting = In> extends Pick<PostmanOptions<In, Outgoing, Fleeting>, "onMessage" | "onFleeting" | "onGap" | "onPresence"> {
   /**
-   * How many of the topic's older messages `onMessage` gets before the live ones, up to 1,000 and 512 KiB. Without it, the channel
+   * How many of the topic's older events the listeners get before the live ones, up to 1,000 and 512 KiB. Without it, the channel
    * begins now, or with `persist` where the last page load has stopped.
    */
   history?: number;
@@ -287,8 +384,8 @@ export interface ChannelOptions<In = Incoming, Fleeting = In> extends Pick<Postm
   onError?(error: any, pushed?: string | Uint8Array): void;
 }
 
-/** A further topic on a client's connection. The route that matches the topic handles what is sent to it. */
-export interface Channel<In = Incoming, Out = Outgoing, FleetingOut = Out> extends Pick<Client<In, Out, In, FleetingOut>, "push" | "ask" | "pushFleeting" | "presence"> {
+/** A topic on a client's connection. `In` is its `Table`. For a raw route, the types are those of its messages. */
+export interface Channel<In = Incoming, Out = Outgoing, FleetingOut = Out> extends Calling<In>, Listening<In>, Pick<Client<In, Out, In, FleetingOut>, "push" | "ask" | "pushFleeting" | "presence"> {
   readonly topic: string;
   readonly state: ChannelState;
   /** Resolves once the channel is subscribed or `unsubscribe` is called. Rejects with a `Refusal` if it is refused. */
@@ -297,7 +394,7 @@ export interface Channel<In = Incoming, Out = Outgoing, FleetingOut = Out> exten
    * Reads older messages. Each call returns the page before what this channel has so far, unless `before` says
    * otherwise. A message larger than 512 KiB is skipped and reported to `onError`.
    */
-  history(options?: { limit?: number; before?: string }): Promise<History<In>>;
+  history(options?: { limit?: number; before?: string }): Promise<ChannelHistory<In>>;
   /**
    * Ends the calls of this channel's callbacks. The session leaves the topic up to a second after its last listener
    * has unsubscribed.
@@ -326,6 +423,15 @@ export interface StateView<Value> {
 /** Returns the state after a change, and leaves its argument as it is. A change is `pending` until the server has confirmed it. */
 export type Reducer<Value, Change> = (state: Value, change: Change, info: { pending: boolean }) => Value;
 
+/** What the reducer of a name gets: the data of the call while it is pending, and the data of the event once it is confirmed. */
+type ChangeData<T, Name> = (Name extends keyof EventsOf<T> ? EventsOf<T>[Name] : never) | (Name extends keyof CallsOf<T> ? VoidAsNull<DataArguments<CallsOf<T>[Name]>[0]> : never);
+
+/**
+ * Reducers by name. That of a call shows the page's own change until it is confirmed. That of an event applies a
+ * confirmed change. If a confirmed change has no reducer, the client loads the state again.
+ */
+export type Reducers<Value, T = unknown> = { [Name in EventName<T> | CallName<T>]?: Reducer<Value, ChangeData<T, Name>> };
+
 export interface StateOptions<Value> {
   /**
    * How many of the newest rows of a list this follower wants, and the default of `older` and `shrink`. Defaults to 50.
@@ -338,8 +444,20 @@ export interface StateOptions<Value> {
   onError?(error: any): void;
 }
 
-/** A topic's state, which follows the application's database. */
-export interface SharedState<Value, Change> {
+/** A topic's state, which follows the application's database by a table of reducers. `T` is the channel's `Table`. */
+export interface LiveState<Value, T = unknown> extends Omit<SharedState<Value, T>, "change"> {
+  /**
+   * Calls a handler that returns `Changed`, and shows the change at once if `name` has a reducer. Resolves with the new
+   * version and the handler's answer.
+   *
+   * A change waits while the client is offline. With `persist`, a later or another page of the same user sends it too.
+   * If it rejects as `call` does, it is taken back. If it was committed all the same, it reappears.
+   */
+  change<Name extends CallName<T>>(name: Name, ...rest: CallArguments<CallsOf<T>[Name]>): Promise<{ version: number; data: AnswerOf<CallsOf<T>[Name]> }>;
+}
+
+/** A topic's state with one reducer for the changes of a raw route, or with none. Without one, `Change` may be a `Table`. */
+export interface SharedState<Value, Change> extends Calling<Change>, Listening<Change> {
   readonly view: StateView<Value>;
   /** Short for `view.state`. */
   readonly state: Value | undefined;
@@ -383,11 +501,16 @@ export interface Events<In = Incoming, Fleeting = In> {
 /** The types are those of messages and of fleeting messages, each as they come in and go out. */
 export interface Client<In = Incoming, Out = Outgoing, Fleeting = In, FleetingOut = Out> {
   /**
-   * Subscribes to a further topic, such as "/project/7", which a `Builder::authorize` must cover. "@me" is the topic of
-   * the client's own user. The channel comes back by itself after a lost connection and after an expired session.
+   * Subscribes to a channel, such as "/project/7". "@me" is the topic of the client's own user. The channel comes back
+   * by itself after a lost connection and after an expired session. The type argument is the channel's `Table`.
    *
-   * Each subscription runs the server's `authenticate` again, and the claims that it returns replace those of the
-   * session. If authentication fails, the client reconnects once with its latest token. If the node does not answer
+   * If its guard keeps failing for 3 s, `onError` gets a temporary `Refusal`, and the channel's calls reject with it until
+   * the guard decides. The client keeps asking.
+   *
+   * A raw route needs a `Builder::authorize` that covers it. There, each subscription runs the server's `authenticate`
+   * again, and the claims that it returns replace those of the session.
+   *
+   * If authentication fails, the client reconnects once with its latest token. If the node does not answer
    * within 30 s, the client calls the channel's `onError` and retries with a longer timeout.
    */
   subscribe<ChannelIn = In, ChannelOut = Out>(topic: string, options?: ChannelOptions<ChannelIn>): Channel<ChannelIn, ChannelOut>;
@@ -398,6 +521,11 @@ export interface Client<In = Incoming, Out = Outgoing, Fleeting = In, FleetingOu
    * versions. It returns a new state, and must leave the old one unchanged. If a change is missing, the client loads again.
    */
   follow<Value, Change = unknown>(topic: string, reduce?: Reducer<Value, Change> | null, options?: StateOptions<Value>): SharedState<Value, Change>;
+  /**
+   * Loads the state of a channel that has a `load`, and follows it. The reducers get each change in the order of the
+   * versions. If a change is missing, the client loads again. `T` is the channel's `Table`.
+   */
+  follow<Value = any, T = unknown>(topic: string, reducers: Reducers<Value, T>, options?: StateOptions<Value>): LiveState<Value, T>;
   /** Adds a callback for what happens from now on, beside that of the option. Returns a function that removes it. */
   on<Event extends keyof Events>(event: Event, listener: NonNullable<Events<In, Fleeting>[Event]>): () => void;
   /**

@@ -5,8 +5,8 @@ import { readFileSync } from "node:fs";
 const PARTS = [
   "client", "client/keeper", "client/phase", "client/pulse", "client/recognition", "dialing", "dialing/nodes",
   "dialing/ladder", "dialing/race", "address", "transports", "turns", "postman", "owner", "channels",
-  "channel", "listener", "state", "copy", "http", "errors", "outbox", "inbox", "storage/database",
-  "storage/store", "storage/locks", "storage", "common", "plug", "api",
+  "channel", "stall", "listener", "events", "state", "reducers", "copy", "http", "errors", "outbox", "inbox",
+  "storage/database", "storage/store", "storage/locks", "storage", "common", "plug", "api",
 ];
 
 const read = (path) => readFileSync(new URL(path, import.meta.url), "utf8").replaceAll("\r", "");

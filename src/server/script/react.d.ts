@@ -1,7 +1,10 @@
 // Type declarations for `exosphere/react`.
 
 import type { ReactElement, ReactNode } from "react";
-import type { Channel, ChannelOptions, ChannelState, Client, Incoming, Info, Options, Outgoing, Presence, Reducer, SharedState, State, StateView } from "./exosphere.js";
+import type {
+  Calling, Channel, ChannelOptions, ChannelState, Client, EventListeners, Incoming, Info, LiveState, Options, Outgoing, Presence, Reducer,
+  Reducers, SharedState, State, StateView, StoredEvent,
+} from "./exosphere.js";
 
 /**
  * Gives the components below it one client. With `url`, it connects once it is mounted, and closes the client when it
@@ -27,29 +30,45 @@ export function useClient<In = Incoming, Out = Outgoing>(): Client<In, Out> | nu
 export function useConnection(): State;
 
 /** The functions belong to the topic and the user of their render: they send there, or reject. */
-export interface UsedChannel<In, Out, FleetingOut = Out> extends Pick<Channel<In, Out, FleetingOut>, "push" | "ask" | "pushFleeting"> {
+export interface UsedChannel<In = Incoming, Out = Outgoing, FleetingOut = Out> extends Calling<In>, Pick<Channel<In, Out, FleetingOut>, "push" | "ask" | "pushFleeting"> {
   state: ChannelState;
   /** Why the channel was refused or closed. */
   error: Error | null;
-  /** The last messages, the oldest first. */
+  /** The last stored events, the oldest first. */
+  events: StoredEvent<In>[];
+  /** The last messages of a raw route, the oldest first. */
   messages: (Info & { message: In })[];
+}
+
+export interface UseChannelOptions<In = Incoming, Fleeting = In> extends ChannelOptions<In, Fleeting> {
+  /** Listeners by the name of their event. They may be other functions in each render. */
+  on?: EventListeners<In>;
+  /** How many events and messages the result has: by default 100 or `history`, and none if there is `onMessage`. */
+  keep?: number;
+}
+
+export interface UseStateOptions<T = unknown> {
+  /** Listeners by the name of their event. They may be other functions in each render. */
+  on?: EventListeners<T>;
+  /** How many of the newest rows of a list this hook wants. Defaults to 50. */
+  rows?: number;
 }
 
 /**
  * Subscribes to a channel while the component is mounted, unless `topic` is null or undefined. A new callback does not
- * subscribe again. `keep` is how many messages the result has: by default 100 or `history`, and none if there is `onMessage`.
+ * subscribe again. The type argument is the channel's `Table`.
  *
- * A component hidden by React's `<Activity>` unsubscribes but keeps its `messages`. When shown again, it receives the
- * missed messages, or `onGap` reports their loss.
+ * A component hidden by React's `<Activity>` unsubscribes but keeps its `events`. When shown again, it receives the
+ * missed events, or `onGap` reports their loss.
  */
 export function useChannel<In = Incoming, Out = Outgoing>(
   topic: string | null | undefined,
-  options?: ChannelOptions<In> & { keep?: number },
+  options?: UseChannelOptions<In>,
 ): UsedChannel<In, Out>;
 /** Does the same, with a type of their own for fleeting messages. */
 export function useChannel<In, Out, Fleeting>(
   topic: string | null | undefined,
-  options?: ChannelOptions<In, Fleeting> & { keep?: number },
+  options?: UseChannelOptions<In, Fleeting>,
 ): UsedChannel<In, Out, Fleeting>;
 
 /** Returns who is in a channel, or null while that is unknown. */
@@ -64,5 +83,11 @@ export function usePresence(topic: string | null | undefined): Presence | null;
 export function useSharedState<Value, Change = unknown>(
   topic: string | null | undefined,
   reduce?: Reducer<Value, Change> | null,
-  options?: { rows?: number },
-): StateView<Value> & Pick<SharedState<Value, Change>, "change" | "older" | "shrink">;
+  options?: UseStateOptions<Change>,
+): StateView<Value> & Pick<SharedState<Value, Change>, "change" | "call" | "callFleeting" | "older" | "shrink">;
+/** Does the same with a table of reducers, for a channel of an `App`. `T` is the channel's `Table`. */
+export function useSharedState<Value = any, T = unknown>(
+  topic: string | null | undefined,
+  reducers: Reducers<Value, T>,
+  options?: UseStateOptions<T>,
+): StateView<Value> & Pick<LiveState<Value, T>, "change" | "call" | "callFleeting" | "older" | "shrink">;

@@ -21,9 +21,9 @@ const Context = createContext(undefined);
 /** @type {WeakMap<object, unknown>} For which value of the prop `user` each client has connected. A client may outlast its provider. */
 const USERS = new WeakMap();
 
-const CALLBACKS = ["onMessage", "onGap", "onFleeting", "onError", "onState", "onMove", "onNodes", "onUser", "onQuestion", "onPresence", "onAckSuccess", "onAckFailed", "parameters"];
+const CALLBACKS = ["onMessage", "onGap", "onFleeting", "onError", "onState", "onMove", "onNodes", "onUser", "onQuestion", "onPresence", "onAckSuccess", "onAckFailed", "onEvent", "parameters"];
 
-const FIRST_VIEW = { state: "subscribing", error: null, messages: [] };
+const FIRST_VIEW = { state: "subscribing", error: null, messages: [], events: [] };
 /** @type {import("./exosphere.js").StateView<any>} */
 const LOADING = { state: undefined, confirmed: undefined, version: undefined, status: "loading", error: null, hasOlder: false };
 
@@ -73,7 +73,7 @@ export function useConnection() {
 
 /**
  * @param {string | null | undefined} topic
- * @param {import("./exosphere.js").ChannelOptions<any> & { keep?: number }} options
+ * @param {import("./react.js").UseChannelOptions<any>} options
  * @returns {import("./react.js").UsedChannel<any, any>}
  */
 export function useChannel(topic, options = {}) {
@@ -95,6 +95,12 @@ export function useChannel(topic, options = {}) {
         if (most > 0) show({ messages: [...reading.view.messages, { ...info, message }].slice(-most) });
         return onMessage?.(message, /** @type {any} */ (info));
       },
+      onEvent: (/** @type {any} */ event, /** @type {any} */ info) => {
+        const { keep: most, on } = latest.current;
+        // A fleeting event has no id.
+        if (most > 0 && info.id !== undefined) show({ events: [...reading.view.events, { ...event, id: info.id }].slice(-most) });
+        return tellListener(on, event, info);
+      },
       onState: (/** @type {any} */ state, error = null) => {
         show({ state, error });
         latest.current.onState?.(state, error ?? undefined);
@@ -108,9 +114,8 @@ export function useChannel(topic, options = {}) {
     };
   }, [client, reading, latest, wantsPresence]);
   // Never show what belongs to the topic or the user before.
-  const { state, error, messages } = shown.reading === reading && !hasEnded(tenure) ? shown.view : FIRST_VIEW;
-  const kept = useMemo(() => (messages.length > keep ? messages.slice(messages.length - keep) : messages), [messages, keep]);
-  return /** @type {any} */ ({ state, error, messages: kept, ...binding.actions });
+  const { state, error, messages, events } = shown.reading === reading && !hasEnded(tenure) ? shown.view : FIRST_VIEW;
+  return /** @type {any} */ ({ state, error, events: useLast(events, keep), messages: useLast(messages, keep), ...binding.calls, ...binding.actions });
 }
 
 /** @type {typeof import("./react.js").usePresence} */
@@ -122,33 +127,68 @@ export function usePresence(topic) {
   return seen?.push === push && !hasEnded(tenure) && state !== "refused" && state !== "closed" ? seen.presence : null;
 }
 
-/** @type {typeof import("./react.js").useSharedState} */
-export function useSharedState(topic, reduce, { rows } = {}) {
+/**
+ * @param {string | null | undefined} topic
+ * @param {any} [reduce] A table of reducers, or one function.
+ * @param {import("./react.js").UseStateOptions} options
+ * @returns {any}
+ */
+export function useSharedState(topic, reduce, { rows, on } = {}) {
   const { client, tenure } = useProvided();
   const binding = useMemo(() => new Binding(tenure, topic ?? null, follow), [tenure, topic]);
   const latest = useLatest(binding);
   // A render for another topic may have a function for another type, and other hooks may share this one's copy.
-  const own = useMemo(() => ({ binding, reduce, rows }), [binding]);
-  useInsertionEffect(() => void Object.assign(own, { reduce, rows }));
+  const own = useMemo(() => ({ binding, reduce, rows, on }), [binding]);
+  useInsertionEffect(() => void Object.assign(own, { reduce, rows, on }));
+  const names = isTable(reduce) ? JSON.stringify(Object.keys(reduce).sort()) : null;
   const [shown, setShown] = useState({ binding, view: LOADING });
   useEffect(() => {
     if (client === null || binding.topic === null) return undefined;
     return binding.subscribe(client, {
-      reduce: own.reduce && ((/** @type {any} */ state, /** @type {any} */ change, /** @type {any} */ info) => own.reduce(state, change, info)),
-      kind: String(own.reduce),
+      ...forwardReducers(own),
       rows: own.rows,
+      onEvent: (/** @type {any} */ event, /** @type {object} */ info) => latest.current === binding && !binding.tenure.isOver && tellListener(own.on, event, info),
       onChange: (/** @type {any} */ view) => latest.current === binding && setShown({ binding, view }),
     }).unsubscribe;
-  }, [client, binding, own, latest]);
+  }, [client, binding, own, latest, names]);
   // The prop `client` may be one of an earlier script.
   useEffect(() => binding.channel?.shared.wantRows?.(rows), [binding, rows]);
-  return { ...(shown.binding === binding && !hasEnded(tenure) ? shown.view : LOADING), change: binding.actions.ask, ...binding.paging };
+  const view = shown.binding === binding && !hasEnded(tenure) ? shown.view : LOADING;
+  return { ...view, change: names === null ? binding.actions.ask : binding.changeByName, ...binding.calls, ...binding.paging };
+}
+
+/**
+ * Returns reducers that call those of the last render, and a `kind` that is equal for equal code.
+ * @param {{ reduce: any }} own
+ * @returns {{ reduce: any, kind: string }}
+ */
+function forwardReducers(own) {
+  if (!isTable(own.reduce)) return { reduce: own.reduce && ((/** @type {any[]} */ ...args) => own.reduce(...args)), kind: String(own.reduce) };
+  const names = Object.keys(own.reduce).sort();
+  const reducers = names.map((name) => [name, (/** @type {any[]} */ ...args) => own.reduce[name](...args)]);
+  return { reduce: Object.fromEntries(reducers), kind: JSON.stringify(names.map((name) => [name, String(own.reduce[name])])) };
+}
+
+/** @type {(reduce: unknown) => boolean} */
+function isTable(reduce) {
+  return typeof reduce === "object" && reduce !== null;
+}
+
+/** @type {(listeners: any, event: { name: string, data: any }, info: object) => unknown} Calls a listener of the option `on`. */
+function tellListener(listeners, { name, data }, info) {
+  // Otherwise an event named "toString" would have a listener.
+  return Object.keys(listeners ?? {}).includes(name) ? listeners[name]?.(data, info) : undefined;
+}
+
+/** @type {(list: any[], count: number) => any[]} */
+function useLast(list, count) {
+  return useMemo(() => (list.length > count ? list.slice(list.length - count) : list), [list, count]);
 }
 
 /** @type {(client: any, topic: string, options: any) => any} Returns a shared state in the shape of a channel. */
 function follow(client, topic, { reduce, ...options }) {
   const shared = client.follow(topic, reduce, options);
-  return { shared, ask: shared.change.bind(shared), unsubscribe: () => shared.close() };
+  return { shared, call: shared.call, callFleeting: shared.callFleeting, ask: shared.change.bind(shared), unsubscribe: () => shared.close() };
 }
 
 /** The functions of a hook for one topic and one user. They outlast the component, and may come before its effect. */
@@ -168,6 +208,15 @@ class Binding {
     this.paging = {
       older: (/** @type {number} */ rows) => this.channel?.shared.older(rows) ?? Promise.resolve(),
       shrink: (/** @type {number} */ rows) => this.channel?.shared.shrink(rows),
+    };
+    // These two are `async`, so that the console shows a rejection that nobody handles.
+    /** @type {(name: string, data?: any, how?: object) => Promise<any>} */
+    const call = async (name, data, how) => this.#write((channel) => channel.call(name, data, how));
+    /** @type {typeof call} */
+    this.changeByName = async (name, data, how) => this.#write(({ shared }) => shared.changeByName(name, data, how));
+    this.calls = {
+      call,
+      callFleeting: (/** @type {string} */ name, /** @type {any} */ data) => this.channel?.callFleeting(name, data) ?? false,
     };
     this.actions = {
       push: (/** @type {any} */ message) => this.#write((channel) => channel.push(message)),

@@ -9,8 +9,9 @@
 //     +----------------------------------------------------------------------+
 
 import { now } from "./common.js";
-import { Refusal } from "./errors.js";
+import { readRefusal, Refusal } from "./errors.js";
 import { Marks } from "./inbox.js";
+import { Stall } from "./stall.js";
 
 // How many ended listeners may wait for `renew`.
 const ENDED_LIMIT = 1000;
@@ -38,7 +39,7 @@ const RENEWED_MS = 30_000;
  *
  * @typedef {{ run: Run | null, count: number, position: string, last: [string, number][] }} Place
  *
- * @typedef {{ wanted: any, listeners: Listener[], count: number }} Question One entry of a request.
+ * @typedef {{ wanted: any, listeners: Listener[], count: number, at: number }} Question One entry of a request.
  */
 
 export class Channel {
@@ -73,6 +74,7 @@ export class Channel {
   constructor(name, channels) {
     this.name = name;
     this.#channels = channels;
+    this.stall = new Stall(() => channels.connection, (refusal) => this.#handleStall(refusal));
   }
 
   get listeners() {
@@ -194,7 +196,7 @@ export class Channel {
     const sizes = [...new Set(due.map(sizeOf))].sort((a, b) => a - b);
     this.#asked = session;
     this.saved = null;
-    this.#questions = sizes.map((history) => ({ wanted: { topic: this.name, history, presence, ...from }, listeners: due.filter((one) => sizeOf(one) === history), count }));
+    this.#questions = sizes.map((history) => ({ wanted: { topic: this.name, history, presence, ...from }, listeners: due.filter((one) => sizeOf(one) === history), count, at: now() }));
     return this.#questions;
   }
 
@@ -205,8 +207,9 @@ export class Channel {
    * @param {any} outcome
    * @returns {"renew" | "wait" | undefined}
    */
-  settle(question, { error, again, renew, position, kept, readonly, refused, history, joined, name }) {
+  settle(question, outcome) {
     if (!this.#questions.includes(question)) return undefined;
+    const { error, again, renew, position, kept, readonly, refused, history, joined, name } = outcome;
     const [run, { wanted }] = [this.#run, question];
     this.#said = { name: name ?? this.#said.name, readonly, joined };
     run.isJoined = joined;
@@ -217,10 +220,15 @@ export class Channel {
     }
     const isRefused = error !== undefined && !again;
     if (run.position === null && (isRefused || position !== undefined)) this.#passOn(isRefused || this.#listeners.size === 0);
-    if (isRefused) return void this.end(new Refusal(error));
+    if (isRefused) return void this.end(readRefusal(error, outcome));
     // A decision that is put off may outlast a further credential.
     if (error === undefined) this.#renewedAt = -Infinity;
-    if (position === undefined) return error === undefined ? undefined : "wait";
+    if (position === undefined && error !== undefined) {
+      this.stall.handleFailure(readRefusal(error, { ...outcome, temporary: true }), question.at);
+      return "wait";
+    }
+    this.stall.end();
+    if (position === undefined) return undefined;
     const isFirst = this.#member !== this.#asked;
     this.#member = this.#asked;
     // Without a history, nobody knows what a new session has missed. If messages follow a gap, it has come before them.
@@ -255,7 +263,9 @@ export class Channel {
     for (const listener of ending) {
       this.#detach(listener);
       listener.phase = "ended";
+      listener.why = why;
     }
+    this.stall.end();
     this.#ended = [...this.#ended, ...ending].slice(-ENDED_LIMIT);
     this.#member = null;
     this.#questions = [];
@@ -269,6 +279,7 @@ export class Channel {
     clearTimeout(this.#timer);
     this.#state = this.#asked === null ? "idle" : "leaving";
     this.#member = this.presence = null;
+    this.stall.end();
     this.#restart();
     this.flush(why);
     this.#wake();
@@ -325,6 +336,7 @@ export class Channel {
     if (this.name !== null) for (const listener of this.#listeners) listener.phase = "new";
     this.#said = { name: undefined, readonly: undefined, joined: false };
     this.saved = this.presence = null;
+    this.stall.end();
     if (this.#state === "dormant") this.leave();
     this.#restart();
   }
@@ -348,6 +360,14 @@ export class Channel {
     this.#state = "dormant";
     this.#leaveIn(DORMANT_MS);
     return early;
+  }
+
+  /** @param {Refusal} refusal Lets the other channels go on. This one keeps asking. */
+  #handleStall(refusal) {
+    this.#channels.outbox.rejectWaiting(this.name, refusal);
+    for (const listener of this.listeners) {
+      if (["new", "behind"].includes(listener.phase) && this.stall.isNewsTo(listener)) listener.stall(refusal);
+    }
   }
 
   /** @type {(listener: Listener) => boolean} Takes a listener out, and notes where it stops. */

@@ -1,8 +1,9 @@
 // The channels of a client. `proto/wire/channels.rs` describes what is said.
 
 import { Channel } from "./channel.js";
-import { bytesOf, Limit, now, readMessage, sleep, within } from "./common.js";
-import { ConnectionError, Refusal, TimeoutError } from "./errors.js";
+import { bytesOf, Limit, now, parsed, readMessage, sleep, within } from "./common.js";
+import { ConnectionError, readRefusal, Refusal, TimeoutError } from "./errors.js";
+import { writeCall } from "./events.js";
 import { Seen } from "./inbox.js";
 import { Listener } from "./listener.js";
 import { refusal, SILENT } from "./outbox.js";
@@ -50,6 +51,11 @@ export class Channels {
     this.path.phase = "open";
   }
 
+  /** Counts the client's connections. */
+  get connection() {
+    return this.#postman.connection;
+  }
+
   /** @type {(topic: string) => Channel} Returns the channel that the frames of a topic belong to. */
   of(topic) {
     const channel = this.#all.get(channelOf(topic));
@@ -58,7 +64,7 @@ export class Channels {
 
   /**
    * The hooks also pass the options `lasts` and `after`: their channels can be paused, and go on at a bookmark.
-   * A shared state passes `isRaw`: it reads and writes JSON itself.
+   * A shared state passes `isRaw`: it reads and writes JSON itself. It also passes `onStall`, and both pass `onEvent`.
    * @param {string} name
    * @param {import("../exosphere.js").ChannelOptions<any>} options
    * @returns {import("../exosphere.js").Channel<any, any>}
@@ -73,15 +79,12 @@ export class Channels {
     this.#add(channel, listener);
     if (this.#closed === null) this.sync();
     else queueMicrotask(() => this.#closed !== null && channel.end(this.#closed));
-    const wrap = (/** @type {any} */ message) => {
-      const { isText, bytes } = bytesOf(isRaw ? message : postman.encode(message));
-      return seal(`${isText ? "t" : "b"}${name}\n`, bytes);
-    };
+    const wrap = (/** @type {any} */ message) => sealFor(name, isRaw ? message : postman.encode(message));
+    const isLive = () => listener.state === "subscribed" && !postman.lacksChannels;
     /** @type {(message: any, send: (envelope: Uint8Array, how: object) => Promise<any>) => Promise<any>} */
     const write = (message, send) => {
       try {
-        if (listener.phase === "ended" || (listener.phase === "gone" && !lasts)) throw new Refusal(`the channel ${name} is ${listener.state}`);
-        if (postman.isOpen && postman.lacksChannels) throw this.oldNode();
+        this.#checkWritable(channel, listener);
         return send(wrap(message), { gate: { channel, listener }, shown: message, change: isRaw ? { topic: name, text: message } : undefined });
       } catch (error) {
         return refusal(error);
@@ -98,9 +101,15 @@ export class Channels {
       get presence() {
         return channel.presence;
       },
+      call: (/** @type {string} */ event, /** @type {any} */ data, /** @type {any} */ how) => this.#call({ channel, listener }, event, data, how),
+      callFleeting: (/** @type {string} */ event, /** @type {any} */ data) => {
+        const envelope = sealFor(name, writeCall(event, data));
+        return isLive() && postman.pushFleeting(envelope, `${name}\n${event}`);
+      },
+      on: (/** @type {string} */ event, /** @type {Function} */ callback) => listener.events.add(event, callback),
       push: (/** @type {any} */ message) => write(message, (envelope, how) => postman.outbox.push(envelope, how)),
       ask: (/** @type {any} */ message, /** @type {object} */ own) => write(message, (envelope, how) => postman.ask(envelope, own, how)),
-      pushFleeting: (/** @type {any} */ message) => listener.state === "subscribed" && !postman.lacksChannels && postman.pushFleeting(wrap(message)),
+      pushFleeting: (/** @type {any} */ message) => isLive() && postman.pushFleeting(wrap(message)),
       history: (/** @type {any} */ how) => this.#readOlder(channel, listener, how),
       unsubscribe: () => channel.remove(listener),
     };
@@ -128,13 +137,14 @@ export class Channels {
 
   /** @param {any[]} outcomes What the node says without being asked. */
   handleNews(outcomes) {
-    for (const { topic, error, refused, failed, renew } of outcomes) {
+    for (const outcome of outcomes) {
+      const { topic, error, refused, failed, renew } = outcome;
       const channel = this.#all.get(topic);
       const pushed = failed && readMessage(failed);
       if (renew) this.#postman.wire.onStale?.();
-      else if (error !== undefined) channel?.revoke(new Refusal(error));
-      else if (refused !== undefined && channel?.listeners.length) this.#fail(channel, new Refusal(refused, { temporary: failed?.temporary }), pushed);
-      else if (failed !== undefined) this.#postman.fail(new Refusal(failed.reason, { temporary: failed.temporary }), pushed);
+      else if (error !== undefined) channel?.revoke(readRefusal(error, outcome));
+      else if (refused !== undefined && channel?.listeners.length) this.#fail(channel, readRefusal(refused, failed), pushed);
+      else if (failed !== undefined) this.#postman.fail(readRefusal(failed.reason, failed), pushed);
     }
     this.sync();
   }
@@ -211,6 +221,25 @@ export class Channels {
     }
   }
 
+  /** @type {(gate: import("./outbox.js").Gate, name: string, data: any, how?: { timeout?: number }) => Promise<any>} */
+  async #call(gate, name, data, { timeout } = {}) {
+    const { channel, listener } = gate;
+    const text = writeCall(name, data);
+    if (listener.phase === "ended") throw listener.why;
+    this.#checkWritable(channel, listener);
+    const answer = await this.#postman.questions.ask(sealFor(channel.name, text), timeout, { gate, shown: text, isCall: true });
+    return parsed(answer) ?? null;
+  }
+
+  /** @type {(channel: Channel, listener: Listener) => void} Throws if the listener cannot send now, and must not wait either. */
+  #checkWritable({ name, stall }, { phase, state, why, options }) {
+    const reason = `the channel ${name} is ${state}`;
+    if (phase === "ended") throw readRefusal(reason, why instanceof Refusal ? why : undefined);
+    if (phase === "gone" && !options.lasts) throw new Refusal(reason);
+    if (this.#postman.isOpen && this.#postman.lacksChannels) throw this.oldNode();
+    if (phase !== "open" && stall.refusal !== undefined) throw stall.refusal;
+  }
+
   /** @param {Record<string, boolean>} subscribed Joins the channels that a node lacks, and leaves those that the page no longer wants. */
   #correct(subscribed) {
     const known = new Set(Object.keys(subscribed).map(channelOf));
@@ -245,7 +274,7 @@ export class Channels {
     const all = [...this.#all.values()];
     // Near the limit of a session, channels that only linger make room.
     if (all.filter(({ isIdle, isLeaving }) => !isIdle && !isLeaving).length > LINGERING_LIMIT) all.forEach((channel) => channel.stopLingering());
-    const joining = all.filter(({ isDue }) => isDue).slice(0, REQUEST_CHANNELS);
+    const joining = nextToJoin(all).slice(0, REQUEST_CHANNELS);
     const leaving = all.filter(({ isLeaving }) => isLeaving).slice(0, 128);
     if (!postman.isOpen || postman.lacksChannels || joining.length + leaving.length === 0) {
       this.#isBusy = false;
@@ -267,7 +296,7 @@ export class Channels {
       if (postman.session === session) leaving.forEach((channel) => channel.handleLeft());
       needs = asked.map(({ channel, question }, at) => {
         const need = channel.settle(question, outcomes[at]);
-        if (need === "wait" && this.#failures === 5) this.#fail(channel, new ConnectionError(`${channel.name}: ${outcomes[at].error}; trying again`));
+        if (need === "wait" && this.#failures === 5 && !channel.stall.isFailing) this.#fail(channel, new ConnectionError(`${channel.name}: ${outcomes[at].error}; trying again`));
         return need;
       });
     } catch (error) {
@@ -289,15 +318,17 @@ export class Channels {
     if (listener.start === null || listener.phase === "ended") await this.#untilReady(listener);
     const read = async (/** @type {string} */ end) => {
       for (let wait = 100; ; wait *= 2) {
-        const [{ error, again, renew, refused, history }] = await this.#ask({ subscribe: [{ topic: channel.name, history: limit, before: end }] }).catch((why) => {
+        const [outcome] = await this.#ask({ subscribe: [{ topic: channel.name, history: limit, before: end }] }).catch((why) => {
           if (why instanceof TimeoutError || why instanceof Refusal || this.#closed !== null || this.#postman.lacksChannels) throw why;
           // The session or the credential is another one. The listener notices if the user is, too.
           return /** @type {any[]} */ ([{ error: why.message, again: true }]);
         });
+        const { error, again, renew, refused, history, code } = outcome;
         if (refused !== undefined) listener.fail(new Refusal(refused));
         if (history !== undefined) return history;
         if (renew && wait === 100) this.#postman.wire.onStale?.();
-        else if (!again || wait > LONGEST_RETRY_MS) throw new (again ? ConnectionError : Refusal)(error);
+        else if (!again) throw readRefusal(error, outcome);
+        else if (wait > LONGEST_RETRY_MS) throw code === undefined ? new ConnectionError(error) : readRefusal(error, { ...outcome, temporary: true });
         await sleep(wait);
       }
     };
@@ -339,9 +370,21 @@ export class Channels {
   }
 }
 
+/** @type {(all: Channel[]) => Channel[]} A failing guard may take seconds, so it shares no request with a channel that may succeed. */
+function nextToJoin(all) {
+  const due = all.filter(({ isDue }) => isDue);
+  return due.every(({ stall }) => stall.isPutOff) ? due : due.filter(({ stall }) => !stall.isFailing);
+}
+
 /** @type {(topic: string) => string} Returns the name of the channel that has this topic. */
 function channelOf(topic) {
   return topic.startsWith("@user/") ? "@me" : topic;
+}
+
+/** @type {(name: string, message: any) => Uint8Array} Puts a message into the envelope of a channel. */
+function sealFor(name, message) {
+  const { isText, bytes } = bytesOf(message);
+  return seal(`${isText ? "t" : "b"}${name}\n`, bytes);
 }
 
 /** @type {(head: string, body?: Uint8Array) => Uint8Array} */

@@ -90,9 +90,9 @@ export class Client {
     });
     this.#postman = postman;
     postman.wire = {
-      send: (text, key) => {
+      send: (text, key, kind) => {
         if (typeof key === "string") this.#pulse.doubt(TEST_AFTER_MS);
-        return this.#phase.wire?.send(text, key) ?? false;
+        return this.#phase.wire?.send(text, key, kind) ?? false;
       },
       onHello: (hello, expired) => this.#open(hello, expired),
       onClose: (code, reason) => this.#lose(closedWith(code, reason)),
@@ -126,10 +126,10 @@ export class Client {
     return this.#postman.channels.subscribe(topic, options);
   }
 
-  /** @type {import("../exosphere.js").Client<any, any>["follow"]} */
-  follow(topic, reduce, options = {}) {
+  /** @type {(topic: string, reducers?: any, options?: import("../exosphere.js").StateOptions<any>) => any} */
+  follow(topic, reducers, options = {}) {
     this.#states ??= new States(this.#postman, (name, load) => readState((query) => this.#get(query), name, load));
-    return this.#states.follow(topic, reduce, options);
+    return this.#states.follow(topic, reducers, options);
   }
 
   /** @type {import("../exosphere.js").Client<any, any>["on"]} */
@@ -473,7 +473,7 @@ export class Client {
    * @param {import("./transports.js").Loss} loss
    */
   #lose(loss) {
-    const { code, reason, status } = loss;
+    const { code, reason, status, refusal } = loss;
     const { name, since } = this.#phase;
     const [dialing, postman] = [this.#dialing, this.#postman];
     const { url, isUnproven } = dialing;
@@ -486,7 +486,7 @@ export class Client {
     // The other connection keeps the session. Otherwise both would take it from each other for ever.
     const isSuperseded = code === SUPERSEDED && now() - this.#gaveUp > STRAGGLER_MS;
     if (code === SUPERSEDED) this.#gaveUp = -Infinity;
-    const error = new ConnectionError(`${loss.why ?? (name === "open" ? "the connection is lost" : unreachable(url))}; trying again`, { code, status: status || undefined });
+    const error = refusal ?? new ConnectionError(`${loss.why ?? (name === "open" ? "the connection is lost" : unreachable(url))}; trying again`, { code, status: status || undefined });
     this.#outage.note(error, name === "open" ? 0 : status === undefined ? 1 : isUnproven ? 2 : 3);
     if (isUnproven) this.#outage.elsewhere = error;
     // A series that is broken, or whose credential has expired, is no news for the application.
@@ -503,7 +503,7 @@ export class Client {
       postman.owner.handleUnauthorized();
       postman.outbox.updateStore();
       this.#settleRenewals();
-      this.#tell("unauthorized", new ConnectionError(loss.why, { status }));
+      this.#tell("unauthorized", refusal ?? new ConnectionError(loss.why, { status }));
     } else if (name === "open" || loss.isLate || dialing.hasTriedAll) {
       if (name !== "open") postman.owner.handleOffline();
       postman.outbox.updateStore();

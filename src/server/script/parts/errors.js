@@ -9,12 +9,21 @@ export class Refusal extends Error {
 
   /**
    * @param {string} [message]
-   * @param {ErrorOptions & { temporary?: boolean }} [options] `temporary` is true if trying again may help.
+   * @param {ErrorOptions & { temporary?: boolean, code?: string, data?: any, status?: number }} [options]
+   * `temporary` is true if trying again may help.
    */
   constructor(message, options) {
     super(message, options);
     this.temporary = options?.temporary === true;
+    this.code = options?.code;
+    this.data = options?.data;
+    this.status = options?.status;
   }
+}
+
+/** @type {(reason: string, said?: { temporary?: boolean, code?: string, data?: any }) => Refusal} Reads a refusal from a node's frame. */
+export function readRefusal(reason, { temporary, code, data } = {}) {
+  return new Refusal(reason, { temporary, code, data });
 }
 
 /** No answer came in time. */

@@ -89,9 +89,11 @@ export async function readPage(get, limit, before) {
 /** @type {(get: Get, topic: string, load: import("./copy.js").Load) => Promise<import("./copy.js").Loaded>} */
 export async function readState(get, topic, { known, rows }) {
   const query = { "X-Exosphere-State": known, "X-Exosphere-Rows": rows, "X-Exosphere-Channel": encodeURIComponent(topic) };
-  const { text, status, code, reason, why = "no node with states has answered", waitMs } = await get(query);
+  const { text, status, code, reason, refusal, why = "no node with states has answered", waitMs } = await get(query);
   const loaded = parsed(text);
   if (Number.isSafeInteger(loaded?.version)) return loaded;
+  // After a 401, the client connects again with a newer credential.
+  if (refusal !== undefined && status !== 401) throw Object.assign(refusal, { waitMs });
   if (code === 4403) throw new Refusal(reason);
   throw Object.assign(new ConnectionError(`the state of ${topic} cannot be loaded: ${why}; trying again`, { status }), { waitMs });
 }
@@ -114,22 +116,31 @@ async function failureOf(url, response, { method, credentials }) {
   const text = (await response.text()).trim();
   // Only a node's refusal is final, and only a node sends this header.
   const isNodes = headers.has("X-Atmosphere-error");
-  const reason = isNodes && status !== 404 ? text || headers.get("X-Atmosphere-error") : response.statusText;
+  const refusal = isNodes ? refusalIn(response, text) : undefined;
+  const reason = refusal?.message ?? (isNodes && status !== 404 ? text || headers.get("X-Atmosphere-error") : response.statusText);
   const closed = closedWith(isNodes ? CODE_OF[status] : undefined, reason);
   const isDiverted = response.ok || isRedirect(response);
-  const refusal = `${reason ? "" : "status "}${status}${method === "POST" ? " to a POST:" : ""} ${reason.slice(0, 200)}`.trim();
-  const what = isDiverted ? `${response.ok ? "a web page" : "a redirect"}, perhaps for a sign-in` : refusal;
+  const failure = `${reason ? "" : "status "}${status}${method === "POST" ? " to a POST:" : ""} ${reason.slice(0, 200)}`.trim();
+  const what = isDiverted ? `${response.ok ? "a web page" : "a redirect"}, perhaps for a sign-in` : failure;
   const lacksCookies = credentials === undefined && isCrossOrigin(url) && (status === 401 || status === 410);
   return {
     ...closed,
     status,
     isNodes,
+    refusal,
     why: `${path} is answered with ${what}${lacksCookies ? ` (to send cookies to ${host}, set credentials: "include")` : ""}`,
     waitMs: retryAfter(response),
     isClients: status === 401,
     isShared: status === 401 || (isNodes && status !== 501),
     endsConnection: status === 401 || isDiverted || closed.origin !== undefined,
   };
+}
+
+/** @type {(response: Response, text: string) => Refusal | undefined} Reads the body of a node's error, if that has a code. */
+function refusalIn({ status, headers }, text) {
+  if (!/^application\/json/.test(headers.get("Content-Type"))) return undefined;
+  const { error: code, message, data, temporary } = parsed(text) ?? {};
+  return typeof code === "string" && typeof message === "string" ? new Refusal(message, { code, data, temporary, status }) : undefined;
 }
 
 /** @type {(response: Response) => boolean} */

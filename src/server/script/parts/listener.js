@@ -10,6 +10,7 @@
 
 import { readMessage } from "./common.js";
 import { ConnectionError, Refusal } from "./errors.js";
+import { allOf, callEach, EventListeners, readEvent } from "./events.js";
 import { Seen } from "./inbox.js";
 
 /**
@@ -25,6 +26,8 @@ export class Listener {
   phase = "new";
   /** @type {import("../exosphere.js").ChannelState} What the application was last told. */
   state = "subscribing";
+  /** @type {Error | undefined} Why it has last ended. */
+  why = undefined;
   /** @type {import("./channel.js").Place | null} Where it has stopped, while it is not in its channel. */
   place = null;
   seen = new Seen();
@@ -37,7 +40,7 @@ export class Listener {
   /** @type {Promise<unknown>} The last call of `history`. */
   paging = Promise.resolve();
   #settle = { resolve: () => {}, reject: (/** @type {Error} */ _why) => {} };
-  /** @type {any[]} What waits for a promise of `onMessage`. */
+  /** @type {any[]} What waits for a promise of `onMessage`, or of an event's listener. */
   #queue = [];
   /** @type {Promise<unknown> | undefined} */
   #busy = undefined;
@@ -52,6 +55,7 @@ export class Listener {
     this.#postman = postman;
     this.name = name;
     this.options = options;
+    this.events = new EventListeners(options);
     /** @type {number} */
     this.history = options.history ?? 0;
     this.#promise();
@@ -103,7 +107,7 @@ export class Listener {
    * Reads the next older page that has something new.
    * @param {(before: string | null) => Promise<any>} read
    * @param {string | null} before
-   * @returns {Promise<import("../exosphere.js").History<any>>}
+   * @returns {Promise<import("../exosphere.js").History<any> & { events?: object[] }>}
    */
   async readOlder(read, before) {
     const { seen } = this;
@@ -112,7 +116,8 @@ export class Listener {
       if (seen !== this.seen) throw new ConnectionError("the client is another user now");
       const frames = messages.map((/** @type {any} */ frame) => this.#named(frame)).filter((/** @type {any} */ frame) => seen.isOlder(frame));
       const decoded = frames.flatMap((/** @type {any} */ frame) => this.#decode(frame, (message) => ({ message, id: frame.id, topic: frame.topic })) ?? []);
-      if (decoded.length > 0 || older !== "kept" || start === before) return { messages: decoded, start, older };
+      const page = { messages: decoded, start, older };
+      if (decoded.length > 0 || older !== "kept" || start === before) return this.name === null ? page : { ...page, events: eventsOf(frames) };
       before = start;
     }
   }
@@ -132,6 +137,13 @@ export class Listener {
   flit(frame) {
     const info = { topic: this.name ?? frame.fleeting, ...(frame.sender && { from: frame.sender }) };
     this.#decode(frame, (message) => this.tell("onFleeting", message, info));
+    this.#tellEvent(frame, info);
+  }
+
+  /** @param {Refusal} refusal Reports that the guard keeps failing. */
+  stall(refusal) {
+    if (this.options.onStall === undefined) this.fail(refusal);
+    else this.tell("onStall", refusal);
   }
 
   /** @param {Error} why */
@@ -145,6 +157,7 @@ export class Listener {
   leave() {
     this.phase = "gone";
     this.state = "closed";
+    this.events.clear();
     this.#settle.resolve();
   }
 
@@ -200,7 +213,14 @@ export class Listener {
     const { id, topic, cause, history = false } = frame;
     if (!this.seen.isNew(frame) || (this.name === null && this.#postman.answer(frame))) return undefined;
     const info = this.name === null ? { id, topic, cause } : { id, topic, cause, history };
-    return this.#decode(frame, (message, raw) => this.#call("onMessage", [message, info], raw));
+    const waits = this.#decode(frame, (message, raw) => this.#call("onMessage", [message, info], raw));
+    return this.events.isEmpty ? waits : allOf([waits, this.#tellEvent(frame, info)]);
+  }
+
+  /** @type {(frame: any, info: object) => Promise<unknown> | undefined} */
+  #tellEvent({ message }, info) {
+    const event = this.events.isEmpty ? null : readEvent(message);
+    return event === null ? undefined : this.events.tell(event, info, (error) => this.fail(error));
   }
 
   /** @type {(frame: any) => any} Returns a frame with the topic by which the application knows it. */
@@ -223,16 +243,16 @@ export class Listener {
   /** @type {(name: string, args: any[], raw?: any) => Promise<unknown> | undefined} */
   #call(name, args, raw) {
     const callbacks = this.name === null ? this.#postman.callbacks(name) : [this.options[name]?.bind(this.options)];
-    // A callback that throws must not keep the message from the others.
-    const waits = callbacks.map((callback) => {
-      try {
-        return callback?.(...args)?.then?.(null, (/** @type {any} */ error) => this.fail(error, raw));
-      } catch (error) {
-        return this.fail(error, raw);
-      }
-    });
-    return waits.some(Boolean) ? Promise.all(waits) : undefined;
+    return callEach(callbacks, args, (error) => this.fail(error, raw));
   }
+}
+
+/** @type {(frames: any[]) => object[]} Returns the events among the messages of a page. */
+function eventsOf(frames) {
+  return frames.flatMap(({ message, id }) => {
+    const event = readEvent(message);
+    return event === null ? [] : [{ ...event, id }];
+  });
 }
 
 /** @type {(some: import("../exosphere.js").Person[], all: import("../exosphere.js").Person[]) => import("../exosphere.js").Person[]} */

@@ -2,7 +2,7 @@
 
 import { unseal } from "./channels.js";
 import { bodyOf, isTooLong, MS_PER_CHARACTER, now, randomEpoch, readMessage } from "./common.js";
-import { Refusal, TimeoutError } from "./errors.js";
+import { readRefusal, TimeoutError } from "./errors.js";
 import { Owner } from "./owner.js";
 import { byTime } from "./storage/store.js";
 
@@ -26,6 +26,7 @@ export const SILENT = Symbol("silent");
  * @typedef {object} How
  * @property {string} [name] The key of a question or an answer. Other pushes are numbered.
  * @property {{ topic: string, text: string }} [change] The change of a shared state.
+ * @property {boolean} [isCall] True for a question that waits while the client is offline, as a change does.
  * @property {any} [shown] What callbacks get as the message.
  * @property {import("./owner.js").Writer} [writer]
  * @property {Gate} [gate]
@@ -178,6 +179,11 @@ export class Outbox {
     this.transmit();
   }
 
+  /** @type {(topic: string, error: Error) => void} Rejects the pushes that wait for the subscription to a channel. */
+  rejectWaiting(topic, error) {
+    this.reject((push) => push.topic === topic && (push.gate !== undefined || this.#waitsForJoin(push)), error);
+  }
+
   /**
    * Rejects the pushes of other users, without showing them. The rest are those of the current writer from now on.
    * @param {(writer: import("./owner.js").Writer) => boolean} owns
@@ -210,8 +216,8 @@ export class Outbox {
     }
   }
 
-  refuse({ refused, error }) {
-    for (const push of this.#take(({ key }) => key === refused)) this.#fail(push, new Refusal(error));
+  refuse(frame) {
+    for (const push of this.#take(({ key }) => key === frame.refused)) this.#fail(push, readRefusal(frame.error, frame));
   }
 
   /** @param {import("./storage.js").Slot} slot Saves the pushes until the slot is open. */
@@ -297,8 +303,13 @@ export class Outbox {
   /** The pushes that may be under way. In a new session, one to a channel waits until the node has taken that again. */
   get #window() {
     const first = this.pushes.slice(0, WINDOW);
-    const held = first.findIndex((push) => push.connection !== this.#connection && this.#hooks.isJoining(push.topic));
+    const held = first.findIndex((push) => this.#waitsForJoin(push));
     return held < 0 ? first : this.pushes.filter(({ overtakes }, at) => at < held || overtakes).slice(0, WINDOW);
+  }
+
+  /** @type {(push: any) => boolean} */
+  #waitsForJoin({ connection, topic }) {
+    return connection !== this.#connection && this.#hooks.isJoining(topic);
   }
 
   /** @type {(push: any) => boolean} A node does not accept a push again that a session in `was` has. */
@@ -406,7 +417,7 @@ export class Questions {
     } catch (error) {
       return Promise.reject(error);
     }
-    const isPatient = timeout === undefined && how.change !== undefined;
+    const isPatient = timeout === undefined && (how.isCall || how.change !== undefined);
     const isDeadline = timeout !== undefined && how.shown !== SILENT;
     return this.#await(key, { ...how, ms, isPatient, isDeadline, writer: this.#outbox.writer }, () => this.#outbox.push(message, { ...how, name: key }));
   }
@@ -431,8 +442,8 @@ export class Questions {
   }
 
   receive(frame) {
-    const { answer, error, temporary } = frame;
-    this.#settle(answer, error === undefined ? null : new Refusal(error, { temporary }), readMessage(frame));
+    const { answer, error } = frame;
+    this.#settle(answer, error === undefined ? null : readRefusal(error, frame), readMessage(frame));
   }
 
   /** @type {(error: Error, isMeant?: (question: any, key: string) => boolean) => void} Rejects open questions. */

@@ -21,7 +21,7 @@ const TAKEN_OVER = "another page has taken the push over, or has signed out";
 
 /**
  * @typedef {object} Connection What the protocol needs of a client.
- * @property {(text: string, key?: string | null) => boolean} send Returns whether there is a connection.
+ * @property {(text: string, key?: string | null, kind?: string) => boolean} send Returns whether there is a connection.
  * @property {(hello: any) => boolean} [admits] Returns false if it has given the connection up.
  * @property {(parameters: object) => Promise<import("./http.js").Answer>} [postAs] Posts nothing to the session.
  * @property {(cluster: { urls: string[], id?: string }) => void} [onCluster]
@@ -107,13 +107,13 @@ export class Postman {
     return answer;
   }
 
-  /** @type {import("../exosphere.js").Client<any, any>["pushFleeting"]} */
-  pushFleeting(message) {
+  /** @type {(message: any, kind?: string) => boolean} On a slow line, a message replaces only an earlier one of its kind. */
+  pushFleeting(message, kind) {
     // Nodes of earlier versions treat a fleeting message as a push, so it needs a unique key.
     const id = `fleeting ${randomEpoch()}`;
     const text = JSON.stringify({ id, fleeting: true, ...bodyOf(this.encode(message)) });
     if (isTooLong(text)) throw new RangeError("the message is longer than a node accepts");
-    return this.isOpen && this.wire.send(text, null);
+    return this.isOpen && this.wire.send(text, null, kind);
   }
 
   /**

@@ -3,7 +3,9 @@
 import { now, parsed } from "./common.js";
 import { checkRows, Copy, RowClaim, WINDOW_ROWS } from "./copy.js";
 import { ConnectionError, Refusal } from "./errors.js";
+import { allOf, EventListeners, writeCall } from "./events.js";
 import { refusal } from "./outbox.js";
+import { isTable, MissingReducer, reducerOf } from "./reducers.js";
 
 const PAGE_ROWS = 50;
 
@@ -11,13 +13,13 @@ const PAGE_ROWS = 50;
  * @typedef {import("../exosphere.js").StateView<any>} View
  * @typedef {{ status: "refused" | "closed", error: Error | null }} End
  * @typedef {(topic: string, load: import("./copy.js").Load) => Promise<import("./copy.js").Loaded>} Read
- * @typedef {{ reduce?: Function, claim: RowClaim, ready: Deferred, show: (view: View) => void, fail: (error: any) => void }} Holder
+ * @typedef {{ reduce: Function, claim: RowClaim, events: EventListeners, ready: Deferred, show: (view: View) => void, fail: (error: any) => undefined }} Holder
  */
 
 /** @type {View} */
 const UNLOADED = { state: undefined, confirmed: undefined, version: undefined, status: "loading", error: null, hasOlder: false };
 
-/** The states that a client follows. Followers of one topic with the same reducer share one. */
+/** The states that a client follows. Followers of one topic with the same reducers share one. */
 export class States {
   /** @type {Set<FollowedState>} */
   #all = new Set();
@@ -34,25 +36,25 @@ export class States {
   }
 
   /**
-   * A hook passes `kind`, which stands for its reducer: that is another function in each render. It calls `wantRows` when
-   * a render has other `rows`.
+   * A hook passes `kind`, which stands for its reducers: those are other functions in each render. It calls `wantRows` when
+   * a render has other `rows`, and `changeByName` because it follows without reducers while its component is hidden.
    * @param {string} topic
-   * @param {Function | undefined} reduce
+   * @param {any} reducers
    * @param {import("../exosphere.js").StateOptions<any> & { kind?: unknown }} options
-   * @returns {import("../exosphere.js").SharedState<any, any> & { wantRows: (rows?: number) => void }}
+   * @returns {Omit<import("../exosphere.js").SharedState<any, any>, "change"> & Record<"change" | "changeByName" | "wantRows", Function>}
    */
-  follow(topic, reduce, options) {
-    if (reduce && typeof reduce !== "function") throw new TypeError("`follow` needs a function that applies a change to the state");
-    const { kind = reduce, rows = PAGE_ROWS } = options;
-    const holder = this.#newHolder(reduce, new RowClaim(checkRows(rows)), options);
+  follow(topic, reducers, options) {
+    const { kind = reducers, rows = PAGE_ROWS } = options;
+    const holder = this.#newHolder(reducerOf(reducers), new RowClaim(checkRows(rows)), options);
     const known = [...this.#all].find((state) => state.topic === topic && state.kind === kind && !state.hasEnded);
     const followed = known ?? new FollowedState(this.#postman, { topic, kind }, this.#read);
-    const { claim, ready } = holder;
+    const { claim, events, ready } = holder;
     // `older` and `shrink` may be the handler of a click.
     const rowsOf = (/** @type {unknown} */ count) => checkRows(typeof count === "number" ? count : claim.rows);
     const isOpen = () => followed.holders.has(holder);
     /** @type {View} */
     const closed = { ...UNLOADED, status: "closed" };
+    const changeByName = followed.changeByName.bind(followed);
     this.#all.add(followed);
     followed.add(holder);
     return {
@@ -63,19 +65,24 @@ export class States {
       get state() {
         return isOpen() ? followed.view.state : undefined;
       },
-      change: (change, how) => followed.change(change, how),
+      change: isTable(reducers) ? changeByName : followed.change.bind(followed),
+      changeByName,
+      call: followed.call.bind(followed),
+      callFleeting: followed.callFleeting.bind(followed),
+      on: (name, listener) => events.add(name, listener),
       older: (count) => (isOpen() ? followed.older(claim, rowsOf(count)) : Promise.resolve()),
       shrink: (count) => void (isOpen() && followed.shrink(claim, rowsOf(count))),
       wantRows: (count = PAGE_ROWS) => void (isOpen() && count !== claim.rows && followed.resize(claim, checkRows(count))),
       close: () => {
         ready.resolve();
+        events.clear();
         if (isOpen()) followed.remove(holder);
         if (followed.holders.size === 0) this.#all.delete(followed);
       },
     };
   }
 
-  /** @type {(reduce: Function | undefined, claim: RowClaim, options: import("../exosphere.js").StateOptions<any>) => Holder} */
+  /** @type {(reduce: Function, claim: RowClaim, options: import("../exosphere.js").StateOptions<any> & { onEvent?: any }) => Holder} */
   #newHolder(reduce, claim, options) {
     const ready = new Deferred();
     const fail = (/** @type {any} */ error) => {
@@ -85,6 +92,7 @@ export class States {
       } catch (again) {
         this.#postman.fail(again);
       }
+      return undefined;
     };
     const show = (/** @type {View} */ view) => {
       if (view.status === "refused" || view.status === "closed") (view.error ? ready.reject : ready.resolve)(view.error);
@@ -95,7 +103,7 @@ export class States {
         fail(error);
       }
     };
-    return { reduce, claim, ready, show, fail };
+    return { reduce, claim, events: new EventListeners(options), ready, show, fail };
   }
 }
 
@@ -132,6 +140,8 @@ class FollowedState {
       lasts: true,
       isRaw: true,
       onMessage: (/** @type {any} */ text) => this.#hear(parsed(text)),
+      onEvent: (/** @type {any} */ event, /** @type {object} */ info) => this.#tellEvent(event, info),
+      onStall: (/** @type {Error} */ error) => this.#handleStall(error),
       onGap: () => this.#end ?? (this.#copy.handleGap(), this.#advance()),
       onState: (/** @type {any} */ status, /** @type {Error} */ error) => {
         if (status === "refused" || status === "closed") this.#restart({ status, error });
@@ -175,6 +185,22 @@ class FollowedState {
     const answering = this.#channel.ask(JSON.stringify(change), how);
     this.#advance();
     return parsed(await answering);
+  }
+
+  /** @type {(name: string, data?: any, how?: { timeout?: number }) => Promise<any>} */
+  async changeByName(name, data, how) {
+    return (await this.change(JSON.parse(writeCall(name, data)), how)) ?? null;
+  }
+
+  /** @type {(name: string, data?: any, how?: { timeout?: number }) => Promise<any>} */
+  async call(name, data, how) {
+    if (this.#end?.error) throw this.#end.error;
+    return this.#channel.call(name, data, how);
+  }
+
+  /** @type {(name: string, data?: any) => boolean} */
+  callFleeting(name, data) {
+    return this.#end === null && this.#channel.callFleeting(name, data);
   }
 
   /** @type {(claim: RowClaim, rows: number) => Promise<void>} */
@@ -231,7 +257,7 @@ class FollowedState {
       try {
         return reduce(state, change, { pending: false });
       } catch (error) {
-        if (reduce) queueMicrotask(() => this.#fail(error));
+        if (!(error instanceof MissingReducer)) queueMicrotask(() => this.#fail(error));
         throw error;
       }
     }, this.#leastRows);
@@ -260,6 +286,18 @@ class FollowedState {
     if (!Number.isSafeInteger(message?.version) || this.#end !== null) return;
     this.#copy.handleMessage(message);
     this.#advance();
+  }
+
+  /** @type {(event: import("./events.js").NamedEvent, info: object) => Promise<unknown> | undefined} */
+  #tellEvent(event, info) {
+    if (this.#end !== null) return undefined;
+    return allOf([...this.holders].map(({ events, fail }) => events.tell(event, info, fail)));
+  }
+
+  /** @param {Error} error Why the guard keeps failing. The first load clears it. */
+  #handleStall(error) {
+    if (this.view.status === "loading") this.#show({ ...this.view, error });
+    this.#fail(error);
   }
 
   /** Shows the page's unanswered changes, also those of an earlier page load or of a state that was closed. */
@@ -314,7 +352,7 @@ class FollowedState {
       try {
         state = reduce(state, change, { pending: true });
       } catch {
-        // It does not fit the latest state. The handler decides.
+        // It has no reducer, or does not fit the latest state. The handler decides.
       }
     }
     this.#show({ state, confirmed, version, status: "ready", error: failures > 0 ? this.view.error : null, hasOlder });
@@ -329,7 +367,7 @@ class FollowedState {
       copy.handleLoaded(await this.#read(this.topic, load));
     } catch (error) {
       if (copy !== this.#copy) return undefined;
-      const isRefused = error instanceof Refusal;
+      const isRefused = error instanceof Refusal && !error.temporary;
       if (isRefused && !load.isPage) return this.#restart({ status: "refused", error });
       const lasts = copy.handleFailure(error.waitMs ?? 0) || isRefused;
       if (lasts && load.isPage && (isRefused || this.#paging !== null)) {

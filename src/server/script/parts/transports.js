@@ -17,6 +17,8 @@ const SHORT_POST = 1 << 13;
 const SECOND_POST_MS = 4000;
 // After so many POSTs in a row have failed for a cause that may pass, the application is told.
 const POST_FAILURES = 15;
+// How many kinds of fleeting messages wait for a POST. Beyond that, the oldest is dropped.
+const FLEETING_KINDS = 32;
 const PROBE_LIMIT_MS = 10_000;
 // Heartbeats that follow each other within this time mean that the node is receiving a long message.
 const RECEIVING_MS = 3000;
@@ -28,6 +30,7 @@ const BEAT_MS = 10_000;
  * @property {number} [code] The close code, if a node has closed it.
  * @property {string} [reason]
  * @property {string} [why] What the application is told.
+ * @property {import("./errors.js").Refusal} [refusal] What the application has refused, if it has given a code.
  * @property {string} [origin] Where the node sends the client.
  * @property {boolean} [isClients] True if another node would fare no better.
  * @property {number} [status] The HTTP status, of a node or of a proxy.
@@ -49,7 +52,7 @@ const BEAT_MS = 10_000;
  * @property {(headers: Headers) => void} [onHeaders] Gets the headers of each successful stream, poll and POST.
  *
  * @typedef {object} Wire
- * @property {(text: string, key?: string | null) => boolean} send
+ * @property {(text: string, key?: string | null, kind?: string) => boolean} send
  * @property {(hello: any) => void} join
  * @property {(code?: number) => boolean} close With 1000, it ends the session. Returns false if it was closed already.
  * @property {boolean} [isOftenSilent] True if other tabs listen in its place, if an answer shows only once it is complete, or if
@@ -176,8 +179,8 @@ class Requests {
   #isCut = false;
   /** The beginning of a line whose end has not arrived. */
   #rest = "";
-  /** The latest fleeting message that is not posted yet. */
-  #fleeting = null;
+  /** @type {Map<string | undefined, string>} The latest fleeting message of each kind that is not posted yet. */
+  #fleeting = new Map();
   #isHurrying = false;
   #openedAt = now();
   /** Twice what the last short POST has taken. `authenticate` and the guards run for each. */
@@ -191,8 +194,8 @@ class Requests {
   }
 
   /** Sends a push if `key` is a string, a confirmation if it is undefined, or a fleeting message if it is null. */
-  send(text, key) {
-    if (key === null) this.#hurry(text);
+  send(text, key, kind) {
+    if (key === null) this.#hurry(text, kind);
     else if (key === undefined) {
       // An object, because confirmations of two series may have the same text.
       this.#confirmation = { text };
@@ -333,14 +336,15 @@ class Requests {
     this.#hooks.lost(loss);
   }
 
-  /** Posts a fleeting message. While an earlier one is in flight, only the latest is queued. */
-  async #hurry(text) {
-    this.#fleeting = text;
+  /** Posts a fleeting message. While an earlier one is in flight, only the latest of each kind is queued. */
+  async #hurry(text, kind) {
+    this.#fleeting.set(kind, text);
+    if (this.#fleeting.size > FLEETING_KINDS) this.#fleeting.delete(this.#fleeting.keys().next().value);
     if (this.#isHurrying) return;
     this.#isHurrying = true;
-    while (this.#fleeting !== null && !this.#isOver) {
-      const body = this.#fleeting;
-      this.#fleeting = null;
+    while (this.#fleeting.size > 0 && !this.#isOver) {
+      const [[oldest, body]] = this.#fleeting;
+      this.#fleeting.delete(oldest);
       await this.#send(body, false);
     }
     this.#isHurrying = false;

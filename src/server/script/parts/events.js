@@ -1,0 +1,99 @@
+// Named events and calls. On the wire, both are the text `["name", data]`.
+
+import { parsed } from "./common.js";
+
+/**
+ * @typedef {object} NamedEvent
+ * @property {string} name
+ * @property {any} data
+ * @property {number} [version] That of the shared state, if the event is a change.
+ *
+ * @typedef {(error: any) => undefined} Fail Reports what a callback has thrown.
+ */
+
+/** The listeners that `on` has added to one channel or shared state. */
+export class EventListeners {
+  /** @type {Set<{ name: string, listener: Function }>} */
+  #all = new Set();
+  #options;
+
+  /** @param {{ onEvent?: (event: NamedEvent, info: object) => unknown }} options Hooks and shared states hear all names by `onEvent`. */
+  constructor(options) {
+    this.#options = options;
+  }
+
+  get isEmpty() {
+    return this.#all.size === 0 && this.#options.onEvent === undefined;
+  }
+
+  /** @type {(name: string, listener: Function) => () => void} Returns a function that removes the listener. */
+  add(name, listener) {
+    checkName(name);
+    if (typeof listener !== "function") throw new TypeError(`the listener of "${name}" is not a function`);
+    const entry = { name, listener };
+    this.#all.add(entry);
+    return () => void this.#all.delete(entry);
+  }
+
+  clear() {
+    this.#all.clear();
+    this.#options = {};
+  }
+
+  /** @type {(event: NamedEvent, info: object, fail: Fail) => Promise<unknown> | undefined} Returns a promise if a listener does. */
+  tell(event, info, fail) {
+    const { name, data, version } = event;
+    const fullInfo = version === undefined ? info : { ...info, version };
+    const entries = [...this.#all].filter((entry) => entry.name === name);
+    // A listener may remove a later one.
+    const listeners = entries.map((entry) => () => this.#all.has(entry) && entry.listener(data, fullInfo));
+    return callEach([() => this.#options.onEvent?.(event, fullInfo), ...listeners], [], fail);
+  }
+}
+
+/** @type {(message: unknown) => NamedEvent | null} Returns the event or the change that a message is, if it is one. */
+export function readEvent(message) {
+  const value = parsed(message);
+  if (!Number.isSafeInteger(value?.version)) return eventOf(value);
+  const event = eventOf(value.change);
+  return event && { ...event, version: value.version };
+}
+
+/** @type {(value: unknown) => NamedEvent | null} */
+export function eventOf(value) {
+  return Array.isArray(value) && typeof value[0] === "string" ? { name: value[0], data: value[1] ?? null } : null;
+}
+
+/** @type {(name: string, data: unknown) => string} Returns the text of a call. */
+export function writeCall(name, data) {
+  checkName(name);
+  return JSON.stringify([name, data]);
+}
+
+/**
+ * Calls all callbacks, even if one throws. Returns a promise if any of them does.
+ * @param {(Function | undefined)[]} callbacks
+ * @param {any[]} args
+ * @param {Fail} fail
+ * @returns {Promise<unknown> | undefined}
+ */
+export function callEach(callbacks, args, fail) {
+  const waits = callbacks.map((callback) => {
+    try {
+      return callback?.(...args)?.then?.(null, fail);
+    } catch (error) {
+      return fail(error);
+    }
+  });
+  return allOf(waits);
+}
+
+/** @type {(waits: unknown[]) => Promise<unknown> | undefined} Returns a promise only if there is something to wait for. */
+export function allOf(waits) {
+  return waits.some(Boolean) ? Promise.all(waits) : undefined;
+}
+
+/** @param {unknown} name */
+function checkName(name) {
+  if (typeof name !== "string") throw new TypeError('the first argument is the name of a call or an event, such as "say"');
+}

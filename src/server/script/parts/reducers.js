@@ -1,0 +1,36 @@
+// The reducers of a shared state: a table by name, or one function for a raw route.
+
+import { eventOf } from "./events.js";
+
+/** No reducer fits a change, so a load must bring it. That is no error of the application. */
+export class MissingReducer extends Error {}
+
+/** @type {(reducers: unknown) => boolean} */
+export function isTable(reducers) {
+  return typeof reducers === "object" && reducers !== null;
+}
+
+/**
+ * Returns one function that applies any change.
+ * @param {any} reducers What the application has passed to `follow`.
+ * @returns {import("../exosphere.js").Reducer<any, any>}
+ */
+export function reducerOf(reducers) {
+  if (typeof reducers === "function") return reducers;
+  const table = reducers || {};
+  checkTable(table);
+  return (state, change, info) => {
+    const event = eventOf(change);
+    // Otherwise an event named "toString" would have a reducer.
+    if (event === null || !Object.keys(table).includes(event.name)) throw new MissingReducer();
+    return table[event.name](state, event.data, info);
+  };
+}
+
+/** @param {any} table */
+function checkTable(table) {
+  const hasFunctions = isTable(table) && !Array.isArray(table) && Object.values(table).every((reduce) => typeof reduce === "function");
+  if (!hasFunctions || "onChange" in table || "onError" in table) {
+    throw new TypeError("`follow` needs a function for each name of a change, such as { added: (state, data) => ... }, and then its options");
+  }
+}
