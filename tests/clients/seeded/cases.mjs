@@ -6,12 +6,14 @@ import assert from "node:assert/strict";
 import { readArguments, run } from "../support/clients.mjs";
 import { BOARD, reduce } from "./board.mjs";
 import { Browser, compile } from "./browser.mjs";
+import { CALL_CASES } from "./call-cases.mjs";
 import { Clock, Dice } from "./clock.mjs";
 import { Cluster } from "./cluster.mjs";
 import { FINDING_A_NODE } from "./finding-cases.mjs";
 import { Line } from "./line.mjs";
 import { LIST_CASES } from "./list-cases.mjs";
 import { SAVING } from "./saving-cases.mjs";
+import { STALL_CASES } from "./stall-cases.mjs";
 import { ON_EACH_TRANSPORT } from "./transport-cases.mjs";
 
 const { named } = readArguments("seeded/cases.mjs [--only WORDS] [--script FOLDER]", 0);
@@ -19,6 +21,8 @@ const { named } = readArguments("seeded/cases.mjs [--only WORDS] [--script FOLDE
 const CASES = {
   ...SAVING,
   ...LIST_CASES,
+  ...CALL_CASES,
+  ...STALL_CASES,
   async "a change that is written offline waits, also across a reload, and is stored once"(world) {
     const page = await world.open({ persist: "chat" });
     const list = page.client.follow(BOARD, reduce);

@@ -1,6 +1,7 @@
 // A stand-in for a cluster in virtual time: the application of `channel-site`, as a client sees it.
-// `contract.mjs` holds it to a real node.
+// `contract.mjs` holds it to a real node. With `isApp`, its channels have the handlers of `app.mjs`, and refusals have codes.
 
+import { BANNED, handleCall, httpError, UNAVAILABLE } from "./app.mjs";
 import { Board, BOARD } from "./board.mjs";
 
 const SESSION_KEPT_MS = 120_000;
@@ -30,6 +31,11 @@ export class Cluster {
   /** How long the guard takes, and whether it fails. */
   guardMs = 0;
   isGuardFailing = false;
+  /** The topics whose guard fails while the others work, each with how long that takes. */
+  failing = new Map();
+  isApp = false;
+  /** Why an `App` refuses loads: `{ status, message, code }`. */
+  loadRefusal = null;
   admitsGuests = false;
   /** Whether `authenticate` says when a token expires. */
   knowsExpiry = false;
@@ -69,6 +75,11 @@ export class Cluster {
 
   get unconfirmed() {
     return [...this.#sessions.values()].flatMap(({ frames }) => frames).length;
+  }
+
+  /** Sends a fleeting message to those who are connected. */
+  flit(topic, message, sender) {
+    for (const { link, topics } of this.#sessions.values()) if (topics.has(topic)) link?.write({ fleeting: topic, message, sender });
   }
 
   /** Joins a user's sessions to a topic, as a handler does. */
@@ -161,9 +172,10 @@ export class Cluster {
 
   /** Answers a request. `client` gets `head`, `chunk` and `end`. Returns what aborts the request. */
   request({ method, query, cookie, body }, client) {
-    const answer = (status, text = "") => {
-      client.head(status, status >= 400 ? { "X-Atmosphere-error": text } : {});
-      client.chunk(text);
+    const answer = (status, text = "", coded = undefined) => {
+      const { headers, body } = this.isApp && coded ? httpError(text, coded) : { headers: { "X-Atmosphere-error": text }, body: text };
+      client.head(status, status >= 400 ? headers : {});
+      client.chunk(body);
       client.end();
       return () => {};
     };
@@ -173,7 +185,7 @@ export class Cluster {
     }
     const request = { query, cookie };
     const who = this.#identify(request);
-    if (who === undefined) return answer(401, "Unauthorized");
+    if (who === undefined) return answer(401, "Unauthorized", { code: "unauthorized", data: "/sign-in" });
     const session = this.#find(request, who.user);
     const transport = query.get("X-Atmosphere-Transport");
     if (query.has("X-Exosphere-History")) {
@@ -182,7 +194,8 @@ export class Cluster {
     }
     if (query.has("X-Exosphere-State")) {
       if (session === undefined) return answer(410, "only a session can load a state");
-      if (this.isGuardFailing) return answer(503, "the state could not be loaded");
+      if (this.isGuardFailing) return answer(503, "the state could not be loaded", UNAVAILABLE);
+      if (this.loadRefusal !== null) return answer(this.loadRefusal.status, this.loadRefusal.message, this.loadRefusal);
       const loaded = this.board.load(who.user, query.get("X-Exosphere-State"), query.get("X-Exosphere-Rows"));
       this.#clock.after(this.guardMs, () => answer(200, loaded));
       return () => {};
@@ -311,11 +324,19 @@ export class Cluster {
       this.#write(session);
       return [];
     }
-    if (frame.fleeting) return [];
+    if (frame.fleeting) return this.#passOn(session, frame);
     if (this.id !== undefined && frame.was?.split(" ").some((id) => this.#sessions.get(id)?.keys.has(frame.id))) return [{ ack: frame.id, level: "local", nodes: 1, had: true }];
     if (!session.keys.has(frame.id)) this.#accept(session, frame);
     session.keys.add(frame.id);
     return [{ ack: frame.id, ...this.stored }];
+  }
+
+  /** An `App` emits each fleeting call as an event of the same name. */
+  #passOn({ user }, { binary }) {
+    if (!this.isApp || binary === undefined) return [];
+    const [, topic, text] = /^t(.*)\n([^]*)$/.exec(Buffer.from(binary, "base64").toString("utf8", MAGIC_BYTES));
+    this.flit(topic, text, { principal: user });
+    return [];
   }
 
   /** Requests about channels do not wait for handlers. */
@@ -337,10 +358,15 @@ export class Cluster {
       return answer(() => ({ message: JSON.stringify(outcomes.map((outcome) => outcome())) }));
     }
     const [, topic, text] = envelope ? /^t(.*)\n([^]*)$/.exec(envelope) : [null, "/live", message];
+    const isCall = this.isApp && envelope !== undefined;
+    if (isCall && this.#isFailing(topic)) return this.#refuse(session, { id, topic, text }, "try again", UNAVAILABLE);
     const refused = envelope && (await this.#admitPush(session, topic));
-    if (refused) this.dropped.set(text, session.id);
-    if (refused && id.startsWith("ask:")) return answer(() => ({ error: refused }));
-    if (refused) return this.#tell(session, { topic, refused, failed: { id, reason: refused, message: text } });
+    if (refused) return this.#refuse(session, { id, topic, text }, refused, this.#coded(BANNED));
+    if (isCall) {
+      const said = (topic === BOARD && this.#changed.get(id)) || handleCall(this, session, topic, text);
+      if (topic === BOARD) this.#changed.set(id, said);
+      return answer(() => said);
+    }
     this.runs.push({ text: topic === BOARD ? JSON.parse(text) : text, key: id, session: session.id, knows: [...this.#sessions.keys()] });
     if (topic === BOARD) {
       if (!this.#changed.has(id)) this.#changed.set(id, this.board.change(JSON.parse(text)));
@@ -349,6 +375,21 @@ export class Cluster {
     this.handled.push({ user: session.user, session: session.id, topic, text });
     this.publish(topic, text);
     return answer(() => ({}));
+  }
+
+  #refuse(session, { id, topic, text }, reason, coded) {
+    this.dropped.set(text, session.id);
+    if (id.startsWith("ask:")) this.#queue(session, { answer: id, error: reason, ...coded });
+    else this.#tell(session, { topic, refused: reason, failed: { id, reason, message: text, ...coded } });
+  }
+
+  #isFailing(topic) {
+    return this.isGuardFailing || this.failing.has(topic);
+  }
+
+  /** Raw routes give no codes. */
+  #coded(fields) {
+    return this.isApp ? fields : {};
   }
 
   /** Returns why a stored push is refused, once the guard has decided. */
@@ -366,7 +407,7 @@ export class Cluster {
 
   /** Returns a function that makes the outcome. Its page is read when it is delivered. */
   async #subscribe(session, { topic: name, history, before, position, seen = [] }) {
-    await this.#clock.sleep(this.guardMs);
+    await this.#clock.sleep(this.failing.get(name) ?? this.guardMs);
     const topic = topicOf(session, name);
     const refuse = (error, more) => {
       if (!more?.again && !more?.renew && !before && name !== "/live") this.#leave(session, topic);
@@ -375,8 +416,8 @@ export class Cluster {
     if (name === "/live") return refuse("this is the path of the connection: use the client itself", { joined: true });
     if (topic === "@user/") return refuse("only a client that has signed in has a user");
     if (this.#identify(session.request) === undefined) return refuse("401 Unauthorized", { renew: true });
-    if (this.isGuardFailing && name !== "@me") return refuse("try again", { again: true });
-    if (this.banned.has(`${session.user} ${topic}`)) return refuse("members only");
+    if (this.#isFailing(topic) && name !== "@me") return refuse("try again", { again: true, ...this.#coded({ code: UNAVAILABLE.code }) });
+    if (this.banned.has(`${session.user} ${topic}`)) return refuse("members only", this.#coded(BANNED));
     const own = name === "@me" ? { readonly: "only the application sends to a user" } : {};
     if (before) return () => ({ topic: name, ...own, history: this.#page(topic, history, before) });
     const kept = !this.unkept.has(topic) || undefined;
@@ -410,7 +451,7 @@ export class Cluster {
   }
 
   #end(session, topic) {
-    if (this.#leave(session, topic)) this.#tell(session, { topic, error: "members only" });
+    if (this.#leave(session, topic)) this.#tell(session, { topic, error: "members only", ...this.#coded(BANNED) });
   }
 
   #tell(session, outcome) {

@@ -2,16 +2,22 @@
 //
 // A reader is one part of a page that follows a topic. It has `topic`, `history`, and callbacks that record what it gets.
 
-import { BOARD, reduce, ROWS } from "./board.mjs";
+import { BOARD, reduce, REDUCERS, ROWS } from "./board.mjs";
 
-export function plainPage({ loaded }, options, onBoard) {
+export function plainPage({ loaded }, options, { isApp, onBoard }) {
   const client = loaded.connect("/live", options);
   const channels = new Map();
-  const board = onBoard && client.follow(BOARD, reduce, { onChange: onBoard, rows: ROWS });
+  const board = onBoard && client.follow(BOARD, isApp ? REDUCERS : reduce, { onChange: onBoard, rows: ROWS });
+  const add = (reader) => {
+    const { on = {}, ...rest } = reader.options;
+    const channel = client.subscribe(reader.topic, rest);
+    for (const [name, listener] of Object.entries(on)) channel.on(name, listener);
+    channels.set(reader, channel);
+  };
   return {
     board: () => board,
     client: () => client,
-    add: (reader) => channels.set(reader, client.subscribe(reader.topic, reader.options)),
+    add,
     remove: (reader) => channels.get(reader).unsubscribe(),
     /** Returns what the reader would push with now. */
     writerOf: (reader) => channels.get(reader),
@@ -21,7 +27,7 @@ export function plainPage({ loaded }, options, onBoard) {
   };
 }
 
-export function reactPage({ loaded, element }, options, { isStrict, onMount, onBoard }) {
+export function reactPage({ loaded, element }, options, { isApp, isStrict, onMount, onBoard }) {
   const { React, createRoot, flushSync, ExosphereProvider, useChannel, useClient } = loaded;
   const { Activity, createElement: h, Fragment, StrictMode, useEffect, useRef } = React;
   const root = createRoot(element);
@@ -40,7 +46,7 @@ export function reactPage({ loaded, element }, options, { isStrict, onMount, onB
   }
 
   function Shared() {
-    const view = (board = loaded.useSharedState(BOARD, reduce, { rows: ROWS }));
+    const view = (board = loaded.useSharedState(BOARD, isApp ? REDUCERS : reduce, { rows: ROWS }));
     useEffect(() => onBoard(view), [view.state, view.status, view.version, view.hasOlder]);
     return null;
   }
@@ -73,7 +79,7 @@ export function reactPage({ loaded, element }, options, { isStrict, onMount, onB
     hide: (reader, isHidden) => ((partOf(reader).isHidden = isHidden), render()),
     writerOf: (reader) => used.get(reader),
     stateOf: (reader) => used.get(reader)?.state,
-    listOf: (reader) => used.get(reader)?.messages.map(({ id }) => id),
+    listOf: (reader) => used.get(reader)?.[isApp ? "events" : "messages"].map(({ id }) => id),
     signIn: (_user, how) => ((signIn = { count: signIn.count + 1, how }), render()),
   };
 }

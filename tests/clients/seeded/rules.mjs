@@ -76,13 +76,14 @@ export function checkOrder(story) {
 
 export function checkOutcomes(story) {
   const { cluster, setup } = story;
-  for (const { tab, reader, user, text, isAsk, at, presumed, between, result } of story.writes) {
+  for (const { tab, reader, user, text, isAsk, isCall, at, presumed, between, result } of story.writes) {
     const name = `"${text.slice(0, 12)}"`;
     const handled = cluster.handled.filter((push) => push.text === text);
     for (const push of handled) {
       if (push.user !== user && push.user !== presumed && (push.user !== between || (setup.hasTokens && !tab.hasHung))) story.broken("owner", `${name} is handled as ${push.user || "a guest"}'s`);
       if (push.topic !== reader.topic) story.broken("outcome", `${name} was for ${reader.topic}, and is handled in ${push.topic}`);
     }
+    if (isCall && result && !result.error && result.answer !== text.length) story.broken("outcome", `${name} has the answer ${result.answer}`);
     // Only a new session does not know what the one before has handled.
     if (new Set(handled.map(({ session }) => session)).size < handled.length) story.broken("outcome", `${name} is handled twice`);
     if (handled.length > 0 || story.told.has(text)) continue;

@@ -1,5 +1,6 @@
 // What happens in one seeded run: users act in a browser, while rights change and the line fails.
 
+import { event } from "./app.mjs";
 import { BOARD } from "./board.mjs";
 import { Browser } from "./browser.mjs";
 import { Clock, Dice } from "./clock.mjs";
@@ -41,7 +42,8 @@ export class Story {
     const dice = (this.dice = new Dice(seed));
     this.setup = { hasReact: dice.chance(0.4), isStrict: dice.chance(0.5), persists: dice.chance(0.5), hasTokens: dice.chance(0.5), tokenMs: dice.pick([40_000, 3_600_000]) };
     this.cluster = Object.assign(new Cluster(this.clock, dice), { admitsGuests: dice.chance(0.5), knowsExpiry: dice.chance(0.5), unkept: new Set([UNKEPT]) });
-    Object.assign(this.setup, { hasBoard: knowsState && dice.chance(0.7) });
+    Object.assign(this.setup, { hasBoard: knowsState && dice.chance(0.7), isApp: knowsState && seed % 3 === 2 });
+    this.cluster.isApp = this.setup.isApp;
     if (knowsState && dice.chance(0.5)) this.cluster.unkept.add(BOARD);
     this.cluster.setNodes(NODES.map((host) => `http://${host}`));
     this.line = new Line(this.clock, this.cluster);
@@ -78,11 +80,11 @@ export class Story {
       if (tab.user !== this.user) tab.signIn(this.user);
       for (const reader of tab.readers.filter(({ isHidden }) => isHidden)) this.#hide(tab, reader, false);
     }
-    cluster.publish("/project/a", "eve reports", "last-report");
+    this.#emit("/project/a", "eve reports", "last-report");
     await clock.pass(RECOVERY_MS);
     checkRecovery(this);
     await clock.pass(KEY_KEPT_MS - RECOVERY_MS);
-    cluster.publish("/project/a", "eve reports again", "last-report");
+    this.#emit("/project/a", "eve reports again", "last-report");
     for (const topic of [...PROJECTS, "/live", "@me"]) this.#publish(topic);
     await clock.pass(10_000);
     for (const check of [checkReaders, checkOutcomes, checkOrder]) check(this);
@@ -108,12 +110,13 @@ export class Story {
     return this.cluster.log(topic === "@me" ? `@user/${user}` : topic);
   }
 
-  /** Pushes or asks with `writer`, as the user whom the page has. */
+  /** Pushes, asks or calls with `writer`, as the user whom the page has. */
   write(tab, reader, writer, user = tab.user) {
     const { dice } = this;
     const padding = dice.chance(0.05) ? ` ${"x".repeat(200_000)}` : "";
     const text = `${user || "guest"} ${this.writes.length}${padding}`;
-    const write = { tab, reader, user, text, isAsk: dice.chance(0.2), at: this.clock.now, result: undefined };
+    const isCall = this.setup.isApp && reader !== tab.own;
+    const write = { tab, reader, user, text, isCall, isAsk: dice.chance(0.2) || isCall, at: this.clock.now, result: undefined };
     // A page that has loaded offline can only presume that its user is the previous one.
     if (tab.greeted === undefined && (this.line.fault || this.line.hosts.site) && this.setup.persists) Object.assign(write, { presumed: this.lastGreeted });
     // Without `forget`, nothing tells a page that its user was another one between two hellos for the same user.
@@ -121,7 +124,8 @@ export class Story {
     this.say(`  ${text.slice(0, 12)} to ${reader.topic} by reader ${reader.id}`);
     this.writes.push(write);
     const settle = (result) => (write.result = { ...result, hasOtherUser: [this.user, tab.user, tab.greeted ?? user].some((now) => now !== user) || this.signedInAt >= write.at });
-    writer[write.isAsk ? "ask" : "push"](text).then(() => settle({}), (error) => settle({ error }));
+    const written = isCall ? writer.call("say", text) : writer[write.isAsk ? "ask" : "push"](text);
+    written.then((answer) => settle({ answer }), (error) => settle({ error }));
   }
 
   /** Returns whether the user of a page may write. A page that nobody is signed in to has no owner to keep. */
@@ -144,9 +148,9 @@ export class Story {
       "subscribe twice": [1, (tab) => [5, 2, 0].forEach((history) => this.#subscribe(tab, "/project/a", history))],
       unsubscribe: [2, (tab, reader) => reader && (this.say(`  reader ${reader.id}`), tab.unsubscribe(reader))],
       publish: [6, () => Array.from({ length: 1 + dice.below(3) }, () => this.#publish())],
-      "a job publishes with its key": [2, () => cluster.publish("/project/a", "eve reports", "daily-report")],
+      "a job publishes with its key": [2, () => this.#emit("/project/a", "eve reports", "daily-report")],
       push: [5, (tab, reader) => mayWrite(tab) && reader?.topic.startsWith("/project") && this.write(tab, reader, tab.app.writerOf(reader))],
-      "change the board": [4, (tab) => mayWrite(tab) && tab.app.board()?.change(`${tab.user || "guest"} ${this.steps.length}${dice.chance(0.15) ? "!" : ""}`).catch(() => {})],
+      "change the board": [4, (tab) => mayWrite(tab) && this.#changeBoard(tab)],
       "jobs change the board": [2, () => [1, 2, 3].forEach((job) => cluster.board.change(`job ${this.steps.length}.${job}`))],
       "a job edits the board": [2, () => cluster.board.edit(`edit ${this.steps.length}`)],
       "the board is restored or made again": [1, () => cluster.board.restore()],
@@ -178,9 +182,21 @@ export class Story {
   }
 
   #publish(topic = this.dice.pick([...PROJECTS, "/live", "@me"])) {
-    if (topic !== "@me") return this.cluster.publish(topic, `eve ${"y".repeat(this.dice.chance(0.02) ? 200_000 : 1)}`);
-    for (const user of ["ana", "bob"]) this.cluster.publish(`@user/${user}`, `for ${user}`);
+    if (topic !== "@me") return this.#emit(topic, `eve ${"y".repeat(this.dice.chance(0.02) ? 200_000 : 1)}`);
+    for (const user of ["ana", "bob"]) this.#emit(`@user/${user}`, `for ${user}`);
     return undefined;
+  }
+
+  #emit(topic, text, key = undefined) {
+    this.cluster.publish(topic, this.setup.isApp && topic !== "/live" ? event("said", text) : text, key);
+  }
+
+  #changeBoard(tab) {
+    const board = tab.app.board();
+    if (!board) return;
+    const text = `${tab.user || "guest"} ${this.steps.length}${this.dice.chance(0.15) ? "!" : ""}`;
+    const changed = this.setup.isApp ? board.change("add", text) : board.change(text);
+    changed.catch(() => {});
   }
 
   #subscribe(tab, topic, history) {

@@ -35,7 +35,7 @@ export class Tab {
       parametersNow,
       onMessage: this.own.options.onMessage,
       onError: (error, text) => this.#fail(error, text),
-      onAckFailed: ({ message }) => typeof message === "string" && this.#shown(message.replace(/^"/, "").split(" ")[0], `the push "${message.slice(0, 30)}"`),
+      onAckFailed: ({ message }) => typeof message === "string" && this.#shown(message.replace(/^(\["\w+",)?"/, "").split(" ")[0], `the push "${message.slice(0, 30)}"`),
     };
     const onMount = (reader, channel) => {
       if (!reader.greets) return;
@@ -43,7 +43,8 @@ export class Tab {
       if (story.mayWrite(this)) story.write(this, reader, channel);
     };
     const onBoard = setup.hasBoard ? (view) => this.checkBoard(view, false) : undefined;
-    this.app = /** @type {any} */ (setup.hasReact ? reactPage(this.#page, options, { isStrict: setup.isStrict, onMount, onBoard }) : plainPage(this.#page, options, onBoard));
+    const page = setup.hasReact ? reactPage : plainPage;
+    this.app = /** @type {any} */ (page(this.#page, options, { ...setup, onMount, onBoard }));
   }
 
   get client() {
@@ -60,6 +61,7 @@ export class Tab {
 
   subscribe(topic, history, instead = undefined) {
     const reader = this.#newReader(topic, history);
+    if (this.#story.setup.isApp) Object.assign(reader.options, { on: { said: reader.options.onMessage }, onMessage: undefined });
     reader.greets = topic.startsWith("/project") && this.#story.dice.chance(0.3);
     this.readers.push(reader);
     if (instead === undefined) this.app.add(reader);

@@ -1,0 +1,281 @@
+// Known cases for `call`, `on` and `change` by name, in the script and the hooks. `cases.mjs` runs them.
+
+import assert from "node:assert/strict";
+import { event, factsOf, watch } from "./app.mjs";
+import { BOARD, reduce, REDUCERS } from "./board.mjs";
+
+const ROOM = "/project/a";
+const MEMBERS_ONLY = ["Refusal", "members only", "members_only", { owner: "eve" }, false];
+
+export const CALL_CASES = {
+  async "a call resolves with its answer or rejects with its refusal, with or without json"(world) {
+    for (const json of [false, true]) {
+      const { client, errors } = await openApp(world, { json });
+      const room = client.subscribe(ROOM);
+      const calls = [["echo", { a: 1 }], ["echo", "7"], ["echo", false], ["ping"], ["bid", 1], ["fail"], ["other"], [7], ["echo", 1n]];
+      const results = calls.map(([name, data]) => watch(world, room.call(name, data)));
+      await world.clock.pass(1000);
+      assert.deepEqual(results.slice(0, 4).map(({ answer }) => answer), [{ a: 1 }, "7", false, null]);
+      assert.deepEqual(factsOf(results[4].error), ["Refusal", "Bid more.", "too_low", 20, false]);
+      assert.deepEqual(results.slice(5).map(({ error }) => [error.code ?? error.name, error.temporary]), [["internal", true], ["unknown_event", false], ["TypeError", undefined], ["TypeError", undefined]]);
+      assert.deepEqual(errors, []);
+    }
+  },
+
+  async "a call waits while the page is offline, unless it has a timeout or the page is reloaded"(world) {
+    const page = await openApp(world, { persist: "chat" });
+    const room = page.client.subscribe(ROOM);
+    await world.clock.pass(1000);
+    world.line.set("down");
+    await world.clock.pass(1000);
+    const hurried = watch(world, room.call("say", "hurried", { timeout: 2000 }));
+    const patient = watch(world, room.call("say", "patient"));
+    await world.clock.pass(200_000);
+    assert.deepEqual([hurried.error.name, hurried.ms, patient.isSettled], ["TimeoutError", 2000, false]);
+    world.line.set(null);
+    await world.clock.pass(10_000);
+    assert.equal(patient.answer, 7);
+    world.line.set("down");
+    await world.clock.pass(1000);
+    room.call("say", "dropped");
+    await world.clock.pass(1000);
+    page.unload();
+    world.line.set(null);
+    (await world.open({ persist: "chat" }, page.tab)).client.subscribe(ROOM);
+    await world.clock.pass(10_000);
+    assert.deepEqual(world.handled(), ["ana: patient"]);
+  },
+
+  async "a listener hears the history, then events, changes and fleeting events of its name"(world) {
+    for (const json of [false, true]) {
+      const topic = `/project/${json}`;
+      const { client, errors } = await openApp(world, { json });
+      for (const text of [event("said", "oldest"), '"no event"', event("said", "old")]) world.cluster.publish(topic, text);
+      const room = client.subscribe(topic, { history: 1 });
+      const heard = [];
+      room.on("said", (data, { history, version, from }) => heard.push([data, history, version ?? from?.principal]));
+      assert.equal(room.callFleeting("said", "too early"), false);
+      await world.clock.pass(1000);
+      const texts = ['["said"]', '["said","long",3]', '{"version":7,"change":["said","changed"]}', event("other", 1), '{"version":8}', "[1]", "null"];
+      for (const text of texts) world.cluster.publish(topic, text);
+      assert.equal(room.callFleeting("said", "fleeting"), true);
+      const older = watch(world, room.history());
+      await world.clock.pass(1000);
+      assert.deepEqual(heard, [["old", true, undefined], [null, false, undefined], ["long", false, undefined], ["changed", false, 7], ["fleeting", undefined, "ana"]]);
+      assert.deepEqual(older.answer.events, [{ name: "said", data: "oldest", id: world.cluster.log(topic)[0].id }]);
+      assert.deepEqual(errors, []);
+    }
+  },
+
+  async "a listener's promise holds up later events, and its exception reaches onError and stops nobody"(world) {
+    const { client } = await openApp(world);
+    const heard = [];
+    const room = client.subscribe(ROOM, { onError: ({ code, message }) => heard.push(code ?? message) });
+    room.on("said", () => {
+      throw new Error("thrown");
+    });
+    room.on("said", async (text) => {
+      await world.clock.sleep(500);
+      heard.push(await room.call("echo", text));
+      await room.call("bid");
+    });
+    await world.clock.pass(1000);
+    for (const text of "ab") world.cluster.publish(ROOM, event("said", text));
+    await world.clock.pass(3000);
+    assert.deepEqual(heard, ["thrown", "a", "too_low", "thrown", "b", "too_low"]);
+  },
+
+  async "a removed listener hears nothing more, not even the current event"(world) {
+    const { client } = await openApp(world);
+    const room = client.subscribe(ROOM);
+    const heard = [];
+    const hear = (text) => void heard.push(text);
+    room.on("said", (text) => (text === "b" && remove(), text === "c" && room.unsubscribe()));
+    const remove = room.on("said", hear);
+    room.on("said", hear);
+    assert.throws(() => room.on("said"), TypeError);
+    await world.clock.pass(1000);
+    for (const text of "abcd") world.cluster.publish(ROOM, event("said", text));
+    await world.clock.pass(1000);
+    assert.deepEqual(heard, ["a", "a", "b"]);
+  },
+
+  async "a fleeting call that waits for a POST is replaced only by one of its own name and channel"(world) {
+    const { client } = await openApp(world, { transports: ["sse"] });
+    const heard = [];
+    const [room, other] = [ROOM, "/project/b"].map((topic) => client.subscribe(topic));
+    for (const name of ["typing", "cursor"]) room.on(name, (data) => heard.push(data));
+    await world.clock.pass(1000);
+    for (const [name, data] of [["cursor", 1], ["typing", 2], ["cursor", 3], ["cursor", 4]]) room.callFleeting(name, data);
+    other.callFleeting("cursor", 5);
+    await world.clock.pass(1000);
+    assert.deepEqual(heard, [1, 2, 4]);
+  },
+
+  async "a refused channel, an ended one and a failed push carry the code, and so do their calls"(world) {
+    const { cluster, clock } = world;
+    const { client } = await openApp(world);
+    const errors = [];
+    cluster.banned.add("ana /project/secret");
+    const secret = client.subscribe("/project/secret", { onState() {} });
+    const results = [watch(world, secret.ready), watch(world, secret.call("ping"))];
+    const room = client.subscribe(ROOM, { onError: (error) => errors.push(error) });
+    await clock.pass(1000);
+    cluster.banned.add(`ana ${ROOM}`);
+    room.push(event("ping"));
+    await clock.pass(1000);
+    cluster.removePerson("ana", ROOM);
+    await clock.pass(1000);
+    results.push(watch(world, secret.call("ping")), watch(world, room.call("ping")));
+    await clock.pass(1000);
+    assert.deepEqual([...results.map(({ error }) => error), ...errors].map(factsOf), Array(6).fill(MEMBERS_ONLY));
+  },
+
+  async "a refused sign-in carries its code and message"(world) {
+    world.browser.cookie = undefined;
+    for (const transports of [undefined, ["websocket"]]) {
+      let why;
+      const { client } = await openApp(world, { transports, onState: (state, error) => state === "unauthorized" && (why = error) });
+      assert.deepEqual([factsOf(why), why.status, client.error.code], [["Refusal", "Unauthorized", "unauthorized", "/sign-in", false], 401, "unauthorized"]);
+    }
+  },
+
+  async "a refused load ends the state with its code, and a temporary one is tried again"(world) {
+    const { cluster, clock } = world;
+    const { client } = await openApp(world);
+    cluster.loadRefusal = { status: 503, message: "Later.", code: "internal", temporary: true };
+    const waiting = client.follow(BOARD, REDUCERS);
+    await clock.pass(5000);
+    assert.deepEqual([waiting.view.status, waiting.view.error.message, waiting.view.error.code], ["loading", "Later.", "internal"]);
+    cluster.loadRefusal = null;
+    await clock.pass(15_000);
+    assert.deepEqual([waiting.view.status, waiting.view.error], ["ready", null]);
+    cluster.loadRefusal = { status: 403, message: "Archived.", code: "archived", data: 2020 };
+    const refused = client.follow(BOARD, {});
+    await clock.pass(1000);
+    const call = watch(world, refused.call("ping"));
+    await clock.pass(1000);
+    assert.equal(refused.view.status, "refused");
+    assert.deepEqual([refused.view.error, call.error].map(factsOf), Array(2).fill(["Refusal", "Archived.", "archived", 2020, false]));
+  },
+
+  async "a change shows at once by the reducer of its call, and is confirmed by that of its event"(world) {
+    for (const json of [false, true]) {
+      const { client, errors } = await openApp(world, { json });
+      world.cluster.board.restore(0, true);
+      const list = client.follow(BOARD, REDUCERS);
+      await world.clock.pass(1000);
+      const results = [`kept ${json}`, "refused!"].map((text) => watch(world, list.change("add", text)));
+      const unshown = watch(world, list.change("ping"));
+      assert.deepEqual(list.state, [{ text: `kept ${json}` }, { text: "refused!" }]);
+      await world.clock.pass(15_000);
+      assert.deepEqual([results[0].answer, results[1].error.code, unshown.answer], [{ version: list.view.version, data: 1 }, "loud", null]);
+      assert.deepEqual([list.state.map(({ n }) => n), errors], [[1], []]);
+    }
+  },
+
+  async "a confirmed change without a reducer loads the state again, silently"(world) {
+    const { board } = world.cluster;
+    const { client, errors } = await openApp(world);
+    const list = client.follow(BOARD, REDUCERS);
+    await world.clock.pass(1000);
+    board.publishNow("a", 1);
+    board.publishNow("b", 2);
+    await world.clock.pass(2000);
+    assert.deepEqual([list.state.length, board.loads], [2, 1]);
+    board.publishNow("", 1);
+    await world.clock.pass(2000);
+    assert.deepEqual([list.state.length, board.loads], [1, 2]);
+    world.cluster.publish(BOARD, '{"version":4,"change":["toString",1]}');
+    await world.clock.pass(2000);
+    assert.deepEqual([list.view.version, board.loads, errors], [3, 3, []]);
+    for (const wrong of [[reduce], { rows: 5 }, { onChange() {} }, "add"]) assert.throws(() => client.follow(BOARD, wrong), TypeError);
+  },
+
+  async "a change by name is kept across a reload, and shows there"(world) {
+    const page = await openApp(world, { persist: "chat" });
+    const list = page.client.follow(BOARD, REDUCERS);
+    await world.clock.pass(1000);
+    world.line.set("down");
+    await world.clock.pass(1000);
+    list.change("add", "offline");
+    await world.clock.pass(1000);
+    page.unload();
+    world.line.set(null);
+    const again = (await world.open({ persist: "chat" }, page.tab)).client.follow(BOARD, REDUCERS);
+    await world.clock.pass(15_000);
+    assert.deepEqual(again.state.map(({ text }) => text), ["offline"]);
+  },
+
+  async "each follower of a state calls and listens by itself, also without reducers"(world) {
+    const { client } = await openApp(world);
+    const heard = [];
+    const followers = [REDUCERS, REDUCERS, undefined].map((reducers) => client.follow(BOARD, reducers));
+    for (const [at, follower] of followers.entries()) {
+      for (const name of ["set", "typing"]) follower.on(name, (_, { version = "typing" }) => heard.push(`${at} ${version}`));
+    }
+    const answers = followers.map((follower) => watch(world, follower.call("echo", "7")));
+    await world.clock.pass(1000);
+    world.cluster.board.publishNow("a", 1);
+    await world.clock.pass(1000);
+    followers[0].close();
+    followers[2].callFleeting("typing");
+    await world.clock.pass(1000);
+    assert.deepEqual([heard, answers.map(({ answer }) => answer)], [["0 1", "1 1", "2 1", "1 typing", "2 typing"], ["7", "7", "7"]]);
+  },
+
+  async "useChannel calls on mount, keeps the stored events, and uses the listeners of its last render"(world) {
+    world.cluster.isApp = true;
+    world.cluster.publish(ROOM, event("said", "old"));
+    const heard = [];
+    let room;
+    let first;
+    const page = world.mount(({ useChannel, React }, { label }) => {
+      const hear = (data) => void heard.push(`${label} ${data}`);
+      room = useChannel(ROOM, { history: 5, keep: 2, on: label === "late" ? { said: hear, typing: hear } : { said: hear } });
+      React.useEffect(() => void (first = watch(world, room.call("say", "first"))), [room.call]);
+    });
+    await page.render({ label: "early" });
+    await page.render({ label: "late" });
+    room.call("say", "second");
+    await world.clock.pass(1000);
+    room.callFleeting("typing", 1);
+    await world.clock.pass(1000);
+    assert.deepEqual([heard, first.answer], [["early old", "early first", "late second", "late 1"], 5]);
+    assert.deepEqual(room.events, world.cluster.log(ROOM).slice(1).map(({ id }, at) => ({ name: "said", data: ["first", "second"][at], id })));
+  },
+
+  async "hooks with equal tables share one copy, and each has its own listeners"(world) {
+    world.cluster.isApp = true;
+    const heard = [];
+    let views;
+    const page = world.mount(({ useSharedState }, { label }) => {
+      views = [0, 1].map((at) => useSharedState(BOARD, { ...REDUCERS }, { on: { set: () => heard.push(`${label} ${at}`) } }));
+      views.push(useSharedState(BOARD, { add: (rows) => rows, set: reduce }));
+    });
+    await page.render({ label: "early" });
+    await page.render({ label: "late" });
+    world.cluster.board.publishNow("a", 1);
+    const echo = watch(world, views[0].call("echo", 7));
+    await world.clock.pass(1000);
+    assert.deepEqual([heard, echo.answer, world.cluster.board.loads], [["late 0", "late 1"], 7, 2]);
+    world.line.set("down");
+    views[0].change("add", "pending");
+    await world.clock.pass(1000);
+    assert.deepEqual([views[1].state === views[0].state, views.map(({ state }) => state.length)], [true, [2, 2, 1]]);
+  },
+
+  async "a hook that was never shown still sends its change by name"(world) {
+    world.cluster.isApp = true;
+    let list;
+    await world.mount(({ useSharedState }) => (list = useSharedState(BOARD, REDUCERS))).render({ isHidden: true });
+    const added = watch(world, list.change("add", "hidden"));
+    await world.clock.pass(1000);
+    assert.deepEqual(added.answer, { version: 1, data: 1 });
+  },
+};
+
+function openApp(world, options = {}) {
+  world.cluster.isApp = true;
+  return world.open(options);
+}
