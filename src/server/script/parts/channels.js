@@ -143,7 +143,7 @@ export class Channels {
       const pushed = failed && readMessage(failed);
       if (renew) this.#postman.wire.onStale?.();
       else if (error !== undefined) channel?.revoke(readRefusal(error, outcome));
-      else if (refused !== undefined && channel?.listeners.length) this.#fail(channel, readRefusal(refused, failed), pushed);
+      else if (refused !== undefined && channel?.listeners.length) this.#fail(channel, readRefusal(refused, failed ?? outcome), pushed);
       else if (failed !== undefined) this.#postman.fail(readRefusal(failed.reason, failed), pushed);
     }
     this.sync();
