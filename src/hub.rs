@@ -28,9 +28,9 @@ pub(crate) use self::{
     fan_out::FanOutTarget,
     filters::{Filters, Named},
     gate::{
-        Applicant, Cause as RefusalCause, Denial, Gate, GatedMailbox, Granted, GuardedRoute,
-        HeldPage, Intent, Pass, REUSED_FOR, RouteGuards, Share, Subject, Trial, UserKeys, Visit,
-        counting_topics,
+        Allowed, Applicant, Cause as RefusalCause, Denial, Gate, GatedMailbox, Granted,
+        GuardedRoute, HeldPage, Intent, Pass, REUSED_FOR, RouteGuards, Share, Subject, Trial,
+        UserKeys, Visit, counting_topics,
     },
     incidents::{Incident, Incidents},
     load::{Load, LoadFigures},
@@ -38,25 +38,29 @@ pub(crate) use self::{
         CountedSocket, EXPIRED, Following, HEARTBEAT, Hub, LISTED, LastLoan, Presence, Turn,
         WantedMark, Watching, tell,
     },
-    mailbox::{
-        AccessNews, Call, Callee, Callees, Fault, Full, HandlerCall, Handlers, Mailbox, because,
-        current_push, current_question, next_cause, set_answered,
+    mailbox::{AccessNews, Call, Callee, Callees, Fault, Full, HandlerCall, Handlers, Mailbox},
+    push_scope::{
+        AnswerSlot, PushScope, because, current_push, current_question, next_cause, set_answered,
     },
-    push_scope::PushScope,
     reach::{FailedLookup, Links, Reach},
     scribe::Scribe,
     socket_queue::{QueueClosed, SocketCall, SocketQueue, SocketWrite, Subprotocol},
 };
 pub use self::{
-    filters::{Filter, FilterError, FilterInfo, Refusal},
+    filters::{Filter, FilterError, FilterInfo},
     gate::{Access, Rate, Rates},
     locked::{OnlineChange, PresenceChange},
     socket_queue::WebSocketEnd,
     statistics::{Browser, Connections, Statistics, Times},
 };
 pub(crate) use crate::proto::Pattern;
-pub use crate::proto::{InvalidPattern, wire::rows::Rows};
+pub use crate::{
+    message::Refusal,
+    proto::{InvalidPattern, wire::rows::Rows},
+};
 #[cfg(feature = "socketio")]
-pub(crate) use event::{Acknowledge, Emitted, Outline, Payload, Rejection, is_reserved, split};
+pub(crate) use event::{Acknowledge, Emitted, EventForm, Outline, Payload, Rejection, split};
 #[cfg(feature = "socketio")]
 pub(crate) use gate::CATCH_UP_TIMEOUT;
+#[cfg(feature = "live")]
+pub(crate) use gate::{ChannelGuard, ShowError, show};

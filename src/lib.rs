@@ -69,6 +69,7 @@
 //! # Features
 //!
 //! - `node` (default): nodes. Without it there is only the protocol's state machines, which do no I/O.
+//! - `live` (default): [`App`](live::App) and [`Channel`](live::Channel), whose functions take axum's extractors.
 //! - `control` (default): Tower Control, the console, HTTP API and metrics.
 //! - `client`: a client in Rust.
 //! - `grpc`: clients that speak gRPC.
@@ -94,7 +95,7 @@ mod cluster;
 #[cfg(feature = "control")]
 mod control;
 /// Runs the Rust examples of the manual as tests. `tests/external/manual.rs` has further pages.
-#[cfg(all(doctest, feature = "control"))]
+#[cfg(all(doctest, feature = "control", feature = "live"))]
 mod docs {
     #[doc = include_str!("../README.md")]
     #[doc = include_str!("../docs/access.md")]
@@ -144,6 +145,8 @@ mod hub;
 pub mod id;
 #[cfg(feature = "node")]
 mod license;
+#[cfg(any(feature = "client", feature = "live"))]
+pub mod live;
 mod message;
 /// Internal access for the tests of this repository. It may change at any time.
 #[cfg(all(feature = "node", feature = "sim"))]
@@ -219,7 +222,7 @@ pub use hub::connection::{ClientRequest, Connection, Evidence, Transport};
 #[cfg(feature = "node")]
 pub use hub::{
     Access, Browser, Connections, Filter, FilterError, FilterInfo, InvalidPattern, OnlineChange,
-    PresenceChange, Rate, Rates, Refusal, Rows, Statistics, Times,
+    PresenceChange, Rate, Rates, Rows, Statistics, Times,
 };
 pub use id::{
     InvalidPrincipal, InvalidPushKey, InvalidTopicName, MessageId, NodeId, Principal, PushKey,
@@ -231,7 +234,7 @@ pub use license::{
     Validity,
 };
 #[cfg(any(feature = "client", feature = "node"))]
-pub use message::{AnswerError, JsonError};
+pub use message::{AnswerError, JsonError, Refusal};
 pub use message::{InvalidTraceContext, Message, TraceContext};
 #[cfg(feature = "node")]
 pub use node::{

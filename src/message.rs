@@ -1,6 +1,14 @@
 //! Messages: the payloads that are published, sent and received, and the span of a trace that each belongs to.
 
 #[cfg(any(feature = "client", feature = "node"))]
+#[cfg_attr(
+    not(any(feature = "client", feature = "live")),
+    allow(dead_code, unreachable_pub, reason = "only these features export `Event`")
+)]
+pub(crate) mod event;
+#[cfg(any(feature = "client", feature = "node"))]
+pub(crate) mod refusal;
+#[cfg(any(feature = "client", feature = "node"))]
 pub(crate) mod surrogates;
 
 use std::{
@@ -11,6 +19,9 @@ use std::{
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
+
+#[cfg(any(feature = "client", feature = "node"))]
+pub use self::refusal::Refusal;
 
 /// A message: either text in UTF-8, or bytes. Cheap to clone.
 ///

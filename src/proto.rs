@@ -126,6 +126,7 @@ pub use replication::{
 pub(crate) use sessions::audience::Identity;
 #[cfg(feature = "socketio")]
 pub(crate) use sessions::offsets::{Offsets, in_order};
+pub(crate) use sessions::shown::ShownBy;
 pub use sessions::{
     attributes::{Attribute, Attributes},
     audience::{Audience, AudienceKey, Person},

@@ -28,6 +28,8 @@ mod stream;
 pub(crate) mod websocket;
 mod write_queue;
 
+#[cfg(feature = "live")]
+pub(crate) use self::http::responses::refused_sign_in;
 pub(crate) use dispatch::Server;
 pub(crate) use encoding::{framing::Framing, greeting::Greeting};
 pub(crate) use feed::Feed;

@@ -15,7 +15,7 @@ impl Topic {
     /// read this topic, on every node.
     ///
     /// The message is never kept, acknowledged or sent again. It is the first to be dropped for a client that reads
-    /// slowly: at most 32 such messages wait for a client. At most 1,024, or 2 MiB, wait for another node. Beyond
+    /// slowly: at most 512 such messages, or 64 KiB, wait for a client. At most 1,024, or 2 MiB, wait for another node. Beyond
     /// that, the oldest is dropped. A [filter](crate::Builder::filter) sees it as any other message.
     ///
     /// It may overtake ordinary messages, but a slow client receives ordinary messages first. A `Subscription` never
@@ -46,7 +46,7 @@ impl Session {
     /// [`Topic::publish_fleeting`].
     ///
     /// If the session does so again while the message still waits for a slow client, that client gets only the
-    /// latest one. If the topic [shares its presence](crate::Builder::share_presence), pages learn who has sent it.
+    /// latest one. Named events replace only those of the same name. If the topic [shares its presence](crate::Builder::share_presence), pages learn who has sent it.
     ///
     /// # Errors
     ///

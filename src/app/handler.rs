@@ -22,6 +22,8 @@ use crate::{
 
 pub use errors::HandlerError;
 pub(crate) use errors::with_causes;
+#[cfg(feature = "live")]
+pub(crate) use errors::{NOT_HANDLED, Origin};
 pub(super) use retry::Retries;
 pub use retry::Retry;
 pub use state::{WithState, with_state};
@@ -235,6 +237,16 @@ pub(crate) trait AnyHandler: Send + Sync {
         event.to_push()
     }
 
+    /// Returns whether this is the handler of an `App`'s channel. It needs the guard's answer with each call.
+    fn is_channel(&self) -> bool {
+        false
+    }
+
+    /// Returns how often each event was called, if this is the handler of an `App`'s channel.
+    fn call_counts(&self) -> Vec<super::route::CallCount> {
+        Vec::new()
+    }
+
     /// Returns whether the handler has a guard of its own.
     fn has_guard(&self) -> bool {
         false
@@ -286,7 +298,9 @@ impl<H: Handler> AnyHandler for H {
         Box::pin(async move {
             match call {
                 Call::Ready => return self.ready(session).await,
-                Call::Message(message) => return self.message(session, message).await,
+                Call::Message(message) | Call::Asked(message, _) => {
+                    return self.message(session, message).await;
+                }
                 Call::Heartbeat => self.heartbeat(session).await,
                 Call::Detached(why) => self.detached(session, why).await,
                 Call::Resumed => self.resumed(session).await,

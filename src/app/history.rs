@@ -85,6 +85,14 @@ impl Topic {
     }
 }
 
+impl History {
+    /// Describes the history of a pattern for operators.
+    pub(crate) fn describe(self, pattern: &str) -> String {
+        let Self { messages, bytes, kept_for } = self;
+        format!("{pattern}: {messages} messages, {bytes} bytes, for {kept_for:?}")
+    }
+}
+
 /// The retention rules: which topics keep a history, and which send their last message to each new reader.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Retention {
@@ -105,6 +113,14 @@ impl Retention {
             );
         }
         self.history.push((pattern, history));
+        Ok(())
+    }
+
+    /// Does the same as [`add_history`](Self::add_history), and lets this history win over the others.
+    #[cfg(feature = "live")]
+    pub(crate) fn prefer_history(&mut self, pattern: &str, history: History) -> Result<(), String> {
+        self.add_history(pattern, history)?;
+        self.history[self.latest.len()..].rotate_right(1);
         Ok(())
     }
 

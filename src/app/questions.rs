@@ -7,10 +7,10 @@ use crate::{
         session::Session,
         topic::{PublishError, Receipt},
     },
-    hub::{Refusal, current_question, set_answered},
+    hub::{current_question, set_answered},
     id::{Answer, Cause, PushKey},
     message::{AnswerError, Message},
-    proto::{Close, CloseCode},
+    proto::Close,
 };
 
 impl Session {
@@ -21,7 +21,7 @@ impl Session {
     /// [`send`](Self::send). The same goes for a second answer.
     ///
     /// A client that used `ask` is also notified if the handler returns without an answer, or with an error.
-    /// To refuse a message and give its sender a reason, return a [`Refusal`].
+    /// To refuse a message and give its sender a reason, return a [`Refusal`](crate::Refusal).
     ///
     /// # Errors
     ///
@@ -62,10 +62,7 @@ impl Session {
                 if let Some(failed) = question.failed() {
                     self.hub().with(|core, now| core.note_push(self.id(), &failed, now));
                 }
-                (
-                    Answer::Refusal,
-                    Message::text(Answer::write_reason(&close.reason, close.is_temporary())),
-                )
+                (Answer::Refusal, Message::text(close.to_refusal().encode()))
             }
             Err(_) => return,
         };
@@ -141,15 +138,5 @@ impl Session {
         within: Duration,
     ) -> Result<Message, AnswerError> {
         Arc::clone(self.hub()).ask(self.id(), message.into(), within).await
-    }
-}
-
-impl From<Refusal> for Close {
-    /// Refuses one message. Its sender gets the reason if it waits for an answer, and the session goes on.
-    fn from(refusal: Refusal) -> Self {
-        let reason = refusal.reason().to_owned();
-        let code =
-            if refusal.is_temporary() { CloseCode::TryAgainLater } else { CloseCode::Policy };
-        Self::of_message(code, reason.clone(), &reason)
     }
 }

@@ -1,11 +1,12 @@
 //! The routes of a node: which handler serves which path.
 
 mod bound;
+mod calls;
 mod channels;
 mod consents;
 mod envelopes;
 mod guards;
-#[cfg(feature = "grpc")]
+#[cfg(any(feature = "grpc", feature = "socketio"))]
 mod inbox;
 mod pushes;
 mod rights;
@@ -35,10 +36,13 @@ use crate::{
     proto::{Attached, Memberships, SessionRecord, wire::channels::OWN_USER},
 };
 #[cfg(feature = "socketio")]
-use crate::{hub::Emitted, message::Message};
+use crate::{
+    hub::{Emitted, EventForm},
+    message::Message,
+};
 
+pub(crate) use table::{CallCount, Route, Table};
 pub use table::{InvalidRoute, RouteInfo, SwapError};
-pub(crate) use table::{Route, Table};
 
 use bound::{BareSockets, BoundSession, BoundSocket};
 use rights::Applicants;
@@ -114,7 +118,7 @@ impl Routes {
             return Some(mailbox);
         }
         let bound = BoundSession::new(&self.directory, session, path, principal);
-        #[cfg(feature = "grpc")]
+        #[cfg(any(feature = "grpc", feature = "socketio"))]
         let bound =
             bound.or_else(|| BoundSession::of_inbox(&self.directory, session, path, principal));
         let mailbox = Arc::new(Mailbox::new(bound?, self.directory.clients.clone()));
@@ -146,7 +150,7 @@ impl Directory {
         })?;
         let params = self.table.at(&path).map(|found| Params::new(&found.params));
         let name = TopicName::parse(&path).ok()?;
-        Some(Session::new(id, name, params.unwrap_or_default(), principal, Arc::clone(self)))
+        Some(Session::new(id, name, params.unwrap_or_default(), principal, None, Arc::clone(self)))
     }
 }
 
@@ -250,20 +254,19 @@ impl Application for Routes {
         &'a self,
         pass: &'a Pass,
         name: &'a str,
-    ) -> BoxFuture<'a, Result<(TopicName, Applicant), Denial>> {
+    ) -> BoxFuture<'a, Result<Pass, Denial>> {
         Box::pin(async move {
             if let Some(user) = pass.principal().filter(|_| name == OWN_USER) {
-                return Ok((topic_of(user), pass.applicant().clone()));
+                return Ok(pass.for_own_user(topic_of(user)));
             }
             let topic = TopicName::parse(name)
                 .map_err(|error| Denial::new(RefusalCause::Guard, error.to_string()))?;
             let intent = Intent::Further { is_write: false };
-            let pass = self.directory.admit_to_channel(pass.applicant(), &topic, intent).await?;
-            Ok((topic, pass.applicant().clone()))
+            self.directory.admit_to_channel(pass.applicant(), &topic, intent).await
         })
     }
 
-    #[cfg(feature = "grpc")]
+    #[cfg(any(feature = "grpc", feature = "socketio"))]
     fn admit_to_inbox<'a>(
         &'a self,
         applicant: &'a Applicant,
@@ -284,8 +287,25 @@ impl Application for Routes {
         Box::pin(async move { bound?.request(request).await })
     }
 
-    fn shared_presence(&self, pass: &Pass) -> Option<Arc<[String]>> {
-        self.table().sessions_at(pass.topic())?.shared_attributes.get().cloned()
+    fn admit_to_presence<'a>(
+        &'a self,
+        pass: &'a Pass,
+        session: SessionId,
+    ) -> BoxFuture<'a, Result<Option<Arc<[String]>>, Denial>> {
+        Box::pin(async move {
+            let (hub, topic) = (&self.directory.hub, pass.topic());
+            if let Some(asking) = hub.gate().channels.ask_online(hub, pass.applicant(), topic) {
+                let allowed = asking.await.map_err(|denial| {
+                    if denial.is_final() {
+                        denial
+                    } else {
+                        self.refuse(pass.applicant(), Some(topic), denial)
+                    }
+                })?;
+                allowed.show(hub, session, topic);
+            }
+            Ok(self.directory.shared_attributes(topic).cloned())
+        })
     }
 
     fn bare(&self, pass: &Pass) -> Option<Bare> {
@@ -310,13 +330,18 @@ impl Application for Routes {
     }
 
     #[cfg(feature = "socketio")]
-    fn knows_events(&self, path: &str) -> bool {
-        self.table().sessions_at(path).is_some_and(|route| route.handler().knows_events())
+    fn event_form(&self, path: &str) -> EventForm {
+        match self.table().sessions_at(path).map(|route| route.handler()) {
+            Some(handler) if handler.knows_events() => EventForm::Arguments,
+            Some(handler) if !handler.is_channel() => EventForm::Messages,
+            _ => EventForm::Calls, // An inbox has no route.
+        }
     }
 
     #[cfg(feature = "socketio")]
     fn to_push(&self, path: &str, event: &Emitted) -> Option<(String, Message)> {
-        self.table().sessions_at(path)?.handler().to_push(event)
+        let handler = self.table().sessions_at(path)?.handler();
+        if handler.is_channel() { event.to_keyed_call() } else { handler.to_push(event) }
     }
 }
 
@@ -336,6 +361,11 @@ impl Params {
         let mut all = Vec::with_capacity(params.len());
         all.extend(params.iter().map(|(name, value)| (name.into(), value.into())));
         Self(all.into())
+    }
+
+    #[cfg(feature = "live")]
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.iter().map(|(name, value)| (&**name, &**value))
     }
 
     pub(super) fn get(&self, name: &str) -> Option<&str> {

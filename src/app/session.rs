@@ -19,7 +19,7 @@ use crate::{
     },
     base::logging::warn,
     hub::{
-        Hub, InvalidPattern, Pattern, Trial,
+        Allowed, Hub, InvalidPattern, Pattern, Trial,
         connection::{ClientRequest, Connection, Evidence, Transport},
         current_push, next_cause,
         traces::traced,
@@ -43,6 +43,8 @@ struct Inner {
     path: TopicName,
     params: Params,
     principal: Option<Principal>,
+    /// What the guard has allowed the client, if the path is a channel of an `App` and this handle is for a call.
+    allowed: Option<Arc<Allowed>>,
     directory: Arc<Directory>,
 }
 
@@ -52,9 +54,10 @@ impl Session {
         path: TopicName,
         params: Params,
         principal: Option<Principal>,
+        allowed: Option<Arc<Allowed>>,
         directory: Arc<Directory>,
     ) -> Self {
-        Self { inner: Arc::new(Inner { id, path, params, principal, directory }) }
+        Self { inner: Arc::new(Inner { id, path, params, principal, allowed, directory }) }
     }
 
     /// Returns the id of this session, which is the same on every node.
@@ -65,7 +68,17 @@ impl Session {
         self.inner.id
     }
 
-    pub(super) fn hub(&self) -> &Arc<Hub> {
+    pub(crate) fn allowed(&self) -> Option<&Allowed> {
+        self.inner.allowed.as_deref()
+    }
+
+    /// Returns the names and values of all parameters of the route's template, in order.
+    #[cfg(feature = "live")]
+    pub(crate) fn params(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.inner.params.iter()
+    }
+
+    pub(crate) fn hub(&self) -> &Arc<Hub> {
         &self.inner.directory.hub
     }
 
@@ -484,13 +497,16 @@ impl fmt::Debug for ClusterHandle {
 }
 
 impl Person {
-    /// Returns an attribute of this person. Returns `None` if it was not set.
+    /// Returns an attribute of this person, or a value that its channel shows. Returns `None` if it was not set.
     ///
     /// # Errors
     ///
     /// [`JsonError::Read`]: the attribute has another type.
     pub fn attribute<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, JsonError> {
-        read(self.attributes.get(name).map(|value| &**value))
+        match self.shown().get(name) {
+            Some(shown) => read(Some(&shown.to_string())),
+            None => read(self.attributes.get(name).map(|value| &**value)),
+        }
     }
 }
 

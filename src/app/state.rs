@@ -17,7 +17,7 @@ use crate::{
         Access, Rows, current_question,
         states::{Loaded, Loader},
     },
-    message::{JsonError, Message},
+    message::{JsonError, Message, event::Change},
     proto::Close,
 };
 
@@ -79,7 +79,7 @@ impl Versioned {
     }
 
     fn encode(self, rows: Rows) -> Result<Loaded, HandlerError> {
-        let version = checked(self.version.unwrap_or(0))?;
+        let version = checked_version(self.version.unwrap_or(0))?;
         let json = match self.cursor {
             Some(cursor) => {
                 format!(r#"{{"version":{version},{}}}"#, list::window(&self.json?, cursor, rows)?)
@@ -108,7 +108,7 @@ impl fmt::Debug for Versioned {
     }
 }
 
-fn checked(version: u64) -> Result<u64, HandlerError> {
+pub(crate) fn checked_version(version: u64) -> Result<u64, HandlerError> {
     if version > MAX_VERSION {
         return Err(format!(
             "the version {version} is too high: count the changes of a topic from 1"
@@ -137,7 +137,7 @@ where
         let loading = load(access);
         Box::pin(async {
             Ok(Loaded {
-                version: Some(checked(loading.await?)?),
+                version: Some(checked_version(loading.await?)?),
                 rows: None,
                 json: None,
                 is_private: false,
@@ -154,11 +154,6 @@ impl Message {
     ///
     /// [`JsonError`]: the change cannot be written as JSON.
     pub fn change(version: u64, change: impl Serialize) -> Result<Self, JsonError> {
-        #[derive(Serialize)]
-        struct Change<T> {
-            version: u64,
-            change: T,
-        }
         Self::json(&Change { version, change })
     }
 }

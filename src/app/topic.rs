@@ -13,7 +13,7 @@ use crate::{
     app::streams::STREAMS,
     hub::{Hub, Pattern, Refusal, Trial, next_cause, traces::traced},
     id::{Cause, InvalidPushKey, InvalidTopicName, PushKey, SessionId, TopicName},
-    message::Message,
+    message::{JsonError, Message},
     proto::{self, Accounting, Recipients, Refused, wire::channels::USERS},
 };
 
@@ -375,6 +375,9 @@ pub enum PublishError {
     /// The name is not a valid topic name. Trying again does not help.
     #[error(transparent)]
     InvalidTopicName(#[from] InvalidTopicName),
+    /// The data of an event cannot be written as JSON. Trying again does not help.
+    #[error(transparent)]
+    Json(#[from] JsonError),
     /// The session that the message was for has ended. Trying again does not help.
     #[error("this client has no open session: it ended, or the message was posted without one")]
     SessionOver,

@@ -62,15 +62,15 @@ pub(crate) trait Application: Send + Sync {
     /// mailbox. The future waits for the first answers, but not for long.
     fn resume_channels(&self, attached: &Attached) -> Option<BoxFuture<'static, ()>>;
 
-    /// Admits the client of `pass` to read a channel. Returns the channel's topic, and the client as its guards saw it.
+    /// Admits the client of `pass` to read a channel. The channel `@me` is its user's topic.
     fn admit_reader<'a>(
         &'a self,
         pass: &'a Pass,
         name: &'a str,
-    ) -> BoxFuture<'a, Result<(TopicName, Applicant), Denial>>;
+    ) -> BoxFuture<'a, Result<Pass, Denial>>;
 
     /// Admits a client to a session that reads the inbox of its own user. `None` if the client has not signed in.
-    #[cfg(feature = "grpc")]
+    #[cfg(any(feature = "grpc", feature = "socketio"))]
     fn admit_to_inbox<'a>(
         &'a self,
         applicant: &'a Applicant,
@@ -84,15 +84,20 @@ pub(crate) trait Application: Send + Sync {
         request: Request<Bytes>,
     ) -> BoxFuture<'a, Option<Response<Bytes>>>;
 
-    /// Returns which attributes of people the client may see, or `None` if it may not see who is present.
-    fn shared_presence(&self, pass: &Pass) -> Option<Arc<[String]>>;
+    /// Admits a client to see who is present at its own path. Returns which attributes of people it may see, or `None` if
+    /// the path shares no presence.
+    fn admit_to_presence<'a>(
+        &'a self,
+        pass: &'a Pass,
+        session: SessionId,
+    ) -> BoxFuture<'a, Result<Option<Arc<[String]>>, Denial>>;
 
     /// Returns the parts of a bare WebSocket. `None` if the path has no handler of bare WebSockets.
     fn bare(&self, pass: &Pass) -> Option<Bare>;
 
-    /// Returns whether the handler of `path` handles Socket.IO events.
+    /// Returns how the handler of `path` exchanges Socket.IO events.
     #[cfg(feature = "socketio")]
-    fn knows_events(&self, path: &str) -> bool;
+    fn event_form(&self, path: &str) -> super::EventForm;
 
     /// Returns the client's key for an event at `path`, and the event as a message. `None` if it has no key, so that the
     /// handler gets the event each time that it is sent.

@@ -10,13 +10,28 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use serde_json::value::RawValue;
 
-use crate::message::Message;
+use crate::message::{
+    Message, Refusal,
+    event::{Named, is_reserved},
+    refusal::code,
+};
 
 /// The event name under which plain messages of the other transports appear.
 pub(crate) const MESSAGE: &str = "message";
 
 /// The JSON placeholder for a payload's only binary attachment.
 const PLACEHOLDER: &str = r#"{"_placeholder":true,"num":0}"#;
+
+/// How the handler of a path exchanges events with Socket.IO clients.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum EventForm {
+    /// A plain handler: each message is the event `message`, even if it looks like an encoded event.
+    Messages,
+    /// A namespace: events have any arguments, and an acknowledgement cannot carry an error.
+    Arguments,
+    /// A channel of an `App`, or an inbox: an event has one datum, and an acknowledgement is an answer or a refusal.
+    Calls,
+}
 
 /// The arguments of an event, or of an acknowledgement.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -63,6 +78,17 @@ impl Payload {
         };
         let only = || Some(Outline::read(message, false).into_event()?.payload);
         is_event.then(arguments).flatten().or_else(only).unwrap_or_default()
+    }
+
+    /// Returns the acknowledgement of a call whose handler has answered with this JSON.
+    pub(crate) fn of_call_answer(answer: &Message) -> Self {
+        let json = format!(r#"[{{"data":{}}}]"#, answer.as_text().unwrap_or("null"));
+        Self { json, attachments: Vec::new() }
+    }
+
+    /// Returns the acknowledgement of a call that was refused, or has failed.
+    pub(crate) fn of_refusal(refusal: &Refusal) -> Self {
+        Self { json: format!("[{}]", refusal.to_json()), attachments: Vec::new() }
     }
 
     fn with_attachments(&self, mut text: String) -> Message {
@@ -115,6 +141,14 @@ impl<'a> Outline<'a> {
         })
     }
 
+    /// Reads a change of a shared state as the event that it carries. Returns `None` for news of a version alone.
+    pub(crate) fn of_change(message: &Message) -> Option<Self> {
+        let Named { name, data } =
+            Named::of_event(message).filter(|event| !is_reserved(&event.name))?;
+        let json = format!("[{},{data}", serde_json::Value::from(name)).into();
+        Some(Self { json, attachments: Vec::new() })
+    }
+
     fn read_event(text: &'a str) -> Option<Self> {
         if !text.starts_with("[\"") {
             return None;
@@ -156,19 +190,6 @@ pub(crate) fn split(json: &str) -> Option<(String, String)> {
     Some((name, format!("[{rest}")))
 }
 
-/// Returns whether Socket.IO reserves this event name for its own events.
-pub(crate) fn is_reserved(event: &str) -> bool {
-    matches!(
-        event,
-        "connect"
-            | "connect_error"
-            | "disconnect"
-            | "disconnecting"
-            | "newListener"
-            | "removeListener"
-    )
-}
-
 /// Sends an acknowledgement to the client.
 pub(crate) type Acknowledge = Box<dyn FnOnce(Payload) + Send + Sync>;
 
@@ -205,6 +226,41 @@ impl Emitted {
         let attachments = self.payload.attachments.clone();
         let message = Payload { json, attachments }.into_message()?;
         Some((key, message)).filter(|_| self.name == MESSAGE)
+    }
+
+    /// Returns the event as a call to a channel of an `App`.
+    ///
+    /// # Errors
+    ///
+    /// The event has bytes, or more arguments than its data and a key.
+    pub(crate) fn to_call(&self) -> Result<Message, Refusal> {
+        let invalid = |why| Refusal::new(why).with_code(code::INVALID_DATA);
+        if !self.payload.attachments.is_empty() {
+            return Err(invalid("the data of a call is JSON: encode bytes as a text"));
+        }
+        let arguments: Vec<&RawValue> =
+            serde_json::from_str(&self.payload.json).unwrap_or_default();
+        let data = match arguments[..] {
+            [] => RawValue::NULL,
+            [data] => data,
+            [data, _] if self.key().is_some() => data,
+            _ => {
+                return Err(invalid(
+                    "a call has one argument, and optionally a text as its idempotency key",
+                ));
+            }
+        };
+        Ok(Message::text(format!("[{},{data}]", serde_json::Value::from(&*self.name))))
+    }
+
+    /// Returns the idempotency key of a call, and the call. `None` if it has no key, or is invalid.
+    pub(crate) fn to_keyed_call(&self) -> Option<(String, Message)> {
+        let [_, key]: [&RawValue; 2] = serde_json::from_str(&self.payload.json).ok()?;
+        let key: String = serde_json::from_str(key.get()).ok()?;
+        let call = self.to_call().ok()?;
+        // Any text but a UUID may be meant as data. So that key includes the call, and different calls never share one.
+        let is_uuid = uuid::Uuid::try_parse(&key).is_ok();
+        Some((if is_uuid { key } else { format!("{} {key}", call.as_text()?) }, call))
     }
 
     /// Converts the event to a message for a plain handler. `None` if the event does not carry one.

@@ -17,7 +17,7 @@ use super::Pattern;
 use crate::{
     base::logging::error,
     id::{SessionId, TopicName},
-    message::Message,
+    message::{Message, Refusal},
     proto::Entry,
 };
 
@@ -255,40 +255,6 @@ where
 {
     fn publish(&self, topic: &TopicName, message: Message) -> Result<Message, Refusal> {
         self(topic, message)
-    }
-}
-
-/// The reason why a filter or a [handler](crate::Session::answer) refuses a message, or why a
-/// [guard](crate::Builder::authorize) refuses a client.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Refusal {
-    reason: String,
-    is_temporary: bool,
-}
-
-impl Refusal {
-    /// Creates a refusal with this reason, which the publisher or the client receives.
-    pub fn new(reason: impl Into<String>) -> Self {
-        Self { reason: reason.into(), is_temporary: false }
-    }
-
-    /// Creates a refusal that may pass, for a guard that cannot decide now, as when its database is down. The
-    /// client tries again by itself.
-    ///
-    /// A browser's `EventSource` gives up on any error status. So instead of 503, it gets an empty stream that says
-    /// when to reconnect.
-    pub fn temporary(reason: impl Into<String>) -> Self {
-        Self { reason: reason.into(), is_temporary: true }
-    }
-
-    /// Returns the reason.
-    pub fn reason(&self) -> &str {
-        &self.reason
-    }
-
-    /// Returns whether the refusal is [temporary](Self::temporary).
-    pub fn is_temporary(&self) -> bool {
-        self.is_temporary
     }
 }
 

@@ -10,10 +10,12 @@
 //! Everything that attaches a client or hands its message to a handler takes a [`Pass`], and only
 //! [`Gate::admit`] makes one. So a transport cannot skip the gate. It asks these guards, in this order:
 //!
-//! 1. `authenticate`, again, if the transport has named the topic after its request. Its latest answer counts.
+//! 1. `authenticate`, again, if the transport has named the topic after its request. Its latest answer counts. The
+//!    sign-in of an `App` is not asked again.
 //! 2. The route's own guard, `Namespace::authorize`.
 //! 3. Each `Builder::authorize` whose pattern matches.
-//! 4. The handler's `ready`, in a [`Trial`], for a client without a session at that path. Only a guard with
+//! 4. The guard of an `App`'s channel.
+//! 5. The handler's `ready`, in a [`Trial`], for a client without a session at that path. Only a guard with
 //!    the route's own pattern replaces the trial.
 //!
 //! A guard that panics or takes too long refuses. If the person is removed meanwhile, all are asked again.
@@ -23,6 +25,8 @@
 mod access;
 mod answers;
 mod applicant;
+mod channels;
+mod codes;
 mod denial;
 mod mailbox;
 mod pass;
@@ -30,6 +34,7 @@ mod rates;
 mod reads;
 mod refusals;
 mod removals;
+mod shown;
 mod template;
 mod trial;
 mod user_keys;
@@ -54,6 +59,7 @@ pub use self::{
 pub(crate) use self::{
     answers::REUSED_FOR,
     applicant::Applicant,
+    channels::{Allowed, ChannelGuards},
     denial::{Cause, Denial},
     mailbox::GatedMailbox,
     pass::Pass,
@@ -64,9 +70,14 @@ pub(crate) use self::{
     user_keys::UserKeys,
 };
 use self::{
-    answers::{Asker, RecentAnswers},
+    answers::{Agreed, Asker, RecentAnswers},
     pass::Writing,
     rates::RateLimiter,
+};
+#[cfg(feature = "live")]
+pub(crate) use self::{
+    channels::ChannelGuard,
+    shown::{ShowError, show},
 };
 pub(super) use self::{removals::Removals, template::Template};
 use super::{EXPIRED, Hub, Refusal, states::States};
@@ -82,6 +93,9 @@ const GUARD_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a client waits for a node that is not ready yet, before it is sent to another one.
 pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long a pass for calls to a channel of an `App` is used again, by default.
+const REMEMBERED_FOR: Duration = Duration::from_secs(10);
+
 /// How often the guards are asked for a person who is removed each time that they decide.
 const MAX_ASKINGS: usize = 3;
 
@@ -91,13 +105,16 @@ const OTHER_USER: &str = "the client is no longer signed in as this user: connec
 #[derive(Default)]
 pub(crate) struct Gate {
     pub(crate) authenticate: Option<Authenticate>,
+    /// True if `authenticate` is the sign-in of an `App`, whose answer holds for all topics of a request.
+    pub(crate) signs_in_once: bool,
     guards: Vec<(Template, Guard)>,
+    pub(crate) channels: ChannelGuards,
     pub(crate) limiter: RateLimiter,
     pub(crate) states: States,
     reads: Reads,
     recent: RecentAnswers,
-    /// How long a pass for pushes to a channel may be used again.
-    pub(crate) remembers_for: Duration,
+    /// How long a pass for pushes to a channel may be used again, if the application says so.
+    pub(crate) remembers_for: Option<Duration>,
     refusals: Refusals,
     /// Set once the node has its secret.
     pub(crate) user_keys: OnceLock<UserKeys>,
@@ -201,17 +218,33 @@ impl Gate {
 
     /// Returns whether the application has set a guard here. A route may have one of its own.
     pub(crate) fn has_guards(&self) -> bool {
-        self.authenticate.is_some() || !self.guards.is_empty()
+        self.authenticate.is_some() || self.covers_any()
     }
 
-    /// Returns whether any `Builder::authorize` covers a topic.
+    /// Returns whether a guard covers a topic, so that it can be a channel.
     pub(crate) fn covers(&self, topic: &TopicName) -> bool {
-        self.guards.iter().any(|(template, _)| template.matches(topic))
+        self.templates().any(|template| template.matches(topic))
     }
 
-    /// Returns whether the application has called `Builder::authorize`, so that there may be channels.
+    /// Returns whether any topic has a guard, so that there may be channels.
     pub(crate) fn covers_any(&self) -> bool {
-        !self.guards.is_empty()
+        self.templates().next().is_some()
+    }
+
+    /// Returns whether any pass for pushes is used again.
+    pub(crate) fn remembers_any(&self) -> bool {
+        self.remembers_for.map_or_else(|| !self.channels.is_empty(), |time| !time.is_zero())
+    }
+
+    /// Returns how long a pass for pushes may be used again.
+    pub(crate) fn remembers(&self, pass: &Pass) -> Duration {
+        let default = if pass.allowed.is_some() { REMEMBERED_FOR } else { Duration::ZERO };
+        self.remembers_for.unwrap_or(default)
+    }
+
+    /// Gives a refusal a code, if its topic is a channel of an `App`.
+    pub(crate) fn coded(&self, topic: &str, denial: Denial) -> Denial {
+        if self.channels.covers(topic) { denial.with_code() } else { denial }
     }
 
     /// Returns the key that tells a client who it is, if the application authenticates.
@@ -251,6 +284,7 @@ impl Gate {
                 let asked = topic.cloned().or_else(|| path::read(applicant.head().uri.path()).ok());
                 let asked = asked.filter(|_| !applicant.signs_in_later());
                 applicant.set_identity(principal, asked);
+                applicant.is_signed_in = self.signs_in_once && !applicant.signs_in_later();
                 Ok(applicant)
             }
             Err(denial)
@@ -307,10 +341,11 @@ impl Gate {
             }
         }
         let denial = denial.unwrap_or_else(Denial::of_changing_access);
+        let denial = self.coded(topic, denial);
         Err(self.refusals.refuse(&pass.subject(None), denial))
     }
 
-    /// Does the same as [`admit`](Self::admit) for a session's fleeting message, with a recent answer if there is one.
+    /// Does the same as [`admit`](Self::admit) for a message that is not stored, with a recent answer if there is one.
     pub(crate) async fn admit_again(
         &self,
         hub: &Hub,
@@ -318,19 +353,23 @@ impl Gate {
         applicant: &Applicant,
         (session, topic, intent): (SessionId, &TopicName, Intent),
     ) -> Result<Pass, Denial> {
-        let principal = applicant.holder().principal.clone();
-        let removals = principal.as_ref().map(|user| hub.removals_of(user));
-        let (key, asker) = ((session, topic.clone()), Asker { principal, removals });
+        let key = (session, topic.clone());
+        let asker = Asker::now(hub, applicant.holder().principal.as_ref());
         if let Some(answer) = self.recent.get(&key, &asker, clock::now()) {
-            let (principal, writing) =
+            let Agreed { principal, writing, allowed } =
                 answer.map_err(|(cause, close)| Denial::of_close(cause, close))?;
-            let mut pass = Pass { writing, ..Pass::new(applicant, topic, routes.route_of(topic)) };
+            let mut pass =
+                Pass { writing, allowed, ..Pass::new(applicant, topic, routes.route_of(topic)) };
             pass.applicant.set_identity(principal, Some(topic.clone()));
             return Ok(pass);
         }
         let admitted = self.admit(hub, routes, applicant, topic, intent).await;
         let answer = match &admitted {
-            Ok(pass) => Ok((pass.principal().cloned(), pass.writing.clone())),
+            Ok(pass) => Ok(Agreed {
+                principal: pass.principal().cloned(),
+                writing: pass.writing.clone(),
+                allowed: pass.allowed.clone(),
+            }),
             Err(denial) => Err((denial.cause(), denial.close().clone())),
         };
         self.recent.insert(key, asker, answer, clock::now());
@@ -359,7 +398,11 @@ impl Gate {
 
     /// Returns whether a guard has this route's own pattern.
     fn guards_route(&self, route: &str) -> bool {
-        self.guards.iter().any(|(template, _)| template.is_like(route))
+        self.templates().any(|template| template.is_like(route))
+    }
+
+    fn templates(&self) -> impl Iterator<Item = &Template> {
+        self.guards.iter().map(|(template, _)| template).chain(self.channels.templates())
     }
 
     async fn ask_guards(
@@ -401,6 +444,7 @@ impl Gate {
         ) {
             self.limiter.check_request(hub, pass, intent)?;
         }
+        pass.allowed = self.channels.ask(hub, &pass.applicant, &topic).await?.map(Arc::new);
         if matches!(intent, Intent::Post | Intent::Further { .. } | Intent::Subscribe)
             && pass.route.as_ref().is_some_and(|route| !self.guards_route(route))
         {
@@ -418,6 +462,9 @@ impl Gate {
         topic: Option<&TopicName>,
     ) -> Result<(Option<Principal>, HeaderMap), Denial> {
         let (principal, headers) = match &self.authenticate {
+            Some(_) if applicant.is_signed_in => {
+                (applicant.holder().principal.clone(), HeaderMap::new())
+            }
             Some(authenticate) => {
                 let ask = || {
                     let mut request = applicant.head().clone();

@@ -1,5 +1,4 @@
-//! The queues through which handlers are called, one call at a time and in order. Also tracks which push
-//! causes a handler's effects.
+//! The queues through which handlers are called, one call at a time and in order.
 //!
 //! A mailbox belongs to a session, not to a connection. Calls that come over a WebSocket, in a POST
 //! and from the sweeper go through the same queue. Only a bare WebSocket has a mailbox of its own.
@@ -13,10 +12,7 @@ use std::{
     future::{Future, poll_fn},
     panic::AssertUnwindSafe,
     pin::Pin,
-    sync::{
-        Arc, OnceLock, Weak,
-        atomic::{AtomicBool, AtomicU32, Ordering},
-    },
+    sync::{Arc, OnceLock, Weak},
     task::{Context, Poll, Waker},
     time::Instant,
 };
@@ -26,10 +22,10 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tracing::Span;
 
-use super::PushScope;
+use super::AnswerSlot;
 use crate::{
     base::{Tasks, logging::quietly, message_of},
-    id::{Cause, PushKey, SessionId, TopicName},
+    id::{SessionId, TopicName},
     message::Message,
     proto::{Close, CloseCode, CloseReason, Detachment, Dismissal, Gap, SessionRecord},
 };
@@ -45,6 +41,8 @@ const MAX_WAITING_BYTES: usize = 1 << 20;
 pub(crate) enum Call {
     Ready,
     Message(Message),
+    /// A call to a channel of an `App` that is not stored, and where its answer goes.
+    Asked(Message, AnswerSlot),
     /// A push waits to be handled, and must be fetched from the hub.
     Push,
     /// The same for a request about channels. It has a mailbox of its own, so that no handler delays it.
@@ -96,7 +94,7 @@ pub(crate) trait HandlerCall: Send + 'static {
 impl HandlerCall for Call {
     fn bytes(&self) -> usize {
         match self {
-            Self::Message(message) => message.len(),
+            Self::Message(message) | Self::Asked(message, _) => message.len(),
             #[cfg(feature = "socketio")]
             Self::Event(event) => event.bytes(),
             #[cfg(feature = "socketio")]
@@ -127,7 +125,7 @@ impl HandlerCall for Call {
         if matches!(self, Self::Event(_)) {
             return true;
         }
-        matches!(self, Self::Message(_))
+        matches!(self, Self::Message(_) | Self::Asked(..))
     }
 
     /// Merges a gap into the queued gap of the same topic, and `Resumed` or `Detached` into a queued call of
@@ -319,9 +317,10 @@ impl<C: HandlerCall> Mailbox<C> {
         if let Ok(Err(close)) = &said {
             if let Some(failure) = &close.failure {
                 let fault = match close.code {
-                    CloseCode::Normal | CloseCode::Policy | CloseCode::TryAgainLater => {
-                        Fault::Refusal(failure)
-                    }
+                    CloseCode::Forbidden
+                    | CloseCode::Normal
+                    | CloseCode::Policy
+                    | CloseCode::TryAgainLater => Fault::Refusal(failure),
                     _ => Fault::Message(failure),
                 };
                 quietly(|| self.callee.log(fault));
@@ -380,61 +379,6 @@ impl<C> fmt::Debug for Mailbox<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Mailbox").finish_non_exhaustive()
     }
-}
-
-tokio::task_local! {
-    /// The push that this task handles.
-    static PUSH: Push;
-}
-
-struct Push {
-    session: SessionId,
-    key: PushKey,
-    scope: PushScope,
-    /// How many effects, such as published messages, the push's handler has caused so far.
-    effects: AtomicU32,
-    /// True if the client does not wait for an answer, or has got it.
-    is_answered: AtomicBool,
-}
-
-/// Runs `handler` for a push. What the handler publishes is tagged with that push, so that it is deduplicated
-/// if the push is handled again.
-pub(crate) fn because<F: Future>(
-    session: SessionId,
-    key: PushKey,
-    scope: PushScope,
-    handler: F,
-) -> impl Future<Output = F::Output> {
-    let is_answered = AtomicBool::new(!key.is_question());
-    let push = Push { session, key, scope, effects: AtomicU32::new(0), is_answered };
-    PUSH.scope(push, handler)
-}
-
-/// Returns the deduplication tag (`Cause`) for the handler's next effect, such as a publish. `None` if this
-/// task handles no push, which includes tasks that the handler spawns.
-pub(crate) fn next_cause() -> Option<Cause> {
-    let count = |push: &Push| {
-        let index = push.effects.fetch_add(1, Ordering::Relaxed);
-        Cause::new(push.session, push.key.clone(), index)
-    };
-    PUSH.try_with(count).ok()
-}
-
-/// Returns the key of the push that this task handles, if `session` has sent it and waits for an answer.
-pub(crate) fn current_question(session: SessionId) -> Option<PushKey> {
-    let is_open =
-        |push: &Push| push.session == session && !push.is_answered.load(Ordering::Relaxed);
-    PUSH.try_with(|push| is_open(push).then(|| push.key.clone())).ok()?
-}
-
-/// Records that the push which this task handles is answered.
-pub(crate) fn set_answered() {
-    let _ = PUSH.try_with(|push| push.is_answered.store(true, Ordering::Relaxed));
-}
-
-/// Returns the key of the push that this task handles, and where that key is unique.
-pub(crate) fn current_push() -> Option<(PushKey, PushScope)> {
-    PUSH.try_with(|push| (push.key.clone(), push.scope.clone())).ok()
 }
 
 /// The receivers of the core's events.
@@ -579,18 +523,5 @@ mod tests {
         strict.may_answer.notify_one();
         poll_fn(|cx| mailbox.poll_room(cx)).await;
         assert_eq!(count.0.load(Ordering::Relaxed), 1);
-    }
-
-    #[tokio::test]
-    async fn each_effect_of_a_push_handler_gets_the_next_index() {
-        assert_eq!(next_cause(), None);
-        let (session, key) = (SessionId::from_bits(1), PushKey::Named("a".into()));
-        let indices = because(session, key, PushScope::Session(session), async {
-            let first = next_cause().unwrap().index;
-            tokio::task::yield_now().await;
-            (first, next_cause().unwrap().index)
-        });
-        assert_eq!(indices.await, (0, 1));
-        assert_eq!(next_cause(), None);
     }
 }

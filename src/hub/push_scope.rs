@@ -1,9 +1,17 @@
-//! [`PushScope`]: where the key of a push is unique, and the push's id that follows from both.
+//! The push that a task handles: which effects it causes, where its key is unique, and where its answer goes.
+
+use std::sync::{
+    Arc, OnceLock,
+    atomic::{AtomicBool, AtomicU32, Ordering},
+};
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use ring::digest;
 
-use crate::id::{Principal, PushKey, SessionId, TopicName};
+use crate::{
+    id::{Cause, Principal, PushKey, SessionId, TopicName},
+    message::Message,
+};
 
 /// The length of a push id, in digest bytes. It is long enough to rule out collisions.
 const ID_BYTES: usize = 16;
@@ -34,10 +42,95 @@ impl PushScope {
     }
 }
 
+tokio::task_local! {
+    /// The push that this task handles.
+    static PUSH: Push;
+}
+
+struct Push {
+    session: SessionId,
+    key: PushKey,
+    scope: PushScope,
+    /// How many effects, such as published messages, the push's handler has caused so far.
+    effects: AtomicU32,
+    /// True if the client does not wait for an answer, or has got it.
+    is_answered: AtomicBool,
+}
+
+/// Runs `handler` for a push. What the handler publishes is tagged with that push, so that it is deduplicated
+/// if the push is handled again.
+pub(crate) fn because<F: Future>(
+    session: SessionId,
+    key: PushKey,
+    scope: PushScope,
+    handler: F,
+) -> impl Future<Output = F::Output> {
+    let is_answered = AtomicBool::new(!key.is_question());
+    let push = Push { session, key, scope, effects: AtomicU32::new(0), is_answered };
+    PUSH.scope(push, handler)
+}
+
+/// Returns the deduplication tag (`Cause`) for the handler's next effect, such as a publish. `None` if this
+/// task handles no push, which includes tasks that the handler spawns.
+pub(crate) fn next_cause() -> Option<Cause> {
+    let count = |push: &Push| {
+        let index = push.effects.fetch_add(1, Ordering::Relaxed);
+        Cause::new(push.session, push.key.clone(), index)
+    };
+    PUSH.try_with(count).ok()
+}
+
+/// Returns the key of the push that this task handles, if `session` has sent it and waits for an answer.
+pub(crate) fn current_question(session: SessionId) -> Option<PushKey> {
+    let is_open =
+        |push: &Push| push.session == session && !push.is_answered.load(Ordering::Relaxed);
+    PUSH.try_with(|push| is_open(push).then(|| push.key.clone())).ok()?
+}
+
+/// Records that the push which this task handles is answered.
+pub(crate) fn set_answered() {
+    let _ = PUSH.try_with(|push| push.is_answered.store(true, Ordering::Relaxed));
+}
+
+/// Returns the key of the push that this task handles, and where that key is unique.
+pub(crate) fn current_push() -> Option<(PushKey, PushScope)> {
+    PUSH.try_with(|push| (push.key.clone(), push.scope.clone())).ok()
+}
+
+/// Takes the answer to a call that is no push, and so has no key by which an answer could find its client.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct AnswerSlot(Arc<OnceLock<Message>>);
+
+impl AnswerSlot {
+    /// Sets the answer, unless there is one.
+    #[cfg(feature = "live")]
+    pub(crate) fn set(&self, answer: Message) {
+        self.0.get_or_init(|| answer);
+    }
+
+    /// Returns the answer as JSON. It is `null` if the handler has set none.
+    pub(crate) fn get(&self) -> Message {
+        self.0.get().cloned().unwrap_or_else(|| Message::text("null"))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::proto::derived;
+
+    #[tokio::test]
+    async fn each_effect_of_a_push_handler_gets_the_next_index() {
+        assert_eq!(next_cause(), None);
+        let (session, key) = (SessionId::from_bits(1), PushKey::Named("a".into()));
+        let indices = because(session, key, PushScope::Session(session), async {
+            let first = next_cause().unwrap().index;
+            tokio::task::yield_now().await;
+            (first, next_cause().unwrap().index)
+        });
+        assert_eq!(indices.await, (0, 1));
+        assert_eq!(next_cause(), None);
+    }
 
     #[test]
     fn a_push_has_the_released_id() {

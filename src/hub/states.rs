@@ -23,11 +23,11 @@ use tokio::{
 };
 use tracing::Span;
 
-use super::{Access, Applicant, Denial, Hub, Incident, RefusalCause, gate::Template};
+use super::{Access, Allowed, Applicant, Denial, Hub, Incident, RefusalCause, gate::Template};
 use crate::{
     base::{OnDrop, clock, message_of},
     id::TopicName,
-    proto::{Close, CloseCode, wire::rows::Rows},
+    proto::{Close, wire::rows::Rows},
 };
 
 /// How many loads a node runs at once, unless the application says so.
@@ -49,7 +49,8 @@ const ABANDON_AFTER: Duration = Duration::from_secs(60);
 /// How often a node looks for changes that nobody has published, unless the application says so.
 const CHECK_EVERY: Duration = Duration::from_secs(10);
 
-const NO_STATE: &str = "this topic has no state: cover it with `Builder::state`";
+const NO_STATE: &str =
+    "this topic has no state: give it one with `Channel::load` or `Builder::state`";
 
 /// The application's functions for states, and the loads that are under way.
 pub(crate) struct States {
@@ -146,6 +147,23 @@ impl States {
         Ok(())
     }
 
+    /// Adds the functions of a pattern so that they win over those that were added before. The error says what is invalid.
+    #[cfg(feature = "live")]
+    pub(crate) fn prefer(
+        &mut self,
+        pattern: &str,
+        load: Loader,
+        version: Option<(Duration, Loader)>,
+    ) -> Result<(), String> {
+        self.add(pattern, load)?;
+        self.loaders.rotate_right(1);
+        if let Some((every, version)) = version {
+            self.add_version(pattern, every, version)?;
+            self.versions.rotate_right(1);
+        }
+        Ok(())
+    }
+
     /// Sets how many loads run at once. The error says what is invalid.
     pub(crate) fn set_loads(&mut self, loads: usize) -> Result<(), String> {
         if !(1..=10_000).contains(&loads) {
@@ -179,6 +197,8 @@ pub(crate) struct Loading<'a> {
     pub(crate) hub: &'a Arc<Hub>,
     pub(crate) applicant: &'a Applicant,
     pub(crate) topic: &'a TopicName,
+    /// What the guard of an `App`'s channel has just allowed the client.
+    pub(crate) allowed: Option<&'a Arc<Allowed>>,
 }
 
 impl Loading<'_> {
@@ -213,7 +233,7 @@ impl Loading<'_> {
             Some(Ok(loaded)) => self.note(loaded),
             Some(Err(_)) => {}
         }
-        answer
+        Some(answer?.map_err(|denial| hub.gate().coded(topic, denial)))
     }
 
     /// Returns the version for a check, which is due `every` so often. `None` if the state has no versions.
@@ -297,7 +317,7 @@ impl Loading<'_> {
 
     /// Calls the application for a state. Unless `is_whole`, the function for versions will do.
     async fn call(&self, permits: Permits, rows: Rows, is_whole: bool) -> Result<Loaded, Denial> {
-        let Self { hub, applicant, topic } = *self;
+        let Self { hub, applicant, topic, allowed } = *self;
         let states = &hub.gate().states;
         let cheap =
             states.versions.iter().filter(|_| !is_whole).map(|(pattern, load, _)| (pattern, load));
@@ -306,7 +326,8 @@ impl Loading<'_> {
             .chain(whole)
             .find_map(|(pattern, load)| Some((pattern.params(topic)?, Arc::clone(load))));
         let (params, load) = found.ok_or_else(|| Denial::new(RefusalCause::Guard, NO_STATE))?;
-        let access = Access::new(applicant.clone(), topic.clone(), params, false).for_rows(rows);
+        let access = Access::new(applicant.clone(), topic.clone(), params, false);
+        let access = access.for_load(rows, allowed.cloned());
         let (sender, result) = oneshot::channel();
         let tasks = hub.tasks().clone();
         hub.tasks().spawn(Span::current(), async move {
@@ -318,15 +339,11 @@ impl Loading<'_> {
         });
         let error = match timeout(LOAD_TIMEOUT, result).await.ok().and_then(Result::ok) {
             Some(Ok(Ok(loaded))) => return Ok(loaded),
-            Some(Ok(Err(close))) => match close.code {
-                CloseCode::Policy | CloseCode::Forbidden => {
-                    return Err(Denial::new(RefusalCause::Guard, close.reason));
-                }
-                CloseCode::TryAgainLater => {
-                    return Err(Denial::for_now(RefusalCause::Guard, close.reason));
-                }
-                _ => close.failure.as_deref().unwrap_or(&close.reason).to_owned(),
-            },
+            Some(Ok(Err(close))) => {
+                let denial = Denial::of_error(close);
+                let Some(fault) = denial.fault() else { return Err(denial) };
+                fault.to_owned()
+            }
             Some(Err(panic)) => format!("it panicked: {}", message_of(&*panic)),
             None => format!("it did not answer within {LOAD_TIMEOUT:?}"),
         };

@@ -90,29 +90,13 @@ fn id_after<'a>(kind: &str, text: &'a str) -> Option<&'a str> {
 pub(crate) enum Answer {
     /// The handler has answered with the message.
     Message,
-    /// The message is the reason why the handler refused the question.
+    /// The handler has refused the question. The message is the refusal, as `Refusal::encode` writes it.
     Refusal,
     /// The handler has returned without an answer. The message is empty.
     Nothing,
 }
 
 impl Answer {
-    /// Ends the reason of a refusal that may pass. Nodes of earlier versions know no further kind of answer, and deliver
-    /// this character, which is invisible.
-    const TEMPORARY: char = '\u{2063}';
-
-    /// Returns the text of a [refusal](Self::Refusal).
-    pub(crate) fn write_reason(reason: &str, is_temporary: bool) -> String {
-        let mut text = reason.trim_end_matches(Self::TEMPORARY).to_owned();
-        text.extend(is_temporary.then_some(Self::TEMPORARY));
-        text
-    }
-
-    /// Returns the reason in the text of a refusal, and whether it may pass.
-    pub(crate) fn read_reason(text: &str) -> (&str, bool) {
-        text.strip_suffix(Self::TEMPORARY).map_or((text, false), |reason| (reason, true))
-    }
-
     /// Returns the kind for which a cause index is reserved.
     pub(crate) fn of_index(index: u32) -> Option<Self> {
         [Self::Message, Self::Refusal, Self::Nothing].into_iter().find(|kind| kind.index() == index)

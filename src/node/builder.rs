@@ -5,6 +5,8 @@ mod authentication;
 mod authorization;
 mod cookies;
 mod licensing;
+#[cfg(feature = "live")]
+mod mount;
 mod settings;
 mod state;
 mod swappable;
@@ -58,6 +60,8 @@ pub struct Builder {
     gate: Gate,
     cookies: cookies::CookieSettings,
     routes: Table,
+    #[cfg(feature = "live")]
+    apps: Option<crate::live::Blueprint>,
     pub(super) limits: Limits,
     core: proto::CoreLimits,
     filters: Vec<Named>,
@@ -88,6 +92,8 @@ impl Builder {
             gate: Gate::default(),
             cookies: cookies::CookieSettings::default(),
             routes,
+            #[cfg(feature = "live")]
+            apps: None,
             limits,
             core: proto::CoreLimits::default(),
             filters: Vec::new(),
@@ -394,6 +400,8 @@ impl Builder {
     fn check(&mut self) -> Result<(), StartError> {
         check_cluster(&self.mesh.cluster)?;
         self.mistake.take().map_or(Ok(()), Err)?;
+        #[cfg(feature = "live")]
+        self.install_apps()?;
         if self.core.durability == Durability::Disk && self.store.is_none() {
             warn!("`Durability::Disk` needs a store: set `Builder::store` or EXOSPHERE_STORE");
         }

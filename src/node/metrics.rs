@@ -1,11 +1,12 @@
 //! The metrics of a node, in the text format of Prometheus.
 //!
-//! Every label has a limited set of values: kinds that are known here, and the nodes of the cluster.
+//! Every label has a limited set of values: kinds that are known here, the application's routes and events, and the nodes of the cluster.
 
 use std::{fmt::Display, sync::atomic::Ordering, time::Duration};
 
 use super::{Node, limits::warnings, statistics::transport_name};
 use crate::{
+    app::route::CallCount,
     hub::{LoadFigures, Statistics, Times},
     proto::{Dropped, Tally},
     report::{LicensingReport, LinkReport, NodeReport, RefusalCount, detachment_name},
@@ -34,6 +35,7 @@ impl Node {
         self.write_messages(&mut page);
         self.write_sessions(&mut page);
         self.write_streams(&mut page);
+        write_calls(&mut page, &self.inner.routes.table().call_counts());
         #[cfg(any(feature = "nats", feature = "redis"))]
         write_bridges(&mut page, &self.bridges());
         if let Some(statistics) = self.statistics() {
@@ -127,6 +129,25 @@ impl Node {
             let help = "People who are connected to any node of the cluster, each counted once.";
             page.gauge("people", help).value(people);
         }
+    }
+}
+
+fn write_calls(page: &mut MetricsPage, counts: &[CallCount]) {
+    let help = "Runs of the handlers of an App, by channel, event and outcome.";
+    let mut calls = page.counter("calls_total", help);
+    for CallCount { pattern, event, ok, refused, failed, .. } in counts {
+        for (outcome, total) in [("ok", ok), ("refused", refused), ("failed", failed)] {
+            calls.series(
+                "",
+                &[("channel", pattern), ("event", event), ("outcome", outcome)],
+                total,
+            );
+        }
+    }
+    let help = "Runs of those handlers that have taken more than a second.";
+    let mut slow_calls = page.counter("calls_slow_total", help);
+    for CallCount { pattern, event, slow, .. } in counts {
+        slow_calls.series("", &[("channel", pattern), ("event", event)], slow);
     }
 }
 

@@ -10,3 +10,4 @@ pub(super) mod offsets;
 pub(super) mod orphans;
 pub(super) mod pace;
 pub(super) mod session;
+pub(super) mod shown;

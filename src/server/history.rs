@@ -4,7 +4,7 @@ mod channels;
 pub(super) mod state;
 
 use bytes::Bytes;
-use http::{HeaderValue, Response, StatusCode, request::Parts};
+use http::{Response, StatusCode, request::Parts};
 use percent_encoding::percent_decode_str;
 
 use super::{
@@ -23,8 +23,6 @@ use crate::{
 
 pub(super) use self::channels::fill_pages;
 pub(crate) use super::request::history_terms::{MAX_MESSAGES, name_of};
-
-const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
 /// Returns how many older messages a request asks for, if it asks for any.
 ///
@@ -73,7 +71,7 @@ pub(super) async fn answer(
         }
         let text = encode(topic, &page_for(hub, session, topic, |_| before.cloned(), at_most)?);
         let page = EncodedPage { _memory: reader.charge(hub, text.len()), text: text.into() };
-        Some(responses::text(JSON, Body::from(Bytes::from_owner(page))))
+        Some(responses::text(responses::JSON, Body::from(Bytes::from_owner(page))))
     };
     match page.await {
         Some(response) => response,

@@ -43,7 +43,7 @@ pub(super) fn key_in(
     let replica = core.replica();
     let is_known = |key| replica.inbox(session).is_some_and(|inbox| inbox.has(&key, now));
     let asks_rerun = |key| match replica.outcome(session, &key, now) {
-        PushOutcome::Refused { is_temporary, .. } => is_temporary || rerun == Rerun::AfterFailure,
+        PushOutcome::Refused(refusal) => refusal.is_temporary() || rerun == Rerun::AfterFailure,
         _ => false,
     };
     let mut attempt = 1;

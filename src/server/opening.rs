@@ -67,6 +67,7 @@ impl Feed {
         let waited = clock::now() - arrived;
         let connection = negotiation.connection();
         let attached = hub.attach_after(waited, asked, fresh, pass, connection, request);
+        pass.show(hub, attached.session);
         let series = negotiation.has_series().then(|| Uuid::new_v4().as_u64_pair().0);
         if let Some(series) = series {
             hub.with(|core, _| core.set_series(attached.key, series));
@@ -89,7 +90,7 @@ impl Feed {
         if feed.is_back(negotiation) {
             feed.mailbox().post(Call::Resumed);
         }
-        let view = presence::View::of(&feed, application, negotiation, pass);
+        let view = presence::View::of(&feed, application, negotiation, pass).await;
         if !attached.ready_due {
             view.show();
             return feed;

@@ -27,8 +27,7 @@ use crate::{
 const LOOK_EVERY: Duration = Duration::from_secs(60);
 
 /// The answer to a client that may not see who is present.
-pub(crate) const NOT_SHARED: &str =
-    "this route does not share presence: see `Builder::share_presence`";
+pub(crate) const NOT_SHARED: &str = "this route does not share presence: see `Channel::presence`, `App::online` or `Builder::share_presence`";
 
 /// The answer to a client whose parameter is invalid.
 const INVALID: &str = "X-Exosphere-Presence is invalid: use 1 for everybody, or a JSON list of at most 100 \
@@ -40,12 +39,12 @@ pub(super) struct View {
     key: AttachmentKey,
     topic: TopicName,
     viewed: Viewed,
-    /// The attributes that the client may see. `None` if the route does not share presence.
-    attributes: Option<Arc<[String]>>,
+    /// The attributes that the client may see, or why it may not see who is present.
+    attributes: Result<Arc<[String]>, String>,
 }
 
 impl View {
-    pub(super) fn of(
+    pub(super) async fn of(
         feed: &Feed,
         application: &dyn Application,
         asked: &Negotiation,
@@ -56,8 +55,12 @@ impl View {
             _ => asked.postman,
         };
         let viewed = if can_read { asked.presence.clone() } else { Viewed::Nobody };
-        let attributes =
-            if viewed == Viewed::Nobody { None } else { application.shared_presence(pass) };
+        // The guard is also asked about a client that looks at nobody, because it says what the others see of that one.
+        let attributes = match application.admit_to_presence(pass, feed.session()).await {
+            Ok(Some(attributes)) => Ok(attributes),
+            Ok(None) => Err(NOT_SHARED.to_owned()),
+            Err(denial) => Err(denial.reason().to_string()),
+        };
         Self {
             hub: Arc::clone(feed.hub()),
             key: feed.key(),
@@ -72,19 +75,19 @@ impl View {
         let Self { hub, key, topic, viewed, attributes } = self;
         match (viewed, attributes) {
             (Viewed::Nobody, _) => {}
-            (_, None) => hub.show_alone(key, encode(&topic, Err(NOT_SHARED.to_owned()))),
-            (Viewed::Everybody, Some(attributes)) => {
+            (_, Err(why)) => hub.show_alone(key, encode(&topic, Err(why))),
+            (Viewed::Everybody, Ok(attributes)) => {
                 if hub.show_presence(key, &topic, false) {
                     let task = show_to_all(Arc::clone(&hub), topic, attributes);
                     hub.tasks().spawn(Span::current(), task);
                 }
             }
-            (Viewed::Some(people), Some(attributes)) => {
+            (Viewed::Some(people), Ok(attributes)) => {
                 let watching = hub.watch_people(Some(&topic), people);
                 let task = show_to_one(Arc::clone(&hub), key, topic, attributes, watching);
                 hub.tasks().spawn(Span::current(), task);
             }
-            (Viewed::Invalid, Some(_)) => {
+            (Viewed::Invalid, Ok(_)) => {
                 hub.show_alone(key, encode(&topic, Err(INVALID.to_owned())))
             }
         }
@@ -169,7 +172,7 @@ fn shown(person: &Person, attributes: &[String]) -> Shown {
             (None, Some(&session)) => Some(guest_of(session)),
             _ => None,
         },
-        attributes: shared.collect::<BTreeMap<_, _>>(),
+        attributes: shared.chain(person.shown()).collect::<BTreeMap<_, _>>(),
     }
 }
 

@@ -11,7 +11,7 @@ use std::{
 use crate::{
     base::clock,
     id::{Answer, Cause, MessageId, PushKey, SessionId},
-    message::{AnswerError, Message},
+    message::{AnswerError, Message, Refusal},
     proto::{Close, Entry},
 };
 
@@ -194,7 +194,7 @@ impl SimQuestions {
         let Some(cause) = entry.cause() else { return false };
         let message = entry.message().clone();
         if let Some(kind) = cause.as_answer() {
-            let reason = Answer::read_reason(message.as_text().unwrap_or_default()).0.to_owned();
+            let reason = Refusal::decode(message.as_text().unwrap_or_default()).reason().to_owned();
             let answer = match kind {
                 Answer::Message => Ok(Some(message)),
                 Answer::Nothing => Ok(None),

@@ -300,7 +300,7 @@ impl Builder {
     /// Lets every node remember that a client may push: see [`Builder::remember_access`](crate::Builder::remember_access).
     pub fn remember_access(mut self, time: Duration) -> Self {
         let set = move |gate: &mut Gate| {
-            gate.remembers_for = time;
+            gate.remembers_for = Some(time);
             Ok(())
         };
         self.settings.gate.push((String::new(), Box::new(set)));

@@ -288,6 +288,10 @@ impl AnyHandler for CrashingHandler {
         self.handler.to_push(event)
     }
 
+    fn is_channel(&self) -> bool {
+        self.handler.is_channel()
+    }
+
     fn has_guard(&self) -> bool {
         self.handler.has_guard()
     }

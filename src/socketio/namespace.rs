@@ -252,7 +252,7 @@ impl AnyHandler for Namespace {
                     }
                 }
                 Call::Event(event) => self.handle(socket, event).await?,
-                Call::Message(message) => {
+                Call::Message(message) | Call::Asked(message, _) => {
                     if let Some(mut event) = Outline::read(&message, true).into_event() {
                         event.acknowledge = session.answering();
                         self.handle(socket, event).await?;

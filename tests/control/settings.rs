@@ -226,6 +226,7 @@ fn with_everything(place: &Place) -> Builder {
     let own = socket.local_addr().unwrap();
     with(place.node(), "SECRET=$secret")
         .route("/chat/{room}", publish)
+        .mount(exosphere::live::App::new())
         .websocket("/raw", async |_: WebSocket, _: Message| Ok(()))
         .filter("sign", "*", signed("!"))
         .authenticate(async |_| Ok(None))

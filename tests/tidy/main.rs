@@ -27,7 +27,7 @@ const LAYERS: &[&[&str]] = &[
     &["hub"],
     &["cluster", "server"],
     &["app", "client"],
-    &["socketio"],
+    &["live", "socketio"],
     &["bridge", "sim"],
     &["node"],
     &["control"],

@@ -1,6 +1,6 @@
 //! The errors that a handler may return, and what each means for its client.
 
-use std::error::Error as StdError;
+use std::{error::Error as StdError, fmt};
 
 use crate::{
     app::{
@@ -21,11 +21,6 @@ impl Close {
 
     fn for_want_of_topics() -> Self {
         Self::of_message(CloseCode::TryAgainLater, Self::NO_TOPICS, Self::NO_TOPICS)
-    }
-
-    /// Returns whether this error of one message may pass, so that its sender should try again. Otherwise it is a refusal.
-    pub(in crate::app) fn is_temporary(&self) -> bool {
-        matches!(self.code, CloseCode::Internal | CloseCode::TryAgainLater)
     }
 
     /// Returns whether a handler has failed because all topics of the node are in use.
@@ -65,6 +60,7 @@ impl From<PublishError> for Close {
         let cause = err.to_string();
         let code = match err {
             PublishError::TooLarge { .. } => CloseCode::TooLarge,
+            PublishError::Json(invalid) => return invalid.into(),
             PublishError::TooManyTopics => return Self::for_want_of_topics(),
             // The client should continue on another node.
             PublishError::ShuttingDown => return Self::new(CloseCode::GoingAway, cause),
@@ -78,22 +74,46 @@ impl From<PublishError> for Close {
     }
 }
 
-/// Why a message was not handled: any error, or a [`Close`], which ends the session.
+/// The error of a handler, a guard, a load or a sign-in. `?` makes one of any error.
+///
+/// A [`Refusal`] reaches the client. Any other error is logged, and the client learns only that something has failed.
+/// A [`Close`] ends the session.
 ///
 /// In a [`Handler`](crate::Handler), whose methods return a [`Close`], `.map_err(HandlerError::from)?` has the same effect as
 /// `?` in a [`fallible`](crate::fallible) function.
 #[derive(Debug)]
-pub struct HandlerError(Close);
+pub struct HandlerError {
+    pub(crate) close: Close,
+    #[cfg_attr(not(feature = "live"), expect(dead_code, reason = "only an `App` asks"))]
+    pub(crate) origin: Origin,
+}
+
+/// The errors that an `App` treats differently from a raw route.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Origin {
+    /// A text that is not the expected JSON. In a raw route, that text is the client's.
+    Json,
+    /// An invalid name of a user.
+    Principal,
+    Other,
+}
+
+impl fmt::Display for HandlerError {
+    /// Writes the cause, which is for the log.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.close.failure.as_deref().unwrap_or(&self.close.reason))
+    }
+}
 
 impl From<HandlerError> for Close {
     fn from(error: HandlerError) -> Self {
-        error.0
+        error.close
     }
 }
 
 impl From<Close> for HandlerError {
     fn from(close: Close) -> Self {
-        Self(close)
+        Self { close, origin: Origin::Other }
     }
 }
 
@@ -103,21 +123,23 @@ impl<E: Into<Box<dyn StdError + Send + Sync>>> From<E> for HandlerError {
         // These error types have their own conversion to `Close`, which keeps internal details out of the
         // client's answer.
         if let Some(refused) = error.downcast_ref::<PublishError>() {
-            return Self(Close::from(refused.clone()));
+            return Close::from(refused.clone()).into();
         }
         if let Some(refused) = error.downcast_ref::<JoinError>() {
-            return Self(Close::from(*refused));
+            return Close::from(*refused).into();
         }
         if let Some(invalid) = error.downcast_ref::<JsonError>() {
-            return Self(Close::from(invalid.clone()));
+            return Self { close: invalid.clone().into(), origin: Origin::Json };
         }
-        Self(Close::of_message(CloseCode::Internal, NOT_HANDLED, &with_causes(&*error)))
+        let close = Close::of_message(CloseCode::Internal, NOT_HANDLED, &with_causes(&*error));
+        let origin = if error.is::<InvalidPrincipal>() { Origin::Principal } else { Origin::Other };
+        Self { close, origin }
     }
 }
 
 impl From<Refusal> for HandlerError {
     fn from(refusal: Refusal) -> Self {
-        Self(refusal.into())
+        Close::from(refusal).into()
     }
 }
 
@@ -126,7 +148,7 @@ macro_rules! fail_the_message {
     ($($error:ty),*) => {$(
         impl From<$error> for Close {
             fn from(error: $error) -> Self {
-                HandlerError::from(error).0
+                HandlerError::from(error).close
             }
         }
     )*};
@@ -156,4 +178,4 @@ pub(crate) fn with_causes(error: &dyn StdError) -> String {
 }
 
 /// The answer to a client that must not learn why its message failed.
-pub(super) const NOT_HANDLED: &str = "the message could not be handled";
+pub(crate) const NOT_HANDLED: &str = "the message could not be handled";

@@ -32,11 +32,10 @@ use crate::{
         message_of,
     },
     hub::{
-        Call, Callee, Denial, Fault, HandlerCall, Pass, RefusalCause, Share, SocketCall,
+        Allowed, Call, Callee, Denial, Fault, HandlerCall, Pass, RefusalCause, Share, SocketCall,
         SocketQueue, Subject, Visit, counting_topics,
     },
     id::{Principal, SessionId, TopicName},
-    message::Message,
     proto::{Close, CloseCode, CloseReason, Core, Dismissal, Dismissed},
 };
 
@@ -49,6 +48,8 @@ pub(super) struct BoundSession {
     pub(super) route: Arc<SessionRoute>,
     pub(super) share: Share,
     pub(super) consents: Consents,
+    /// True if the session's own path is a channel of an `App`. Its messages then pass the gate as those to any channel do.
+    pub(super) is_channel: bool,
     /// The route of the channel whose handler runs, or has just failed.
     channel_route: Mutex<Option<Arc<SessionRoute>>>,
     /// True once the handler's `ready` is known to be done, so that later messages need not lock the core
@@ -67,11 +68,27 @@ impl BoundSession {
         path: &str,
         principal: Option<&Principal>,
     ) -> Option<Self> {
+        Self::with_access(directory, id, path, principal, None)
+    }
+
+    /// Binds the handler of a topic to a client that has just passed its gate.
+    pub(super) fn admitted(directory: &Arc<Directory>, id: SessionId, pass: &Pass) -> Option<Self> {
+        Self::with_access(directory, id, pass.topic(), pass.principal(), pass.allowed().cloned())
+    }
+
+    fn with_access(
+        directory: &Arc<Directory>,
+        id: SessionId,
+        path: &str,
+        principal: Option<&Principal>,
+        allowed: Option<Arc<Allowed>>,
+    ) -> Option<Self> {
         let found = directory.table.at(path)?;
         let Route::Sessions(route) = found.value else { return None };
         let name = TopicName::parse(path).ok()?;
         let params = Params::new(&found.params);
-        let session = Session::new(id, name, params, principal.cloned(), Arc::clone(directory));
+        let session =
+            Session::new(id, name, params, principal.cloned(), allowed, Arc::clone(directory));
         Some(Self::of_route(session, Arc::clone(route)))
     }
 
@@ -80,6 +97,7 @@ impl BoundSession {
         Self {
             share: limiter.share_of(session.path(), session.id(), session.principal()),
             session,
+            is_channel: route.handler().is_channel(),
             route,
             consents: Consents::default(),
             channel_route: Mutex::default(),
@@ -92,7 +110,7 @@ impl BoundSession {
     /// Binds the handler to a client without a session, for one request.
     pub(super) fn of_visitor(directory: &Arc<Directory>, pass: &Pass) -> Option<Self> {
         let id = pass.visitor().map_or_else(SessionId::random, |(id, _)| *id);
-        let mut bound = Self::new(directory, id, pass.topic(), pass.principal())?;
+        let mut bound = Self::admitted(directory, id, pass)?;
         bound.share = directory.hub.gate().limiter().share_of_visitor(pass);
         bound.was_ready = true.into(); // The gate has called `ready`, or a guard has decided instead.
         bound._visit = pass.visitor().map(|(_, visit)| Arc::clone(visit));
@@ -152,6 +170,9 @@ impl BoundSession {
         self.session.hub().counters().received();
         self.charge(call.bytes(), now);
         self.ready_for_message().await?;
+        if self.is_channel && !call.has_own_gate() {
+            return Box::pin(self.call_own_channel(call)).await;
+        }
         let Call::Message(message) = &call else {
             return self.route.handler().call(&self.session, call).await;
         };
@@ -215,18 +236,14 @@ impl BoundSession {
 
     /// Handles a message that a client at the path of `connected` has pushed to this route as a channel. The rate
     /// limits of both paths apply.
-    pub(super) async fn handle_from(
-        &self,
-        connected: &Self,
-        message: Message,
-    ) -> Result<(), Close> {
+    pub(super) async fn handle_from(&self, connected: &Self, call: Call) -> Result<(), Close> {
         if self.share != connected.share {
             if !self.wait_for_rate().await {
                 return Ok(());
             }
-            self.charge(message.len(), clock::now());
+            self.charge(call.bytes(), clock::now());
         }
-        self.call_for(connected, Call::Message(message)).await
+        self.call_for(connected, call).await
     }
 
     /// Calls the handler of a channel. If it fails, the session of `connected` logs that with this route.

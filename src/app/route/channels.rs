@@ -252,6 +252,9 @@ impl BoundSession {
         }
         let choice = if shown.is_some() { Choice::CHANNEL_WITH_PRESENCE } else { Choice::CHANNEL };
         let choice = if readonly.is_some() { choice.read_only() } else { choice };
+        if let Some(pass) = &pass {
+            pass.show(hub, id);
+        }
         let question = current_question(id);
         let here = hub.with(|core, now| {
             // While the guards decided, another node may have answered, and the client may have left again.
@@ -351,7 +354,7 @@ fn refusal(error: &str) -> Refused {
 
 fn of_denial(denial: &Denial) -> Refused {
     let (again, renew) = (!denial.is_decision(), denial.is_about_credential());
-    Box::new(Outcome { again, renew, ..*refusal(&denial.reason()) })
+    Box::new(Outcome { again, renew, ..Outcome::of_refusal(&denial.to_refusal()) })
 }
 
 /// Returns the outcome that makes a client ask again. For a page it pauses first, and has a reason to give up with.

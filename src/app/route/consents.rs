@@ -1,5 +1,5 @@
-//! Remembers that a session may push to a channel, if the application
-//! [allows that](crate::Builder::remember_access). Such a push skips the gate.
+//! Remembers that a session may push to a channel, if that belongs to an `App`, or the application
+//! [allows it](crate::Builder::remember_access). Such a push skips the gate.
 //!
 //! A consent holds while all of this is true:
 //!
@@ -67,7 +67,7 @@ impl Consents {
 
 impl Consent {
     pub(super) fn new(channel: BoundSession, pass: &Pass, asked: Asked) -> Self {
-        let allowed = channel.session.hub().gate().remembers_for;
+        let allowed = channel.session.hub().gate().remembers(pass);
         let left = pass.principal().and_then(|user| user.time_left(clock::calendar()));
         let lasts = left.map_or(allowed, |left| left.min(allowed));
         Self { channel, asked, lasts, removals: pass.removals() }

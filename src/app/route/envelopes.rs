@@ -1,7 +1,7 @@
 //! Takes a client's envelopes to the routes of its channels, and reports a push that was not handled.
 //!
 //! The client has its acknowledgement before a channel's guard sees the push, and will not push again. So a stored
-//! push waits until the gate has decided.
+//! push waits until the gate has decided. Only a call to an `App` fails with its guard, if its client is there to learn that.
 //!
 //! A client's request, with its credential, stays on the node that has received it. A node without that request does
 //! not ask `authenticate` about a sender whom the gate had [let write](crate::proto::PushFacts) to the channel. It asks all
@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     base::clock,
-    hub::{Denial, Intent, Pass, Refusal, RefusalCause, Subject, tell},
+    hub::{Call, Denial, Intent, Pass, Refusal, RefusalCause, Subject, tell},
     id::{PushKey, TopicName},
     message::Message,
     proto::{
@@ -66,34 +66,38 @@ impl BoundSession {
             Some(Envelope::Push { topic, message }) => (TopicName::parse(&topic), message),
             None => return refused("invalid envelope of a channel"),
         };
-        let topic = match topic {
-            Ok(topic) => topic,
-            Err(error) => return refused(error.to_string()),
-        };
+        match topic {
+            Ok(topic) => self.pass_on(&topic, Call::Message(message), key).await,
+            Err(error) => refused(error.to_string()),
+        }
+    }
+
+    /// Passes a client's message through the gate of a channel to its handler. `key` and the result are as for
+    /// [`open`](Self::open).
+    pub(super) async fn pass_on(
+        &self,
+        topic: &TopicName,
+        call: Call,
+        key: Option<&PushKey>,
+    ) -> Option<Result<(), Close>> {
         let pass = match key {
-            Some(key) => self.admit_stored(&topic, key).await?,
-            None => self.admit_fleeting(&topic).await,
+            Some(key) => self.admit_stored(topic, key).await?,
+            None => self.admit_unstored(topic).await,
         };
         let pass = match pass {
             Ok(pass) => pass,
             Err(denial) => {
-                self.report_denial(&topic, key, &denial);
-                let reason = denial.reason().to_string();
-                let refusal = if denial.is_final() {
-                    Refusal::new(reason)
-                } else {
-                    Refusal::temporary(reason)
-                };
-                return Some(Err(refusal.into()));
+                self.report_denial(topic, key, &denial);
+                return Some(Err(denial.to_refusal().into()));
             }
         };
-        match Self::new(self.session.directory(), self.id(), &topic, pass.principal()) {
-            Some(channel) => Some(channel.handle_from(self, message).await),
+        match Self::admitted(self.session.directory(), self.id(), &pass) {
+            Some(channel) => Some(channel.handle_from(self, call).await),
             None => refused("no route handles pushes to this topic"),
         }
     }
 
-    async fn admit_fleeting(&self, topic: &TopicName) -> Result<Pass, Denial> {
+    async fn admit_unstored(&self, topic: &TopicName) -> Result<Pass, Denial> {
         let (directory, applicant) = (self.session.directory(), self.session.applicant());
         let hub = &directory.hub;
         directory.check_open(&applicant, topic)?;
@@ -129,7 +133,10 @@ impl BoundSession {
                     standing == Connected
                         && *renewed_by.get_or_insert_with(|| self.ask_for_renewal(topic)) <= now
                 }
-                Connected => denial.is_decision(),
+                Connected => {
+                    denial.is_decision()
+                        || denial.is_undecided() && hub.gate().channels.covers(topic)
+                }
                 Away | Elsewhere => false,
                 Ending | Ended => denial.is_final() || *give_up_at.get_or_insert(now + kept) <= now,
             };
@@ -157,13 +164,14 @@ impl BoundSession {
             let reason = "the client had not subscribed with the right to write, and is gone";
             return Err(Denial::new(RefusalCause::Authentication, reason));
         }
-        let is_remembered = !directory.hub.gate().remembers_for.is_zero()
+        let is_remembered = directory.hub.gate().remembers_any()
             && (case.standing, case.intent) == (Standing::Connected, Intent::Member)
             && !lacks_request;
         let asked = is_remembered.then(|| Asked::now(&applicant));
         let pass = directory.admit_to_channel(&applicant, topic, case.intent).await?;
         if let Some(asked) = asked
-            && let Some(channel) = Self::new(directory, self.id(), topic, pass.principal())
+            && !directory.hub.gate().remembers(&pass).is_zero()
+            && let Some(channel) = Self::admitted(directory, self.id(), &pass)
         {
             self.consents.keep(Consent::new(channel, &pass, asked), clock::now());
         }
@@ -191,7 +199,9 @@ impl BoundSession {
         Some(Case {
             standing: self.standing(core, key)?,
             intent: self.intent_for(core, topic),
-            is_from_writer: facts.is_from_writer || core.replica().is_writer(self.id(), topic),
+            is_from_writer: facts.is_from_writer
+                || topic == self.session.path() && self.is_channel
+                || core.replica().is_writer(self.id(), topic),
         })
     }
 
@@ -232,7 +242,10 @@ impl BoundSession {
                 !hub.look(|core| core.is_ending(self.id())),
             );
         }
-        if matches!(key, Some(PushKey::Named(_))) {
+        // A call to an `App` gets its refusal as its answer, and only there.
+        if matches!(key, Some(PushKey::Named(_)))
+            && !self.session.hub().gate().channels.covers(topic)
+        {
             let refused = Some(denial.reason().to_string());
             let outcome = Outcome { topic: topic.to_string(), refused, ..Outcome::default() };
             self.session.hub().with(|core, now| tell(core, self.id(), outcome, now));
@@ -244,15 +257,14 @@ impl BoundSession {
         if close.failure.is_none() || !matches!(key, PushKey::Counted { .. }) {
             return;
         }
-        let reason = close.reason.to_string();
         let (topic, message, refused) = match Envelope::decode(message) {
             Some(Envelope::Push { topic, message }) => {
                 let topic = topic.chars().take(TopicName::MAX_BYTES + 1).collect();
-                (topic, message, Some(reason.clone()))
+                (topic, message, Some(close.reason.to_string()))
             }
             _ => (self.session.path().to_string(), message.clone(), None),
         };
-        let failed = Some(FailedPush::new(key, &message, reason, close.is_temporary()));
+        let failed = Some(FailedPush::new(key, &message, &close.to_refusal()));
         let outcome = Outcome { topic, refused, failed, ..Outcome::default() };
         self.session.hub().with(|core, now| tell(core, self.id(), outcome, now));
     }

@@ -52,8 +52,14 @@ impl BoundSession {
         principal: Option<&Principal>,
     ) -> Option<Self> {
         let topic = principal.map(topic_of).filter(|topic| topic.as_str() == path)?;
-        let session =
-            Session::new(id, topic, Params::default(), principal.cloned(), Arc::clone(directory));
+        let session = Session::new(
+            id,
+            topic,
+            Params::default(),
+            principal.cloned(),
+            None,
+            Arc::clone(directory),
+        );
         Some(Self::of_route(session, Arc::new(SessionRoute::new(OWN_USER, Arc::new(refuse)))))
     }
 }

@@ -69,8 +69,9 @@ impl BoundSession {
         let (key, message) =
             core.begin_push(id, now).ok_or_else(|| !was_held && Turns::are_held(core, id))?;
         let facts = core.replica().open_push(id, &key).map(|push| push.facts).unwrap_or_default();
-        let may_skip_gate = !self.session.hub().gate().remembers_for.is_zero()
+        let may_skip_gate = self.session.hub().gate().remembers_any()
             && Envelope::topic_of(&message)
+                .or_else(|| self.own_channel())
                 .is_some_and(|topic| Memberships::is_connected_writer(core, id, topic));
         Ok(Begun { key, message, facts, at: now, may_skip_gate })
     }
@@ -129,9 +130,12 @@ impl BoundSession {
     ) -> Option<(Result<(), Close>, Option<Duration>)> {
         let Begun { key, message, .. } = push;
         let result = if let Some((consent, pushed)) = self.consented(push, retries) {
-            consent.channel.handle_from(self, pushed).await
+            consent.channel.handle_from(self, Call::Message(pushed)).await
         } else if Envelope::is_one(message) {
             Box::pin(self.open(message, Some(key))).await?
+        } else if self.is_channel {
+            let call = Call::Message(message.clone());
+            Box::pin(self.pass_on(self.session.path(), call, Some(key))).await?
         } else {
             self.route.handler().call(&self.session, Call::Message(message.clone())).await
         };
@@ -151,8 +155,17 @@ impl BoundSession {
         if !push.may_skip_gate || retries.has_begun() {
             return None;
         }
-        let (topic, message) = Envelope::push_of(&push.message)?;
+        let (topic, message) = if Envelope::is_one(&push.message) {
+            Envelope::push_of(&push.message)?
+        } else {
+            (self.own_channel()?, push.message.clone())
+        };
         Some((self.consents.find(topic, push.at)?, message))
+    }
+
+    /// Returns the session's path, if that is a channel of an `App`.
+    fn own_channel(&self) -> Option<&str> {
+        self.is_channel.then(|| self.session.path().as_str())
     }
 
     /// Waits before a handler's next run. Returns false if the node shuts down first.

@@ -18,6 +18,7 @@ use crate::{
     base::clock,
     hub::{Applicant, Denial, Gate, Intent, Mailbox, Pass, RefusalCause, Subject},
     id::{Principal, PushKey, SessionId, TopicName},
+    message::{Refusal, refusal::code},
     proto::{
         AttachmentKey, Choice, Core, Memberships, SessionState,
         wire::channels::{ATTRIBUTE, USERS, WITH_PRESENCE},
@@ -65,7 +66,12 @@ impl Directory {
         }
         let principal = applicant.holder().principal.clone();
         let subject = Subject { topic: Some(topic.clone()), principal, ..Subject::default() };
-        Err(gate.refusals().refuse(&subject, Denial::new(RefusalCause::Guard, NOT_OPEN)))
+        let denial = if gate.channels.is_empty() {
+            Denial::new(RefusalCause::Guard, NOT_OPEN)
+        } else {
+            Refusal::new("there is no such channel").with_code(code::NOT_FOUND).into()
+        };
+        Err(gate.refusals().refuse(&subject, denial))
     }
 
     /// Returns which attributes of people the clients of a topic see, if its route shares presence.
@@ -138,7 +144,8 @@ impl Directory {
         let answer = if topic.starts_with(USERS) {
             Ok(()) // The session belongs to this user.
         } else if choice.has(Choice::CHANNEL) {
-            self.admit_to_channel(&applicant, topic, intent).await.map(drop)
+            let pass = self.admit_to_channel(&applicant, topic, intent).await;
+            pass.map(|pass| pass.show(&self.hub, session))
         } else {
             self.hub.gate().admit(&self.hub, self, &applicant, topic, intent).await.map(drop)
         };
@@ -153,7 +160,11 @@ impl Directory {
             }
             Err(denial) if denial.is_decision() && core.session_of(key).is_some() => {
                 // This fails only if the node is leaving. The next one asks again.
-                let _ = Memberships::of(core, session).withdraw(topic, Some(&denial.reason()), now);
+                let _ = Memberships::of(core, session).withdraw(
+                    topic,
+                    Some(&denial.to_refusal().encode()),
+                    now,
+                );
                 Some(false)
             }
             Err(_) => None,

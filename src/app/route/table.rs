@@ -167,10 +167,35 @@ impl Table {
         routes.collect()
     }
 
+    /// Returns whether a route has exactly this template.
+    #[cfg(feature = "live")]
+    pub(crate) fn has_template(&self, template: &str) -> bool {
+        self.templates.contains_key(template)
+    }
+
+    /// Returns how often each event of each channel was called on this node.
+    #[cfg_attr(not(feature = "control"), allow(dead_code, reason = "only metrics show it"))]
+    pub(crate) fn call_counts(&self) -> Vec<CallCount> {
+        self.handlers.values().flat_map(|handler| handler.call_counts()).collect()
+    }
+
     /// Returns the names of the handlers that routes can be switched to.
     pub(crate) fn handlers(&self) -> Vec<String> {
         self.handlers.keys().cloned().collect()
     }
+}
+
+/// How often an event of a kind of channel was called on this node.
+#[derive(Debug)]
+#[cfg_attr(not(feature = "control"), allow(dead_code, reason = "only metrics show it"))]
+pub(crate) struct CallCount {
+    pub(crate) pattern: Arc<str>,
+    pub(crate) event: &'static str,
+    pub(crate) ok: u64,
+    pub(crate) refused: u64,
+    pub(crate) failed: u64,
+    /// The calls that have taken more than a second, whatever their outcome.
+    pub(crate) slow: u64,
 }
 
 /// A route of a node.

@@ -100,7 +100,7 @@ impl Directory {
             tried.push(reader);
             let before = failed_for.replace(reader);
             let Some((applicant, _)) = self.applicants.latest(reader) else { continue };
-            let loading = Loading { hub: &self.hub, applicant: &applicant, topic };
+            let loading = Loading { hub: &self.hub, applicant: &applicant, topic, allowed: None };
             match loading.version(every).await {
                 Ok(version) => {
                     *failed_for = before;

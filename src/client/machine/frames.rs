@@ -15,12 +15,12 @@ use crate::{
         outbox::Acknowledgement,
     },
     id::{NodeId, PushKey, SessionId},
-    message::{AnswerError, Message},
+    message::{AnswerError, Message, Refusal},
     proto::{
         Level,
         wire::{
             channels::is_news,
-            postman::{FromNode, Subscribed, Unanswered},
+            postman::{FromNode, Subscribed},
         },
     },
 };
@@ -170,7 +170,7 @@ impl Machine {
     fn handle_answer(
         &mut self,
         to: &PushKey,
-        said: Result<Option<Message>, Unanswered>,
+        said: Result<Option<Message>, Refusal>,
         now: Instant,
     ) {
         match (said, self.session) {
@@ -189,8 +189,9 @@ impl Machine {
                 );
             }
             (said, _) => {
-                let said = said.map_err(|Unanswered { reason, is_temporary }| {
-                    if is_temporary && self.reports_failures {
+                let said = said.map_err(|refusal| {
+                    let reason = refusal.reason().to_owned();
+                    if refusal.is_temporary() && self.reports_failures {
                         AnswerError::Failed { reason }
                     } else {
                         AnswerError::Refused { reason }

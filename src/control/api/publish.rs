@@ -16,8 +16,8 @@ use axum::{
     extract::{Request, State},
 };
 use http::StatusCode;
-use serde::{Deserialize, Serialize};
-use serde_json::value::RawValue;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::value::{RawValue, to_raw_value};
 use tokio::time::{sleep_until, timeout};
 use utoipa::ToSchema;
 use utoipa_axum::{router::OpenApiRouter, routes};
@@ -31,7 +31,10 @@ use crate::{
     control::{problem::Problem, publisher::Publisher, state::SharedState},
     hub::{Hub, Incident},
     id::{MessageId, Principal, PushKey, Seq},
-    message::Message,
+    message::{
+        Message,
+        event::{NAME_RULE, is_valid_name},
+    },
     node::Node,
     proto::{Durability, Level, linked_peers, wire::MAX_MESSAGE_BYTES},
     server::{Pool, ReceiveError, receive},
@@ -137,7 +140,7 @@ enum BackendCall {
     Batch(Vec<BackendMessage>),
 }
 
-/// A message, for either a topic or a user.
+/// An event or a message, for either a topic or a user.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct BackendMessage {
@@ -145,12 +148,20 @@ struct BackendMessage {
     topic: Option<String>,
     /// The name of the user.
     user: Option<String>,
-    /// A string is sent as text, without its quotes. Any other value is sent exactly as it is written.
-    #[schema(value_type = Value)]
-    message: Box<RawValue>,
+    /// The name of an event, which pages hear with `on`.
+    #[schema(min_length = 1, max_length = 64)]
+    event: Option<String>,
+    /// The data of that event: any JSON. Defaults to null.
+    #[schema(value_type = Option<Value>)]
+    data: Option<Box<RawValue>>,
+    /// In place of an event, a message for a raw route. A string is sent as text, without its quotes. Any other value
+    /// is sent exactly as it is written.
+    #[serde(default, deserialize_with = "even_null")]
+    #[schema(value_type = Option<Value>)]
+    message: Option<Box<RawValue>>,
     /// An idempotency key of 1 to 128 bytes. The topic or user gets only the first message with this key.
     key: Option<String>,
-    /// Makes the message a change of a shared state: `{"version":7,"change":MESSAGE}`. Only with `topic`.
+    /// Makes the event or the message a change of a shared state, with this version. Only with `topic`.
     #[schema(minimum = 1)]
     version: Option<u64>,
 }
@@ -170,8 +181,21 @@ impl BackendMessage {
         }
     }
 
+    /// Returns the message, or the event as `["name", data]`.
+    fn content(&self) -> Result<Box<RawValue>, Problem> {
+        match (&self.event, &self.message) {
+            (Some(event), None) if is_valid_name(event) => {
+                to_raw_value(&(event, &self.data)).map_err(Problem::invalid)
+            }
+            (Some(_), None) => Err(Problem::invalid(format!("`event` is invalid: {NAME_RULE}"))),
+            (None, Some(message)) if self.data.is_none() => Ok(message.clone()),
+            _ => Err(Problem::invalid("set either `event` with its `data`, or `message`")),
+        }
+    }
+
     fn message(&self) -> Result<Message, Problem> {
-        let json = self.message.get();
+        let content = self.content()?;
+        let json = content.get();
         let message = match self.version {
             Some(_) if self.user.is_some() => {
                 return Err(Problem::invalid(
@@ -181,7 +205,7 @@ impl BackendMessage {
             Some(version) if !(1..=MAX_VERSION).contains(&version) => {
                 return Err(Problem::invalid(format!("`version` must be from 1 to {MAX_VERSION}")));
             }
-            Some(version) => Message::change(version, &self.message).map_err(Problem::invalid)?,
+            Some(version) => Message::change(version, &content).map_err(Problem::invalid)?,
             None if json.starts_with('"') => {
                 Message::text(serde_json::from_str::<String>(json).map_err(Problem::invalid)?)
             }
@@ -192,6 +216,11 @@ impl BackendMessage {
         }
         Ok(message)
     }
+}
+
+/// Reads a field that is present. Serde would take `null` for a missing one.
+fn even_null<'de, D: Deserializer<'de>>(field: D) -> Result<Option<Box<RawValue>>, D::Error> {
+    Box::deserialize(field).map(Some)
 }
 
 /// The answer to a call whose messages are all stored.
@@ -215,7 +244,7 @@ impl Checked {
         // serde would also read the fields from an array.
         if !json.get().starts_with('{') {
             return Err(Problem::invalid(
-                "expected an object with `topic` or `user`, and `message`",
+                "expected an object with `topic` or `user`, and `event` or `message`",
             ));
         }
         let fields: BackendMessage = serde_json::from_str(json.get()).map_err(Problem::invalid)?;

@@ -329,6 +329,7 @@ impl From<PublishError> for Problem {
             | PublishError::TopicClosed => StatusCode::CONFLICT,
             PublishError::InvalidKey(_)
             | PublishError::InvalidTopicName(_)
+            | PublishError::Json(_)
             | PublishError::TooManyRecipients { .. } => StatusCode::BAD_REQUEST,
         };
         Self::new(status, err.to_string())

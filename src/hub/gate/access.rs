@@ -1,11 +1,11 @@
 //! [`Access`]: what a guard is asked.
 
-use std::fmt;
+use std::{fmt, sync::Arc};
 
 use http::request::Parts;
 use serde::de::DeserializeOwned;
 
-use super::Applicant;
+use super::{Allowed, Applicant};
 use crate::{
     hub::{Refusal, Rows},
     id::{Principal, TopicName},
@@ -19,6 +19,9 @@ pub struct Access {
     params: Vec<(String, String)>,
     is_write: bool,
     rows: Rows,
+    /// For a load: what the guard of an `App`'s channel has just allowed the client.
+    #[cfg_attr(not(feature = "live"), expect(dead_code, reason = "only an `App` reads it"))]
+    pub(crate) allowed: Option<Arc<Allowed>>,
 }
 
 impl Access {
@@ -28,11 +31,17 @@ impl Access {
         params: Vec<(String, String)>,
         is_write: bool,
     ) -> Self {
-        Self { applicant, topic, params, is_write, rows: Rows::FIRST_PAGE }
+        Self { applicant, topic, params, is_write, rows: Rows::FIRST_PAGE, allowed: None }
     }
 
-    pub(in crate::hub) fn for_rows(self, rows: Rows) -> Self {
-        Self { rows, ..self }
+    pub(in crate::hub) fn for_load(self, rows: Rows, allowed: Option<Arc<Allowed>>) -> Self {
+        Self { rows, allowed, ..self }
+    }
+
+    /// Returns the names and values of all parameters of the guard's pattern, in order.
+    #[cfg(feature = "live")]
+    pub(crate) fn params(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.params.iter().map(|(name, value)| (name.as_str(), value.as_str()))
     }
 
     /// Returns which rows the load of a [list](crate::Versioned::list) must return. It means nothing in a guard.

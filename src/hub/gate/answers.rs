@@ -1,14 +1,16 @@
-//! [`RecentAnswers`]: the gate's answers for fleeting messages, so that a moving cursor causes no queries.
+//! [`RecentAnswers`]: the gate's answers for messages that are not stored, so that a moving cursor causes no queries.
 
 use std::{
     collections::HashMap,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use parking_lot::Mutex;
 
-use super::{Cause, Writing};
+use super::{Allowed, Cause, Writing};
 use crate::{
+    hub::Hub,
     id::{Principal, SessionId, TopicName},
     proto::Close,
 };
@@ -38,8 +40,31 @@ pub(super) struct Asker {
     pub(super) removals: Option<u32>,
 }
 
-/// Who the client has turned out to be and whether it may write, or why it was refused.
-pub(super) type Answer = Result<(Option<Principal>, Writing), (Cause, Close)>;
+impl Asker {
+    pub(super) fn now(hub: &Hub, principal: Option<&Principal>) -> Self {
+        Self {
+            principal: principal.cloned(),
+            removals: principal.map(|user| hub.removals_of(user)),
+        }
+    }
+
+    /// Returns whether an answer for this asker holds for the other one.
+    pub(super) fn is_like(&self, other: &Self) -> bool {
+        self.removals == other.removals
+            && Principal::are_alike(self.principal.as_ref(), other.principal.as_ref())
+    }
+}
+
+/// What the gate has agreed to, or why it has refused.
+pub(super) type Answer = Result<Agreed, (Cause, Close)>;
+
+/// Who the client has turned out to be, and what it may do.
+#[derive(Clone, Debug)]
+pub(super) struct Agreed {
+    pub(super) principal: Option<Principal>,
+    pub(super) writing: Writing,
+    pub(super) allowed: Option<Arc<Allowed>>,
+}
 
 impl RecentAnswers {
     pub(super) fn get(
@@ -50,9 +75,7 @@ impl RecentAnswers {
     ) -> Option<Answer> {
         let state = self.0.lock();
         let (until, known, answer) = state.answers.get(key)?;
-        let is_same = known.removals == asker.removals
-            && Principal::are_alike(known.principal.as_ref(), asker.principal.as_ref());
-        (now < *until && is_same).then(|| answer.clone())
+        (now < *until && known.is_like(asker)).then(|| answer.clone())
     }
 
     pub(super) fn insert(
@@ -88,7 +111,8 @@ mod tests {
             principal.set_claims_json(claims.to_owned());
             Asker { principal: Some(principal), removals: Some(removals) }
         };
-        answers.insert(key.clone(), asker("1", 0), Ok((None, Writing::Allowed)), now);
+        let agreed = Agreed { principal: None, writing: Writing::Allowed, allowed: None };
+        answers.insert(key.clone(), asker("1", 0), Ok(agreed), now);
         assert!(answers.get(&key, &asker("1", 0), now + REUSED_FOR / 2).is_some());
         assert!(answers.get(&key, &asker("1", 0), now + REUSED_FOR).is_none());
         assert!(answers.get(&key, &asker("1", 1), now).is_none());

@@ -35,6 +35,8 @@ pub(crate) struct Applicant {
     signs_in_later: bool,
     /// The topic with whose path `authenticate` was asked.
     identified_for: Option<TopicName>,
+    /// True if the sign-in of an `App` has answered for this request, and is not asked again.
+    pub(super) is_signed_in: bool,
 }
 
 /// Whether an applicant is a [lasting](Applicant::lasting) copy.
@@ -63,6 +65,7 @@ impl Applicant {
             auth: None,
             signs_in_later: false,
             identified_for: None,
+            is_signed_in: false,
         }
     }
 

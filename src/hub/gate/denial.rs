@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::{Response, StatusCode};
 
 use crate::{
-    hub::Refusal,
+    message::{Refusal, refusal::code},
     proto::{Close, CloseCode},
 };
 
@@ -75,13 +75,34 @@ impl Denial {
         let may_pass = matches!(close.code, GoingAway | Internal | SlowConsumer | TryAgainLater);
         Self(Box::new(Details {
             cause,
-            close: Close::new(close.code, close.reason),
+            close: Close { refusal: close.refusal, ..Close::new(close.code, close.reason) },
             retry_after: may_pass.then_some(RETRY_AFTER),
             fault: None,
             response: None,
             #[cfg(feature = "socketio")]
             data: None,
         }))
+    }
+
+    /// Creates the refusal for the error of a guard or a load. Only the log shows an error that is no refusal.
+    pub(crate) fn of_error(close: Close) -> Self {
+        match close.code {
+            CloseCode::Policy | CloseCode::Forbidden | CloseCode::TryAgainLater => {
+                close.to_refusal().into()
+            }
+            _ => Self::failed(close.failure.as_deref().unwrap_or(&close.reason).to_owned()),
+        }
+    }
+
+    fn of_refusal(cause: Cause, refusal: Refusal) -> Self {
+        let reason = refusal.reason().to_owned();
+        let mut denial = if refusal.is_temporary() {
+            Self::for_now(cause, reason)
+        } else {
+            Self::new(cause, reason)
+        };
+        denial.0.close.refusal = Some(Arc::new(refusal));
+        denial
     }
 
     pub(super) fn of_trial(close: Close) -> Self {
@@ -101,7 +122,7 @@ impl Denial {
         denial
     }
 
-    /// Creates the refusal of a guard that has panicked or hangs.
+    /// Creates the refusal of a guard that has failed, has panicked or hangs.
     pub(super) fn failed(fault: String) -> Self {
         let mut denial =
             Self::for_now(Cause::GuardFailed, "access could not be checked; try again later");
@@ -109,16 +130,30 @@ impl Denial {
         denial
     }
 
-    /// Creates the refusal of `authenticate`. A transport without responses gets the status as the reason.
+    /// Creates the refusal of `authenticate`. A transport without responses gets the status as the reason, unless
+    /// the response has a [`Refusal`] as an extension.
     pub(super) fn of_response(response: Response<Bytes>) -> Self {
         let status = response.status();
-        let mut denial = if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
+        let mut denial = if let Some(refusal) = response.extensions().get::<Refusal>() {
+            Self::of_refusal(Cause::Authentication, refusal.clone())
+        } else if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
             Self::for_now(Cause::Authentication, status.to_string())
         } else {
             Self::new(Cause::Authentication, status.to_string())
         };
         denial.0.response = Some(response);
         denial
+    }
+
+    /// Adds the code that fits the cause, unless the application has chosen one.
+    pub(crate) fn with_code(mut self) -> Self {
+        let code = match self.0.cause {
+            _ if !self.is_final() => code::UNAVAILABLE,
+            Cause::Authentication | Cause::Expired => code::UNAUTHORIZED,
+            _ => code::FORBIDDEN,
+        };
+        self.0.close = self.0.close.or_code(code);
+        self
     }
 
     /// Adds what a Socket.IO client finds in `error.data`.
@@ -160,6 +195,17 @@ impl Denial {
         Arc::from(&*self.0.close.reason)
     }
 
+    /// Returns what the client learns.
+    pub(crate) fn to_refusal(&self) -> Refusal {
+        let refusal = self.0.close.to_refusal();
+        Refusal::of_parts(refusal.reason().to_owned(), !self.is_final(), refusal.details().clone())
+    }
+
+    /// Returns whether a guard has failed, or has refused for now.
+    pub(crate) fn is_undecided(&self) -> bool {
+        !self.is_final() && matches!(self.0.cause, Cause::Guard | Cause::GuardFailed)
+    }
+
     pub(crate) fn retry_after(&self) -> Option<Duration> {
         self.0.retry_after
     }
@@ -178,6 +224,11 @@ impl Denial {
         self.is_final() && self.0.cause == Cause::Authentication
     }
 
+    /// Returns what has gone wrong in the application, unless it has refused on purpose.
+    pub(crate) fn fault(&self) -> Option<&str> {
+        self.0.fault.as_deref()
+    }
+
     /// Returns the reason for operators.
     pub(super) fn explanation(&self) -> &str {
         self.0.fault.as_deref().unwrap_or(&self.0.close.reason)
@@ -186,12 +237,7 @@ impl Denial {
 
 impl From<Refusal> for Denial {
     fn from(refusal: Refusal) -> Self {
-        let reason = refusal.reason().to_owned();
-        if refusal.is_temporary() {
-            Self::for_now(Cause::Guard, reason)
-        } else {
-            Self::new(Cause::Guard, reason)
-        }
+        Self::of_refusal(Cause::Guard, refusal)
     }
 }
 
@@ -241,7 +287,7 @@ impl Cause {
             | Self::Handler
             | Self::ReadOnly
             | Self::Ready => None,
-            Self::GuardFailed => Some("fix the guard: it must answer within 10 s"),
+            Self::GuardFailed => Some("the guard must answer in time, and without an error"),
             Self::ReadyWithoutSession => Some(
                 "a client without a session must pass the handler's `ready`; to let a backend post, \
                  add `Builder::authorize` for this route, which then decides instead",

@@ -7,8 +7,9 @@ use std::{
 
 use super::{Cause, Denial, Pass, Subject, Writing};
 use crate::{
-    hub::{Call, Full, Hub, Mailbox, mailbox::HandlerCall},
+    hub::{AnswerSlot, Call, Full, Hub, Mailbox, mailbox::HandlerCall},
     id::SessionId,
+    message::Message,
     proto::Close,
 };
 
@@ -130,6 +131,24 @@ impl<C: HandlerCall> GatedMailbox<C> {
 
     fn check(&self, call: &C) -> Result<(), Close> {
         if call.is_message() && !call.has_own_gate() { self.check_write() } else { Ok(()) }
+    }
+}
+
+impl GatedMailbox {
+    /// Does the same as [`ask`](Self::ask). If `pass` is for a channel of an `App`, returns its handler's answer to a
+    /// message, as JSON.
+    pub(crate) async fn ask_for_answer(
+        &self,
+        pass: &Pass,
+        call: Call,
+    ) -> Result<Option<Message>, Close> {
+        if pass.allowed.is_none() || call.has_own_gate() {
+            return self.ask(call).await.map(|()| None);
+        }
+        let Call::Message(message) = call else { return self.ask(call).await.map(|()| None) };
+        let answer = AnswerSlot::default();
+        self.ask(Call::Asked(message, answer.clone())).await?;
+        Ok(Some(answer.get()))
     }
 }
 

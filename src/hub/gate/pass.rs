@@ -2,7 +2,9 @@
 
 use std::{fmt, sync::Arc, time::Instant};
 
-use super::{Applicant, Cause, Denial, Granted, GuardedRoute, Intent, OTHER_USER, Subject, Visit};
+use super::{
+    Allowed, Applicant, Cause, Denial, Granted, GuardedRoute, Intent, OTHER_USER, Subject, Visit,
+};
 use crate::{
     hub::Hub,
     id::{Principal, SessionId, TopicName},
@@ -20,6 +22,8 @@ pub(crate) struct Pass {
     /// The id under which a client without a session has passed `ready`, and its visit.
     pub(super) visitor: Option<(SessionId, Visit)>,
     pub(super) granted: Granted,
+    /// What the guard has allowed, if the topic is a channel of an `App`. Its handlers then decide who may write.
+    pub(super) allowed: Option<Arc<Allowed>>,
     /// The count of the person's removals before the guards were asked.
     pub(super) removals: Option<u32>,
 }
@@ -48,6 +52,7 @@ impl Pass {
             writing: Writing::NotAsked,
             visitor: None,
             granted: Granted::new(),
+            allowed: None,
             removals: None,
         }
     }
@@ -58,6 +63,11 @@ impl Pass {
         let (applicant, topic) =
             (Applicant::without_request(None), TopicName::parse(path).unwrap());
         Self { writing: Writing::Allowed, ..Self::new(&applicant, &topic, None) }
+    }
+
+    /// Returns a pass to read the topic of the holder's own user, which has no guard.
+    pub(crate) fn for_own_user(&self, topic: TopicName) -> Self {
+        Self::new(&self.applicant, &topic, None)
     }
 
     /// Takes the latest answer of `authenticate`.
@@ -103,6 +113,11 @@ impl Pass {
         self.holder().principal.as_ref()
     }
 
+    /// Returns what the guard has allowed, if the topic is a channel of an `App`.
+    pub(crate) fn allowed(&self) -> Option<&Arc<Allowed>> {
+        self.allowed.as_ref()
+    }
+
     /// Returns the count of the person's removals before the guards were asked.
     pub(crate) fn removals(&self) -> Option<u32> {
         self.removals
@@ -130,6 +145,13 @@ impl Pass {
         for (name, value) in &self.granted {
             // This fails only if the node is leaving, and the client then passes the gate of another one.
             let _ = core.set_attribute(session, name, Some(value), now);
+        }
+    }
+
+    /// Lets the presence of a channel show what its guard says of the client. Warns if the session has no room for that.
+    pub(crate) fn show(&self, hub: &Hub, session: SessionId) {
+        if let Some(allowed) = &self.allowed {
+            allowed.show(hub, session, &self.topic);
         }
     }
 

@@ -85,6 +85,13 @@ impl Rates {
     }
 }
 
+impl From<Rate> for Rates {
+    /// Returns the default limits with this one for messages.
+    fn from(messages: Rate) -> Self {
+        Self::default().messages(messages)
+    }
+}
+
 impl Default for Rates {
     fn default() -> Self {
         let of = |count| Rate::new(count, Duration::from_secs(10));
@@ -187,6 +194,14 @@ impl RateLimiter {
             );
         }
         self.rules.push((template, rates));
+        Ok(())
+    }
+
+    /// Adds limits that win over those that were added before. The error says what is invalid.
+    #[cfg(feature = "live")]
+    pub(crate) fn prefer(&mut self, pattern: &str, rates: Rates) -> Result<(), String> {
+        self.add(Template::parse(pattern)?, rates)?;
+        self.rules.rotate_right(1);
         Ok(())
     }
 

@@ -4,14 +4,14 @@ use std::time::Instant;
 
 use crate::{
     id::{Answer, Cause, SessionId, TopicName},
-    message::Message,
+    message::{Message, Refusal, refusal::code},
     proto::{
         Core,
         wire::channels::{ATTRIBUTE, OWN_USER, Outcome, USERS, news_key},
     },
 };
 
-/// Tells the client of a session that a channel has ended, if it has channels.
+/// Tells the client of a session that a channel has ended, if it has channels. `reason` is an encoded [`Refusal`].
 pub(super) fn tell_end(
     core: &mut Core,
     session: SessionId,
@@ -22,8 +22,13 @@ pub(super) fn tell_end(
     let attributes = core.replica().attributes(session);
     if attributes.is_some_and(|attributes| attributes.get(ATTRIBUTE).is_some()) {
         let name = if topic.starts_with(USERS) { OWN_USER } else { topic.as_str() };
-        let error = Some(reason.to_owned());
-        tell(core, session, Outcome { topic: name.to_owned(), error, ..Outcome::default() }, now);
+        let refusal = Refusal::decode(reason).or_code(code::FORBIDDEN);
+        tell(
+            core,
+            session,
+            Outcome { topic: name.to_owned(), ..Outcome::of_refusal(&refusal) },
+            now,
+        );
     }
 }
 

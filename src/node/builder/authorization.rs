@@ -78,7 +78,8 @@ impl Builder {
     }
 
     /// Lets this node remember for some time that a client may push to a channel that it has subscribed to. Such a push
-    /// calls neither [`authenticate`](Self::authenticate) nor a [guard](Self::authorize). By default, each push calls both.
+    /// calls neither [`authenticate`](Self::authenticate) nor a [guard](Self::authorize). By default, each push to a raw
+    /// route calls both, and the channels of an `App` remember for 10 s.
     ///
     /// Use this if they verify a token or ask a database. The node forgets at once when:
     ///
@@ -100,7 +101,7 @@ impl Builder {
     /// ```
     #[doc(alias = "cache")]
     pub fn remember_access(mut self, time: Duration) -> Self {
-        self.gate.remembers_for = time;
+        self.gate.remembers_for = Some(time);
         self
     }
 

@@ -17,9 +17,15 @@ use crate::{
 
 /// The group, the name and the title of each setting, and what is shown if it has no value.
 const SETTINGS: &[[&str; 4]] = &[
+    ["access", "mount", "Channels of the App", "none"],
     ["access", "authenticate", "Authentication", "none"],
     ["access", "authorize", "Guards", "none"],
-    ["access", "remember_access", "Access remembered for", "not remembered"],
+    [
+        "access",
+        "remember_access",
+        "Access remembered for",
+        "10s in an App, otherwise not remembered",
+    ],
     ["access", "namespace_guards", "Guards of namespaces", "none"],
     ["access", "subscribe", "Open to subscribe", "none"],
     ["access", "rate_limit", "Rate limits", "none"],
@@ -117,9 +123,11 @@ impl Builder {
         let Self { shown, gate, admission, .. } = self;
         shown.set_mesh(&self.mesh);
         shown.set("authenticate", gate.authenticate.is_some().then_some("by the application"));
-        shown.set("subscribe", shown.0.get("authorize").cloned().unwrap_or_default());
+        for pattern in shown.0.get("authorize").cloned().unwrap_or_default() {
+            shown.add("subscribe", pattern);
+        }
         shown.add("subscribe", OWN_USER);
-        let remembered = Some(gate.remembers_for).filter(|time| !time.is_zero());
+        let remembered = gate.remembers_for;
         shown.set("remember_access", remembered.map(|time| format!("{time:?}")));
         shown.add("rate_limit", format!("by default: {}", Rates::default().describe()));
         let has_key = gate.limiter.visitor_key.is_some();

@@ -110,9 +110,7 @@ impl Builder {
     }
 
     fn add_history(mut self, setting: &'static str, pattern: &str, history: History) -> Self {
-        let History { messages, bytes, kept_for } = history;
-        let shown = format!("{pattern}: {messages} messages, {bytes} bytes, for {kept_for:?}");
-        self.shown.add(setting, shown);
+        self.shown.add(setting, history.describe(pattern));
         if let Err(reason) = self.retention.add_history(pattern, history) {
             self.mistake.get_or_insert_with(|| no_history(pattern, reason));
         }

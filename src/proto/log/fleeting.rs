@@ -1,7 +1,7 @@
 //! Fleeting messages: ephemeral data, such as typing indicators and cursors.
 //!
 //! They are in no journal or log, are never acknowledged, and have no position. A message queued for a
-//! slow client or peer is replaced by the next one from the same sending client, or dropped at a limit.
+//! slow client or peer is replaced by the next one from the same sending client with the same name, or dropped at a limit.
 
 use std::sync::Arc;
 
@@ -51,11 +51,21 @@ impl Fleeting {
             && self.from == earlier.from
             && new.topic() == old.topic()
             && new.to() == old.to()
+            && name_of(new.message()) == name_of(old.message())
     }
 }
 
-/// The fleeting messages that wait for one client.
-pub(in crate::proto) type ClientQueue = FleetingQueue<32, { 64 << 10 }>;
+/// Returns the name of an event, or nothing for any other message.
+fn name_of(message: &Message) -> &[u8] {
+    /// Longer than any name of an event, even with escapes.
+    const LOOKED_AT: usize = 400;
+    let Some(rest) = message.as_bytes().strip_prefix(b"[\"") else { return &[] };
+    let end = rest.iter().take(LOOKED_AT).position(|&byte| byte == b'"');
+    &rest[..end.unwrap_or(0)]
+}
+
+/// The fleeting messages that wait for one client. A cursor and a typing indicator of 250 senders fit.
+pub(in crate::proto) type ClientQueue = FleetingQueue<512, { 64 << 10 }>;
 
 /// The fleeting messages that wait for one peer. They are for all of its clients, in all topics.
 pub(in crate::proto) type PeerQueue = FleetingQueue<1_024, { 2 << 20 }>;
@@ -127,15 +137,24 @@ mod tests {
     }
 
     #[test]
+    fn an_event_replaces_only_one_of_the_same_name() {
+        let mut queue = ClientQueue::default();
+        for text in [r#"["typing",1]"#, r#"["cursor",1]"#, r#"["cursor",2]"#] {
+            queue.push(said(Some(1), Recipients::Everyone, text));
+        }
+        assert_eq!(take(&mut queue, 9), [r#"["typing",1]"#, r#"["cursor",2]"#]);
+    }
+
+    #[test]
     fn a_queue_stays_within_its_message_and_byte_limits() {
         let mut queue = ClientQueue::default();
-        let dropped: u64 = (0..100)
+        let dropped: u64 = (0..580)
             .map(|number| queue.push(said(None, Recipients::Everyone, &number.to_string())))
             .sum();
         assert_eq!(dropped, 68);
         assert_eq!(take(&mut queue, 1), ["68"]);
         let long = "x".repeat(64 << 10);
-        assert_eq!(queue.push(said(None, Recipients::Everyone, &long)), 31);
+        assert_eq!(queue.push(said(None, Recipients::Everyone, &long)), 511);
         assert_eq!(take(&mut queue, 9), [long]);
     }
 }

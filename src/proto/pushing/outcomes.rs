@@ -11,6 +11,8 @@ use std::{
 
 use bytes::Bytes;
 
+#[cfg(any(feature = "grpc", feature = "socketio"))]
+use crate::message::Refusal;
 use crate::{
     id::{Answer, Cause, PushKey},
     message::Message,
@@ -36,7 +38,7 @@ pub(crate) enum PushOutcome {
     /// The handler has returned without an answer.
     Done,
     /// The handler has failed, or has refused the push.
-    Refused { reason: String, is_temporary: bool },
+    Refused(Refusal),
     /// The push was handled, but this node does not have its answer.
     Forgotten,
 }
@@ -49,9 +51,7 @@ impl PushOutcome {
             Answer::Message => Self::Answered(message.clone()),
             Answer::Nothing => Self::Done,
             Answer::Refusal => {
-                let text = message.as_text().unwrap_or_default();
-                let (reason, is_temporary) = Answer::read_reason(text);
-                Self::Refused { reason: reason.to_owned(), is_temporary }
+                Self::Refused(Refusal::decode(message.as_text().unwrap_or_default()))
             }
         }
     }

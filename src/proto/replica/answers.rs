@@ -26,8 +26,8 @@ impl Replica {
             Some(PushOutcome::Refused { .. }) | None if is_open => PushOutcome::Pending,
             Some(outcome) => outcome,
             None if has_failed() => {
-                let reason = "the message was refused, and the reason is no longer known".into();
-                PushOutcome::Refused { reason, is_temporary: false }
+                let reason = "the message was refused, and the reason is no longer known";
+                PushOutcome::Refused(crate::message::Refusal::new(reason))
             }
             None => PushOutcome::Forgotten,
         }

@@ -41,7 +41,7 @@ impl Attributes {
 
     /// How many attribute names a session remembers, including removed ones. At the limit, the name that was
     /// removed first is forgotten. If none was removed, the name that was set first is forgotten.
-    const MAX_NAMES: usize = 64;
+    pub(crate) const MAX_NAMES: usize = 64;
 
     /// Creates a set with a single attribute.
     pub fn of(name: Arc<str>, attribute: Attribute) -> Self {

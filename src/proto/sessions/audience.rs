@@ -25,7 +25,7 @@ use std::{
 
 use crate::{
     id::{Principal, SessionId, TopicName},
-    proto::{Attributes, Replica},
+    proto::{Attributes, Replica, ShownBy},
 };
 
 /// How long an unused audience stays cached, in case it is requested again soon.
@@ -59,6 +59,14 @@ pub struct Person {
 
 #[cfg(feature = "node")]
 impl Person {
+    /// Returns what the guard and the handlers of a channel show of this person.
+    pub(crate) fn shown(&self) -> serde_json::Map<String, serde_json::Value> {
+        let objects = ShownBy::ALL.iter().filter_map(|by| self.attributes.get(by.name()));
+        let objects =
+            objects.filter_map(|json| serde_json::from_str::<serde_json::Map<_, _>>(json).ok());
+        objects.flatten().collect()
+    }
+
     pub(crate) fn identity(&self) -> Identity {
         match (&self.principal, &self.sessions[..]) {
             (None, [session, ..]) => Identity::Session(*session),
@@ -135,13 +143,13 @@ impl Audience {
     /// the person's total session count.
     pub fn people_with(&self, at_most: usize) -> impl Iterator<Item = (Person, usize)> {
         self.people.iter().map(move |(identity, attendance)| {
-            (attendance.describe(identity, at_most), attendance.sessions.len())
+            (attendance.describe(identity, self.topic.as_ref(), at_most), attendance.sessions.len())
         })
     }
 }
 
 impl Attendance {
-    fn describe(&self, identity: &Identity, at_most: usize) -> Person {
+    fn describe(&self, identity: &Identity, topic: Option<&TopicName>, at_most: usize) -> Person {
         let attributes = self.attributes.iter();
         Person {
             principal: match identity {
@@ -150,7 +158,7 @@ impl Attendance {
             },
             sessions: self.sessions.iter().take(at_most).copied().collect(),
             attributes: attributes
-                .map(|(name, attribute)| (name.clone(), attribute.clone()))
+                .filter_map(|(name, value)| Some((ShownBy::name_in(topic, name)?, value.clone())))
                 .collect(),
         }
     }
@@ -253,7 +261,7 @@ impl Audiences {
         let Some(audience) = self.audiences.get(&watch.audience) else { return Vec::new() };
         let here = watch.people.iter().filter_map(|principal| {
             let identity = Identity::Principal(principal.clone());
-            Some(audience.people.get(&identity)?.describe(&identity, 0))
+            Some(audience.people.get(&identity)?.describe(&identity, audience.topic.as_ref(), 0))
         });
         here.collect()
     }

@@ -406,12 +406,22 @@ pub struct Close {
     pub(crate) failure: Option<Arc<str>>,
     /// True if the handler wants another run for that message.
     pub(crate) is_retry: bool,
+    /// The application's refusal, with its code and data, if the close stands for one.
+    #[cfg(feature = "node")]
+    pub(crate) refusal: Option<Arc<crate::message::Refusal>>,
 }
 
 impl Close {
     /// Creates a close with a code, and a reason for people.
     pub fn new(code: CloseCode, reason: impl Into<Cow<'static, str>>) -> Self {
-        Self { code, reason: reason.into(), failure: None, is_retry: false }
+        Self {
+            code,
+            reason: reason.into(),
+            failure: None,
+            is_retry: false,
+            #[cfg(feature = "node")]
+            refusal: None,
+        }
     }
 
     /// Creates the failure of one message. If its sender waits for an answer, it gets the code and

@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 
 use crate::{
     id::{PushKey, TopicName},
-    message::Message,
+    message::{Message, Refusal, refusal::Details},
 };
 
 /// The first bytes of an envelope. No text begins with them, because they are not UTF-8.
@@ -74,6 +74,11 @@ pub(crate) struct Outcome {
     /// Why the session is not in the topic.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) error: Option<String>,
+    /// The code and the data of that refusal.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) code: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) data: Option<serde_json::Value>,
     /// True if asking again may help. Without an error, the client may do so at once. With a position, the session
     /// has joined, and only presence is missing.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -110,6 +115,14 @@ pub(crate) struct Outcome {
     pub(crate) page: Option<Box<PlannedPage>>,
 }
 
+impl Outcome {
+    /// Returns the outcome for a client that is refused.
+    pub(crate) fn of_refusal(refusal: &Refusal) -> Self {
+        let Details { code, data } = refusal.details().clone();
+        Self { error: Some(refusal.reason().to_owned()), code, data, ..Self::default() }
+    }
+}
+
 /// An outcome that still lacks its page.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) struct PlannedPage {
@@ -127,6 +140,8 @@ pub(crate) struct FailedPush {
     /// True if pushing it again may help.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) temporary: bool,
+    #[serde(flatten)]
+    pub(crate) details: Details,
     /// What was pushed, as a text or in base64, unless it is large.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     message: Option<String>,
@@ -138,12 +153,19 @@ impl FailedPush {
     /// The largest message that goes back to its client.
     const MAX_BYTES: usize = 64 << 10;
 
-    pub(crate) fn new(key: &PushKey, pushed: &Message, reason: String, temporary: bool) -> Self {
+    pub(crate) fn new(key: &PushKey, pushed: &Message, refusal: &Refusal) -> Self {
         let pushed = Some(pushed).filter(|pushed| pushed.len() <= Self::MAX_BYTES);
         let message = pushed.and_then(Message::as_text).map(str::to_owned);
         let bytes = pushed.filter(|pushed| !pushed.is_text());
         let binary = bytes.map(|pushed| STANDARD.encode(pushed.as_bytes()));
-        Self { id: key.to_string(), reason, temporary, message, binary }
+        Self {
+            id: key.to_string(),
+            reason: refusal.reason().to_owned(),
+            temporary: refusal.is_temporary(),
+            details: refusal.details().clone(),
+            message,
+            binary,
+        }
     }
 
     pub(crate) fn pushed(&self) -> Option<Message> {

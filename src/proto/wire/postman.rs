@@ -94,7 +94,7 @@ use thiserror::Error;
 use self::object::Object;
 use crate::{
     id::{MessageId, NodeId, PushKey, SessionId, TopicName},
-    message::Message,
+    message::{Message, Refusal, refusal::Details},
     proto::{Level, StoredPush},
 };
 
@@ -164,7 +164,7 @@ pub(crate) enum FromNode {
         ask: Option<String>,
     },
     /// What the handler has answered to a question, if anything, or why it has refused it.
-    Answer { to: PushKey, said: Result<Option<Message>, Unanswered> },
+    Answer { to: PushKey, said: Result<Option<Message>, Refusal> },
     /// A message that needs no confirmation.
     Fleeting { topic: TopicName, message: Message, sender: Option<Shown> },
     /// The client confirms this mark once the application has everything before it.
@@ -208,14 +208,6 @@ pub(crate) struct NamedCause {
     pub(crate) name: String,
     /// For a key, which may be used again: when the message was published, in milliseconds since 1970.
     pub(crate) keyed_at: Option<u64>,
-}
-
-/// Why a handler has not answered a question.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct Unanswered {
-    pub(crate) reason: String,
-    /// True if the handler has failed, so that asking again may help.
-    pub(crate) is_temporary: bool,
 }
 
 /// Who is in a topic.
@@ -338,6 +330,8 @@ struct NodeFields {
     keyed: Option<u64>,
     #[serde(default)]
     temporary: bool,
+    code: Option<String>,
+    data: Option<serde_json::Value>,
     message: Option<String>,
     binary: Option<String>,
     fleeting: Option<TopicName>,
@@ -420,8 +414,10 @@ impl FromNode {
             Self::Answer { to, said: Ok(Some(body)) } => out.field("answer", to).body(body),
             Self::Answer { to, said: Err(why) } => out
                 .field("answer", to)
-                .field("error", &why.reason)
-                .optional("temporary", &why.is_temporary.then_some(true)),
+                .field("error", why.reason())
+                .optional("temporary", &why.is_temporary().then_some(true))
+                .optional("code", &why.details().code)
+                .optional("data", &why.details().data),
             Self::Fleeting { topic, message, sender } => {
                 out.field("fleeting", topic).body(message).optional("sender", sender)
             }
@@ -476,8 +472,9 @@ impl FromNode {
             Self::Message { id: parse(fields.id)?, topic, cause, message, ask }
         } else if let Some(to) = fields.answer {
             let said = message_of(fields.message, fields.binary)?;
+            let details = Details { code: fields.code, data: fields.data };
             let error =
-                fields.error.map(|reason| Unanswered { reason, is_temporary: fields.temporary });
+                fields.error.map(|reason| Refusal::of_parts(reason, fields.temporary, details));
             Self::Answer { to, said: error.map_or(Ok(said), Err) }
         } else if let Some(topic) = fields.fleeting {
             let message = required(message_of(fields.message, fields.binary)?)?;

@@ -47,13 +47,11 @@ impl From<Fault> for Response<Body> {
         };
         debug!(message, "Socket.IO request refused");
         let body = json!({ "code": fault as u8, "message": message }).to_string();
-        let mut response = responses::text(JSON, Body::from(Bytes::from(body)));
+        let mut response = responses::text(responses::JSON, Body::from(Bytes::from(body)));
         *response.status_mut() = status;
         response
     }
 }
-
-const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
 /// The query parameters of an Engine.IO request.
 struct EngineQuery {

@@ -40,7 +40,7 @@ impl Server {
             let pass = self.application.admit(applicant, path, Intent::Read).await?;
             let session = self.find_session(negotiation, path).await;
             let topic = match history::asked_channel(parts) {
-                Some(name) => self.application.admit_reader(&pass, &name).await?.0,
+                Some(name) => self.application.admit_reader(&pass, &name).await?.topic().clone(),
                 None => path.clone(),
             };
             let (read, before) = ((&pass, &topic), negotiation.position.as_ref());
@@ -96,9 +96,8 @@ impl Server {
         // Without its session, the client may be another user than it believes.
         let session =
             self.find_session(negotiation, path).await.ok_or_else(history::state::no_session)?;
-        let (topic, applicant) = self.application.admit_reader(&pass, name).await?;
-        let response =
-            history::state::answer(&self.hub, session, path, &topic, &applicant, need).await?;
+        let reader = self.application.admit_reader(&pass, name).await?;
+        let response = history::state::answer(&self.hub, session, path, &reader, need).await?;
         // The state may contain what was written after the user's removal.
         if removals() != before {
             self.find_session(negotiation, path).await.ok_or_else(history::state::no_session)?;
@@ -188,8 +187,12 @@ impl Server {
             Some(Framing::PADDING) if protocol => Call::Heartbeat,
             _ => Call::Message(message),
         };
-        mailbox.ask(call).await.map_err(responses::ended)?;
-        let mut response = responses::done();
+        let answer = mailbox.ask_for_answer(pass, call).await.map_err(responses::ended)?;
+        // A stock Atmosphere client would take a body for a message of its topic.
+        let mut response = match answer.filter(|_| !protocol) {
+            Some(answer) => responses::text(responses::JSON, Body::from(answer.as_bytes().clone())),
+            None => responses::done(),
+        };
         if let Some(session) = session {
             responses::name_session(&mut response, session);
         }

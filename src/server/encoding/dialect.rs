@@ -20,10 +20,10 @@ use crate::{
     base::clock,
     hub::connection::Transport,
     id::{Answer, Cause, MessageId, PushKey, SessionId, TopicName},
-    message::Message,
+    message::{Message, Refusal},
     proto::{
         Attached, Batch, Close, CloseCode, Entry, Gap, Mark, Position, StoredPush,
-        wire::postman::{FromClient, FromNode, NamedCause, Shown, Unanswered},
+        wire::postman::{FromClient, FromNode, NamedCause, Shown},
     },
     server::{
         Feed, Framing, Greeting, Negotiation, feed::token_of, presence::guest_of,
@@ -320,11 +320,7 @@ pub(crate) fn postman_frame(entry: &Entry) -> FromNode {
         let said = match answer {
             Answer::Message => Ok(Some(message)),
             Answer::Nothing => Ok(None),
-            Answer::Refusal => {
-                let (reason, is_temporary) =
-                    Answer::read_reason(message.as_text().unwrap_or_default());
-                Err(Unanswered { reason: reason.to_owned(), is_temporary })
-            }
+            Answer::Refusal => Err(Refusal::decode(message.as_text().unwrap_or_default())),
         };
         return FromNode::Answer { to: cause.key.clone(), said };
     }

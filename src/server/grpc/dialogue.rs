@@ -203,7 +203,7 @@ impl Dialogue {
         let caller = self.caller.clone();
         self.work = Some(Box::pin(async move {
             match dispatcher.post(&topic, &caller, Call::Message(message)).await {
-                Ok(()) => Done::Delivered,
+                Ok(_) => Done::Delivered,
                 Err(status) => Done::Refused(topic, status),
             }
         }));

@@ -2,10 +2,13 @@
 
 use std::sync::Arc;
 
-use tonic::{Code, Status};
+use tonic::{
+    Code, Status,
+    metadata::{Ascii, MetadataKey},
+};
 
 use super::{
-    message::{AtmosphereMessage, MessageType, Sent},
+    message::{AtmosphereMessage, MessageType, REFUSAL_CODE, REFUSAL_DATA, Sent},
     outcomes,
     subscription::GrpcSubscription,
 };
@@ -16,6 +19,7 @@ use crate::{
         connection::Transport,
     },
     id::{SessionId, TopicName},
+    message::{Message, refusal::Details},
     proto::{
         Close, CloseCode, CloseReason, SessionRecord,
         wire::channels::{OWN_USER, USERS},
@@ -80,7 +84,8 @@ impl Dispatcher {
         }
     }
 
-    /// Passes a message to the handler of a topic in which the client has no session, as a post does.
+    /// Passes a message to the handler of a topic in which the client has no session, as a post does. Returns the
+    /// answer of an `App`.
     ///
     /// # Errors
     ///
@@ -90,7 +95,7 @@ impl Dispatcher {
         topic: &str,
         caller: &Applicant,
         call: Call,
-    ) -> Result<(), Status> {
+    ) -> Result<Option<Message>, Status> {
         let pass = self.admit(caller, topic, Intent::Post).await?;
         self.tell(&pass, None, call).await
     }
@@ -100,9 +105,9 @@ impl Dispatcher {
         pass: &Pass,
         session: Option<SessionId>,
         call: Call,
-    ) -> Result<(), Status> {
+    ) -> Result<Option<Message>, Status> {
         let mailbox = self.application.mailbox(pass, session).expect("a handler serves the topic");
-        mailbox.ask(call).await.map_err(|close| status_of(&close))
+        mailbox.ask_for_answer(pass, call).await.map_err(|close| status_of(&close))
     }
 
     /// Handles the message of a `Send` call, which identifies its session by tracking id.
@@ -146,12 +151,17 @@ impl Dispatcher {
                 return Err(Status::invalid_argument(why));
             }
         };
-        if is_own {
-            self.tell(&pass, Some(session.id), call).await?;
+        let answer = if is_own {
+            self.tell(&pass, Some(session.id), call).await?
         } else {
-            self.post(&topic, caller, call).await?;
-        }
-        Ok(AtmosphereMessage::ack(&topic, session.id))
+            self.post(&topic, caller, call).await?
+        };
+        let ack = AtmosphereMessage::ack(&topic, session.id);
+        // As for a message with a key, an empty payload stands for null.
+        Ok(match answer.filter(|answer| answer.as_text() != Some("null")) {
+            Some(answer) => ack.with_payload(&answer),
+            None => ack,
+        })
     }
 
     /// Returns the session with a tracking id, whoever it belongs to.
@@ -232,7 +242,30 @@ pub(super) fn status_of(close: &Close) -> Status {
         CloseCode::Superseded => Code::Aborted,
         _ => Code::Internal,
     };
-    Status::new(code, &*close.reason)
+    with_details(Status::new(code, &*close.reason), close)
+}
+
+/// Adds the code and the data of a refusal to its status.
+fn with_details(mut status: Status, close: &Close) -> Status {
+    let Some(refusal) = close.coded() else { return status };
+    let Details { code, data } = refusal.details().clone();
+    let data = data.map(|data| to_ascii(&data.to_string()));
+    for (name, value) in [(REFUSAL_CODE, code), (REFUSAL_DATA, data)] {
+        let name = MetadataKey::<Ascii>::from_bytes(name.as_bytes()).expect("the name is valid");
+        if let Some(value) = value.and_then(|value| value.parse().ok()) {
+            status.metadata_mut().insert(name, value);
+        }
+    }
+    status
+}
+
+/// Escapes the characters of a JSON text that metadata cannot carry.
+fn to_ascii(json: &str) -> String {
+    let escape = |unit: u16| match u8::try_from(unit) {
+        Ok(byte @ b' '..=b'~') => char::from(byte).to_string(),
+        _ => format!("\\u{unit:04x}"),
+    };
+    json.encode_utf16().map(escape).collect()
 }
 
 fn unknown_session() -> Status {
@@ -248,13 +281,14 @@ impl From<Denial> for Status {
 impl From<&Denial> for Status {
     fn from(denial: &Denial) -> Self {
         let reason = &*denial.close().reason;
-        match denial.cause() {
+        let status = match denial.cause() {
             RefusalCause::Expired => Self::unauthenticated(reason),
             _ if denial.is_unauthorized() => Self::unauthenticated(reason),
             cause if cause.is_rate() || cause == RefusalCause::Sessions => {
                 Self::resource_exhausted(reason)
             }
-            _ => status_of(denial.close()),
-        }
+            _ => return status_of(denial.close()),
+        };
+        with_details(status, denial.close())
     }
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use tonic::Status;
 
-use super::outcomes::Keyed;
+use super::{dispatcher, outcomes::Keyed};
 use crate::{
     id::{PushKey, SessionId},
     message::Message,
@@ -64,7 +64,7 @@ impl AtmosphereMessage {
         self
     }
 
-    fn with_payload(mut self, message: &Message) -> Self {
+    pub(super) fn with_payload(mut self, message: &Message) -> Self {
         match message.as_text() {
             Some(text) => self.payload = text.into(),
             None => self.binary_payload = message.as_bytes().to_vec(),
@@ -103,10 +103,7 @@ impl AtmosphereMessage {
         let said = match outcome {
             PushOutcome::Answered(answer) => Self::ack(topic, session).with_payload(&answer),
             PushOutcome::Done => Self::ack(topic, session),
-            PushOutcome::Refused { reason, is_temporary: true } => {
-                error(Status::unavailable(reason))
-            }
-            PushOutcome::Refused { reason, .. } => error(Status::invalid_argument(reason)),
+            PushOutcome::Refused(refusal) => error(dispatcher::status_of(&refusal.into())),
             PushOutcome::Forgotten | PushOutcome::Pending => error(Status::unknown(
                 "the handler has had this message, but its result is not known",
             )),
@@ -127,7 +124,13 @@ impl AtmosphereMessage {
     /// Returns the report that a request failed. The rest of the stream continues.
     pub(super) fn error(topic: &str, status: &Status) -> Self {
         let code = (status.code() as i32).to_string();
-        Self::new(MessageType::Error, topic, status.message()).with_header(STATUS, code)
+        let mut error = Self::new(MessageType::Error, topic, status.message());
+        for name in [REFUSAL_CODE, REFUSAL_DATA] {
+            if let Some(value) = status.metadata().get(name).and_then(|value| value.to_str().ok()) {
+                error = error.with_header(name, value);
+            }
+        }
+        error.with_header(STATUS, code)
     }
 
     /// Returns the report that the client will not get some messages.
@@ -263,6 +266,10 @@ fn parse_position(token: &str) -> Result<Position, Status> {
     let why = "the position is not one that a node gave out; ask again without it";
     Position::parse_token(token).map_err(|_| Status::invalid_argument(why))
 }
+
+/// The headers, or the metadata of a status, with the code of a refusal and with its data as JSON.
+pub(super) const REFUSAL_CODE: &str = "X-Exosphere-Code";
+pub(super) const REFUSAL_DATA: &str = "X-Exosphere-Data";
 
 /// The header with the number of older messages that a client asks for, or gets.
 const HISTORY: &str = "X-Exosphere-History";

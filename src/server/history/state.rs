@@ -5,10 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{Response, StatusCode, request::Parts};
 
-use super::{EncodedPage, JSON, Reader};
+use super::{EncodedPage, Reader};
 use crate::{
     hub::{
-        Applicant, Denial, Hub,
+        Denial, Hub, Pass,
         states::{Loading, Need},
     },
     id::{SessionId, TopicName},
@@ -49,14 +49,15 @@ pub(in crate::server) async fn answer(
     hub: &Arc<Hub>,
     session: SessionId,
     path: &TopicName,
-    topic: &TopicName,
-    applicant: &Applicant,
+    pass: &Pass,
     need: Need,
 ) -> Result<Response<Body>, Denial> {
+    let (topic, applicant) = (pass.topic(), pass.applicant());
     let reader = Reader { session, path, topic, user: applicant.holder().principal.as_ref() };
     reader.check(hub)?;
     drop(reader.charge(hub, 0)); // Also a load that fails, or that the client does not wait for, counts.
-    let Some(loaded) = Loading { hub, applicant, topic }.state(need).await.transpose()? else {
+    let loading = Loading { hub, applicant, topic, allowed: pass.allowed() };
+    let Some(loaded) = loading.state(need).await.transpose()? else {
         // Without `Retry-After`, a client asks again soon, and shows no error yet.
         return Ok(responses::error(
             StatusCode::SERVICE_UNAVAILABLE,
@@ -69,5 +70,5 @@ pub(in crate::server) async fn answer(
         reader.check(hub)?;
     }
     let page = EncodedPage { _memory: reader.charge(hub, text.len()), text };
-    Ok(responses::text(JSON, Body::from(Bytes::from_owner(page))))
+    Ok(responses::text(responses::JSON, Body::from(Bytes::from_owner(page))))
 }

@@ -50,6 +50,8 @@ impl Responder {
     pub(super) fn call(&self, mut request: Request<Incoming>) -> Responding {
         if let Some(slot) = &self.slot {
             request.extensions_mut().insert(slot.clone());
+            #[cfg(feature = "live")]
+            request.extensions_mut().insert(axum::extract::ConnectInfo(slot.remote));
         }
         self.respond.respond(request)
     }

@@ -80,10 +80,19 @@ fn mark_as_own(mut response: Response<Body>) -> Response<Body> {
     response
 }
 
-/// Returns the error for a request whose session has ended.
-pub(in crate::server) fn ended(Close { code, reason, .. }: Close) -> Response<Body> {
+/// Returns the error for a request that is refused, or whose session has ended. A refusal with a code is JSON.
+pub(in crate::server) fn ended(close: Close) -> Response<Body> {
+    let mut response = ended_plainly(close.code, &close.reason);
+    if let Some(refusal) = close.coded() {
+        *response.body_mut() = Body::from(Bytes::from(refusal.to_json().to_string()));
+        response.headers_mut().insert(header::CONTENT_TYPE, JSON);
+    }
+    response
+}
+
+fn ended_plainly(code: CloseCode, reason: &str) -> Response<Body> {
     let status = match code {
-        CloseCode::TryAgainLater => return unavailable(&reason, RETRY_AFTER_SECONDS),
+        CloseCode::TryAgainLater => return unavailable(reason, RETRY_AFTER_SECONDS),
         CloseCode::Forbidden => StatusCode::FORBIDDEN,
         CloseCode::GoingAway | CloseCode::SlowConsumer => StatusCode::SERVICE_UNAVAILABLE,
         CloseCode::Normal => StatusCode::GONE,
@@ -92,7 +101,18 @@ pub(in crate::server) fn ended(Close { code, reason, .. }: Close) -> Response<Bo
         CloseCode::Superseded => StatusCode::CONFLICT,
         _ => StatusCode::INTERNAL_SERVER_ERROR,
     };
-    error(status, &reason)
+    error(status, reason)
+}
+
+/// Returns the response of an `App`'s sign-in. It carries the refusal, for transports without responses.
+#[cfg(feature = "live")]
+pub(crate) fn refused_sign_in(refusal: crate::message::Refusal) -> Response<Bytes> {
+    let mut response = ended(refusal.clone().into()).map(|_| refusal.to_json().to_string().into());
+    if !refusal.is_temporary() {
+        *response.status_mut() = StatusCode::UNAUTHORIZED;
+    }
+    response.extensions_mut().insert(refusal);
+    response
 }
 
 /// Returns the error for a path without a handler.
@@ -423,6 +443,7 @@ const ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering")
 const ERROR: HeaderName = HeaderName::from_static("x-atmosphere-error");
 const METHODS: HeaderValue = HeaderValue::from_static("OPTIONS, GET, POST, PUT, PATCH, DELETE");
 pub(crate) const EVENTS: HeaderValue = HeaderValue::from_static("text/event-stream;charset=utf-8");
+pub(crate) const JSON: HeaderValue = HeaderValue::from_static("application/json");
 pub(crate) const SCRIPT: HeaderValue =
     HeaderValue::from_static("application/javascript;charset=utf-8");
 pub(crate) const TEXT_PLAIN: HeaderValue = HeaderValue::from_static("text/plain;charset=utf-8");

@@ -19,7 +19,7 @@ use super::packet::{self, Sink};
 use crate::{
     base::{WarningLimiter, clock, logging::warn},
     hub::{
-        Outline, Pass, Payload,
+        EventForm, Outline, Pass, Payload,
         connection::{Connection, Evidence, Transport},
     },
     id::{MessageId, Principal, Seq},
@@ -46,9 +46,7 @@ pub(super) struct Channel {
     pub(super) feed: Feed,
     /// The user of the session, with the expiry of this connection's credential.
     user: Option<Principal>,
-    /// Whether the handler understands Socket.IO events. If not, any text is sent as a `message` event,
-    /// even if it looks like an encoded event.
-    pub(super) knows_events: bool,
+    pub(super) form: EventForm,
     offsets: Option<Offsets>,
     /// The payload of the CONNECT response, until it is written.
     pub(super) greeting: Option<String>,
@@ -88,7 +86,7 @@ impl Channel {
         namespace: String,
         feed: Feed,
         pass: &Pass,
-        knows_events: bool,
+        form: EventForm,
         offsets: Option<Offsets>,
         greeting: Option<String>,
     ) -> Self {
@@ -96,7 +94,7 @@ impl Channel {
             namespace,
             feed,
             user: pass.principal().cloned(),
-            knows_events,
+            form,
             offsets,
             greeting,
             direct: VecDeque::new(),
@@ -233,12 +231,17 @@ impl Channel {
     }
 
     fn write_entry(&self, entry: &Entry, offset: Option<&Position>, sink: &mut dyn Sink) {
-        let encode = |entry: &Entry| {
-            packet::encode_shared(&Outline::read(entry.message(), self.knows_events))
-        };
-        let shared = if entry.topic().private_session().is_some() {
+        let knows_events = self.form != EventForm::Messages;
+        let encode =
+            |entry: &Entry| packet::encode_shared(&Outline::read(entry.message(), knows_events));
+        let is_about_state = self.form == EventForm::Calls
+            && entry.message().as_bytes().starts_with(br#"{"version":"#);
+        let shared = if is_about_state {
+            let Some(change) = Outline::of_change(entry.message()) else { return };
+            &packet::encode_shared(&change)
+        } else if entry.topic().private_session().is_some() {
             &encode(entry) // A private topic has one reader, so caching would not help.
-        } else if self.knows_events {
+        } else if knows_events {
             entry.form(form::SOCKET_IO_EVENT, encode)
         } else {
             entry.form(form::SOCKET_IO_MESSAGE, encode)

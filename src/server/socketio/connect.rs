@@ -6,6 +6,7 @@
 use std::{ops::RangeInclusive, sync::Arc, time::Duration};
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+use http::HeaderMap;
 use ring::digest;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -18,12 +19,16 @@ use super::{
 use crate::{
     hub::{Call, Denial, Intent, Pass, Rejection, connection::Transport},
     id::{InvalidTopicName, SessionId, TopicName},
+    message::{Refusal, refusal::code},
     proto::{Attached, Close, CloseCode, Core, Memberships, Offsets, Position},
     server::{Feed, Negotiation, opening},
 };
 
 /// The path that stands for the namespace `/`, because `/` is not a valid topic name.
 pub(crate) const ROOT: &str = "/socket.io";
+
+/// The namespace in which a client reads the inbox of its user.
+const INBOX: &str = "/@me";
 
 /// The most namespaces of one connection.
 const MAX_NAMESPACES: usize = 64;
@@ -55,7 +60,7 @@ impl RecoveryRequest {
 }
 
 /// Why a client's request to connect to a namespace failed.
-enum Denied {
+pub(super) enum Denied {
     /// The client learns the reason, and does not try again by itself.
     Rejected(Rejection),
     /// The node closes the connection, so the client reconnects, possibly to another node.
@@ -70,7 +75,11 @@ impl From<Rejection> for Denied {
 
 impl From<Denial> for Denied {
     fn from(mut denial: Denial) -> Self {
-        if denial.is_final() {
+        // The guard of one channel must not end the connection of all.
+        if denial.close().coded().is_some() && (denial.is_final() || denial.is_undecided()) {
+            let data = Some(denial.to_refusal().to_json());
+            Self::Rejected(Rejection { message: denial.reason().to_string(), data })
+        } else if denial.is_final() {
             Self::Rejected(Rejection {
                 message: denial.reason().to_string(),
                 data: denial.take_data(),
@@ -130,16 +139,12 @@ impl Conn {
 
     async fn try_connect(self: &Arc<Self>, namespace: &str, auth: String) -> Result<(), Denied> {
         let endpoint = &self.endpoint;
-        let path = path_of(namespace).ok().filter(|_| namespace != ROOT);
-        let path = path.filter(|path| endpoint.application.has_route(path.as_str()));
-        let path = path.ok_or_else(|| Rejection::new("Invalid namespace"))?;
         if self.state.lock().channels.len() >= MAX_NAMESPACES {
             return Err(Rejection::new("too many namespaces on one connection").into());
         }
         let had: RecoveryRequest = serde_json::from_str(&auth)
             .map_err(|_| Rejection::new("`auth` must be a JSON object"))?;
-        let pass =
-            endpoint.application.admit(&self.applicant(&auth)?, &path, Intent::Connect).await?;
+        let pass = self.admit(namespace, &auth, Intent::Connect).await?;
         if matches!(self.state.lock().carrier, ConnTransport::Ended { .. }) {
             return Err(Denied::Elsewhere); // The client may have resumed its session on a new connection.
         }
@@ -181,14 +186,39 @@ impl Conn {
             greeting["pid"] = session.to_string().into();
         }
         let greeting = Some(greeting.to_string());
-        let knows_events = endpoint.application.knows_events(path.as_str());
-        let mut channel =
-            Channel::new(namespace.to_owned(), feed, &pass, knows_events, offsets, greeting);
+        let form = endpoint.application.event_form(pass.topic());
+        let mut channel = Channel::new(namespace.to_owned(), feed, &pass, form, offsets, greeting);
         if endpoint.application.has_guards() && self.state.lock().carrier != ConnTransport::Socket {
             channel.auth = Some(pass.applicant().auth().into());
         }
         self.add(channel);
         Ok(())
+    }
+
+    /// Admits the client to the route of a namespace, or to the inbox of its user.
+    pub(super) async fn admit(
+        &self,
+        namespace: &str,
+        auth: &str,
+        intent: Intent,
+    ) -> Result<Pass, Denied> {
+        let application = &self.endpoint.application;
+        let path = path_of(namespace).ok().filter(|_| namespace != ROOT);
+        if let Some(path) = path.filter(|path| application.has_route(path.as_str())) {
+            return Ok(application.admit(&self.applicant(auth)?, &path, intent).await?);
+        }
+        if namespace != INBOX {
+            return Err(Rejection::new("Invalid namespace").into());
+        }
+        let mut applicant = self.applicant(auth)?;
+        if self.endpoint.settings.auth_token {
+            applicant = application.identify(applicant, None, &mut HeaderMap::new()).await?;
+        }
+        let anonymous = || {
+            let refusal = Refusal::new("only a client that has signed in has an inbox");
+            Denial::from(refusal.with_code(code::UNAUTHORIZED))
+        };
+        Ok(application.admit_to_inbox(&applicant).await?.ok_or_else(anonymous)?)
     }
 
     /// Adds the session of a namespace to this connection.

@@ -21,8 +21,8 @@ use socketioxide_core::{
 use socketioxide_parser_common::CommonParser;
 
 use crate::{
-    hub::{Emitted, Outline, Payload, Rejection, is_reserved, split},
-    message::surrogates::well_formed,
+    hub::{Emitted, Outline, Payload, Rejection, split},
+    message::{event::is_reserved, surrogates::well_formed},
     proto::wire::MAX_MESSAGE_BYTES,
 };
 

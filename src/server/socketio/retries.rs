@@ -1,7 +1,7 @@
 //! Events that a client may send again, as `socket.io-client` does with its option `retries`.
 //!
-//! Such an event is a [keyed push](crate::server::keyed), and its outcome is the acknowledgement. An acknowledgement
-//! cannot carry an error. So if a handler fails, nothing is acknowledged, and the client's next retry is a new push.
+//! Such an event is a [keyed push](crate::server::keyed), and its outcome is the acknowledgement. Only that of an
+//! `App` can carry an error. So if another handler fails, nothing is acknowledged, and the client's next retry is a new push.
 
 use super::{
     LOOK_EVERY,
@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     base::logging::debug,
-    hub::Payload,
+    hub::{EventForm, Payload},
     id::SessionId,
     message::Message,
     proto::{Push, PushOutcome, Refused},
@@ -48,7 +48,11 @@ impl Conn {
 
 impl Channel {
     fn push_event(&mut self, key: &str, event: &Message, id: Option<i64>) -> Push {
-        let (key, facts) = keyed::push_key(&self.feed, key, Rerun::AfterFailure);
+        let rerun = match self.form {
+            EventForm::Calls => Rerun::AfterTemporaryFailure,
+            _ => Rerun::AfterFailure,
+        };
+        let (key, facts) = keyed::push_key(&self.feed, key, rerun);
         if let Some(id) = id {
             self.retried.expect(&key, id, false);
         }
@@ -58,8 +62,14 @@ impl Channel {
     /// Writes the acknowledgements of events that are stored and handled.
     pub(super) fn write_answers(&mut self, sink: &mut dyn Sink) {
         while let Some((id, outcome)) = self.retried.take_due() {
+            let is_call = self.form == EventForm::Calls;
             let payload = match outcome {
-                PushOutcome::Answered(answer) => Payload::of_answer(&answer, self.knows_events),
+                PushOutcome::Answered(answer) if is_call => Payload::of_call_answer(&answer),
+                PushOutcome::Done if is_call => Payload::of_call_answer(&Message::text("null")),
+                PushOutcome::Refused(refusal) if is_call => Payload::of_refusal(&refusal),
+                PushOutcome::Answered(answer) => {
+                    Payload::of_answer(&answer, self.form == EventForm::Arguments)
+                }
                 PushOutcome::Done => Payload::default(),
                 PushOutcome::Forgotten => {
                     Payload { json: ANSWER_LOST.to_owned(), attachments: Vec::new() }

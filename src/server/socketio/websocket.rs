@@ -173,19 +173,18 @@ impl Endpoint {
         for MovedChannel { namespace, session, offset, greeting, asides, retried, auth } in channels
         {
             let offset = offset.and_then(|token| Position::parse_token(&token).ok());
-            let path = super::path_of(&namespace).map_err(|_| Refused)?;
             let resumed = async {
-                let client = conn.applicant(auth.as_deref().unwrap_or("{}")).ok()?;
-                let pass = self.application.admit(&client, &path, Intent::Move).await.ok()?;
+                let auth = auth.as_deref().unwrap_or("{}");
+                let pass = conn.admit(&namespace, auth, Intent::Move).await.ok()?;
                 Some((conn.resume(session, offset.clone(), &pass).await?, pass))
             };
             let Some(((feed, offsets), pass)) = resumed.await else {
                 conn.end(End::SentAway, None); // The client connects again, and learns what it lost.
                 return Err(Refused);
             };
-            let knows_events = self.application.knows_events(path.as_str());
+            let form = self.application.event_form(pass.topic());
             let offsets = offset.map(|_| offsets);
-            let mut channel = Channel::new(namespace, feed, &pass, knows_events, offsets, greeting);
+            let mut channel = Channel::new(namespace, feed, &pass, form, offsets, greeting);
             // Mark these events as stored: this node has replicated all operations of the previous node.
             retried.iter().for_each(|(key, id)| channel.retried.expect(key, *id, true));
             for direct in asides {

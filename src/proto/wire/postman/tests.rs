@@ -97,7 +97,7 @@ fn node_frames_survive_encoding_and_decoding() {
         FromNode::Answer { to: key.clone(), said: Ok(Some(Message::binary(vec![1]))) },
         FromNode::Answer {
             to: key.clone(),
-            said: Err(Unanswered { reason: "no".into(), is_temporary: true }),
+            said: Err(Refusal::temporary("no").with_code("busy").with_data([1])),
         },
         FromNode::Fleeting { topic: topic(), message: "typing".into(), sender: None },
         FromNode::Mark { number: 1, position: None },

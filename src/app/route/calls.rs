@@ -1,0 +1,57 @@
+//! Calls that are not stored, from a client whose own path is a channel of an `App`: a POST, a plain WebSocket, or a
+//! Socket.IO or gRPC message without a key. Each passes the channel's gate, as a push to that channel would.
+
+use super::bound::BoundSession;
+use crate::{
+    app::handler::Retries,
+    hub::{AnswerSlot, Call},
+    message::Message,
+    proto::Close,
+};
+
+impl BoundSession {
+    pub(super) async fn call_own_channel(&self, call: Call) -> Result<(), Close> {
+        match call {
+            Call::Message(message) => self.call_until_done(message, AnswerSlot::default()).await,
+            Call::Asked(message, answer) => self.call_until_done(message, answer).await,
+            #[cfg(feature = "socketio")]
+            Call::Event(event) => self.call_and_acknowledge(event).await,
+            _ => Ok(()),
+        }
+    }
+
+    /// Runs the handler, and runs it again while it asks for that.
+    async fn call_until_done(&self, message: Message, answer: AnswerSlot) -> Result<(), Close> {
+        let mut retries = Retries::default();
+        loop {
+            let call = Call::Asked(message.clone(), answer.clone());
+            // A client without a session has just passed the gate.
+            let result = match self.session.allowed() {
+                Some(_) => self.handle_from(self, call).await,
+                None => self.pass_on(self.session.path(), call, None).await.unwrap_or(Ok(())),
+            };
+            match retries.pause_after(&result) {
+                Some(pause) if self.pause(&result, pause).await => {}
+                _ => return result,
+            }
+        }
+    }
+
+    #[cfg(feature = "socketio")]
+    async fn call_and_acknowledge(&self, event: crate::hub::Emitted) -> Result<(), Close> {
+        use crate::hub::Payload;
+        let answer = AnswerSlot::default();
+        let result = match event.to_call() {
+            Ok(message) => self.call_until_done(message, answer.clone()).await,
+            Err(refusal) => Err(refusal.into()),
+        };
+        if let Some(acknowledge) = event.acknowledge {
+            match &result {
+                Ok(()) => acknowledge(Payload::of_call_answer(&answer.get())),
+                Err(close) if close.failure.is_none() => {} // The session ends.
+                Err(close) => acknowledge(Payload::of_refusal(&close.to_refusal())),
+            }
+        }
+        result
+    }
+}

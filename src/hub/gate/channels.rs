@@ -1,0 +1,184 @@
+//! The guards of an `App`. Unlike a raw guard, one answers for reading and writing at once, and its answer reaches
+//! the channel's handlers.
+//!
+//! A client's channels share its queues, so nobody waits for a guard longer than [`PATIENCE`]. A slower guard runs on in
+//! a task. Until it answers, the same question fails at once. The first one after that gets its answer.
+#![cfg_attr(not(feature = "live"), allow(dead_code, reason = "only an `App` has such guards"))]
+
+use std::{
+    any::Any,
+    collections::HashMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::time::timeout;
+use tracing::Span;
+
+use super::{Access, Applicant, Asker, Denial, GUARD_TIMEOUT, Template, in_time};
+use crate::{
+    base::clock,
+    hub::Hub,
+    id::{Principal, TopicName},
+    proto::Close,
+};
+
+/// How long a client waits for a guard.
+const PATIENCE: Duration = Duration::from_secs(3);
+
+/// How long a late answer waits to be used. Clients ask again within 5 s.
+const KEPT_FOR: Duration = Duration::from_secs(6);
+
+/// How many slow guards run on, or have left an answer. Beyond that, a slow guard is cancelled.
+const MAX_LATE: usize = 4_096;
+
+/// The guard of a kind of channel.
+pub(crate) type ChannelGuard =
+    Arc<dyn Fn(Access) -> BoxFuture<'static, Result<Allowed, Close>> + Send + Sync>;
+
+/// What a channel's guard has allowed a client.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Allowed {
+    pub(crate) may_write: bool,
+    /// The guard's value for handlers and loads.
+    pub(crate) granted: Option<Arc<dyn Any + Send + Sync>>,
+    /// What presence shows of the client, as a JSON object.
+    pub(crate) shown: Option<String>,
+}
+
+/// The guards of all mounted applications.
+#[derive(Default)]
+pub(crate) struct ChannelGuards {
+    /// No topic matches two of the patterns.
+    guards: Vec<(Template, ChannelGuard)>,
+    /// The path at which pages connect, and the guard of its presence.
+    pub(crate) online: Option<(TopicName, ChannelGuard)>,
+    late: Arc<Mutex<HashMap<Question, Late>>>,
+}
+
+type Question = (Option<Principal>, TopicName);
+
+/// A guard for which its client has stopped waiting.
+struct Late {
+    asker: Asker,
+    /// `None` while the guard runs.
+    answer: Option<Result<Allowed, Denial>>,
+    until: Instant,
+}
+
+impl ChannelGuards {
+    /// Adds the guard for the topics of a pattern. The error says why the pattern is invalid.
+    pub(crate) fn add(&mut self, pattern: &str, guard: ChannelGuard) -> Result<(), String> {
+        self.guards.push((Template::parse(pattern)?, guard));
+        Ok(())
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.guards.is_empty()
+    }
+
+    /// Returns whether a topic is a channel of an application.
+    pub(crate) fn covers(&self, topic: &str) -> bool {
+        self.templates().any(|template| template.matches(topic))
+    }
+
+    pub(super) fn templates(&self) -> impl Iterator<Item = &Template> {
+        self.guards.iter().map(|(template, _)| template)
+    }
+
+    /// Asks the guard of a topic. Returns `None` if the topic is no channel of an application.
+    ///
+    /// # Errors
+    ///
+    /// The guard refuses, fails, or is slow.
+    pub(crate) async fn ask(
+        &self,
+        hub: &Hub,
+        applicant: &Applicant,
+        topic: &TopicName,
+    ) -> Result<Option<Allowed>, Denial> {
+        let found =
+            self.guards.iter().find_map(|(template, guard)| Some((template.params(topic)?, guard)));
+        let Some((params, guard)) = found else { return Ok(None) };
+        let access = Access::new(applicant.clone(), topic.clone(), params, false);
+        Box::pin(self.decide(hub, guard, access)).await.map(Some)
+    }
+
+    /// Asks whether a client may see who is connected. Returns `None` unless `topic` has such a guard.
+    pub(crate) fn ask_online<'a>(
+        &'a self,
+        hub: &'a Hub,
+        applicant: &Applicant,
+        topic: &TopicName,
+    ) -> Option<impl Future<Output = Result<Allowed, Denial>> + use<'a>> {
+        let (_, guard) = self.online.as_ref().filter(|(path, _)| path == topic)?;
+        let access = Access::new(applicant.clone(), topic.clone(), Vec::new(), false);
+        Some(self.decide(hub, guard, access))
+    }
+
+    async fn decide(
+        &self,
+        hub: &Hub,
+        guard: &ChannelGuard,
+        access: Access,
+    ) -> Result<Allowed, Denial> {
+        let asker = Asker::now(hub, access.principal());
+        let question = (asker.principal.clone(), access.topic().clone());
+        if let Some(answer) = self.take_late(&question, &asker) {
+            return answer;
+        }
+        let guard = Arc::clone(guard);
+        let mut deciding =
+            Box::pin(async move { in_time(|| guard(access)).await?.map_err(Denial::of_error) });
+        if let Ok(answer) = timeout(PATIENCE, &mut deciding).await {
+            return answer;
+        }
+        if self.begin_late(&question, asker) {
+            let (all, tasks) = (Arc::clone(&self.late), hub.tasks().clone());
+            hub.tasks().spawn(Span::current(), async move {
+                let answer = tasks.until_cancelled(deciding).await;
+                let mut all = all.lock();
+                match (answer.filter(is_decision), all.get_mut(&question)) {
+                    (Some(answer), Some(late)) => {
+                        late.answer = Some(answer);
+                        late.until = clock::now() + KEPT_FOR;
+                    }
+                    _ => drop(all.remove(&question)),
+                }
+            });
+        }
+        Err(slow())
+    }
+
+    /// Returns what a slow guard says to a client that asks again, unless the guard must be asked anew.
+    fn take_late(&self, question: &Question, asker: &Asker) -> Option<Result<Allowed, Denial>> {
+        let mut all = self.late.lock();
+        let late = all.get(question)?;
+        if late.answer.is_none() {
+            return late.asker.is_like(asker).then(|| Err(slow()));
+        }
+        let late = all.remove(question)?;
+        late.answer.filter(|_| late.asker.is_like(asker) && clock::now() < late.until)
+    }
+
+    /// Notes that a guard runs on. Returns false if there is no room, or another run has the same question.
+    fn begin_late(&self, question: &Question, asker: Asker) -> bool {
+        let (mut all, now) = (self.late.lock(), clock::now());
+        all.retain(|_, late| late.answer.is_none() || now < late.until);
+        let has_room = all.len() < MAX_LATE && !all.contains_key(question);
+        if has_room {
+            all.insert(question.clone(), Late { asker, answer: None, until: now + GUARD_TIMEOUT });
+        }
+        has_room
+    }
+}
+
+fn is_decision(answer: &Result<Allowed, Denial>) -> bool {
+    answer.as_ref().err().is_none_or(Denial::is_final)
+}
+
+fn slow() -> Denial {
+    Denial::failed(format!("it did not answer within {PATIENCE:?}"))
+}

@@ -1,0 +1,68 @@
+//! Writes what the presence of one channel shows of a session. [`ShownBy`] says how that is stored.
+
+use std::{sync::LazyLock, time::Instant};
+
+use super::Allowed;
+use crate::{
+    base::{WarningLimiter, clock, logging::warn},
+    hub::Hub,
+    id::{SessionId, TopicName},
+    proto::{Attributes, Core, Refused, ShownBy},
+};
+
+/// How many attributes a session may have before it shows no further one. The others are for the node's own use.
+const MAX_ATTRIBUTES: usize = Attributes::MAX_NAMES - 4;
+
+/// Why a session's attributes are unchanged.
+#[derive(Debug)]
+#[cfg_attr(not(feature = "live"), expect(dead_code, reason = "only a `Caller` reports these"))]
+pub(crate) enum ShowError {
+    /// They would be too many, or have this many bytes, which is too much.
+    NoRoom {
+        bytes: usize,
+    },
+    Refused(Refused),
+}
+
+/// Sets the JSON object that `by` shows of a session in a topic, or removes it.
+pub(crate) fn show(
+    core: &mut Core,
+    session: SessionId,
+    (topic, by): (&TopicName, ShownBy),
+    object: Option<&str>,
+    now: Instant,
+) -> Result<(), ShowError> {
+    let name = by.attribute(topic);
+    if let Some(known) = core.replica().attributes(session) {
+        let is_new = known.get(&name).is_none();
+        if is_new && object.is_none() {
+            return Ok(());
+        }
+        let bytes = known.bytes_with(&name, object);
+        let is_crowded = is_new && known.iter().count() >= MAX_ATTRIBUTES;
+        if object.is_some() && (is_crowded || bytes > Attributes::MAX_BYTES) {
+            return Err(ShowError::NoRoom { bytes });
+        }
+    }
+    core.set_attribute(session, &name, object, now).map_err(ShowError::Refused)
+}
+
+impl Allowed {
+    /// Lets the presence of a topic show what the guard says of a session. Warns if the session has no room for that.
+    pub(crate) fn show(&self, hub: &Hub, session: SessionId, topic: &TopicName) {
+        static WARNINGS: LazyLock<WarningLimiter> = LazyLock::new(WarningLimiter::default);
+        let place = (topic, ShownBy::Guard);
+        let shown = hub.with(|core, now| show(core, session, place, self.shown.as_deref(), now));
+        // Any other error means that the session has ended, or goes on at another node.
+        if let Err(ShowError::NoRoom { bytes }) = shown
+            && let Some(times) = WARNINGS.count(clock::now())
+        {
+            warn!(
+                topic = topic.as_str(),
+                bytes,
+                times,
+                "presence lacks the attributes of a client: show less, because a session has room for 4 KiB in 60 channels"
+            );
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! The way to write an application: an [`App`] with a sign-in, and a [`Channel`] for each kind of topic.
+//!
+//! ```no_run
+//! # #[cfg(feature = "live")]
+//! # mod chat {
+//! use exosphere::{Node, live::*};
+//!
+//! const SAID: Event<String> = Event::new("said");
+//!
+//! async fn say(room: Topic, Data(text): Data<String>) -> Result {
+//!     Ok(room.emit(SAID, text).await?) // to the room, on every node
+//! }
+//!
+//! #[tokio::main]
+//! async fn main() -> Result<(), exosphere::Error> {
+//!     let app = App::new().channel("/chat/{room}", Channel::new(anyone).on("say", say));
+//!     let node = Node::builder("chat").mount(app).start().await?;
+//!     Ok(node.serve("127.0.0.1:8080").await?)
+//! }
+//! # }
+//! ```
+//!
+//! Each function is an `async fn` or an async closure, with up to eight arguments. All may take [`State`].
+//!
+//! | function | may also take | returns a [`Result`] of |
+//! |---|---|---|
+//! | [sign-in](App::sign_in) | any axum extractor that reads no body, such as [`Cookies`] or [`Query`] | [`Principal`], or an `Option` of one |
+//! | [guard](Channel::new) | [`Path`], [`Principal`], `Option<Principal>`, [`Claims`] | [`Allow`] |
+//! | [load](Channel::load) | a guard's arguments, [`Granted`], [`Rows`] | [`Versioned`] |
+//! | [handler](Channel::on) | a guard's arguments, [`Granted`], [`Data`], [`Topic`], [`Caller`] | its answer, or [`Changed`] |
+//!
+//! With only the feature `client`, this module has [`Event`] alone.
+
+#[cfg(feature = "live")]
+mod allow;
+#[cfg(feature = "live")]
+mod answer;
+#[cfg(feature = "live")]
+mod application;
+#[cfg(feature = "live")]
+mod arguments;
+#[cfg(feature = "live")]
+mod channel;
+#[cfg(feature = "live")]
+mod emit;
+#[cfg(feature = "live")]
+pub mod functions;
+#[cfg(feature = "live")]
+mod handlers;
+#[cfg(feature = "live")]
+mod mount;
+#[cfg(feature = "live")]
+mod path;
+#[cfg(feature = "live")]
+mod sign_in;
+
+#[cfg(feature = "live")]
+#[doc(no_inline)]
+pub use axum::extract::{Path, Query, State};
+
+#[cfg(feature = "live")]
+pub(crate) use self::mount::{Blueprint, Target};
+#[cfg(feature = "live")]
+pub use self::{
+    allow::{Allow, anyone, signed_in},
+    answer::{Changed, Result, refuse},
+    application::App,
+    arguments::{Claims, Data, Granted},
+    channel::Channel,
+    emit::Caller,
+    sign_in::Cookies,
+};
+pub use crate::message::event::Event;
+#[cfg(feature = "live")]
+#[doc(no_inline)]
+pub use crate::{
+    app::{
+        handler::{HandlerError, Retry},
+        state::Versioned,
+        topic::Topic,
+    },
+    hub::{Refusal, Rows},
+    id::Principal,
+};

@@ -1,0 +1,146 @@
+//! What the functions of an application return: answers, changes of a shared state, and errors.
+
+use std::any::TypeId;
+
+use serde::Serialize;
+
+use crate::{
+    app::{
+        handler::{HandlerError, NOT_HANDLED, Origin},
+        state::checked_version,
+    },
+    message::{JsonError, Message, Refusal, event::Event, refusal::code},
+    proto::{Close, CloseCode},
+};
+
+/// What sign-ins, guards, loads and handlers return. `?` takes any error: the log shows it, and the client does not see it.
+///
+/// With two arguments, this is the `Result` of the standard library.
+pub type Result<T = (), E = HandlerError> = std::result::Result<T, E>;
+
+/// Refuses a call or a client. A page can switch on `error.code`, and show `error.message`.
+///
+/// To add data, or to say that trying again may help, return a [`Refusal`].
+///
+/// # Errors
+///
+/// Always.
+///
+/// # Examples
+///
+/// ```
+/// use exosphere::live::*;
+///
+/// async fn bid(Data(amount): Data<u32>) -> Result {
+///     if amount <= 20 {
+///         return refuse("too_low", "Bid more than 20.");
+///     }
+///     Ok(())
+/// }
+/// ```
+pub fn refuse<T>(code: &str, message: impl Into<String>) -> Result<T> {
+    Err(Refusal::new(message).with_code(code).into())
+}
+
+/// A committed change of a [shared state](super::Channel::load). The node publishes it when a handler returns it, and
+/// answers the caller with `{ version, data }`.
+///
+/// # Examples
+///
+/// ```
+/// use exosphere::live::*;
+///
+/// const ADDED: Event<String> = Event::new("added");
+///
+/// # async fn insert(_: &str) -> std::io::Result<(u64, u64)> { Ok((1, 1)) }
+/// async fn add(Data(title): Data<String>) -> Result<Changed> {
+///     let (version, id) = insert(&title).await?;
+///     Ok(Changed::new(version, ADDED, title).answer(id))
+/// }
+/// ```
+#[derive(Debug)]
+#[must_use = "return it from the handler"]
+pub struct Changed {
+    version: u64,
+    change: Result<Message, JsonError>,
+    answer: Result<Message, JsonError>,
+}
+
+impl Changed {
+    /// Creates the change that has brought the state to `version`. Pages pass `data` to their reducer for this event.
+    pub fn new<T: Serialize>(version: u64, event: Event<T>, data: T) -> Self {
+        Self { version, change: event.change(version, data), answer: answer_with(version, ()) }
+    }
+
+    /// Sets the `data` of the answer, such as the id of a new row. Only the caller gets it. Defaults to null.
+    pub fn answer(self, data: impl Serialize) -> Self {
+        Self { answer: answer_with(self.version, data), ..self }
+    }
+}
+
+fn answer_with(version: u64, data: impl Serialize) -> Result<Message, JsonError> {
+    #[derive(Serialize)]
+    struct Fields<T> {
+        version: u64,
+        data: T,
+    }
+    Message::json(&Fields { version, data })
+}
+
+/// What a handler may answer with.
+#[diagnostic::on_unimplemented(
+    message = "a handler cannot answer with `{Self}`",
+    label = "this handler returns `{Self}`",
+    note = "derive `Serialize` for it, or return `Changed`"
+)]
+pub trait Answer: 'static {
+    #[doc(hidden)]
+    fn into_outcome(self) -> Result<Outcome>;
+}
+
+/// What the node does for a handler that has succeeded.
+#[derive(Debug, Default)]
+#[doc(hidden)]
+pub struct Outcome {
+    pub(super) change: Option<Message>,
+    /// JSON, or `None` for `()`.
+    pub(super) answer: Option<Message>,
+}
+
+#[diagnostic::do_not_recommend]
+impl<T: Serialize + 'static> Answer for T {
+    fn into_outcome(self) -> Result<Outcome> {
+        let is_unit = TypeId::of::<T>() == TypeId::of::<()>();
+        let answer = if is_unit { None } else { Some(Message::json(&self)?) };
+        Ok(Outcome { change: None, answer })
+    }
+}
+
+impl Answer for Changed {
+    fn into_outcome(self) -> Result<Outcome> {
+        checked_version(self.version)?;
+        Ok(Outcome { change: Some(self.change?), answer: Some(self.answer?) })
+    }
+}
+
+impl HandlerError {
+    /// Returns the error as an `App` reports it. Of a text that is not the expected JSON, the client learns nothing: it
+    /// is the application's, because [`Data`](super::Data) refuses the client's.
+    pub(super) fn into_close(self) -> Close {
+        match self.origin {
+            Origin::Json => Close::of_message(CloseCode::Internal, NOT_HANDLED, &self.to_string()),
+            Origin::Principal | Origin::Other => self.close,
+        }
+    }
+
+    /// Returns the error of a call, with a code for its client.
+    pub(super) fn into_failed_call(self) -> Close {
+        let close = self.into_close();
+        match close.code {
+            _ if close.failure.is_none() => close, // It ends the session.
+            CloseCode::Internal => close.or_code(code::INTERNAL),
+            CloseCode::TryAgainLater => close.or_code(code::UNAVAILABLE),
+            _ => close.or_code(code::REFUSED),
+        }
+    }
+}

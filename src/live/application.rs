@@ -1,0 +1,129 @@
+//! [`App`]: a sign-in and the channels of an application.
+
+use std::fmt;
+
+use axum::extract::FromRequestParts;
+
+use super::{
+    Allow, Blueprint, Channel, Result,
+    functions::{Arguments, Function, Guard, Unbound},
+    sign_in,
+};
+use crate::{id::Principal, proto::History};
+
+/// An application: who its users are, and which [channels](Channel) they may subscribe to. Pass it to
+/// [`Builder::mount`](crate::Builder::mount). Cheap to clone if its state is.
+///
+/// Call the methods in any order. The node's `start` reports any mistake. See the [module](super) for an example.
+#[derive(Clone)]
+#[must_use = "pass it to `Builder::mount`"]
+pub struct App<S = ()> {
+    state: S,
+    pub(crate) blueprint: Blueprint,
+}
+
+impl App {
+    /// Creates an application without a state.
+    pub fn new() -> Self {
+        Self::with_state(())
+    }
+}
+
+impl<S: Clone + Send + Sync + 'static> App<S> {
+    /// Creates an application with a state, such as a pool of connections. Its functions take it as
+    /// [`State<S>`](super::State), or a part of it through axum's `FromRef`.
+    pub fn with_state(state: S) -> Self {
+        Self { state, blueprint: Blueprint::default() }
+    }
+
+    /// Sets the function that says who a client is. It may take any axum extractor that reads no body. It returns a
+    /// [`Principal`], or an `Option` of one to let guests in.
+    ///
+    /// It runs once for each HTTP request: once for a WebSocket, whatever its channels and calls. So a revoked cookie does
+    /// not end an open connection. Call [`close_sessions`](crate::ClusterHandle::close_sessions) for that, or set
+    /// [`Principal::until`]. It also serves the node's raw routes.
+    ///
+    /// A refusal, an invalid name, and an extractor that rejects the request give 401. After any other error, the
+    /// client gets 503 and tries again.
+    ///
+    /// Without a sign-in, the user is the `Principal` that your middleware has put into the request's extensions.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use axum::Extension;
+    /// use exosphere::live::*;
+    ///
+    /// /// What your middleware inserts.
+    /// #[derive(Clone)]
+    /// struct CurrentUser {
+    ///     name: String,
+    /// }
+    ///
+    /// let app = App::new().sign_in(async |user: Extension<CurrentUser>| Ok(Principal::new(&user.name)?));
+    /// # drop(app);
+    /// ```
+    #[doc(alias = "authenticate", alias = "login")]
+    pub fn sign_in<A, F, T>(mut self, sign_in: F) -> Self
+    where
+        A: FromRequestParts<S> + Send + 'static,
+        F: Function<A, Output = Result<T>, Future: Send + 'static>,
+        T: Into<Option<Principal>>,
+    {
+        self.blueprint.sign_ins.push(sign_in::bind(sign_in, self.state.clone()));
+        self
+    }
+
+    /// Adds a kind of channel. Each path that matches the pattern is a topic of its own.
+    ///
+    /// In a pattern, `{name}` stands for any one segment, and `{*name}` at the end for all that follow. No path may match
+    /// the patterns of two channels.
+    pub fn channel(mut self, pattern: &str, channel: Channel<S>) -> Self {
+        self.blueprint.channels.push(channel.bind(pattern, &self.state));
+        self
+    }
+
+    /// Gives each [user](crate::User) an inbox of this size and age, which keeps events while the user is away. A page reads
+    /// it as the history of the channel `@me`. Without it, only users with a session get their events.
+    pub fn inbox(mut self, history: History) -> Self {
+        self.blueprint.inbox = Some(history);
+        self
+    }
+
+    /// Lets the clients that pass this guard see who is connected, in whichever channels. It runs for each connection,
+    /// and a client that it refuses stays connected. Others see what it [shows](Allow::show).
+    pub fn online<A, F>(mut self, guard: F) -> Self
+    where
+        A: Arguments<S, Guard>,
+        F: Function<A, Output = Result<Allow>, Future: Send + 'static>,
+    {
+        self.blueprint.online = Some(Unbound::new(guard, Allow::into_allowed).bind(&self.state));
+        self
+    }
+
+    /// Adds all of another application, whose functions keep their own state. Only one of the two may have a sign-in.
+    pub fn merge<T>(mut self, other: App<T>) -> Self {
+        self.blueprint.merge(other.blueprint);
+        self
+    }
+
+    /// Sets the path at which pages connect. Defaults to `/live`.
+    pub fn at(mut self, path: &str) -> Self {
+        self.blueprint.path = Some(path.to_owned());
+        self
+    }
+}
+
+impl Default for App {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl<S> fmt::Debug for App<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let patterns: Vec<_> =
+            self.blueprint.channels.iter().map(|channel| &channel.pattern).collect();
+        f.debug_struct("App").field("channels", &patterns).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,206 @@
+//! [`Channel`]: one kind of topic, with its guard, its handlers, and what it keeps and shows.
+
+use std::{fmt, time::Duration};
+
+use super::{
+    Allow, Result,
+    answer::{Answer, Outcome},
+    functions::{Arguments, Bound, Function, Guard, Handler, Load, Unbound},
+};
+use crate::{
+    app::state::Versioned,
+    hub::{Allowed, Rates},
+    proto::History,
+};
+
+/// One kind of channel: who may subscribe, which calls it handles, and what it keeps. [`App::channel`](super::App::channel)
+/// gives it a pattern.
+///
+/// `S` is the state of its [`App`](super::App). Call the methods in any order. The node's `start` reports any mistake.
+///
+/// # Examples
+///
+/// ```
+/// use exosphere::{History, Rate, live::*};
+///
+/// const SAID: Event<String> = Event::new("said");
+///
+/// async fn say(room: Topic, Data(text): Data<String>) -> Result {
+///     Ok(room.emit(SAID, text).await?)
+/// }
+///
+/// let room = Channel::new(signed_in)
+///     .on("say", say)
+///     .history(History::default())
+///     .presence()
+///     .rate(Rate::per_second(10));
+/// let app = App::new().channel("/chat/{room}", room);
+/// # drop(app);
+/// ```
+#[derive(Clone)]
+#[doc(alias = "room", alias = "namespace")]
+#[must_use = "pass it to `App::channel`"]
+pub struct Channel<S = ()> {
+    guard: Unbound<S, Allowed>,
+    handlers: Vec<(Offer, Unbound<S, Outcome>)>,
+    load: Option<Unbound<S, Versioned>>,
+    version: Option<(Duration, Unbound<S, u64>)>,
+    settings: Settings,
+}
+
+/// The name of a handler, and who may call it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Offer {
+    pub(super) name: &'static str,
+    pub(super) is_for_readers: bool,
+}
+
+/// What a channel has besides its functions.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Settings {
+    pub(super) history: Option<History>,
+    pub(super) has_last_value: bool,
+    pub(super) has_presence: bool,
+    pub(super) rates: Option<Rates>,
+}
+
+/// A channel with its pattern, whose functions have the state of their application.
+#[derive(Clone)]
+pub(super) struct BoundChannel {
+    pub(super) pattern: String,
+    pub(super) guard: Bound<Allowed>,
+    pub(super) handlers: Vec<(Offer, Bound<Outcome>)>,
+    pub(super) load: Option<Bound<Versioned>>,
+    pub(super) version: Option<(Duration, Bound<u64>)>,
+    pub(super) settings: Settings,
+}
+
+impl<S: Clone + Send + Sync + 'static> Channel<S> {
+    /// Creates a channel with a guard, which decides what each client may do, whatever its transport.
+    ///
+    /// The guard may take [`State`](super::State), [`Path`](super::Path), [`Principal`](super::Principal),
+    /// `Option<Principal>` and [`Claims`](super::Claims). [`signed_in`](super::signed_in) and [`anyone`](super::anyone) are
+    /// ready-made guards.
+    ///
+    /// It runs when a client subscribes or reconnects, before loads, and for calls. For calls, the node remembers its
+    /// answer for up to 10 s. [`Topic::remove_person`](crate::Topic::remove_person) ends access at once.
+    ///
+    /// If the guard fails or takes more than 3 s, a call is refused as `unavailable`, and a page keeps trying to subscribe.
+    pub fn new<A, F>(guard: F) -> Self
+    where
+        A: Arguments<S, Guard>,
+        F: Function<A, Output = Result<Allow>, Future: Send + 'static>,
+    {
+        Self {
+            guard: Unbound::new(guard, Allow::into_allowed),
+            handlers: Vec::new(),
+            load: None,
+            version: None,
+            settings: Settings::default(),
+        }
+    }
+
+    /// Adds the handler of a call, for clients that may [write](Allow::write). What it returns is the call's answer.
+    ///
+    /// The handler may take what a guard takes, and [`Data`](super::Data), [`Granted`](super::Granted),
+    /// [`Topic`](crate::Topic) and [`Caller`](super::Caller). An error or a panic fails only this call.
+    ///
+    /// A client's calls to one channel run one after the other. A slow handler delays the client's later calls.
+    pub fn on<A, F, T>(self, name: &'static str, handler: F) -> Self
+    where
+        A: Arguments<S, Handler>,
+        F: Function<A, Output = Result<T>, Future: Send + 'static>,
+        T: Answer,
+    {
+        self.add(Offer { name, is_for_readers: false }, Unbound::new(handler, T::into_outcome))
+    }
+
+    /// Does the same as [`on`](Self::on) for a call that clients may also make if they may only [read](Allow::read).
+    pub fn on_read<A, F, T>(self, name: &'static str, handler: F) -> Self
+    where
+        A: Arguments<S, Handler>,
+        F: Function<A, Output = Result<T>, Future: Send + 'static>,
+        T: Answer,
+    {
+        self.add(Offer { name, is_for_readers: true }, Unbound::new(handler, T::into_outcome))
+    }
+
+    /// Gives each topic a shared state, which pages load and then follow. Your database numbers the changes of a topic
+    /// 1, 2, 3, and handlers return them as [`Changed`](super::Changed).
+    ///
+    /// The function may take what a guard takes, and [`Granted`](super::Granted) and [`Rows`](crate::Rows). It also runs
+    /// every 10 s while a topic has subscribers, to find changes that nobody has published: [`version`](Self::version)
+    /// makes that cheaper.
+    #[doc(alias = "state")]
+    pub fn load<A, F>(self, load: F) -> Self
+    where
+        A: Arguments<S, Load>,
+        F: Function<A, Output = Result<Versioned>, Future: Send + 'static>,
+    {
+        Self { load: Some(Unbound::new(load, Ok)), ..self }
+    }
+
+    /// Adds a cheap way to get only the version of the [state](Self::load). The node calls it at this interval while a
+    /// topic has subscribers, and for clients that return and may have missed something.
+    pub fn version<A, F>(self, every: Duration, version: F) -> Self
+    where
+        A: Arguments<S, Load>,
+        F: Function<A, Output = Result<u64>, Future: Send + 'static>,
+    {
+        Self { version: Some((every, Unbound::new(version, Ok))), ..self }
+    }
+
+    /// Keeps events for later subscribers, and for clients that were away for longer than their session lasts. By default,
+    /// an event is dropped soon after all subscribers have it.
+    pub fn history(mut self, history: History) -> Self {
+        self.settings.history = Some(history);
+        self
+    }
+
+    /// Keeps the latest event of each topic, whatever its name and age, and gives it to each new subscriber. So a topic
+    /// can stand for a value, such as a price. A channel has this or a [`history`](Self::history), not both.
+    pub fn last_value(mut self) -> Self {
+        self.settings.has_last_value = true;
+        self
+    }
+
+    /// Lets subscribers see who else is in the topic, with the attributes of [`Allow::show`] and
+    /// [`Caller::show`](super::Caller::show). Off by default, because people may not want to be seen.
+    pub fn presence(mut self) -> Self {
+        self.settings.has_presence = true;
+        self
+    }
+
+    /// Limits how often a client may call, with a [`Rate`](crate::Rate), or sets all its [`Rates`]. A client with a session
+    /// is slowed, and loses only ephemeral calls. A POST gets 429. Defaults to [`Rates::default`].
+    #[doc(alias = "throttle", alias = "rate_limit")]
+    pub fn rate(mut self, rates: impl Into<Rates>) -> Self {
+        self.settings.rates = Some(rates.into());
+        self
+    }
+
+    fn add(mut self, offer: Offer, handler: Unbound<S, Outcome>) -> Self {
+        self.handlers.push((offer, handler));
+        self
+    }
+
+    pub(super) fn bind(self, pattern: &str, state: &S) -> BoundChannel {
+        let handlers =
+            self.handlers.into_iter().map(|(offer, handler)| (offer, handler.bind(state)));
+        BoundChannel {
+            pattern: pattern.to_owned(),
+            guard: self.guard.bind(state),
+            handlers: handlers.collect(),
+            load: self.load.map(|load| load.bind(state)),
+            version: self.version.map(|(every, version)| (every, version.bind(state))),
+            settings: self.settings,
+        }
+    }
+}
+
+impl<S> fmt::Debug for Channel<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let calls: Vec<_> = self.handlers.iter().map(|(offer, _)| offer.name).collect();
+        f.debug_struct("Channel").field("calls", &calls).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,200 @@
+//! Emits events: to a topic, to a user, and to the [`Caller`] of a handler.
+
+use std::{fmt, time::Instant};
+
+use serde::Serialize;
+use serde_json::{Map, Value};
+
+use crate::{
+    app::{
+        session::{AttributeError, ClusterHandle, Session},
+        topic::{PublishError, Topic},
+        users::User,
+    },
+    hub::{ShowError, show},
+    id::SessionId,
+    message::{JsonError, event::Event},
+    proto::{Core, Recipients, ShownBy},
+};
+
+impl Topic {
+    /// Sends an event to all subscribers of this topic, on every node. Returns as soon as this node has it.
+    ///
+    /// To wait until other nodes or all subscribers have it, [publish](Self::publish) its [message](Event::message).
+    ///
+    /// # Errors
+    ///
+    /// [`PublishError`]: nothing was sent.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future before it is ready means that nothing was sent.
+    pub async fn emit<T: Serialize>(&self, event: Event<T>, data: T) -> Result<(), PublishError> {
+        self.emit_to(Recipients::Everyone, event, data)
+    }
+
+    /// Publishes a committed change of this topic's [shared state](super::Channel::load), from a route or a job. A handler
+    /// returns [`Changed`](super::Changed) instead.
+    ///
+    /// # Errors
+    ///
+    /// [`PublishError`]: nothing was published. Pages then get the change with the node's next check of the version.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future before it is ready means that nothing was published.
+    pub async fn change<T: Serialize>(
+        &self,
+        version: u64,
+        event: Event<T>,
+        data: T,
+    ) -> Result<(), PublishError> {
+        self.publish_for(Recipients::Everyone, event.change(version, data)?).map(drop)
+    }
+
+    fn emit_to<T: Serialize>(
+        &self,
+        to: Recipients,
+        event: Event<T>,
+        data: T,
+    ) -> Result<(), PublishError> {
+        let message = event.message(data)?;
+        if event.is_fleeting() {
+            self.send_fleeting(None, to, message)
+        } else {
+            self.publish_for(to, message).map(drop)
+        }
+    }
+}
+
+impl User {
+    /// Sends an event to all devices of this user, and to the user's [inbox](super::App::inbox). A page hears it on the
+    /// channel `@me`.
+    ///
+    /// # Errors
+    ///
+    /// [`PublishError`]: nothing was sent.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future before it is ready means that nothing was sent.
+    pub async fn emit<T: Serialize>(&self, event: Event<T>, data: T) -> Result<(), PublishError> {
+        self.topic().emit(event, data).await
+    }
+}
+
+/// The client that has called a handler, in the channel of that call. Cheap to clone.
+#[derive(Clone)]
+pub struct Caller {
+    session: Session,
+}
+
+impl Caller {
+    pub(super) fn new(session: Session) -> Self {
+        Self { session }
+    }
+
+    /// Returns the id of the client's session. Show it to no other client: with it, the same user can take the session over.
+    pub fn id(&self) -> SessionId {
+        self.session.id()
+    }
+
+    /// Returns a text that identifies the current call. It is the same if the call runs again, on whichever node, and
+    /// different for every other call. To write to a database only once, put it into a unique column.
+    ///
+    /// Returns `None` in tasks that the handler starts, and for calls that are not stored: ephemeral ones, a POST, and
+    /// those of Socket.IO and gRPC without a key. No other node runs those again.
+    #[doc(alias = "push_id", alias = "idempotency")]
+    pub fn call_id(&self) -> Option<String> {
+        self.session.push_id()
+    }
+
+    /// Returns a handle to the cluster, with its other topics and its users.
+    pub fn cluster(&self) -> ClusterHandle {
+        self.session.cluster()
+    }
+
+    /// Sends an event to this client alone, on this channel. A client that has only posted hears nothing.
+    ///
+    /// # Errors
+    ///
+    /// [`PublishError`]: nothing was sent.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future before it is ready means that nothing was sent.
+    pub async fn emit<T: Serialize>(&self, event: Event<T>, data: T) -> Result<(), PublishError> {
+        self.session.topic().emit_to(Recipients::only([self.id()]), event, data)
+    }
+
+    /// Sends an event to all other subscribers of this channel. If the channel has [presence](super::Channel::presence),
+    /// pages learn who has sent an [ephemeral](Event::fleeting) one.
+    ///
+    /// Use it for ephemeral events: a stored one would be missing from the caller's own history.
+    ///
+    /// # Errors
+    ///
+    /// [`PublishError`]: nothing was sent.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future before it is ready means that nothing was sent.
+    #[doc(alias = "broadcast")]
+    pub async fn emit_to_others<T: Serialize>(
+        &self,
+        event: Event<T>,
+        data: T,
+    ) -> Result<(), PublishError> {
+        if event.is_fleeting() {
+            self.session.broadcast_fleeting(event.message(data)?)
+        } else {
+            self.session.topic().emit_to(Recipients::except([self.id()]), event, data)
+        }
+    }
+
+    /// Shows an attribute of this client, such as a status, in the [presence](super::Channel::presence) of this channel and
+    /// of no other. It lasts until the client unsubscribes, or its session ends. It hides the guard's value of that name.
+    ///
+    /// # Errors
+    ///
+    /// [`AttributeError`]: presence is unchanged.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future before it is ready means that nothing changed.
+    pub async fn show(&self, name: &str, value: impl Serialize) -> Result<(), AttributeError> {
+        let value = serde_json::to_value(value);
+        let value = value.map_err(|error| JsonError::Write { reason: error.to_string() })?;
+        self.session.hub().with(|core, now| self.show_value(core, name, value, now))
+    }
+
+    fn show_value(
+        &self,
+        core: &mut Core,
+        name: &str,
+        value: Value,
+        now: Instant,
+    ) -> Result<(), AttributeError> {
+        let (id, topic) = (self.id(), self.session.path());
+        // Nobody sees a client that has not subscribed, and nothing would remove its attribute.
+        if !core.replica().is_member(id, topic) {
+            return Ok(());
+        }
+        let attribute = ShownBy::Handler.attribute(topic);
+        let known = core.replica().attributes(id).and_then(|all| all.get(&attribute));
+        let mut object: Map<_, _> =
+            known.and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default();
+        object.insert(name.to_owned(), value);
+        let object = Value::Object(object).to_string();
+        show(core, id, (topic, ShownBy::Handler), Some(&object), now).map_err(|error| match error {
+            ShowError::NoRoom { bytes } => AttributeError::TooLarge { bytes },
+            ShowError::Refused(refused) => refused.into(),
+        })
+    }
+}
+
+impl fmt::Debug for Caller {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Caller").field("channel", self.session.path()).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,218 @@
+//! The traits by which [`App`](super::App) and [`Channel`](super::Channel) take functions. An application never
+//! implements them.
+//!
+//! The bounds for the arguments, for the result and for `Send` stand apart. So the compiler names the one that fails.
+
+use std::{fmt, sync::Arc};
+
+use futures_util::future::BoxFuture;
+use serde_json::value::RawValue;
+
+use super::Result;
+use crate::{
+    app::session::Session,
+    hub::{Access, Allowed},
+    id::Principal,
+};
+
+pub use super::answer::{Answer, Outcome};
+
+/// An `async fn` or an async closure with the arguments `A`.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is not an async function with up to eight owned arguments",
+    label = "expected an `async fn`, or a closure such as `async |topic: Topic| ...`"
+)]
+pub trait Function<A>: Send + Sync + 'static {
+    /// What the function returns.
+    type Output;
+
+    /// The future of a call.
+    type Future: Future<Output = Self::Output>;
+
+    /// Calls the function.
+    fn call(&self, arguments: A) -> Self::Future;
+}
+
+/// An argument of a function of the kind `K`, in an application with the state `S`.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` cannot be an argument of a `{K}` in an `App<{S}>`",
+    label = "this function takes `{Self}`",
+    note = "a guard takes `Path<T>`, `Principal`, `Option<Principal>` and `Claims<T>`: only the sign-in sees the request",
+    note = "a load also takes `Granted<T>` and `Rows`",
+    note = "a handler also takes `Granted<T>`, `Topic`, `Caller`, and `Data<T>` with what the client has sent",
+    note = "all take `State<T>`, where `T` is what `App::with_state` was given, or implements `FromRef` for that"
+)]
+pub trait Argument<S, K>: Sized {
+    /// True if the argument needs the answer of the channel's guard.
+    #[doc(hidden)]
+    const NEEDS_GUARD: bool = false;
+
+    #[doc(hidden)]
+    fn extract(context: &Context<'_>, state: &S) -> Result<Self>;
+}
+
+/// A tuple of [`Argument`]s.
+pub trait Arguments<S, K>: Sized {
+    #[doc(hidden)]
+    const NEEDS_GUARD: bool;
+
+    #[doc(hidden)]
+    fn extract(context: &Context<'_>, state: &S) -> Result<Self>;
+}
+
+macro_rules! implement_for_arguments {
+    ($($argument:ident: $A:ident),*) => {
+        #[diagnostic::do_not_recommend]
+        impl<F, Fut: Future, $($A),*> Function<($($A,)*)> for F
+        where
+            F: Fn($($A),*) -> Fut + Send + Sync + 'static,
+        {
+            type Output = Fut::Output;
+            type Future = Fut;
+
+            fn call(&self, ($($argument,)*): ($($A,)*)) -> Fut {
+                self($($argument),*)
+            }
+        }
+
+        impl<S, K, $($A: Argument<S, K>),*> Arguments<S, K> for ($($A,)*) {
+            const NEEDS_GUARD: bool = false $(|| $A::NEEDS_GUARD)*;
+
+            #[allow(unused_variables, reason = "a function may have no argument")]
+            fn extract(context: &Context<'_>, state: &S) -> Result<Self> {
+                Ok(($($A::extract(context, state)?,)*))
+            }
+        }
+    };
+}
+
+implement_for_arguments!();
+implement_for_arguments!(a1: A1);
+implement_for_arguments!(a1: A1, a2: A2);
+implement_for_arguments!(a1: A1, a2: A2, a3: A3);
+implement_for_arguments!(a1: A1, a2: A2, a3: A3, a4: A4);
+implement_for_arguments!(a1: A1, a2: A2, a3: A3, a4: A4, a5: A5);
+implement_for_arguments!(a1: A1, a2: A2, a3: A3, a4: A4, a5: A5, a6: A6);
+implement_for_arguments!(a1: A1, a2: A2, a3: A3, a4: A4, a5: A5, a6: A6, a7: A7);
+implement_for_arguments!(a1: A1, a2: A2, a3: A3, a4: A4, a5: A5, a6: A6, a7: A7, a8: A8);
+
+/// The kind of function that [`Channel::new`](super::Channel::new) takes.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Guard;
+
+/// The kind of function that [`Channel::load`](super::Channel::load) takes.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Load;
+
+/// The kind of function that [`Channel::on`](super::Channel::on) takes.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Handler;
+
+/// What the arguments of a function are taken from.
+#[doc(hidden)]
+pub struct Context<'a>(pub(super) Occasion<'a>);
+
+/// Why a function is called.
+#[derive(Clone, Copy)]
+pub(super) enum Occasion<'a> {
+    /// A guard or a load is asked.
+    Access(&'a Access),
+    /// A client has called a handler with this data.
+    Call(&'a Session, &'a RawValue),
+}
+
+impl Context<'_> {
+    pub(super) fn principal(&self) -> Option<&Principal> {
+        match self.0 {
+            Occasion::Access(access) => access.principal(),
+            Occasion::Call(session, _) => session.principal(),
+        }
+    }
+
+    pub(super) fn params(&self) -> Vec<(&str, &str)> {
+        match self.0 {
+            Occasion::Access(access) => access.params().collect(),
+            Occasion::Call(session, _) => session.params().collect(),
+        }
+    }
+
+    pub(super) fn allowed(&self) -> Option<&Allowed> {
+        match self.0 {
+            Occasion::Access(access) => access.allowed.as_deref(),
+            Occasion::Call(session, _) => session.allowed(),
+        }
+    }
+}
+
+impl fmt::Debug for Context<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Context").finish_non_exhaustive()
+    }
+}
+
+/// A function that returns a `T`, whatever its arguments are. It still needs the state of its application.
+pub(super) struct Unbound<S, T> {
+    call: Arc<CallWithState<S, T>>,
+    needs_guard: bool,
+}
+
+type CallWithState<S, T> = dyn Fn(&Context<'_>, &S) -> Result<Running<T>> + Send + Sync;
+
+type CallWithoutState<T> = dyn Fn(&Context<'_>) -> Result<Running<T>> + Send + Sync;
+
+type Running<T> = BoxFuture<'static, Result<T>>;
+
+impl<S: 'static, T: 'static> Unbound<S, T> {
+    /// Hides the arguments of a function. `convert` makes a `T` of what it returns.
+    pub(super) fn new<K, A, F, R: 'static>(function: F, convert: fn(R) -> Result<T>) -> Self
+    where
+        A: Arguments<S, K>,
+        F: Function<A, Output = Result<R>, Future: Send + 'static>,
+    {
+        let call = move |context: &Context<'_>, state: &S| -> Result<Running<T>> {
+            let running = function.call(A::extract(context, state)?);
+            Ok(Box::pin(futures_util::FutureExt::map(running, move |result| convert(result?))))
+        };
+        Self { call: Arc::new(call), needs_guard: A::NEEDS_GUARD }
+    }
+
+    pub(super) fn bind(self, state: &S) -> Bound<T>
+    where
+        S: Clone + Send + Sync,
+    {
+        let (call, state) = (self.call, state.clone());
+        Bound {
+            call: Arc::new(move |context| call(context, &state)),
+            needs_guard: self.needs_guard,
+        }
+    }
+}
+
+impl<S, T> Clone for Unbound<S, T> {
+    fn clone(&self) -> Self {
+        Self { call: Arc::clone(&self.call), needs_guard: self.needs_guard }
+    }
+}
+
+/// A function with the state of its application.
+pub(super) struct Bound<T> {
+    call: Arc<CallWithoutState<T>>,
+    /// True if the function takes the guard's value.
+    pub(super) needs_guard: bool,
+}
+
+impl<T> Bound<T> {
+    pub(super) async fn call(&self, occasion: Occasion<'_>) -> Result<T> {
+        let running = (self.call)(&Context(occasion))?;
+        running.await
+    }
+}
+
+impl<T> Clone for Bound<T> {
+    fn clone(&self) -> Self {
+        Self { call: Arc::clone(&self.call), needs_guard: self.needs_guard }
+    }
+}

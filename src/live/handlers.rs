@@ -1,0 +1,240 @@
+//! [`Handlers`]: the route of one kind of channel. It finds the handler of each call, runs it, and delivers its answer.
+//!
+//! Whatever a handler does wrong fails only its call.
+
+use std::{
+    panic::AssertUnwindSafe,
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::{FutureExt, future::BoxFuture};
+use http::{Request, Response};
+use serde_json::value::RawValue;
+use tokio::time::timeout;
+use tracing::{Instrument, info_span};
+
+use super::{
+    Result,
+    answer::Outcome,
+    channel::{BoundChannel, Offer},
+    functions::{Bound, Occasion},
+    refuse,
+};
+use crate::{
+    app::{
+        handler::{AnyHandler, HandlerError},
+        route::CallCount,
+        session::Session,
+    },
+    base::{WarningLimiter, clock, logging::warn, message_of},
+    hub::{AnswerSlot, Call, current_question, show},
+    message::{Message, event::Named, refusal::code},
+    proto::{Close, CloseCode, ShownBy},
+};
+
+/// After how long a handler is reported, because it delays its client's later calls.
+const SLOW_AFTER: Duration = Duration::from_secs(1);
+
+/// The handlers of one kind of channel, on one node.
+pub(super) struct Handlers {
+    pattern: Arc<str>,
+    all: Vec<NamedHandler>,
+}
+
+struct NamedHandler {
+    offer: Offer,
+    function: Bound<Outcome>,
+    counts: Counts,
+    delay_warnings: WarningLimiter,
+}
+
+#[derive(Default)]
+struct Counts {
+    ok: AtomicU64,
+    refused: AtomicU64,
+    failed: AtomicU64,
+    slow: AtomicU64,
+}
+
+/// One call, from the moment that its handler is known.
+struct Run<'a> {
+    pattern: &'a str,
+    handler: &'a NamedHandler,
+    session: &'a Session,
+    data: &'a RawValue,
+    /// Where the answer goes, unless the call is a push.
+    slot: Option<AnswerSlot>,
+}
+
+impl Handlers {
+    pub(super) fn new(channel: &BoundChannel) -> Self {
+        let all = channel.handlers.iter().map(|(offer, function)| NamedHandler {
+            offer: *offer,
+            function: function.clone(),
+            counts: Counts::default(),
+            delay_warnings: WarningLimiter::default(),
+        });
+        Self { pattern: channel.pattern.as_str().into(), all: all.collect() }
+    }
+
+    async fn handle(
+        &self,
+        session: &Session,
+        message: Message,
+        slot: Option<AnswerSlot>,
+    ) -> Result<(), Close> {
+        let (handler, data) = self.find(&message).map_err(HandlerError::into_failed_call)?;
+        Run { pattern: &self.pattern, handler, session, data, slot }.finish().await
+    }
+
+    /// Returns the handler of a call, and the call's data.
+    fn find<'a>(&self, message: &'a Message) -> Result<(&NamedHandler, &'a RawValue)> {
+        let Some(Named { name, data }) = Named::parse(message) else {
+            return refuse(code::INVALID_DATA, r#"a call is the JSON text ["name", data]"#);
+        };
+        match self.all.iter().find(|handler| handler.offer.name == name) {
+            Some(handler) => Ok((handler, data)),
+            None => {
+                refuse(code::UNKNOWN_EVENT, format!("this channel has no handler \"{name:.64}\""))
+            }
+        }
+    }
+}
+
+impl Run<'_> {
+    /// Runs the call, and counts its outcome.
+    async fn finish(&self) -> Result<(), Close> {
+        let NamedHandler { offer, counts, .. } = self.handler;
+        let began = clock::now();
+        let span = || info_span!("call", channel = self.pattern, event = offer.name);
+        let running = AssertUnwindSafe(async { self.answer().instrument(span()).await });
+        let mut running = pin!(running.catch_unwind());
+        let in_time = timeout(SLOW_AFTER, running.as_mut()).await;
+        // A handler that blocks its thread is late without a timeout.
+        if clock::now() >= began + SLOW_AFTER {
+            counts.slow.fetch_add(1, Relaxed);
+            self.warn_of_delay("it has run for a second: spawn a task for long work");
+        }
+        let result = match in_time {
+            Ok(result) => result,
+            Err(_) => running.await,
+        };
+        let result = result
+            .unwrap_or_else(|panic| Err(format!("it panicked: {}", message_of(&*panic)).into()));
+        let Err(error) = result else {
+            counts.ok.fetch_add(1, Relaxed);
+            return Ok(());
+        };
+        Err(self.report(error.into_failed_call()))
+    }
+
+    async fn answer(&self) -> Result {
+        let Self { handler, session, data, .. } = *self;
+        let may_call = session
+            .allowed()
+            .is_some_and(|allowed| allowed.may_write || handler.offer.is_for_readers);
+        if !may_call {
+            return refuse(code::FORBIDDEN, "you may only read this channel");
+        }
+        let Outcome { change, answer } =
+            handler.function.call(Occasion::Call(session, data)).await?;
+        if let Some(change) = change {
+            session.topic().publish(change).await?;
+        }
+        match (answer, &self.slot) {
+            (Some(answer), Some(slot)) => slot.set(answer),
+            (Some(answer), None) if current_question(session.id()).is_some() => {
+                session.answer(answer).await?;
+            }
+            _ => {} // Nobody waits, or the caller gets an empty answer.
+        }
+        Ok(())
+    }
+
+    /// Counts an error, and adds the event's name to its cause, which the session logs.
+    fn report(&self, mut close: Close) -> Close {
+        let NamedHandler { offer, counts, .. } = self.handler;
+        let count =
+            if close.code == CloseCode::Internal { &counts.failed } else { &counts.refused };
+        count.fetch_add(1, Relaxed);
+        if let Some(cause) = &mut close.failure {
+            if close.is_retry {
+                self.warn_of_delay(&format!("it asks for another run: {cause}"));
+            }
+            *cause = format!("call {:?}: {cause}", offer.name).into();
+        }
+        close
+    }
+
+    fn warn_of_delay(&self, cause: &str) {
+        if let Some(times) = self.handler.delay_warnings.count(clock::now()) {
+            let (channel, event) = (self.session.path().as_str(), self.handler.offer.name);
+            warn!(channel, event, cause, times, "slow handler delays its client's later calls");
+        }
+    }
+}
+
+impl AnyHandler for Handlers {
+    fn is_channel(&self) -> bool {
+        true
+    }
+
+    fn call_counts(&self) -> Vec<CallCount> {
+        let counts = self.all.iter().map(|NamedHandler { offer, counts, .. }| CallCount {
+            pattern: Arc::clone(&self.pattern),
+            event: offer.name,
+            ok: counts.ok.load(Relaxed),
+            refused: counts.refused.load(Relaxed),
+            failed: counts.failed.load(Relaxed),
+            slow: counts.slow.load(Relaxed),
+        });
+        counts.collect()
+    }
+
+    fn has_ready(&self) -> bool {
+        false
+    }
+
+    fn names_topics(&self) -> bool {
+        false
+    }
+
+    fn request<'a>(
+        &'a self,
+        _: &'a Session,
+        _: Request<Bytes>,
+    ) -> BoxFuture<'a, Option<Response<Bytes>>> {
+        Box::pin(async { None })
+    }
+
+    fn call<'a>(&'a self, session: &'a Session, call: Call) -> BoxFuture<'a, Result<(), Close>> {
+        match call {
+            Call::Message(message) => Box::pin(self.handle(session, message, None)),
+            Call::Asked(message, slot) => Box::pin(self.handle(session, message, Some(slot))),
+            Call::Ready => Box::pin(async { Ok(session.join(session.path()).await?) }),
+            Call::Unsubscribed(_) => Box::pin(async {
+                hide(session);
+                Ok(())
+            }),
+            _ => Box::pin(async { Ok(()) }),
+        }
+    }
+}
+
+/// Removes what a channel has shown of a client that has left it.
+fn hide(session: &Session) {
+    let (id, topic) = (session.id(), session.path());
+    session.hub().with(|core, now| {
+        if !core.replica().is_member(id, topic) {
+            for by in ShownBy::ALL {
+                let _ = show(core, id, (topic, by), None, now); // The session has ended.
+            }
+        }
+    });
+}

@@ -1,0 +1,294 @@
+//! [`Blueprint`]: the parts of the mounted applications, and how they become the routes and guards of a node.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use futures_util::{TryFutureExt, future::BoxFuture};
+use http::HeaderMap;
+
+use super::{
+    Result,
+    channel::BoundChannel,
+    functions::{Bound, Occasion},
+    handlers::Handlers,
+    sign_in::SignIn,
+};
+use crate::{
+    app::{
+        handler::{AnyHandler, HandlerError},
+        history::Retention,
+        route::{InvalidRoute, Route, Table},
+        session::Session,
+        state::{state_loader, version_loader},
+    },
+    hub::{Access, Allowed, ChannelGuard, Gate},
+    id::TopicName,
+    message::{
+        Message, Refusal,
+        event::{NAME_RULE, is_valid_name},
+        refusal::code,
+    },
+    proto::{Close, History, wire::channels::USERS},
+};
+
+/// Where pages connect by default.
+const DEFAULT_PATH: &str = "/live";
+
+/// All that applications consist of, without the types of their states.
+#[derive(Clone, Default)]
+pub(crate) struct Blueprint {
+    pub(super) path: Option<String>,
+    /// More than one is a mistake.
+    pub(super) sign_ins: Vec<SignIn>,
+    pub(super) channels: Vec<BoundChannel>,
+    pub(super) inbox: Option<History>,
+    pub(super) online: Option<Bound<Allowed>>,
+}
+
+/// The parts of a node that is about to start. They have the program's raw routes and guards already.
+pub(crate) struct Target<'a> {
+    pub(crate) table: &'a mut Table,
+    pub(crate) gate: &'a mut Gate,
+    pub(crate) retention: &'a mut Retention,
+    /// Lets a simulated node stop its handlers when it crashes.
+    pub(crate) wrap: &'a dyn Fn(Arc<dyn AnyHandler>) -> Arc<dyn AnyHandler>,
+}
+
+impl Blueprint {
+    /// Adds another application. Where both have a setting, the other's counts.
+    pub(crate) fn merge(&mut self, other: Self) {
+        self.path = other.path.or_else(|| self.path.take());
+        self.sign_ins.extend(other.sign_ins);
+        self.channels.extend(other.channels);
+        self.inbox = other.inbox.or(self.inbox);
+        self.online = other.online.or_else(|| self.online.take());
+    }
+
+    /// Adds the applications to a node.
+    ///
+    /// # Errors
+    ///
+    /// The first mistake in them.
+    pub(crate) fn install(&self, mut target: Target<'_>) -> Result<(), InvalidRoute> {
+        let invalid = |template: &str, why| InvalidRoute { template: template.to_owned(), why };
+        for (index, channel) in self.channels.iter().enumerate() {
+            let others = self.channels[..index].iter().map(|other| other.pattern.as_str());
+            channel
+                .check(others.chain([self.path()]))
+                .map_err(|why| invalid(&channel.pattern, why))?;
+            channel.install(&mut target).map_err(|why| invalid(&channel.pattern, why))?;
+        }
+        self.install_entry(&mut target).map_err(|why| invalid(self.path(), why))
+    }
+
+    /// Returns the names and values of the settings that operators see.
+    pub(crate) fn describe(&self) -> Vec<(&'static str, String)> {
+        let mut shown = vec![("mount", format!("pages connect at {}", self.path()))];
+        shown.extend(self.inbox.map(|inbox| ("inbox", inbox.describe("@me"))));
+        shown.extend(self.online.as_ref().map(|_| ("share_presence", self.path().to_owned())));
+        shown.extend(self.channels.iter().flat_map(BoundChannel::describe));
+        shown
+    }
+
+    fn path(&self) -> &str {
+        self.path.as_deref().unwrap_or(DEFAULT_PATH)
+    }
+
+    /// Adds what belongs to the path at which pages connect.
+    fn install_entry(&self, target: &mut Target<'_>) -> Result<(), String> {
+        let path = TopicName::parse(self.path()).map_err(|error| error.to_string())?;
+        if path.contains(['{', '*']) {
+            return Err("`App::at` takes a path, not a pattern".to_owned());
+        }
+        // A program that moves from raw routes keeps its own handler here.
+        if !target.table.has_template(&path) {
+            let route = Route::sessions(&path, (target.wrap)(Arc::new(refuse_outside_channels)));
+            target.table.insert(&path, route).map_err(|invalid| invalid.why)?;
+        }
+        if let Some(guard) = &self.online {
+            target.table.share_presence(&path, Vec::new()).map_err(|invalid| invalid.why)?;
+            target.gate.channels.online = Some((path, gate_guard(guard, true)));
+        }
+        if let Some(inbox) = self.inbox {
+            let added = target.retention.prefer_history(&format!("{USERS}*"), inbox);
+            added.map_err(|why| format!("`App::inbox` is invalid: {why}"))?;
+        }
+        for sign_in in self.sign_ins.iter().cloned() {
+            if target.gate.authenticate.is_some() {
+                return Err(
+                    "there are two sign-ins: keep one `App::sign_in` or `Builder::authenticate`"
+                        .to_owned(),
+                );
+            }
+            target.gate.signs_in_once = true;
+            target.gate.authenticate = Some(Box::new(move |request| {
+                Box::pin(sign_in(request).map_ok(|user| (user, HeaderMap::new())))
+            }));
+        }
+        Ok(())
+    }
+}
+
+impl BoundChannel {
+    /// Returns the first mistake in this channel. No topic may match both its pattern and one of `others`.
+    fn check<'a>(&self, mut others: impl Iterator<Item = &'a str>) -> Result<(), String> {
+        if self.pattern.replace("{*", "").contains('*') {
+            return Err(
+                "write `{name}` for one segment, or `{*name}` for all that follow".to_owned()
+            );
+        }
+        if let Some(other) = others.find(|other| overlap(&self.pattern, other)) {
+            return Err(format!(
+                "a path can match both this pattern and {other:?}: change one of them"
+            ));
+        }
+        let mut names = BTreeSet::new();
+        for name in self.handlers.iter().map(|(offer, _)| offer.name) {
+            if !is_valid_name(name) {
+                return Err(format!("the handler {name:?} is invalid: {NAME_RULE}"));
+            }
+            if !names.insert(name) {
+                return Err(format!("there are two handlers for {name:?}"));
+            }
+        }
+        if self.version.is_some() && self.load.is_none() {
+            return Err("`Channel::version` needs `Channel::load`".to_owned());
+        }
+        if self.settings.has_last_value && self.settings.history.is_some() {
+            return Err("a channel has `history` or `last_value`, not both".to_owned());
+        }
+        Ok(())
+    }
+
+    fn install(&self, target: &mut Target<'_>) -> Result<(), String> {
+        let Self { pattern, settings, .. } = self;
+        target.gate.channels.add(pattern, gate_guard(&self.guard, settings.has_presence))?;
+        let route = Route::sessions(pattern, (target.wrap)(Arc::new(Handlers::new(self))));
+        target.table.insert(pattern, route).map_err(|invalid| invalid.why)?;
+        if settings.has_presence {
+            target.table.share_presence(pattern, Vec::new()).map_err(|invalid| invalid.why)?;
+        }
+        if let Some(history) = settings.history {
+            let added = target.retention.prefer_history(pattern, history);
+            added.map_err(|why| format!("its history is invalid: {why}"))?;
+        }
+        if settings.has_last_value {
+            target.retention.add_last_value(pattern)?;
+        }
+        if let Some(rates) = settings.rates {
+            target.gate.limiter.prefer(pattern, rates)?;
+        }
+        if let Some(load) = &self.load {
+            let version = self.version.as_ref();
+            let version = version.map(|(every, load)| (*every, version_loader(self.loader(load))));
+            target.gate.states.prefer(pattern, state_loader(self.loader(load)), version)?;
+        }
+        Ok(())
+    }
+
+    /// Returns a load as the node calls it. A periodic check has passed no guard, so this asks it if the load needs its value.
+    fn loader<T: Send + 'static>(
+        &self,
+        load: &Bound<T>,
+    ) -> impl Fn(Access) -> BoxFuture<'static, Result<T>> + Send + Sync + use<T> {
+        let (guard, load) = (self.guard.clone(), load.clone());
+        move |mut access| {
+            let (guard, load) = (guard.clone(), load.clone());
+            let loading = async move {
+                if load.needs_guard && access.allowed.is_none() {
+                    access.allowed = Some(Arc::new(guard.call(Occasion::Access(&access)).await?));
+                }
+                load.call(Occasion::Access(&access)).await
+            };
+            Box::pin(loading.map_err(|error: HandlerError| error.into_close().into()))
+        }
+    }
+
+    fn describe(&self) -> Vec<(&'static str, String)> {
+        let Self { pattern, settings, .. } = self;
+        let names: Vec<_> = self.handlers.iter().map(|(offer, _)| offer.name).collect();
+        let shown = [
+            ("mount", Some(format!("{pattern}: calls [{}]", names.join(", ")))),
+            ("subscribe", Some(pattern.clone())),
+            ("history", settings.history.map(|history| history.describe(pattern))),
+            ("last_value", settings.has_last_value.then(|| pattern.clone())),
+            ("share_presence", settings.has_presence.then(|| pattern.clone())),
+            ("rate_limit", settings.rates.map(|rates| format!("{pattern}: {}", rates.describe()))),
+            ("state", self.load.as_ref().map(|_| pattern.clone())),
+            (
+                "state_version",
+                self.version.as_ref().map(|(every, _)| format!("{pattern}: every {every:?}")),
+            ),
+        ];
+        shown.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+    }
+}
+
+/// Returns a guard as the gate calls it. Without presence, nobody would see what it shows.
+fn gate_guard(guard: &Bound<Allowed>, has_presence: bool) -> ChannelGuard {
+    let guard = guard.clone();
+    Arc::new(move |access| {
+        let guard = guard.clone();
+        Box::pin(async move {
+            let allowed =
+                guard.call(Occasion::Access(&access)).await.map_err(HandlerError::into_close)?;
+            Ok(Allowed { shown: allowed.shown.filter(|_| has_presence), ..allowed })
+        })
+    })
+}
+
+/// The handler of the path at which pages connect.
+async fn refuse_outside_channels(_: Session, _: Message) -> Result<(), Close> {
+    let refusal = Refusal::new("this path has no handlers: subscribe to a channel, and call that");
+    Err(refusal.with_code(code::UNKNOWN_EVENT).into())
+}
+
+/// Returns whether some path may match both patterns.
+fn overlap(one: &str, other: &str) -> bool {
+    let (mut ones, mut others) = (one.split('/'), other.split('/'));
+    loop {
+        match (ones.next(), others.next()) {
+            (Some(one), Some(other)) if !segments_overlap(one, other) => return false,
+            (Some(one), Some(other)) if one.contains("{*") || other.contains("{*") => return true,
+            (Some(_), Some(_)) => {}
+            (one, other) => return one == other,
+        }
+    }
+}
+
+/// Returns whether some text may match both segments. A parameter may have a text before it, as in `user-{id}`.
+fn segments_overlap(one: &str, other: &str) -> bool {
+    let prefix = |segment| str::split_once(segment, '{').map(|(prefix, _)| prefix);
+    match (prefix(one), prefix(other)) {
+        (None, None) => one == other,
+        (Some(prefix), None) => other.starts_with(prefix),
+        (None, Some(prefix)) => one.starts_with(prefix),
+        (Some(one), Some(other)) => one.starts_with(other) || other.starts_with(one),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn patterns_overlap_if_one_path_matches_both() {
+        for (one, other, expected) in [
+            ("/a/{id}", "/a/all", true),
+            ("/a/{id}", "/{kind}/b", true),
+            ("/a/{*rest}", "/a/b/{id}", true),
+            ("/a/user-{id}", "/a/user-7", true),
+            ("/{room}", "/live", true),
+            ("/a/{id}", "/a", false),
+            ("/a/{*rest}", "/a", false),
+            ("/a/{id}", "/b/{id}", false),
+            ("/a/{id}", "/a/{id}/typing", false),
+            ("/a/user-{id}", "/a/team-{id}", false),
+        ] {
+            assert_eq!(
+                (overlap(one, other), overlap(other, one)),
+                (expected, expected),
+                "{one} {other}"
+            );
+        }
+    }
+}

@@ -1,0 +1,234 @@
+//! Named events. On the wire and in topics, a call and an event are both the JSON text `["name", data]`.
+
+use std::{borrow::Cow, fmt, marker::PhantomData};
+
+use serde::{
+    Deserialize, Deserializer, Serialize,
+    de::{self, IgnoredAny, SeqAccess, Visitor},
+};
+use serde_json::value::RawValue;
+
+use super::{JsonError, Message};
+
+/// The most bytes of a name.
+const MAX_NAME_BYTES: usize = 64;
+
+/// The names that Socket.IO's clients keep for their own events.
+const RESERVED: [&str; 6] =
+    ["connect", "connect_error", "disconnect", "disconnecting", "newListener", "removeListener"];
+
+/// What is wrong with a name that is not [valid](is_valid_name).
+pub(crate) const NAME_RULE: &str = "a name must have 1 to 64 bytes, and must not be one that Socket.IO reserves: connect, \
+     connect_error, disconnect, disconnecting, newListener, removeListener";
+
+/// The name and the type of an event that the server emits.
+///
+/// # Examples
+///
+/// ```
+/// use exosphere::live::Event;
+///
+/// const SAID: Event<String> = Event::new("said");
+///
+/// let message = SAID.message("hello".to_owned())?;
+/// assert_eq!(message.as_text(), Some(r#"["said","hello"]"#));
+/// # Ok::<(), exosphere::JsonError>(())
+/// ```
+pub struct Event<T> {
+    name: &'static str,
+    is_fleeting: bool,
+    data: PhantomData<fn() -> T>,
+}
+
+impl<T> Event<T> {
+    /// Creates an event that each subscriber gets once, even one that is reconnecting.
+    ///
+    /// # Panics
+    ///
+    /// If the name is empty, has more than 64 bytes, or is reserved by Socket.IO, as `disconnect` is. In a `const`,
+    /// that is a compile error.
+    #[track_caller]
+    pub const fn new(name: &'static str) -> Self {
+        assert!(is_valid_name(name), "{}", NAME_RULE);
+        Self { name, is_fleeting: false, data: PhantomData }
+    }
+
+    /// Creates an ephemeral event, such as a cursor or a typing indicator. It reaches only the clients that are
+    /// connected, and is never stored. A slow client gets only the latest one that each caller has sent to the others.
+    ///
+    /// # Panics
+    ///
+    /// As [`new`](Self::new) does.
+    #[doc(alias = "ephemeral", alias = "volatile")]
+    #[track_caller]
+    pub const fn fleeting(name: &'static str) -> Self {
+        Self { is_fleeting: true, ..Self::new(name) }
+    }
+
+    /// Returns the name.
+    pub const fn name(self) -> &'static str {
+        self.name
+    }
+
+    /// Returns whether the event is [ephemeral](Self::fleeting).
+    pub const fn is_fleeting(self) -> bool {
+        self.is_fleeting
+    }
+}
+
+impl<T: Serialize> Event<T> {
+    /// Returns the event as a message, to publish it later, once by a key, or through an outbox.
+    ///
+    /// # Errors
+    ///
+    /// [`JsonError::Write`]: the data cannot be written as JSON.
+    pub fn message(self, data: T) -> Result<Message, JsonError> {
+        Message::json(&(self.name, data))
+    }
+
+    /// Does the same as [`message`](Self::message) for the change that brings a shared state to this version.
+    ///
+    /// # Errors
+    ///
+    /// [`JsonError::Write`]: the data cannot be written as JSON.
+    pub fn change(self, version: u64, data: T) -> Result<Message, JsonError> {
+        Message::json(&Change { version, change: (self.name, data) })
+    }
+}
+
+impl<T> Clone for Event<T> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<T> Copy for Event<T> {}
+
+impl<T> fmt::Debug for Event<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Event").field(&self.name).finish()
+    }
+}
+
+/// A change of a shared state.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct Change<T> {
+    pub(crate) version: u64,
+    pub(crate) change: T,
+}
+
+/// A call or an event, as it is read from `["name", data]`. Missing data is null, and further elements are ignored.
+#[derive(Debug)]
+pub(crate) struct Named<'a> {
+    pub(crate) name: Cow<'a, str>,
+    pub(crate) data: &'a RawValue,
+}
+
+#[allow(dead_code, reason = "each feature reads only some kinds of messages")]
+impl<'a> Named<'a> {
+    /// Reads a call, or an event that is no change.
+    pub(crate) fn parse(message: &'a Message) -> Option<Self> {
+        serde_json::from_slice(message.as_bytes()).ok()
+    }
+
+    /// Reads an event, which may be the change of a shared state.
+    pub(crate) fn of_event(message: &'a Message) -> Option<Self> {
+        let change = || serde_json::from_slice::<Change<Self>>(message.as_bytes()).ok();
+        Self::parse(message).or_else(|| {
+            // Serde would also read the fields of a change from an array.
+            let is_object = message.as_bytes().starts_with(b"{");
+            Some(change().filter(|_| is_object)?.change)
+        })
+    }
+}
+
+impl<'de> Deserialize<'de> for Named<'de> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_seq(NamedVisitor)
+    }
+}
+
+struct NamedVisitor;
+
+impl<'de> Visitor<'de> for NamedVisitor {
+    type Value = Named<'de>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an array of a name and its data")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<Named<'de>, A::Error> {
+        /// A `Cow` by itself would always be a copy.
+        #[derive(Deserialize)]
+        struct Name<'a>(#[serde(borrow)] Cow<'a, str>);
+
+        let Name(name) =
+            elements.next_element()?.ok_or_else(|| de::Error::invalid_length(0, &self))?;
+        let data = elements.next_element()?.unwrap_or(RawValue::NULL);
+        while elements.next_element::<IgnoredAny>()?.is_some() {}
+        Ok(Named { name, data })
+    }
+}
+
+/// Returns whether a call or an event may have this name.
+pub(crate) const fn is_valid_name(name: &str) -> bool {
+    !name.is_empty() && name.len() <= MAX_NAME_BYTES && !is_reserved(name)
+}
+
+/// Returns whether Socket.IO reserves this name for its own events.
+pub(crate) const fn is_reserved(name: &str) -> bool {
+    let mut at = 0;
+    while at < RESERVED.len() {
+        if are_equal(RESERVED[at].as_bytes(), name.as_bytes()) {
+            return true;
+        }
+        at += 1;
+    }
+    false
+}
+
+/// Compares bytes in a `const fn`, where `==` cannot.
+const fn are_equal(one: &[u8], other: &[u8]) -> bool {
+    match (one, other) {
+        ([first, rest @ ..], [other_first, other_rest @ ..]) => {
+            *first == *other_first && are_equal(rest, other_rest)
+        }
+        _ => one.is_empty() && other.is_empty(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(text: &str) -> Option<String> {
+        let message = Message::text(text);
+        Named::of_event(&message).map(|Named { name, data }| format!("{name} {data}"))
+    }
+
+    #[test]
+    fn missing_data_is_null_and_further_elements_are_ignored() {
+        assert_eq!(read(r#"["ping"]"#).unwrap(), "ping null");
+        assert_eq!(read(r#" [ "s\u0061y" , [1,2], "later"]"#).unwrap(), "say [1,2]");
+        assert_eq!(read(r#"{"version":7,"change":["sold",3]}"#).unwrap(), "sold 3");
+    }
+
+    #[test]
+    fn other_texts_are_no_events() {
+        for text in ["", "say", "[]", "[7]", r#"["a""#, r#"{"version":7}"#, r#"[7,["a"]]"#] {
+            assert_eq!(read(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_tuple_is_one_datum() {
+        let moved = Event::<(u8, u8)>::new("moved").message((1, 2)).unwrap();
+        assert_eq!(moved.as_text(), Some(r#"["moved",[1,2]]"#));
+    }
+
+    #[test]
+    fn a_name_is_short_and_not_reserved() {
+        assert!(["say", "connected", "Connect"].into_iter().all(is_valid_name));
+        assert!(!["", "connect", "disconnect", &"x".repeat(65)].into_iter().any(is_valid_name));
+    }
+}

@@ -1,0 +1,41 @@
+//! Mounts applications on a node.
+
+use super::Builder;
+use crate::{
+    app::route::InvalidRoute,
+    live::{App, Target},
+};
+
+impl Builder {
+    /// Serves an application: its sign-in and its channels. Pages connect at `/live`, unless [`App::at`] says otherwise.
+    ///
+    /// Mounting a second one is the same as [merging](App::merge) the two. Give all nodes the same applications.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use exosphere::{Node, live::*};
+    ///
+    /// let prices = Channel::new(async || Ok(Allow::read())).last_value();
+    /// let builder = Node::builder("stocks").mount(App::new().channel("/prices/{symbol}", prices));
+    /// # drop(builder);
+    /// ```
+    pub fn mount<S>(mut self, app: App<S>) -> Self {
+        self.apps.get_or_insert_default().merge(app.blueprint);
+        self
+    }
+
+    /// Adds the routes and guards of the mounted applications, once all others are known.
+    pub(super) fn install_apps(&mut self) -> Result<(), InvalidRoute> {
+        let Some(apps) = self.apps.take() else { return Ok(()) };
+        for (setting, value) in apps.describe() {
+            self.shown.add(setting, value);
+        }
+        apps.install(Target {
+            table: &mut self.routes,
+            gate: &mut self.gate,
+            retention: &mut self.retention,
+            wrap: &|handler| handler,
+        })
+    }
+}
