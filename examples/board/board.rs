@@ -11,7 +11,7 @@ const LIMIT: usize = 200;
 
 #[derive(Deserialize, Serialize)]
 pub(crate) struct Board {
-    pub(crate) members: Vec<String>,
+    members: Vec<String>,
     /// Each column shows its cards in this order.
     cards: Vec<Card>,
 }
@@ -37,40 +37,44 @@ impl Board {
         }
     }
 
-    /// Applies a change, or tells its author why not.
-    pub(crate) fn apply(&mut self, change: Change) -> Result<(), Refusal> {
-        match change {
-            Change::Add { id, title, column } => {
-                let fits = !title.trim().is_empty() && title.chars().count() <= LIMIT;
-                require(fits, "The title is empty or too long.")?;
-                require(
-                    id.len() <= 40 && self.card(&id).is_none(),
-                    "A card needs a new, short id.",
-                )?;
-                require(self.cards.len() < LIMIT, "The board is full.")?;
-                self.cards.push(Card { id, title, column, assignee: None });
-            }
-            Change::Move { id, column, before } => {
-                let card = self.cards.remove(self.index(&id)?);
-                let index = before.and_then(|before| self.index(&before).ok());
-                self.cards.insert(index.unwrap_or(self.cards.len()), Card { column, ..card });
-            }
-            Change::Assign { id, to } => {
-                require(to.iter().all(|to| self.members.contains(to)), "That is not a member.")?;
-                let index = self.index(&id)?;
-                self.cards[index].assignee = to;
-            }
-            Change::Remove { id } => {
-                self.cards.remove(self.index(&id)?);
-            }
-            Change::Invite { name } => {
-                require(is_name(&name), NAME_RULE)?;
-                require(!self.members.contains(&name), "That person is a member already.")?;
-                require(self.members.len() < LIMIT, "The board has too many members.")?;
-                self.members.push(name);
-            }
-        }
+    pub(crate) fn add(&mut self, Add { id, title, column }: Add) -> Result<(), Refusal> {
+        let fits = !title.trim().is_empty() && title.chars().count() <= LIMIT;
+        require(fits, "The title is empty or too long.")?;
+        require(id.len() <= 40 && self.card(&id).is_none(), "A card needs a new, short id.")?;
+        require(self.cards.len() < LIMIT, "The board is full.")?;
+        self.cards.push(Card { id, title, column, assignee: None });
         Ok(())
+    }
+
+    pub(crate) fn move_card(&mut self, Move { id, column, before }: Move) -> Result<(), Refusal> {
+        let card = self.cards.remove(self.index(&id)?);
+        let index = before.and_then(|before| self.index(&before).ok());
+        self.cards.insert(index.unwrap_or(self.cards.len()), Card { column, ..card });
+        Ok(())
+    }
+
+    pub(crate) fn assign(&mut self, Assign { id, to }: Assign) -> Result<(), Refusal> {
+        require(to.iter().all(|to| self.has_member(to)), "That is not a member.")?;
+        let index = self.index(&id)?;
+        self.cards[index].assignee = to;
+        Ok(())
+    }
+
+    pub(crate) fn remove(&mut self, id: &str) -> Result<(), Refusal> {
+        self.cards.remove(self.index(id)?);
+        Ok(())
+    }
+
+    pub(crate) fn invite(&mut self, name: &str) -> Result<(), Refusal> {
+        require(is_name(name), NAME_RULE)?;
+        require(!self.has_member(name), "That person is a member already.")?;
+        require(self.members.len() < LIMIT, "The board has too many members.")?;
+        self.members.push(name.to_owned());
+        Ok(())
+    }
+
+    pub(crate) fn has_member(&self, name: &str) -> bool {
+        self.members.iter().any(|member| member == name)
     }
 
     pub(crate) fn card(&self, id: &str) -> Option<&Card> {
@@ -100,13 +104,24 @@ pub(crate) enum Column {
 }
 
 #[derive(Clone, Deserialize, Serialize)]
-#[serde(tag = "type", rename_all = "lowercase")]
-pub(crate) enum Change {
-    Add { id: String, title: String, column: Column },
-    Move { id: String, column: Column, before: Option<String> },
-    Assign { id: String, to: Option<String> },
-    Remove { id: String },
-    Invite { name: String },
+pub(crate) struct Add {
+    id: String,
+    title: String,
+    column: Column,
+}
+
+#[derive(Clone, Deserialize, Serialize)]
+pub(crate) struct Move {
+    id: String,
+    column: Column,
+    /// `None` is the end of the column.
+    before: Option<String>,
+}
+
+#[derive(Clone, Deserialize, Serialize)]
+pub(crate) struct Assign {
+    pub(crate) id: String,
+    pub(crate) to: Option<String>,
 }
 
 pub(crate) const NAME_RULE: &str = "A name has 1 to 20 letters from a to z.";

@@ -6,14 +6,14 @@ use anyhow::{Context, Result};
 use redb::{ConcurrencyMode, Database, ReadableDatabase, ReadableTable, TableDefinition};
 
 use crate::{
-    board::{Board, Change, SAMPLE},
-    store::Outcome,
+    board::{Board, SAMPLE},
+    store::{Change, Outcome},
 };
 
 /// By id, the version and the JSON of a board.
 const BOARDS: TableDefinition<&str, (u64, &str)> = TableDefinition::new("boards");
-/// By the id of a push, the version that it has made.
-const PUSHES: TableDefinition<&str, u64> = TableDefinition::new("pushes");
+/// By the id of a call, the version that it has made.
+const CALLS: TableDefinition<&str, u64> = TableDefinition::new("calls");
 const SETTINGS: TableDefinition<&str, &str> = TableDefinition::new("settings");
 
 #[derive(Clone)]
@@ -44,20 +44,20 @@ impl Embedded {
         Ok(Some((version, serde_json::from_str(json)?)))
     }
 
-    pub(crate) fn commit(&self, id: &str, push: &str, change: &Change) -> Result<Outcome> {
+    pub(crate) fn commit(&self, id: &str, call: &str, change: impl Change) -> Result<Outcome> {
         // Only one transaction writes at a time, so the board stays as it is loaded here.
         let transaction = self.0.begin_write()?;
         let (last, mut board) = self.load(id)?.context("the board is gone")?;
-        if let Some(version) = transaction.open_table(PUSHES)?.get(push)? {
+        if let Some(version) = transaction.open_table(CALLS)?.get(call)? {
             return Ok(Ok((version.value(), board)));
         }
-        if let Err(refusal) = board.apply(change.clone()) {
+        if let Err(refusal) = change(&mut board) {
             return Ok(Err(refusal));
         }
         let version = last + 1;
         let json = serde_json::to_string(&board)?;
         transaction.open_table(BOARDS)?.insert(id, (version, json.as_str()))?;
-        transaction.open_table(PUSHES)?.insert(push, version)?;
+        transaction.open_table(CALLS)?.insert(call, version)?;
         transaction.commit()?;
         Ok(Ok((version, board)))
     }

@@ -2,75 +2,136 @@
 
 use std::time::Duration;
 
-use exosphere::{
-    Access, Builder, HandlerError, History, Message, Principal, Refusal, Retry, Session, Versioned,
-    with_state,
-};
+use exosphere::{History, live::*};
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
 use crate::{
-    board::{Change, Column},
-    store::Store,
+    board::{Add, Assign, Board, Column, Move},
+    store::{Change, Store},
 };
 
-const BOARD: &str = "/board/{id}";
+// Each change has the name of its call. So one reducer of the page applies it, whether it is pending or confirmed.
+const ADD: Event<Add> = Event::new("add");
+const MOVE: Event<Move> = Event::new("move");
+const ASSIGN: Event<Assign> = Event::new("assign");
+const REMOVE: Event<String> = Event::new("remove");
+const INVITE: Event<String> = Event::new("invite");
 
-pub(crate) fn routes(builder: Builder, store: Store) -> Builder {
-    let [members, boards, versions] = [store.clone(), store.clone(), store.clone()];
-    builder
-        .route(BOARD, with_state(store, handle))
-        .authorize(BOARD, move |access| members_only(members.clone(), access))
-        .remember_access(Duration::from_secs(10))
-        .state(BOARD, move |access| load(boards.clone(), access))
-        .state_version(BOARD, Duration::from_secs(2), move |access| {
-            version(versions.clone(), access)
-        })
-        .share_presence(BOARD, &[])
+const POINTED: Event<Cursor> = Event::fleeting("pointed");
+const NOTIFIED: Event<String> = Event::new("notified");
+
+pub(crate) fn app(store: Store) -> App<Store> {
+    let board = Channel::new(member)
+        .load(load)
+        .version(Duration::from_secs(2), version)
+        .on("add", add)
+        .on("move", move_card)
+        .on("assign", assign)
+        .on("remove", remove)
+        .on("invite", invite)
+        .on("point", point)
+        .presence();
+    App::with_state(store)
+        .channel("/board/{id}", board)
         .inbox(History { messages: 20, ..History::default() })
 }
 
-async fn members_only(store: Store, access: Access) -> Result<(), Refusal> {
-    let user = access.principal().map_or("", Principal::as_str);
-    match store.load(access.param("id").unwrap_or_default()).await {
-        Ok(Some((_, board))) if board.members.iter().any(|member| member == user) => Ok(()),
-        Ok(_) => Err(Refusal::new("This board is for its members. Ask one to invite you.")),
-        Err(_) => Err(Refusal::temporary("The database does not answer.")),
+async fn member(
+    State(store): State<Store>,
+    Path(id): Path<String>,
+    user: Principal,
+) -> Result<Allow> {
+    match store.load(&id).await? {
+        Some((_, board)) if board.has_member(user.as_str()) => Ok(Allow::write()),
+        _ => refuse("members_only", "This board is for its members. Ask one to invite you."),
     }
 }
 
-async fn load(store: Store, access: Access) -> Result<Versioned, HandlerError> {
-    let found = store.load(access.param("id").unwrap_or_default()).await?;
-    let (version, board) = found.ok_or("the board is gone")?;
+async fn load(State(store): State<Store>, Path(id): Path<String>) -> Result<Versioned> {
+    let (version, board) = store.load(&id).await?.ok_or("the board is gone")?;
     Ok(Versioned::new(version, board).same_for_all())
 }
 
-async fn version(store: Store, access: Access) -> Result<u64, HandlerError> {
-    Ok(store.version(access.param("id").unwrap_or_default()).await?)
+async fn version(State(store): State<Store>, Path(id): Path<String>) -> Result<u64> {
+    Ok(store.version(&id).await?)
 }
 
-async fn handle(store: Store, session: Session, message: Message) -> Result<(), HandlerError> {
-    if let Ok(cursor) = message.parse_json::<Cursor>() {
-        return Ok(session.broadcast_fleeting(Message::json(&cursor)?)?);
-    }
-    let change: Change = message.parse_json()?;
-    let id = session.param("id").unwrap_or_default();
-    // If this node dies from here on, another one runs the handler again, and gets the same version.
-    let push = session.push_id().ok_or_else(|| Refusal::new("Send changes with `change`."))?;
-    let (version, board) = store.commit(id, &push, &change).await.map_err(Retry::because)??;
-    session.publish_change(version, &change).await?;
+async fn add(
+    State(store): State<Store>,
+    Path(id): Path<String>,
+    caller: Caller,
+    Data(card): Data<Add>,
+) -> Result<Changed> {
+    let (version, _) = commit(&store, &id, &caller, |board| board.add(card.clone())).await?;
+    Ok(Changed::new(version, ADD, card))
+}
 
-    let from = session.principal().map_or("", Principal::as_str);
-    let (to, text) = match &change {
-        Change::Assign { id, to: Some(to) } if to != from => {
-            let title = board.card(id).map_or("a card", |card| &card.title);
-            (to, format!("{from} assigned you: {title}"))
-        }
-        Change::Invite { name } => (name, format!("{from} invited you")),
-        _ => return Ok(()),
+async fn move_card(
+    State(store): State<Store>,
+    Path(id): Path<String>,
+    caller: Caller,
+    Data(card): Data<Move>,
+) -> Result<Changed> {
+    let (version, _) = commit(&store, &id, &caller, |board| board.move_card(card.clone())).await?;
+    Ok(Changed::new(version, MOVE, card))
+}
+
+async fn assign(
+    State(store): State<Store>,
+    Path(id): Path<String>,
+    caller: Caller,
+    user: Principal,
+    Data(card): Data<Assign>,
+) -> Result<Changed> {
+    let (version, board) = commit(&store, &id, &caller, |board| board.assign(card.clone())).await?;
+    if let Some(assignee) = &card.to
+        && assignee != user.as_str()
+    {
+        let title = board.card(&card.id).map_or("a card", |card| &card.title);
+        let text = format!("{user} assigned you: {title}");
+        caller.cluster().user(assignee).emit(NOTIFIED, text).await?;
+    }
+    Ok(Changed::new(version, ASSIGN, card))
+}
+
+async fn remove(
+    State(store): State<Store>,
+    Path(id): Path<String>,
+    caller: Caller,
+    Data(card): Data<String>,
+) -> Result<Changed> {
+    let (version, _) = commit(&store, &id, &caller, |board| board.remove(&card)).await?;
+    Ok(Changed::new(version, REMOVE, card))
+}
+
+async fn invite(
+    State(store): State<Store>,
+    Path(id): Path<String>,
+    caller: Caller,
+    user: Principal,
+    Data(name): Data<String>,
+) -> Result<Changed> {
+    let (version, _) = commit(&store, &id, &caller, |board| board.invite(&name)).await?;
+    caller.cluster().user(&name).emit(NOTIFIED, format!("{user} invited you")).await?;
+    Ok(Changed::new(version, INVITE, name))
+}
+
+async fn point(caller: Caller, Data(cursor): Data<Cursor>) -> Result {
+    Ok(caller.emit_to_others(POINTED, cursor).await?)
+}
+
+/// Stores a call's change once. If this node dies, another one runs the handler again, and gets the same version here.
+async fn commit(
+    store: &Store,
+    id: &str,
+    caller: &Caller,
+    change: impl Change,
+) -> Result<(u64, Board)> {
+    let Some(call) = caller.call_id() else {
+        return refuse("no_call_id", "Send changes with `change`.");
     };
-    session.cluster().user(to.as_str()).send(json!({ "text": text })).await?;
-    Ok(())
+    let outcome = store.commit(id, &call, change).await.map_err(Retry::because)?;
+    Ok(outcome?)
 }
 
 /// Where somebody points, in fractions of a column's size. It is not part of the state.

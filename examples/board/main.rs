@@ -23,7 +23,7 @@ use std::{
 use anyhow::{Context, Result};
 use axum::{Router, body::Bytes, http::header::CONTENT_TYPE, response::Html, routing::get};
 use clap::Parser;
-use exosphere::{Node, Security, with_state};
+use exosphere::{Node, Security};
 use tracing_subscriber::EnvFilter;
 
 use crate::{embedded::Embedded, postgres::Postgres, sign_in::Tokens, store::Store};
@@ -70,18 +70,18 @@ async fn main() -> Result<()> {
         ),
     };
     let tokens = Tokens::new(&store.random("tokens").await?, arguments.token_seconds)?;
-    let sign_in = tokens.clone().routes();
-    let builder = Node::builder(format!("board-{:.8}", store.random("cluster").await?))
+    let node = Node::builder(format!("board-{:.8}", store.random("cluster").await?))
         .security(Security::secret(store.random("nodes").await?.as_bytes()))
-        .route("/live", with_state(tokens.clone(), sign_in::spare_token)) // where pages connect
-        .authenticate(move |request| tokens.clone().authenticate(request));
-    let node = live::routes(builder, store).from_env().start().await?;
+        .mount(live::app(store).merge(tokens.clone().app()))
+        .from_env()
+        .start()
+        .await?;
     node.drain_on_signal();
 
-    let app = page.merge(sign_in).fallback_service(node.service());
+    let routes = page.merge(tokens.routes()).fallback_service(node.service());
     let server = node.listen(arguments.http).context("name a free address with --http")?;
     println!("listening http://{}", server.local_addr());
-    Ok(server.app(app).await?)
+    Ok(server.app(routes).await?)
 }
 
 /// Serves the scripts and styles that Vite has built.

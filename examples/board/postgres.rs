@@ -5,16 +5,16 @@ use deadpool_postgres::{Manager, Pool};
 use tokio_postgres::{NoTls, Row};
 
 use crate::{
-    board::{Board, Change, SAMPLE},
-    store::Outcome,
+    board::{Board, SAMPLE},
+    store::{Change, Outcome},
 };
 
-/// Several nodes may start at once, so the tables are made under a lock. A product also deletes old pushes.
+/// Several nodes may start at once, so the tables are made under a lock. A product also deletes old calls.
 const TABLES: &str = "
     SELECT pg_advisory_xact_lock(7306002);
     SET LOCAL client_min_messages = warning;
     CREATE TABLE IF NOT EXISTS boards (id text PRIMARY KEY, version bigint NOT NULL, board text NOT NULL);
-    CREATE TABLE IF NOT EXISTS board_pushes (push text PRIMARY KEY, version bigint NOT NULL);
+    CREATE TABLE IF NOT EXISTS board_calls (id text PRIMARY KEY, version bigint NOT NULL);
     CREATE TABLE IF NOT EXISTS board_settings (name text PRIMARY KEY, value text NOT NULL)";
 
 /// If this node freezes, the database ends its transaction that has the lock. Those that wait for the lock must fail
@@ -52,7 +52,12 @@ impl Postgres {
         version(&self.0.get().await?.query_one(select, &[&id]).await?)
     }
 
-    pub(crate) async fn commit(&self, id: &str, push: &str, change: &Change) -> Result<Outcome> {
+    pub(crate) async fn commit(
+        &self,
+        id: &str,
+        call: &str,
+        change: impl Change,
+    ) -> Result<Outcome> {
         let mut client = self.0.get().await?;
         let transaction = client.transaction().await?;
         transaction.batch_execute(TIMEOUTS).await?;
@@ -60,18 +65,18 @@ impl Postgres {
         let lock = "SELECT board FROM boards WHERE id = $1 FOR UPDATE";
         let mut board: Board =
             serde_json::from_str(transaction.query_one(lock, &[&id]).await?.get(0))?;
-        let known = "SELECT version FROM board_pushes WHERE push = $1";
-        if let Some(row) = transaction.query_opt(known, &[&push]).await? {
+        let known = "SELECT version FROM board_calls WHERE id = $1";
+        if let Some(row) = transaction.query_opt(known, &[&call]).await? {
             return Ok(Ok((version(&row)?, board)));
         }
-        if let Err(refusal) = board.apply(change.clone()) {
+        if let Err(refusal) = change(&mut board) {
             return Ok(Err(refusal));
         }
         let write = "
             WITH next AS (UPDATE boards SET version = version + 1, board = $2 WHERE id = $1 RETURNING version)
-            INSERT INTO board_pushes SELECT $3, version FROM next RETURNING version";
+            INSERT INTO board_calls SELECT $3, version FROM next RETURNING version";
         let row =
-            transaction.query_one(write, &[&id, &serde_json::to_string(&board)?, &push]).await?;
+            transaction.query_one(write, &[&id, &serde_json::to_string(&board)?, &call]).await?;
         transaction.commit().await?;
         Ok(Ok((version(&row)?, board)))
     }

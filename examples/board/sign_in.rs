@@ -2,17 +2,10 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use axum::{
-    Router,
-    body::Bytes,
-    extract::State,
-    http::{Response, StatusCode, request::Parts},
-    routing::post,
-};
-use exosphere::{HandlerError, Message, Principal, Refusal, Session};
+use axum::{Router, http::StatusCode, routing::post};
+use exosphere::live::*;
 use jsonwebtoken::{DecodingKey, EncodingKey, Header, Validation, get_current_timestamp};
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
 use crate::board::{NAME_RULE, is_name};
 
@@ -43,38 +36,26 @@ impl Tokens {
             .with_state(self)
     }
 
-    /// Says who makes a request. The token is in the query, because a page cannot add a header to a WebSocket.
-    pub(crate) async fn authenticate(
-        self,
-        request: Parts,
-    ) -> Result<Option<Principal>, Response<Bytes>> {
-        let query = request.uri.query().unwrap_or_default();
-        if let Some(token) = query.split('&').find_map(|pair| pair.strip_prefix("token="))
-            && let Some(claims) = self.verify(token, "access")
-            && let Ok(user) = Principal::new(&claims.sub)
-        {
-            // With `until`, the client gets a new token in time, and keeps its session.
-            return Ok(Some(user.until(UNIX_EPOCH + Duration::from_secs(claims.exp))));
-        }
-        let mut response = Response::new(Bytes::from("Please sign in."));
-        *response.status_mut() = StatusCode::UNAUTHORIZED;
-        Err(response)
+    pub(crate) fn app(self) -> App<Self> {
+        App::with_state(self)
+            .sign_in(current_user)
+            .channel("/tokens", Channel::new(signed_in).on("spare", spare_token))
     }
 
     /// Returns an access token. Check here that the user still exists.
     fn trade(&self, refresh: &str) -> Option<String> {
-        let claims = self.verify(refresh, "refresh")?;
-        Some(self.issue(claims.sub, "access", self.access_seconds))
+        let payload = self.verify(refresh, "refresh")?;
+        Some(self.issue(payload.sub, "access", self.access_seconds))
     }
 
     fn issue(&self, user: String, audience: &str, seconds: u64) -> String {
-        let claims =
-            Claims { sub: user, aud: audience.to_owned(), exp: get_current_timestamp() + seconds };
-        jsonwebtoken::encode(&Header::default(), &claims, &self.encoding)
+        let payload =
+            Payload { sub: user, aud: audience.to_owned(), exp: get_current_timestamp() + seconds };
+        jsonwebtoken::encode(&Header::default(), &payload, &self.encoding)
             .expect("the key suits HS256")
     }
 
-    fn verify(&self, token: &str, audience: &str) -> Option<Claims> {
+    fn verify(&self, token: &str, audience: &str) -> Option<Payload> {
         let mut validation = Validation::default();
         validation.set_audience(&[audience]);
         Some(jsonwebtoken::decode(token, &self.decoding, &validation).ok()?.claims)
@@ -82,10 +63,27 @@ impl Tokens {
 }
 
 #[derive(Deserialize, Serialize)]
-struct Claims {
+struct Payload {
     sub: String,
     aud: String,
     exp: u64,
+}
+
+#[derive(Deserialize)]
+struct Credentials {
+    token: String,
+}
+
+/// Says who a client is. The token is in the query, because a page cannot add a header to a WebSocket.
+async fn current_user(
+    State(tokens): State<Tokens>,
+    Query(Credentials { token }): Query<Credentials>,
+) -> Result<Principal> {
+    let Some(Payload { sub, exp, .. }) = tokens.verify(&token, "access") else {
+        return refuse("unauthorized", "Please sign in.");
+    };
+    // With `until`, the client gets a new token in time, and keeps its session.
+    Ok(Principal::new(&sub)?.until(UNIX_EPOCH + Duration::from_secs(exp)))
 }
 
 type Answer = Result<String, (StatusCode, &'static str)>;
@@ -102,14 +100,16 @@ async fn renew(State(tokens): State<Tokens>, refresh: String) -> Answer {
     tokens.trade(&refresh).ok_or((StatusCode::UNAUTHORIZED, "Please sign in again."))
 }
 
-/// Does the same over a page's connection. Without a load balancer, `/api/token` dies with the page's first node.
-pub(crate) async fn spare_token(
-    tokens: Tokens,
-    session: Session,
-    message: Message,
-) -> Result<(), HandlerError> {
-    let token = tokens.trade(&message.parse_json::<String>()?);
-    let token = token.ok_or_else(|| Refusal::new("Please sign in again."))?;
-    session.answer(json!({ "token": token, "seconds": tokens.access_seconds })).await?;
-    Ok(())
+#[derive(Serialize)]
+struct Spare {
+    token: String,
+    seconds: u64,
+}
+
+/// Does the same as `renew` over a page's connection. Without a load balancer, `/api/token` dies with the page's first node.
+async fn spare_token(State(tokens): State<Tokens>, Data(refresh): Data<String>) -> Result<Spare> {
+    match tokens.trade(&refresh) {
+        Some(token) => Ok(Spare { token, seconds: tokens.access_seconds }),
+        None => refuse("unauthorized", "Please sign in again."),
+    }
 }

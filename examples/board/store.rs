@@ -5,11 +5,12 @@ use exosphere::Refusal;
 use tokio::task::block_in_place;
 use uuid::Uuid;
 
-use crate::{
-    board::{Board, Change},
-    embedded::Embedded,
-    postgres::Postgres,
-};
+use crate::{board::Board, embedded::Embedded, postgres::Postgres};
+
+/// Changes a board, or tells the author why not.
+pub(crate) trait Change: FnOnce(&mut Board) -> Result<(), Refusal> {}
+
+impl<F: FnOnce(&mut Board) -> Result<(), Refusal>> Change for F {}
 
 /// The version of a change with the latest board, or why the change is refused.
 pub(crate) type Outcome = Result<(u64, Board), Refusal>;
@@ -36,11 +37,16 @@ impl Store {
         }
     }
 
-    /// Stores a change as the board's next version. A known `push` changes nothing, and gets its first version again.
-    pub(crate) async fn commit(&self, id: &str, push: &str, change: &Change) -> Result<Outcome> {
+    /// Stores a change as the board's next version. A known `call` changes nothing, and gets its first version again.
+    pub(crate) async fn commit(
+        &self,
+        id: &str,
+        call: &str,
+        change: impl Change,
+    ) -> Result<Outcome> {
         match self {
-            Self::Embedded(store) => block_in_place(|| store.commit(id, push, change)),
-            Self::Postgres(store) => store.commit(id, push, change).await,
+            Self::Embedded(store) => block_in_place(|| store.commit(id, call, change)),
+            Self::Postgres(store) => store.commit(id, call, change).await,
         }
     }
 

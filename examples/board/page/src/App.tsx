@@ -1,6 +1,6 @@
 // Signs in, and connects as that user.
 
-import { ExosphereProvider, useClient, useConnection } from "exosphere/react";
+import { ExosphereProvider, useChannel, useClient, useConnection } from "exosphere/react";
 import { type RefObject, useEffect, useRef, useState } from "react";
 import { Board } from "./Board";
 import { Avatar, Entry } from "./parts";
@@ -8,6 +8,8 @@ import { Avatar, Entry } from "./parts";
 type User = { name: string; refresh: string };
 /** `validUntil` is 0 if the page does not know it. */
 type Token = { text: string; validUntil: number };
+/** The channel of `sign_in.rs`. */
+type Tokens = { calls: { spare(refresh: string): { token: string; seconds: number } } };
 
 /** A node that hangs accepts a request and never answers, so each one has a time limit. */
 const REQUEST_LIMIT_MS = 8000;
@@ -58,7 +60,7 @@ function SignedIn({ user, onOrigin, onSignOut }: { user: User; onOrigin: (origin
   }
 
   return (
-    <ExosphereProvider url="/live" options={{ json: true, parameters }}>
+    <ExosphereProvider url="/live" options={{ parameters }}>
       <SpareToken refresh={user.refresh} tokenRef={tokenRef} />
       <WatchOrigin onOrigin={onOrigin} />
       <Board topic="/board/launch" user={user.name} onSignOut={onSignOut} />
@@ -68,19 +70,19 @@ function SignedIn({ user, onOrigin, onSignOut }: { user: User; onOrigin: (origin
 
 /** Keeps a fresh token at hand, because `/api/token` dies with the node that served the page. Behind a load balancer, omit this. */
 function SpareToken({ refresh, tokenRef }: { refresh: string; tokenRef: RefObject<Token | null> }) {
-  const client = useClient();
+  const { call } = useChannel<Tokens>("/tokens");
   const connection = useConnection();
   useEffect(() => {
     let isWanted = connection === "connected";
     async function renew() {
       if (!isWanted) return;
-      const spare = await client?.ask<{ token: string; seconds: number }>(refresh).catch(() => null);
+      const spare = await call("spare", refresh).catch(() => null);
       if (spare) tokenRef.current = { text: spare.token, validUntil: Date.now() + spare.seconds * 1000 };
       setTimeout(renew, spare ? (spare.seconds * 1000) / 4 : 5000);
     }
     void renew();
     return () => void (isWanted = false);
-  }, [client, connection, refresh, tokenRef]);
+  }, [call, connection, refresh, tokenRef]);
   return null;
 }
 

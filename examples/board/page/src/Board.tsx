@@ -2,8 +2,8 @@
 
 import { useChannel, useClient, useConnection, usePresence, useSharedState } from "exosphere/react";
 import { useCallback, useRef, useState, useSyncExternalStore } from "react";
-import { Columns, type Cursor } from "./Columns";
-import { type Change, reduce } from "./model";
+import { Columns } from "./Columns";
+import { type BoardChannel, type Cursor, type Inbox, reducers } from "./model";
 import { Avatar, Entry } from "./parts";
 
 const CURSOR_EVERY_MS = 50;
@@ -11,23 +11,26 @@ const CURSOR_EVERY_MS = 50;
 const focus = (element: HTMLElement | null) => element?.focus();
 
 export function Board({ topic, user, onSignOut }: { topic: string; user: string; onSignOut: () => void }) {
-  const { state: board, version, status, error, change } = useSharedState(topic, reduce);
+  const { state: board, version, status, error, change } = useSharedState(topic, reducers);
   const here = usePresence(topic)?.people?.flatMap(({ principal }) => principal ?? []) ?? [];
   const { cursors, point } = useCursors(topic);
   const client = useClient();
 
   const [notices, setNotices] = useState<string[]>([]);
   const notify = (text: string) => setNotices((old) => [...new Set([...old, text])].slice(-3));
-  useChannel<{ text: string }>("@me", {
-    onMessage({ text }) {
-      notify(text);
-      // That may have been an invitation, so ask the guard again.
-      if (status === "refused") void client?.renew();
+  useChannel<Inbox>("@me", {
+    keep: 0,
+    on: {
+      notified(text) {
+        notify(text);
+        // That may have been an invitation, so ask the guard again.
+        if (status === "refused") void client?.renew();
+      },
     },
   });
 
   // A change shows at once. If the server refuses it, it is taken back.
-  const send = (next: Change) => change(next).catch((why: Error) => notify(why.message));
+  const explain = (why: Error) => notify(why.message);
 
   return (
     <div className="app" data-version={version}>
@@ -42,9 +45,17 @@ export function Board({ topic, user, onSignOut }: { topic: string; user: string;
             <ul aria-label="Members">
               {board.members.map((name) => <li key={name}><Avatar name={name} presence={here.includes(name) ? "here" : "away"} /></li>)}
             </ul>
-            <Entry label="New member" action="Invite" onText={(name) => send({ type: "invite", name: name.toLowerCase() })} />
+            <Entry label="New member" action="Invite" onText={(name) => change("invite", name.toLowerCase()).catch(explain)} />
           </div>
-          <Columns board={board} cursors={[...cursors].filter(([name]) => here.includes(name))} onChange={send} onPoint={point} />
+          <Columns
+            board={board}
+            cursors={[...cursors].filter(([name]) => here.includes(name))}
+            onAdd={(card) => change("add", card).catch(explain)}
+            onMove={(card) => change("move", card).catch(explain)}
+            onAssign={(card) => change("assign", card).catch(explain)}
+            onRemove={(id) => change("remove", id).catch(explain)}
+            onPoint={point}
+          />
           <p id="hint">Drag a card by its handle, or focus the handle and press the arrow keys.</p>
         </main>
       ) : <main className="panel"><p>{error?.message ?? "Loading the board..."}</p></main>}
@@ -74,17 +85,17 @@ function Connection() {
   return <output className={`connection ${state}`}>{state === "connected" ? `live on node ${node}${count}` : state}</output>;
 }
 
-/** Cursors matter only now, so they are ephemeral messages, and not changes. */
+/** Cursors matter only now, so they are ephemeral events, and not changes. */
 function useCursors(topic: string) {
   const [cursors, setCursors] = useState(new Map<string, Cursor>());
-  const { pushFleeting } = useChannel<unknown, never, Cursor>(topic, {
+  const { callFleeting } = useChannel<BoardChannel>(topic, {
     keep: 0,
-    onFleeting: (cursor, { from }) => setCursors((old) => new Map(old).set(from?.principal ?? "", cursor)),
+    on: { pointed: (cursor, { from }) => setCursors((old) => new Map(old).set(from?.principal ?? "", cursor)) },
   });
   const unsent = useRef<Cursor | null>(null);
 
   function flush() {
-    if (unsent.current) pushFleeting(unsent.current);
+    if (unsent.current) callFleeting("point", unsent.current);
     unsent.current = null;
   }
 

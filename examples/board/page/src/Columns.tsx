@@ -1,19 +1,25 @@
 // Draws the columns and their cards. It knows nothing of the network.
 
 import type { PointerEvent } from "react";
-import { type Board, type Change, type Column, COLUMNS } from "./model";
+import { type Add, type Assign, type Board, type Column, COLUMNS, type Cursor, type Move } from "./model";
 import { Avatar, Entry, tint } from "./parts";
 import { useMoves } from "./useMoves";
 
-/** In fractions of a column's size, which suit every screen. */
-export type Cursor = { column: Column; x: number; y: number };
-type Props = { board: Board; cursors: [string, Cursor][]; onChange: (change: Change) => void; onPoint: (cursor: Cursor) => void };
+type Props = {
+  board: Board;
+  cursors: [string, Cursor][];
+  onAdd: (card: Add) => void;
+  onMove: (card: Move) => void;
+  onAssign: (card: Assign) => void;
+  onRemove: (id: string) => void;
+  onPoint: (cursor: Cursor) => void;
+};
 
 const TITLES = { todo: "To do", doing: "Doing", done: "Done" };
 const newId = () => crypto.getRandomValues(new Uint32Array(3)).join("-");
 
-export function Columns({ board, cursors, onChange, onPoint }: Props) {
-  const { drag, surface, grab, handle } = useMoves(board.cards, (id, place) => onChange({ type: "move", id, ...place }));
+export function Columns({ board, cursors, onAdd, onMove, onAssign, onRemove, onPoint }: Props) {
+  const { drag, surface, grab, handle } = useMoves(board.cards, (id, place) => onMove({ id, ...place }));
 
   function point(column: Column, { clientX, clientY, currentTarget }: PointerEvent) {
     const { left, top, width, height } = currentTarget.getBoundingClientRect();
@@ -33,10 +39,10 @@ export function Columns({ board, cursors, onChange, onPoint }: Props) {
                 <li key={card.id} className="card" data-card={card.id} data-target={target === card.id} data-dragged={drag?.card.id === card.id} {...grab(card)}>
                   <button className="icon handle" aria-label={`Move: ${card.title}`} aria-describedby="hint" {...handle(card)} />
                   <p>{card.title}</p>
-                  <button className="icon" aria-label={`Remove: ${card.title}`} onClick={() => onChange({ type: "remove", id: card.id })}>&times;</button>
+                  <button className="icon" aria-label={`Remove: ${card.title}`} onClick={() => onRemove(card.id)}>&times;</button>
                   <div className="assignee">
                     {card.assignee && <Avatar name={card.assignee} />}
-                    <select aria-label="Assignee" value={card.assignee ?? ""} onChange={(event) => onChange({ type: "assign", id: card.id, to: event.target.value || null })}>
+                    <select aria-label="Assignee" value={card.assignee ?? ""} onChange={(event) => onAssign({ id: card.id, to: event.target.value || null })}>
                       <option value="">Unassigned</option>
                       {board.members.map((name) => <option key={name}>{name}</option>)}
                     </select>
@@ -44,7 +50,7 @@ export function Columns({ board, cursors, onChange, onPoint }: Props) {
                 </li>
               ))}
             </ol>
-            <Entry label="New card" action="Add" onText={(title) => onChange({ type: "add", id: newId(), title, column })} />
+            <Entry label="New card" action="Add" onText={(title) => onAdd({ id: newId(), title, column })} />
             {cursors.filter(([, cursor]) => cursor.column === column).map(([name, { x, y }]) => (
               <span key={name} className="cursor" aria-hidden data-tint={tint(name)} style={{ left: `${x * 100}%`, top: `${y * 100}%` }}>{name}</span>
             ))}

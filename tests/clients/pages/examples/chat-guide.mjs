@@ -81,7 +81,7 @@ async function failuresShowTheirCause() {
   assert.match(readLog("mistyped.log"), /_mistyped.* does not exist/);
 
   await query("ALTER TABLE members RENAME TO missing");
-  assert.equal((await post("/room/lobby?user=ana", {})).status, 503);
+  assert.equal((await post("/room/lobby?user=ana", ["save", {}])).status, 503);
   assert.match(readLog(NODE_LOG), /query failed.*members.* does not exist/);
   await query("ALTER TABLE missing RENAME TO members");
 }
@@ -156,9 +156,9 @@ async function useEachFeature() {
     return bob.getByText("ana is typing").isVisible();
   });
   await ana.fill("input", "");
-  const foreign = await post("/room/lobby?user=bob", { id: "old-160", revision: 2, text: null });
+  const foreign = await post("/room/lobby?user=bob", ["save", { id: "old-160", revision: 2, text: null }]);
   assert.match(await foreign.text(), /not your message/);
-  assert.equal((await post("/room/news?user=bob", {})).status, 403);
+  assert.equal((await post("/room/news?user=bob", ["save", {}])).status, 403);
   // These edits are outside of bob's window.
   await write(0);
   await pagesEqualDatabase();
