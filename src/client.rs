@@ -1,6 +1,9 @@
 //! The Rust client of a cluster. It resends each push until a node has stored it, and drops messages that come twice.
 //! A handler can run twice for one push, such as when its node dies: `docs/guarantees.md` lists the cases.
 //!
+//! [`Client::subscribe`] opens a channel, [`Channel::call`] calls its handlers, and [`Channel::on`] hears its events.
+//! [`Client::shared_state`] keeps a copy of a channel's state.
+//!
 //! A `Machine` decides everything, without I/O. It numbers, keeps and resends pushes (`outbox`), and waits
 //! for answers (`questions`). It tracks what the application has consumed (`inbox`), and detects duplicates
 //! (`seen`). It keeps further topics subscribed (`channels`). It chooses where and when to connect next (`nodes`),
@@ -15,12 +18,14 @@
 //! ```
 
 mod backoff;
+mod calling;
 mod channels;
 mod connector;
 mod errors;
 mod handle;
 mod history;
 mod inbox;
+mod listening;
 mod machine;
 mod nodes;
 mod outbox;
@@ -35,13 +40,14 @@ mod state;
 mod subscribing;
 mod task;
 
-pub use errors::{ConnectError, PushError, SubscribeError};
+pub use errors::{CallError, ConnectError, ListenError, PushError, SubscribeError};
 pub use handle::{Client, ClientBuilder, ConnectionState, Pusher};
 pub use history::{HistoryError, OlderMessages};
 pub use inbox::{Event, Person, Received};
+pub use listening::{Heard, Listener, Presence};
 pub use outbox::Acknowledgement;
 pub use shared::Pushed;
-pub use state::SharedState;
+pub use state::{Committed, Follow, NamedChange, SharedState};
 pub use subscribing::{Channel, Subscribe};
 
 #[cfg(feature = "node")]

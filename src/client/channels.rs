@@ -15,8 +15,10 @@
 //! connection, to a topic that the application has joined, or to a channel: the inbox drops duplicates and queues
 //! them. One request at a time tells the node what has changed, so none overtakes another.
 
+mod asking;
 mod holds;
 mod moves;
+mod stall;
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -25,7 +27,11 @@ use std::{
 };
 
 pub(super) use self::holds::{Hold, Holder};
-use self::{holds::Holds, moves::Unsure};
+use self::{
+    holds::Holds,
+    moves::Unsure,
+    stall::{Failing, refusal_of},
+};
 use super::{
     errors::SubscribeError,
     inbox::{Event, ReceiveQueue},
@@ -34,18 +40,12 @@ use super::{
 };
 use crate::{
     id::{MessageId, PushKey, SessionId, TopicName},
-    message::Message,
-    proto::{
-        SessionState,
-        wire::{
-            channels::{Envelope, OWN_USER, OlderPage, Outcome, Request, USERS, Wanted},
-            postman::FromNode,
-        },
+    message::{Message, Refusal},
+    proto::wire::{
+        channels::{OWN_USER, OlderPage, Outcome, USERS, Wanted},
+        postman::FromNode,
     },
 };
-
-/// To how many channels one request subscribes.
-const REQUEST_CHANNELS: usize = 32;
 
 /// How many origins of a channel's messages a request names.
 const MAX_ORIGINS: usize = 256;
@@ -64,6 +64,7 @@ pub(super) struct Channels {
     asked: Option<(PushKey, Vec<String>)>,
     /// The last request, while only one node may have it.
     unsure: Option<Unsure>,
+    asked_at: Option<Instant>,
     answered_at: Option<Instant>,
     /// False if nothing has changed since the last look.
     may_differ: bool,
@@ -88,6 +89,9 @@ struct Channel {
     accepted: Option<usize>,
     /// True if the client has connected again, because `authenticate` has refused the channel.
     has_renewed: bool,
+    /// True if the node's last answer was to ask again.
+    is_put_off: bool,
+    failing: Option<Failing>,
 }
 
 #[derive(Debug)]
@@ -140,6 +144,15 @@ impl Channels {
         channel.holds.add(holder)
     }
 
+    /// Asks for the presence of a channel, also if the node has answered that before.
+    pub(super) fn ask_for_presence(&mut self, name: &str) {
+        if let Some(channel) = self.all.get_mut(name) {
+            channel.wants_presence = true;
+            channel.is_due = true;
+            self.may_differ = true;
+        }
+    }
+
     /// Ends one hold on a channel, and the channel with its last one.
     pub(super) fn release(&mut self, name: &str, hold: &Hold) {
         let holds = self.all.get_mut(name).map(|channel| &mut channel.holds);
@@ -158,6 +171,8 @@ impl Channels {
     fn unsubscribe(&mut self, name: &str) {
         if let Some(channel) = self.all.get_mut(name) {
             channel.state = State::Leaving;
+            channel.is_put_off = false;
+            channel.failing = None;
             channel.is_due = true;
             self.may_differ = true;
         }
@@ -198,7 +213,7 @@ impl Channels {
     }
 
     pub(super) fn is_rejoining(&self, name: &str) -> bool {
-        self.open(name).is_some_and(|open| open.is_rejoining)
+        self.open(name).is_some_and(|open| open.is_rejoining) && self.stall(name).is_none()
     }
 
     pub(super) fn is_any_rejoining(&self) -> bool {
@@ -207,7 +222,9 @@ impl Channels {
     }
 
     fn is_reopening(&self) -> bool {
-        self.all.iter().any(|(name, channel)| channel.accepted.is_some() && self.is_opening(name))
+        self.all.iter().any(|(name, channel)| {
+            channel.accepted.is_some() && self.is_opening(name) && channel.stall().is_none()
+        })
     }
 
     fn open(&self, name: &str) -> Option<&Open> {
@@ -220,6 +237,9 @@ impl Channels {
     pub(super) fn handle_hello(&mut self, is_new_connection: bool, is_new_session: bool) {
         (self.may_differ, self.retry_at) = (true, None);
         for channel in self.all.values_mut().filter(|_| is_new_connection) {
+            if let Some(failing) = &mut channel.failing {
+                failing.is_overdue = false;
+            }
             if matches!(channel.state, State::Open(Open { readonly: Some(_), .. })) {
                 channel.doubt_rights();
             }
@@ -300,12 +320,21 @@ impl Channels {
             let Some(channel) = self.all.get_mut(&name) else { continue };
             channel.drop_held(); // The node has sent them before it left the topic.
             if matches!(channel.state, State::Leaving) {
-                channel.forget(&mut inbox.seen);
+                channel.forget(inbox);
                 self.all.remove(&name);
+                inbox.handle_left(&name);
             }
         }
         for outcome in outcomes {
-            if outcome.again && outcome.error.is_some() {
+            let is_put_off = outcome.again && outcome.error.is_some();
+            let channel = self.all.get_mut(&outcome.topic);
+            if let Some(channel) =
+                channel.filter(|channel| !matches!(channel.state, State::Leaving))
+            {
+                channel.is_put_off = is_put_off;
+                channel.note_failure(&outcome, self.asked_at.unwrap_or(now), now);
+            }
+            if is_put_off {
                 self.retry_at.get_or_insert(now + RETRY_AFTER);
             }
             self.handle_outcome(outcome, session, inbox);
@@ -330,8 +359,8 @@ impl Channels {
         {
             held = mem::take(all);
         }
-        if let Some(reason) = outcome.error.clone().filter(|_| !outcome.again) {
-            self.end(name, reason, inbox);
+        if let Some(refusal) = refusal_of(&outcome).filter(|_| !outcome.again) {
+            self.end(name, &refusal, SubscribeError::of_refusal(refusal.clone()), inbox);
         } else if outcome.position.is_some()
             && let Some(waiting) = channel.begin(outcome, session, inbox)
         {
@@ -346,7 +375,8 @@ impl Channels {
     /// Handles what a node says of channels and pushes without being asked.
     pub(super) fn handle_news(&mut self, news: &Message, inbox: &mut ReceiveQueue) {
         for outcome in news.parse_json::<Vec<Outcome>>().unwrap_or_default() {
-            let Outcome { topic, error, refused, failed, renew, .. } = outcome;
+            let refusal = refusal_of(&outcome);
+            let Outcome { topic, refused, failed, renew, .. } = outcome;
             self.needs_renewal |= renew;
             if let Some(reason) = refused {
                 inbox.handle_event(Event::ChannelError { channel: topic.clone(), reason });
@@ -360,24 +390,33 @@ impl Channels {
                     is_temporary: failed.temporary,
                 });
             }
-            if let Some(reason) = error {
-                self.end(topic, reason, inbox);
+            if let Some(refusal) = refusal {
+                // Such news has a code on raw routes too, whose clients expect this variant.
+                let error = SubscribeError::Refused { reason: refusal.reason().to_owned() };
+                self.end(topic, &refusal, error, inbox);
             }
         }
     }
 
-    fn end(&mut self, name: String, reason: String, inbox: &mut ReceiveQueue) {
+    fn end(
+        &mut self,
+        name: String,
+        refusal: &Refusal,
+        error: SubscribeError,
+        inbox: &mut ReceiveQueue,
+    ) {
         let channel = self.all.get(&name);
         let Some(channel) = channel.filter(|channel| !matches!(channel.state, State::Leaving))
         else {
             return;
         };
+        channel.holds.end(refusal.clone());
         if channel.accepted.is_some() {
-            let (channel, reason) = (name.clone(), reason.clone());
+            let (channel, reason) = (name.clone(), refusal.reason().to_owned());
             inbox.handle_event(Event::ChannelEnded { channel, reason });
         }
         self.unsubscribe(&name);
-        self.settled.push_back((name, Err(SubscribeError::Refused { reason })));
+        self.settled.push_back((name, Err(error)));
     }
 
     /// Fails the calls that wait, because the node has no channels. Those that were open come back on another node.
@@ -387,63 +426,6 @@ impl Channels {
             self.settled.extend(due.map(|(name, _)| (name.clone(), Err(SubscribeError::OldNode))));
             self.all.retain(|_, channel| matches!(channel.state, State::Open(_)));
         }
-    }
-}
-
-/// What the node is asked.
-impl Channels {
-    /// Asks the node for what has changed, unless an earlier request is still open.
-    pub(super) fn sync(&mut self, questions: &mut ClientQuestions, seen: &Seen, now: Instant) {
-        self.retry_at.take_if(|at| *at <= now);
-        if self.asked.take_if(|(key, _)| !questions.is_open(key)).is_some() {
-            self.ask_again();
-        }
-        if self.asked.is_some() || self.retry_at.is_some() || !mem::take(&mut self.may_differ) {
-            return;
-        }
-        let mut request = Request::default();
-        for (name, channel) in self.all.iter_mut().filter(|(_, channel)| channel.is_due) {
-            match channel.wanted(name, seen) {
-                Some(wanted) if request.subscribe.len() < REQUEST_CHANNELS => {
-                    request.subscribe.push(wanted);
-                }
-                None if request.unsubscribe.len() < SessionState::MAX_TOPICS => {
-                    request.unsubscribe.push(name.clone());
-                }
-                _ => continue,
-            }
-            channel.is_due = false;
-        }
-        if request != Request::default() {
-            let left = request.unsubscribe.clone();
-            let joined = request.subscribe.iter().map(|wanted| &wanted.topic);
-            let names = joined.chain(&left).cloned().collect();
-            let key = questions.ask(Envelope::Request(request).encode());
-            self.unsure = Some(Unsure { key: key.clone(), since: now, names });
-            self.asked = Some((key, left));
-        }
-    }
-
-    /// Lets the node hear of all channels, because a request has failed.
-    fn ask_again(&mut self) {
-        self.may_differ = true;
-        for channel in self.all.values_mut() {
-            channel.is_due = true;
-        }
-    }
-
-    pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        self.retry_at
-    }
-
-    /// Returns whether the client should connect again, with its latest credential.
-    pub(super) fn poll_renewal(&mut self) -> bool {
-        mem::take(&mut self.needs_renewal)
-    }
-
-    /// Returns the result for the calls that wait for a channel.
-    pub(super) fn poll_settled(&mut self) -> Option<(String, Result<(), SubscribeError>)> {
-        self.settled.pop_front()
     }
 }
 
@@ -459,6 +441,8 @@ impl Channel {
             wants_presence: false,
             accepted: None,
             has_renewed: false,
+            is_put_off: false,
+            failing: None,
         }
     }
 
@@ -492,6 +476,9 @@ impl Channel {
             self.topic = TopicName::parse(&topic).ok();
         }
         if let Some(reason) = refused.filter(|_| !matches!(self.state, State::Leaving)) {
+            if let Some(topic) = self.topic.clone() {
+                inbox.refuse_presence(topic, reason.clone());
+            }
             inbox.handle_event(Event::ChannelError { channel: name.clone(), reason });
         }
         let mut waiting = Vec::new();
@@ -522,7 +509,7 @@ impl Channel {
                     is_outdated,
                     is_rejoining: false,
                 });
-                self.forget(&mut inbox.seen);
+                self.forget(inbox);
                 if let Some(page) = page {
                     self.deliver_history(&page, inbox);
                 }
@@ -556,7 +543,7 @@ impl Channel {
             }
         }
         for message in messages {
-            inbox.queue(message);
+            inbox.queue(message, true);
         }
     }
 
@@ -574,9 +561,9 @@ impl Channel {
     }
 
     /// Forgets what was seen of the topic, unless the session reads it anyway.
-    fn forget(&self, seen: &mut Seen) {
-        for topic in self.topics(seen).iter().filter(|_| !self.is_joined) {
-            seen.forget(topic);
+    fn forget(&self, inbox: &mut ReceiveQueue) {
+        for topic in self.topics(&inbox.seen).iter().filter(|_| !self.is_joined) {
+            inbox.forget(topic);
         }
     }
 

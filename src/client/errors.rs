@@ -1,11 +1,19 @@
-//! Why a client cannot connect, or cannot push.
+//! Why a client cannot connect, push, call or listen.
+
+use std::time::Duration;
 
 use thiserror::Error;
+
+use crate::message::{JsonError, Refusal};
 
 /// The reason why a client did not connect.
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
 #[non_exhaustive]
 pub enum ConnectError {
+    /// The sign-in of an `App` has refused the client, with a code. Trying again helps only if the refusal is temporary,
+    /// or with other credentials.
+    #[error("{}", .0.reason())]
+    Denied(Refusal),
     /// A header is invalid, or one that the client sets itself. Trying again does not help.
     #[error(
         "invalid header {name:?}: it must be printable ASCII, and not one that the client sets itself"
@@ -29,7 +37,7 @@ pub enum ConnectError {
     /// No URL was given. Trying again does not help.
     #[error("there is no URL to connect to")]
     NoUrl,
-    /// A node has refused the client's credentials, and none has accepted them. Trying again needs other ones.
+    /// A node has refused the client's credentials without a code, and none has accepted them. Trying again needs other ones.
     #[error("{reason}")]
     Refused {
         /// The HTTP status: 401 or 403.
@@ -43,6 +51,13 @@ pub enum ConnectError {
         /// The human-readable error of the last attempt.
         reason: String,
     },
+}
+
+impl ConnectError {
+    /// Returns the code of a [refusal](Self::Denied), such as `unauthorized`.
+    pub fn code(&self) -> Option<&str> {
+        if let Self::Denied(refusal) = self { refusal.code() } else { None }
+    }
 }
 
 /// Returns a hint on how to correct an invalid URL.
@@ -88,13 +103,17 @@ pub enum PushError {
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
 #[non_exhaustive]
 pub enum SubscribeError {
+    /// An `App` has refused the channel or its state, with a code. The refusal is temporary if a guard or a load has kept
+    /// failing. Only then does trying again help.
+    #[error("the channel was refused: {}", .0.reason())]
+    Denied(Refusal),
     /// The session has ended.
     #[error("the client's session has ended")]
     Ended,
     /// The node is of an earlier version. Another node may help.
     #[error("the node is of an earlier version, which has no channels: upgrade it")]
     OldNode,
-    /// A guard has refused the client, or the name is invalid. Trying again does not help.
+    /// A raw guard has refused the client, or the name is invalid. Trying again does not help.
     #[error("the channel was refused: {reason}")]
     Refused {
         /// What the node has said.
@@ -103,4 +122,84 @@ pub enum SubscribeError {
     /// No node has accepted the channel within 30 s. A client whose queue of events is full reads no answer.
     #[error("no node has accepted the channel in time: try again, and keep calling `next`")]
     TimedOut,
+}
+
+impl SubscribeError {
+    /// Returns the code of a [refusal](Self::Denied), such as `forbidden`.
+    pub fn code(&self) -> Option<&str> {
+        if let Self::Denied(refusal) = self { refusal.code() } else { None }
+    }
+
+    /// Returns the error for a refusal. Raw routes give no code, and their clients expect `Refused`.
+    pub(super) fn of_refusal(refusal: Refusal) -> Self {
+        match refusal.code() {
+            Some(_) => Self::Denied(refusal),
+            None => Self::Refused { reason: refusal.reason().to_owned() },
+        }
+    }
+}
+
+/// Why a call has no answer.
+#[derive(Clone, Debug, Eq, Error, PartialEq)]
+#[non_exhaustive]
+pub enum CallError {
+    /// The application has ended the channel or the state. Nothing was sent. Subscribing again helps.
+    #[error("the channel has ended")]
+    Ended,
+    /// The data cannot be written, and nothing was sent. Or the handler has run, and its answer has another type.
+    #[error(transparent)]
+    Json(#[from] JsonError),
+    /// The handler or the node has refused the call, or the handler has failed. Trying again may help if the refusal
+    /// is temporary.
+    #[error("{}", .0.reason())]
+    Refused(Refusal),
+    /// The session has ended or expired, or the client is another user now. The handler may have run.
+    #[error("the session ended before an answer came; the handler may have run")]
+    SessionOver,
+    /// No answer came in time. The handler may have run, if the call was sent. Trying again may help.
+    #[error("no answer came within {within:?}; the handler may have run")]
+    TimedOut {
+        /// How long the caller was willing to wait.
+        within: Duration,
+    },
+    /// The call is too long. It was not sent, and trying again does not help.
+    #[error("the call is too large: {bytes} bytes, and the limit is {limit}")]
+    TooLarge {
+        /// Its length, as it would be sent.
+        bytes: usize,
+        /// The limit.
+        limit: usize,
+    },
+}
+
+impl CallError {
+    /// Returns the code of a [refusal](Self::Refused), such as `invalid_data` or one of the handler's.
+    pub fn code(&self) -> Option<&str> {
+        if let Self::Refused(refusal) = self { refusal.code() } else { None }
+    }
+}
+
+/// Why a listener has no event.
+#[derive(Clone, Debug, Eq, Error, PartialEq)]
+#[non_exhaustive]
+pub enum ListenError {
+    /// The application has ended the channel or the state, or the client has ended. No more events come.
+    #[error("the channel has ended")]
+    Ended,
+    /// Events may be missing here, or the client is another user now and the channel begins again. The listener goes on.
+    #[error("events may be lost")]
+    Gap,
+    /// An event has data of another type. The listener goes on.
+    #[error(transparent)]
+    Json(#[from] JsonError),
+    /// The node has ended the channel, or has refused its presence. No more events come.
+    #[error("{}", .0.reason())]
+    Refused(Refusal),
+}
+
+impl ListenError {
+    /// Returns the code of a [refusal](Self::Refused), such as `forbidden`.
+    pub fn code(&self) -> Option<&str> {
+        if let Self::Refused(refusal) = self { refusal.code() } else { None }
+    }
 }

@@ -169,7 +169,8 @@ impl Client {
     /// At most 1,024 messages and 4 MiB wait here. At that limit, the client does not read from the
     /// node. So an application that calls this too rarely also learns late what became of its
     /// pushes. An application that never calls this should use
-    /// [`push_only`](ClientBuilder::push_only).
+    /// [`push_only`](ClientBuilder::push_only), unless it uses `call`, `on` or [`shared_state`](Self::shared_state).
+    /// Events that have a [listener](super::Channel::on) do not come from here.
     ///
     /// # Cancel safety
     ///
@@ -432,6 +433,7 @@ impl ClientBuilder {
     ///
     /// - [`ConnectError::InvalidUrl`], [`ConnectError::NoUrl`], [`ConnectError::InvalidHeader`],
     ///   [`ConnectError::NoCertificates`]: trying again does not help.
+    /// - [`ConnectError::Denied`]: the sign-in of an `App` has refused the client, or has failed.
     /// - [`ConnectError::Refused`]: a node answered with 401 or 403, and none accepted the client.
     /// - [`ConnectError::Unreachable`]: all nodes failed for other reasons. Trying again may help.
     ///
@@ -468,6 +470,16 @@ impl ClientBuilder {
             None => machine.outcome(),
         };
         shared.until(reached).await.map(|()| client)
+    }
+}
+
+/// Awaiting a builder [connects](ClientBuilder::connect).
+impl IntoFuture for ClientBuilder {
+    type Output = Result<Client, ConnectError>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.connect())
     }
 }
 

@@ -2,19 +2,23 @@
 //!
 //! After some messages, a node sends a mark: a numbered checkpoint in its stream. A message is consumed once
 //! the application asks for the next event. A mark is *passed* once everything before it is consumed. Only
-//! then does the client confirm the mark, and only on the connection on which it arrived.
+//! then does the client confirm the mark, and only on the connection on which it arrived. An event for
+//! `listeners` counts as consumed when it arrives.
 //!
 //! # Invariants
 //!
 //! 1. `messages` and `bytes` are those of the messages and gaps in `waiting`.
-//! 2. Between two messages or gaps there are at most five other events.
+//! 2. Between two messages or gaps there are at most five other events, unless listeners have taken messages from there.
 
+mod listeners;
 mod person;
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, mem};
 
 use tokio::sync::mpsc;
 
+use self::listeners::Listeners;
+pub(super) use self::listeners::{Arrival, ListenerId, Next, Subject};
 pub use self::person::Person;
 use super::seen::Seen;
 use crate::{
@@ -43,7 +47,8 @@ pub(super) struct ReceiveQueue {
     /// The latest presence event, until the application receives it. A newer one replaces it.
     presence: VecDeque<Event>,
     /// Fleeting messages that the application has not received.
-    fleeting: VecDeque<Event>,
+    fleeting: VecDeque<Arrival>,
+    listeners: Listeners,
     pub(super) seen: Seen,
     /// The shared states, which get the changes and gaps of their topics.
     pub(super) followers: Vec<(String, mpsc::Sender<Event>)>,
@@ -57,6 +62,8 @@ struct Item {
     bytes: usize,
     /// The last mark after this event and before the next one.
     mark: Option<ReceivedMark>,
+    /// True if it belongs to an earlier subscription of its topic.
+    is_stale: bool,
 }
 
 /// A checkpoint in a node's stream of frames, which the client confirms.
@@ -93,7 +100,8 @@ impl ReceiveQueue {
 
     /// Drops all that the user before has not read, and forgets what that user has seen.
     pub(super) fn clear(&mut self) {
-        *self = Self::new(self.is_push_only);
+        self.listeners.clear();
+        *self = Self { listeners: mem::take(&mut self.listeners), ..Self::new(self.is_push_only) };
     }
 
     /// Returns the position of the session's first mark in the route's topic, which is shortly after the
@@ -111,19 +119,32 @@ impl ReceiveQueue {
                 if self.is_followed(topic) && message.parse_json().is_ok_and(has_version) =>
             {
                 let received = Received { id: *id, topic: topic.clone(), message: message.clone() };
-                self.tell_followers(topic, &Event::Message(received));
-                if !has_subscribed || self.is_push_only {
-                    self.seen.record(topic, *id, None);
+                let change = Event::Message(received);
+                self.tell_followers(topic, &change);
+                if (!has_subscribed || self.is_push_only) && self.seen.record(topic, *id, None) {
+                    self.offer_of_state(change);
                 }
             }
             FromNode::Gap { topic, from, to } if self.is_followed(topic) => {
                 let gap = Event::Gap { topic: topic.clone(), from: from.clone(), to: to.clone() };
                 self.tell_followers(topic, &gap);
+                if !has_subscribed {
+                    self.offer_of_state(gap);
+                }
             }
             _ => return self.handle_frame(frame),
         }
         if has_subscribed {
             self.handle_frame(frame);
+        }
+    }
+
+    /// Passes a change or a gap that is not for `next` to its listeners, now or later.
+    fn offer_of_state(&mut self, event: Event) {
+        let arrival = Arrival::from(event);
+        let is_gap = matches!(arrival.event, Event::Gap { .. });
+        if (!self.listeners.offer(&arrival, false) || is_gap) && self.listeners.keeps() {
+            self.listeners.keep(arrival.event);
         }
     }
 
@@ -133,8 +154,9 @@ impl ReceiveQueue {
             FromNode::Message { id, topic, cause, message, .. } => {
                 self.handle_message(Received { id, topic, message }, cause);
             }
-            FromNode::Fleeting { topic, message, .. } => {
-                self.handle_event(Event::Fleeting { topic, message })
+            FromNode::Fleeting { topic, message, sender } => {
+                let event = Event::Fleeting { topic, message };
+                self.queue_fleeting(Arrival { event, sender: sender.map(Into::into) });
             }
             FromNode::Presence { topic, present } => {
                 self.handle_event(Event::of_presence(topic, present))
@@ -146,8 +168,9 @@ impl ReceiveQueue {
 
     /// Queues a received message, unless it is a duplicate.
     pub(super) fn handle_message(&mut self, received: Received, cause: Option<NamedCause>) {
-        if !self.is_push_only && self.seen.record(&received.topic, received.id, cause) {
-            self.queue(received);
+        let is_wanted = !self.is_push_only || self.listeners.uses_names;
+        if is_wanted && self.seen.record(&received.topic, received.id, cause) {
+            self.queue(received, false);
         }
     }
 
@@ -169,11 +192,21 @@ impl ReceiveQueue {
         unseen.collect()
     }
 
-    /// Queues a message that is known to be new, unless the client is push-only.
-    pub(super) fn queue(&mut self, received: Received) {
-        if !self.is_push_only {
-            let bytes = received.message.len();
-            self.add(Event::Message(received), bytes);
+    /// Queues a message that is known to be new, for its listeners or else for `next`.
+    pub(super) fn queue(&mut self, received: Received, is_history: bool) {
+        let bytes = received.message.len();
+        let arrival = Arrival::from(Event::Message(received));
+        if !self.listeners.offer(&arrival, is_history) && !self.is_push_only {
+            self.add(arrival.event, bytes);
+        }
+    }
+
+    fn queue_fleeting(&mut self, arrival: Arrival) {
+        if !self.listeners.offer(&arrival, false) && !self.is_push_only {
+            self.fleeting.push_back(arrival);
+            if self.fleeting.len() > Self::MAX_FLEETING {
+                self.fleeting.pop_front();
+            }
         }
     }
 
@@ -182,14 +215,12 @@ impl ReceiveQueue {
         if let Event::ChannelEnded { channel, .. } = &event {
             self.tell_followers(channel, &event);
         }
+        if let Event::Gap { .. } | Event::Presence { .. } | Event::PresenceRefused { .. } = event {
+            self.listeners.offer(&event.clone().into(), false);
+        }
         match &event {
-            Event::Gap { .. } | Event::Fleeting { .. } if self.is_push_only => {}
-            Event::Fleeting { .. } => {
-                self.fleeting.push_back(event);
-                if self.fleeting.len() > Self::MAX_FLEETING {
-                    self.fleeting.pop_front();
-                }
-            }
+            Event::Gap { .. } if self.is_push_only => {}
+            Event::Fleeting { .. } => self.queue_fleeting(event.into()),
             Event::Presence { topic, .. } | Event::PresenceRefused { topic, .. } => {
                 self.presence.retain(|older| {
                     !matches!(older, Event::Presence { topic: of, .. } | Event::PresenceRefused { topic: of, .. } if of == topic)
@@ -222,6 +253,9 @@ impl ReceiveQueue {
         if self.live_since.is_none() {
             self.live_since.clone_from(&mark.position);
         }
+        if self.listeners.uses_names && self.pass_idle_marks() {
+            return self.pass(mark);
+        }
         // An application that only follows states need not read the events about its connection.
         if !self.followers.is_empty()
             && self.handed.is_none()
@@ -245,7 +279,10 @@ impl ReceiveQueue {
     /// Returns the next event, and confirms the one before.
     pub(super) fn next(&mut self) -> Option<Event> {
         self.done();
-        if let Some(event) = self.presence.pop_front().or_else(|| self.fleeting.pop_front()) {
+        self.begin_polling();
+        if let Some(event) =
+            self.presence.pop_front().or_else(|| Some(self.fleeting.pop_front()?.event))
+        {
             return Some(event);
         }
         let item = self.waiting.pop_front()?;
@@ -271,8 +308,10 @@ impl ReceiveQueue {
     }
 
     /// Returns whether the client should not read more until the application takes an event.
-    pub(super) const fn is_full(&self) -> bool {
-        self.messages >= Self::MAX_MESSAGES || self.bytes >= Self::MAX_BYTES
+    pub(super) fn is_full(&self) -> bool {
+        self.messages >= Self::MAX_MESSAGES
+            || self.bytes >= Self::MAX_BYTES
+            || self.listeners.is_full()
     }
 
     /// Returns whether the client should not read more even for an answer that the application waits for.
@@ -293,10 +332,13 @@ impl ReceiveQueue {
 
     fn add(&mut self, event: Event, bytes: usize) {
         if is_counted(&event) {
+            if self.listeners.keeps() {
+                return self.listeners.keep(event);
+            }
             self.messages += 1;
             self.bytes += bytes;
         }
-        self.waiting.push_back(Item { event, bytes, mark: None });
+        self.waiting.push_back(Item { event, bytes, mark: None, is_stale: false });
         self.check();
     }
 
@@ -382,7 +424,8 @@ pub enum Event {
         message: Message,
     },
     /// Messages of this topic that the session was to get are gone, because a limit was hit. The session
-    /// continues after them. The missing messages lie between two positions, given as tokens.
+    /// continues after them. The missing messages lie between two positions, given as tokens. Those are empty if this client
+    /// has dropped the messages, because it had never called `next`.
     Gap {
         /// The topic.
         topic: TopicName,

@@ -24,6 +24,7 @@ mod losses;
 mod sending;
 
 use std::{
+    collections::VecDeque,
     ops::Range,
     time::{Duration, Instant},
 };
@@ -40,11 +41,11 @@ use super::{
     outbox::{Outbox, Ticket},
     owner::{Owner, Written},
     progress::WaitClock,
-    questions::ClientQuestions,
+    questions::{ClientQuestions, Unanswered},
 };
 use crate::{
     id::{NodeId, PushKey, SessionId},
-    message::{AnswerError, Message},
+    message::{Message, Refusal},
     proto::{
         CloseCode, Position,
         dice::Dice,
@@ -83,6 +84,8 @@ pub(super) struct Machine {
     pub(super) losses: u64,
     /// The status and the reason with which a node has refused the latest credential.
     refusal: Option<(u16, String)>,
+    /// How the sign-in of an `App` has answered the latest credential, unless it has accepted it.
+    pub(super) denial: Option<Refusal>,
     /// True once the refusal of the credentials has been reported to the application.
     is_refused: bool,
     renewal: Renewal,
@@ -90,8 +93,8 @@ pub(super) struct Machine {
     pub(super) is_outdated: bool,
     /// When the client last gave up an attempt or a young connection. Its claim may still overtake the next one.
     gave_up: Option<Instant>,
-    /// The fleeting message to send next. A newer one replaces it.
-    fleeting: Option<Message>,
+    /// The fleeting messages to send, with their kinds. A newer one replaces that of its kind.
+    fleeting: VecDeque<(String, Message)>,
     fleeting_sent: u64,
     /// The last request with which the client has tested its polls.
     test: Option<PushKey>,
@@ -151,6 +154,9 @@ impl Machine {
     /// How old a connection must be before a refused read replaces it.
     const STALE_AFTER: Duration = Duration::from_secs(5);
 
+    /// How many kinds of fleeting messages may wait. At the limit, the oldest is dropped.
+    const MAX_FLEETING: usize = 32;
+
     pub(super) fn new(config: &Config, now: Instant) -> Self {
         let mut dice = Dice::new(config.seed);
         Self {
@@ -174,11 +180,12 @@ impl Machine {
             lost: String::new(),
             losses: 0,
             refusal: None,
+            denial: None,
             is_refused: false,
             renewal: Renewal::default(),
             is_outdated: false,
             gave_up: None,
-            fleeting: None,
+            fleeting: VecDeque::new(),
             fleeting_sent: 0,
             test: None,
             dice,
@@ -321,6 +328,7 @@ impl Machine {
         self.channels.handle_renewal();
         self.nodes.reset(now);
         self.refusal = None;
+        self.denial = None;
         self.reconnect(now);
     }
 
@@ -364,7 +372,7 @@ impl Machine {
         for writes in self.owner.named_before(end) {
             self.disown(writes, now);
         }
-        self.fleeting = None;
+        self.fleeting.clear();
     }
 
     pub(super) fn disown(&mut self, Range { start, end }: Range<Written>, now: Instant) {
@@ -384,18 +392,27 @@ impl Machine {
     }
 
     /// Queues a question to the handler.
-    pub(super) fn ask(&mut self, message: Message) -> Result<PushKey, AnswerError> {
+    pub(super) fn ask(&mut self, message: Message) -> Result<PushKey, Unanswered> {
         match (self.is_ended(), self.is_old_node) {
-            (true, _) => Err(AnswerError::SessionOver),
-            (false, true) => Err(AnswerError::NoNode),
+            (true, _) => Err(Unanswered::SessionOver),
+            (false, true) => Err(Unanswered::OldNode),
             (false, false) => Ok(self.questions.ask_after(self.outbox.tickets(), message)),
         }
     }
 
     /// Sends a message once, if there is a connection. It replaces one that is not sent yet.
     pub(super) fn push_fleeting(&mut self, message: Message) {
+        self.push_fleeting_as(String::new(), message);
+    }
+
+    /// Does the same, and replaces only a message of this kind.
+    pub(super) fn push_fleeting_as(&mut self, kind: String, message: Message) {
         if self.is_live() {
-            self.fleeting = Some(message);
+            self.fleeting.retain(|(other, _)| *other != kind);
+            self.fleeting.push_back((kind, message));
+            if self.fleeting.len() > Self::MAX_FLEETING {
+                self.fleeting.pop_front();
+            }
         }
     }
 
@@ -502,9 +519,12 @@ impl Machine {
         if self.is_live() {
             return Some(Ok(()));
         }
-        (self.nodes.has_tried_all() || self.is_ended()).then(|| match self.refusal.clone() {
-            Some((status, reason)) => Err(ConnectError::Refused { status, reason }),
-            None => Err(ConnectError::Unreachable { reason: self.lost.clone() }),
+        (self.nodes.has_tried_all() || self.is_ended()).then(|| {
+            match (self.denial.clone(), self.refusal.clone()) {
+                (Some(denial), _) => Err(ConnectError::Denied(denial)),
+                (None, Some((status, reason))) => Err(ConnectError::Refused { status, reason }),
+                (None, None) => Err(ConnectError::Unreachable { reason: self.lost.clone() }),
+            }
         })
     }
 

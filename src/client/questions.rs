@@ -13,18 +13,64 @@ use std::{
 
 use futures_util::future::BoxFuture;
 
-use super::outbox::Ticket;
+use super::{
+    errors::{CallError, SubscribeError},
+    outbox::Ticket,
+};
 use crate::{
     id::{PushKey, SessionId},
-    message::{AnswerError, Message},
+    message::{AnswerError, Message, Refusal},
     proto::{
         dice::Dice,
-        wire::{MAX_MESSAGE_BYTES, postman::FromClient},
+        wire::{MAX_MESSAGE_BYTES, channels::Envelope, postman::FromClient},
     },
 };
 
 /// The result of a question of the client: what the handler has answered, if anything.
-pub(super) type Answer = Result<Option<Message>, AnswerError>;
+pub(super) type Answer = Result<Option<Message>, Unanswered>;
+
+/// Why a question has no answer. `ask` and `call` each report that in their own way.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(super) enum Unanswered {
+    /// An earlier session has accepted the question, and its answer has ended with that session.
+    Had,
+    OldNode,
+    Refused(Refusal),
+    SessionOver,
+    TooLarge {
+        bytes: usize,
+        limit: usize,
+    },
+}
+
+impl Unanswered {
+    /// Returns the result of `ask`. By default, that does not tell a handler's failure from its refusal.
+    pub(super) fn of_ask(self, reports_failures: bool) -> Result<Option<Message>, AnswerError> {
+        Err(match self {
+            Self::Had => return Ok(None),
+            Self::OldNode => AnswerError::NoNode,
+            Self::Refused(refusal) if refusal.is_temporary() && reports_failures => {
+                AnswerError::Failed { reason: refusal.reason().to_owned() }
+            }
+            Self::Refused(refusal) => AnswerError::Refused { reason: refusal.reason().to_owned() },
+            Self::SessionOver => AnswerError::SessionOver,
+            Self::TooLarge { bytes, limit } => AnswerError::TooLarge { bytes, limit },
+        })
+    }
+}
+
+impl From<Unanswered> for CallError {
+    fn from(why: Unanswered) -> Self {
+        match why {
+            Unanswered::Had | Unanswered::SessionOver => Self::SessionOver,
+            Unanswered::OldNode => {
+                Self::Refused(Refusal::temporary(SubscribeError::OldNode.to_string()))
+            }
+            Unanswered::Refused(refusal) => Self::Refused(refusal),
+            Unanswered::TooLarge { bytes, limit } => Self::TooLarge { bytes, limit },
+        }
+    }
+}
 
 /// A client's outgoing and incoming questions.
 #[derive(Debug, Default)]
@@ -33,7 +79,7 @@ pub(super) struct ClientQuestions {
     asked: u64,
     /// The questions that wait for an answer. The value is true once a node has stored the question.
     open: BTreeMap<PushKey, bool>,
-    /// The changes of shared states that were never sent.
+    /// The calls and the changes of shared states that were never sent.
     pub(super) changes: BTreeSet<PushKey>,
     /// The questions and answers that no node is known to have stored.
     unstored: VecDeque<Unstored>,
@@ -119,13 +165,13 @@ impl ClientQuestions {
     /// messages.
     pub(super) fn handle_old_node(&mut self) {
         self.unstored.clear();
-        self.give_up(|_| true, &AnswerError::NoNode);
+        self.give_up(|_| true, &Unanswered::OldNode);
     }
 
     /// Handles a new session. Questions that were stored in the old session fail, because nobody will answer them.
     /// The others are sent again.
     pub(super) fn handle_new_session(&mut self, earlier: SessionId) {
-        self.give_up(|is_stored| is_stored, &AnswerError::SessionOver);
+        self.give_up(|is_stored| is_stored, &Unanswered::SessionOver);
         for unstored in &mut self.unstored {
             if unstored.first_sent == FirstSent::InThisSession {
                 unstored.first_sent = FirstSent::In(earlier);
@@ -147,7 +193,18 @@ impl ClientQuestions {
             numbers.map(|number| PushKey::question(epoch, number + 1)).collect()
         };
         for key in meant {
-            self.handle_answer(&key, Err(AnswerError::SessionOver));
+            self.handle_answer(&key, Err(Unanswered::SessionOver));
+        }
+    }
+
+    /// Fails the questions that wait for a channel for which `refusal_of` has a refusal.
+    pub(super) fn refuse_waiting<'a>(&mut self, refusal_of: impl Fn(&str) -> Option<&'a Refusal>) {
+        let waiting = self.unstored.iter().filter(|unstored| !unstored.is_sent);
+        let refused = waiting.filter_map(|Unstored { key, message, .. }| {
+            Some((key.clone(), refusal_of(Envelope::topic_of(message)?)?.clone()))
+        });
+        for (key, refusal) in refused.collect::<Vec<_>>() {
+            self.handle_answer(&key, Err(Unanswered::Refused(refusal)));
         }
     }
 
@@ -259,7 +316,7 @@ impl ClientQuestions {
         Some(push(if fits { vec![earlier] } else { Vec::new() }))
     }
 
-    fn give_up(&mut self, is_meant: impl Fn(bool) -> bool, error: &AnswerError) {
+    fn give_up(&mut self, is_meant: impl Fn(bool) -> bool, error: &Unanswered) {
         for (key, _) in self.open.extract_if(.., |_, is_stored| is_meant(*is_stored)) {
             self.unstored.retain(|unstored| unstored.key != key);
             self.answered.push_back((key, Err(error.clone())));
@@ -303,7 +360,7 @@ mod tests {
         questions.handle_answer(&second, Ok(Some("late".into())));
         assert_eq!(questions.poll_answered(), Some((second, Ok(None))));
         questions.handle_new_session(SessionId::from_bits(1));
-        assert_eq!(questions.poll_answered(), Some((first, Err(AnswerError::SessionOver))));
+        assert_eq!(questions.poll_answered(), Some((first, Err(Unanswered::SessionOver))));
         assert_eq!((sent(&mut questions).len(), questions.poll_answered()), (0, None));
     }
 
@@ -317,7 +374,7 @@ mod tests {
         questions.answer("1.2", Ok("c".into()));
         questions.handle_old_node();
         assert!(sent(&mut questions).is_empty());
-        assert_eq!(questions.poll_answered(), Some((asked, Err(AnswerError::NoNode))));
+        assert_eq!(questions.poll_answered(), Some((asked, Err(Unanswered::OldNode))));
     }
 
     #[test]
@@ -335,7 +392,7 @@ mod tests {
     fn a_refused_answer_is_not_sent_again() {
         let mut questions = ClientQuestions::default();
         questions.answer("1.2", Ok("a".into()));
-        let refused = AnswerError::Refused { reason: "413".to_owned() };
+        let refused = Unanswered::Refused(Refusal::new("413"));
         questions.handle_answer(&PushKey::answer("1.2", false), Err(refused));
         questions.handle_connected();
         assert!(sent(&mut questions).is_empty());

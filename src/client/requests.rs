@@ -19,10 +19,11 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::{body::Incoming, client::conn::http1};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
+use serde::Deserialize;
 use tokio::time::{sleep, timeout};
 use tokio_tungstenite::tungstenite::http::{
     HeaderMap, Request, StatusCode,
-    header::{LOCATION, RETRY_AFTER},
+    header::{CONTENT_TYPE, LOCATION, RETRY_AFTER},
 };
 
 use super::{
@@ -33,6 +34,7 @@ use super::{
 };
 use crate::{
     base::clock,
+    message::{Refusal, refusal::Details},
     proto::{Close, CloseCode},
 };
 
@@ -281,6 +283,8 @@ pub(super) struct HttpResponse {
     pub(super) body: String,
     /// True if a node has made this error, and no proxy.
     pub(super) is_from_node: bool,
+    /// The error of a node, if that has a code.
+    pub(super) refusal: Option<Box<Refusal>>,
     /// How long the client should wait before it asks again.
     pub(super) retry_after: Option<Duration>,
     /// Where a redirect leads.
@@ -297,11 +301,19 @@ impl HttpResponse {
     pub(super) fn new(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Self {
         let seconds = headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
         let location = headers.get(LOCATION).filter(|_| status.is_redirection());
+        let is_from_node = headers.contains_key("x-atmosphere-error");
+        let is_json = headers
+            .get(CONTENT_TYPE)
+            .is_some_and(|kind| kind.as_bytes().starts_with(b"application/json"));
         Self {
             status,
+            refusal: Some(body)
+                .filter(|_| is_from_node && is_json)
+                .and_then(read_refusal)
+                .map(Box::new),
             location: location.and_then(|value| value.to_str().ok()).map(str::to_owned),
             body: String::from_utf8_lossy(body).into_owned(),
-            is_from_node: headers.contains_key("x-atmosphere-error"),
+            is_from_node,
             retry_after: seconds
                 .map(|asked| Duration::from_secs(Self::MAX_WAIT_SECONDS.min(asked))),
         }
@@ -315,6 +327,21 @@ impl HttpResponse {
 
     /// Returns the sentence with which a node explains a refusal.
     pub(super) fn reason(&self) -> &str {
-        self.body[..self.body.floor_char_boundary(Self::MAX_REASON_BYTES)].trim()
+        let text = self.refusal.as_deref().map_or(&*self.body, Refusal::reason);
+        text[..text.floor_char_boundary(Self::MAX_REASON_BYTES)].trim()
     }
+}
+
+/// Reads the body of an error that has a code.
+fn read_refusal(body: &[u8]) -> Option<Refusal> {
+    #[derive(Deserialize)]
+    struct Fields {
+        error: String,
+        message: String,
+        data: Option<serde_json::Value>,
+        #[serde(default)]
+        temporary: bool,
+    }
+    let Fields { error, message, data, temporary } = serde_json::from_slice(body).ok()?;
+    Some(Refusal::of_parts(message, temporary, Details { code: Some(error), data }))
 }

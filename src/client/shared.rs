@@ -23,7 +23,7 @@ use super::{
     errors::{PushError, SubscribeError},
     machine::Machine,
     outbox::{Acknowledgement, Ticket},
-    questions::Answer,
+    questions::{Answer, Unanswered},
     requests::Endpoint,
 };
 use crate::{
@@ -159,6 +159,18 @@ impl Shared {
         }
     }
 
+    /// Waits until `take` returns something. It may make room in the inbox.
+    pub(super) async fn take<T>(&self, take: impl Fn(&mut Machine) -> Option<T>) -> T {
+        loop {
+            let changed = self.changed.notified();
+            if let Some(found) = self.with_quietly(|machine, _| take(machine)) {
+                self.reading.notify_one();
+                return found;
+            }
+            changed.await;
+        }
+    }
+
     /// Waits for `work`, for `limit` by the machine's `WaitClock`.
     pub(super) async fn within<T>(
         &self,
@@ -280,22 +292,37 @@ impl Shared {
     }
 
     /// Asks the handler, and waits for its answer.
-    pub(super) async fn ask_handler(&self, message: Message, within: Duration) -> Answer {
+    pub(super) async fn ask_handler(
+        &self,
+        message: Message,
+        within: Duration,
+    ) -> Result<Option<Message>, AnswerError> {
         let asking = async {
             let turn = self.take_turn().await.or(Err(AnswerError::SessionOver))?;
-            self.ask(turn, message, false).await
+            self.ask_raw(turn, message, false).await
         };
         self.within(within, asking).await.unwrap_or(Err(AnswerError::TimedOut { within }))
     }
 
-    /// Does the same without a time limit. A later session does not handle a change again that an earlier one had.
+    /// Does the same without a time limit.
+    pub(super) async fn ask_raw(
+        &self,
+        turn: Turn<'_>,
+        message: Message,
+        is_change: bool,
+    ) -> Result<Option<Message>, AnswerError> {
+        let answer = self.ask(turn, message, is_change).await;
+        answer.or_else(|why| why.of_ask(self.look(|machine| machine.reports_failures)))
+    }
+
+    /// Queues a question, and waits for its answer. With `is_change`, no later session handles it again that an earlier one had.
     pub(super) async fn ask(&self, turn: Turn<'_>, message: Message, is_change: bool) -> Answer {
         let too_large = |error| match error {
-            PushError::TooLarge { bytes, limit } => AnswerError::TooLarge { bytes, limit },
-            _ => AnswerError::SessionOver,
+            PushError::TooLarge { bytes, limit } => Unanswered::TooLarge { bytes, limit },
+            _ => Unanswered::SessionOver,
         };
         check_length(&message).map_err(too_large)?;
-        let _room = self.take_room(&message).await.or(Err(AnswerError::SessionOver))?;
+        let _room = self.take_room(&message).await.or(Err(Unanswered::SessionOver))?;
         let (caller, answer) = oneshot::channel();
         let key = {
             let mut state = self.state.lock();
@@ -313,7 +340,7 @@ impl Shared {
             state.asking.remove(&key);
         });
         self.wake_connection();
-        answer.await.unwrap_or(Err(AnswerError::SessionOver))
+        answer.await.unwrap_or(Err(Unanswered::SessionOver))
     }
 
     /// Subscribes to a channel, and waits for the node's answer.
@@ -336,8 +363,10 @@ impl Shared {
             });
             self.handle(|machine, _| machine.channels.release(name, &hold));
         });
-        let result =
-            self.within(SUBSCRIBE_TIMEOUT, result).await.ok_or(SubscribeError::TimedOut)?;
+        let result = self.within(SUBSCRIBE_TIMEOUT, result).await.ok_or_else(|| {
+            let failure = self.look(|machine| machine.channels.failure(name).cloned());
+            failure.map_or(SubscribeError::TimedOut, SubscribeError::Denied)
+        })?;
         result.unwrap_or(Err(SubscribeError::Ended))?;
         std::mem::forget(cancel);
         Ok(hold)

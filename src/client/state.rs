@@ -3,6 +3,7 @@
 mod follower;
 mod lineage;
 mod loading;
+mod named;
 mod window;
 
 use std::{
@@ -22,6 +23,7 @@ use tokio::{
     time::sleep_until,
 };
 
+pub use self::named::{Committed, Follow, NamedChange};
 use self::{
     follower::{Apply, Arrival, Follower, Loaded, Request},
     loading::{load, spread},
@@ -49,8 +51,9 @@ const PAGE_WITHIN: Duration = Duration::from_secs(25);
 /// How many changes may wait for the task. A later load brings further ones.
 const MAX_WAITING: usize = 4_096;
 
-/// A topic's state `S`, which follows its changes `C`: see [`Client::follow`]. Dropping the last clone stops that.
-pub struct SharedState<S, C> {
+/// A topic's state `S`, which follows its changes `C`: see [`Client::shared_state`], and [`Client::follow`] for raw routes.
+/// Dropping the last clone stops that.
+pub struct SharedState<S, C = NamedChange> {
     inner: Arc<Inner<S, C>>,
     /// Changes with the state. It has the reason once the state is no longer followed.
     news: watch::Receiver<Result<(u64, u64, usize), SubscribeError>>,
@@ -63,9 +66,28 @@ struct Inner<S, C> {
     follower: Mutex<Follower<S, C>>,
     /// Returns a state without data, if the type has one.
     empty: fn() -> Option<S>,
+    read: Read<C>,
+    has_codes: bool,
     touched: Notify,
     /// Why the last older page was not loaded.
     page_error: Mutex<Option<SubscribeError>>,
+}
+
+/// What a state does with its changes.
+struct Rules<S, C> {
+    read: Read<C>,
+    apply: Apply<S, C>,
+    /// True if the end of the channel is reported with its code.
+    has_codes: bool,
+}
+
+/// Reads a change, unless it is of an unknown kind.
+type Read<C> = Box<dyn Fn(&Value) -> Option<C> + Send + Sync>;
+
+impl<S, C: DeserializeOwned + 'static> Rules<S, C> {
+    fn raw(apply: Apply<S, C>) -> Self {
+        Self { read: Box::new(|change| C::deserialize(change).ok()), apply, has_codes: false }
+    }
 }
 
 impl Client {
@@ -106,11 +128,8 @@ impl Client {
         C: DeserializeOwned + Send + 'static,
         F: Fn(&mut S, &C) + Send + 'static,
     {
-        self.follow_window(
-            topic,
-            Window::whole(),
-            Box::new(move |state, change, _| apply(state, change)),
-        )
+        let rules = Rules::raw(Box::new(move |state, change, _| apply(state, change)));
+        follow(Arc::clone(&self.shared), topic.to_owned(), Window::whole(), rules)
     }
 
     /// Follows the newest `rows` of a long list, as [`follow`](Self::follow) does a whole state. The window grows with
@@ -139,76 +158,58 @@ impl Client {
         C: DeserializeOwned + Send + 'static,
         F: Fn(&mut Vec<R>, &C, bool) + Send + 'static,
     {
-        self.follow_window(topic, Window::of_list(rows, cursor), Box::new(apply))
-    }
-
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "a client is no node: the task ends with its state"
-    )]
-    fn follow_window<S, C>(
-        &self,
-        topic: &str,
-        mut window: Window<S>,
-        apply: Apply<S, C>,
-    ) -> impl Future<Output = Result<SharedState<S, C>, SubscribeError>> + Send + use<S, C>
-    where
-        S: Clone + DeserializeOwned + Send + 'static,
-        C: DeserializeOwned + Send + 'static,
-    {
-        let shared = Arc::clone(&self.shared);
-        let topic = topic.to_owned();
-        async move {
-            let first = Request { known: None, rows: Rows::newest(window.first_rows) };
-            let (mut tap, loaded) = Tap::with_first_load(&shared, &topic, first).await?;
-            let Loaded { version, state: Some(state), start } = loaded else {
-                return Err(SubscribeError::TimedOut);
-            };
-            window.start = start;
-            let follower = Follower::new(version, state, window, apply, spread(FIRST_PAUSE));
-            let (teller, news) = watch::channel(Ok(follower.revision()));
-            let inner = Arc::new(Inner {
-                channel: tap.channel.clone(),
-                user: tap.user,
-                empty: empty::<S>,
-                follower: Mutex::new(follower),
-                touched: Notify::new(),
-                page_error: Mutex::default(),
-            });
-            let state = SharedState { inner: Arc::clone(&inner), news };
-            tokio::spawn(async move {
-                let tell = |news| {
-                    if *teller.borrow() != news {
-                        let _ = teller.send(news); // Nobody may be left.
-                    }
-                };
-                tokio::select! {
-                    biased;
-                    () = teller.closed() => {}
-                    why = inner.run(&mut tap, |revision| tell(Ok(revision))) => tell(Err(why)),
-                }
-            });
-            Ok(state)
-        }
+        let window = Window::of_list(rows, cursor);
+        follow(Arc::clone(&self.shared), topic.to_owned(), window, Rules::raw(Box::new(apply)))
     }
 }
 
-impl<S: Clone, C: Serialize> SharedState<S, C> {
-    /// Waits until the [state](Self::state) may differ from what it was when this last returned.
-    ///
-    /// # Errors
-    ///
-    /// The state is no longer followed: the user has lost the channel, or the client has ended or is another user now.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future has no effect.
-    pub async fn changed(&mut self) -> Result<(), SubscribeError> {
-        let changed = self.news.changed().await;
-        self.news.borrow_and_update().clone()?;
-        changed.or(Err(SubscribeError::Ended))
-    }
+/// Loads a state, and starts the task that keeps it up to date.
+#[expect(clippy::disallowed_methods, reason = "a client is no node: the task ends with its state")]
+async fn follow<S, C>(
+    shared: Arc<Shared>,
+    topic: String,
+    mut window: Window<S>,
+    rules: Rules<S, C>,
+) -> Result<SharedState<S, C>, SubscribeError>
+where
+    S: Clone + DeserializeOwned + Send + 'static,
+    C: Send + 'static,
+{
+    let first = Request { known: None, rows: Rows::newest(window.first_rows) };
+    let (mut tap, loaded) = Tap::with_first_load(&shared, &topic, first).await?;
+    let Loaded { version, state: Some(state), start } = loaded else {
+        return Err(SubscribeError::TimedOut);
+    };
+    window.start = start;
+    let follower = Follower::new(version, state, window, rules.apply, spread(FIRST_PAUSE));
+    let (teller, news) = watch::channel(Ok(follower.revision()));
+    let inner = Arc::new(Inner {
+        channel: tap.channel.clone(),
+        user: tap.user,
+        empty: empty::<S>,
+        read: rules.read,
+        has_codes: rules.has_codes,
+        follower: Mutex::new(follower),
+        touched: Notify::new(),
+        page_error: Mutex::default(),
+    });
+    let state = SharedState { inner: Arc::clone(&inner), news };
+    tokio::spawn(async move {
+        let tell = |news| {
+            if *teller.borrow() != news {
+                let _ = teller.send(news); // Nobody may be left.
+            }
+        };
+        tokio::select! {
+            biased;
+            () = teller.closed() => {}
+            why = inner.run(&mut tap, |revision| tell(Ok(revision))) => tell(Err(why)),
+        }
+    });
+    Ok(state)
+}
 
+impl<S: Clone, C: Serialize> SharedState<S, C> {
     /// Shows a change at once, sends it to the topic's handler, and returns the answer. While the client is offline, the
     /// change waits. Like a push, it is sent again until a node has stored it, also in a new session. The answer is `None`
     /// if the earlier session had it already.
@@ -263,13 +264,30 @@ impl<S: Clone, C: Serialize> SharedState<S, C> {
             touched.notify_one();
         };
         let _take_back = OnDrop::new(|| settle(None));
-        let answer = channel.shared.ask(turn, envelope, true).await?;
+        let answer = channel.shared.ask_raw(turn, envelope, true).await?;
         settle(
             answer
                 .as_ref()
                 .and_then(|answer| answer.parse_json::<Value>().ok()?["version"].as_u64()),
         );
         Ok(answer)
+    }
+}
+
+impl<S: Clone, C> SharedState<S, C> {
+    /// Waits until the [state](Self::state) may differ from what it was when this last returned.
+    ///
+    /// # Errors
+    ///
+    /// The state is no longer followed: the user has lost the channel, or the client has ended or is another user now.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn changed(&mut self) -> Result<(), SubscribeError> {
+        let changed = self.news.changed().await;
+        self.news.borrow_and_update().clone()?;
+        changed.or(Err(SubscribeError::Ended))
     }
 
     /// Returns the state with this client's changes that are not confirmed yet.
@@ -303,7 +321,10 @@ impl<S: Clone, C: Serialize> SharedState<S, C> {
     }
 
     fn cleared(&self) -> Option<S> {
-        let is_refused = matches!(*self.news.borrow(), Err(SubscribeError::Refused { .. }));
+        let is_refused = matches!(
+            *self.news.borrow(),
+            Err(SubscribeError::Refused { .. } | SubscribeError::Denied(_))
+        );
         if is_refused || self.inner.is_of_another_user() { (self.inner.empty)() } else { None }
     }
 }
@@ -374,7 +395,7 @@ impl<S, C> Inner<S, C> {
     }
 }
 
-impl<S: Clone + DeserializeOwned, C: DeserializeOwned> Inner<S, C> {
+impl<S: Clone + DeserializeOwned, C> Inner<S, C> {
     /// Follows the state, and returns why that has ended.
     async fn run(&self, tap: &mut Tap, tell: impl Fn((u64, u64, usize))) -> SubscribeError {
         let mut loading = pin!(Fuse::terminated());
@@ -391,8 +412,8 @@ impl<S: Clone + DeserializeOwned, C: DeserializeOwned> Inner<S, C> {
             let arrival = tokio::select! {
                 biased;
                 event = tap.events.recv() => match event {
-                    Some(Event::Message(got)) => read_change(&got.message),
-                    Some(Event::ChannelEnded { reason, .. }) => return SubscribeError::Refused { reason },
+                    Some(Event::Message(got)) => read_change(&got.message, &self.read),
+                    Some(Event::ChannelEnded { reason, .. }) => return self.why_ended(reason),
                     Some(_) => Arrival::Gap,
                     None => return SubscribeError::Ended,
                 },
@@ -405,6 +426,11 @@ impl<S: Clone + DeserializeOwned, C: DeserializeOwned> Inner<S, C> {
             };
             self.follower.lock().handle_arrival(arrival, clock::now());
         }
+    }
+
+    fn why_ended(&self, reason: String) -> SubscribeError {
+        let refusal = self.channel.hold.refusal().filter(|_| self.has_codes);
+        refusal.map_or(SubscribeError::Refused { reason }, SubscribeError::of_refusal)
     }
 
     /// Loads the state or an older page. The error ends the state.
@@ -434,14 +460,13 @@ fn empty<S: DeserializeOwned>() -> Option<S> {
 }
 
 /// Reads a change. One of another type counts as missing.
-fn read_change<S, C: DeserializeOwned>(message: &Message) -> Arrival<S, C> {
+fn read_change<S, C>(message: &Message, read: &Read<C>) -> Arrival<S, C> {
     let json: Value = message.parse_json().unwrap_or_default();
     if json["reset"] == true {
         return Arrival::Reset;
     }
     let hash = |change: &Value| BuildHasherDefault::<DefaultHasher>::new().hash_one(change);
-    let change =
-        json.get("change").and_then(|change| Some((C::deserialize(change).ok()?, hash(change))));
+    let change = json.get("change").and_then(|change| Some((read(change)?, hash(change))));
     Arrival::Change(json["version"].as_u64().unwrap_or(0), change)
 }
 

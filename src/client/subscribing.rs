@@ -16,10 +16,9 @@ use crate::{
 };
 
 impl Client {
-    /// Subscribes to a further topic on the same connection, such as `/project/7`, which a `Builder::authorize` must
-    /// cover. `@me` is the topic of the client's own user.
+    /// Subscribes to a channel, such as `/project/7`. `@me` is the channel of the client's own user.
     ///
-    /// Its messages come from [`next`](Self::next), with their topic. The channel comes back by itself after a lost
+    /// [`Channel::on`] hears its events. Other messages come from [`next`](Self::next), with their topic. The channel comes back by itself after a lost
     /// connection and after an expired session: with what it has missed, or with a [gap](super::Event::Gap).
     /// Any number of channels and [states](Self::follow) may hold one topic. Each message still comes once, so only
     /// the first channel brings a history.
@@ -27,12 +26,10 @@ impl Client {
     /// # Examples
     ///
     /// ```no_run
-    /// # async fn example(mut client: exosphere::client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// # async fn example(client: exosphere::client::Client) -> Result<(), Box<dyn std::error::Error>> {
     /// let project = client.subscribe("/project/7").history(50).await?;
-    /// project.push("a new task").await?;
-    /// while let Some(event) = client.next().await {
-    ///     println!("{event:?}");
-    /// }
+    /// let number: u64 = project.call("comment", "Looks good").await?;
+    /// println!("this is comment {number}");
     /// # Ok(())
     /// # }
     /// ```
@@ -88,7 +85,7 @@ impl fmt::Debug for Subscribe {
     }
 }
 
-/// A further topic of a [`Client`]. The route that matches the topic handles what is sent to it. Cheap to clone.
+/// A channel of a [`Client`]: it [calls](Self::call) handlers, and [hears](Self::on) events. Cheap to clone.
 /// Dropping it does not unsubscribe.
 #[derive(Clone)]
 pub struct Channel {
@@ -169,7 +166,7 @@ impl Channel {
         let message = message.into();
         let asking = async {
             let (turn, envelope) = self.question(message).await?;
-            self.shared.ask(turn, envelope, false).await
+            self.shared.ask_raw(turn, envelope, false).await
         };
         self.shared.within(within, asking).await.unwrap_or(Err(AnswerError::TimedOut { within }))
     }
@@ -191,7 +188,7 @@ impl Channel {
     }
 
     /// Waits for earlier calls, and then while the node decides whether a read-only channel has become writable.
-    async fn take_turn(&self) -> Result<Turn<'_>, PushError> {
+    pub(super) async fn take_turn(&self) -> Result<Turn<'_>, PushError> {
         let shared = &self.shared;
         let turn = shared.take_turn().await?;
         let decided =
@@ -200,7 +197,7 @@ impl Channel {
         Ok(turn)
     }
 
-    fn envelope(&self, message: Message) -> Result<Message, String> {
+    pub(super) fn envelope(&self, message: Message) -> Result<Message, String> {
         if self.hold.is_released() {
             return Err(ENDED.to_owned());
         }

@@ -276,6 +276,9 @@ impl Task {
             machine.wait_clock.handle_lost(now);
             let Lost::Refused(answer) = lost else { return machine.handle_lost(lost, now) };
             let target = answer.drain_target(&dial.address);
+            if let Some(denial) = answer.refusal.clone() {
+                machine.handle_denied(*denial);
+            }
             let retry_after = answer.retry_after.unwrap_or_default();
             machine.handle_rejected(
                 Rejection { status: answer.status.as_u16(), retry_after, is_silent: false },

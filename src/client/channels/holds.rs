@@ -1,9 +1,11 @@
 //! Counts the subscribers and states of one channel, so that ending one of them affects no other.
 
 use std::sync::{
-    Arc,
+    Arc, OnceLock,
     atomic::{AtomicBool, Ordering},
 };
+
+use crate::message::Refusal;
 
 /// Who wants a channel.
 #[derive(Clone, Copy, Debug)]
@@ -15,8 +17,8 @@ pub(in crate::client) enum Holder {
 /// The holds on a channel, from its beginning to its end.
 #[derive(Debug, Default)]
 pub(super) struct Holds {
-    /// Tells its holds from those on an earlier channel of the same name.
-    identity: Arc<()>,
+    /// Tells its holds from those on an earlier channel of the same name. It has the reason once the node has ended the channel.
+    identity: Arc<OnceLock<Refusal>>,
     subscribers: usize,
     states: usize,
 }
@@ -25,6 +27,10 @@ impl Holds {
     pub(super) fn add(&mut self, holder: Holder) -> Hold {
         *self.count_of(holder) += 1;
         Hold { on: Arc::clone(&self.identity), holder, is_released: Arc::default() }
+    }
+
+    pub(super) fn end(&self, refusal: Refusal) {
+        let _ = self.identity.set(refusal); // The first reason counts.
     }
 
     pub(super) const fn has_subscriber(&self) -> bool {
@@ -42,7 +48,7 @@ impl Holds {
 /// One holder's share of a channel. A clone is the same share, and dropping it releases nothing.
 #[derive(Clone, Debug)]
 pub(in crate::client) struct Hold {
-    on: Arc<()>,
+    on: Arc<OnceLock<Refusal>>,
     holder: Holder,
     is_released: Arc<AtomicBool>,
 }
@@ -55,6 +61,24 @@ impl Hold {
         let Some(holds) = own else { return false };
         *holds.count_of(self.holder) -= 1;
         holds.subscribers + holds.states == 0
+    }
+
+    /// Returns why the node has ended the channel.
+    pub(in crate::client) fn refusal(&self) -> Option<Refusal> {
+        self.on.get().cloned()
+    }
+
+    /// Returns whether neither the application nor the node has ended this share.
+    pub(in crate::client) fn is_active(&self) -> bool {
+        !self.is_released() && self.on.get().is_none()
+    }
+
+    pub(in crate::client) fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.is_released, &other.is_released)
+    }
+
+    pub(in crate::client) const fn is_of_state(&self) -> bool {
+        matches!(self.holder, Holder::State)
     }
 
     pub(in crate::client) fn is_released(&self) -> bool {

@@ -32,7 +32,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// [`ConnectError::Refused`], [`ConnectError::Unreachable`]: each node has failed since the last connection or
+    /// [`ConnectError::Denied`], [`ConnectError::Refused`], [`ConnectError::Unreachable`]: each node has failed since the last connection or
     /// renewal. The client keeps trying, unless it has ended: see [`state`](Self::state).
     ///
     /// # Cancel safety

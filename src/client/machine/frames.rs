@@ -13,9 +13,10 @@ use crate::{
     client::{
         inbox::{Event, ReceivedMark},
         outbox::Acknowledgement,
+        questions::Unanswered,
     },
     id::{NodeId, PushKey, SessionId},
-    message::{AnswerError, Message, Refusal},
+    message::{Message, Refusal},
     proto::{
         Level,
         wire::{
@@ -70,6 +71,7 @@ impl Machine {
         }
         self.is_refused = false;
         self.refusal = None;
+        self.denial = None;
         self.state = State::Live { since: now, liveness: Liveness::new(now) };
     }
 
@@ -135,14 +137,14 @@ impl Machine {
             }
             FromNode::Acknowledged { key, level, nodes, had } => {
                 if had {
-                    self.questions.handle_answer(&key, Ok(None)); // It went to the earlier session.
+                    self.questions.handle_answer(&key, Err(Unanswered::Had));
                 }
                 self.handle_acknowledged(&key, Acknowledgement { level, nodes }, now);
             }
             FromNode::Cluster(view) => self.nodes.handle_view(&view, &mut self.dice),
             FromNode::Closed { code, reason } => self.handle_closed(code, &reason, now),
             FromNode::Refused { key, error } => {
-                let refused = AnswerError::Refused { reason: error.clone() };
+                let refused = Unanswered::Refused(Refusal::new(error.clone()));
                 self.questions.handle_answer(&key, Err(refused));
                 self.outbox.handle_refused(&key, error, self.wait_clock.read(now));
             }
@@ -187,17 +189,10 @@ impl Machine {
                     &mut self.inbox,
                     now,
                 );
+                self.questions.refuse_waiting(|name| self.channels.stall(name));
             }
             (said, _) => {
-                let said = said.map_err(|refusal| {
-                    let reason = refusal.reason().to_owned();
-                    if refusal.is_temporary() && self.reports_failures {
-                        AnswerError::Failed { reason }
-                    } else {
-                        AnswerError::Refused { reason }
-                    }
-                });
-                self.questions.handle_answer(to, said);
+                self.questions.handle_answer(to, said.map_err(Unanswered::Refused));
             }
         }
     }

@@ -9,6 +9,7 @@ use crate::{
         inbox::Event,
         nodes::{Probed, Rejection},
     },
+    message::Refusal,
     proto::{Close, CloseCode},
 };
 
@@ -68,7 +69,7 @@ impl Machine {
         }
         self.lost = reason.to_string();
         self.losses += 1;
-        self.fleeting = None;
+        self.fleeting.clear();
         self.owner.handle_failure();
         if self.renewal.finish() || self.is_live() {
             self.inbox.handle_event(Event::Interrupted { reason: self.lost.clone() });
@@ -83,6 +84,14 @@ impl Machine {
             self.nodes.handle_failure(rejection, &mut self.dice, now)
         };
         self.state = State::Waiting { until };
+    }
+
+    /// Notes the answer of an `App`'s sign-in to the current attempt. A final one outranks a later failure.
+    pub(in crate::client) fn handle_denied(&mut self, denial: Refusal) {
+        let is_news = !denial.is_temporary() || self.refusal.is_none();
+        if is_news && self.is_connected() && !self.is_outdated && !self.nodes.is_unproven() {
+            self.denial = Some(denial);
+        }
     }
 
     /// Handles a probe that has found a node.

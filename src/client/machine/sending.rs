@@ -99,7 +99,7 @@ impl Machine {
     }
 
     /// Returns whether a push goes to a channel that the new session has yet to join. The client would miss what it
-    /// leads to. Pushes keep their order, so all wait.
+    /// leads to. Pushes keep their order, so all wait, unless that channel's guard keeps failing.
     fn waits_for_channel(&self) -> bool {
         let mut pushes = self.outbox.messages().chain(self.questions.messages());
         !self.lacks_channels
@@ -110,10 +110,8 @@ impl Machine {
     }
 
     fn poll_fleeting(&mut self) -> Option<FromClient> {
-        let message = self
-            .fleeting
-            .take()
-            .filter(|message| !self.lacks_channels || !Envelope::is_one(message))?;
+        self.fleeting.retain(|(_, message)| !self.lacks_channels || !Envelope::is_one(message));
+        let (_, message) = self.fleeting.pop_front()?;
         self.fleeting_sent += 1;
         // The key must be unique within the session: nodes of earlier versions take the message for a push.
         let key = PushKey::Named(format!("fleeting {}", self.fleeting_sent).into());

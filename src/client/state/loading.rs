@@ -40,9 +40,10 @@ pub(super) async fn load<S: DeserializeOwned>(
     let refused = |reason: &str| SubscribeError::Refused { reason: reason.to_owned() };
     let mut reading = Reading::new(&channel.shared);
     let mut pause = FIRST_PAUSE / 4;
+    let mut failure = None;
     while !channel.shared.look(|machine| machine.is_ended()) {
         if left(&reading).is_zero() {
-            return Err(SubscribeError::TimedOut);
+            return Err(failure.map_or(SubscribeError::TimedOut, SubscribeError::Denied));
         }
         let mut wait = pause;
         if let Ok(answer) = reading.get(&own, ANSWER_WITHIN.min(left(&reading))).await {
@@ -55,8 +56,11 @@ pub(super) async fn load<S: DeserializeOwned>(
                 let state = json.get("state").map(S::deserialize).transpose().map_err(invalid)?;
                 return Ok(Loaded { version, state, start: json["start"].as_i64() });
             }
+            failure = answer.refusal.as_deref().cloned();
             if answer.status == 403 && answer.is_from_node {
-                return Err(refused(answer.reason()));
+                return Err(
+                    failure.map_or_else(|| refused(answer.reason()), SubscribeError::Denied)
+                );
             }
             debug!(topic = channel.name, status = %answer.status, reason = answer.reason(), "loading a state failed");
             wait = wait.max(answer.retry_after.unwrap_or_default());

@@ -1,0 +1,110 @@
+//! Calls of a channel's handlers by their names.
+
+use std::time::Duration;
+
+use serde::{Serialize, de::DeserializeOwned};
+
+use super::{
+    channels::ENDED,
+    errors::{CallError, PushError},
+    shared::{Turn, check_length},
+    subscribing::Channel,
+};
+use crate::message::{Message, Refusal};
+
+impl Channel {
+    /// Calls a handler of this channel, and returns its answer as an `A`. Write `call::<()>` for a handler without one.
+    ///
+    /// While the client is offline, the call waits. Calls to one channel run in the order in which they were made.
+    ///
+    /// # Errors
+    ///
+    /// [`CallError::Refused`] has the code of the handler or the node. [`CallError`] says which other errors leave open
+    /// whether the handler has run.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future withdraws a call that was not sent. One that was sent may still run.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use exosphere::client::{CallError, Channel};
+    ///
+    /// # async fn example(auction: Channel) -> Result<(), CallError> {
+    /// match auction.call::<u32>("bid", 20).await {
+    ///     Ok(highest) => println!("the highest bid is {highest}"),
+    ///     Err(error) if error.code() == Some("too_low") => println!("{error}"),
+    ///     Err(error) => return Err(error),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn call<A: DeserializeOwned>(
+        &self,
+        name: &str,
+        data: impl Serialize,
+    ) -> Result<A, CallError> {
+        let (turn, envelope) = self.begin_call(Message::json(&(name, data))?).await?;
+        let answer = self.shared.ask(turn, envelope, true).await?;
+        Ok(answer.unwrap_or_else(|| Message::text("null")).parse_json()?)
+    }
+
+    /// Does the same as [`call`](Self::call), and gives up after `within`. The time in which a long message occupies the
+    /// line does not count.
+    ///
+    /// # Errors
+    ///
+    /// As for [`call`](Self::call). After [`CallError::TimedOut`], a call that was not sent is withdrawn.
+    ///
+    /// # Cancel safety
+    ///
+    /// As for [`call`](Self::call).
+    pub async fn call_within<A: DeserializeOwned>(
+        &self,
+        name: &str,
+        data: impl Serialize,
+        within: Duration,
+    ) -> Result<A, CallError> {
+        let answer = self.shared.within(within, self.call(name, data)).await;
+        answer.unwrap_or(Err(CallError::TimedOut { within }))
+    }
+
+    /// Calls a handler without storing or repeating anything, and without an answer. This is for cursors and typing.
+    /// The call is dropped while the client is offline, and if a newer one of its name comes before it is sent.
+    ///
+    /// # Errors
+    ///
+    /// [`CallError`]: the channel has ended, or the data is too large or cannot be written. Nothing was sent.
+    pub fn call_fleeting(&self, name: &str, data: impl Serialize) -> Result<(), CallError> {
+        self.shared.command(|machine| machine.inbox.use_names());
+        let envelope = self.call_envelope(Message::json(&(name, data))?)?;
+        if let Err(PushError::TooLarge { bytes, limit }) = check_length(&envelope) {
+            return Err(CallError::TooLarge { bytes, limit });
+        }
+        let kind = format!("{}\n{name}", self.name);
+        self.shared.command(|machine| machine.push_fleeting_as(kind, envelope));
+        Ok(())
+    }
+
+    /// Returns the turn and the envelope for a call.
+    pub(super) async fn begin_call(&self, call: Message) -> Result<(Turn<'_>, Message), CallError> {
+        self.shared.command(|machine| machine.inbox.use_names());
+        let turn = self.take_turn().await.or(Err(CallError::SessionOver))?;
+        let stall = self.shared.look(|machine| {
+            machine.channels.stall(&self.name).filter(|_| machine.is_live()).cloned()
+        });
+        let envelope = self.call_envelope(call)?;
+        stall.map_or(Ok((turn, envelope)), |refusal| Err(CallError::Refused(refusal)))
+    }
+
+    fn call_envelope(&self, call: Message) -> Result<Message, CallError> {
+        if let Some(refusal) = self.hold.refusal() {
+            return Err(CallError::Refused(refusal));
+        }
+        self.envelope(call).map_err(|reason| match &*reason {
+            ENDED => CallError::Ended,
+            _ => CallError::Refused(Refusal::new(reason)),
+        })
+    }
+}

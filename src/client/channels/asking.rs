@@ -1,0 +1,83 @@
+//! Asks the node for what has changed in the channels, one request at a time.
+
+use std::{mem, time::Instant};
+
+use super::{Channel, Channels, moves::Unsure};
+use crate::{
+    client::{errors::SubscribeError, questions::ClientQuestions, seen::Seen},
+    proto::{
+        SessionState,
+        wire::channels::{Envelope, Request},
+    },
+};
+
+/// To how many channels one request subscribes.
+const REQUEST_CHANNELS: usize = 32;
+
+impl Channels {
+    /// Asks the node for what has changed, unless an earlier request is still open.
+    pub(in crate::client) fn sync(
+        &mut self,
+        questions: &mut ClientQuestions,
+        seen: &Seen,
+        now: Instant,
+    ) {
+        self.retry_at.take_if(|at| *at <= now);
+        if self.asked.take_if(|(key, _)| !questions.is_open(key)).is_some() {
+            self.ask_again();
+        }
+        if self.asked.is_some() || self.retry_at.is_some() || !mem::take(&mut self.may_differ) {
+            return;
+        }
+        let mut request = Request::default();
+        // A failing guard may take seconds, so it shares no request with a channel that may succeed.
+        let has_healthy = self.all.values().any(|channel| channel.is_due && !channel.is_put_off);
+        let is_next =
+            |channel: &Channel| channel.is_due && !(has_healthy && channel.failing.is_some());
+        for (name, channel) in self.all.iter_mut().filter(|(_, channel)| is_next(channel)) {
+            match channel.wanted(name, seen) {
+                Some(wanted) if request.subscribe.len() < REQUEST_CHANNELS => {
+                    request.subscribe.push(wanted);
+                }
+                None if request.unsubscribe.len() < SessionState::MAX_TOPICS => {
+                    request.unsubscribe.push(name.clone());
+                }
+                _ => continue,
+            }
+            channel.is_due = false;
+        }
+        if request != Request::default() {
+            let left = request.unsubscribe.clone();
+            let joined = request.subscribe.iter().map(|wanted| &wanted.topic);
+            let names = joined.chain(&left).cloned().collect();
+            let key = questions.ask(Envelope::Request(request).encode());
+            self.unsure = Some(Unsure { key: key.clone(), since: now, names });
+            self.asked = Some((key, left));
+            self.asked_at = Some(now);
+        }
+    }
+
+    /// Lets the node hear of all channels, because a request has failed.
+    pub(super) fn ask_again(&mut self) {
+        self.may_differ = true;
+        for channel in self.all.values_mut() {
+            channel.is_due = true;
+        }
+    }
+
+    pub(in crate::client) fn poll_timeout(&self) -> Option<Instant> {
+        self.retry_at
+    }
+
+    /// Returns whether the client should connect again, with its latest credential.
+    pub(in crate::client) fn poll_renewal(&mut self) -> bool {
+        mem::take(&mut self.needs_renewal)
+    }
+
+    /// Returns the result for the calls that wait for a channel.
+    pub(in crate::client) fn poll_settled(
+        &mut self,
+    ) -> Option<(String, Result<(), SubscribeError>)> {
+        self.settled.pop_front()
+    }
+}

@@ -1,0 +1,59 @@
+//! A subscription whose guard keeps failing. All channels share one queue, so what waits for it holds up the others.
+//! The script's `stall.js` has the same rule.
+
+use std::time::{Duration, Instant};
+
+use super::{Channel, Channels, State};
+use crate::{
+    message::{Refusal, refusal::Details},
+    proto::wire::channels::Outcome,
+};
+
+/// How long calls wait for a guard that fails.
+const STALL_AFTER: Duration = Duration::from_secs(3);
+
+/// The failures of the guard of an `App`, since it has last decided. Raw guards give no code, and never stall.
+#[derive(Debug)]
+pub(super) struct Failing {
+    refusal: Refusal,
+    /// When the client made the first request that failed.
+    since: Instant,
+    /// True if the guard has failed on this connection, and for too long.
+    pub(super) is_overdue: bool,
+}
+
+impl Channels {
+    /// Returns why the guard of a channel cannot decide.
+    pub(in crate::client) fn failure(&self, name: &str) -> Option<&Refusal> {
+        Some(&self.all.get(name)?.failing.as_ref()?.refusal)
+    }
+
+    /// Returns why no call may wait for the subscription to a channel.
+    pub(in crate::client) fn stall(&self, name: &str) -> Option<&Refusal> {
+        self.all.get(name)?.stall()
+    }
+}
+
+impl Channel {
+    /// Handles the node's answer to the request from `asked_at`.
+    pub(super) fn note_failure(&mut self, outcome: &Outcome, asked_at: Instant, now: Instant) {
+        let has_failed = outcome.again && outcome.position.is_none();
+        let refusal = refusal_of(outcome).filter(|refusal| has_failed && refusal.code().is_some());
+        let since = self.failing.as_ref().map_or(asked_at, |failing| failing.since);
+        let is_overdue = since + STALL_AFTER <= now;
+        self.failing = refusal.map(|refusal| Failing { refusal, since, is_overdue });
+    }
+
+    pub(super) fn stall(&self) -> Option<&Refusal> {
+        let has_joined = matches!(&self.state, State::Open(open) if !open.is_rejoining);
+        let failing = self.failing.as_ref().filter(|failing| failing.is_overdue && !has_joined)?;
+        Some(&failing.refusal)
+    }
+}
+
+/// Returns the error of an outcome, with its code and data.
+pub(super) fn refusal_of(outcome: &Outcome) -> Option<Refusal> {
+    let Outcome { error, code, data, again, .. } = outcome;
+    let details = Details { code: code.clone(), data: data.clone() };
+    Some(Refusal::of_parts(error.clone()?, *again, details))
+}

@@ -1,0 +1,156 @@
+//! [`Listener`]: the events of one name in one channel, with their types.
+
+use std::fmt;
+
+use serde::de::DeserializeOwned;
+
+use super::{
+    errors::ListenError,
+    inbox::{Arrival, Event, ListenerId, Next, Person, Subject},
+    subscribing::Channel,
+};
+use crate::{
+    id::MessageId,
+    message::{
+        JsonError, Refusal,
+        event::{self, Named},
+    },
+};
+
+impl Channel {
+    /// Returns a listener for the events of one name: the requested history, then live events, changes and ephemeral ones.
+    ///
+    /// The first listener of a name also gets the events that have come since the subscription, unless [`Client::next`](super::Client::next)
+    /// has taken them. From then on, `next` gets no events of this name. After a listener is dropped, the next one
+    /// continues where it has stopped.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use exosphere::{client::Client, live::Event};
+    ///
+    /// const SAID: Event<String> = Event::new("said");
+    ///
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let mut said = client.subscribe("/chat/lobby").history(50).await?.on(SAID);
+    /// loop {
+    ///     println!("{}", said.next().await?.data);
+    /// }
+    /// # }
+    /// ```
+    pub fn on<T: DeserializeOwned>(&self, event: event::Event<T>) -> Listener<T> {
+        Listener::new(self, Subject::Event(event.name()), read_event)
+    }
+
+    /// Asks who is in this channel, and returns a listener for the answer and for each change. A slow listener gets
+    /// only the latest one. The channel must have `presence` on the server.
+    pub fn on_presence(&self) -> Listener<Presence> {
+        let listener = Listener::new(self, Subject::Presence, read_presence);
+        if self.hold.is_active() {
+            self.shared.command(|machine| machine.channels.ask_for_presence(&self.name));
+        }
+        listener
+    }
+}
+
+/// The events of one name in one channel: see [`Channel::on`].
+///
+/// Read it or drop it. While over 1,024 events or 4 MiB wait here, the client reads from its node only for an answer that
+/// it awaits. Beyond 16 times as much, the oldest events give way to a [gap](ListenError::Gap).
+#[must_use = "events come from `next`"]
+pub struct Listener<T> {
+    channel: Channel,
+    id: ListenerId,
+    read: fn(Arrival) -> Result<Heard<T>, ListenError>,
+}
+
+impl<T> Listener<T> {
+    fn new(
+        channel: &Channel,
+        subject: Subject,
+        read: fn(Arrival) -> Result<Heard<T>, ListenError>,
+    ) -> Self {
+        let Channel { shared, name, hold } = channel;
+        let id = shared.command(|machine| machine.inbox.listen(name, subject, hold));
+        Self { channel: channel.clone(), id, read }
+    }
+
+    /// Waits for the next event. Once the channel has ended, the events that have arrived still come first.
+    ///
+    /// # Errors
+    ///
+    /// - [`ListenError::Gap`], [`ListenError::Json`]: the listener goes on.
+    /// - [`ListenError::Refused`], [`ListenError::Ended`]: no more events come.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future before it is ready loses no event.
+    pub async fn next(&mut self) -> Result<Heard<T>, ListenError> {
+        let Channel { shared, name, hold } = &self.channel;
+        let id = self.id;
+        let next = shared.take(|machine| match machine.inbox.next_for(name, id) {
+            Some(Next::Arrival(arrival)) => Some(Ok(arrival)),
+            Some(Next::Lost) => Some(Err(ListenError::Gap)),
+            None if hold.is_active() && !machine.is_ended() => None,
+            None => Some(Err(hold.refusal().map_or(ListenError::Ended, ListenError::Refused))),
+        });
+        (self.read)(next.await?)
+    }
+}
+
+impl<T> Drop for Listener<T> {
+    fn drop(&mut self) {
+        let Channel { shared, name, .. } = &self.channel;
+        shared.command(|machine| machine.inbox.stop_listening(name, self.id));
+    }
+}
+
+impl<T> fmt::Debug for Listener<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Listener").field(&self.channel.name).finish()
+    }
+}
+
+/// An event that a [`Listener`] has heard.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Heard<T> {
+    /// What the server has emitted.
+    pub data: T,
+    /// The id of a stored event, which is the same for every client.
+    pub id: Option<MessageId>,
+    /// Who has sent an ephemeral event to the others, if the channel has presence.
+    pub from: Option<Person>,
+}
+
+/// Who is in a channel: see [`Channel::on_presence`].
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Presence {
+    /// How many people are there.
+    pub count: usize,
+    /// Who is there, or `None` if they are too many to be listed.
+    pub people: Option<Vec<Person>>,
+}
+
+fn read_event<T: DeserializeOwned>(arrival: Arrival) -> Result<Heard<T>, ListenError> {
+    let (id, message) = match arrival.event {
+        Event::Message(received) => (Some(received.id), received.message),
+        Event::Fleeting { message, .. } => (None, message),
+        _ => return Err(ListenError::Gap),
+    };
+    let Named { data, .. } = Named::of_event(&message).expect("a listener gets only named events");
+    let data = serde_json::from_str(data.get());
+    let data = data.map_err(|error| JsonError::Read { reason: error.to_string() })?;
+    Ok(Heard { data, id, from: arrival.sender })
+}
+
+fn read_presence(arrival: Arrival) -> Result<Heard<Presence>, ListenError> {
+    match arrival.event {
+        Event::Presence { count, people, .. } => {
+            Ok(Heard { data: Presence { count, people }, id: None, from: None })
+        }
+        Event::PresenceRefused { reason, .. } => Err(ListenError::Refused(Refusal::new(reason))),
+        _ => Err(ListenError::Gap),
+    }
+}

@@ -1,0 +1,264 @@
+//! Shared states whose changes have names, as those of an `App` do.
+
+use std::{collections::BTreeMap, fmt, pin::Pin, sync::Arc, time::Duration};
+
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_json::Value;
+
+use super::{Rules, SharedState, follow, window::Window};
+use crate::{
+    base::{OnDrop, clock},
+    client::{
+        errors::{CallError, SubscribeError},
+        handle::Client,
+        listening::{Listener, Presence},
+        shared::Shared,
+    },
+    message::{JsonError, Message, event::Event},
+};
+
+impl Client {
+    /// Loads the shared state of a channel, and keeps a copy up to date. Add a [reducer](Follow::reduce) for each kind of
+    /// change, and await the result. After a change without a reducer, the client loads the state again.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use exosphere::{client::Client, live::Event};
+    ///
+    /// const ADDED: Event<String> = Event::new("added");
+    ///
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let mut list = client.shared_state("/list/7").reduce(ADDED, Vec::push).await?;
+    /// list.change::<()>("add", "milk").await?;
+    /// loop {
+    ///     println!("{:?}", list.current()?);
+    ///     list.changed().await?;
+    /// }
+    /// # }
+    /// ```
+    pub fn shared_state<S>(&self, topic: &str) -> Follow<S> {
+        Follow {
+            shared: Arc::clone(&self.shared),
+            topic: topic.to_owned(),
+            window: Window::whole(),
+            reducers: BTreeMap::new(),
+        }
+    }
+}
+
+/// A shared state that is loaded once this is awaited: see [`Client::shared_state`]. It fails with a [`SubscribeError`].
+/// Dropping its future gives the state up.
+#[must_use = "nothing is loaded until this is awaited"]
+pub struct Follow<S> {
+    shared: Arc<Shared>,
+    topic: String,
+    window: Window<S>,
+    reducers: BTreeMap<&'static str, Reducer<S>>,
+}
+
+struct Reducer<S> {
+    /// Returns whether data has the type that `apply` takes.
+    fits: fn(&Value) -> bool,
+    apply: Box<ApplyJson<S>>,
+}
+
+type ApplyJson<S> = dyn Fn(&mut S, &Value) + Send;
+
+impl<S> Follow<S> {
+    /// Sets the function that applies the changes of one name. It gets them in the order of their versions.
+    ///
+    /// If a handler has this name too, the function also shows this client's own [change](SharedState#method.change) at once,
+    /// provided that its data is a `T`.
+    pub fn reduce<T: DeserializeOwned>(
+        mut self,
+        event: Event<T>,
+        reduce: impl Fn(&mut S, T) + Send + 'static,
+    ) -> Self {
+        let apply = move |state: &mut S, data: &Value| {
+            if let Ok(data) = T::deserialize(data) {
+                reduce(state, data);
+            }
+        };
+        let fits = |data: &Value| T::deserialize(data).is_ok();
+        self.reducers.insert(event.name(), Reducer { fits, apply: Box::new(apply) });
+        self
+    }
+}
+
+impl<R: 'static> Follow<Vec<R>> {
+    /// Follows only the newest `rows` of a long list. The window grows with new rows and with
+    /// [`older`](SharedState::older), up to 5,000 rows.
+    ///
+    /// `cursor` returns the field that the server has named in `Versioned::list`. The reducers must keep the rows in that order.
+    pub fn window(self, rows: usize, cursor: fn(&R) -> i64) -> Self {
+        Self { window: Window::of_list(rows, cursor), ..self }
+    }
+}
+
+impl<S: Clone + DeserializeOwned + Send + 'static> IntoFuture for Follow<S> {
+    type Output = Result<SharedState<S>, SubscribeError>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        let Self { shared, topic, window, reducers } = self;
+        shared.command(|machine| machine.inbox.use_names());
+        let checks: BTreeMap<_, _> =
+            reducers.iter().map(|(name, reducer)| (*name, reducer.fits)).collect();
+        let read = move |change: &Value| {
+            let (name, fits) = checks.get_key_value(change[0].as_str()?)?;
+            fits(&change[1]).then(|| NamedChange { name, data: change[1].clone() })
+        };
+        let apply = move |state: &mut S, change: &NamedChange, _| {
+            if let Some(reducer) = reducers.get(change.name) {
+                (reducer.apply)(state, &change.data);
+            }
+        };
+        let rules = Rules { read: Box::new(read), apply: Box::new(apply), has_codes: true };
+        Box::pin(follow(shared, topic, window, rules))
+    }
+}
+
+impl<S> fmt::Debug for Follow<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Follow").field(&self.topic).finish()
+    }
+}
+
+/// The kind of change of a state from [`Client::shared_state`]: a name and its data.
+#[derive(Debug)]
+pub struct NamedChange {
+    name: &'static str,
+    data: Value,
+}
+
+/// The answer of a handler that has changed a shared state.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Committed<A> {
+    /// The version that the change has made.
+    pub version: u64,
+    /// What the handler has passed to `Changed::answer`.
+    pub data: A,
+}
+
+impl<S: Clone> SharedState<S, NamedChange> {
+    /// Calls a handler that returns `Changed`, and returns the new version and the answer. If `name` has a reducer, the
+    /// state shows the change at once. While the client is offline, the change waits.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Channel::call`](crate::client::Channel::call). The change is taken back, unless it was committed after all.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future takes the change back, and withdraws it if it was not sent.
+    pub async fn change<A: DeserializeOwned>(
+        &self,
+        name: &str,
+        data: impl Serialize,
+    ) -> Result<Committed<A>, CallError> {
+        let inner = &*self.inner;
+        let call = Message::json(&(name, data))?;
+        let shown = (inner.read)(&call.parse_json()?);
+        let (turn, envelope) = inner.channel.begin_call(call).await?;
+        self.check_user()?;
+        // Without a reducer, nothing shows. The answer's version still reveals a change that was never published.
+        let shown = shown.unwrap_or(NamedChange { name: "", data: Value::Null });
+        let number = inner.follower.lock().make(shown);
+        inner.touched.notify_one();
+        let settle = |version| {
+            inner.follower.lock().handle_answer(number, version, clock::now());
+            inner.touched.notify_one();
+        };
+        let _take_back = OnDrop::new(|| settle(None));
+        let answer = inner.channel.shared.ask(turn, envelope, true).await?;
+        let reason = "the handler has not returned `Changed`".to_owned();
+        let answer = answer.ok_or(JsonError::Read { reason })?;
+        settle(answer.parse_json::<Value>()?["version"].as_u64());
+        Ok(answer.parse_json()?)
+    }
+
+    /// Does the same as `change`, with the time limit of [`call_within`](Self::call_within).
+    ///
+    /// # Errors
+    ///
+    /// As for [`Channel::call_within`](crate::client::Channel::call_within).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future is as a timeout.
+    pub async fn change_within<A: DeserializeOwned>(
+        &self,
+        name: &str,
+        data: impl Serialize,
+        within: Duration,
+    ) -> Result<Committed<A>, CallError> {
+        let answer = self.inner.channel.shared.within(within, self.change(name, data)).await;
+        answer.unwrap_or(Err(CallError::TimedOut { within }))
+    }
+}
+
+impl<S, C> SharedState<S, C> {
+    /// Does the same as [`Channel::call`](crate::client::Channel::call) in the channel of this state.
+    ///
+    /// # Errors
+    ///
+    /// As for that method.
+    ///
+    /// # Cancel safety
+    ///
+    /// As for that method.
+    pub async fn call<A: DeserializeOwned>(
+        &self,
+        name: &str,
+        data: impl Serialize,
+    ) -> Result<A, CallError> {
+        self.check_user()?;
+        self.inner.channel.call(name, data).await
+    }
+
+    /// Does the same as [`Channel::call_within`](crate::client::Channel::call_within).
+    ///
+    /// # Errors
+    ///
+    /// As for that method.
+    ///
+    /// # Cancel safety
+    ///
+    /// As for that method.
+    pub async fn call_within<A: DeserializeOwned>(
+        &self,
+        name: &str,
+        data: impl Serialize,
+        within: Duration,
+    ) -> Result<A, CallError> {
+        self.check_user()?;
+        self.inner.channel.call_within(name, data, within).await
+    }
+
+    /// Does the same as [`Channel::call_fleeting`](crate::client::Channel::call_fleeting).
+    ///
+    /// # Errors
+    ///
+    /// As for that method.
+    pub fn call_fleeting(&self, name: &str, data: impl Serialize) -> Result<(), CallError> {
+        self.check_user()?;
+        self.inner.channel.call_fleeting(name, data)
+    }
+
+    /// Does the same as [`Channel::on`](crate::client::Channel::on). The listener ends with this state. It may hear a change
+    /// before the state shows it, and it misses the changes that only a load has brought.
+    pub fn on<T: DeserializeOwned>(&self, event: Event<T>) -> Listener<T> {
+        self.inner.channel.on(event)
+    }
+
+    /// Does the same as [`Channel::on_presence`](crate::client::Channel::on_presence).
+    pub fn on_presence(&self) -> Listener<Presence> {
+        self.inner.channel.on_presence()
+    }
+
+    fn check_user(&self) -> Result<(), CallError> {
+        if self.inner.is_of_another_user() { Err(CallError::Ended) } else { Ok(()) }
+    }
+}
