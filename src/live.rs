@@ -53,6 +53,8 @@ mod mount;
 mod path;
 #[cfg(feature = "live")]
 mod sign_in;
+#[cfg(all(feature = "live", feature = "sim"))]
+mod simulated;
 
 #[cfg(feature = "live")]
 #[doc(no_inline)]

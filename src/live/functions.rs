@@ -199,7 +199,7 @@ impl<S, T> Clone for Unbound<S, T> {
 
 /// A function with the state of its application.
 pub(super) struct Bound<T> {
-    call: Arc<CallWithoutState<T>>,
+    pub(super) call: Arc<CallWithoutState<T>>,
     /// True if the function takes the guard's value.
     pub(super) needs_guard: bool,
 }

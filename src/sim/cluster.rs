@@ -33,6 +33,10 @@ const FIRST_PORT: usize = 5701;
 /// The time of day at which a cluster starts, as the time since 1970.
 const TODAY: Duration = Duration::from_secs(1_800_000_000);
 
+/// How much virtual time one run of a cluster with an `App` may take by default.
+#[cfg(feature = "live")]
+const TIME_LIMIT: Duration = Duration::from_secs(300);
+
 /// A cluster in one thread and in virtual time. See the [module](super) for an example.
 ///
 /// The simulation runs only during calls of [`run`](Self::run) and [`run_for`](Self::run_for). Nodes are
@@ -44,7 +48,7 @@ pub struct Cluster {
     /// The store of each node, if they have stores.
     stores: Vec<Arc<Store>>,
     began: Instant,
-    tasks: Tasks,
+    pub(super) tasks: Tasks,
     runtime: Runtime,
 }
 
@@ -135,13 +139,26 @@ impl Cluster {
     }
 
     /// Runs the cluster until a future is ready, such as publishing to a [topic](Self::topic).
-    pub fn run<T>(&self, until: impl Future<Output = T>) -> T {
-        self.runtime.block_on(until)
+    ///
+    /// # Panics
+    ///
+    /// If that takes longer than the [time limit](Builder::time_limit).
+    #[track_caller]
+    pub fn run<T>(&self, until: impl IntoFuture<Output = T>) -> T {
+        let Some(limit) = self.settings.time_limit else {
+            return self.runtime.block_on(until.into_future());
+        };
+        match self.runtime.block_on(async { tokio::time::timeout(limit, until).await }) {
+            Ok(done) => done,
+            Err(_) => panic!(
+                "the test still waits after {limit:?} of virtual time: if it should, raise `time_limit`"
+            ),
+        }
     }
 
     /// Runs the cluster for this duration of virtual time.
     pub fn run_for(&self, duration: Duration) {
-        self.run(async { tokio::time::sleep(duration).await });
+        self.runtime.block_on(async { tokio::time::sleep(duration).await });
     }
 
     /// Separates two nodes from each other, until the cluster is [healed](Self::heal). They may still learn
@@ -174,8 +191,8 @@ impl Cluster {
         self.network.heal();
     }
 
-    /// Kills a node. It does nothing more, and the other nodes notice after a while. Harmless if the node
-    /// is dead.
+    /// Kills a node. It does nothing more, its clients lose their connections, and the other nodes notice after a while.
+    /// Harmless if the node is dead.
     pub fn crash(&self, node: usize) {
         if let Some(machine) = self.network.put(node, None) {
             machine.crash();
@@ -241,6 +258,23 @@ impl Builder {
     /// Sets the number of nodes. Defaults to 3.
     pub fn nodes(mut self, nodes: usize) -> Self {
         self.nodes = nodes;
+        self
+    }
+
+    /// Serves an application on every node, as [`Builder::mount`](crate::Builder::mount) does. All nodes share its
+    /// state, as they would share a database.
+    #[cfg(feature = "live")]
+    pub fn mount<S>(mut self, app: crate::live::App<S>) -> Self {
+        self.settings.apps.get_or_insert_default().merge(app.blueprint);
+        self.settings.time_limit.get_or_insert(TIME_LIMIT);
+        self
+    }
+
+    /// Sets after how much virtual time a call of [`Cluster::run`] panics, so that a test does not wait forever.
+    ///
+    /// Defaults to five minutes if an application is mounted. Otherwise there is no limit.
+    pub fn time_limit(mut self, limit: Duration) -> Self {
+        self.settings.time_limit = Some(limit);
         self
     }
 

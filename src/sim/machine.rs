@@ -4,7 +4,7 @@ use std::{
     net::SocketAddr,
     pin::{Pin, pin},
     sync::{Arc, OnceLock},
-    task::{Poll, Waker},
+    task::{Context, Poll, Waker, ready},
     time::Duration,
 };
 
@@ -16,19 +16,21 @@ use tokio_util::sync::CancellationToken;
 use tracing::{Span, info_span};
 
 use super::store::Store;
+#[cfg(feature = "live")]
+use crate::live::{Blueprint, Target};
 use crate::{
     app::{
         handler::AnyHandler,
         history::Retention,
         members::Members,
-        route::{InvalidRoute, Route, Routes, Table},
+        route::{CallCount, InvalidRoute, Route, Routes, Table},
         session::Session,
     },
     base::Tasks,
     hub::{Applicant, Call, Denial, Gate, Hub},
     id::{NodeId, TopicName},
     proto::{Announcement, Close, CoreLimits, Member, Roster},
-    server::{self, Admission, Server, service::NodeService},
+    server::{self, Admission, Responder, Server, service::NodeService},
 };
 #[cfg(feature = "socketio")]
 use crate::{
@@ -56,6 +58,9 @@ pub(super) struct NodeSettings {
     pub(super) limits: CoreLimits,
     pub(super) retention: Retention,
     pub(super) has_stores: bool,
+    pub(super) time_limit: Option<Duration>,
+    #[cfg(feature = "live")]
+    pub(super) apps: Option<Blueprint>,
     #[cfg(feature = "socketio")]
     pub(super) socket_io: Option<Box<dyn Fn() -> SocketIo>>,
 }
@@ -64,6 +69,7 @@ pub(super) struct NodeSettings {
 pub(super) struct Application {
     table: Table,
     gate: Gate,
+    retention: Retention,
     #[cfg(feature = "socketio")]
     socket_io: Option<Settings>,
 }
@@ -76,26 +82,35 @@ impl NodeSettings {
             add(&mut gate).map_err(|why| InvalidRoute { template: pattern.clone(), why })?;
         }
         let mut table = Table::default();
-        let mut insert = |path: &str, handler: Arc<dyn AnyHandler>| {
-            let handler = CrashingHandler { handler, process: process.clone() };
-            table.insert(path, Route::sessions(path, Arc::new(handler)))
+        let wrap = |handler: Arc<dyn AnyHandler>| -> Arc<dyn AnyHandler> {
+            Arc::new(CrashingHandler { handler, process: process.clone() })
         };
         for (path, make) in &self.routes {
-            insert(path, make())?;
+            table.insert(path, Route::sessions(path, wrap(make())))?;
         }
+        #[cfg_attr(not(any(feature = "live", feature = "socketio")), expect(unused_mut))]
+        let mut app = Application {
+            table,
+            gate,
+            retention: self.retention.clone(),
+            #[cfg(feature = "socketio")]
+            socket_io: None,
+        };
         #[cfg(feature = "socketio")]
         if let Some(io) = self.socket_io.as_ref().map(|make| make()) {
             for (path, namespace) in io.namespaces {
-                insert(&path, Arc::new(namespace))?;
+                app.table.insert(&path, Route::sessions(&path, wrap(Arc::new(namespace))))?;
             }
-            return Ok(Application { table, gate, socket_io: Some(io.settings) });
+            app.socket_io = Some(io.settings);
         }
-        Ok(Application {
-            table,
-            gate,
-            #[cfg(feature = "socketio")]
-            socket_io: None,
-        })
+        #[cfg(feature = "live")]
+        if let Some(apps) = &self.apps {
+            let process = process.clone();
+            let Application { table, gate, retention, .. } = &mut app;
+            let apps = apps.only_while(Arc::new(move |cx| process.poll_running(cx)));
+            apps.install(Target { table, gate, retention, wrap: &wrap })?;
+        }
+        Ok(app)
     }
 }
 
@@ -124,14 +139,20 @@ pub(super) struct Process {
 }
 
 impl Process {
+    /// Returns whether code may run now. If the node is only frozen, the task is woken when it thaws.
+    fn poll_running(&self, cx: &Context<'_>) -> Poll<()> {
+        if let Some(waiting) = &mut *self.frozen.lock() {
+            waiting.push(cx.waker().clone());
+            return Poll::Pending;
+        }
+        if self.dead.is_cancelled() { Poll::Pending } else { Poll::Ready(()) }
+    }
+
     /// Runs `work`, but not while the node is frozen. Returns `None` once the node has crashed.
     async fn run<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let mut work = pin!(work);
         let thawed = std::future::poll_fn(|cx| {
-            if let Some(waiting) = &mut *self.frozen.lock() {
-                waiting.push(cx.waker().clone());
-                return Poll::Pending;
-            }
+            ready!(self.poll_running(cx));
             work.as_mut().poll(cx)
         });
         tokio::select! {
@@ -156,7 +177,7 @@ impl Machine {
         let app = settings.application(&process).expect("the builder has checked the routes");
         let hub = Arc::new(Hub::new(id, settings.limits, tasks.clone()).with_gate(app.gate));
         hub.with(|core, now| {
-            settings.retention.clone().apply(core, now);
+            app.retention.apply(core, now);
             core.set_calendar(today, now);
             if let Some(store) = &store {
                 store.load(core, now);
@@ -208,7 +229,7 @@ impl Machine {
                 Server::new(hub, routes, tasks.clone(), admission, Arc::default(), Span::none());
             NodeService::http(Arc::new(server))
         });
-        server::serve_in_memory(connection, service.clone().responder(), tasks);
+        server::serve_in_memory(connection, responder(service.clone()), tasks);
     }
 
     /// Adds a node to those that this node takes to be alive. It replaces an earlier node at its address.
@@ -261,6 +282,20 @@ impl Machine {
     }
 }
 
+/// Returns the service for one connection. A sign-in may ask for the address of its client.
+fn responder(service: NodeService) -> Responder {
+    Responder::new(move |request| {
+        #[cfg(feature = "live")]
+        let request = {
+            let mut request = request;
+            let client = SocketAddr::from(([127, 0, 0, 1], 0));
+            request.extensions_mut().insert(axum::extract::ConnectInfo(client));
+            request
+        };
+        tower_service::Service::call(&mut service.clone(), request)
+    })
+}
+
 /// A handler that freezes and dies with its node.
 struct CrashingHandler {
     handler: Arc<dyn AnyHandler>,
@@ -290,6 +325,10 @@ impl AnyHandler for CrashingHandler {
 
     fn is_channel(&self) -> bool {
         self.handler.is_channel()
+    }
+
+    fn call_counts(&self) -> Vec<CallCount> {
+        self.handler.call_counts()
     }
 
     fn has_guard(&self) -> bool {

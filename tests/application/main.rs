@@ -41,6 +41,8 @@ mod rights;
 mod security;
 #[cfg(feature = "sim")]
 mod sim;
+#[cfg(all(feature = "live", feature = "sim"))]
+mod sim_app;
 #[cfg(all(feature = "sim", feature = "socketio"))]
 mod sim_socketio;
 mod slow_consumers;
