@@ -4,8 +4,11 @@
 //! transports, in memory and in virtual time. `story.rs` draws the actions, and `rules.rs` compares what the users
 //! have seen with what they should have. A failure prints its seed and its steps.
 //!
+//! Two seeds in five have an `App` in place of raw routes: see `app.rs`.
+//!
 //! `SEED=n` runs one seed. `SEEDS=n` and `FIRST=n` choose others than the first 10.
 
+mod app;
 mod board;
 mod crowds;
 mod device;

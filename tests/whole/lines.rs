@@ -146,6 +146,10 @@ impl Line {
         }
     }
 
+    pub(crate) fn set_delay(&self, delay: Duration) {
+        self.state.lock().unwrap().delay = delay;
+    }
+
     pub(crate) fn mend(&self) {
         self.state.lock().unwrap().is_down = false;
     }

@@ -19,7 +19,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
 mod allocations;
-#[cfg(all(feature = "client", feature = "sim"))]
+#[cfg(all(feature = "client", feature = "live", feature = "sim"))]
 mod channels;
 mod cluster;
 mod crowd;

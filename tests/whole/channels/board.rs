@@ -9,12 +9,14 @@ use std::{collections::BTreeMap, time::Duration};
 
 use exosphere::{
     Close, HandlerError, Message, Refusal, Rows, Session, Versioned,
-    client::{SharedState, SubscribeError},
+    client::{Client, SharedState, SubscribeError},
 };
+use futures_util::{TryFutureExt, future::BoxFuture};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use super::{
+    app::WRITTEN,
     rules::Record,
     site::{Health, Shared},
 };
@@ -23,7 +25,68 @@ pub(super) const BOARD: &str = "/board";
 
 const EPOCH: u64 = 1_000;
 
-pub(super) type List = SharedState<Vec<Row>, Row>;
+/// A device's copy, from a raw route or from an `App`.
+#[derive(Clone)]
+pub(super) enum List {
+    Raw(SharedState<Vec<Row>, Row>),
+    Named(SharedState<Vec<Row>>),
+}
+
+/// Evaluates an expression for either kind of list.
+macro_rules! either {
+    ($list:expr, $state:ident => $body:expr) => {
+        match $list {
+            List::Raw($state) => $body,
+            List::Named($state) => $body,
+        }
+    };
+}
+
+impl List {
+    pub(super) fn follow(
+        client: &Client,
+        is_app: bool,
+    ) -> BoxFuture<'static, Result<Self, SubscribeError>> {
+        let cursor = |row: &Row| row.n;
+        if !is_app {
+            return Box::pin(client.follow_list(BOARD, 2, cursor, apply).map_ok(Self::Raw));
+        }
+        let reduce = |rows: &mut Vec<Row>, row| apply(rows, &row, false);
+        let following = client.shared_state(BOARD).window(2, cursor).reduce(WRITTEN, reduce);
+        Box::pin(following.into_future().map_ok(Self::Named))
+    }
+
+    pub(super) async fn change(self, row: Row) {
+        match self {
+            Self::Raw(list) => _ = list.change(row).await,
+            Self::Named(list) => _ = list.change::<()>("write", row).await,
+        }
+    }
+
+    pub(super) async fn older(self, rows: usize) {
+        let _ = either!(self, list => list.older(rows).await);
+    }
+
+    pub(super) fn shrink(&self, rows: usize) {
+        either!(self, list => list.shrink(rows));
+    }
+
+    async fn changed(&mut self) -> Result<(), SubscribeError> {
+        either!(self, list => list.changed().await)
+    }
+
+    fn state(&self) -> Vec<Row> {
+        either!(self, list => list.state())
+    }
+
+    fn confirmed(&self) -> (u64, Vec<Row>) {
+        either!(self, list => list.confirmed())
+    }
+
+    fn has_older(&self) -> bool {
+        either!(self, list => list.has_older())
+    }
+}
 
 /// A row, and the change that writes it. The handler chooses `n`.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
@@ -100,13 +163,18 @@ fn is_window(list: &List, (version, rows): &(u64, Vec<Row>)) -> bool {
     shown_version == *version && rows.ends_with(&shown) && (list.has_older() || shown == *rows)
 }
 
-/// An item decides whether it is refused, and how long after its commit it is published, if at all.
 pub(super) async fn change(
     record: Shared,
     session: Session,
     message: Message,
 ) -> Result<(), HandlerError> {
     let Row { item, .. } = message.parse_json()?;
+    let (version, row) = write(&record, item).await?;
+    session.publish_change(version, row).await.map_err(Close::into)
+}
+
+/// An item decides whether it is refused, and how long after its commit it is published, if at all.
+pub(super) async fn write(record: &Shared, item: u64) -> Result<(u64, Row), HandlerError> {
     if item.is_multiple_of(7) {
         return Err(Refusal::new("not this one").into());
     }
@@ -116,7 +184,7 @@ pub(super) async fn change(
         return Err("the database has not confirmed the commit".into());
     }
     record.lock().board.unseen.remove(&item);
-    session.publish_change(version, row).await.map_err(Close::into)
+    Ok((version, row))
 }
 
 pub(super) async fn load(

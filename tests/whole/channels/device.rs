@@ -8,7 +8,11 @@ use exosphere::{
     client::{Channel, Client, ConnectionState, Event, SubscribeError},
     id::SessionId,
 };
-use futures_util::{SinkExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use futures_util::{
+    SinkExt, StreamExt,
+    future::BoxFuture,
+    stream::{BoxStream, FuturesUnordered, SelectAll},
+};
 use serde_json::json;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -18,7 +22,8 @@ use tokio::{
 use tokio_tungstenite::{client_async, tungstenite::client::IntoClientRequest};
 
 use super::{
-    board::{self, BOARD},
+    app::{self, text_of},
+    board::{self, List},
     rules::Paging,
     site::{ARCHIVE, STAFF, Shared, USERS},
 };
@@ -51,6 +56,9 @@ pub(super) struct Device {
     /// The channels, or `None` while the node has not answered.
     channels: BTreeMap<&'static str, Option<Channel>>,
     subscribing: FuturesUnordered<BoxFuture<'static, Subscribed>>,
+    is_app: bool,
+    /// What the listeners of the channels of an `App` hear.
+    said: SelectAll<BoxStream<'static, (&'static str, String)>>,
 }
 
 impl Device {
@@ -73,7 +81,8 @@ impl Device {
             record.lock().begin_reading(number, STAFF, 0);
             record.lock().confirm_reading(number, STAFF);
         }
-        let following = client.follow_list(BOARD, 2, |row: &board::Row| row.n, board::apply);
+        let is_app = record.lock().is_app;
+        let following = List::follow(&client, is_app);
         crate::spawn(board::watch(number, following, record.clone()));
         let (channels, subscribing) = Default::default();
         let device = Self {
@@ -84,6 +93,8 @@ impl Device {
             client,
             channels,
             subscribing,
+            is_app,
+            said: SelectAll::new(),
         };
         let (commands, received) = mpsc::unbounded_channel();
         crate::spawn(device.run(received));
@@ -96,6 +107,7 @@ impl Device {
             tokio::select! {
                 biased;
                 Some((name, result)) = self.subscribing.next() => self.handle_subscribed(name, result),
+                Some((name, text)) = self.said.next() => self.record.lock().count("heard").receive(self.number, &self.topic(name), &text),
                 Some(event) = self.client.next() => self.handle_event(event),
                 Some(command) = commands.recv() => self.obey(command),
                 _ = ticks.tick() => self.watch(),
@@ -130,6 +142,9 @@ impl Device {
             Command::Push(name, fails) if let Some(channel) = open(name) => {
                 let text = self.record.lock().push(self.number, name, fails);
                 let record = self.record.clone();
+                if self.is_app {
+                    return crate::spawn(app::call(channel, text, record));
+                }
                 crate::spawn(async move {
                     let pushed = channel.push(text.clone()).await;
                     record.lock().settle_push(&text, pushed.is_ok());
@@ -137,7 +152,12 @@ impl Device {
             }
             Command::Fleeting(name) if let Some(channel) = open(name) => {
                 let text = self.record.lock().fleeting(self.number, name);
-                let _ = channel.push_fleeting(text); // The user may only read.
+                // The user may only read, or have lost the channel.
+                if self.is_app {
+                    let _ = channel.call_fleeting("say", text);
+                } else {
+                    let _ = channel.push_fleeting(text);
+                }
             }
             Command::PageBack(name) if let Some(channel) = open(name) => {
                 let paging = self.record.lock().begin_paging(self.number, &self.topic(name));
@@ -158,10 +178,16 @@ impl Device {
             }
             Ok(channel) => {
                 record.confirm_reading(self.number, &self.topic(name));
+                if self.is_app {
+                    self.said.push(app::listen(name, &channel));
+                }
                 self.channels.insert(name, Some(channel));
             }
             Err(error) => {
-                let is_refused = matches!(error, SubscribeError::Refused { .. });
+                let is_refused = match error {
+                    SubscribeError::Denied(refusal) => !refusal.is_temporary(),
+                    error => matches!(error, SubscribeError::Refused { .. }),
+                };
                 record.fail_reading(self.number, &self.topic(name), is_refused);
                 self.channels.remove(name);
             }
@@ -171,7 +197,7 @@ impl Device {
     fn handle_event(&mut self, event: Event) {
         let mut record = self.record.lock();
         if let Event::Message(got) = &event {
-            return record.receive(self.number, &got.topic, got.message.as_text().unwrap());
+            return record.receive(self.number, &got.topic, &text_of(&got.message));
         }
         record.step(format!("device {} sees {event:?}", self.number));
         match event {
@@ -201,7 +227,7 @@ async fn page_back(channel: Channel, paging: Paging, record: Shared) {
     let (mut texts, mut before) = (Vec::new(), None);
     // A page fails if the line is down, or the user has lost the channel.
     while let Ok(page) = channel.history(before.as_deref(), 3).await {
-        let older = page.messages.iter().map(|older| older.message.as_text().unwrap().to_owned());
+        let older = page.messages.iter().map(|older| text_of(&older.message));
         texts.splice(..0, older);
         if page.older != Older::Kept {
             return record.lock().end_paging(paging, texts);
@@ -221,7 +247,9 @@ pub(super) async fn read_plainly(line: &Line, user: &str, session: SessionId) ->
     let mut bytes = Vec::new();
     let _ = timeout(Duration::from_secs(1), stream.read_to_end(&mut bytes)).await;
     let text = String::from_utf8_lossy(&bytes);
-    text.lines().filter_map(|line| Some(line.strip_prefix("data:")?.trim().to_owned())).collect()
+    text.lines()
+        .filter_map(|line| Some(text_of(&line.strip_prefix("data:")?.trim().to_owned().into())))
+        .collect()
 }
 
 /// Asks for more than all logs can hold, as pages of history or as answers of the handler, and reads nothing.

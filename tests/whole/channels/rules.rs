@@ -4,7 +4,7 @@
 //! |---|---|
 //! | rights | A client reads or writes only if the guards have agreed, for this connection and for who it is now. Nobody with the right is refused. |
 //! | once | A channel gets its history and then every message once, in its publisher's order. No gap is false. |
-//! | outcome | Each push goes to its topic. It is handled, or its client is told that it was not. |
+//! | outcome | Each push goes to its topic. It is handled, or its client is told that it was not. Each call gets its answer, or an error that has a cause. |
 //! | share | What a greedy user does costs others no message. |
 //! | soon | While its guard works, a subscription is answered within 5 s: see `soon.rs`. |
 //! | session | A client keeps its session unless it is away for as long as that lasts. |
@@ -16,9 +16,11 @@
 //! | `apart` | A session ends in a partition or as it heals, if it began in that partition, or if one side saw its client away for too long. Its waiting pushes end with it. |
 //! | `reused` | A list that was restored without an epoch shows a mix: see `board.rs`. |
 
+mod calls;
+
 use std::collections::{BTreeMap, BTreeSet};
 
-use exosphere::{NodeId, Session, id::SessionId};
+use exosphere::{NodeId, id::SessionId};
 use tokio::time::Instant;
 
 use super::{
@@ -36,9 +38,6 @@ pub(super) type Millis = u64;
 /// How long a message may take to reach all nodes while none is cut off.
 const SPREAD: Millis = 8_000;
 
-/// How long a node may use a guard's answer again for fleeting messages.
-const REUSE: Millis = 5_000;
-
 /// How long a request, or the answer of a guard that has begun to decide, may be under way.
 const DECIDING: Millis = 6_000;
 
@@ -46,7 +45,10 @@ const DECIDING: Millis = 6_000;
 #[derive(Default)]
 pub(super) struct Record {
     pub(super) began: Option<Instant>,
+    pub(super) is_app: bool,
     pub(super) health: Health,
+    /// When the guard last stopped failing.
+    failed_until: Option<Millis>,
     pub(super) board: super::board::Board,
     pub(super) steps: Vec<String>,
     pub(super) counts: BTreeMap<&'static str, u64>,
@@ -112,6 +114,8 @@ struct Push {
     /// The partition in which both sides have handled it.
     twin_of: Option<Partition>,
     is_told: bool,
+    /// For a call, whether it has got an answer or an error.
+    is_answered: Option<bool>,
 }
 
 /// One subscription of a device, from the call to its end.
@@ -156,6 +160,9 @@ impl Record {
     }
 
     pub(super) fn set_health(&mut self, health: Health) {
+        if matches!(self.health, Health::RefusesForNow | Health::Panics) {
+            self.failed_until = Some(self.now());
+        }
         self.health = health;
     }
 
@@ -344,7 +351,7 @@ impl Record {
     }
 
     pub(super) fn fail_reading(&mut self, device: usize, topic: &str, is_refused: bool) {
-        let has_wide_guard = self.counts.contains_key("wide");
+        let has_wide_guard = self.is_app || self.counts.contains_key("wide");
         if is_refused && (has_wide_guard || !topic.starts_with("/vip")) {
             self.count("refused").check_end(device, topic);
         }
@@ -411,6 +418,7 @@ impl Record {
             first_handling: None,
             twin_of: None,
             is_told: false,
+            is_answered: None,
         };
         self.pushes.insert(text.to_owned(), push);
     }
@@ -423,11 +431,14 @@ impl Record {
     ///
     /// A push that was not acknowledged when its session expired comes again in the next one. Only the application can
     /// tell that it is the same.
-    pub(super) fn handle(&mut self, text: &str, session: &Session) -> bool {
-        let user = session.principal().unwrap().as_str();
-        let topic = session.path().as_str();
-        let node = session.cluster().node();
-        let handling = Handling { session: session.id(), node, at: self.now() };
+    pub(super) fn handle(
+        &mut self,
+        text: &str,
+        user: &str,
+        topic: &str,
+        (session, node): (SessionId, NodeId),
+    ) -> bool {
+        let handling = Handling { session, node, at: self.now() };
         self.count("handled").step(format!("the handler of {topic} gets {text} of {user}"));
         let is_fleeting = text.starts_with('~');
         let push = self.pushes.get_mut(text).unwrap();
@@ -440,17 +451,8 @@ impl Record {
         }
         let is_first_session = first.session == handling.session;
         let (device, is_there) = (push.device, push.topic == topic);
-        let mut since = push.at.saturating_sub(if is_fleeting { REUSE + DECIDING } else { 0 });
-        if !is_fleeting && self.remembered > 0 {
-            // A consent lasts for its time, or until a removal.
-            let removals = self.removals.iter().filter(|(_, who, of)| *who == user && of == topic);
-            let removed = removals.map(|(at, ..)| *at).filter(|at| *at <= since).max();
-            since = since.saturating_sub(self.remembered + DECIDING).max(removed.unwrap_or(0));
-        }
-        // `ready` is asked once for a connection.
-        if topic.starts_with("/vip") {
-            since = since.min(self.last_fence(device, topic, since));
-        }
+        let at = push.at;
+        let since = self.consent_since(device, topic, at, is_fleeting);
         let is_right = is_there && self.devices[device].user == user;
         self.check(is_right, &format!("outcome: {text} comes to {topic} as {user}'s"));
         let may = self.has_had(device, topic, since, Right::Write);
@@ -485,6 +487,8 @@ impl Record {
         let is_told = push.is_told;
         let what = match push.is_acknowledged {
             _ if text.starts_with('~') => return None,
+            _ if push.is_answered == Some(true) && !is_kept && !fails => "is answered, and lost",
+            _ if push.is_answered.is_some() => return None,
             None => "is never acknowledged",
             Some(false) if push.first_handling.is_some() => "is refused, and handled",
             Some(true) if !is_kept && !is_told && is_untold => {

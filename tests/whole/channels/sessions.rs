@@ -40,6 +40,11 @@ impl Sessions {
         self.is_at_risk |= self.absence.outlasts(SESSION_KEPT) || is_unseen && is_overdue;
     }
 
+    /// Returns whether the device may be about to learn that its session has ended.
+    pub(super) fn may_expire(&self) -> bool {
+        self.is_at_risk || self.absence.outlasts(SESSION_KEPT)
+    }
+
     /// Records a new session, and returns why the last one may have ended.
     pub(super) fn expire(&mut self, is_apart: bool, is_healing: bool, now: Millis) -> Cause {
         let cause = if self.absence.take_expiry(SESSION_KEPT) {

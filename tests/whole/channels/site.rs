@@ -11,11 +11,13 @@ use std::{
 };
 
 use exosphere::{
-    Access, Close, CloseCode, Handler, History, Message, Principal, Refusal, Session, sim::Cluster,
+    Access, Close, CloseCode, Handler, History, Message, Principal, Refusal, Session,
+    sim::{Builder, Cluster},
 };
 use tokio::time::{Instant, sleep};
 
 use super::{
+    app,
     board::{self, BOARD},
     rules::Record,
 };
@@ -67,27 +69,36 @@ impl Shared {
 
 pub(super) fn start(seed: u64, record: &Shared) -> Cluster {
     let history = History { messages: 1_000, ..History::default() };
-    let (signs, guards, projects, vips) =
-        (record.clone(), record.clone(), record.clone(), record.clone());
-    let mut builder = Cluster::builder(seed)
-        .authenticate(move |request| {
-            let name = request.headers.get("user").map(|name| name.to_str().unwrap());
-            std::future::ready(Ok(name.and_then(|name| sign_in(&signs.lock(), name))))
-        })
+    let builder = Cluster::builder(seed)
         .route("/live", || Live)
-        .route("/project/{id}", move || Room { record: projects.clone(), is_vip: false })
-        .route("/vip/{id}", move || Room { record: vips.clone(), is_vip: true })
-        .authorize("/project/{id}", move |access| members_only(guards.clone(), access))
         .authorize(ARCHIVE, async |_| Ok(()))
         .history(BOARD, History { messages: [1, 2, 1_000][seed as usize % 3], ..history })
-        .history("/*", history)
-        .history("@user/*", history)
         .core_limits(|limits| {
             limits.session_kept = SESSION_KEPT;
             limits.logs_bytes = LOGS_BYTES;
         });
-    let [changes, loads] = [(); 2].map(|()| record.clone());
-    builder = builder
+    let builder = if seed % 5 < 3 {
+        add_raw_routes(builder.history("/*", history).history("@user/*", history), seed, record)
+    } else {
+        record.lock().count("apps").is_app = true;
+        record.lock().remembered = app::REMEMBERED.as_millis() as u64;
+        builder.history(ARCHIVE, history).mount(app::app(record, history, seed % 4 < 2))
+    };
+    let cluster = builder.start().unwrap();
+    record.lock().began = Some(cluster.run(async { crate::now() }));
+    cluster
+}
+
+fn add_raw_routes(builder: Builder, seed: u64, record: &Shared) -> Builder {
+    let [signs, guards, projects, vips, changes, loads] = [(); 6].map(|()| record.clone());
+    let mut builder = builder
+        .authenticate(move |request| {
+            let name = request.headers.get("user").map(|name| name.to_str().unwrap());
+            std::future::ready(Ok(name.and_then(|name| sign_in(&signs.lock(), name))))
+        })
+        .route("/project/{id}", move || Room { record: projects.clone(), is_vip: false })
+        .route("/vip/{id}", move || Room { record: vips.clone(), is_vip: true })
+        .authorize("/project/{id}", move |access| members_only(guards.clone(), access))
         .route(BOARD, move || exosphere::with_state(changes.clone(), board::change))
         .authorize(BOARD, async |_| Ok(()))
         .state(BOARD, move |access| board::load(loads.clone(), access.rows(), seed % 4 < 2));
@@ -102,9 +113,7 @@ pub(super) fn start(seed: u64, record: &Shared) -> Cluster {
         record.count("remembered");
         builder = builder.remember_access(Duration::from_millis(record.remembered));
     }
-    let cluster = builder.start().unwrap();
-    record.lock().began = Some(cluster.run(async { crate::now() }));
-    cluster
+    builder
 }
 
 /// For each topic that a user may read, whether the user may also write.
@@ -118,7 +127,8 @@ fn sign_in(record: &Record, name: &str) -> Option<Principal> {
     Principal::new(name).unwrap().with_claims(&claims).ok()
 }
 
-async fn members_only(record: Shared, access: Access) -> Result<(), Refusal> {
+/// Waits, fails or panics as the guard of projects does now.
+pub(super) async fn reach_database(record: &Shared) -> Result<(), Refusal> {
     let health = record.lock().health;
     match health {
         Health::Works => {}
@@ -130,6 +140,11 @@ async fn members_only(record: Shared, access: Access) -> Result<(), Refusal> {
         Health::RefusesForNow => return Err(Refusal::temporary("the database is away")),
         Health::Panics => panic::resume_unwind(Box::new("the database is away")),
     }
+    Ok(())
+}
+
+async fn members_only(record: Shared, access: Access) -> Result<(), Refusal> {
+    reach_database(&record).await?;
     // As a guard does that reads a cookie.
     if !access.request().headers.contains_key("user") {
         return Err(Refusal::new("no cookie"));
@@ -175,7 +190,9 @@ impl Handler for Room {
 
     async fn message(&self, session: &Session, message: Message) -> Result<(), Close> {
         let text = message.as_text().unwrap();
-        if !self.record.lock().handle(text, session) {
+        let user = session.principal().unwrap().as_str();
+        let place = (session.id(), session.cluster().node());
+        if !self.record.lock().handle(text, user, session.path().as_str(), place) {
             return Ok(());
         }
         if text.ends_with('!') {

@@ -6,6 +6,7 @@ use exosphere::{Close, CloseCode, Principal, sim::Cluster};
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::{
+    app::{SAID, text_of},
     device::{self, Command, Device},
     site::{self, ARCHIVE, Health, Right, SESSION_KEPT, STAFF, Shared, TOPICS, USERS},
 };
@@ -30,6 +31,9 @@ pub(super) const COUNTED: &[&str] = &[
     "followers",
     "older",
     "restores",
+    "apps",
+    "calls",
+    "heard",
 ];
 
 const STEPS: usize = 45;
@@ -61,6 +65,7 @@ pub(super) fn live(seed: u64, dice: Dice) -> Shared {
         story.step();
     }
     story.keep_pushing();
+    story.push_after_removal();
     story.finish();
     story.record
 }
@@ -168,13 +173,11 @@ impl Story {
                 self.record.lock().board.restore(item as usize, has_epoch);
             }
             (1..6, Some(list)) => list.shrink(1),
-            (6..14, Some(list)) => {
-                self.now(|| crate::spawn(async move { _ = list.older(2).await }))
-            }
+            (6..14, Some(list)) => self.now(|| crate::spawn(list.older(2))),
             _ => {}
         }
         match list.filter(|_| self.dice.happens(900)) {
-            Some(list) => self.now(|| crate::spawn(async move { _ = list.change(row).await })),
+            Some(list) => self.now(|| crate::spawn(list.change(row))),
             None => _ = self.record.lock().board.commit(item),
         }
     }
@@ -196,7 +199,12 @@ impl Story {
         self.say("published", format!("node {node} publishes"));
         for topic in Self::topics() {
             let text = self.now(|| self.record.lock().publish(&topic, &publisher));
-            self.cluster.run(self.cluster.topic(node, &topic).unwrap().publish(text)).unwrap();
+            let topic = self.cluster.topic(node, &topic).unwrap();
+            if self.record.lock().is_app {
+                self.cluster.run(topic.emit(SAID, text)).unwrap();
+            } else {
+                self.cluster.run(topic.publish(text)).unwrap();
+            }
         }
     }
 
@@ -209,16 +217,20 @@ impl Story {
         self.now(|| self.record.lock().set_right(user, topic, right));
         if right == Right::None && self.dice.happens(500) {
             let node = self.below(3);
-            self.say("removals", format!("node {node} removes {user} from {topic}"));
-            let (person, room) = (Principal::new(user).unwrap(), self.cluster.topic(node, topic));
-            let close = Close::new(CloseCode::Forbidden, "removed");
-            self.cluster.run(room.unwrap().remove_person(&person, close)).unwrap();
-            self.wait(200, 200);
-            self.now(|| self.record.lock().remove(user, topic));
+            self.remove_person(node, user, topic);
         }
         if self.dice.happens(600) {
             self.command(device, Command::Subscribe(topic, 2));
         }
+    }
+
+    fn remove_person(&mut self, node: usize, user: &str, topic: &str) {
+        self.say("removals", format!("node {node} removes {user} from {topic}"));
+        let (person, room) = (Principal::new(user).unwrap(), self.cluster.topic(node, topic));
+        let close = Close::new(CloseCode::Forbidden, "removed");
+        self.cluster.run(room.unwrap().remove_person(&person, close)).unwrap();
+        self.wait(200, 200);
+        self.now(|| self.record.lock().remove(user, topic));
     }
 
     /// The application takes one session out of a topic, or closes the topic for a moment.
@@ -323,10 +335,30 @@ impl Story {
         self.wait(1_000, 1_000);
         self.say("rights", format!("{user} may only read {topic}, and keeps pushing"));
         self.now(|| self.record.lock().set_right(user, topic, Right::Read));
-        for _ in 0..3 {
-            self.wait(6_000, 6_000);
+        for pause in [6_000, 4_100, 1_900, 6_000] {
+            self.wait(pause, pause);
             self.command(device, Command::Push(topic, false));
         }
+    }
+
+    /// A user whose access is remembered is removed, and pushes before the device has heard of that.
+    fn push_after_removal(&mut self) {
+        if self.record.lock().remembered == 0 {
+            return;
+        }
+        let (device, node) = (self.below(DEVICES.len()), self.below(3));
+        let (user, topic) = (DEVICES[device], TOPICS[1]);
+        self.now(|| self.record.lock().set_right(user, topic, Right::Write));
+        self.command(device, Command::Subscribe(topic, 0));
+        self.wait(2_000, 2_000);
+        self.command(device, Command::Push(topic, false));
+        self.wait(1_000, 1_000);
+        self.devices[device].0.set_delay(Duration::from_millis(400));
+        self.now(|| self.record.lock().set_right(user, topic, Right::None));
+        self.remove_person(node, user, topic);
+        self.command(device, Command::Push(topic, false));
+        self.wait(1_000, 1_000);
+        self.devices[device].0.set_delay(Duration::from_millis(1));
     }
 
     /// The faults stop. A last message shows whether each channel is alive.
@@ -342,7 +374,7 @@ impl Story {
         }
         for topic in Self::topics() {
             let page = self.now(|| self.cluster.topic(0, &topic).unwrap().history(None, 1_000));
-            let texts = page.messages.iter().map(|kept| kept.message.as_text().unwrap().to_owned());
+            let texts = page.messages.iter().map(|kept| text_of(&kept.message));
             self.record.lock().kept.insert(topic, texts.collect());
         }
     }
