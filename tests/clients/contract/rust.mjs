@@ -41,6 +41,21 @@ export function openRust(program, options, report) {
         end: () => call("end", { holder }),
       };
     },
+    async join(topic, history = 0) {
+      const { holder, code } = await call("join", { text: topic, limit: history });
+      if (code !== undefined) return { code };
+      // The listener runs for as long as its channel.
+      call("listen", { holder });
+      return {
+        said: () => heardIn(`listener ${holder}`, 0),
+        call: (text, data, timeout) => call("call", { holder, text, data, timeout }),
+        callFleeting: (text, data) => call("call fleeting", { holder, text, data }),
+      };
+    },
+    async board(topic) {
+      const holder = await call("board", { text: topic });
+      return { items: () => call("board items", { holder }), change: (text, data) => call("board change", { holder, text, data }) };
+    },
     async follow(topic) {
       const holder = await call("follow", { text: topic });
       return {

@@ -9,6 +9,10 @@ const EVENT_OF_STATE = { connected: "connected", reconnecting: "interrupted", ex
 
 const add = (list, item) => [...list, item];
 const describe = (error) => `${error.name} ${error.status ?? ""}: ${error.message}`;
+const toResult = (call) => call.then(
+  (answer) => ({ answer }),
+  ({ name, code, data = null, temporary }) => (name === "TimeoutError" ? { isLate: true } : { code, data, temporary }),
+);
 const toPage = ({ messages, start, older }) => ({ texts: messages.map(({ message }) => message), start, hasOlder: older === "kept" });
 
 /**
@@ -46,6 +50,23 @@ export function openScript({ urls, transport, tokenFile, ...more }, report) {
         history: (limit, before) => channel.history({ limit, before }).then(toPage),
         end: async () => channel.unsubscribe(),
       };
+    },
+    async join(topic, history = 0) {
+      const said = [];
+      const onState = (state, why) => void (state === "refused" && said.push(`ended: ${why.code}`));
+      const channel = client.subscribe(topic, { history, onGap, onState });
+      channel.on("said", (text) => void said.push(text));
+      const chat = {
+        said: () => said,
+        call: (name, data, timeout) => toResult(channel.call(name, data, { timeout })),
+        callFleeting: async (name, data) => channel.callFleeting(name, data),
+      };
+      return channel.ready.then(() => chat, ({ code }) => ({ code }));
+    },
+    async board(topic) {
+      const board = client.follow(topic, { added: add });
+      await board.ready;
+      return { items: async () => board.state, change: (name, data) => board.change(name, data) };
     },
     async follow(topic) {
       const list = client.follow(topic, add);

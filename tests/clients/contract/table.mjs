@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { sleep, within } from "../support/clients.mjs";
+import { CALLS } from "./calls.mjs";
 import { allPages, carried, commit, movesOn, outcome, passesOnce, REQUESTS, startWithPublicUrl, staysAway, TEXTS } from "./checks.mjs";
 import { HANG, Line } from "./line.mjs";
 import { unique } from "./scene.mjs";
@@ -69,6 +70,8 @@ const DELAYS = {
  * @type {Rows}
  */
 export const STEPS = {
+  ...CALLS,
+
   async "pushes come back once and in order, through a cut"(scene, client) {
     const channel = await client.subscribe(await scene.room());
     const pushes = TEXTS.map((text) => outcome(channel.push(text)));

@@ -16,11 +16,18 @@ use std::{
 
 use exosphere::{
     Older,
-    client::{Channel, Client, ConnectError, ConnectionState, Event, OlderMessages, SharedState},
+    client::{
+        CallError, Channel, Client, ConnectError, ConnectionState, Event, Listener, OlderMessages,
+        SharedState,
+    },
+    live,
 };
 use futures_util::{FutureExt, StreamExt, future::LocalBoxFuture, stream::FuturesUnordered};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, BufReader, stdin};
+
+const SAID: live::Event<String> = live::Event::new("said");
+const ADDED: live::Event<String> = live::Event::new("added");
 
 type Outcome = Result<Value, String>;
 
@@ -28,6 +35,8 @@ type Outcome = Result<Value, String>;
 struct Puppet {
     channels: RefCell<HashMap<u64, Channel>>,
     states: RefCell<HashMap<u64, SharedState<Vec<String>, String>>>,
+    listeners: RefCell<HashMap<u64, Listener<String>>>,
+    boards: RefCell<HashMap<u64, SharedState<Vec<String>>>>,
     /// How often the task has looked for an event.
     wakes: Cell<u64>,
 }
@@ -115,6 +124,7 @@ impl Puppet {
                     Ok(json!(id))
                 })
             }
+            "join" | "board" => self.begin_by_name(client, id, &call),
             "renew" => {
                 client.renew();
                 Box::pin(client.connected().map(nothing).map(Ok))
@@ -163,8 +173,84 @@ impl Puppet {
                 self.states.borrow_mut().remove(&holder);
                 Ok(Value::Null)
             }
+            _ => self.call_by_name(holder, call, text).await,
+        }
+    }
+
+    /// Opens a channel or a state of the `App`.
+    fn begin_by_name(&self, client: &Client, id: u64, call: &Value) -> LocalBoxFuture<'_, Outcome> {
+        let topic = call["text"].as_str().unwrap();
+        if call["name"] == "board" {
+            let following = client.shared_state(topic).reduce(ADDED, Vec::push);
+            return Box::pin(async move {
+                let board = following.await.map_err(describe)?;
+                self.boards.borrow_mut().insert(id, board);
+                Ok(json!(id))
+            });
+        }
+        let subscribing = client.subscribe(topic).history(limit(call));
+        Box::pin(async move {
+            let channel = match subscribing.await {
+                Ok(channel) => channel,
+                Err(error) => return Ok(json!({"code": error.code()})),
+            };
+            self.listeners.borrow_mut().insert(id, channel.on(SAID));
+            self.channels.borrow_mut().insert(id, channel);
+            Ok(json!({"holder": id}))
+        })
+    }
+
+    async fn call_by_name(&self, holder: u64, call: Value, name: String) -> Outcome {
+        let channel = || self.channels.borrow()[&holder].clone();
+        let board = || self.boards.borrow()[&holder].clone();
+        let data = &call["data"];
+        match call["name"].as_str().unwrap() {
+            "listen" => {
+                let listener = self.listeners.borrow_mut().remove(&holder).unwrap();
+                Ok(listen(listener, holder).await)
+            }
+            "call" => Ok(to_result(match call["timeout"].as_u64() {
+                Some(ms) => channel().call_within(&name, data, Duration::from_millis(ms)).await,
+                None => channel().call(&name, data).await,
+            })),
+            "call fleeting" => channel().call_fleeting(&name, data).map(nothing).map_err(describe),
+            "board items" => Ok(json!(board().state())),
+            "board change" => {
+                let committed = board().change::<Value>(&name, data).await.map_err(describe)?;
+                Ok(json!({"version": committed.version, "data": committed.data}))
+            }
             name => panic!("a channel or state has no call {name}"),
         }
+    }
+}
+
+/// Prints what a listener hears, and then why it has ended.
+async fn listen(mut said: Listener<String>, holder: u64) -> Value {
+    let print = |text: String| {
+        println!(
+            "{}",
+            json!({"event": "message", "topic": format!("listener {holder}"), "text": text})
+        );
+    };
+    let error = loop {
+        match said.next().await {
+            Ok(heard) => print(heard.data),
+            Err(error) => break error,
+        }
+    };
+    print(format!("ended: {}", error.code().unwrap_or("without a code")));
+    Value::Null
+}
+
+fn to_result(result: Result<Value, CallError>) -> Value {
+    match result {
+        Ok(answer) => json!({"answer": answer}),
+        Err(CallError::TimedOut { .. }) => json!({"isLate": true}),
+        Err(CallError::Refused(refusal)) => {
+            let data = refusal.data::<Value>().unwrap();
+            json!({"code": refusal.code(), "data": data, "temporary": refusal.is_temporary()})
+        }
+        Err(error) => json!({"code": describe(error)}),
     }
 }
 

@@ -7,7 +7,7 @@
 //! | `status-TOKEN` | the HTTP status with which that token is refused |
 //! | `rights-ID` | `read` or `none`: what is left of the rights to the topic with that id. `unknown`: the guard fails |
 //! | `handled-USER` | the short pushes and the changes of a user, one a line, as the handlers have got them |
-//! | `list-ID` | the state of `/list/ID`, one item a line |
+//! | `list-ID` | the state of `/list/ID` or `/board/ID`, one item a line |
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
@@ -21,8 +21,12 @@ use axum::{
 use bytes::Bytes;
 use exosphere::{
     Access, Close, CloseCode, History, Message, Node, Principal, Refusal, Session, Versioned,
+    live::{Allow, App, Changed, Channel, Data, Event, Result, Topic, refuse},
 };
 use http::{Response, header::RETRY_AFTER, request::Parts};
+
+const SAID: Event<String> = Event::new("said");
+const ADDED: Event<String> = Event::new("added");
 
 #[tokio::main(worker_threads = 4)]
 async fn main() {
@@ -43,7 +47,8 @@ async fn main() {
             let items = items_of(access.param("id").unwrap());
             Ok(Versioned::new(items.len() as u64, items))
         })
-        .inbox(History::default());
+        .inbox(History::default())
+        .mount(app());
     let node = builder.from_env().start().await.unwrap();
     node.drain_on_signal();
     let app = Router::new()
@@ -57,6 +62,41 @@ async fn main() {
     if let Err(error) = server.app(app).await {
         eprintln!("{error}");
     }
+}
+
+fn app() -> App {
+    let chat = Channel::new(member).on("say", say).on("typing", async || Ok(()));
+    let load = async |Path(id): Path<String>| {
+        let items = items_of(&id);
+        Ok(Versioned::new(items.len() as u64, items))
+    };
+    App::new()
+        .channel("/chat/{id}", chat.history(History::default()))
+        .channel("/board/{id}", Channel::new(member).load(load).on("add", add))
+}
+
+async fn member(Path(id): Path<String>) -> Result<Allow> {
+    match fs::read_to_string(format!("rights-{id}")).as_deref() {
+        Ok("none") => refuse("members_only", "Only members may enter."),
+        Ok("read") => Ok(Allow::read()),
+        _ => Ok(Allow::write()),
+    }
+}
+
+/// Emits a text, and answers with its length.
+async fn say(chat: Topic, Data(text): Data<String>) -> Result<usize> {
+    match &*text {
+        "" => return Err(Refusal::new("Say more.").with_code("too_short").with_data(1).into()),
+        "fail" => return Err("the database is away".into()),
+        _ => chat.emit(SAID, text.clone()).await?,
+    }
+    Ok(text.len())
+}
+
+async fn add(Path(id): Path<String>, Data(item): Data<String>) -> Result<Changed> {
+    add_line(&format!("list-{id}"), &item);
+    let (version, length) = (items_of(&id).len() as u64, item.len());
+    Ok(Changed::new(version, ADDED, item).answer(length))
 }
 
 fn token_of(request: &Parts) -> Option<&str> {
