@@ -6,14 +6,17 @@
 
 use std::{error::Error, time::Duration};
 
-use axum::{Router, extract::State, routing::get};
-use exosphere::{Close, Message, Node, Session};
+use axum::{Router, routing::get};
+use exosphere::{Node, live::*};
 
-async fn publish(session: Session, message: Message) -> Result<(), Close> {
-    session.topic().publish(message).await?;
-    Ok(())
+const SAID: Event<String> = Event::new("said");
+
+/// Sends what a client says to everyone in its room, on every node.
+async fn say(room: Topic, Data(text): Data<String>) -> Result {
+    Ok(room.emit(SAID, text).await?)
 }
 
+/// An ordinary axum route.
 async fn members(State(node): State<Node>) -> String {
     node.members().current().to_string()
 }
@@ -29,15 +32,16 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let variable = std::env::var("EXOSPHERE_HTTP").ok().filter(|addr| !addr.is_empty());
     let addr = variable.or_else(|| std::env::args().nth(1));
     let addr = addr.as_deref().unwrap_or("127.0.0.1:8080");
-    let node = Node::builder("axum").route("/chat/{room}", publish).from_env().start().await?;
+    let app = App::new().channel("/chat/{room}", Channel::new(anyone).on("say", say));
+    let node = Node::builder("axum").mount(app).from_env().start().await?;
     node.drain_on_signal();
-    let app = Router::new()
+    let routes = Router::new()
         .route("/members", get(members))
         .with_state(node.clone())
         .fallback_service(node.service());
     let listener = tokio::net::TcpListener::bind(addr).await?;
     println!("listening http://{}", listener.local_addr()?);
-    let serving = axum::serve(listener, app).with_graceful_shutdown(ended(node.clone()));
+    let serving = axum::serve(listener, routes).with_graceful_shutdown(ended(node.clone()));
     // A client that has gone silent would keep the server for ever.
     let too_late = async {
         ended(node.clone()).await;

@@ -3,13 +3,14 @@
 use std::io;
 
 use axum::{Router, response::Html, routing::get};
-use exosphere::{Close, Message, Node, Session};
+use exosphere::{Node, live::*};
 use tracing_subscriber::filter::LevelFilter;
 
-/// Publishes what a client says to everyone in its room, on every node.
-async fn chat(session: Session, message: Message) -> Result<(), Close> {
-    session.topic().publish(message).await?;
-    Ok(())
+const SAID: Event<String> = Event::new("said");
+
+/// Sends what a client says to everyone in its room, on every node.
+async fn say(room: Topic, Data(text): Data<String>) -> Result {
+    Ok(room.emit(SAID, text).await?)
 }
 
 /// Says how many nodes there are, whenever that changes.
@@ -36,16 +37,11 @@ async fn main() -> Result<(), exosphere::Error> {
         .with_ansi(false)
         .init();
     let addr = std::env::args().nth(1).unwrap_or_else(|| "127.0.0.1:8080".to_owned());
-    let node = Node::builder("hello")
-        .route("/live", async |_: Session, _: Message| Ok(())) // where pages connect
-        .authorize("/chat/{room}", async |_| Ok(())) // the guard: anybody may subscribe
-        .route("/chat/{room}", chat)
-        .from_env()
-        .start()
-        .await?;
+    let app = App::new().channel("/chat/{room}", Channel::new(anyone).on("say", say));
+    let node = Node::builder("hello").mount(app).from_env().start().await?;
     node.drain_on_signal();
     let page = get(Html(include_str!("hello.html")));
-    let app = Router::new().route("/", page).fallback_service(node.service());
+    let routes = Router::new().route("/", page).fallback_service(node.service());
     let server = match node.listen(addr) {
         Ok(server) => server,
         Err(error) => {
@@ -54,6 +50,6 @@ async fn main() -> Result<(), exosphere::Error> {
         }
     };
     println!("listening http://{}", server.local_addr());
-    let (served, ()) = tokio::join!(server.app(app), count_nodes(&node));
+    let (served, ()) = tokio::join!(server.app(routes), count_nodes(&node));
     Ok(served?)
 }

@@ -7,59 +7,84 @@
 //! The folder `deploy` has files that run it on three nodes: see `docs/deployment.md`.
 
 use std::{
+    collections::BTreeSet,
     io::{self, IsTerminal},
-    time::Duration,
 };
 
 use axum::{
     Router,
-    extract::{Path, State},
-    http::{HeaderMap, StatusCode, header, request::Parts},
+    http::{StatusCode, header},
     response::{Html, IntoResponse},
     routing::{get, post},
 };
-use exosphere::{
-    Access, Close, CloseCode, History, Message, Node, Principal, Refusal, Session, bytes::Bytes,
-    http::Response,
-};
-use serde_json::json;
+use exosphere::{Close, CloseCode, History, Node, live::*};
+use serde::Serialize;
 use tracing_subscriber::EnvFilter;
 
-/// Stands for your own sign-in, which would check a password and sign its cookie. Here anybody can be anybody.
-async fn sign_in(Path(name): Path<String>) -> impl IntoResponse {
-    let name = if is_name(&name) { name.as_str() } else { "" };
-    [(header::SET_COOKIE, format!("user={name}; Path=/; HttpOnly; SameSite=Strict"))]
+/// The most users that one post notifies.
+const MAX_MENTIONS: usize = 10;
+
+const POSTED: Event<Post> = Event::new("posted");
+const NOTIFIED: Event<Post> = Event::new("notified");
+
+#[derive(Clone, Serialize)]
+struct Post {
+    project: String,
+    from: Principal,
+    text: String,
 }
 
-/// Ends the user's sessions, also those of other tabs and devices.
-async fn sign_out(State(node): State<Node>, headers: HeaderMap) -> impl IntoResponse {
-    let close = Close::new(CloseCode::Forbidden, "you have signed out");
-    if let Some(user) = user_of(&headers)
-        && node.cluster().close_sessions(&user, close).await.is_err()
-    {
-        return Err(StatusCode::SERVICE_UNAVAILABLE);
+fn app() -> App {
+    let project =
+        Channel::new(member).on("post", post_to_project).history(History::default()).presence();
+    // The page cannot read its cookie, so it asks for the user's name.
+    let account = Channel::new(signed_in).on("name", async |user: Principal| Ok(user));
+    App::new()
+        .sign_in(current_user)
+        .channel("/project/{id}", project)
+        .channel("/account", account)
+        .inbox(History { messages: 100, ..History::default() })
+}
+
+/// Says who a client is. The page of a refused client asks for a name.
+async fn current_user(cookies: Cookies) -> Result<Principal> {
+    match cookies.get("user") {
+        Some(name) if is_name(name) => Ok(Principal::new(name)?),
+        _ => refuse("unauthorized", "Please sign in."),
     }
-    Ok([(header::SET_COOKIE, "user=; Path=/; Max-Age=0")])
 }
 
-fn user_of(headers: &HeaderMap) -> Option<Principal> {
-    let cookies = headers.get_all(header::COOKIE).iter().filter_map(|line| line.to_str().ok());
-    let name =
-        cookies.flat_map(|line| line.split("; ")).find_map(|pair| pair.strip_prefix("user="));
-    Principal::new(name.filter(|name| is_name(name))?).ok()
+/// Opens a project to its members.
+async fn member(user: Principal, Path(project): Path<String>) -> Result<Allow> {
+    if !is_member(user.as_str(), &project) {
+        return refuse("members_only", "Only ana is a member of this project.");
+    }
+    Ok(Allow::write())
 }
 
-fn is_name(name: &str) -> bool {
-    (1..=20).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_lowercase())
+/// Sends a post to its project, and notifies the members whom it names.
+async fn post_to_project(
+    Path(project): Path<String>,
+    topic: Topic,
+    caller: Caller,
+    from: Principal,
+    Data(text): Data<String>,
+) -> Result {
+    if text.len() > 2_000 {
+        return refuse("too_long", "A post has at most 2,000 bytes.");
+    }
+    let post = Post { project, from, text };
+    topic.emit(POSTED, post.clone()).await?;
+    for name in mentioned_members(&post).into_iter().take(MAX_MENTIONS) {
+        caller.cluster().user(name).emit(NOTIFIED, post.clone()).await?;
+    }
+    Ok(())
 }
 
-/// Says who makes a request. A client without the cookie gets 401, and its page asks for a name.
-async fn authenticate(request: Parts) -> Result<Option<Principal>, Response<Bytes>> {
-    user_of(&request.headers).map(Some).ok_or_else(|| {
-        let mut response = Response::new(Bytes::from("please sign in"));
-        *response.status_mut() = StatusCode::UNAUTHORIZED;
-        response
-    })
+fn mentioned_members(post: &Post) -> BTreeSet<&str> {
+    let words = post.text.split(|letter: char| letter != '@' && !letter.is_alphanumeric());
+    let names = words.filter_map(|word| word.strip_prefix('@'));
+    names.filter(|name| is_name(name) && is_member(name, &post.project)).collect()
 }
 
 /// Stands for a query of your database.
@@ -67,43 +92,25 @@ fn is_member(user: &str, project: &str) -> bool {
     matches!(project, "apollo" | "borealis") || project == "payroll" && user == "ana"
 }
 
-/// Opens the projects to `subscribe`, for their members.
-async fn members_only(access: Access) -> Result<(), Refusal> {
-    let user = access.principal().map_or("", Principal::as_str);
-    match is_member(user, access.param("id").unwrap_or_default()) {
-        true => Ok(()),
-        false => Err(Refusal::new("Only ana is a member of this project.")),
-    }
+fn is_name(name: &str) -> bool {
+    (1..=20).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_lowercase())
 }
 
-/// Publishes a post to its project, and notifies the members whom it names.
-async fn post_to_project(session: Session, message: Message) -> Result<(), Close> {
-    let text: String = message.parse_json()?;
-    if text.len() > 2_000 {
-        return Err(Refusal::new("A post has at most 2,000 bytes.").into());
-    }
-    let project = session.param("id").unwrap_or_default();
-    let from = session.principal().map(Principal::as_str);
-    let post = json!({ "project": project, "from": from, "text": text });
-    session.topic().publish(post.clone()).await?;
-    let words = text.split(|letter: char| letter != '@' && !letter.is_alphanumeric());
-    let named: std::collections::BTreeSet<_> =
-        words.filter_map(|word| word.strip_prefix('@')).collect();
-    for name in named.into_iter().filter(|name| is_name(name) && is_member(name, project)).take(10)
+/// Stands for your own route, which would check a password and sign its cookie. Here anybody can be anybody.
+async fn sign_in(Path(name): Path<String>) -> impl IntoResponse {
+    let name = if is_name(&name) { name.as_str() } else { "" };
+    [(header::SET_COOKIE, format!("user={name}; Path=/; HttpOnly; SameSite=Strict"))]
+}
+
+/// Ends the user's sessions, also those of other tabs and devices.
+async fn sign_out(State(node): State<Node>, cookies: Cookies) -> impl IntoResponse {
+    let close = Close::new(CloseCode::Forbidden, "you have signed out");
+    if let Ok(user) = current_user(cookies).await
+        && node.cluster().close_sessions(&user, close).await.is_err()
     {
-        session.cluster().user(name).send(post.clone()).await?;
+        return Err(StatusCode::SERVICE_UNAVAILABLE);
     }
-    Ok(())
-}
-
-/// Handles the connection's own path. The page asks there for the name of its user, or for `"node"`.
-async fn who_am_i(session: Session, question: Message) -> Result<(), Close> {
-    let answer = match question.parse_json::<String>().as_deref() {
-        Ok("node") => json!(session.cluster().node().short()),
-        _ => json!(session.principal().map(Principal::as_str)),
-    };
-    session.answer(answer).await?;
-    Ok(())
+    Ok([(header::SET_COOKIE, "user=; Path=/; Max-Age=0")])
 }
 
 #[tokio::main]
@@ -112,21 +119,10 @@ async fn main() -> Result<(), exosphere::Error> {
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(io::stderr);
     log.with_ansi(io::stderr().is_terminal()).init();
 
-    let node = Node::builder("notifications")
-        .authenticate(authenticate)
-        .route("/live", who_am_i)
-        .route("/project/{id}", post_to_project)
-        .authorize("/project/{id}", members_only)
-        .remember_access(Duration::from_secs(30))
-        .share_presence("/project/{id}", &[])
-        .history("/project/{id}", History::default())
-        .inbox(History { messages: 100, ..History::default() })
-        .from_env()
-        .start()
-        .await?;
+    let node = Node::builder("notifications").mount(app()).from_env().start().await?;
     node.drain_on_signal();
     let file = |kind, text| get(async move || ([(header::CONTENT_TYPE, kind)], text));
-    let app = Router::new()
+    let routes = Router::new()
         .route("/", get(Html(include_str!("index.html"))))
         .route("/page.js", file("text/javascript", include_str!("page.js")))
         .route("/theme.css", file("text/css", include_str!("../theme.css")))
@@ -137,5 +133,5 @@ async fn main() -> Result<(), exosphere::Error> {
     let server =
         node.listen(std::env::args().nth(1).unwrap_or_else(|| "127.0.0.1:8080".to_owned()))?;
     println!("listening http://{}", server.local_addr());
-    Ok(server.app(app).await?)
+    Ok(server.app(routes).await?)
 }

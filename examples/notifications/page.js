@@ -3,19 +3,28 @@
 import { connect, Refusal } from "./exosphere.mjs";
 
 /** @typedef {{ project?: string, from?: string, text: string }} Post A backend may send only a text. */
+/** @typedef {{ calls: { post(text: string): void }, events: { posted: Post } }} Project */
+/** @typedef {{ events: { notified: Post } }} Inbox */
+/** @typedef {{ calls: { name(): string } }} Account */
+/** @template Table @typedef {import("./exosphere.js").Channel<Table>} Channel */
 
 /** @type {(selector: string, within?: ParentNode) => any} */
 const $ = (selector, within = document) => within.querySelector(selector);
 
 const client = connect("/live", {
-  json: true,
   persist: "projects",
   onUser: clear,
   onState: showState,
+  onMove: () => showState(client.state),
   onError: (error) => error.status === 401 || console.error(error),
 });
 
-client.subscribe("@me", { history: 50, onMessage: (/** @type {any} */ post) => show($("#inbox"), post.from ? `${post.from} in ${post.project}` : undefined, post) });
+/** @type {Channel<Account>} */
+const account = client.subscribe("/account", { onState: (state) => state === "subscribed" && showName() });
+
+/** @type {Channel<Inbox>} */
+const inbox = client.subscribe("@me", { history: 50 });
+inbox.on("notified", (post) => show($("#inbox"), post.from && `${post.from} in ${post.project}`, post));
 
 for (const project of ["apollo", "borealis", "payroll"]) {
   const section = $("template").content.firstElementChild.cloneNode(true);
@@ -24,9 +33,9 @@ for (const project of ["apollo", "borealis", "payroll"]) {
   $("ol", section).setAttribute("aria-label", project);
   $("#inbox").before(section);
   const note = (/** @type {string} */ text) => ($("p", section).textContent = text);
+  /** @type {Channel<Project>} */
   const channel = client.subscribe(`/project/${project}`, {
     history: 50,
-    onMessage: (/** @type {any} */ post) => show(section, post.from, post),
     onPresence: ({ count, people }) => note(`Here: ${people?.map(({ principal }) => principal).join(", ") ?? count}`),
     onGap: () => note("Some posts are missing. Load the page again."),
     onState: (state, why) => {
@@ -34,9 +43,10 @@ for (const project of ["apollo", "borealis", "payroll"]) {
       $("ol", section).dataset.empty = state === "refused" ? why.message : "No posts yet.";
     },
   });
+  channel.on("posted", (post) => show(section, post.from, post));
   $("form", section).addEventListener("submit", (/** @type {Event} */ event) => {
     event.preventDefault();
-    channel.push($("input", section).value).catch((error) => error instanceof Refusal && note(error.message));
+    channel.call("post", $("input", section).value).catch((error) => error instanceof Refusal && note(error.message));
     $("input", section).value = "";
   });
 }
@@ -66,7 +76,6 @@ function clear(user) {
   for (const note of document.querySelectorAll("section:not(#inbox) p")) note.textContent = "\u00a0";
   $("#sign-out").textContent = "Sign out";
   showForm(user === null);
-  if (user !== null) showName();
 }
 
 /** @param {import("./exosphere.js").State} state */
@@ -74,14 +83,12 @@ function showState(state) {
   const isOut = state === "unauthorized" || state === "closed";
   $("#state").dataset.state = state;
   $("#state").textContent = isOut ? "signed out" : state;
+  if (state === "connected") $("#state").textContent = `connected to node ${client.node.slice(0, 8)}`;
   if (isOut || state === "connected") showForm(isOut);
-  if (state !== "connected") return;
-  showName();
-  client.ask("node").then((node) => ($("#state").textContent = `connected to node ${node}`), () => {});
 }
 
 function showName() {
-  client.ask(null).then((name) => ($("#sign-out").textContent = `Sign out ${name}`), () => {});
+  account.call("name").then((name) => ($("#sign-out").textContent = `Sign out ${name}`), () => {});
 }
 
 /** @param {boolean} isShown */

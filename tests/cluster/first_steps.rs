@@ -45,12 +45,14 @@ async fn two_hello_find_each_other_and_a_kill_loses_nothing() {
         if number == 10 {
             first.kill().await;
         }
-        within(TIMEOUT, "the push is stored", lobby.push(number.to_string())).await.unwrap();
+        within(TIMEOUT, "the push is stored", lobby.push(format!(r#"["say","{number}"]"#)))
+            .await
+            .unwrap();
     }
 
     relay.switch(second.http().port());
     for number in 0..20 {
-        assert_eq!(next_text(&mut reader).await, number.to_string());
+        assert_eq!(next_text(&mut reader).await, format!(r#"["said","{number}"]"#));
     }
     assert_eq!((reader.session(), reader.node()), (session, writer.node()));
     second.prints("nodes in the cluster: 1").await;

@@ -179,13 +179,16 @@ export async function inService({ name, address, isHealthy }) {
 }
 
 /**
- * Runs a recipe of the manual through nginx, with other values in its message. Throws if the recipe fails.
+ * Runs a recipe of the manual through nginx, with another event and other values. Throws if the recipe fails.
  *
  * @param {"sh" | "python"} language
+ * @param {string} event
  * @param {Record<string, string>} replacements
  */
-async function runRecipe(language, replacements) {
+async function runRecipe(language, event, replacements) {
   let recipe = manual.split(`\`\`\`${language}\n`)[1].split("```")[0];
+  assert.match(recipe, /"event": "\w+"/);
+  recipe = recipe.replace(/"event": "\w+"/, `"event": "${event}"`);
   for (const [old, replacement] of Object.entries(replacements)) {
     assert.ok(recipe.includes(old), `the manual's recipe no longer has ${old}`);
     recipe = recipe.replace(old, replacement);
@@ -195,7 +198,7 @@ async function runRecipe(language, replacements) {
 }
 
 /** @type {(text: string) => Promise<void>} Notifies the user `ana`. */
-export const notifyByPython = (text) => runRecipe("python", { "Your export is ready": text });
+export const notifyByPython = (text) => runRecipe("python", "notified", { "Your export is ready": text });
 
 /** @type {(topic: string, text: string) => Promise<void>} */
-export const publishByCurl = (topic, text) => runRecipe("sh", { "/orders/17": topic, '"state": "paid"': `"text": "${text}"`, "paid-17": text });
+export const publishByCurl = (topic, text) => runRecipe("sh", "posted", { "/orders/17": topic, '"state": "paid"': `"text": "${text}"`, "paid-17": text });

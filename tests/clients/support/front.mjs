@@ -8,13 +8,13 @@ import { fileURLToPath } from "node:url";
 import { listen } from "./clients.mjs";
 import { eventually } from "./processes.mjs";
 
-/** The page's query has the arguments of `connect`, and the topic to which it subscribes. */
+/** The page's query has the arguments of `connect`, and the topic to which it subscribes. With `call`, that is a channel of an `App`. */
 const PAGE = `<!doctype html>
 <title>A page</title>
 <link rel="icon" href="data:,">
 <script src="/exosphere.js"></script>
 <script>
-  const { url, topic, options, token } = JSON.parse(decodeURIComponent(location.search.slice(1)));
+  const { url, topic, options, token, call } = JSON.parse(decodeURIComponent(location.search.slice(1)));
   const seen = { load: Math.random(), messages: [], states: [], gaps: 0, errors: [], isSubscribed: false };
   const client = exosphere.connect(url, {
     ...options,
@@ -23,9 +23,11 @@ const PAGE = `<!doctype html>
     onState: (state) => seen.states.push({ state, at: Date.now() }),
     onError: (error) => seen.errors.push({ message: error.message, at: Date.now() }),
   });
-  const channel = client.subscribe(topic, { onMessage: ({ text }) => void seen.messages.push(text), onGap: () => seen.gaps++ });
+  const onMessage = (message) => void seen.messages.push((call ? message[1] : message).text);
+  const channel = client.subscribe(topic, { onMessage, onGap: () => seen.gaps++ });
   channel.ready.then(() => (seen.isSubscribed = true));
-  window.push = (message) => void channel.push(message).catch(() => {});
+  // A push outlives a reload, and a call does not.
+  window.push = (message) => void channel.push(call ? [call, message] : message).catch(() => {});
   window.look = () => {
     const { state, transport, session, node, nodes, pending } = client;
     return JSON.stringify({ ...seen, state, transport, session, node, nodes, pending });
@@ -120,7 +122,7 @@ export class Front {
  * @typedef {Pick<import("./browsers.mjs").Tab, "evaluate">} Tab
  */
 
-/** @type {(origin: string, how: { url: string, topic: string, options?: object, token?: object }) => string} */
+/** @type {(origin: string, how: { url: string, topic: string, options?: object, token?: object, call?: string }) => string} */
 export function pageAt(origin, how) {
   return `${origin}/page?${encodeURIComponent(JSON.stringify(how))}`;
 }

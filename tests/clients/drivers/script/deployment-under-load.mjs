@@ -110,8 +110,10 @@ function nameOf(number) {
 async function follow(user, topic) {
   /** @type {string[]} */
   const texts = [];
-  const client = connect(`${SITE}/live`, { json: true, transports: ["websocket"], parameters: () => ({ user }), onError: () => {} });
-  await client.subscribe(topic, { onMessage: (/** @type {any} */ { text }) => void texts.push(text) }).ready;
+  const client = connect(`${SITE}/live`, { transports: ["websocket"], parameters: () => ({ user }), onError: () => {} });
+  const channel = client.subscribe(topic);
+  channel.on(topic === TOPIC ? "posted" : "notified", ({ text }) => void texts.push(text));
+  await channel.ready;
   return texts;
 }
 
@@ -122,7 +124,7 @@ async function follow(user, topic) {
  * @param {string} text
  */
 async function notifyAll(users, text) {
-  const messages = users.map((user) => ({ user, message: { text }, key: text }));
+  const messages = users.map((user) => ({ user, event: "notified", data: { text }, key: text }));
   const headers = { Authorization: `Bearer ${tokenOf("PUBLISH")}` };
   while (messages.length > 0) {
     const call = { method: "POST", headers, body: JSON.stringify(messages.splice(0, 100)) };

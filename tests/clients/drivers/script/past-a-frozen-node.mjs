@@ -29,7 +29,7 @@ const ROLES = ["pushes", "reads", "idles"];
 class Device {
   /** @type {{ text: string, at: number }[]} */
   heard = [];
-  /** @type {Wait[]} For its subscription, and for the answers to its questions. */
+  /** @type {Wait[]} For its subscription, and for the answers to its calls. */
   waits = [];
   /** @type {{ what: string, at: number }[]} Gaps, rejections, and all states except the two of a start. */
   events = [];
@@ -43,20 +43,21 @@ class Device {
     this.role = role;
     this.topic = role === "pushes" || role === "reads" ? TOPIC : "@me";
     this.client = connect(`${SITE}/live`, {
-      json: true,
       transports: [transport],
       parameters: () => ({ user: role }),
       onState: (state) => state.startsWith("connect") || this.#note(state),
       // The client tries again after each of these errors.
       onError: () => {},
     });
-    const onMessage = (/** @type {any} */ { text }) => void this.heard.push({ text, at: performance.now() });
-    this.ready = this.#time(this.client.subscribe(this.topic, { onMessage, onGap: () => this.#note("gap") }).ready);
+    const channel = this.client.subscribe(this.topic, { onGap: () => this.#note("gap") });
+    channel.on(this.topic === TOPIC ? "posted" : "notified", ({ text }) => void this.heard.push({ text, at: performance.now() }));
+    this.account = role === "pushes" ? this.client.subscribe("/account") : null;
+    this.ready = this.#time(Promise.all([channel.ready, this.account?.ready]));
   }
 
-  /** A question is a push, and its answer shows that a handler has run. */
+  /** A call is a push, and its answer shows that a handler has run. */
   push() {
-    this.#time(this.client.ask("node", { timeout: TIMEOUT }));
+    this.#time(this.account.call("name", null, { timeout: TIMEOUT }));
   }
 
   /** @param {Promise<unknown>} promise */
@@ -138,7 +139,7 @@ async function oneAtEachNode(transport, role) {
 async function publish(address, topic) {
   const text = String(published.length);
   published.push({ topic, text, at: performance.now() });
-  const body = JSON.stringify({ ...(topic === TOPIC ? { topic } : { user: "idles" }), message: { text }, key: text });
+  const body = JSON.stringify({ ...(topic === TOPIC ? { topic, event: "posted" } : { user: "idles", event: "notified" }), data: { text }, key: text });
   const call = { method: "POST", headers: { Authorization: `Bearer ${tokenOf("PUBLISH")}` }, body };
   await eventually("a message is published", async () => (await fetch(`http://${address}:7080/api/v1/publish`, call)).ok);
 }

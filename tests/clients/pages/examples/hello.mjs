@@ -3,7 +3,7 @@
 //   node pages/examples/hello.mjs PROGRAM [--chromium PATH]
 
 import assert from "node:assert/strict";
-import { post, readArguments, run, TIMEOUT } from "../../support/clients.mjs";
+import { readArguments, run, TIMEOUT } from "../../support/clients.mjs";
 import { outliveHang, outliveNodes, outliveRestart } from "../../support/failover.mjs";
 import { gateway, startNode } from "../../support/processes.mjs";
 import { launch } from "../../support/proxied-site.mjs";
@@ -29,7 +29,8 @@ await run(300_000, async () => {
   port = null;
   front.cut();
   await page.getByText("reconnecting").waitFor();
-  await post(`${node.url}/chat/lobby`, "meanwhile");
+  const said = await fetch(`${node.url}/chat/lobby`, { method: "POST", body: JSON.stringify(["say", "meanwhile"]) });
+  assert.deepEqual([said.status, await said.json()], [200, null]);
   port = node.port;
   await connected.waitFor();
   await page.getByText("meanwhile").waitFor();

@@ -39,7 +39,7 @@ await run(400_000, async () => {
 
   // A repeat would arrive before the next message of the node that has published it.
   for (const { name, address } of survivors) {
-    const call = { ...as("PUBLISH"), method: "POST", body: JSON.stringify({ user: "ana", message: { text: name }, key: name }) };
+    const call = { ...as("PUBLISH"), method: "POST", body: JSON.stringify({ user: "ana", event: "notified", data: { text: name }, key: name }) };
     await eventually(`${name} publishes`, async () => (await fetch(`http://${address}:7080/api/v1/publish`, call)).ok);
     wanted.push(name);
   }
@@ -100,7 +100,9 @@ async function connectDevices({ script, transports, token }) {
   const heard = transports.map(() => []);
   Object.assign(window, { heard });
   for (const [index, transport] of transports.entries()) {
-    const device = connect("/live", { json: true, transports: [transport], parameters: () => ({ token }) });
-    await device.subscribe("@me", { onMessage: ({ text }) => void heard[index].push(text) }).ready;
+    const device = connect("/live", { transports: [transport], parameters: () => ({ token }) });
+    const inbox = device.subscribe("@me");
+    inbox.on("notified", ({ text }) => void heard[index].push(text));
+    await inbox.ready;
   }
 }

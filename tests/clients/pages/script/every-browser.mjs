@@ -58,12 +58,12 @@ class Stage {
 
   /** @param {string} text */
   publish(text) {
-    return eventually(`"${text}" is published`, async () => (await this.api("/publish", { topic: TOPIC, message: { text }, key: text })).ok);
+    return eventually(`"${text}" is published`, async () => (await this.api("/publish", { topic: TOPIC, event: "posted", data: { text }, key: text })).ok);
   }
 
   /** @type {(options: object, url?: string) => string} Returns the URL of a page that stays behind the front, unless it has a `url`. */
   page(options, url) {
-    return pageAt(this.origin, { url: url ?? "/live", topic: TOPIC, options: { discover: url !== undefined, ...options } });
+    return pageAt(this.origin, { url: url ?? "/live", topic: TOPIC, call: "post", options: { discover: url !== undefined, ...options } });
   }
 
   /** @param {string} page Opens it in a new tab, and waits until it has subscribed. */
