@@ -2,8 +2,9 @@
 
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/bridges.md")]
+#[doc = include_str!("../../docs/grpc.md")]
+#[doc = include_str!("../../docs/handlers.md")]
 #[doc = include_str!("../../docs/outbox.md")]
 #[doc = include_str!("../../docs/shared-state.md")]
 #[doc = include_str!("../../docs/socket-io.md")]
-#[doc = include_str!("../../docs/state.md")]
 struct Manual;
