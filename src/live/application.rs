@@ -5,13 +5,13 @@ use std::fmt;
 use axum::extract::FromRequestParts;
 
 use super::{
-    Allow, Blueprint, Channel, Result,
-    functions::{Arguments, Function, Guard, Unbound},
+    Allow, Blueprint, Result,
+    functions::{Arguments, ChannelFor, Function, Guard, Unbound},
     sign_in,
 };
 use crate::{id::Principal, proto::History};
 
-/// An application: who its users are, and which [channels](Channel) they may subscribe to. Pass it to
+/// An application: who its users are, and which [channels](super::Channel) they may subscribe to. Pass it to
 /// [`Builder::mount`](crate::Builder::mount). Cheap to clone if its state is.
 ///
 /// Call the methods in any order. The node's `start` reports any mistake. See the [module](super) for an example.
@@ -74,12 +74,12 @@ impl<S: Clone + Send + Sync + 'static> App<S> {
         self
     }
 
-    /// Adds a kind of channel. Each path that matches the pattern is a topic of its own.
+    /// Adds a kind of [`Channel`](super::Channel). Each path that matches the pattern is a topic of its own.
     ///
     /// In a pattern, `{name}` stands for any one segment, and `{*name}` at the end for all that follow. No path may match
     /// the patterns of two channels.
-    pub fn channel(mut self, pattern: &str, channel: Channel<S>) -> Self {
-        self.blueprint.channels.push(channel.bind(pattern, &self.state));
+    pub fn channel(mut self, pattern: &str, channel: impl ChannelFor<S>) -> Self {
+        self.blueprint.channels.push(channel.into_channel().bind(pattern, &self.state));
         self
     }
 

@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 
 use super::{
     Caller, Result,
-    functions::{Argument, Context, Handler, Load, Occasion},
+    functions::{Argument, CallHandler, Context, Load, Occasion},
     path, refuse,
 };
 use crate::{
@@ -88,13 +88,13 @@ impl<S> Argument<S, Load> for Rows {
     }
 }
 
-impl<S, T: Clone + 'static> Argument<S, Handler> for Granted<T> {
+impl<S, T: Clone + 'static> Argument<S, CallHandler> for Granted<T> {
     fn extract(context: &Context<'_>, _: &S) -> Result<Self> {
         granted(context)
     }
 }
 
-impl<S, T: DeserializeOwned> Argument<S, Handler> for Data<T> {
+impl<S, T: DeserializeOwned> Argument<S, CallHandler> for Data<T> {
     fn extract(context: &Context<'_>, _: &S) -> Result<Self> {
         let Occasion::Call(_, data) = context.0 else { unreachable!("a handler has a call") };
         serde_json::from_str(data.get()).map(Self).or_else(|error| {
@@ -105,13 +105,13 @@ impl<S, T: DeserializeOwned> Argument<S, Handler> for Data<T> {
     }
 }
 
-impl<S> Argument<S, Handler> for Topic {
+impl<S> Argument<S, CallHandler> for Topic {
     fn extract(context: &Context<'_>, _: &S) -> Result<Self> {
         Ok(calling_session(context).topic())
     }
 }
 
-impl<S> Argument<S, Handler> for Caller {
+impl<S> Argument<S, CallHandler> for Caller {
     fn extract(context: &Context<'_>, _: &S) -> Result<Self> {
         Ok(Self::new(calling_session(context).clone()))
     }

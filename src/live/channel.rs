@@ -5,7 +5,7 @@ use std::{fmt, time::Duration};
 use super::{
     Allow, Result,
     answer::{Answer, Outcome},
-    functions::{Arguments, Bound, Function, Guard, Handler, Load, Unbound},
+    functions::{Arguments, Bound, CallHandler, Function, Guard, Load, Unbound},
 };
 use crate::{
     app::state::Versioned,
@@ -108,7 +108,7 @@ impl<S: Clone + Send + Sync + 'static> Channel<S> {
     /// A client's calls to one channel run one after the other. A slow handler delays the client's later calls.
     pub fn on<A, F, T>(self, name: &'static str, handler: F) -> Self
     where
-        A: Arguments<S, Handler>,
+        A: Arguments<S, CallHandler>,
         F: Function<A, Output = Result<T>, Future: Send + 'static>,
         T: Answer,
     {
@@ -118,7 +118,7 @@ impl<S: Clone + Send + Sync + 'static> Channel<S> {
     /// Does the same as [`on`](Self::on) for a call that clients may also make if they may only [read](Allow::read).
     pub fn on_read<A, F, T>(self, name: &'static str, handler: F) -> Self
     where
-        A: Arguments<S, Handler>,
+        A: Arguments<S, CallHandler>,
         F: Function<A, Output = Result<T>, Future: Send + 'static>,
         T: Answer,
     {

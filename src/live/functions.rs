@@ -1,4 +1,4 @@
-//! The traits by which [`App`](super::App) and [`Channel`](super::Channel) take functions. An application never
+//! The traits by which [`App`](super::App) and [`Channel`] take functions. An application never
 //! implements them.
 //!
 //! The bounds for the arguments, for the result and for `Send` stand apart. So the compiler names the one that fails.
@@ -8,7 +8,7 @@ use std::{fmt, sync::Arc};
 use futures_util::future::BoxFuture;
 use serde_json::value::RawValue;
 
-use super::Result;
+use super::{Channel, Result};
 use crate::{
     app::session::Session,
     hub::{Access, Allowed},
@@ -49,6 +49,24 @@ pub trait Argument<S, K>: Sized {
 
     #[doc(hidden)]
     fn extract(context: &Context<'_>, state: &S) -> Result<Self>;
+}
+
+/// A [`Channel`] whose functions fit an application with the state `S`.
+#[diagnostic::on_unimplemented(
+    message = "a `{Self}` does not fit an `App<{S}>`: their states differ",
+    label = "the `State` that its functions take is not that of the application",
+    note = "create the application with `App::with_state(state)`, and let a function that builds a channel return `Channel<YourState>`"
+)]
+pub trait ChannelFor<S> {
+    #[doc(hidden)]
+    fn into_channel(self) -> Channel<S>;
+}
+
+#[diagnostic::do_not_recommend]
+impl<S> ChannelFor<S> for Channel<S> {
+    fn into_channel(self) -> Self {
+        self
+    }
 }
 
 /// A tuple of [`Argument`]s.
@@ -96,20 +114,20 @@ implement_for_arguments!(a1: A1, a2: A2, a3: A3, a4: A4, a5: A5, a6: A6);
 implement_for_arguments!(a1: A1, a2: A2, a3: A3, a4: A4, a5: A5, a6: A6, a7: A7);
 implement_for_arguments!(a1: A1, a2: A2, a3: A3, a4: A4, a5: A5, a6: A6, a7: A7, a8: A8);
 
-/// The kind of function that [`Channel::new`](super::Channel::new) takes.
+/// The kind of function that [`Channel::new`] takes.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Guard;
 
-/// The kind of function that [`Channel::load`](super::Channel::load) takes.
+/// The kind of function that [`Channel::load`] takes.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Load;
 
-/// The kind of function that [`Channel::on`](super::Channel::on) takes.
+/// The kind of function that [`Channel::on`] takes.
 #[derive(Debug)]
 #[non_exhaustive]
-pub struct Handler;
+pub struct CallHandler;
 
 /// What the arguments of a function are taken from.
 #[doc(hidden)]

@@ -28,6 +28,8 @@ mod holders;
 mod hooks;
 mod lessons;
 mod listen;
+#[cfg(feature = "control")]
+mod live;
 mod manual;
 mod patterns;
 mod postman;

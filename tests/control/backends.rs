@@ -104,6 +104,33 @@ async fn output(command: &mut Command) -> String {
 }
 
 #[tokio::test]
+async fn a_backend_emits_an_event_or_a_change_by_name() {
+    let place = Place::new("publish-events");
+    let (node, addr) = start(place.node(), control()).await;
+    let to_order = |mut fields: Value| {
+        fields["topic"] = "/orders/17".into();
+        fields
+    };
+    for fields in [
+        json!({ "event": "paid", "data": "card" }),
+        json!({ "event": "closed" }),
+        json!({ "event": "added", "data": { "id": 1 }, "version": 3 }),
+    ] {
+        call(addr, SHOP, to_order(fields), 200).await;
+    }
+    for fields in [
+        json!({ "event": "" }),
+        json!({ "data": 1 }),
+        json!({ "event": "paid", "message": "card" }),
+        json!({ "message": "card", "data": 1 }),
+    ] {
+        call(addr, SHOP, to_order(fields), 400).await;
+    }
+    let change = r#"{"version":3,"change":["added",{"id":1}]}"#;
+    assert_eq!(orders(&node), [r#"["paid","card"]"#, r#"["closed",null]"#, change]);
+}
+
+#[tokio::test]
 async fn a_publisher_can_use_no_other_route() {
     let place = Place::new("publisher");
     let (_node, addr) = start(place.node(), control()).await;
@@ -395,7 +422,7 @@ async fn the_recipe_for_curl_publishes_once() {
     for _ in 0..2 {
         output(Command::new("sh").args(["-c", &script]).env("TOKEN", SHOP)).await;
     }
-    assert_eq!(orders(&node), [r#"{"state": "paid"}"#]);
+    assert_eq!(orders(&node), [r#"["updated",{"state": "paid"}]"#]);
 }
 
 /// Goal: a node is killed after it has published and before the job has its answer, and the user gets one message.
@@ -440,7 +467,7 @@ async fn the_recipe_for_python_notifies_a_user_once_through_a_kill() {
 
     let printed = job.await.unwrap();
     assert!(printed.contains(first["ids"][0].as_str().unwrap()), "{printed} {first}");
-    assert_eq!(kept(user.topic()), [r#"{"text": "Your export is ready"}"#]);
+    assert_eq!(kept(user.topic()), [r#"["notified",{"text": "Your export is ready"}]"#]);
 }
 
 #[cfg(unix)]

@@ -1,5 +1,6 @@
 //! gRPC clients, built from nothing but the published service definition.
 
+mod doors;
 mod health;
 mod history;
 mod inbox;

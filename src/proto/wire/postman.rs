@@ -80,7 +80,7 @@
 //! can hand it back as `X-Exosphere-Position`. A message may be published twice, because a node was wrongly
 //! taken for dead. Both copies then have the same `cause`. So have two messages with one key of the application. These
 //! also have `keyed`, the time of their publication in milliseconds, and are copies only if that differs by less than 595 s.
-//! An answer with an `error` has `"temporary": true` if asking again may help.
+//! An answer with an `error` has `"temporary": true` if asking again may help, and the `code` and `data` of its refusal.
 
 mod object;
 

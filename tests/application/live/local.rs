@@ -1,0 +1,150 @@
+//! The rule "local": a fault fails one call or one subscription, and the client learns of it.
+
+use std::{future::pending, sync::Arc};
+
+use exosphere::Role;
+use tokio::sync::Notify;
+
+use super::*;
+use crate::support::{Log, Tower, request, until};
+
+fn room<S: Clone + Send + Sync + 'static>() -> Channel<S> {
+    Channel::new(anyone).on("say", say)
+}
+
+async fn fail() -> Result {
+    Err(std::io::Error::other("the secret database is down").into())
+}
+
+async fn panic() -> Result {
+    panic!("a secret bug");
+}
+
+#[tokio::test]
+async fn each_fault_of_a_call_fails_only_that_call() {
+    let log = Log::default();
+    let _log = tracing::subscriber::set_default(log.clone());
+    let place = Place::new("live-local");
+    let faulty =
+        room().on("fail", fail).on("panic", panic).on("role", async |_: Granted<u8>| Ok(()));
+    let app = App::new().channel("/faulty", faulty).channel("/other", room());
+    let tower = Tower::start(place.node().mount(app)).await;
+    let mut page = Page::enter(tower.http, "", "/faulty").await;
+    page.subscribe("/other").await;
+
+    for (name, data, code, is_temporary) in [
+        ("say", json!(7), "invalid_data", false),
+        ("shout", json!("a"), "unknown_event", false),
+        ("fail", Value::Null, "internal", true),
+        ("panic", Value::Null, "internal", true),
+        ("role", Value::Null, "internal", true),
+    ] {
+        let outcome = page.call("/faulty", name, data).await;
+        assert!(!format!("{outcome:?}").contains("secret"), "{outcome:?}");
+        assert_eq!(refusal(outcome), (code.to_owned(), is_temporary), "{name}");
+        for topic in ["/faulty", "/other"] {
+            assert_eq!(page.call(topic, "say", json!("on")).await, Ok(json!(2)), "after {name}");
+        }
+    }
+    let key = page.ask("t/faulty\nno JSON").await;
+    assert_eq!(refusal(page.answer(&key).await).0, "invalid_data");
+
+    assert!(log.line_with("the secret database is down").contains("fail"));
+    let metrics = tower.ask(Some(Role::Read), "GET", "/metrics", None).await.body;
+    for (event, outcome, count) in [("say", "ok", 5), ("say", "refused", 1), ("panic", "failed", 1)]
+    {
+        let labels = format!(r#"channel="/faulty",event="{event}",outcome="{outcome}""#);
+        let line = metrics
+            .lines()
+            .find(|line| line.starts_with("exosphere_calls_total") && line.contains(&labels));
+        assert!(
+            line.is_some_and(|line| line.ends_with(&format!(" {count}"))),
+            "{labels}: {line:?}"
+        );
+    }
+    assert!(!metrics.contains("shout"), "a client must not be able to add series");
+}
+
+#[tokio::test]
+async fn a_guard_that_fails_panics_or_hangs_leaves_other_channels_alone() {
+    async fn broken(Path(how): Path<String>) -> Result<Allow> {
+        match &*how {
+            "fails" => Err("the secret database is down".into()),
+            "panics" => panic!("a secret bug"),
+            _ => pending().await,
+        }
+    }
+    let place = Place::new("live-broken-guard");
+    let app = App::new().channel("/broken/{how}", Channel::new(broken).on("say", say));
+    let (_node, addr) = start(&place, app.channel("/other", room())).await;
+    let mut page = Page::enter(addr, "", "/other").await;
+
+    for topic in ["/broken/fails", "/broken/panics", "/broken/hangs"] {
+        let outcome = page.subscribe(topic).await;
+        assert_eq!(json!([outcome["code"], outcome["again"]]), json!(["unavailable", true]));
+        assert!(!outcome.to_string().contains("secret"), "{outcome}");
+        let doomed = page.begin_call(topic, "say", json!("a")).await;
+        assert_eq!(page.call("/other", "say", json!("on")).await, Ok(json!(2)));
+        assert_eq!(refusal(page.answer(&doomed).await), ("unavailable".to_owned(), true));
+    }
+}
+
+#[tokio::test]
+async fn a_load_that_fails_is_temporary_and_one_that_refuses_has_its_code() {
+    async fn load(Path(id): Path<u32>) -> Result<Versioned> {
+        if id == 1 { Err("the database is down".into()) } else { refuse("deleted", "It is gone.") }
+    }
+    let place = Place::new("live-load");
+    let app = App::new().channel("/list/{id}", Channel::new(anyone).load(load));
+    let (_node, addr) = start(&place, app).await;
+    let mut page = Page::open(addr, "").await;
+    let hello = page.find(|frame| frame.get("hello").is_some()).await;
+    let session = format!("X-Atmosphere-tracking-id: {}", hello["session"].as_str().unwrap());
+
+    for (id, expected) in [(1, json!(["unavailable", true])), (2, json!(["deleted", null]))] {
+        let target = format!("/live?X-Exosphere-Channel=/list/{id}&X-Exosphere-State=none");
+        let answer = request(addr, "GET", &target, &[&session], b"").await;
+        let body: Value = serde_json::from_str(&answer.body).expect(&answer.body);
+        assert_eq!(json!([body["error"], body["temporary"]]), expected);
+    }
+}
+
+#[tokio::test]
+async fn a_warning_names_a_slow_handler_while_it_still_runs() {
+    async fn export(State(done): State<Arc<Notify>>) -> Result<&'static str> {
+        done.notified().await;
+        Ok("done")
+    }
+    let log = Log::default();
+    let _log = tracing::subscriber::set_default(log.clone());
+    let (place, done) = (Place::new("live-slow"), Arc::new(Notify::new()));
+    let app = App::with_state(Arc::clone(&done)).channel("/room/{id}", room().on("export", export));
+    let (_node, addr) = start(&place, app).await;
+    let mut page = Page::enter(addr, "", "/room/7").await;
+
+    let key = page.begin_call("/room/7", "export", Value::Null).await;
+    until("the node warns", || log.has("slow handler")).await;
+    done.notify_one();
+
+    let warning = log.line_with("slow handler");
+    assert!(warning.contains(r#"channel="/room/7" event="export""#), "{warning}");
+    assert_eq!(page.answer(&key).await, Ok(json!("done")));
+}
+
+#[tokio::test]
+async fn each_call_runs_in_a_span_with_its_channel_and_event() {
+    async fn span() -> Result<Vec<&'static str>> {
+        let about = tracing::Span::current().metadata().ok_or("there is no span")?;
+        Ok([about.name()]
+            .into_iter()
+            .chain(about.fields().iter().map(|field| field.name()))
+            .collect())
+    }
+    let _spans = tracing::subscriber::set_default(tracing_subscriber::registry());
+    let place = Place::new("live-span");
+    let (_node, addr) = start(&place, App::new().channel("/room", room().on("span", span))).await;
+
+    let answer = post(addr, "/room", br#"["span"]"#).await;
+
+    assert_eq!(answer.body, r#"["call","channel","event"]"#);
+}

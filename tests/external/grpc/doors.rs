@@ -1,0 +1,206 @@
+//! One channel serves every door. A page, a Socket.IO client, a gRPC client, a POST and a backend share a room on two
+//! nodes, through a kill. `drivers/socketio/doors.mjs` has the first two, and `door_site.rs` the application.
+
+use std::{collections::BTreeSet, process::Stdio};
+
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt, BufReader};
+
+use super::*;
+use crate::support::{self, Chat as Process, Mark, Relay, Stream as EventStream, reserved_addr};
+
+const ROOM: &str = "/room/7";
+const CODE: &str = "X-Exosphere-Code";
+const SPEAKERS: [&str; 5] = ["backend", "grpc", "page", "post", "socket.io"];
+
+/// A node of the application, with its addresses.
+struct Site {
+    process: Process,
+    grpc: SocketAddr,
+    control: SocketAddr,
+}
+
+impl Site {
+    async fn start(place: &Place) -> (Self, Mark) {
+        let [http, grpc, control] = [(); 3].map(|()| reserved_addr());
+        let (secret, addrs) = (place.secret(), [http, grpc, control].map(|addr| addr.to_string()));
+        let args = [place.cluster(), secret.to_str().unwrap(), &addrs[0], &addrs[1], &addrs[2]];
+        let mut process = Process::spawn_program(support::program("door-site"), place, &args);
+        let mark = process.mark();
+        process.listening().await;
+        (Self { process, grpc, control }, mark)
+    }
+
+    async fn post(&self, user: &str, text: &str) -> (u16, Value) {
+        let (path, call) = (format!("{ROOM}?user={user}"), json!(["say", text]).to_string());
+        let answer = post(self.process.http(), &path, call.as_bytes()).await;
+        (answer.status, serde_json::from_str(&answer.body).expect(&answer.body))
+    }
+
+    /// Publishes as a backend does, which repeats a call with its key after 503.
+    async fn publish(&self, body: Value) {
+        let (token, body) = (["Authorization: Bearer the-token-of-the-backend"], body.to_string());
+        let stored = async {
+            loop {
+                let path = "/api/v1/publish";
+                let answer =
+                    support::request(self.control, "POST", path, &token, body.as_bytes()).await;
+                if answer.status != 503 {
+                    return assert_eq!(answer.status, 200, "{answer:?}");
+                }
+            }
+        };
+        within(TIMEOUT, "the backend's event is stored", stored).await;
+    }
+
+    /// Lets the backend, a POST and the gRPC client speak through this node.
+    async fn speak(&self, phone: &mut Phone, when: &str) {
+        let text = format!("backend {when}");
+        self.publish(json!({ "topic": ROOM, "event": "said", "data": text, "key": when })).await;
+        assert_eq!(self.post("post", when).await, (200, json!(when.len())));
+        let answer = phone.say(when).await;
+        assert_eq!((answer.kind, answer.payload), (ACK, when.len().to_string()));
+    }
+}
+
+/// A gRPC client in the room.
+struct Phone {
+    call: Call,
+    session: String,
+    position: String,
+    /// The id and the text of each event.
+    heard: BTreeSet<(String, String)>,
+}
+
+impl Phone {
+    async fn enter(addr: SocketAddr, user: &str) -> Self {
+        let mut call = Call::by(addr, user).await;
+        call.say(Said::new(SUBSCRIBE, ROOM)).await;
+        let ack = call.next().await;
+        let position = ack.headers[POSITION].clone();
+        Self { call, session: ack.tracking_id, position, heard: BTreeSet::new() }
+    }
+
+    async fn move_to(&mut self, addr: SocketAddr) {
+        self.call = Call::by(addr, "grpc").await;
+        let wanted = Said::new(SUBSCRIBE, ROOM).of(&self.session).at(&self.position);
+        assert_eq!(self.call.subscribe(wanted).await, self.session);
+    }
+
+    /// Calls `say` with a key, and returns the outcome.
+    async fn say(&mut self, text: &str) -> Said {
+        let call = json!(["say", text]).to_string();
+        self.call.say(Said::message(ROOM, &call).with(KEY, &format!("say {text}"))).await;
+        loop {
+            if let Some(outcome) = self.read().await {
+                return outcome;
+            }
+        }
+    }
+
+    /// Notes the next message if it is an event, and returns any other.
+    async fn read(&mut self) -> Option<Said> {
+        let said = self.call.next().await;
+        if said.kind != MESSAGE {
+            return Some(said);
+        }
+        self.position.clone_from(&said.headers[POSITION]);
+        self.heard.insert((said.headers[ID].clone(), text_of(&said.payload)));
+        None
+    }
+}
+
+fn text_of(event: &str) -> String {
+    let (name, text): (String, String) = serde_json::from_str(event).expect(event);
+    assert_eq!(name, "said");
+    text
+}
+
+fn texts(times: &[&str]) -> Vec<String> {
+    SPEAKERS.iter().flat_map(|who| times.iter().map(move |when| format!("{who} {when}"))).collect()
+}
+
+/// Returns the next texts of an event stream, sorted.
+async fn hear(stream: &mut EventStream, count: usize) -> Vec<String> {
+    let mut heard = Vec::new();
+    while heard.len() < count {
+        let data = stream.event().await.unwrap().data;
+        heard.extend((!data.is_empty()).then(|| text_of(&data)));
+    }
+    heard.sort();
+    heard
+}
+
+async fn refusals_hold_for_grpc_and_posts(site: &Site, phone: &mut Phone) {
+    let empty = phone.say("").await;
+    assert_eq!(
+        (empty.kind, &*empty.payload, &*empty.headers[CODE]),
+        (ERROR, "Say something.", "empty")
+    );
+    assert_eq!(Phone::enter(site.grpc, "reader").await.say("no").await.headers[CODE], "forbidden");
+    let stranger =
+        subscribe_by(site.grpc, "stranger", Said::new(SUBSCRIBE, ROOM)).await.unwrap_err();
+    assert_eq!(stranger.metadata().get("x-exosphere-code").unwrap(), "members_only");
+    let sent = send_by(site.grpc, "stranger", Said::message(ROOM, r#"["say","no"]"#)).await;
+    assert!(sent.is_err(), "{sent:?}");
+
+    for (user, text, status, code) in [
+        ("post", "", 400, "empty"),
+        ("reader", "no", 403, "forbidden"),
+        ("stranger", "no", 403, "members_only"),
+    ] {
+        let (got, body) = site.post(user, text).await;
+        assert_eq!(json!([got, body["error"]]), json!([status, code]));
+    }
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn all_clients_share_a_room_on_two_nodes_through_a_kill() {
+    if !support::has_stock_clients() {
+        return;
+    }
+    let place = Place::new("doors");
+    let ((mut first, mark), (second, other_mark)) =
+        (Site::start(&place).await, Site::start(&place).await);
+    first.process.sees(2, mark).await;
+    second.process.sees(2, other_mark).await;
+    let balancer = Relay::to(first.process.http().port()).await;
+    let url = format!("http://127.0.0.1:{}", balancer.port);
+    let mut driver = support::node_js(&["drivers/socketio/doors.mjs", &url]);
+    let mut driver = driver.stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(driver.stdout.take().unwrap()).lines();
+    assert_eq!(lines.next_line().await.unwrap().as_deref(), Some("subscribed"));
+    let path = format!("{ROOM}?user=reader");
+    let mut stream =
+        EventStream::open(second.process.http(), &path, &["Accept: text/event-stream"]).await;
+    let mut phone = Phone::enter(first.grpc, "grpc").await;
+    refusals_hold_for_grpc_and_posts(&first, &mut phone).await;
+
+    first.speak(&mut phone, "before").await;
+    assert_eq!(hear(&mut stream, SPEAKERS.len()).await, texts(&["before"]));
+    assert_eq!(lines.next_line().await.unwrap().as_deref(), Some("answered"));
+    balancer.switch(0);
+    first.process.kill().await;
+    assert_eq!(second.post("post", "meanwhile").await.0, 200);
+    balancer.switch(second.process.http().port());
+    phone.move_to(second.grpc).await;
+    second.speak(&mut phone, "after").await;
+    second.publish(json!({ "user": "socket.io", "event": "invited", "data": 8, "key": "8" })).await;
+
+    let with_meanwhile = |mut texts: Vec<String>| {
+        texts.push("post meanwhile".to_owned());
+        texts.sort();
+        texts
+    };
+    let later = with_meanwhile(texts(&["after"]));
+    assert_eq!(hear(&mut stream, later.len()).await, later);
+    let all = with_meanwhile(texts(&["before", "after"]));
+    while phone.heard.len() < all.len() {
+        assert_eq!(phone.read().await, None);
+    }
+    let mut heard: Vec<_> = phone.heard.into_iter().map(|(_, text)| text).collect();
+    heard.sort();
+    assert_eq!(heard, all);
+    assert!(driver.wait().await.unwrap().success());
+}
