@@ -1,8 +1,7 @@
 //! The example `rooms` with a real sign-in: clients connect to `/live?token=JWT`, and the token is signed with ES256.
 //! `benches/side-by-side` measures it.
 //!
-//! `TOKEN_KEY` is the issuer's public key: an uncompressed point, in base64url. `REMEMBER_ACCESS_S` is how long a node
-//! remembers that a user may push, in seconds.
+//! `TOKEN_KEY` is the issuer's public key: an uncompressed point, in base64url.
 
 use std::{
     env,
@@ -11,54 +10,58 @@ use std::{
 };
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
-use exosphere::{Access, Close, Message, Node, Principal, Refusal, Session, http::request::Parts};
+use exosphere::{Node, live::*};
 use ring::signature::{ECDSA_P256_SHA256_FIXED, UnparsedPublicKey};
+use serde::{Deserialize, Serialize};
 
-#[derive(serde::Deserialize)]
-struct Claims {
+type Key = UnparsedPublicKey<Vec<u8>>;
+
+#[derive(Deserialize)]
+struct Login {
+    token: String,
+}
+
+#[derive(Deserialize)]
+struct Payload {
     sub: String,
     exp: u32,
 }
 
-/// Returns the user of a valid token. The node refuses one that has expired.
-fn user_of(request: &Parts, key: &[u8]) -> Option<Principal> {
-    let token = request.uri.query()?.split('&').find_map(|pair| pair.strip_prefix("token="))?;
+#[derive(Serialize)]
+struct Said {
+    by: Principal,
+    text: String,
+}
+
+const SAID: Event<Said> = Event::new("said");
+
+/// Returns what a token says, if its signature is valid.
+fn verify(token: &str, key: &Key) -> Option<Payload> {
     let (signed, signature) = token.rsplit_once('.')?;
-    let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
-    let key = UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, key);
-    key.verify(signed.as_bytes(), &signature).ok()?;
-
-    let (_header, claims) = signed.split_once('.')?;
-    let claims: Claims = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(claims).ok()?).ok()?;
-    let expiry = UNIX_EPOCH + Duration::from_secs(claims.exp.into());
-    Some(Principal::new(&claims.sub).ok()?.until(expiry))
+    key.verify(signed.as_bytes(), &URL_SAFE_NO_PAD.decode(signature).ok()?).ok()?;
+    let (_header, payload) = signed.split_once('.')?;
+    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(payload).ok()?).ok()
 }
 
-async fn signed_in(access: Access) -> Result<(), Refusal> {
-    access.principal().ok_or_else(|| Refusal::new("sign in first"))?;
-    Ok(())
+/// Returns the user of a valid token. The node refuses one that has expired.
+async fn sign_in(State(key): State<Key>, Query(login): Query<Login>) -> Result<Principal> {
+    let Some(Payload { sub, exp }) = verify(&login.token, &key) else {
+        return refuse("unauthorized", "The token is invalid.");
+    };
+    Ok(Principal::new(&sub)?.until(UNIX_EPOCH + Duration::from_secs(exp.into())))
 }
 
-async fn chat(session: Session, message: Message) -> Result<(), Close> {
-    session.topic().publish(message).await?;
-    Ok(())
+async fn say(room: Topic, by: Principal, Data(text): Data<String>) -> Result {
+    Ok(room.emit(SAID, Said { by, text }).await?)
 }
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let key = env::var("TOKEN_KEY").map_err(|_| "set TOKEN_KEY to the issuer's public key")?;
     let key = URL_SAFE_NO_PAD.decode(key).map_err(|_| "TOKEN_KEY must be base64url")?;
-    let seconds = env::var("REMEMBER_ACCESS_S").map_or(Ok(30), |seconds| seconds.parse());
-    let seconds = seconds.map_err(|_| "REMEMBER_ACCESS_S must be a whole number")?;
-
-    let node = Node::builder("chat")
-        .route("/live", async |_: Session, _: Message| Ok(()))
-        .authenticate(move |request: Parts| std::future::ready(Ok(user_of(&request, &key))))
-        .authorize("/chat/{room}", signed_in)
-        .remember_access(Duration::from_secs(seconds))
-        .route("/chat/{room}", chat)
-        .from_env()
-        .start()
-        .await?;
+    let app = App::with_state(Key::new(&ECDSA_P256_SHA256_FIXED, key))
+        .sign_in(sign_in)
+        .channel("/chat/{room}", Channel::new(signed_in).on("say", say));
+    let node = Node::builder("chat").mount(app).from_env().start().await?;
     Ok(node.serve("127.0.0.1:8080").await?)
 }

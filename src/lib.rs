@@ -5,66 +5,62 @@
 //! topics, and get what they missed when an instance dies. There is no broker.
 //!
 //! ```no_run
-//! # #[cfg(feature = "node")]
+//! # #[cfg(feature = "live")]
 //! # mod hello {
-//! use exosphere::{Access, Close, Message, Node, Principal, Refusal, Session, http::request::Parts};
+//! use exosphere::{Node, live::*};
+//!
+//! #[derive(serde::Deserialize)]
+//! struct Login {
+//!     user: String,
+//! }
+//!
+//! const SAID: Event<String> = Event::new("said");
 //!
 //! /// Trusts `?user=ana`. Check your cookie or token here.
-//! fn user_of(request: &Parts) -> Option<Principal> {
-//!     let name = request.uri.query()?.split('&').find_map(|pair| pair.strip_prefix("user="))?;
-//!     Principal::new(name).ok()
+//! async fn sign_in(Query(login): Query<Login>) -> Result<Principal> {
+//!     Ok(Principal::new(&login.user)?)
 //! }
 //!
-//! async fn signed_in(access: Access) -> Result<(), Refusal> {
-//!     access.principal().ok_or_else(|| Refusal::new("sign in first"))?;
-//!     Ok(())
-//! }
-//!
-//! async fn chat(session: Session, message: Message) -> Result<(), Close> {
-//!     session.topic().publish(message).await?; // to the room, on every node
-//!     Ok(())
+//! async fn say(room: Topic, Data(text): Data<String>) -> Result {
+//!     Ok(room.emit(SAID, text).await?) // to the room, on every node
 //! }
 //!
 //! #[tokio::main]
 //! async fn main() -> Result<(), exosphere::Error> {
-//!     let node = Node::builder("chat")
-//!         .route("/live", async |_: Session, _: Message| Ok(())) // where pages connect
-//!         .authenticate(async |request: Parts| Ok(user_of(&request)))
-//!         .authorize("/chat/{room}", signed_in)
-//!         .route("/chat/{room}", chat)
-//!         .from_env()
-//!         .start()
-//!         .await?;
+//!     let room = Channel::new(signed_in).on("say", say);
+//!     let app = App::new().sign_in(sign_in).channel("/chat/{room}", room);
+//!     let node = Node::builder("chat").mount(app).from_env().start().await?;
 //!     node.drain_on_signal();
 //!     Ok(node.serve("127.0.0.1:8080").await?)
 //! }
 //! # }
 //! ```
 //!
-//! A page opens one connection, signs in, and subscribes to the channels that the guard allows:
+//! A page opens one connection, signs in, and subscribes to the channels that their guards allow:
 //!
 //! ```js
 //! import { connect } from "/exosphere.mjs"; // every node serves it
 //!
-//! const lobby = connect("/live?user=ana").subscribe("/chat/lobby", { onMessage: console.log });
-//! await lobby.push("hello");
+//! const lobby = connect("/live?user=ana").subscribe("/chat/lobby");
+//! lobby.on("said", (text) => console.log(text));
+//! await lobby.call("say", "hello");
 //! ```
 //!
 //! # Where to begin
 //!
 //! | type | what it is for |
 //! |---|---|
+//! | [`live::App`], [`live::Channel`] | your application: its sign-in, guards, handlers and events |
 //! | [`Node`], [`Builder`] | start a node, and serve clients |
-//! | [`Handler`], [`json`], [`rest`] | your code for a path |
-//! | [`Rooms`] | rooms for Atmosphere's clients |
-//! | [`Session`] | a client, whichever node it is connected to |
 //! | [`Topic`], [`Receipt`] | publish, and learn what became of a message |
 //! | [`Presence`] | who is in a topic, or connected at all |
 //! | [`Principal`] | who a client is |
 //! | [`Control`] | the console, the HTTP API and the metrics for operators |
 //! | [`socketio::SocketIo`] | clients of Socket.IO |
 //! | [`client::Client`] | a client in Rust |
-//! | [`sim::Cluster`] | your handlers on simulated nodes |
+//! | [`sim::Cluster`] | your application on simulated nodes |
+//! | [`Handler`], [`Session`], [`json`], [`rest`] | raw routes, for messages in a format of your own |
+//! | [`Rooms`] | rooms for Atmosphere's clients |
 //!
 //! # Features
 //!
@@ -97,7 +93,6 @@ mod control;
 /// Runs the Rust examples of the manual as tests. `tests/external/manual.rs` has further pages.
 #[cfg(all(doctest, feature = "control", feature = "live"))]
 mod docs {
-    #[doc = include_str!("../README.md")]
     #[doc = include_str!("../docs/access.md")]
     #[doc = include_str!("../docs/backplane.md")]
     #[doc = include_str!("../docs/channels.md")]
@@ -106,13 +101,15 @@ mod docs {
     #[doc = include_str!("../docs/embedding.md")]
     #[doc = include_str!("../docs/getting-started.md")]
     #[doc = include_str!("../docs/guarantees.md")]
-    #[doc = include_str!("../docs/handlers.md")]
     #[doc = include_str!("../docs/licensing.md")]
+    #[doc = include_str!("../docs/limits.md")]
     #[doc = include_str!("../docs/migrating-from-atmosphere.md")]
     #[doc = include_str!("../docs/presence.md")]
+    #[doc = include_str!("../docs/raw-channels.md")]
     #[doc = include_str!("../docs/scaling.md")]
     #[doc = include_str!("../docs/security.md")]
     #[doc = include_str!("../docs/settings.md")]
+    #[doc = include_str!("../docs/sign-in.md")]
     #[doc = include_str!("../docs/streams.md")]
     #[doc = include_str!("../docs/subscriptions.md")]
     #[doc = include_str!("../docs/topics.md")]

@@ -35,7 +35,8 @@ cp ../exosphere/Cargo.lock .
     readme toml | sed 's|/path/to/exosphere|../exosphere|'
     sed -n '/^\[profile\.dev/,/^$/p' "$root/Cargo.toml"
 } >Cargo.toml
-readme rust | sed 's|"127.0.0.1:8080"|std::env::var("ADDR").unwrap()|' >src/main.rs
+readme rust >src/main.rs
+readme html >src/page.html
 CARGO_INCREMENTAL=0 cargo build --target-dir "$target"
 
 ADDR=$(node --eval 'const probe = net.createServer().listen(0, "127.0.0.1", () => {
@@ -44,7 +45,7 @@ ADDR=$(node --eval 'const probe = net.createServer().listen(0, "127.0.0.1", () =
 })')
 export ADDR
 # In its own home, the node makes a new secret, and so joins no other cluster.
-HOME=$home XDG_RUNTIME_DIR=$home "$target/debug/readme" &
+HOME=$home XDG_RUNTIME_DIR=$home EXOSPHERE_HTTP=$ADDR "$target/debug/readme" &
 server=$!
 
 # The client retries until the node listens.
@@ -53,8 +54,9 @@ import assert from "node:assert/strict";
 import { connect } from "exosphere";
 
 const client = connect(`http://${process.env.ADDR}/live?user=ana`, { onError: ({ message }) => console.log(message) });
-const heard = await new Promise((onMessage) => client.subscribe("/chat/lobby", { onMessage }).push("hello"));
-assert.equal(heard, "hello");
+const lobby = client.subscribe("/chat/lobby");
+const [heard] = await Promise.all([new Promise((resolve) => lobby.on("said", resolve)), lobby.call("say", "hello")]);
+assert.deepEqual(heard, { by: "ana", text: "hello" });
 console.log("both packages work");
 process.exit();
 END

@@ -18,9 +18,10 @@ import channels
 import crowds
 from systems import CHAT, HERE, INSTALLED, ROOMS, Server, systems
 
-ONE_NODE = "bare exosphere exosphere-plain uws axum ws socketioxide socketio centrifugo"
+CHANNELS = "exosphere exosphere-call exosphere-raw"
+ONE_NODE = f"bare {CHANNELS} exosphere-plain uws axum ws socketioxide socketio centrifugo"
 SOCKET_IO = "exosphere-socketio socketioxide socketio"
-SEVERAL_NODES = "exosphere exosphere-plain socketio centrifugo"
+SEVERAL_NODES = f"{CHANNELS} exosphere-plain socketio centrifugo"
 INTERRUPTED = "exosphere-route exosphere-socketio centrifugo socketio socketioxide"
 
 LATENCY = [("p50_ms", "p50", "ms"), ("p99_ms", "p99", "ms")]
@@ -58,8 +59,6 @@ class Scenario:
     recovers: bool = False
     # Whether it runs long enough to include the confirmations of clients.
     is_steady: bool = False
-    # For how many seconds it measures then.
-    seconds: int = crowds.SECONDS
     # Further variables of the servers.
     env: dict = dataclasses.field(default_factory=dict)
     # A function of crowds.py that starts the servers and measures, instead of one load generator.
@@ -80,7 +79,7 @@ def scripts(nodes: int) -> Scenario:
     generated = rooms(nodes, 500)
     return dataclasses.replace(
         generated, title=f"{generated.title}, with real clients in Node.js", arguments="scripts",
-        columns=[generated.columns[0], *CALLS, CARRIED], systems="exosphere centrifugo",
+        columns=[generated.columns[0], *CALLS, CARRIED], systems="exosphere exosphere-call centrifugo",
     )
 
 
@@ -103,10 +102,9 @@ SCENARIOS = {
         [cpu("delivery"), WORTH, *LATENCY],
     ),
     **SMALL_ROOMS,
-    # `signed_rooms` remembers access for 30 s, so the measurement includes one renewal for each client.
     "tokens": dataclasses.replace(
         rooms(1, 500), title="500 rooms of two whose clients sign in with tokens, 500 messages a second in all",
-        systems="exosphere exosphere-token exosphere-token-each centrifugo-token", seconds=30,
+        systems="exosphere exosphere-token centrifugo-token",
     ),
     "scripts": scripts(1),
     "scripts-two": scripts(2),
@@ -157,7 +155,7 @@ SCENARIOS = {
     "lock": Scenario(
         "500 rooms of two on one node, 8,000 messages a second", "",
         [("locked_us", "time under the core's lock for each message", "us"), cpu("message"), CARRIED],
-        "exosphere exosphere-plain", env=crowds.METRICS, drive=crowds.locked,
+        f"{CHANNELS} exosphere-plain", env=crowds.METRICS, drive=crowds.locked,
     ),
     "spread": Scenario(
         "500 rooms of two on four nodes, 2,000 messages a second in all", "",
@@ -189,7 +187,7 @@ def measure(scenario, server, load_cpus, is_brief):
     """Runs a scenario once, and returns what it measured."""
     arguments = scenario.arguments.split()
     if scenario.is_steady and not is_brief:
-        arguments += [f"--warm-up={crowds.WARM_SECONDS}", f"--seconds={scenario.seconds}"]
+        arguments += [f"--warm-up={crowds.WARM_SECONDS}", f"--seconds={crowds.SECONDS}"]
     node = ["taskset", "-c", load_cpus] * bool(load_cpus) + ["node", str(HERE / f"node/{arguments[0]}.mjs")]
     if arguments[0] == "scripts":
         command = [*node, *crowds.target(server), *arguments[1:]]
@@ -295,7 +293,7 @@ def arguments():
     parser.add_argument("--server-cpus", default="0", help="the processors of servers, as for taskset; empty for all")
     parser.add_argument("--load-cpus", default="1", help="the processors of clients")
     parser.add_argument("--brief", action="store_true", help="a few seconds of rooms, tokens, scripts, quiet, fanout and pair: too few for figures")
-    parser.add_argument("--rooms", type=pathlib.Path, default=ROOMS, help="the example `rooms`, with `signed_rooms` next to it")
+    parser.add_argument("--rooms", type=pathlib.Path, default=ROOMS, help="the example `rooms`, with `raw_rooms` and `signed_rooms` next to it")
     parser.add_argument("--changed", type=pathlib.Path, help="another build of it, to compare")
     parser.add_argument("--chat", type=pathlib.Path, default=CHAT, help="the example `chat`")
     parser.add_argument("--changed-chat", type=pathlib.Path, help="another build of it, to compare")

@@ -91,7 +91,9 @@ def profile(system: System, roles: tuple[str, ...], folder: pathlib.Path) -> flo
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--plain", action="store_true", help="plain WebSockets and `chat`, instead of channels and `rooms`")
+    kinds = ["exosphere", "exosphere-call", "exosphere-raw", "exosphere-plain"]
+    parser.add_argument("--system", choices=kinds, default="exosphere", help="as for compare.py")
+    parser.add_argument("--plain", dest="system", action="store_const", const="exosphere-plain", help="the last of these")
     parser.add_argument("--alone", action="store_true", help="only the node that is alone")
     parser.add_argument("--rooms", type=pathlib.Path, default=ROOMS, help="the example `rooms`")
     parser.add_argument("--chat", type=pathlib.Path, default=CHAT, help="the example `chat`")
@@ -101,7 +103,7 @@ def main() -> None:
         sys.exit("valgrind is missing. To install it: apt-get install valgrind")
     options.profiles.mkdir(parents=True, exist_ok=True)
     print("| node | instructions | under the lock | allocations | under the lock |\n|---|---|---|---|---|")
-    system = systems(options.rooms.resolve(), options.chat.resolve())["exosphere-plain" if options.plain else "exosphere"]
+    system = systems(options.rooms.resolve(), options.chat.resolve())[options.system]
     for roles in CLUSTERS[:1] if options.alone else CLUSTERS:
         messages = profile(system, roles, options.profiles)
         for role in roles:

@@ -81,16 +81,18 @@ def with_token(system: System, title: str, env: dict[str, str]) -> System:
 
 
 def systems(rooms, chat):
-    """Returns all systems by name. The arguments are the paths of these two examples. `signed_rooms` is next to `rooms`."""
+    """Returns all systems by name. The arguments are the paths of these two examples. `raw_rooms` and `signed_rooms` are next to `rooms`."""
     known = {
         "bare": peer("a bare loop of `send`", "bare", BUILT / "bare-rooms", "127.0.0.1:PORT"),
-        "exosphere": exosphere(rooms, "exosphere", "script"),
+        "exosphere": exosphere(rooms, "exosphere", "push"),
+        "exosphere-call": exosphere(rooms, "exosphere, calls", "call"),
+        "exosphere-raw": exosphere(rooms.with_name("raw_rooms"), "exosphere, raw routes", "script"),
         "exosphere-plain": exosphere(chat, "exosphere, plain WebSockets", "bare"),
         "exosphere-route": exosphere(chat, "exosphere, without channels", "exosphere"),
         "exosphere-socketio": exosphere(chat, "exosphere, Socket.IO clients", "namespaces"),
         "exosphere-channels": dataclasses.replace(exosphere(chat, "exosphere", "script"), recovery=["--channels"]),
-        "exosphere-nats": exosphere(rooms, "exosphere", "script", broker="nats"),
-        "exosphere-redis": exosphere(rooms, "exosphere", "script", broker="redis"),
+        "exosphere-nats": exosphere(rooms, "exosphere", "push", broker="nats"),
+        "exosphere-redis": exosphere(rooms, "exosphere", "push", broker="redis"),
         "uws": peer("uWebSockets", "bare", INSTALLED / "python/bin/python", HERE / "uws-rooms.py", "PORT"),
         "axum": peer("axum, broadcast channels", "bare", BUILT / "axum-rooms", "127.0.0.1:PORT"),
         "ws": peer("`ws` on Node.js", "bare", "node", HERE / "node/ws-rooms.mjs", "PORT"),
@@ -116,12 +118,9 @@ def systems(rooms, chat):
             recovery_guarantees=AT_LEAST_ONCE,
         ),
     }
-    signed = exosphere(rooms.with_name("signed_rooms"), "exosphere", "script")
+    signed = exosphere(rooms.with_name("signed_rooms"), "exosphere", "push")
     return known | {
         "exosphere-token": with_token(signed, "exosphere, with tokens", {"TOKEN_KEY": "KEY_POINT"}),
-        "exosphere-token-each": with_token(
-            signed, "exosphere, with tokens verified for each push", {"TOKEN_KEY": "KEY_POINT", "REMEMBER_ACCESS_S": "0"},
-        ),
         "centrifugo-token": with_token(known["centrifugo"], "Centrifugo, with tokens", {
             "CENTRIFUGO_CLIENT_INSECURE": "false",
             "CENTRIFUGO_CLIENT_TOKEN_ECDSA_PUBLIC_KEY": "KEY_PEM",

@@ -35,6 +35,12 @@ async fn the_page_of_hello_fits_a_phone_and_outlives_its_nodes_in_time() {
 
 #[tokio::test]
 #[ignore = "full tier: other software"]
+async fn the_page_of_the_readme_outlives_its_node_and_misses_nothing() {
+    drive("readme", "rooms").await;
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
 async fn a_python_job_notifies_a_user_once_through_the_shipped_nginx_and_a_kill() {
     let Some(nginx) = support::installed("nginx-1.31.1", "nginx", "RECENT_NGINX") else { return };
     let has_all = support::has_stock_clients() && has_namespaces().await;

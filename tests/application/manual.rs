@@ -125,3 +125,13 @@ fn every_cargo_command_names_an_existing_target() {
     let text = "`cargo bench --bench fanout` and\n`cargo test --test fanout`";
     assert_eq!(unknown_targets(text), ["--test fanout"]);
 }
+
+#[test]
+fn the_program_and_the_page_of_the_readme_are_the_example_rooms() {
+    let readme = include_str!("../../README.md");
+    let (_comment, program) =
+        include_str!("../../examples/rooms/main.rs").split_once("\n\n").unwrap();
+    let page = include_str!("../../examples/rooms/page.html");
+    assert!(readme.contains(&format!("```rust,ignore\n{program}```")));
+    assert!(readme.contains(&format!("```html\n{page}```")));
+}

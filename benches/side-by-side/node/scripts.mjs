@@ -1,6 +1,6 @@
 // The scenarios `rooms-500` and `rooms-two-500` with real clients: `exosphere.js` or centrifuge-js.
 //
-//   node scripts.mjs --protocol script|centrifugo --at ADDR... --pid PID... [--warm-up 0.5] [--seconds 3]
+//   node scripts.mjs --protocol push|call|centrifugo --at ADDR... --pid PID... [--warm-up 0.5] [--seconds 3]
 //
 // The options are those of the load generator. Only `CLIENTS` differs between the systems.
 // Prints one line of JSON: the processor time of the servers, and the traffic, for each message.
@@ -54,17 +54,32 @@ class CountingWebSocket extends WebSocket {
 /** @typedef {(text: string) => Promise<unknown>} Send */
 
 /**
+ * Connects with `exosphere.js`, and resolves with the channel of a room once it is subscribed.
+ *
+ * @type {(at: string, user: string, room: string, receive: () => void) => Promise<any>}
+ */
+async function subscribe(at, user, room, receive) {
+  globalThis.WebSocket = CountingWebSocket;
+  const { connect } = await import("../../../src/server/script/exosphere.mjs");
+  const channel = connect(`http://${at}/live?user=${user}`).subscribe(`/chat/${room}`);
+  channel.on("said", receive);
+  await channel.ready;
+  return channel;
+}
+
+/**
  * For each protocol, connects a client that calls `receive` for each message of its room. Resolves once it is subscribed.
  *
  * @type {Record<string, (at: string, user: string, room: string, receive: () => void) => Promise<Send>>}
  */
 const CLIENTS = {
-  async script(at, user, room, receive) {
-    globalThis.WebSocket = CountingWebSocket;
-    const { connect } = await import("../../../src/server/script/exosphere.mjs");
-    const channel = connect(`http://${at}/live?user=${user}`).subscribe(`/chat/${room}`, { onMessage: receive });
-    await channel.ready;
-    return (text) => channel.push(text);
+  async push(at, user, room, receive) {
+    const channel = await subscribe(at, user, room, receive);
+    return (text) => channel.push(["say", text]);
+  },
+  async call(at, user, room, receive) {
+    const channel = await subscribe(at, user, room, receive);
+    return (text) => channel.call("say", text);
   },
   async centrifugo(at, _user, room, receive) {
     const { Centrifuge } = await import("centrifuge");

@@ -40,7 +40,7 @@ struct Target {
     /// A process whose processor time and memory are measured. May be given many times.
     #[arg(long = "pid", value_name = "PID")]
     pids: Vec<u32>,
-    /// A private key from `token-key`. With it, clients of `script` and `centrifugo` sign in with tokens.
+    /// A private key from `token-key`. With it, clients of channels and of Centrifugo sign in with tokens.
     #[arg(long = "signing-key", value_name = "KEY", value_parser = Issuer::parse)]
     issuer: Option<Issuer>,
     /// Length of a message.

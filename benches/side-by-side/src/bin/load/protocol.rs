@@ -9,8 +9,12 @@ use crate::{frame, script::Script};
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq, ValueEnum)]
 pub(crate) enum Protocol {
-    /// That of `exosphere.js`, where a channel is a room.
+    /// That of `exosphere.js`, where a channel is a room, and a message is a push of its text.
     Script,
+    /// The same, where a message is a push to the handler `say`.
+    Push,
+    /// The same, where a message is a call of the handler `say`, which gets an answer.
+    Call,
     /// The path names the room, and each frame is a message.
     Bare,
     /// The protocol of Atmosphere, by which clients of exosphere resume a session.
@@ -50,7 +54,7 @@ impl Protocol {
     /// Returns the path and the query of the request that opens the WebSocket.
     pub(crate) fn target(self, session: &Session, at: SocketAddr) -> String {
         match self {
-            Self::Script => Script::target(at, session.token.as_deref()),
+            Self::Script | Self::Push | Self::Call => Script::target(at, session.token.as_deref()),
             Self::Bare => format!("/chat/{}", session.room),
             Self::Exosphere => format!(
                 "/chat/{}?X-atmo-protocol=true&X-Atmosphere-Transport=websocket\
@@ -66,7 +70,7 @@ impl Protocol {
     /// Handles a new WebSocket. Returns what the client sends first.
     pub(crate) fn handle_open(self, session: &mut Session) -> Option<String> {
         session.is_joined = self == Self::Bare;
-        session.script = Script::default();
+        session.script = Script::new(self == Self::Call);
         (self == Self::Centrifugo).then(|| {
             let Session { room, token, id, offset, resumes, .. } = session;
             let recover = match resumes {
@@ -92,7 +96,7 @@ impl Protocol {
         frames: &mut Vec<u8>,
     ) -> io::Result<()> {
         let answer = match self {
-            Self::Script => {
+            Self::Script | Self::Push | Self::Call => {
                 session.script.handle(&session.room, text, frames)?;
                 session.is_joined = session.script.is_subscribed;
                 None
@@ -157,6 +161,9 @@ impl Protocol {
         let room = &session.room;
         let text = match self {
             Self::Script => return session.script.push(room, message, frames),
+            Self::Push | Self::Call => {
+                return session.script.push(room, &format!(r#"["say","{message}"]"#), frames);
+            }
             Self::Bare | Self::Exosphere => message.to_owned(),
             Self::Namespaces => format!(r#"42/chat/{room},["message","{message}"]"#),
             Self::SocketIo => format!(r#"42["say","{room}","{message}"]"#),

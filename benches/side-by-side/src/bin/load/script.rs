@@ -19,8 +19,10 @@ const WINDOW: u64 = 32;
 
 #[derive(Debug, Default)]
 pub(crate) struct Script {
+    /// Whether each push is a question, as a call is.
+    asks: bool,
     /// Begins the key of each push.
-    epoch: u64,
+    prefix: String,
     /// The numbers of the last push that was sent, and of the last that was acknowledged.
     sent: u64,
     acknowledged: u64,
@@ -30,6 +32,10 @@ pub(crate) struct Script {
 }
 
 impl Script {
+    pub(crate) fn new(asks: bool) -> Self {
+        Self { asks, ..Self::default() }
+    }
+
     /// Returns the path and the query with which the owner of `token` connects, or else a new user.
     pub(crate) fn target(at: SocketAddr, token: Option<&str>) -> String {
         let credentials = match token {
@@ -61,7 +67,7 @@ impl Script {
         let parsed = || serde_json::from_slice::<Value>(text);
         match object.split(|&byte| byte == b'"').next().unwrap_or_default() {
             b"hello" => {
-                self.epoch = random();
+                self.prefix = format!("{}{:016x}.", if self.asks { "ask:" } else { "" }, random());
                 let wanted = format!(r#"{{"topic":"/chat/{room}","history":0,"presence":false}}"#);
                 let request = envelope(&format!(r#"r{{"subscribe":[{wanted}],"unsubscribe":[]}}"#));
                 write_push(&format!("ask:{:016x}.1", random()), &request, frames);
@@ -69,12 +75,13 @@ impl Script {
             b"answer" if memchr::memmem::find(text, b"position").is_some() => {
                 self.is_subscribed = true
             }
+            b"answer" if self.asks && memchr::memmem::find(text, b"\"error\"").is_none() => {}
             b"mark" => {
                 let confirmation = format!(r#"{{"confirm":{}}}"#, parsed()?["mark"]);
                 frame::write(frame::TEXT, confirmation.as_bytes(), frames);
             }
             b"ack" => {
-                let number = parsed()?["ack"].as_str().and_then(number_of);
+                let number = parsed()?["ack"].as_str().and_then(|key| self.number_of(key));
                 self.acknowledged = self.acknowledged.max(number.unwrap_or(0));
                 self.transmit(frames);
             }
@@ -91,14 +98,14 @@ impl Script {
             && let Some(envelope) = self.waiting.pop_front()
         {
             self.sent += 1;
-            write_push(&format!("{:016x}.{}", self.epoch, self.sent), &envelope, frames);
+            write_push(&format!("{}{}", self.prefix, self.sent), &envelope, frames);
         }
     }
-}
 
-/// Returns the number in the key of a push, but not in that of a question.
-fn number_of(key: &str) -> Option<u64> {
-    key.split_once('.').filter(|(epoch, _)| !epoch.contains(':'))?.1.parse().ok()
+    /// Returns the number in the key of a message, but not in that of the subscription.
+    fn number_of(&self, key: &str) -> Option<u64> {
+        key.strip_prefix(&self.prefix)?.parse().ok()
+    }
 }
 
 fn envelope(content: &str) -> String {

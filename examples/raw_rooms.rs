@@ -1,5 +1,4 @@
-//! The program of the README, which `benches/side-by-side` measures. The variables of `docs/settings.md` set its
-//! address, its cluster and its metrics.
+//! The example `rooms` with raw routes, where a message is only its text. `benches/side-by-side` compares the two.
 
 use std::time::Duration;
 
