@@ -3,7 +3,7 @@
 #
 #     bash tests/upgrade-licensed.sh OLD_CHAT NEW_CHAT LICENSE_TOOL
 #
-# It takes about a minute, and needs curl.
+# It takes about a minute, and needs curl. `SPARE` is the number of spare seats in the licence.
 set -euo pipefail
 
 old=$(realpath "$1")
@@ -62,7 +62,7 @@ is_refused() {
 }
 
 for key in a b; do "$tool" keygen --out $key > /dev/null; done
-"$tool" issue --key a/vendor.key --customer Example --nodes 2 --spare 1 --days 365 --out two > /dev/null
+"$tool" issue --key a/vendor.key --customer Example --nodes 2 --spare "${SPARE:-1}" --days 365 --out two > /dev/null
 "$tool" issue --key b/vendor.key --customer Example --nodes 4 --days 365 --out four > /dev/null
 
 echo "old and new nodes share the seats of a new licence, and no spare seat"
