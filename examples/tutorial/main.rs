@@ -1,82 +1,75 @@
 //! A chat with rooms and sign-in.
 
-use exosphere::{Close, Reply, Session};
+use exosphere::live::*;
 use serde::{Deserialize, Serialize};
 
-/// What a client sends.
-#[derive(Deserialize)]
+/// What a page sends.
+#[derive(Deserialize, Serialize)]
 struct Line {
     text: String,
 }
 
-/// What everyone in the room receives.
-#[derive(Serialize)]
+/// What everyone in the room hears.
+#[derive(Deserialize, Serialize)]
 struct Said {
-    user: String,
+    user: Principal,
     text: String,
 }
 
-async fn chat(session: Session, line: Line) -> Result<Reply<Said>, Close> {
-    let user = session.principal().map_or("a guest", |user| user.as_str());
-    Ok(Reply::Topic(Said { user: user.to_owned(), text: line.text }))
+const SAID: Event<Said> = Event::new("said");
+
+async fn say(room: Topic, user: Principal, Data(Line { text }): Data<Line>) -> Result {
+    if text.len() > 500 {
+        return refuse("too_long", "A line has at most 500 bytes.");
+    }
+    Ok(room.emit(SAID, Said { user, text }).await?)
 }
 
-use bytes::Bytes;
-use exosphere::Principal;
-use http::{Response, StatusCode, request::Parts};
+#[derive(Deserialize)]
+struct Credentials {
+    user: Option<String>,
+}
 
-async fn authenticate(request: Parts) -> Result<Option<Principal>, Response<Bytes>> {
-    let query = request.uri.query().unwrap_or_default();
-    let user = query.split('&').find_map(|pair| pair.strip_prefix("user="));
-    match user.map(Principal::new) {
+async fn sign_in(Query(Credentials { user }): Query<Credentials>) -> Result<Option<Principal>> {
+    match user {
+        Some(name) => Ok(Some(Principal::new(&name)?)),
         None => Ok(None),
-        Some(Ok(user)) => Ok(Some(user)),
-        Some(Err(_)) => {
-            let mut refused = Response::new(Bytes::from("invalid name"));
-            *refused.status_mut() = StatusCode::BAD_REQUEST;
-            Err(refused)
-        }
     }
 }
 
-use exosphere::{Access, Refusal};
-
-async fn members_only(access: Access) -> Result<(), Refusal> {
-    if access.param("room") != Some("staff") {
-        return Ok(());
-    }
-    match access.principal().map(Principal::as_str) {
-        Some("ana" | "bob") => Ok(()),
-        _ => Err(Refusal::new("members only")),
+async fn guard(Path(room): Path<String>, user: Option<Principal>) -> Result<Allow> {
+    match (room.as_str(), user.as_ref().map(Principal::as_str)) {
+        ("staff", Some("ana" | "bob")) => Ok(Allow::write()),
+        ("staff", _) => refuse("members_only", "This room is for the staff."),
+        (_, Some(_)) => Ok(Allow::write()),
+        (_, None) => Ok(Allow::read()),
     }
 }
 
-use std::{env, error::Error, time::Duration};
+use exosphere::{History, Rate};
+
+fn app() -> App {
+    let room =
+        Channel::new(guard).on("say", say).history(History::default()).rate(Rate::per_second(5));
+    App::new().sign_in(sign_in).channel("/chat/{room}", room)
+}
+
+use std::{env, error::Error};
 
 use axum::{Router, response::Html, routing::get};
-use exosphere::{Control, Message, Node, Rate, Rates, Role, json};
+use exosphere::{Control, Node, Role};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     tracing_subscriber::fmt().with_env_filter("info").init();
     let port: u16 = env::args().nth(1).as_deref().unwrap_or("8080").parse()?;
-    let rates = Rates::default().messages(Rate::per_second(5)).topics(Rate::per_minute(20));
 
-    let node = Node::builder("tutorial")
-        .route("/live", async |_: Session, _: Message| Ok(())) // where pages connect
-        .route("/chat/{room}", json(chat))
-        .authenticate(authenticate)
-        .authorize("/chat/{room}", members_only)
-        .remember_access(Duration::from_secs(30)) // or else each push signs in again
-        .rate_limit("*", rates)
-        .from_env()
-        .start()
-        .await?;
+    let node = Node::builder("tutorial").mount(app()).from_env().start().await?;
     node.drain_on_signal();
-    let page = Router::new()
-        .route("/", get(async || Html(include_str!("page.html"))))
+    let routes = Router::new()
+        .route("/", get(Html(include_str!("page.html"))))
         .fallback_service(node.service());
-    let server = node.listen(("127.0.0.1", port))?.app(page);
+    let server = node.listen(("127.0.0.1", port))?.app(routes);
     let control = Control::new().token("ops", Role::Admin, "a-long-random-token");
 
     tokio::select! {
@@ -88,27 +81,39 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
 #[cfg(test)]
 mod tests {
-    use exosphere::{json, sim::Cluster};
+    use std::time::Duration;
+
+    use exosphere::sim::Cluster;
+    use tokio::time::timeout;
 
     use super::*;
 
     #[test]
-    fn nothing_is_lost_in_a_partition() {
-        let rooms = Cluster::builder(1).nodes(2).route("/chat/{room}", || json(chat));
-        let cluster = rooms.start().unwrap();
-        let ana = cluster.client(0, "/chat/lobby");
-        let bob = cluster.client(1, "/chat/lobby");
-        cluster.run_for(Duration::from_secs(1));
+    fn nothing_is_lost_in_a_partition() -> Result<(), Box<dyn Error>> {
+        let cluster = Cluster::builder(1).nodes(2).mount(app()).start()?;
+        cluster.run(async {
+            let ana = cluster.connect(0, "/live?user=ana").await?;
+            let bob = cluster.connect(1, "/live?user=bob").await?;
+            let anas_room = ana.subscribe("/chat/lobby").await?;
+            let bobs_room = bob.subscribe("/chat/lobby").await?;
+            let mut ana_hears = anas_room.on(SAID);
+            let mut bob_hears = bobs_room.on(SAID);
 
-        cluster.partition(0, 1);
-        ana.push(r#"{"text": "is anybody there?"}"#);
-        bob.push(r#"{"text": "hello?"}"#);
-        cluster.run_for(Duration::from_secs(30));
-        assert_eq!(bob.received().len(), 1, "each side goes on alone");
+            // Each side goes on alone.
+            cluster.partition(0, 1);
+            anas_room.call::<()>("say", Line { text: "anybody there?".into() }).await?;
+            bobs_room.call::<()>("say", Line { text: "hello?".into() }).await?;
+            assert_eq!(ana_hears.next().await?.data.text, "anybody there?");
+            assert_eq!(bob_hears.next().await?.data.text, "hello?");
+            assert!(timeout(Duration::from_secs(30), bob_hears.next()).await.is_err());
 
-        cluster.heal();
-        cluster.run_for(Duration::from_secs(30));
-        assert_eq!(ana.received().len(), 2);
-        assert_eq!(bob.received().len(), 2);
+            // Then each gets what the other has said.
+            cluster.heal();
+            assert_eq!(ana_hears.next().await?.data.text, "hello?");
+            assert_eq!(bob_hears.next().await?.data.text, "anybody there?");
+            assert!(timeout(Duration::from_secs(30), ana_hears.next()).await.is_err());
+            assert!(timeout(Duration::from_secs(30), bob_hears.next()).await.is_err());
+            Ok(())
+        })
     }
 }

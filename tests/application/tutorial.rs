@@ -86,12 +86,14 @@ async fn three_nodes_of_the_tutorial_exchange_messages() {
     assert!(page.body.contains("exosphere.mjs"), "{page:?}");
     let room = "/chat/lobby";
     let mut reader = Stream::open(at(ports[2]), room, &["Accept: text/event-stream"]).await;
-    post(at(ports[0]), &format!("{room}?user=ana"), br#"{"text": "hello"}"#).await;
+    let say = br#"["say", {"text": "hello"}]"#;
+    post(at(ports[0]), &format!("{room}?user=ana"), say).await;
     let said = reader.event().await.unwrap().data;
-    assert_eq!(said, r#"{"user":"ana","text":"hello"}"#);
+    assert_eq!(said, r#"["said",{"user":"ana","text":"hello"}]"#);
+    assert_eq!(post(at(ports[1]), room, say).await.status, 403, "a guest may only read");
     for (user, status) in [("eve", 403), ("bob", 200)] {
         let staff = format!("/chat/staff?user={user}");
-        assert_eq!(post(at(ports[1]), &staff, br#"{"text": "hello"}"#).await.status, status);
+        assert_eq!(post(at(ports[1]), &staff, say).await.status, status);
     }
     #[cfg(unix)]
     stop(&nodes[1], at(ports[1]), at(ports[0]), room).await;

@@ -2,25 +2,16 @@
 
 use std::net::SocketAddr;
 
-use exosphere::client::{Client, Event};
+use exosphere::{client::Client, live::Event};
 
 use crate::support::{Chat, Place, Relay, TIMEOUT, example, within};
 
 const LOBBY: &str = "/chat/lobby";
+const SAID: Event<String> = Event::new("said");
 
 async fn connect(addr: SocketAddr) -> Client {
     let connecting = Client::builder([format!("ws://{addr}/live")]).connect();
     within(TIMEOUT, "the client connects", connecting).await.unwrap()
-}
-
-async fn next_text(client: &mut Client) -> String {
-    loop {
-        match within(TIMEOUT, "a message arrives", client.next()).await.unwrap() {
-            Event::Message(received) => return received.message.as_text().unwrap().to_owned(),
-            Event::Gap { .. } => panic!("messages are lost"),
-            _ => {}
-        }
-    }
 }
 
 /// Goal: two `hello` find each other. When the first is killed, its client moves to the second and misses nothing.
@@ -36,8 +27,8 @@ async fn two_hello_find_each_other_and_a_kill_loses_nothing() {
     second.prints("nodes in the cluster: 2").await;
 
     let relay = Relay::to(first.http().port()).await;
-    let mut reader = connect(([127, 0, 0, 1], relay.port).into()).await;
-    let _reading = reader.subscribe(LOBBY).await.unwrap();
+    let reader = connect(([127, 0, 0, 1], relay.port).into()).await;
+    let mut said = reader.subscribe(LOBBY).await.unwrap().on(SAID);
     let session = reader.session();
     let writer = connect(second.http()).await;
     let lobby = writer.subscribe(LOBBY).await.unwrap();
@@ -45,14 +36,14 @@ async fn two_hello_find_each_other_and_a_kill_loses_nothing() {
         if number == 10 {
             first.kill().await;
         }
-        within(TIMEOUT, "the push is stored", lobby.push(format!(r#"["say","{number}"]"#)))
-            .await
-            .unwrap();
+        let saying = lobby.call::<()>("say", number.to_string());
+        within(TIMEOUT, "the call is answered", saying).await.unwrap();
     }
 
     relay.switch(second.http().port());
     for number in 0..20 {
-        assert_eq!(next_text(&mut reader).await, format!(r#"["said","{number}"]"#));
+        let heard = within(TIMEOUT, "an event arrives", said.next()).await.unwrap();
+        assert_eq!(heard.data, number.to_string());
     }
     assert_eq!((reader.session(), reader.node()), (session, writer.node()));
     second.prints("nodes in the cluster: 1").await;
