@@ -95,8 +95,8 @@ export interface Calling<T = unknown> {
    * Calls a handler, and resolves with its answer, or with null if it has none. Rejects with a `Refusal` if the handler
    * refuses or fails, or if the channel is refused. `onError` does not get that error.
    *
-   * A call waits while the client is offline, unless it has a `timeout`. A reload drops it. It also rejects if a node has
-   * stored it, and then no answer comes within 30 s or the session ends. In those cases the handler may have run.
+   * A call waits while the client is offline, and with `persist` across a reload, unless it has a `timeout`.
+   * It rejects if a node has stored it, and then no answer comes within 30 s or the session ends. In those cases the handler may have run.
    */
   call<Name extends CallName<T>>(name: Name, ...rest: CallArguments<CallsOf<T>[Name]>): Promise<AnswerOf<CallsOf<T>[Name]>>;
   /**

@@ -41,6 +41,7 @@ export function openRust(program, options, report) {
         end: () => call("end", { holder }),
       };
     },
+    /** @returns {Promise<any>} The channel, or the code of its refusal. */
     async join(topic, history = 0) {
       const { holder, code } = await call("join", { text: topic, limit: history });
       if (code !== undefined) return { code };

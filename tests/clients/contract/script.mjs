@@ -51,6 +51,7 @@ export function openScript({ urls, transport, tokenFile, ...more }, report) {
         end: async () => channel.unsubscribe(),
       };
     },
+    /** @returns {Promise<any>} The channel, or the code of its refusal. */
     async join(topic, history = 0) {
       const said = [];
       const onState = (state, why) => void (state === "refused" && said.push(`ended: ${why.code}`));

@@ -22,7 +22,7 @@ export const CALL_CASES = {
     }
   },
 
-  async "a call waits while the page is offline, unless it has a timeout or the page is reloaded"(world) {
+  async "a call waits while the page is offline, also across a reload, unless it has a timeout"(world) {
     const page = await openApp(world, { persist: "chat" });
     const room = page.client.subscribe(ROOM);
     await world.clock.pass(1000);
@@ -37,13 +37,17 @@ export const CALL_CASES = {
     assert.equal(patient.answer, 7);
     world.line.set("down");
     await world.clock.pass(1000);
-    room.call("say", "dropped");
+    room.call("say", "dropped", { timeout: 60_000 });
+    room.call("say", "kept");
+    room.call("unknown");
     await world.clock.pass(1000);
     page.unload();
     world.line.set(null);
-    (await world.open({ persist: "chat" }, page.tab)).client.subscribe(ROOM);
+    const again = await world.open({ persist: "chat" }, page.tab);
+    again.client.subscribe(ROOM);
     await world.clock.pass(10_000);
-    assert.deepEqual(world.handled(), ["ana: patient"]);
+    assert.deepEqual(world.handled(), ["ana: patient", "ana: kept"]);
+    assert.equal(again.errors.length, 1, "the next page reports the refusal");
   },
 
   async "a listener hears the history, then events, changes and fleeting events of its name"(world) {

@@ -93,6 +93,6 @@ export function checkOutcomes(story) {
     if (result === undefined && !tab.isGone) story.broken("outcome", `${name} is never settled`);
     else if (result?.error && !isAsk && !result.hasOtherUser && !wasRefused) story.broken("outcome", `${name} is rejected: ${result.error.message}`);
     else if (result && !result.error && !isUntold) story.broken("outcome", `${name} was acknowledged, and nobody has handled it`);
-    else if (result === undefined && setup.persists && !isAsk && !isUntold && story.signedInAt < at && tab.greeted === user && tab.goneAt > at + 100) story.broken("outcome", `${name} is lost with its page`);
+    else if (result === undefined && setup.persists && (!isAsk || isCall) && !isUntold && story.signedInAt < at && tab.greeted === user && tab.goneAt > at + 100) story.broken("outcome", `${name} is lost with its page`);
   }
 }

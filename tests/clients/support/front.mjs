@@ -26,8 +26,7 @@ const PAGE = `<!doctype html>
   const onMessage = (message) => void seen.messages.push((call ? message[1] : message).text);
   const channel = client.subscribe(topic, { onMessage, onGap: () => seen.gaps++ });
   channel.ready.then(() => (seen.isSubscribed = true));
-  // A push outlives a reload, and a call does not.
-  window.push = (message) => void channel.push(call ? [call, message] : message).catch(() => {});
+  window.push = (message) => void (call ? channel.call(call, message) : channel.push(message)).catch(() => {});
   window.look = () => {
     const { state, transport, session, node, nodes, pending } = client;
     return JSON.stringify({ ...seen, state, transport, session, node, nodes, pending });

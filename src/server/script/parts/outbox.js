@@ -27,6 +27,7 @@ export const SILENT = Symbol("silent");
  * @property {string} [name] The key of a question or an answer. Other pushes are numbered.
  * @property {{ topic: string, text: string }} [change] The change of a shared state.
  * @property {boolean} [isCall] True for a question that waits while the client is offline, as a change does.
+ * @property {boolean} [outlivesPage] True for a question that is stored for the next page, as a push is.
  * @property {any} [shown] What callbacks get as the message.
  * @property {import("./owner.js").Writer} [writer]
  * @property {Gate} [gate]
@@ -104,7 +105,7 @@ export class Outbox {
   }
 
   /** @type {(message: any, how: How) => Promise<any>} Queues a message for the handler. */
-  push(message, { name, shown = message, writer = this.writer, gate, change, overtakes }) {
+  push(message, { name, shown = message, writer = this.writer, gate, change, overtakes, outlivesPage }) {
     if (this.#closed !== null) return refusal(this.#closed);
     if (this.pushes.length + (overtakes ? 0 : this.#held.length) >= PUSHES_LIMIT) {
       return refusal(new Error(`${PUSHES_LIMIT} messages wait to be acknowledged; try again later`));
@@ -118,7 +119,7 @@ export class Outbox {
     const textOf = (/** @type {string} */ key) => `{"id":${JSON.stringify(key)},${body}`;
     if (isTooLong(textOf(name ?? `${this.#epochs.open.name}.${this.#epochs.open.number + 1}`))) return refusal(new Error("the message is longer than a node accepts"));
     this.#time = Math.max(this.#time, Date.now());
-    const push = { ...newPush(name, shown, "", writer), time: this.#time, topic: gate?.channel.name, change, gate, overtakes, name, textOf };
+    const push = { ...newPush(name, shown, "", writer), time: this.#time, topic: gate?.channel.name, change, gate, overtakes, outlivesPage, name, textOf };
     const acknowledged = new Promise((resolve, reject) => Object.assign(push, { resolve, reject }));
     // An application that ignores the promise learns of failures by `onAckFailed`.
     acknowledged.catch(() => {});
@@ -280,7 +281,7 @@ export class Outbox {
         continue;
       }
       const said = change?.text ?? unseal(readMessage(JSON.parse(text)));
-      const push = { ...newPush(key, said, text, Owner.stored(user)), order, user, topic, change, time, sentIn, was, isAdopted: true };
+      const push = { ...newPush(key, said, text, Owner.stored(user)), order, user, topic, change, time, sentIn, was, isAdopted: true, outlivesPage: true };
       known.set(key, push);
       adopted.push(push);
       this.#time = Math.max(this.#time, time);
@@ -325,10 +326,10 @@ export class Outbox {
     return push;
   }
 
-  /** Stores a push or a change for the next page, but no other question, and no answer. */
+  /** Stores a push, a call or a change for the next page, but no other question, and no answer. */
   #keep(push) {
     const { key, text, topic, change, time, sentIn, was } = push;
-    if (isNamed(key) && change === undefined) return;
+    if (isNamed(key) && !push.outlivesPage) return;
     push.user = this.#owner.keyOf(push.writer);
     if (this.#store !== null) push.order = this.#store.keep({ key, text, user: push.user, topic, path: this.#path, change, time, sentIn, was }, push.order);
   }
@@ -384,7 +385,7 @@ export class Outbox {
 
 /**
  * The application's questions to the handler, until they are answered. A question is a push with a key of its own.
- * Only the change of a shared state is kept across a reload, as nobody would wait for another answer.
+ * A change of a shared state is kept across a reload, and so is a call without a timeout. Others are made for their answers.
  */
 export class Questions {
   #epoch = randomEpoch();
@@ -419,10 +420,11 @@ export class Questions {
     }
     const isPatient = timeout === undefined && (how.isCall || how.change !== undefined);
     const isDeadline = timeout !== undefined && how.shown !== SILENT;
-    return this.#await(key, { ...how, ms, isPatient, isDeadline, writer: this.#outbox.writer }, () => this.#outbox.push(message, { ...how, name: key }));
+    const outlivesPage = isPatient || how.change !== undefined;
+    return this.#await(key, { ...how, ms, isPatient, isDeadline, writer: this.#outbox.writer }, () => this.#outbox.push(message, { ...how, name: key, outlivesPage }));
   }
 
-  /** @type {(push: any) => Promise<any>} Waits for the answer to a change of another page. */
+  /** @type {(push: any) => Promise<any>} Waits for the answer to a call or a change of another page. */
   resume(push) {
     const { key, writer } = push;
     // The state may contain a change that was sent. Then the page would show it twice.

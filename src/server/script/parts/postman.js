@@ -328,10 +328,10 @@ export class Postman {
     this.#store?.save({ session, node, position, user: this.owner.key, ...this.channels.saved() });
   }
 
-  /** @param {any[]} pushes Sends what other pages have left, and reports the changes that fail. */
+  /** @param {any[]} pushes Sends what other pages have left, and reports the calls and changes that fail. */
   #awaitAnswers(pushes) {
     for (const push of pushes) {
-      if (push.change === undefined) continue;
+      if (!isNamed(push.key)) continue;
       // The page that has sent it may have had the answer.
       const isDoubtful = push.sentIn !== undefined;
       this.questions.resume(push).catch((error) => {

@@ -2,7 +2,6 @@
 // again as soon as their node is dead.
 
 import assert from "node:assert/strict";
-import { once } from "node:events";
 import { io } from "socket.io-client";
 import { readArguments, run, TIMEOUT, until, withoutRepeatsOfAKill } from "../../support/clients.mjs";
 
@@ -14,6 +13,7 @@ const SPEAKERS = ["backend", "grpc", "page", "post", "socket.io"];
 const ALL = [...SPEAKERS.flatMap((who) => [`${who} before`, `${who} after`]), "post meanwhile"].sort();
 
 const socketOf = (user, namespace = ROOM) => io(url + namespace, { query: { user }, forceNew: true, reconnectionDelay: 50, reconnectionDelayMax: 200 });
+const once = (socket, name) => new Promise((resolve) => socket.once(name, resolve));
 const pageOf = (user) => connect(`${url}/live?user=${user}`, { discover: false });
 
 await run(180_000, async () => {
@@ -45,7 +45,7 @@ await run(180_000, async () => {
 
 async function guardsHold() {
   const [stranger, reader] = [socketOf("stranger"), socketOf("reader")];
-  const [refusal] = await once(stranger, "connect_error");
+  const refusal = await once(stranger, "connect_error");
   assert.deepEqual(refusal.data, { error: "members_only", message: "Ask for an invitation." });
   assert.equal((await reader.emitWithAck("say", "no")).error, "forbidden");
   const pages = [pageOf("stranger"), pageOf("reader")];

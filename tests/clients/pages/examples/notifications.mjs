@@ -66,13 +66,11 @@ await run(300_000, async () => {
       await tab.click("#borealis button");
     }
   };
-  // A third tab is closed with a text in the browser's storage. The browser stores no call, so that text is a push.
+  // A third tab is closed with a text in the browser's storage.
   const closed = await shared.newPage();
   await closed.goto(front.url);
   await closed.waitForSelector("#inbox :text('A secret')");
-  await closed.evaluate('import("/exosphere.mjs").then(({ connect }) => (window.stored = connect("/live", { persist: "projects" }).subscribe("/project/borealis")).ready)');
   await writeOffline([...tabs, closed]);
-  await closed.evaluate('void stored.push(["post", "stored offline"]).catch(() => {})');
   await closed.close();
   await tabs[0].click("#sign-out");
   for (const tab of tabs) await tab.waitForFunction('!document.querySelector("#sign-in").hidden && document.querySelector("li") === null');
