@@ -60,7 +60,12 @@ impl<S: Clone + Send + Sync + 'static> App<S> {
     ///     name: String,
     /// }
     ///
-    /// let app = App::new().sign_in(async |user: Extension<CurrentUser>| Ok(Principal::new(&user.name)?));
+    /// async fn sign_in(user: Option<Extension<CurrentUser>>) -> Result<Principal> {
+    ///     let Some(user) = user else { return refuse("unauthorized", "Please sign in.") };
+    ///     Ok(Principal::new(&user.name)?)
+    /// }
+    ///
+    /// let app = App::new().sign_in(sign_in);
     /// # drop(app);
     /// ```
     #[doc(alias = "authenticate", alias = "login")]

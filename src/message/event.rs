@@ -4,7 +4,7 @@ use std::{borrow::Cow, fmt, marker::PhantomData};
 
 use serde::{
     Deserialize, Deserializer, Serialize,
-    de::{self, IgnoredAny, SeqAccess, Visitor},
+    de::{self, DeserializeOwned, IgnoredAny, SeqAccess, Visitor},
 };
 use serde_json::value::RawValue;
 
@@ -93,6 +93,34 @@ impl<T: Serialize> Event<T> {
     /// [`JsonError::Write`]: the data cannot be written as JSON.
     pub fn change(self, version: u64, data: T) -> Result<Message, JsonError> {
         Message::json(&Change { version, change: (self.name, data) })
+    }
+}
+
+impl<T: DeserializeOwned> Event<T> {
+    /// Returns the data of a message that is this event, or this change of a shared state. For subscriptions and histories
+    /// on the server.
+    ///
+    /// # Errors
+    ///
+    /// [`JsonError::Read`]: the message has this name, but its data is no `T`.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use exosphere::live::Event;
+    ///
+    /// const BID: Event<u32> = Event::new("bid");
+    ///
+    /// assert_eq!(BID.parse(&BID.message(20)?)?, Some(20));
+    /// assert_eq!(BID.parse(&BID.change(7, 30)?)?, Some(30));
+    /// assert_eq!(BID.parse(&r#"["closed",null]"#.into())?, None);
+    /// assert!(BID.parse(&r#"["bid","much"]"#.into()).is_err());
+    /// # Ok::<(), exosphere::JsonError>(())
+    /// ```
+    pub fn parse(self, message: &Message) -> Result<Option<T>, JsonError> {
+        let event = Named::of_event(message).filter(|event| event.name == self.name);
+        let data = event.map(|event| serde_json::from_str(event.data.get())).transpose();
+        data.map_err(|error| JsonError::Read { reason: error.to_string() })
     }
 }
 

@@ -154,7 +154,7 @@ impl Refusals {
                 principal,
                 reason,
                 times,
-                "acknowledged push dropped, and its client is gone: a page that must know uses `ask`"
+                "acknowledged push dropped, and its client is gone: a page that must know uses `call` or `ask`"
             ),
             (cause, _) if action == Action::Dropped => {
                 info!(route, cause, topic, principal, reason, times, "acknowledged push dropped");
