@@ -33,6 +33,8 @@ pub(super) const COUNTED: &[&str] = &[
     "restores",
     "apps",
     "calls",
+    "called_while_remembered",
+    "called_too_late",
     "heard",
 ];
 

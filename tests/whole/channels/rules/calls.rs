@@ -2,7 +2,7 @@
 
 use exosphere::client::CallError;
 
-use super::{DECIDING, Health, Millis, Record, Right};
+use super::{DECIDING, Health, Millis, Push, Record, Right};
 
 /// How long a node may use a raw guard's answer again for fleeting messages.
 const REUSE: Millis = 5_000;
@@ -36,6 +36,10 @@ impl Record {
             _ => false,
         };
         self.check(is_right, &format!("outcome: the call {text} ends with {result:?}"));
+        let Push { device, ref topic, at, .. } = self.pushes[text];
+        if !self.has_had(device, topic, at, Right::Write) {
+            self.count(if was_handled { "called_while_remembered" } else { "called_too_late" });
+        }
         let push = self.pushes.get_mut(text).unwrap();
         push.is_acknowledged = Some(true);
         push.is_answered = Some(result.is_ok());
