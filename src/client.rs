@@ -18,14 +18,12 @@
 //! ```
 
 mod backoff;
-mod calling;
 mod channels;
 mod connector;
 mod errors;
 mod handle;
 mod history;
 mod inbox;
-mod listening;
 mod machine;
 mod nodes;
 mod outbox;
@@ -44,11 +42,10 @@ pub use errors::{CallError, ConnectError, ListenError, PushError, SubscribeError
 pub use handle::{Client, ClientBuilder, ConnectionState, Pusher};
 pub use history::{HistoryError, OlderMessages};
 pub use inbox::{Event, Person, Received};
-pub use listening::{Heard, Listener, Presence};
 pub use outbox::Acknowledgement;
 pub use shared::Pushed;
-pub use state::{Committed, Follow, NamedChange, SharedState};
-pub use subscribing::{Channel, Subscribe};
+pub use state::{Committed, Follow, LiveState, SharedState};
+pub use subscribing::{Channel, Heard, Listener, Presence, Subscribe};
 
 #[cfg(feature = "node")]
 #[doc(hidden)]

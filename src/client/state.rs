@@ -23,7 +23,7 @@ use tokio::{
     time::sleep_until,
 };
 
-pub use self::named::{Committed, Follow, NamedChange};
+pub use self::named::{Committed, Follow, LiveState};
 use self::{
     follower::{Apply, Arrival, Follower, Loaded, Request},
     loading::{load, spread},
@@ -51,9 +51,9 @@ const PAGE_WITHIN: Duration = Duration::from_secs(25);
 /// How many changes may wait for the task. A later load brings further ones.
 const MAX_WAITING: usize = 4_096;
 
-/// A topic's state `S`, which follows its changes `C`: see [`Client::shared_state`], and [`Client::follow`] for raw routes.
+/// A topic's state `S`, which follows its changes `C`: see [`Client::follow`].
 /// Dropping the last clone stops that.
-pub struct SharedState<S, C = NamedChange> {
+pub struct SharedState<S, C> {
     inner: Arc<Inner<S, C>>,
     /// Changes with the state. It has the reason once the state is no longer followed.
     news: watch::Receiver<Result<(u64, u64, usize), SubscribeError>>,

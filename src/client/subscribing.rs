@@ -1,7 +1,11 @@
 //! The calls with which an application subscribes to channels, and writes to them.
 
+mod calling;
+mod listening;
+
 use std::{fmt, pin::Pin, sync::Arc, time::Duration};
 
+pub use self::listening::{Heard, Listener, Presence};
 use super::{
     channels::{ENDED, Hold, Holder},
     errors::{PushError, SubscribeError},
@@ -188,7 +192,7 @@ impl Channel {
     }
 
     /// Waits for earlier calls, and then while the node decides whether a read-only channel has become writable.
-    pub(super) async fn take_turn(&self) -> Result<Turn<'_>, PushError> {
+    async fn take_turn(&self) -> Result<Turn<'_>, PushError> {
         let shared = &self.shared;
         let turn = shared.take_turn().await?;
         let decided =
@@ -197,7 +201,7 @@ impl Channel {
         Ok(turn)
     }
 
-    pub(super) fn envelope(&self, message: Message) -> Result<Message, String> {
+    fn envelope(&self, message: Message) -> Result<Message, String> {
         if self.hold.is_released() {
             return Err(ENDED.to_owned());
         }

@@ -11,8 +11,8 @@ use crate::{
     client::{
         errors::{CallError, SubscribeError},
         handle::Client,
-        listening::{Listener, Presence},
         shared::Shared,
+        subscribing::{Listener, Presence},
     },
     message::{JsonError, Message, event::Event},
 };
@@ -68,7 +68,7 @@ type ApplyJson<S> = dyn Fn(&mut S, &Value) + Send;
 impl<S> Follow<S> {
     /// Sets the function that applies the changes of one name. It gets them in the order of their versions.
     ///
-    /// If a handler has this name too, the function also shows this client's own [change](SharedState#method.change) at once,
+    /// If a handler has this name too, the function also shows this client's own [change](LiveState::change) at once,
     /// provided that its data is a `T`.
     pub fn reduce<T: DeserializeOwned>(
         mut self,
@@ -88,7 +88,7 @@ impl<S> Follow<S> {
 
 impl<R: 'static> Follow<Vec<R>> {
     /// Follows only the newest `rows` of a long list. The window grows with new rows and with
-    /// [`older`](SharedState::older), up to 5,000 rows.
+    /// [`older`](LiveState::older), up to 5,000 rows.
     ///
     /// `cursor` returns the field that the server has named in `Versioned::list`. The reducers must keep the rows in that order.
     pub fn window(self, rows: usize, cursor: fn(&R) -> i64) -> Self {
@@ -97,7 +97,7 @@ impl<R: 'static> Follow<Vec<R>> {
 }
 
 impl<S: Clone + DeserializeOwned + Send + 'static> IntoFuture for Follow<S> {
-    type Output = Result<SharedState<S>, SubscribeError>;
+    type Output = Result<LiveState<S>, SubscribeError>;
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
@@ -115,7 +115,7 @@ impl<S: Clone + DeserializeOwned + Send + 'static> IntoFuture for Follow<S> {
             }
         };
         let rules = Rules { read: Box::new(read), apply: Box::new(apply), has_codes: true };
-        Box::pin(follow(shared, topic, window, rules))
+        Box::pin(async { follow(shared, topic, window, rules).await.map(LiveState) })
     }
 }
 
@@ -125,9 +125,7 @@ impl<S> fmt::Debug for Follow<S> {
     }
 }
 
-/// The kind of change of a state from [`Client::shared_state`]: a name and its data.
-#[derive(Debug)]
-pub struct NamedChange {
+struct NamedChange {
     name: &'static str,
     data: Value,
 }
@@ -142,7 +140,42 @@ pub struct Committed<A> {
     pub data: A,
 }
 
-impl<S: Clone> SharedState<S, NamedChange> {
+/// A copy of a channel's shared state: see [`Client::shared_state`]. Dropping the last clone ends it.
+pub struct LiveState<S>(SharedState<S, NamedChange>);
+
+impl<S: Clone> LiveState<S> {
+    /// Waits until the state may differ from what it was when this last returned.
+    ///
+    /// # Errors
+    ///
+    /// The state has ended: the user has lost the channel, or the client has ended or is another user now.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn changed(&mut self) -> Result<(), SubscribeError> {
+        self.0.changed().await
+    }
+
+    /// Returns the state with this client's changes that are not confirmed yet.
+    ///
+    /// # Errors
+    ///
+    /// As for [`changed`](Self::changed).
+    pub fn current(&self) -> Result<S, SubscribeError> {
+        self.0.current()
+    }
+
+    /// Returns the same without an error. Once the user has lost access, it is [empty](SharedState::state).
+    pub fn state(&self) -> S {
+        self.0.state()
+    }
+
+    /// Returns the latest version, and the state that the database had then.
+    pub fn confirmed(&self) -> (u64, S) {
+        self.0.confirmed()
+    }
+
     /// Calls a handler that returns `Changed`, and returns the new version and the answer. If `name` has a reducer, the
     /// state shows the change at once. While the client is offline, the change waits.
     ///
@@ -158,7 +191,7 @@ impl<S: Clone> SharedState<S, NamedChange> {
         name: &str,
         data: impl Serialize,
     ) -> Result<Committed<A>, CallError> {
-        let inner = &*self.inner;
+        let inner = &*self.0.inner;
         let call = Message::json(&(name, data))?;
         let shown = (inner.read)(&call.parse_json()?);
         let (turn, envelope) = inner.channel.begin_call(call).await?;
@@ -194,12 +227,12 @@ impl<S: Clone> SharedState<S, NamedChange> {
         data: impl Serialize,
         within: Duration,
     ) -> Result<Committed<A>, CallError> {
-        let answer = self.inner.channel.shared.within(within, self.change(name, data)).await;
+        let answer = self.0.inner.channel.shared.within(within, self.change(name, data)).await;
         answer.unwrap_or(Err(CallError::TimedOut { within }))
     }
 }
 
-impl<S, C> SharedState<S, C> {
+impl<S> LiveState<S> {
     /// Does the same as [`Channel::call`](crate::client::Channel::call) in the channel of this state.
     ///
     /// # Errors
@@ -215,7 +248,7 @@ impl<S, C> SharedState<S, C> {
         data: impl Serialize,
     ) -> Result<A, CallError> {
         self.check_user()?;
-        self.inner.channel.call(name, data).await
+        self.0.inner.channel.call(name, data).await
     }
 
     /// Does the same as [`Channel::call_within`](crate::client::Channel::call_within).
@@ -234,7 +267,7 @@ impl<S, C> SharedState<S, C> {
         within: Duration,
     ) -> Result<A, CallError> {
         self.check_user()?;
-        self.inner.channel.call_within(name, data, within).await
+        self.0.inner.channel.call_within(name, data, within).await
     }
 
     /// Does the same as [`Channel::call_fleeting`](crate::client::Channel::call_fleeting).
@@ -244,21 +277,58 @@ impl<S, C> SharedState<S, C> {
     /// As for that method.
     pub fn call_fleeting(&self, name: &str, data: impl Serialize) -> Result<(), CallError> {
         self.check_user()?;
-        self.inner.channel.call_fleeting(name, data)
+        self.0.inner.channel.call_fleeting(name, data)
     }
 
     /// Does the same as [`Channel::on`](crate::client::Channel::on). The listener ends with this state. It may hear a change
     /// before the state shows it, and it misses the changes that only a load has brought.
     pub fn on<T: DeserializeOwned>(&self, event: Event<T>) -> Listener<T> {
-        self.inner.channel.on(event)
+        self.0.inner.channel.on(event)
     }
 
     /// Does the same as [`Channel::on_presence`](crate::client::Channel::on_presence).
     pub fn on_presence(&self) -> Listener<Presence> {
-        self.inner.channel.on_presence()
+        self.0.inner.channel.on_presence()
     }
 
     fn check_user(&self) -> Result<(), CallError> {
-        if self.inner.is_of_another_user() { Err(CallError::Ended) } else { Ok(()) }
+        if self.0.inner.is_of_another_user() { Err(CallError::Ended) } else { Ok(()) }
+    }
+}
+
+impl<R: Clone> LiveState<Vec<R>> {
+    /// Adds up to `rows` older rows to the [window](Follow::window), and waits until the state has them.
+    ///
+    /// # Errors
+    ///
+    /// The window is full, the page was refused or did not come in time, or the state has ended.
+    ///
+    /// # Cancel safety
+    ///
+    /// The rows still come if the future is dropped.
+    pub async fn older(&self, rows: usize) -> Result<(), SubscribeError> {
+        self.0.older(rows).await
+    }
+
+    /// Keeps only so many of the newest rows of the window, and at least one.
+    pub fn shrink(&self, rows: usize) {
+        self.0.shrink(rows);
+    }
+
+    /// Returns whether [`older`](Self::older) may find more rows.
+    pub fn has_older(&self) -> bool {
+        self.0.has_older()
+    }
+}
+
+impl<S> Clone for LiveState<S> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
+    }
+}
+
+impl<S> fmt::Debug for LiveState<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("LiveState").field(&self.0.inner.channel.name).finish()
     }
 }

@@ -17,8 +17,8 @@ use std::{
 use exosphere::{
     Older,
     client::{
-        CallError, Channel, Client, ConnectError, ConnectionState, Event, Listener, OlderMessages,
-        SharedState,
+        CallError, Channel, Client, ConnectError, ConnectionState, Event, Listener, LiveState,
+        OlderMessages, SharedState,
     },
     live,
 };
@@ -36,7 +36,7 @@ struct Puppet {
     channels: RefCell<HashMap<u64, Channel>>,
     states: RefCell<HashMap<u64, SharedState<Vec<String>, String>>>,
     listeners: RefCell<HashMap<u64, Listener<String>>>,
-    boards: RefCell<HashMap<u64, SharedState<Vec<String>>>>,
+    boards: RefCell<HashMap<u64, LiveState<Vec<String>>>>,
     /// How often the task has looked for an event.
     wakes: Cell<u64>,
 }

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use exosphere::{
     Close, HandlerError, Message, Refusal, Rows, Session, Versioned,
-    client::{Client, SharedState, SubscribeError},
+    client::{Client, LiveState, SharedState, SubscribeError},
 };
 use futures_util::{TryFutureExt, future::BoxFuture};
 use serde::{Deserialize, Serialize};
@@ -29,7 +29,7 @@ const EPOCH: u64 = 1_000;
 #[derive(Clone)]
 pub(super) enum List {
     Raw(SharedState<Vec<Row>, Row>),
-    Named(SharedState<Vec<Row>>),
+    Named(LiveState<Vec<Row>>),
 }
 
 /// Evaluates an expression for either kind of list.

@@ -4,12 +4,12 @@ use std::fmt;
 
 use serde::de::DeserializeOwned;
 
-use super::{
-    errors::ListenError,
-    inbox::{Arrival, Event, ListenerId, Next, Person, Subject},
-    subscribing::Channel,
-};
+use super::Channel;
 use crate::{
+    client::{
+        errors::ListenError,
+        inbox::{Arrival, Event, ListenerId, Next, Person, Subject},
+    },
     id::MessageId,
     message::{
         JsonError, Refusal,
@@ -20,7 +20,7 @@ use crate::{
 impl Channel {
     /// Returns a listener for the events of one name: the requested history, then live events, changes and ephemeral ones.
     ///
-    /// The first listener of a name also gets the events that have come since the subscription, unless [`Client::next`](super::Client::next)
+    /// The first listener of a name also gets the events that have come since the subscription, unless [`Client::next`](crate::client::Client::next)
     /// has taken them. From then on, `next` gets no events of this name. After a listener is dropped, the next one
     /// continues where it has stopped.
     ///

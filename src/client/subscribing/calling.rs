@@ -4,13 +4,15 @@ use std::time::Duration;
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{
-    channels::ENDED,
-    errors::{CallError, PushError},
-    shared::{Turn, check_length},
-    subscribing::Channel,
+use super::Channel;
+use crate::{
+    client::{
+        channels::ENDED,
+        errors::{CallError, PushError},
+        shared::{Turn, check_length},
+    },
+    message::{Message, Refusal},
 };
-use crate::message::{Message, Refusal};
 
 impl Channel {
     /// Calls a handler of this channel, and returns its answer as an `A`. Write `call::<()>` for a handler without one.
@@ -88,7 +90,10 @@ impl Channel {
     }
 
     /// Returns the turn and the envelope for a call.
-    pub(super) async fn begin_call(&self, call: Message) -> Result<(Turn<'_>, Message), CallError> {
+    pub(in crate::client) async fn begin_call(
+        &self,
+        call: Message,
+    ) -> Result<(Turn<'_>, Message), CallError> {
         self.shared.command(|machine| machine.inbox.use_names());
         let turn = self.take_turn().await.or(Err(CallError::SessionOver))?;
         let stall = self.shared.look(|machine| {
