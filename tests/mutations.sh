@@ -356,9 +356,9 @@ script outcome 'a push is not sent on the next connection' outbox.js \
   's/push\.connection === connection\) continue/push.connection !== null) continue/'
 script order 'a push overtakes one that waits for its channel' outbox.js \
   's/if \(overtakes\) this/if (gate === undefined) this/'
-script state 'a change is applied across a hole' copy.js \
+script state 'a change is applied across a hole' state/copy.js \
   's/this\.#ahead\.set\(version, /this.#ahead.set(this.version + 1, /'
-script state 'an older page joins at another version' copy.js \
+script state 'an older page joins at another version' state/copy.js \
   's/this\.#page\?\.version === this\.version/this.#page/'
 script owner 'the next user sends the pushes of the one before' postman.js \
   's/this\.#disown\(owns\);//'

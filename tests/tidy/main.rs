@@ -176,6 +176,7 @@ fn no_folder_of_the_source_has_more_than_twenty_files() {
     for file in files().iter().filter(|file| file.is_in("src")) {
         *counts.entry(file.path.with_file_name("")).or_default() += 1;
     }
+    counts.remove(Path::new("src")); // It has a file for each entry of `LAYERS`.
     counts.retain(|_, count| *count > 20);
     assert!(counts.is_empty(), "group these files by what they do: {counts:?}");
 }
@@ -263,7 +264,7 @@ fn the_published_crate_contains_every_file_that_its_source_includes() {
     assert!(packed.contains(Path::new("src/lib.rs")), "{packed:?}");
     let files = files().into_iter().filter(|file| packed.contains(file.path.as_path()));
     let included: Vec<_> = files.flat_map(|file| included_files(&file)).collect();
-    assert!(included.iter().any(|path| *path == Path::new("README.md")), "{included:?}");
+    assert!(included.iter().any(|path| *path == Path::new("docs/channels.md")), "{included:?}");
     let missing: Vec<_> = included.iter().filter(|path| !packed.contains(path.as_path())).collect();
     assert!(missing.is_empty(), "add to `include` in Cargo.toml: {missing:?}");
 }

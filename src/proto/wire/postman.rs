@@ -412,12 +412,7 @@ impl FromNode {
             }
             Self::Answer { to, said: Ok(None) } => out.field("answer", to),
             Self::Answer { to, said: Ok(Some(body)) } => out.field("answer", to).body(body),
-            Self::Answer { to, said: Err(why) } => out
-                .field("answer", to)
-                .field("error", why.reason())
-                .optional("temporary", &why.is_temporary().then_some(true))
-                .optional("code", &why.details().code)
-                .optional("data", &why.details().data),
+            Self::Answer { to, said: Err(why) } => out.field("answer", to).refusal(why),
             Self::Fleeting { topic, message, sender } => {
                 out.field("fleeting", topic).body(message).optional("sender", sender)
             }

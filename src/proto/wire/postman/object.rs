@@ -5,7 +5,7 @@ use std::cell::Cell;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::Serialize;
 
-use crate::message::Message;
+use crate::message::{Message, Refusal};
 
 /// The largest buffer that a thread keeps for its next frame.
 const KEPT_BYTES: usize = 4 << 10;
@@ -66,6 +66,14 @@ impl Object {
         } else {
             self.plain("binary", STANDARD.encode(message.as_bytes()))
         }
+    }
+
+    /// Writes the fields of a refusal.
+    pub(super) fn refusal(&mut self, why: &Refusal) -> &mut Self {
+        self.field("error", why.reason())
+            .optional("temporary", &why.is_temporary().then_some(true))
+            .optional("code", &why.details().code)
+            .optional("data", &why.details().data)
     }
 
     /// Ends the object, and lends its text to `read`.

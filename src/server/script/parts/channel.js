@@ -11,7 +11,7 @@
 import { now } from "./common.js";
 import { readRefusal, Refusal } from "./errors.js";
 import { Marks } from "./inbox.js";
-import { Stall } from "./stall.js";
+import { Stall } from "./channel/stall.js";
 
 // How many ended listeners may wait for `renew`.
 const ENDED_LIMIT = 1000;

@@ -86,7 +86,7 @@ export async function readPage(get, limit, before) {
   }
 }
 
-/** @type {(get: Get, topic: string, load: import("./copy.js").Load) => Promise<import("./copy.js").Loaded>} */
+/** @type {(get: Get, topic: string, load: import("./state/copy.js").Load) => Promise<import("./state/copy.js").Loaded>} */
 export async function readState(get, topic, { known, rows }) {
   const query = { "X-Exosphere-State": known, "X-Exosphere-Rows": rows, "X-Exosphere-Channel": encodeURIComponent(topic) };
   const { text, status, code, reason, refusal, why = "no node with states has answered", waitMs } = await get(query);

@@ -1,18 +1,18 @@
 // Shared state: connects a copy to its channel, its loads and those who follow it.
 
 import { now, parsed } from "./common.js";
-import { checkRows, Copy, RowClaim, WINDOW_ROWS } from "./copy.js";
+import { checkRows, Copy, RowClaim, WINDOW_ROWS } from "./state/copy.js";
 import { ConnectionError, Refusal } from "./errors.js";
 import { allOf, EventListeners, writeCall } from "./events.js";
 import { refusal } from "./outbox.js";
-import { isTable, MissingReducer, reducerOf } from "./reducers.js";
+import { isTable, MissingReducer, reducerOf } from "./state/reducers.js";
 
 const PAGE_ROWS = 50;
 
 /**
  * @typedef {import("../exosphere.js").StateView<any>} View
  * @typedef {{ status: "refused" | "closed", error: Error | null }} End
- * @typedef {(topic: string, load: import("./copy.js").Load) => Promise<import("./copy.js").Loaded>} Read
+ * @typedef {(topic: string, load: import("./state/copy.js").Load) => Promise<import("./state/copy.js").Loaded>} Read
  * @typedef {{ reduce: Function, claim: RowClaim, events: EventListeners, ready: Deferred, show: (view: View) => void, fail: (error: any) => undefined }} Holder
  */
 

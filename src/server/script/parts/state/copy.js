@@ -4,7 +4,7 @@
 // A change or a load may contain one of the page's own changes, which is shown already. Only the handler's answer says
 // so. So whatever arrives waits briefly for the answers to the changes that were made before.
 
-import { now } from "./common.js";
+import { now } from "../common.js";
 
 // How long a change waits for answers. A load waits until they have come, and so does a change like one of the own.
 const OWN_ANSWER_MS = 1000;

@@ -1,6 +1,6 @@
 // The reducers of a shared state: a table by name, or one function for a raw route.
 
-import { eventOf } from "./events.js";
+import { eventOf } from "../events.js";
 
 /** No reducer fits a change, so a load must bring it. That is no error of the application. */
 export class MissingReducer extends Error {}
@@ -13,7 +13,7 @@ export function isTable(reducers) {
 /**
  * Returns one function that applies any change.
  * @param {any} reducers What the application has passed to `follow`.
- * @returns {import("../exosphere.js").Reducer<any, any>}
+ * @returns {import("../../exosphere.js").Reducer<any, any>}
  */
 export function reducerOf(reducers) {
   if (typeof reducers === "function") return reducers;

@@ -5,7 +5,7 @@
 //     ^                        |                                        |
 //     +------------------------+------- the guard decides --------------+
 
-import { now } from "./common.js";
+import { now } from "../common.js";
 
 // How long pushes and calls wait for a guard that fails.
 const STALL_MS = 3000;
@@ -14,7 +14,7 @@ const STALL_MS = 3000;
 export class Stall {
   /** True if the node's last answer was to ask again. Unlike the rest, this holds for raw guards too. */
   isPutOff = false;
-  /** @type {{ refusal: import("./errors.js").Refusal, since: number, connection: number } | null} */
+  /** @type {{ refusal: import("../errors.js").Refusal, since: number, connection: number } | null} */
   #failure = null;
   #isOverdue = false;
   /** Those who know of this stall. */
@@ -25,7 +25,7 @@ export class Stall {
 
   /**
    * @param {() => number} connection Counts the client's connections.
-   * @param {(refusal: import("./errors.js").Refusal) => void} onStall Called when the time is up, and for each later failure.
+   * @param {(refusal: import("../errors.js").Refusal) => void} onStall Called when the time is up, and for each later failure.
    */
   constructor(connection, onStall) {
     this.#connection = connection;
@@ -43,7 +43,7 @@ export class Stall {
 
   /**
    * Handles the node's answer to ask again. Only the guard of an `App` gives a code.
-   * @param {import("./errors.js").Refusal} refusal
+   * @param {import("../errors.js").Refusal} refusal
    * @param {number} askedAt
    */
   handleFailure(refusal, askedAt) {
