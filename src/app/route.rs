@@ -186,10 +186,11 @@ impl Application for Routes {
 
     fn identify<'a>(
         &'a self,
-        applicant: Applicant,
+        mut applicant: Applicant,
         topic: Option<&'a TopicName>,
         added: &'a mut HeaderMap,
     ) -> BoxFuture<'a, Result<Applicant, Denial>> {
+        applicant.begin_sign_in(&self.directory.hub);
         Box::pin(self.directory.hub.gate().identify(&self.directory, applicant, topic, added))
     }
 

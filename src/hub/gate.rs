@@ -249,7 +249,9 @@ impl Gate {
 
     /// Returns the key that tells a client who it is, if the application authenticates.
     pub(crate) fn key_of(&self, principal: Option<&Principal>) -> Option<String> {
-        let keys = self.user_keys.get().filter(|_| self.authenticate.is_some())?;
+        // The users of an `App` may come from a middleware.
+        let has_users = self.authenticate.is_some() || !self.channels.is_empty();
+        let keys = self.user_keys.get().filter(|_| has_users)?;
         Some(keys.of(principal))
     }
 
@@ -324,16 +326,26 @@ impl Gate {
         let has_guard = route.as_ref().is_some_and(|route| route.has_guard);
         let mut pass = Pass::new(applicant, topic, route);
         let is_guarded = has_guard || self.has_guards();
-        let mut denial = None;
+        let (mut denial, mut was_signed_out) = (None, false);
         for asked in 0..MAX_ASKINGS {
             if asked > 0 {
                 pass.applicant = applicant.clone();
             }
+            if was_signed_out {
+                pass.applicant.begin_sign_in(hub);
+            }
             pass.removals =
                 pass.principal().filter(|_| is_guarded).map(|user| hub.removals_of(user));
             match self.ask_guards(hub, routes, &mut pass, has_guard, intent).await {
+                // A sign-out ends a session by itself. It does not find a client that has none yet.
+                Ok(()) if !intent.has_session() && pass.applicant.is_signed_out(hub) => {
+                    was_signed_out = true;
+                }
                 Ok(()) if pass.is_outdated(hub) => {}
-                Ok(()) => return Ok(pass),
+                Ok(()) => {
+                    pass.applicant.is_signed_in = applicant.is_signed_in;
+                    return Ok(pass);
+                }
                 Err(refusal) => {
                     denial = Some(refusal);
                     break;
@@ -438,10 +450,7 @@ impl Gate {
                 Err(denial) => return Err(denial),
             };
         }
-        if !matches!(
-            intent,
-            Intent::Write | Intent::Further { .. } | Intent::Subscribe | Intent::Member
-        ) {
+        if intent != Intent::Write && !intent.has_session() {
             self.limiter.check_request(hub, pass, intent)?;
         }
         pass.allowed = self.channels.ask(hub, &pass.applicant, &topic).await?.map(Arc::new);
@@ -524,6 +533,11 @@ async fn in_time<'a, T>(ask: impl FnOnce() -> BoxFuture<'a, T>) -> Result<T, Den
 }
 
 impl Intent {
+    /// Returns whether the client has an open session, and wants a further topic.
+    fn has_session(self) -> bool {
+        matches!(self, Self::Further { .. } | Self::Subscribe | Self::Member)
+    }
+
     fn reads(self) -> bool {
         !matches!(
             self,

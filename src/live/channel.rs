@@ -105,7 +105,8 @@ impl<S: Clone + Send + Sync + 'static> Channel<S> {
     /// The handler may take what a guard takes, and [`Data`](super::Data), [`Granted`](super::Granted),
     /// [`Topic`](crate::Topic) and [`Caller`](super::Caller). An error or a panic fails only this call.
     ///
-    /// A client's calls to one channel run one after the other. A slow handler delays the client's later calls.
+    /// A client's calls to one channel run one after the other. A slow handler delays the client's later calls,
+    /// and is cancelled after 25 s.
     pub fn on<A, F, T>(self, name: &'static str, handler: F) -> Self
     where
         A: Arguments<S, CallHandler>,
@@ -172,7 +173,7 @@ impl<S: Clone + Send + Sync + 'static> Channel<S> {
     }
 
     /// Limits how often a client may call, with a [`Rate`](crate::Rate), or sets all its [`Rates`]. A client with a session
-    /// is slowed, and loses only ephemeral calls. A POST gets 429. Defaults to [`Rates::default`].
+    /// is slowed, and its ephemeral calls beyond the rate are dropped. A POST gets 429. Defaults to [`Rates::default`].
     #[doc(alias = "throttle", alias = "rate_limit")]
     pub fn rate(mut self, rates: impl Into<Rates>) -> Self {
         self.settings.rates = Some(rates.into());

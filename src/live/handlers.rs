@@ -35,11 +35,14 @@ use crate::{
     base::{WarningLimiter, clock, logging::warn, message_of},
     hub::{AnswerSlot, Call, current_question, show},
     message::{Message, event::Named, refusal::code},
-    proto::{Close, CloseCode, ShownBy},
+    proto::{Close, CloseCode, ShownBy, wire::MAX_MESSAGE_BYTES},
 };
 
 /// After how long a handler is reported, because it delays its client's later calls.
 const SLOW_AFTER: Duration = Duration::from_secs(1);
+
+/// When a handler is cancelled. Its client's later calls wait behind it, and a page waits 30 s for an answer.
+const TIME_LIMIT: Duration = Duration::from_secs(25);
 
 /// The handlers of one kind of channel, on one node.
 pub(super) struct Handlers {
@@ -123,7 +126,14 @@ impl Run<'_> {
         }
         let result = match in_time {
             Ok(result) => result,
-            Err(_) => running.await,
+            Err(_) => {
+                timeout(TIME_LIMIT.saturating_sub(SLOW_AFTER), running).await.unwrap_or_else(|_| {
+                    Ok(Err(format!(
+                        "it was cancelled after {TIME_LIMIT:?}: spawn a task for long work"
+                    )
+                    .into()))
+                })
+            }
         };
         let result = result
             .unwrap_or_else(|panic| Err(format!("it panicked: {}", message_of(&*panic)).into()));
@@ -146,6 +156,9 @@ impl Run<'_> {
             handler.function.call(Occasion::Call(session, data)).await?;
         if let Some(change) = change {
             session.topic().publish(change).await?;
+        }
+        if answer.as_ref().is_some_and(|answer| answer.as_bytes().len() > MAX_MESSAGE_BYTES) {
+            return Err(format!("its answer has more than {MAX_MESSAGE_BYTES} bytes").into());
         }
         match (answer, &self.slot) {
             (Some(answer), Some(slot)) => slot.set(answer),
@@ -174,8 +187,12 @@ impl Run<'_> {
 
     fn warn_of_delay(&self, cause: &str) {
         if let Some(times) = self.handler.delay_warnings.count(clock::now()) {
-            let (channel, event) = (self.session.path().as_str(), self.handler.offer.name);
-            warn!(channel, event, cause, times, "slow handler delays its client's later calls");
+            let (channel, event) = (self.pattern, self.handler.offer.name);
+            let topic = self.session.path().as_str();
+            warn!(
+                channel,
+                event, topic, cause, times, "slow handler delays its client's later calls"
+            );
         }
     }
 }

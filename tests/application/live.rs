@@ -4,6 +4,8 @@ mod access;
 mod compiler;
 mod local;
 mod sign_in;
+#[cfg(feature = "sim")]
+mod waiting;
 
 use std::{collections::VecDeque, net::SocketAddr};
 

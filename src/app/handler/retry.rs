@@ -3,7 +3,10 @@
 use std::{error::Error as StdError, time::Duration};
 
 use super::errors::{HandlerError, NOT_HANDLED, with_causes};
-use crate::proto::{Close, CloseCode};
+use crate::{
+    message::refusal::code::UNAVAILABLE,
+    proto::{Close, CloseCode},
+};
 
 /// The pause before the second run. Each further one is twice as long.
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
@@ -68,7 +71,10 @@ impl Retries {
 
     /// Returns the pause before the next run, if the handler asks for one and has one left.
     pub(in crate::app) fn pause_after(&mut self, result: &Result<(), Close>) -> Option<Duration> {
-        if self.0 == MAX_RETRIES || !result.as_ref().is_err_and(|close| close.is_retry) {
+        let close = result.as_ref().err()?;
+        // A channel's guard often needs the same database as the handler that waits for it.
+        let is_unavailable = || close.coded().is_some_and(|why| why.code() == Some(UNAVAILABLE));
+        if self.0 == MAX_RETRIES || !(close.is_retry || self.has_begun() && is_unavailable()) {
             return None;
         }
         self.0 += 1;

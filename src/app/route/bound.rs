@@ -314,6 +314,14 @@ impl BoundSession {
         hub.load().is_behind(now) || hub.gate().limiter().wait(self.share, now).is_some()
     }
 
+    /// Returns whether this is a channel of an `App` with a rate of its own, which its client has used up.
+    pub(super) fn exceeds_own_rate(&self, connected: &Self) -> bool {
+        let limiter = self.session.hub().gate().limiter();
+        self.is_channel
+            && self.share != connected.share
+            && limiter.wait(self.share, clock::now()).is_some()
+    }
+
     /// Waits until the client's rate limits allow its next message. Returns false if the application has ended the
     /// session, so that the backlog of a flood ends with it.
     async fn wait_for_rate(&self) -> bool {

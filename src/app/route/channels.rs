@@ -18,6 +18,7 @@ use crate::{
     hub::{Denial, Intent, Pass, REUSED_FOR, Refusal, Share, current_question, set_answered},
     id::{Answer, Cause, MessageId, PushKey, SessionId, TopicName},
     message::Message,
+    message::refusal::code,
     proto::{
         AttachmentKey, Choice, Close, Core, Memberships, Position, Recipients, SessionState, Turns,
         wire::channels::{
@@ -127,7 +128,10 @@ impl BoundSession {
     /// Returns the topic that a client means by a channel's name.
     fn channel_topic(&self, name: &str) -> Result<TopicName, Refused> {
         if name == OWN_USER {
-            let anonymous = || refusal("only a client that has signed in has a user");
+            let anonymous = || {
+                let why = Refusal::new("only a client that has signed in has a user");
+                Box::new(Outcome::of_refusal(&why.with_code(code::UNAUTHORIZED)))
+            };
             return self.session.principal().map(topic_of).ok_or_else(anonymous);
         }
         if !name.starts_with('/') {

@@ -80,6 +80,7 @@ impl BoundSession {
         call: Call,
         key: Option<&PushKey>,
     ) -> Option<Result<(), Close>> {
+        let is_fleeting = key.is_none() && matches!(call, Call::Message(_));
         let pass = match key {
             Some(key) => self.admit_stored(topic, key).await?,
             None => self.admit_unstored(topic).await,
@@ -87,11 +88,17 @@ impl BoundSession {
         let pass = match pass {
             Ok(pass) => pass,
             Err(denial) => {
-                self.report_denial(topic, key, &denial);
+                // A call whose guard cannot decide is not dropped: it runs again, or its client learns why not.
+                let is_ending = || self.session.hub().look(|core| core.is_ending(self.id()));
+                if !denial.is_undecided() || is_ending() {
+                    self.report_denial(topic, key, &denial);
+                }
                 return Some(Err(denial.to_refusal().into()));
             }
         };
         match Self::admitted(self.session.directory(), self.id(), &pass) {
+            // A fleeting call that waited for its rate would be stale, and would delay all calls behind it.
+            Some(channel) if is_fleeting && channel.exceeds_own_rate(self) => Some(Ok(())),
             Some(channel) => Some(channel.handle_from(self, call).await),
             None => refused("no route handles pushes to this topic"),
         }

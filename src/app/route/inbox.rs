@@ -34,7 +34,11 @@ impl Directory {
         vouched.vouch_for(&topic);
         let pass = gate.admit(&self.hub, self, &vouched, &topic, Intent::Read).await?;
         if let Ok(path) = path::read(applicant.head().uri.path()) {
-            gate.confirm_user(applicant, &path).await?;
+            let mut applicant = applicant.clone();
+            if applicant.is_signed_out(&self.hub) {
+                applicant.begin_sign_in(&self.hub);
+            }
+            gate.confirm_user(&applicant, &path).await?;
         }
         if pass.is_outdated(&self.hub) {
             return Err(Denial::of_changing_access());

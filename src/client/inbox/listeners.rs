@@ -71,6 +71,7 @@ pub(in crate::client) struct Arrival {
 }
 
 /// What comes next for a listener.
+#[expect(clippy::large_enum_variant, reason = "it is only returned, and nearly always large")]
 pub(in crate::client) enum Next {
     Arrival(Arrival),
     Lost,

@@ -11,7 +11,7 @@ use http::{HeaderValue, Request, request::Parts};
 
 use crate::{
     base::clock,
-    hub::connection::ClientRequest,
+    hub::{Hub, connection::ClientRequest},
     id::{BrowserId, Principal, TopicName},
     proto::Holder,
 };
@@ -37,6 +37,8 @@ pub(crate) struct Applicant {
     identified_for: Option<TopicName>,
     /// True if the sign-in of an `App` has answered for this request, and is not asked again.
     pub(super) is_signed_in: bool,
+    /// How many sign-outs the node knew when `authenticate` was asked. The highest number if no sign-out matters.
+    sign_outs: u32,
 }
 
 /// Whether an applicant is a [lasting](Applicant::lasting) copy.
@@ -66,6 +68,7 @@ impl Applicant {
             signs_in_later: false,
             identified_for: None,
             is_signed_in: false,
+            sign_outs: u32::MAX,
         }
     }
 
@@ -142,6 +145,20 @@ impl Applicant {
     /// Records that `authenticate` has accepted this client for a topic before.
     pub(crate) fn vouch_for(&mut self, topic: &TopicName) {
         self.identified_for = Some(topic.clone());
+        self.sign_outs = u32::MAX;
+    }
+
+    /// Forgets what `authenticate` has said, so that it is asked now.
+    pub(crate) fn begin_sign_in(&mut self, hub: &Hub) {
+        self.identified_for = None;
+        self.is_signed_in = false;
+        self.sign_outs = hub.removals().sign_outs();
+    }
+
+    /// Returns whether the user may have been signed out since `authenticate` was asked.
+    pub(crate) fn is_signed_out(&self, hub: &Hub) -> bool {
+        let user = self.holder.principal.as_ref();
+        user.is_some_and(|user| hub.removals().is_signed_out_since(user, self.sign_outs))
     }
 
     /// Returns false if guards see an empty request in place of the client's.

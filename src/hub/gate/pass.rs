@@ -86,9 +86,7 @@ impl Pass {
         let principal =
             if self.applicant.has_request() { latest } else { known.cloned().or(latest) };
         if principal.is_some() && principal.as_ref() != known {
-            let has_session =
-                matches!(intent, Intent::Further { .. } | Intent::Subscribe | Intent::Member);
-            if has_session && known.is_some() {
+            if intent.has_session() && known.is_some() {
                 return Err(Denial::new(Cause::Authentication, OTHER_USER));
             }
             self.removals = principal.as_ref().map(|user| hub.removals_of(user));

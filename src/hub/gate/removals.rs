@@ -1,5 +1,5 @@
-//! Notices that a person was removed while a guard was deciding. The guard may then have read what no longer holds,
-//! and the removal has found nothing to end.
+//! Notices that a person was removed while a guard was deciding, or signed out since a sign-in began. These may then have
+//! read what no longer holds, and the removal has found nothing to end.
 
 use std::{
     hash::BuildHasher,
@@ -18,24 +18,48 @@ const COUNTERS: usize = 256;
 
 /// Counts the removals of people that this node has heard of.
 #[derive(Debug)]
-pub(in crate::hub) struct Removals([AtomicU32; COUNTERS]);
+pub(in crate::hub) struct Removals {
+    counts: [AtomicU32; COUNTERS],
+    /// How many people were signed out in all.
+    sign_outs: AtomicU32,
+    /// That number, after the latest sign-out of a person.
+    signed_out_at: [AtomicU32; COUNTERS],
+}
 
 impl Default for Removals {
     fn default() -> Self {
-        Self([const { AtomicU32::new(0) }; COUNTERS])
+        let zeros = || [const { AtomicU32::new(0) }; COUNTERS];
+        Self { counts: zeros(), sign_outs: AtomicU32::new(0), signed_out_at: zeros() }
     }
 }
 
 impl Removals {
     pub(in crate::hub) fn note(&self, dismissal: &Dismissal) {
-        if let Dismissed::Person { principal, .. } = &dismissal.whom {
-            self.0[index(principal)].fetch_add(1, SeqCst);
+        let Dismissed::Person { principal, topic } = &dismissal.whom else { return };
+        if topic.is_none() {
+            let number = self.sign_outs.fetch_add(1, SeqCst).wrapping_add(1);
+            self.signed_out_at[index(principal)].store(number, SeqCst);
         }
+        self.counts[index(principal)].fetch_add(1, SeqCst);
+    }
+
+    /// Returns how many people were signed out so far.
+    pub(in crate::hub) fn sign_outs(&self) -> u32 {
+        self.sign_outs.load(SeqCst)
+    }
+
+    /// Returns whether this person may have been signed out since there were so many [`sign_outs`](Self::sign_outs).
+    pub(in crate::hub) fn is_signed_out_since(
+        &self,
+        principal: &Principal,
+        sign_outs: u32,
+    ) -> bool {
+        self.signed_out_at[index(principal)].load(SeqCst) > sign_outs
     }
 
     /// Returns a number that changes with each removal of this person.
     pub(in crate::hub) fn of(&self, principal: &Principal) -> u32 {
-        self.0[index(principal)].load(SeqCst)
+        self.counts[index(principal)].load(SeqCst)
     }
 }
 

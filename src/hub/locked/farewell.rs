@@ -16,6 +16,10 @@ impl Hub {
         self.removals.of(principal)
     }
 
+    pub(in crate::hub) fn removals(&self) -> &crate::hub::gate::Removals {
+        &self.removals
+    }
+
     /// Refuses new clients from now on, which receive `close`. Clients that are attached stay. A
     /// later call replaces `close`.
     pub(crate) fn turn_away(&self, close: Close) {

@@ -440,6 +440,8 @@ export interface StateOptions<Value> {
   rows?: number;
   /** Called with each new view. */
   onChange?(view: StateView<Value>): void;
+  /** Called if listeners may have missed events. The state itself misses nothing. */
+  onGap?(gap: Gap): void;
   /** Called for the state's errors, in place of the client's `onError`. */
   onError?(error: any): void;
 }

@@ -50,6 +50,8 @@ export interface UseChannelOptions<In = Incoming, Fleeting = In> extends Channel
 export interface UseStateOptions<T = unknown> {
   /** Listeners by the name of their event. They may be other functions in each render. */
   on?: EventListeners<T>;
+  /** Called if listeners may have missed events. The state itself misses nothing. */
+  onGap?(gap: import("./exosphere.js").Gap): void;
   /** How many of the newest rows of a list this hook wants. Defaults to 50. */
   rows?: number;
 }

@@ -133,13 +133,13 @@ export function usePresence(topic) {
  * @param {import("./react.js").UseStateOptions} options
  * @returns {any}
  */
-export function useSharedState(topic, reduce, { rows, on } = {}) {
+export function useSharedState(topic, reduce, { rows, on, onGap } = {}) {
   const { client, tenure } = useProvided();
   const binding = useMemo(() => new Binding(tenure, topic ?? null, follow), [tenure, topic]);
   const latest = useLatest(binding);
   // A render for another topic may have a function for another type, and other hooks may share this one's copy.
-  const own = useMemo(() => ({ binding, reduce, rows, on }), [binding]);
-  useInsertionEffect(() => void Object.assign(own, { reduce, rows, on }));
+  const own = useMemo(() => ({ binding, reduce, rows, on, onGap }), [binding]);
+  useInsertionEffect(() => void Object.assign(own, { reduce, rows, on, onGap }));
   const names = isTable(reduce) ? JSON.stringify(Object.keys(reduce).sort()) : null;
   const [shown, setShown] = useState({ binding, view: LOADING });
   useEffect(() => {
@@ -148,6 +148,7 @@ export function useSharedState(topic, reduce, { rows, on } = {}) {
       ...forwardReducers(own),
       rows: own.rows,
       onEvent: (/** @type {any} */ event, /** @type {object} */ info) => latest.current === binding && !binding.tenure.isOver && tellListener(own.on, event, info),
+      onGap: (/** @type {any} */ gap) => latest.current === binding && own.onGap?.(gap),
       onChange: (/** @type {any} */ view) => latest.current === binding && setShown({ binding, view }),
     }).unsubscribe;
   }, [client, binding, own, latest, names]);

@@ -54,6 +54,7 @@ async fn a_reader_hears_events_and_may_make_only_the_calls_for_readers() {
 async fn a_refused_client_gets_the_code_and_nothing_of_the_channel() {
     let place = Place::new("live-refused");
     let (_node, addr) = start(&place, app()).await;
+    assert_eq!(Page::open(addr, "").await.subscribe("@me").await["code"], "unauthorized");
     for (query, topic, code) in [
         ("user=eve", "/room/1", "members_only"),
         ("", "/room/1", "unauthorized"),

@@ -127,7 +127,7 @@ async fn a_warning_names_a_slow_handler_while_it_still_runs() {
     done.notify_one();
 
     let warning = log.line_with("slow handler");
-    assert!(warning.contains(r#"channel="/room/7" event="export""#), "{warning}");
+    assert!(warning.contains(r#"channel="/room/{id}" event="export""#), "{warning}");
     assert_eq!(page.answer(&key).await, Ok(json!("done")));
 }
 

@@ -149,4 +149,9 @@ async fn without_a_sign_in_the_user_is_the_principal_of_a_middleware() {
     let mut page = Page::enter(addr, "", "/who").await;
 
     assert_eq!(page.call("/who", "who", Value::Null).await, Ok(json!("ana")));
+    let hello = page.find(|frame| frame.get("hello").is_some()).await;
+    assert!(
+        hello["user"].as_str().is_some_and(|key| !key.is_empty()),
+        "a page must notice another user"
+    );
 }

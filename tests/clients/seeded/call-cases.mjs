@@ -203,12 +203,26 @@ export const CALL_CASES = {
     world.line.set("down");
     await world.clock.pass(1000);
     list.change("add", "offline");
+    list.change("add", "too late", { timeout: 60_000 });
     await world.clock.pass(1000);
     page.unload();
     world.line.set(null);
     const again = (await world.open({ persist: "chat" }, page.tab)).client.follow(BOARD, REDUCERS);
     await world.clock.pass(15_000);
     assert.deepEqual(again.state.map(({ text }) => text), ["offline"]);
+  },
+
+  async "the listeners of a state learn that they have missed changes"(world) {
+    const { client } = await openApp(world);
+    world.cluster.unkept.add(BOARD);
+    let gaps = 0;
+    const list = client.follow(BOARD, REDUCERS, { onGap: () => (gaps += 1) });
+    await world.clock.pass(1000);
+    world.line.set("down");
+    await world.clock.pass(600_000);
+    world.line.set(null);
+    await world.clock.pass(60_000);
+    assert.deepEqual([list.view.status, gaps], ["ready", 1]);
   },
 
   async "each follower of a state calls and listens by itself, also without reducers"(world) {

@@ -204,3 +204,30 @@ async fn all_clients_share_a_room_on_two_nodes_through_a_kill() {
     assert_eq!(heard, all);
     assert!(driver.wait().await.unwrap().success());
 }
+
+#[tokio::test]
+async fn an_open_stream_signs_in_again_after_its_user_was_signed_out() {
+    use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+
+    use exosphere::live::{self, App, State, refuse, signed_in};
+
+    async fn sign_in(State(is_revoked): State<Arc<AtomicBool>>) -> live::Result<Principal> {
+        if is_revoked.load(SeqCst) { refuse("revoked", "No.") } else { Ok(Principal::new("ana")?) }
+    }
+    let (place, is_revoked) = (Place::new("doors-sign-out"), Arc::new(AtomicBool::new(false)));
+    let app = App::with_state(Arc::clone(&is_revoked)).sign_in(sign_in);
+    let app = app.channel(ROOM, live::Channel::new(signed_in));
+    let node = place.node().mount(app).start().await.unwrap();
+    let mut call = Call::new(serve_grpc(&node)).await;
+
+    is_revoked.store(true, SeqCst);
+    let (ana, why) = (Principal::new("ana").unwrap(), Close::new(CloseCode::Forbidden, "out"));
+    node.cluster().close_sessions(&ana, why).await.unwrap();
+
+    for said in
+        [Said::new(SUBSCRIBE, ROOM), Said::new(SUBSCRIBE, "@me"), Said::message(ROOM, r#"["say"]"#)]
+    {
+        call.say(said).await;
+        assert_eq!(call.next().await.code(), Code::Unauthenticated);
+    }
+}

@@ -385,7 +385,7 @@ export class Outbox {
 
 /**
  * The application's questions to the handler, until they are answered. A question is a push with a key of its own.
- * A change of a shared state is kept across a reload, and so is a call without a timeout. Others are made for their answers.
+ * A call or a change without a timeout is kept across a reload. Others are made for their answers.
  */
 export class Questions {
   #epoch = randomEpoch();
@@ -420,8 +420,7 @@ export class Questions {
     }
     const isPatient = timeout === undefined && (how.isCall || how.change !== undefined);
     const isDeadline = timeout !== undefined && how.shown !== SILENT;
-    const outlivesPage = isPatient || how.change !== undefined;
-    return this.#await(key, { ...how, ms, isPatient, isDeadline, writer: this.#outbox.writer }, () => this.#outbox.push(message, { ...how, name: key, outlivesPage }));
+    return this.#await(key, { ...how, ms, isPatient, isDeadline, writer: this.#outbox.writer }, () => this.#outbox.push(message, { ...how, name: key, outlivesPage: isPatient }));
   }
 
   /** @type {(push: any) => Promise<any>} Waits for the answer to a call or a change of another page. */

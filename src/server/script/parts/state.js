@@ -3,7 +3,7 @@
 import { now, parsed } from "./common.js";
 import { checkRows, Copy, RowClaim, WINDOW_ROWS } from "./state/copy.js";
 import { ConnectionError, Refusal } from "./errors.js";
-import { allOf, EventListeners, writeCall } from "./events.js";
+import { allOf, callEach, EventListeners, writeCall } from "./events.js";
 import { refusal } from "./outbox.js";
 import { isTable, MissingReducer, reducerOf } from "./state/reducers.js";
 
@@ -13,7 +13,7 @@ const PAGE_ROWS = 50;
  * @typedef {import("../exosphere.js").StateView<any>} View
  * @typedef {{ status: "refused" | "closed", error: Error | null }} End
  * @typedef {(topic: string, load: import("./state/copy.js").Load) => Promise<import("./state/copy.js").Loaded>} Read
- * @typedef {{ reduce: Function, claim: RowClaim, events: EventListeners, ready: Deferred, show: (view: View) => void, fail: (error: any) => undefined }} Holder
+ * @typedef {{ reduce: Function, claim: RowClaim, events: EventListeners, ready: Deferred, show: (view: View) => void, fail: (error: any) => undefined, onGap?: Function }} Holder
  */
 
 /** @type {View} */
@@ -103,7 +103,7 @@ export class States {
         fail(error);
       }
     };
-    return { reduce, claim, events: new EventListeners(options), ready, show, fail };
+    return { reduce, claim, events: new EventListeners(options), ready, show, fail, onGap: options.onGap };
   }
 }
 
@@ -142,7 +142,7 @@ class FollowedState {
       onMessage: (/** @type {any} */ text) => this.#hear(parsed(text)),
       onEvent: (/** @type {any} */ event, /** @type {object} */ info) => this.#tellEvent(event, info),
       onStall: (/** @type {Error} */ error) => this.#handleStall(error),
-      onGap: () => this.#end ?? (this.#copy.handleGap(), this.#advance()),
+      onGap: (/** @type {object} */ gap) => this.#handleGap(gap),
       onState: (/** @type {any} */ status, /** @type {Error} */ error) => {
         if (status === "refused" || status === "closed") this.#restart({ status, error });
         else if (this.#end === null) this.#advance();
@@ -292,6 +292,14 @@ class FollowedState {
   #tellEvent(event, info) {
     if (this.#end !== null) return undefined;
     return allOf([...this.holders].map(({ events, fail }) => events.tell(event, info, fail)));
+  }
+
+  /** @param {object} gap The state loads what it has missed, but listeners do not hear that. */
+  #handleGap(gap) {
+    if (this.#end !== null) return;
+    this.#copy.handleGap();
+    this.#advance();
+    for (const { onGap, fail } of [...this.holders]) callEach([onGap], [gap], fail);
   }
 
   /** @param {Error} error Why the guard keeps failing. The first load clears it. */

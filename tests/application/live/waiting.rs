@@ -1,0 +1,111 @@
+//! Calls and sign-ins that take time, in the virtual time of simulated nodes.
+
+use std::{
+    future::pending,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
+    time::Duration,
+};
+
+use exosphere::{Close, CloseCode, Rate, sim::Cluster};
+use tokio::time::{Instant, sleep};
+
+use super::*;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+type Flag = Arc<AtomicBool>;
+
+#[test]
+fn a_handler_that_hangs_is_cancelled_and_later_calls_go_on() {
+    let room = Channel::new(anyone).on("say", say).on("hang", pending::<Result>);
+    let cluster = Cluster::builder(1).mount(App::new().channel("/room", room)).start().unwrap();
+    cluster.run(async {
+        let ana = cluster.connect(0, "/live").await.unwrap();
+        let room = ana.subscribe("/room").await.unwrap();
+
+        let hung = room.call::<()>("hang", ()).await;
+
+        assert_eq!(hung.unwrap_err().code(), Some("internal"));
+        assert_eq!(room.call("say", "on").await, Ok(2));
+    });
+}
+
+#[test]
+fn a_retry_outlasts_a_restart_of_the_database_that_its_guard_needs_too() {
+    async fn guard(State(is_down): State<Flag>) -> Result<Allow> {
+        if is_down.load(SeqCst) { Err("no database".into()) } else { Ok(Allow::write()) }
+    }
+    async fn save(State(is_down): State<Flag>) -> Result {
+        if is_down.load(SeqCst) { Err(Retry::because("no database").into()) } else { Ok(()) }
+    }
+    let is_down = Flag::default();
+    let app = App::with_state(Arc::clone(&is_down))
+        .channel("/room", Channel::new(guard).on("save", save));
+    let cluster = Cluster::builder(1).mount(app).start().unwrap();
+    cluster.run(async {
+        let ana = cluster.connect(0, "/live").await.unwrap();
+        let room = ana.subscribe("/room").await.unwrap();
+        room.call::<()>("save", ()).await.unwrap();
+
+        is_down.store(true, SeqCst);
+        let (saved, ()) = tokio::join!(room.call::<()>("save", ()), async {
+            sleep(2 * SECOND).await;
+            is_down.store(false, SeqCst);
+        });
+
+        assert_eq!(saved, Ok(()));
+    });
+}
+
+#[test]
+fn a_sign_out_during_a_sign_in_keeps_the_client_out() {
+    async fn slow_sign_in(State(is_revoked): State<Flag>) -> Result<Principal> {
+        let was_revoked = is_revoked.load(SeqCst);
+        sleep(SECOND).await;
+        if was_revoked { refuse("revoked", "Sign in again.") } else { Ok(Principal::new("ana")?) }
+    }
+    for signs_out_at in [0, 1] {
+        let is_revoked = Flag::default();
+        let app = App::with_state(Arc::clone(&is_revoked)).sign_in(slow_sign_in);
+        let cluster = Cluster::builder(1)
+            .mount(app.channel("/room", Channel::new(signed_in)))
+            .start()
+            .unwrap();
+        cluster.run(async {
+            sleep(10 * SECOND).await;
+            let (connected, ()) =
+                tokio::join!(async { cluster.connect(0, "/live").await }, async {
+                    sleep(SECOND / 2).await;
+                    is_revoked.store(true, SeqCst);
+                    let (ana, why) =
+                        (Principal::new("ana").unwrap(), Close::new(CloseCode::Forbidden, "out"));
+                    cluster.handle(signs_out_at).close_sessions(&ana, why).await.unwrap();
+                });
+
+            assert_eq!(connected.unwrap_err().code(), Some("revoked"));
+        });
+    }
+}
+
+#[test]
+fn fleeting_calls_beyond_the_rate_delay_no_later_call() {
+    let board =
+        Channel::new(anyone).on("say", say).on("point", async || Ok(())).rate(Rate::per_second(5));
+    let cluster = Cluster::builder(1).mount(App::new().channel("/board", board)).start().unwrap();
+    cluster.run(async {
+        let ana = cluster.connect(0, "/live").await.unwrap();
+        let board = ana.subscribe("/board").await.unwrap();
+        for _ in 0..200 {
+            let _ = board.call_fleeting("point", ());
+            sleep(SECOND / 40).await;
+        }
+        let began = Instant::now();
+
+        assert_eq!(board.call("say", "now").await, Ok(3));
+
+        assert!(began.elapsed() < SECOND, "{:?}", began.elapsed());
+    });
+}
