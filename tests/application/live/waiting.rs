@@ -10,7 +10,7 @@ use std::{
 };
 
 use exosphere::{Close, CloseCode, Rate, sim::Cluster};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::*;
 
@@ -102,10 +102,7 @@ fn fleeting_calls_beyond_the_rate_delay_no_later_call() {
             let _ = board.call_fleeting("point", ());
             sleep(SECOND / 40).await;
         }
-        let began = Instant::now();
 
-        assert_eq!(board.call("say", "now").await, Ok(3));
-
-        assert!(began.elapsed() < SECOND, "{:?}", began.elapsed());
+        assert_eq!(board.call_within("say", "now", SECOND).await, Ok(3));
     });
 }
