@@ -3,7 +3,10 @@
 use serde_json::json;
 
 use super::*;
-use crate::{client::channels::Holder, proto::wire::channels::Envelope};
+use crate::{
+    client::{channels::Holder, questions::Unanswered},
+    proto::wire::channels::Envelope,
+};
 
 impl World {
     /// Answers the current attempt with a hello.
@@ -191,7 +194,7 @@ fn in_a_new_session_a_change_is_sent_again_once_its_channel_is_back() {
         assert_eq!(world.said(), push(vec![SessionId::from_bits(1)]));
     }
     world.hear(&FromNode::had(key.clone()));
-    assert_eq!(world.machine.questions.poll_answered(), Some((key, Ok(None))));
+    assert_eq!(world.machine.questions.poll_answered(), Some((key, Err(Unanswered::Had))));
 }
 
 #[test]
