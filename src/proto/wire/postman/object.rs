@@ -42,10 +42,35 @@ impl Object {
     /// Writes a text, which is given as UTF-8.
     pub(super) fn text(&mut self, name: &'static str, text: impl AsRef<[u8]>) -> &mut Self {
         let text = text.as_ref();
-        if needs_escapes(text) {
-            return self.field(name, String::from_utf8_lossy(text));
+        if !needs_escapes(text) {
+            return self.plain(name, text);
         }
-        self.plain(name, text)
+        // An event has a few quotes. Most of its pieces have none, and serde would look at each byte.
+        self.begin(name);
+        self.0.push(b'"');
+        for piece in text.chunks(16) {
+            if needs_escapes(piece) {
+                for &byte in piece {
+                    self.escape(byte);
+                }
+            } else {
+                self.0.extend_from_slice(piece);
+            }
+        }
+        self.0.push(b'"');
+        self
+    }
+
+    fn escape(&mut self, byte: u8) {
+        match byte {
+            b'"' | b'\\' => self.0.extend_from_slice(&[b'\\', byte]),
+            b'\n' => self.0.extend_from_slice(b"\\n"),
+            ..b' ' => {
+                let quoted = serde_json::to_vec(&char::from(byte)).expect("a character is JSON");
+                self.0.extend_from_slice(&quoted[1..quoted.len() - 1]);
+            }
+            _ => self.0.push(byte),
+        }
     }
 
     /// Writes a text that cannot need escapes, such as digits or base64.
@@ -107,8 +132,8 @@ mod tests {
     #[test]
     fn a_text_is_written_as_serde_writes_it() {
         for character in ('\0'..='\u{100}').chain(['\u{2028}', '\u{1f600}']) {
-            for before in [0, 15, 16, 40] {
-                let text = format!("{}{character}y", "x".repeat(before));
+            for (before, end) in [(0, "y"), (15, "y"), (15, "\""), (16, "y"), (40, "\u{e9}\"")] {
+                let text = format!("{}{character}{end}", "x".repeat(before));
                 let mut object = Object::new();
                 object.text("a", &text).optional("b", &None::<u8>).field("c", 1);
                 let expected = serde_json::json!({ "a": text, "c": 1 }).to_string();
