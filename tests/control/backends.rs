@@ -230,7 +230,7 @@ async fn one_invalid_message_keeps_its_whole_batch_from_being_published() {
     let (node, addr) = start(place.node(), control()).await;
     for (wrong, status, why) in [
         (json!({ "user": "ana", "message": 1, "keys": "k" }), 400, "unknown field `keys`"),
-        (json!({ "user": "ana" }), 400, "missing field `message`"),
+        (json!({ "user": "ana" }), 400, "either `event` with its `data`, or `message`"),
         (json!({ "message": 1 }), 400, "either"),
         (json!({ "user": "ana", "topic": "/orders/17", "message": 1 }), 400, "either"),
         (json!({ "user": "", "message": 1 }), 400, "bytes"),
