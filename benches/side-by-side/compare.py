@@ -131,7 +131,7 @@ SCENARIOS = {
     "pair": Scenario(
         "From a client of one node to a client of another, 200 messages a second", "pair",
         [cpu("message, with the broker's"), *LATENCY],
-        "exosphere exosphere-nats exosphere-redis exosphere-plain socketioxide socketio centrifugo",
+        "exosphere exosphere-raw exosphere-nats exosphere-redis exosphere-plain socketioxide socketio centrifugo",
         nodes=2, recovers=True, is_steady=True,
     ),
     "events": Scenario(
