@@ -53,11 +53,8 @@ pub use self::{
     socket_queue::WebSocketEnd,
     statistics::{Browser, Connections, Statistics, Times},
 };
-pub(crate) use crate::proto::Pattern;
-pub use crate::{
-    message::Refusal,
-    proto::{InvalidPattern, wire::rows::Rows},
-};
+pub use crate::proto::{InvalidPattern, wire::rows::Rows};
+pub(crate) use crate::{message::Refusal, proto::Pattern};
 #[cfg(feature = "socketio")]
 pub(crate) use event::{Acknowledge, Emitted, EventForm, Outline, Payload, Rejection, split};
 #[cfg(feature = "socketio")]

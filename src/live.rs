@@ -81,6 +81,7 @@ pub use crate::{
         state::Versioned,
         topic::Topic,
     },
-    hub::{Refusal, Rows},
+    hub::Rows,
     id::Principal,
+    message::Refusal,
 };

@@ -3,12 +3,14 @@
 #
 #     bash tests/upgrade-licensed.sh OLD_CHAT NEW_CHAT LICENSE_TOOL
 #
-# It takes about a minute, and needs curl. `SPARE` is the number of spare seats in the licence.
+# It takes about a minute, and needs curl. Set `IS_RECENT=1` for `c314758e` or later. Those nodes would use a spare seat,
+# and cut no node off for its licence.
 set -euo pipefail
 
 old=$(realpath "$1")
 new=$(realpath "$2")
 tool=$(realpath "$3")
+is_recent=${IS_RECENT:-0}
 folder=$(mktemp -d)
 cd "$folder"
 declare -A pids
@@ -62,7 +64,7 @@ is_refused() {
 }
 
 for key in a b; do "$tool" keygen --out $key > /dev/null; done
-"$tool" issue --key a/vendor.key --customer Example --nodes 2 --spare "${SPARE:-1}" --days 365 --out two > /dev/null
+"$tool" issue --key a/vendor.key --customer Example --nodes 2 --spare $((1 - is_recent)) --days 365 --out two > /dev/null
 "$tool" issue --key b/vendor.key --customer Example --nodes 4 --days 365 --out four > /dev/null
 
 echo "old and new nodes share the seats of a new licence, and no spare seat"
@@ -82,6 +84,8 @@ stop old1
 eventually answers new2 '200*'
 stop new2
 stop new1
+
+if ((is_recent)); then exit 0; fi
 
 echo "new nodes that old nodes cut off are not ready until those have stopped"
 for node in old2 old3; do

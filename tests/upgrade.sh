@@ -40,7 +40,6 @@ cargo build --workspace --all-features --profile test --example chat --example l
 "$target/debug/examples/torture" --upgrade-from "$old_chat" \
     --nodes 3 --rounds 3 --fault drain --store --rate 200
 
-# A commit that does not know spare seats must ignore them. The others would use them.
-spare=1
-if git merge-base --is-ancestor c314758e "$commit"; then spare=0; fi
-SPARE=$spare bash tests/upgrade-licensed.sh "$old_chat" "$target/debug/examples/chat" "$target/debug/examples/license"
+is_recent=0
+if git merge-base --is-ancestor c314758e "$commit"; then is_recent=1; fi
+IS_RECENT=$is_recent bash tests/upgrade-licensed.sh "$old_chat" "$target/debug/examples/chat" "$target/debug/examples/license"
