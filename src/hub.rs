@@ -36,7 +36,7 @@ pub(crate) use self::{
     load::{Load, LoadFigures},
     locked::{
         CountedSocket, EXPIRED, Following, HEARTBEAT, Hub, LISTED, LastLoan, Presence, Turn,
-        WantedMark, Watching, tell,
+        WantedMark, Watching, tell, tell_failure,
     },
     mailbox::{AccessNews, Call, Callee, Callees, Fault, Full, HandlerCall, Handlers, Mailbox},
     push_scope::{

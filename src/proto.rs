@@ -52,8 +52,8 @@ pub mod wire;
 pub use core::{Attached, Core, CoreEvent, Ended, Outputs, Push};
 #[cfg(feature = "node")]
 pub(crate) use core::{
-    Memberships, Patience, SessionEnd, Turns, ask_peers, have_answered, hold_back, is_cut_off,
-    linked_peers, note_gone, unshared, vanished,
+    Memberships, Patience, SessionEnd, Turns, advance_startup, ask_peers, have_answered,
+    is_cut_off, is_unconfirmed, linked_peers, note_gone, unshared, vanished,
 };
 pub use duties::{
     exclusives::{ExclusiveReader, LeaseState},
@@ -97,6 +97,7 @@ pub(crate) use pushing::outcomes::PushOutcome;
 pub use pushing::{
     durability::{Durability, Level, SlowConsumers, StoredPush},
     facts::PushFacts,
+    handled_keys::HandledKeys,
     inbox::{Inbox, InboxMemory, OpenPush},
     post::{Post, PostKey, Posted},
     watches::{Verdict, WatchKey},
@@ -112,8 +113,6 @@ pub use readers::{
     subscriptions::{Reading, StartAt, SubscriptionKey},
 };
 pub use replica::{Change, Replica};
-#[cfg(feature = "node")]
-pub(crate) use replication::peer::ReportLane;
 pub use replication::{
     journal::{Tail, TailLimits},
     peer::Lane,
@@ -121,6 +120,11 @@ pub use replication::{
     records::{Record, Records},
     snapshot::Snapshot,
     uptime::Tick,
+};
+#[cfg(feature = "node")]
+pub(crate) use replication::{
+    peer::ReportLane,
+    sync_state::startup::{Search, Stage},
 };
 #[cfg(feature = "node")]
 pub(crate) use sessions::audience::Identity;
@@ -139,7 +143,7 @@ pub use sessions::{
     },
 };
 pub use time::Time;
-pub use tools::shared_map::SharedMap;
+pub use tools::{shared_map::SharedMap, threshold::Threshold};
 
 /// The values in the chapter "Derived values" of `proto-notes.md`, which every version must derive alike.
 #[cfg(test)]

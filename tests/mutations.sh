@@ -141,8 +141,8 @@ mutate 'what a snapshot no longer names stays' replica/restore.rs \
   a_session_ends_if_a_later_snapshot_lacks_it
 mutate 'a snapshot does not say what was lost' replication/snapshot.rs \
   's/\.filter\(\|lost\| \*\*lost != Position::new\(\)\)/.filter(|_| false)/'
-mutate 'a snapshot does not say what was closed' replication/snapshot.rs \
-  's/let closed = replica\.closed_since\(have\);/let closed = replica.closed_since(have).take(0);/'
+mutate 'a snapshot does not say what was closed' replica/closes.rs \
+  's/needed\.map\(part\)/needed.take(0).map(part)/'
 mutate 'the parts of two snapshots mix' replication/peers/snapshots.rs \
   's/arriving\.as_ref\(\)\.is_none_or\(\|older\| older\.number < number\)/arriving.is_none()/; s/if snapshot\.number > number \{/if false {/'
 mutate 'operations are applied while a snapshot is taken over' core/links.rs \
@@ -258,8 +258,8 @@ mutate 'what was done before need not come before' core.rs \
 mutate 'a fence waits for no answer' pushing/fence.rs \
   's/peers\.liveness\.live\(\)\.map/peers.liveness.live().take(0).map/' \
   a_push_runs_once_if_its_client_returns_elsewhere_during_the_adoption
-mutate 'a node that catches up is not in doubt' core/pushes/turns.rs \
-  's/core\.peers\.has_backlog\(&core\.replica\)/false/' \
+mutate 'a node that catches up is not in doubt' replication/sync_state.rs \
+  's/self\.backlogs\.iter\(\)\.any\(has_more\)/self.backlogs.iter().take(0).any(has_more)/' \
   a_node_that_returns_begins_no_push_that_its_peers_have_handled
 mutate 'a session expires on a node that catches up' core/sweep.rs \
   's/Turns::of\(self, session\)\.ask_if_in_doubt\(now\);//' \
@@ -321,8 +321,8 @@ whole channels::rights share 'a greedy user does not give way first' proto/log/t
   's/self\.drop_largest\(people, .*;//'
 whole channels::rights state 'a change is applied across a hole' client/state/follower.rs \
   's/\*next\.key\(\) <= self\.version\.saturating_add\(1\)/true/'
-whole deploys::ready ready 'a node is ready before it has caught up' hub/catching_up.rs \
-  's/Some\(lacks\) => return Some\(lacks\),/Some(_) => Self::Ready,/'
+whole deploys::ready ready 'a node is ready before it has caught up' proto/replication/sync_state/startup.rs \
+  's/Some\(lacks\) => return Stage::Behind\(lacks\),/Some(_) => State::Done,/'
 whole deploys::ready age 'a message gets younger in a journal' proto/wire/encoded.rs \
   's/fn older_by.*\{\n/$&let age = Duration::ZERO;\n/'
 whole deploys::ready gap 'the client takes no message for a duplicate' client/inbox.rs \
@@ -337,7 +337,7 @@ whole pushes:: 'users first' 'requests wait for handlers' app/route.rs \
   's/\{ Queue::Requests \} else/{ Queue::Handler } else/'
 whole pushes:: 'users first' 'a refusal does not wait for earlier pushes' app/route/channels.rs \
   's/Turns::last_before\(core, id, &question\)/$&.filter(|_| false)/'
-whole pushes:: told 'a failure looks like a refusal' app/handler/errors.rs \
+whole pushes:: told 'a failure looks like a refusal' hub/gate/codes.rs \
   's/matches!\(self\.code, CloseCode::Internal \| CloseCode::TryAgainLater\)/false/'
 whole keys:: 'one lifetime' 'the key of an old message starts its life again' proto/log/published_keys.rs \
   's/entry\.age, entry\.keyed_at\(\)/Duration::ZERO, None/'

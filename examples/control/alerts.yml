@@ -51,10 +51,11 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $value | printf \"%.0f\" }} messages expired in ten minutes before all clients had them"
-      # A series appears with its first loss, which `increase` does not see.
+      # A series appears with its first loss, which `increase` does not see. A failed scrape does not make it new.
       - alert: ExospherePushesLost
         expr: >
-          sum((exosphere_pushes_lost_total unless exosphere_pushes_lost_total offset 10m) or increase(exosphere_pushes_lost_total[10m])) > 0
+          sum((exosphere_pushes_lost_total unless last_over_time(exosphere_pushes_lost_total[1h] offset 10m))
+          or increase(exosphere_pushes_lost_total[10m])) > 0
         labels: { severity: warning }
         annotations:
           summary: "no handler got {{ $value | printf \"%.0f\" }} acknowledged pushes, and their clients were not told"

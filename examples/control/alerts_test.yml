@@ -158,6 +158,13 @@ tests:
           - exp_labels: { severity: warning }
             exp_annotations: { summary: "more than half of the connections that end are lost, too slow or invalid" }
 
+  - name: old losses, and a failed scrape
+    interval: 1m
+    input_series:
+      - { series: 'exosphere_pushes_lost_total{job="exosphere", instance="a"}', values: "7x29 stale 7x30" }
+    alert_rule_test:
+      - { alertname: ExospherePushesLost, eval_time: 40m }
+
   - name: clients that leave as they should, and a few that do not
     interval: 1m
     input_series:

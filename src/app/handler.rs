@@ -170,7 +170,8 @@ pub trait Handler: Send + Sync + 'static {
 
     /// Handles a client that has subscribed to this route's path as a channel. `session.path()` is that of the channel.
     ///
-    /// It comes before the client's pushes to the channel. It is not called again when the client reconnects.
+    /// It comes before the client's pushes to the channel. It is not called again when the client reconnects. A panic
+    /// ends only this channel, and its client gets the code `internal`.
     #[doc(alias = "join")]
     fn subscribed(&self, session: &Session) -> impl Future<Output = ()> + Send {
         let _ = session;

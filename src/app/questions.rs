@@ -59,10 +59,12 @@ impl Session {
         let (answer, message) = match result {
             Ok(()) => (Answer::Nothing, Message::text("")),
             Err(close) if close.failure.is_some() => {
-                if let Some(failed) = question.failed() {
-                    self.hub().with(|core, now| core.note_push(self.id(), &failed, now));
+                let refusal = close.to_refusal();
+                let may_pass = question.failed_for_now().filter(|_| refusal.is_temporary());
+                for marker in question.failed().into_iter().chain(may_pass) {
+                    self.hub().with(|core, now| core.note_push(self.id(), &marker, now));
                 }
-                (Answer::Refusal, Message::text(close.to_refusal().encode()))
+                (Answer::Refusal, Message::text(refusal.encode()))
             }
             Err(_) => return,
         };

@@ -10,6 +10,7 @@ mod guards;
 mod inbox;
 mod pushes;
 mod rights;
+mod sockets;
 mod table;
 mod versions;
 
@@ -44,8 +45,9 @@ use crate::{
 pub(crate) use table::{CallCount, Route, Table};
 pub use table::{InvalidRoute, RouteInfo, SwapError};
 
-use bound::{BareSockets, BoundSession, BoundSocket};
+use bound::BoundSession;
 use rights::Applicants;
+use sockets::{BareSockets, BoundSocket};
 
 /// The routes of a node, and the mailboxes of the sessions that are in use.
 pub(crate) struct Routes {
@@ -165,6 +167,7 @@ impl Callees for Routes {
             AccessNews::Dismissed { dismissal, at } => {
                 self.directory.bare_sockets.dismiss(&dismissal, at)
             }
+            AccessNews::InDoubt => self.directory.bare_sockets.reconnect_all(),
             AccessNews::Held { session, topic } => self.directory.check_later(session, topic, None),
         }
     }

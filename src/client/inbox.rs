@@ -264,7 +264,13 @@ impl ReceiveQueue {
             return self.pass(mark);
         }
         match self.waiting.back_mut().or(self.handed.as_mut()) {
-            Some(last) if !self.is_push_only => last.mark = Some(mark),
+            Some(last) if !self.is_push_only => {
+                // A repeated mark has no position.
+                let earlier =
+                    last.mark.take().filter(|earlier| earlier.connection == mark.connection);
+                let position = mark.position.or_else(|| earlier?.position);
+                last.mark = Some(ReceivedMark { position, ..mark });
+            }
             _ => self.pass(mark),
         }
     }

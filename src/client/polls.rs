@@ -9,7 +9,7 @@ use std::{
     ops::Range,
     pin::pin,
     sync::atomic::{AtomicUsize, Ordering},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use parking_lot::Mutex;
@@ -29,7 +29,7 @@ use super::{
 };
 use crate::{
     base::clock,
-    id::PushKey,
+    id::{PushKey, SessionId},
     proto::{
         CloseCode,
         wire::postman::{FromClient, FromNode},
@@ -61,6 +61,11 @@ const BATCH_BYTES: usize = 64 << 10;
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
+/// The pause before the next poll if a new session follows another within `RESTART_WITHIN`. It doubles up to the longest.
+const FIRST_RESTART_PAUSE: Duration = Duration::from_millis(100);
+const LONGEST_RESTART_PAUSE: Duration = Duration::from_secs(2);
+const RESTART_WITHIN: Duration = Duration::from_secs(10);
+
 const HEARTBEAT: &str = "X-Heartbeat-Server";
 const SERIES: &str = "X-Exosphere-Series";
 pub(super) const TRANSPORT: &str = "X-Atmosphere-Transport";
@@ -82,6 +87,27 @@ pub(super) struct Polls<'a> {
 struct Series {
     name: String,
     answers: u64,
+}
+
+/// Slows a client down whose polls begin one session after another, as when a handler ends each at once.
+#[derive(Debug, Default)]
+struct Restarts {
+    /// The last session, and since when the client has had it.
+    last: Option<(SessionId, Instant)>,
+    pause: Duration,
+}
+
+impl Restarts {
+    fn pause_before_poll(&mut self, session: Option<SessionId>, now: Instant) -> Option<Duration> {
+        let new = session.filter(|&session| self.last.is_none_or(|(last, _)| last != session))?;
+        let (_, since) = self.last.replace((new, now))?;
+        if now >= since + RESTART_WITHIN {
+            self.pause = Duration::ZERO;
+            return None;
+        }
+        self.pause = (2 * self.pause).clamp(FIRST_RESTART_PAUSE, LONGEST_RESTART_PAUSE);
+        Some(self.pause)
+    }
 }
 
 /// The confirmation of a mark, and the series of that mark.
@@ -143,7 +169,12 @@ impl<'a> Polls<'a> {
         let heartbeat = self.shared.look(|machine| machine.heartbeat).as_secs();
         let seconds = heartbeat.saturating_sub(1).clamp(1, LONGEST_POLL_SECONDS);
         let within = Duration::from_secs(seconds) + ANSWER_WITHIN;
+        let mut restarts = Restarts::default();
         loop {
+            let session = self.shared.look(|machine| machine.session_to_continue());
+            if let Some(pause) = restarts.pause_before_poll(session, clock::now()) {
+                sleep(pause).await;
+            }
             self.shared.wait_for_room().await;
             let own = [
                 self.session(),

@@ -100,7 +100,7 @@ impl Backplane {
     }
 
     /// Returns whether only nodes of this machine can use the broker, as far as its URL shows.
-    fn is_local(&self) -> bool {
+    pub(crate) fn is_local(&self) -> bool {
         let Broker::Url(url) = &self.0 else { return false };
         // Only a NATS URL lists several servers. In a Redis URL, a comma may be part of the password.
         let servers: Vec<_> = if url.starts_with("redis") || url.starts_with("valkey") {

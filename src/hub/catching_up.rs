@@ -1,48 +1,31 @@
-//! Whether a node that has just started has what its cluster knows. Until then it must not take "unknown" for "none".
-//!
-//! ```text
-//!             it meets a further peer
-//!   Starting <=======================> Behind --+ a round took long
-//!       |     it has what they had        ^-----+
-//!       | it has met nobody new for a while
-//!       v
-//!     Ready
-//! ```
+//! Lets clients and the application wait until a node that has just started has found its cluster, and has caught up.
 
 use std::{
-    fmt,
     pin::pin,
-    sync::Arc,
-    time::{Duration, Instant},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
 };
 
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::timeout};
 
-use super::{Arrival, Hub, Incident, Incidents};
+use super::{Arrival, Hub, Incident};
 use crate::{
     base::{Tasks, clock},
-    proto::{Position, hold_back, linked_peers},
+    proto::{Search, Stage, advance_startup, linked_peers},
 };
-
-/// How long a node expects to meet further peers, after its start or its last round.
-const MEETS_WITHIN: Duration = Duration::from_secs(5);
-
-/// After a longer round, the cluster has moved on, and another round follows.
-const SHORT_ROUND: Duration = Duration::from_secs(1);
-const MAX_ROUNDS: u32 = 3;
-
-/// When a node serves what it has: after a round this long, or after so long without a peer that has more.
-const LONGEST_ROUND: Duration = Duration::from_secs(3_600);
-const LONGEST_STALL: Duration = Duration::from_secs(15);
 
 /// How often one task of a starting node looks how far it is.
 const LOOK_EVERY: Duration = Duration::from_millis(25);
 
-/// How far a starting node is.
+/// Those who wait for a starting node.
 #[derive(Debug)]
 pub(super) struct Progress {
-    state: Mutex<CatchingUp>,
+    /// True once the core has reached [`Stage::Done`], so that requests need not lock it to ask.
+    is_done: AtomicBool,
     phase: Mutex<Phase>,
     /// Wakes those who wait for another phase, in a fixed order, so that a simulation can be repeated.
     changed: Notify,
@@ -50,11 +33,7 @@ pub(super) struct Progress {
 
 impl Default for Progress {
     fn default() -> Self {
-        Self {
-            state: Mutex::new(CatchingUp::new()),
-            phase: Mutex::new(Phase::Ready),
-            changed: Notify::new(),
-        }
+        Self { is_done: false.into(), phase: Mutex::new(Phase::Ready), changed: Notify::new() }
     }
 }
 
@@ -66,129 +45,6 @@ enum Phase {
     Stranded,
     Behind,
     Ready,
-}
-
-/// The first catching up of a node.
-#[derive(Debug)]
-enum CatchingUp {
-    /// The node has all that so many peers have.
-    Starting {
-        until: Option<Instant>,
-        peers: usize,
-    },
-    Behind(Round),
-    Ready,
-}
-
-/// The wait for what the peers had at one moment.
-#[derive(Debug)]
-struct Round {
-    target: Position,
-    peers: usize,
-    number: u32,
-    since: Instant,
-    /// When a linked peer last had anything that the node lacks.
-    offered_at: Instant,
-}
-
-/// What a node knows at one moment.
-struct Knowledge {
-    /// What it has applied, also of retired origins. Nothing of a snapshot counts until it is complete.
-    applied: Position,
-    /// How many peers are linked, and what they have.
-    peers: usize,
-    heard_of: Position,
-    is_restoring: bool,
-    is_searching: bool,
-}
-
-/// How far a node is behind.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-struct Behind {
-    operations: u64,
-    /// How much of a snapshot has arrived.
-    received_bytes: usize,
-}
-
-impl fmt::Display for Behind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "this node is catching up with the cluster: it lacks {} operations",
-            self.operations
-        )?;
-        match self.received_bytes >> 10 {
-            0 => Ok(()),
-            kib => write!(f, ", and has received {kib} KiB of a snapshot"),
-        }
-    }
-}
-
-impl CatchingUp {
-    const fn new() -> Self {
-        Self::Starting { until: None, peers: 0 }
-    }
-
-    /// Returns how many operations the node lacks, if it is behind.
-    fn advance(&mut self, known: &Knowledge, incidents: &Incidents, now: Instant) -> Option<u64> {
-        loop {
-            *self = match self {
-                Self::Ready => return None,
-                Self::Starting { peers, .. } if known.peers > *peers => {
-                    Self::Behind(Round::new(1, known, now))
-                }
-                Self::Starting { until, peers } => {
-                    *peers = known.peers; // Another node may take the place of one that is lost.
-                    if now < *until.get_or_insert(now + MEETS_WITHIN) || known.is_searching {
-                        return None;
-                    }
-                    Self::Ready
-                }
-                Self::Behind(round) => match round.lacks(known, now) {
-                    Some(lacks) if round.is_late(now) => {
-                        incidents.note(Incident::CatchingUp, "missing operations", lacks);
-                        Self::Starting { until: Some(now), peers: known.peers }
-                    }
-                    Some(lacks) => return Some(lacks),
-                    None if now >= round.since + SHORT_ROUND && round.number < MAX_ROUNDS => {
-                        Self::Behind(Round::new(round.number + 1, known, now))
-                    }
-                    None => Self::Starting { until: None, peers: round.peers },
-                },
-            };
-        }
-    }
-}
-
-impl Round {
-    fn new(number: u32, known: &Knowledge, now: Instant) -> Self {
-        Self {
-            target: known.heard_of.clone(),
-            peers: known.peers,
-            number,
-            since: now,
-            offered_at: now,
-        }
-    }
-
-    fn lacks(&mut self, known: &Knowledge, now: Instant) -> Option<u64> {
-        // A peer that is left may be behind itself, so the target stays.
-        let is_coming =
-            |(origin, next)| known.applied.get(origin) < Ord::min(next, known.heard_of.get(origin));
-        if known.is_restoring || self.target.iter().any(is_coming) {
-            self.offered_at = now;
-        }
-        let operations = self
-            .target
-            .iter()
-            .filter_map(|(origin, next)| next.since(known.applied.get(origin)))
-            .sum();
-        (operations > 0 || known.is_restoring).then_some(operations)
-    }
-
-    fn is_late(&self, now: Instant) -> bool {
-        now >= self.since + LONGEST_ROUND || now >= self.offered_at + LONGEST_STALL
-    }
 }
 
 impl Hub {
@@ -222,7 +78,7 @@ impl Hub {
     /// Returns what this node waits for before it is first ready, or since it has lost its licensed seat.
     pub(crate) fn why_starting(&self) -> Option<String> {
         let obstacle = self.arrival().obstacle(clock::now());
-        let why = obstacle.map(str::to_owned).or_else(|| Some(self.behind()?.to_string()));
+        let why = obstacle.map(str::to_owned).or_else(|| self.why_behind());
         why.or_else(|| self.arrival().lacking_seat())
     }
 
@@ -232,25 +88,34 @@ impl Hub {
     }
 
     /// Returns how far this node is behind, while it catches up after its start.
-    fn behind(&self) -> Option<Behind> {
-        if self.has_caught_up() {
-            return None;
-        }
-        let now = clock::now();
-        let is_searching = self.arrival().obstacle(now).is_some();
-        self.look(|core| {
-            let known = Knowledge {
-                applied: core.replica().known().clone(),
-                peers: linked_peers(core).count(),
-                heard_of: core.heard_of(),
-                is_restoring: core.is_restoring(),
-                is_searching,
-            };
-            // Under the core's lock, so that no other caller brings older knowledge later.
-            let operations =
-                self.catching_up.state.lock().advance(&known, self.incidents(), now)?;
-            Some(Behind { operations, received_bytes: linked_peers(core).max().unwrap_or(0) })
+    fn why_behind(&self) -> Option<String> {
+        let Stage::Behind(operations) = self.stage() else { return None };
+        let why =
+            format!("this node is catching up with the cluster: it lacks {operations} operations");
+        Some(match self.look(|core| linked_peers(core).max().unwrap_or(0)) >> 10 {
+            0 => why,
+            kib => format!("{why}, and has received {kib} KiB of a snapshot"),
         })
+    }
+
+    /// Tells the core how the search for the cluster stands. Returns how far the node is with that.
+    fn stage(&self) -> Stage {
+        if self.has_caught_up() {
+            return Stage::Done;
+        }
+        let search = Search {
+            is_going_on: self.arrival().obstacle(clock::now()).is_some(),
+            is_too_small: self.arrival().is_too_small(),
+        };
+        let stage = self.with(|core, now| advance_startup(core, search, now));
+        match stage {
+            Stage::TimedOut(operations) => {
+                self.incidents().note(Incident::CatchingUp, "missing operations", operations);
+            }
+            Stage::Done => self.catching_up.is_done.store(true, Ordering::Relaxed),
+            Stage::Meeting | Stage::Stranded | Stage::Behind(_) => {}
+        }
+        stage
     }
 
     /// Waits until this node is first ready: for a few seconds while it looks for its cluster, and then for `patience`.
@@ -284,14 +149,11 @@ impl Hub {
         }
     }
 
-    /// Wakes those who wait, and keeps this node from claiming leases and publishing scheduled messages too early.
+    /// Keeps the phase up to date until the node has caught up.
     pub(crate) async fn watch_catching_up(&self) {
         while !self.tasks().is_cancelled() {
             let is_last_look = self.has_caught_up();
-            let is_too_small = self.arrival().is_too_small();
-            if self.phase() == Phase::Behind || is_too_small {
-                self.with(|core, now| hold_back(core, is_too_small, now));
-            }
+            self.phase();
             if is_last_look {
                 return;
             }
@@ -314,15 +176,11 @@ impl Hub {
         let now = clock::now();
         // First, because the peer that ends the search may have more than this node.
         let has_arrived = self.arrival().obstacle(now).is_none();
-        let phase = if self.behind().is_some() {
-            Phase::Behind
-        } else if has_arrived {
-            Phase::Ready
-        } else if matches!(*self.catching_up.state.lock(), CatchingUp::Starting { until, .. } if Some(now) < until)
-        {
-            Phase::Searching
-        } else {
-            Phase::Stranded
+        let phase = match self.stage() {
+            Stage::Behind(_) => Phase::Behind,
+            _ if has_arrived => Phase::Ready,
+            Stage::Meeting => Phase::Searching,
+            Stage::Stranded | Stage::TimedOut(_) | Stage::Done => Phase::Stranded,
         };
         let last = std::mem::replace(&mut *self.catching_up.phase.lock(), phase);
         if last != phase {
@@ -332,35 +190,14 @@ impl Hub {
     }
 
     fn has_caught_up(&self) -> bool {
-        matches!(*self.catching_up.state.lock(), CatchingUp::Ready)
+        self.catching_up.is_done.load(Ordering::Relaxed)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::id::{NodeId, Seq};
-
-    /// Each step has its second, the number of peers, what they have, and what the node has.
-    fn lacks<const N: usize>(steps: [(u64, usize, u64, u64); N]) -> [Option<u64>; N] {
-        let at = |next| {
-            let mut position = Position::new();
-            position.advance(NodeId::from_bits(1), Seq::new(next));
-            position
-        };
-        let start = clock::now();
-        let mut state = CatchingUp::new();
-        steps.map(|(second, peers, heard_of, applied)| {
-            let known = Knowledge {
-                applied: at(applied),
-                peers,
-                heard_of: at(heard_of),
-                is_restoring: false,
-                is_searching: false,
-            };
-            state.advance(&known, &Incidents::default(), start + Duration::from_secs(second))
-        })
-    }
+    use crate::id::NodeId;
 
     #[tokio::test(start_paused = true)]
     async fn a_waiting_client_is_woken_only_when_the_phase_changes() {
@@ -382,39 +219,5 @@ mod tests {
         });
         assert_eq!(counted.await, None);
         assert_eq!(polls, 3, "searching, stranded, ready");
-    }
-
-    #[test]
-    fn a_node_catches_up_although_the_cluster_moves_on() {
-        let steps = [
-            (0, 1, 100, 0),
-            (9, 1, 130, 60),
-            (10, 1, 140, 100),
-            (10, 1, 145, 140),
-            (11, 1, 900, 140),
-        ];
-        assert_eq!(lacks(steps), [Some(100), Some(40), Some(40), None, None]);
-    }
-
-    #[test]
-    fn a_node_that_loses_its_links_stays_behind_for_a_while() {
-        assert_eq!(
-            lacks([(0, 1, 100, 0), (9, 0, 0, 10), (15, 0, 0, 10)]),
-            [Some(100), Some(90), None]
-        );
-    }
-
-    #[test]
-    fn a_node_that_is_left_with_a_peer_that_lacks_as_much_stays_behind_for_a_while() {
-        assert_eq!(
-            lacks([(0, 2, 100, 0), (9, 1, 10, 10), (15, 1, 10, 10)]),
-            [Some(100), Some(90), None]
-        );
-    }
-
-    #[test]
-    fn a_node_waits_for_a_second_peer_unless_that_comes_late() {
-        assert_eq!(lacks([(0, 1, 0, 0), (1, 2, 100, 0)]), [None, Some(100)]);
-        assert_eq!(lacks([(0, 1, 0, 0), (5, 1, 0, 0), (6, 2, 100, 0)]), [None; 3]);
     }
 }

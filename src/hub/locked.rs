@@ -64,7 +64,7 @@ use presence::{PresenceBoard, PresenceView};
 use failing::OnDrop;
 pub(crate) use figures::CountedSocket;
 pub(crate) use lending::LastLoan;
-pub(crate) use news::tell;
+pub(crate) use news::{tell, tell_failure};
 pub(crate) use presence::{Following, LISTED, Presence, Watching};
 pub use presence::{OnlineChange, PresenceChange};
 pub(crate) use turns::WantedMark;

@@ -394,6 +394,8 @@ pub(crate) trait Callees: Send + Sync {
 pub(crate) enum AccessNews {
     /// Close the bare WebSockets from before `at` that a dismissal concerns. The core does not know them.
     Dismissed { dismissal: Dismissal, at: Instant },
+    /// Ask the bare WebSockets of all users to connect again, because this node has missed dismissals.
+    InDoubt,
     /// Ask the gate whether the connection of a session may read a topic.
     Held { session: SessionId, topic: TopicName },
 }

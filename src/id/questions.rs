@@ -10,13 +10,14 @@
 //!
 //! A Socket.IO event that the client may retry is also a question, with the key `event:` and an id. The
 //! number in the id is the attempt, because a handler that fails gets the event again. The session records a
-//! failed attempt under the key `failed:` and the id.
+//! failed attempt under the key `failed:` and the id, and also under `retry:` if the failure may pass.
 
 use super::{Cause, PushKey, SessionId, TopicName, push_key::counted};
 
 const ASK: &str = "ask:";
 const EVENT: &str = "event:";
 const FAILED: &str = "failed:";
+const RETRY: &str = "retry:";
 const QUESTION: &str = "question:";
 const ANSWER: &str = "answer:";
 const REFUSAL: &str = "refusal:";
@@ -60,6 +61,12 @@ impl PushKey {
     pub(crate) fn failed(&self) -> Option<Self> {
         let Self::Named(name) = self else { return None };
         id_after(EVENT, name).map(|id| Self::Named(format!("{FAILED}{id}").into()))
+    }
+
+    /// Returns the key that a session records as well if that failure may pass.
+    pub(crate) fn failed_for_now(&self) -> Option<Self> {
+        let Self::Named(name) = self else { return None };
+        id_after(EVENT, name).map(|id| Self::Named(format!("{RETRY}{id}").into()))
     }
 
     /// Returns the text of this key. For a Socket.IO event, the attempt number is left out, so that all retries

@@ -40,6 +40,11 @@ impl TopicName {
         Ok(Self(name.into()))
     }
 
+    /// Reads a name that a peer has sent, which may be that of a private topic.
+    pub(crate) fn parse_any(name: &str) -> Option<Self> {
+        Self::check(name).ok().map(|()| Self(name.into()))
+    }
+
     /// Returns the private topic of `session`, which carries the messages that are sent to that session
     /// alone.
     pub fn private(session: SessionId) -> Self {

@@ -423,6 +423,7 @@ impl Builder {
         hub.filters().set(self.filters);
         swappable::prepare_core(&hub, self.retention, &self.mesh);
         let store = open_store(self.store.clone(), &mut self.mesh, &hub, &span).await?;
+        let is_one_machine = self.mesh.backplane.as_ref().is_some_and(|broker| broker.is_local());
         let mesh = start_mesh(self.mesh, key, &hub).instrument(span.clone()).await?;
         if let Some(store) = store {
             store.begin(&hub, &span)?;
@@ -430,11 +431,9 @@ impl Builder {
         let members = Members::new(mesh.roster());
         let routes = Routes::new(self.routes, hub.clone(), clients.clone(), members, span.clone());
         let reception = self.cookies.into_reception(&mesh, &self.admission)?;
-        *hub.public_urls().write() = PublicUrls::of_cluster(reception.cluster_id.as_str().into());
-        tasks.spawn(span.clone(), super::limits::warnings::watch(Arc::clone(&hub)));
-        hub.start_probes(span.clone());
-        let swept = Arc::clone(&hub);
-        tasks.spawn_essential("sweeper", span.clone(), async move { swept.sweep().await });
+        *hub.public_urls().write() =
+            PublicUrls::of_cluster(reception.cluster_id.as_str().into(), is_one_machine);
+        start_upkeep(&hub, &tasks, &span);
         let app = Arc::clone(&routes) as Arc<dyn Application>;
         let admission = self.admission;
         #[cfg(feature = "grpc")]
@@ -507,6 +506,14 @@ async fn start_mesh(config: MeshConfig, key: NodeKey, hub: &Arc<Hub>) -> Result<
     let secret = secret.map_or(cluster.as_bytes(), |key| key);
     hub.gate().user_keys.get_or_init(|| crate::hub::UserKeys::new(secret));
     Ok(mesh)
+}
+
+/// Starts the tasks that look after the hub: its warnings, its probes and its sweeper.
+fn start_upkeep(hub: &Arc<Hub>, tasks: &Tasks, span: &tracing::Span) {
+    tasks.spawn(span.clone(), super::limits::warnings::watch(Arc::clone(hub)));
+    hub.start_probes(span.clone());
+    let swept = Arc::clone(hub);
+    tasks.spawn_essential("sweeper", span.clone(), async move { swept.sweep().await });
 }
 
 fn log_started(node: &Node) {

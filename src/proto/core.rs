@@ -45,9 +45,7 @@ use bytes::Bytes;
 use super::{
     Accounting, AttachmentKey, Change, Choice, CloseReason, Detachment, Dismissal, Op, Recipients,
     Replica, SessionRecord, Time, TopicKey, View, What,
-    duties::{
-        exclusives::Exclusives, lease::Standstill, schedules::Schedules, sweep_timer::SweepTimer,
-    },
+    duties::{exclusives::Exclusives, schedules::Schedules, sweep_timer::SweepTimer},
     explain::flight::{Flight, Happened},
     limits::check_message,
     log::entry::GAP_KEY,
@@ -59,6 +57,7 @@ use super::{
         peer::Lane,
         peers::Peers,
         records::{DISMISSAL, SCHEDULE, SUBSCRIPTION},
+        sync_state::SyncState,
         uptime::PRECISION,
     },
     sessions::{audience::Audiences, orphans::Orphans},
@@ -73,11 +72,14 @@ use crate::{
 use disk::restoration::Restoration;
 use outputs::Queues;
 pub(crate) use pushes::{session_end::SessionEnd, turns::Turns};
+#[cfg(feature = "node")]
+pub(crate) use reading::is_unconfirmed;
 pub(crate) use reading::memberships::Memberships;
 pub(crate) use reading::patience::Patience;
 #[cfg(feature = "node")]
 pub(crate) use standstill::{
-    ask_peers, have_answered, hold_back, is_cut_off, linked_peers, note_gone, unshared, vanished,
+    advance_startup, ask_peers, have_answered, is_cut_off, linked_peers, note_gone, unshared,
+    vanished,
 };
 use takeover::Takeover;
 
@@ -126,7 +128,7 @@ pub struct Core {
     subscriptions: Subscriptions,
     exclusives: Exclusives,
     schedules: Schedules,
-    standstill: Standstill,
+    sync: SyncState,
     watches: Watches,
     /// The presence indexes that callers have requested.
     audiences: Audiences,
@@ -162,7 +164,7 @@ impl Core {
             subscriptions: Subscriptions::default(),
             exclusives: Exclusives::default(),
             schedules: Schedules::default(),
-            standstill: Standstill::default(),
+            sync: SyncState::default(),
             watches: Watches::default(),
             audiences: Audiences::default(),
             flight: Flight::new(limits.flight),
@@ -300,11 +302,7 @@ impl Core {
 
     /// Ends a session at once, wherever it is. Its open pushes are dropped. Harmless if it has ended already.
     pub fn close(&mut self, session: SessionId, reason: CloseReason, now: Instant) {
-        if let Some(owner) = self.replica.owner(session) {
-            // Exactly one node notifies the handler, even if others claim the session meanwhile.
-            let owner = if self.peers.liveness.is_live(owner) { owner } else { self.id };
-            self.commit(Op::SessionClosed { session, owner, reason }, now);
-        }
+        SessionEnd::of(self, session).close(reason, now);
     }
 
     /// Ends a session at its client's request, once its pushes are handled. Does nothing if the attachment `key`
@@ -385,7 +383,7 @@ impl Core {
             deadlines,
             subscriptions,
             flight,
-            standstill: &self.standstill,
+            sync: &self.sync,
         }
     }
 
@@ -448,6 +446,8 @@ impl Core {
                     }
                 }
                 Change::AttributesChanged(session) => SessionEnd::of(self, session).check(now),
+                Change::CloseDeferred(session) => SessionEnd::of(self, session).finish_pushes(now),
+                Change::DecisionsMissed => steering::reconnect_all(self, now),
                 Change::Detached(_) => {}
                 Change::Dismissed { dismissal, by } => self.handle_dismissal(dismissal, by, now),
                 Change::Grew(topic) => {

@@ -331,6 +331,11 @@ impl Licensing {
     }
 
     fn join(&mut self, now: Instant) {
+        // A node that has started long ago, or whose clock is behind, must not rank before those that have a place.
+        let present = self.others.values().filter(|other| other.gone_since.is_none());
+        if let Some(last) = present.filter_map(|other| other.place).max() {
+            self.claim.lineage = last.lineage;
+        }
         let seq = (self.claim.highest + 1).min(Claim::MAX_NUMBER);
         (self.claim.seq, self.claim.highest) = (seq, seq);
         (self.standing, self.since) = (Standing::Joining, now);

@@ -63,6 +63,18 @@ pub enum Op {
         /// Who has chosen the topic.
         choice: Choice,
     },
+    /// Does the same as [`SessionClosed`](Self::SessionClosed), and says which pushes that covers. A node that has others
+    /// handles them first. Earlier versions read it as that.
+    ClosedKnowing {
+        /// The session.
+        session: SessionId,
+        /// The node that notifies the session's handler.
+        owner: NodeId,
+        /// The reason.
+        reason: CloseReason,
+        /// The pushes that operations before this position have accepted are handled, or were dropped on purpose.
+        knew: Position,
+    },
     /// A session that left a topic has received all messages from before the leave, so it is no
     /// longer a member. Only the node that owns the session writes this.
     Departed {
@@ -207,6 +219,19 @@ impl Op {
         }
     }
 
+    /// Returns the operation that closes a session.
+    pub(super) fn closing(
+        session: SessionId,
+        owner: NodeId,
+        reason: CloseReason,
+        knew: Option<Position>,
+    ) -> Self {
+        match knew {
+            Some(knew) => Self::ClosedKnowing { session, owner, reason, knew },
+            None => Self::SessionClosed { session, owner, reason },
+        }
+    }
+
     /// Returns whether a peer can do without this operation for a moment, unless it reads the message.
     pub(super) fn may_wait(&self) -> bool {
         match self {
@@ -230,7 +255,8 @@ impl Op {
             | Self::Left { session, .. }
             | Self::SessionDetached { session, .. }
             | Self::SessionReady { session } => Some(*session),
-            Self::Dismissed(_)
+            Self::ClosedKnowing { .. }
+            | Self::Dismissed(_)
             | Self::Follows { .. }
             | Self::Published { .. }
             | Self::RecordSet { .. }

@@ -30,6 +30,7 @@
 
 mod answers;
 mod change;
+mod closes;
 mod fold;
 mod origins;
 pub(super) mod people;
@@ -52,12 +53,13 @@ use std::{
 
 use super::{
     Attributes, Closed, Closures, Entry, Holder, Inbox, LogLimits, Membership, Op, OpenPush,
-    Position, Records, SessionRecord, SessionState, SharedMap, Stamp, TopicKey, Topics,
+    Position, Records, SessionRecord, SessionState, SharedMap, Stamp, Threshold, TopicKey, Topics,
     log::{published_keys::PublishedKeys, withdrawals::Withdrawals},
     position::PAST,
     pushing::{handled_keys::HandledKeys, outcomes::Outcomes, runner::Runner},
 };
 use crate::id::{Cause, Epoch, MessageId, NodeId, PushKey, Seq, SessionId, TopicName};
+use closes::DeferredClose;
 use people::People;
 
 /// How long a session's close is remembered, in case the session's claim arrives after it.
@@ -67,6 +69,8 @@ const TOMBSTONE_FOR: Duration = Duration::from_secs(600);
 #[derive(Debug)]
 struct Tombstone {
     closed: Closed,
+    /// Covers the operations of the pushes that need no handler any more. `None` if an earlier version has closed it.
+    knew: Option<Position>,
     /// The session, if it was known before it was closed.
     session: Option<SessionRecord>,
     /// Its attributes, for its handler.
@@ -128,7 +132,7 @@ impl KnownSession {
             Some((_, stamp)) => *stamp = left.max(*stamp),
             None => self.departed.push_back((topic, left)),
         }
-        if self.departed.len() > MAX_DEPARTED {
+        if Threshold::Departures.note(self.departed.len() > MAX_DEPARTED) {
             self.departed.pop_front();
         }
     }
@@ -147,6 +151,9 @@ pub struct Replica {
     last_attribute: u64,
     topics: Topics,
     tombstones: BTreeMap<SessionId, Tombstone>,
+    deferred_closes: BTreeMap<SessionId, DeferredClose>,
+    /// What this node knew when it last stood still.
+    before_pause: Position,
     /// For each session that is not known yet, the first direct message that was sent to it.
     early: VecDeque<(SessionId, MessageId)>,
     /// Other operations on sessions that are not known yet.
@@ -183,6 +190,8 @@ impl Replica {
             last_attribute: 0,
             topics: Topics::new(own, limits),
             tombstones: BTreeMap::new(),
+            deferred_closes: BTreeMap::new(),
+            before_pause: Position::new(),
             early: VecDeque::new(),
             early_ops: VecDeque::new(),
             keys: PublishedKeys::default(),
@@ -217,11 +226,7 @@ impl Replica {
         self.note_active(id.origin);
         match op {
             Op::Published { topic, to, message, cause } => {
-                if let Some(cause) = &cause
-                    && let Some(known) = self.known_mut(cause.session)
-                {
-                    known.inbox.note(cause, id);
-                }
+                self.note_effect(cause.as_ref(), id);
                 let mut entry = Entry::new(id, topic, to, message);
                 entry.cause = cause;
                 let entry = self.empty_duplicate(Arc::new(entry), now);
@@ -262,14 +267,24 @@ impl Replica {
         member.is_some_and(|member| Arc::make_mut(member).acknowledged.merge(&position))
     }
 
+    /// Records a message as the effect of a push, so that a second run of its handler does not repeat it.
+    fn note_effect(&mut self, cause: Option<&Cause>, id: MessageId) {
+        if let Some(cause) = cause
+            && let Some(known) = self.known_mut(cause.session)
+        {
+            known.inbox.note(cause, id);
+        }
+    }
+
     /// Drops tombstones so old that their session's claim can no longer arrive.
     pub fn sweep_tombstones(&mut self, now: Instant) {
         self.topics.horizons_mut().renew(&self.applied, self.origins.own());
         self.changes.extend(self.records.sweep(now).into_iter().map(Change::RecordSet));
+        self.records.forgotten_decisions.meet(&self.known);
         self.sweep_answers(now);
         while let Some(&(since, session)) = self.tombstone_order.front()
-            && (now.saturating_duration_since(since) >= TOMBSTONE_FOR
-                || self.tombstone_order.len() > MAX_TOMBSTONES)
+            && (Threshold::TombstoneAge.note(now.saturating_duration_since(since) >= TOMBSTONE_FOR)
+                || Threshold::Tombstones.note(self.tombstone_order.len() > MAX_TOMBSTONES))
         {
             self.tombstone_order.pop_front();
             self.tombstones.remove(&session);

@@ -9,4 +9,5 @@ pub(super) mod peers;
 pub(super) mod recorder;
 pub(super) mod records;
 pub(super) mod snapshot;
+pub(super) mod sync_state;
 pub(super) mod uptime;

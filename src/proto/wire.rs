@@ -25,6 +25,7 @@ mod frame;
 mod hello;
 #[cfg(feature = "sim")]
 mod later;
+mod part;
 #[cfg(any(feature = "client", feature = "node"))]
 #[cfg_attr(
     not(all(feature = "client", feature = "node")),
@@ -50,8 +51,9 @@ use thiserror::Error;
 use crate::proto::{Choice, SessionState};
 
 pub use encoded::Encoded;
-pub use frame::{Frame, SnapshotPart};
+pub use frame::Frame;
 pub use hello::{Hello, Proof, ProtocolRange, Refusal};
+pub use part::SnapshotPart;
 pub use queries::{ClaimAnswer, ClaimQuery};
 
 /// The largest message that can be published, in bytes.
@@ -115,6 +117,7 @@ mod kind {
     pub(super) const ANSWERS_QUERIES: u8 = 50;
     pub(super) const CLAIM_QUERY: u8 = 51;
     pub(super) const CLAIM_ANSWER: u8 = 52;
+    pub(super) const DETOUR: u8 = 53;
 }
 
 /// Splits frames off a stream of bytes, which may arrive in any pieces.

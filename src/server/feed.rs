@@ -296,6 +296,7 @@ impl Drop for PooledBatch {
         self.acknowledged.clear();
         self.presence = None;
         self.hurry = false;
+        self.shows_life = false;
         let _ = SPARE_BATCH.try_with(|spare| spare.set(self.0.take())); // The thread may be ending.
     }
 }

@@ -7,6 +7,17 @@
 
 use std::time::{Duration, Instant};
 
+use super::Feed;
+use crate::{
+    base::clock,
+    id::TopicName,
+    proto::{Mark, Position, is_unconfirmed},
+};
+
+/// The pause before a mark is repeated, which doubles each time.
+const FIRST_REMINDER: Duration = Duration::from_secs(2);
+const LONGEST_REMINDER: Duration = Duration::from_secs(25);
+
 const HURRIED_MARGIN: Duration = Duration::from_millis(6);
 
 /// When the next mark is due.
@@ -59,6 +70,48 @@ impl Marking {
     pub(super) fn handle_mark(&mut self) {
         self.due = None;
         self.is_hurried = false;
+    }
+}
+
+/// Asks a client that confirms in posts, and asks it again. A post may reach a former owner of the session, which ignores
+/// it. No further mark is made until the open one is confirmed.
+#[derive(Debug, Default)]
+pub(super) struct Reminder(Option<OpenMark>);
+
+#[derive(Debug)]
+struct OpenMark {
+    mark: Mark,
+    due: Instant,
+    pause: Duration,
+}
+
+impl Reminder {
+    /// Returns a new mark with its position in `topic`, or else the open one if it is time to repeat it. That has no
+    /// position, because the client may have a later one.
+    pub(super) fn ask(
+        &mut self,
+        feed: &Feed,
+        topic: &TopicName,
+    ) -> Option<(Mark, Option<Position>)> {
+        if let Some((mark, position)) = feed.mark(Some(topic)) {
+            self.plan(mark, FIRST_REMINDER);
+            return Some((mark, position));
+        }
+        let OpenMark { mark, pause, .. } = self.0.take_if(|open| open.due <= clock::now())?;
+        if !feed.hub().look(|core| is_unconfirmed(core, feed.key(), mark)) {
+            return None;
+        }
+        self.plan(mark, LONGEST_REMINDER.min(2 * pause));
+        Some((mark, None))
+    }
+
+    /// Returns when [`ask`](Self::ask) may repeat a mark.
+    pub(super) fn due(&self) -> Option<Instant> {
+        self.0.as_ref().map(|open| open.due)
+    }
+
+    fn plan(&mut self, mark: Mark, pause: Duration) {
+        self.0 = Some(OpenMark { mark, due: clock::now() + pause, pause });
     }
 }
 

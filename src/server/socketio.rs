@@ -155,6 +155,12 @@ impl Mount {
     }
 }
 
+/// After how long a post is answered although its events still wait for the handler. A proxy would give it up.
+const ANSWER_POST_WITHIN: Duration = Duration::from_secs(10);
+
+/// How much memory a post takes besides its body, while it waits.
+const POST_OVERHEAD_BYTES: usize = 1 << 10;
+
 /// The default for the largest POST body in bytes, announced as `maxPayload`. Other Socket.IO servers use the same limit.
 const MAX_PAYLOAD_BYTES: usize = 1_000_000;
 const _: () = assert!(MAX_PAYLOAD_BYTES <= MAX_MESSAGE_BYTES);
@@ -313,14 +319,24 @@ impl Endpoint {
                 _ => Ok(()),
             };
         }
-        self.spawn_post(self.find(&request)?, body).await
+        let conn = self.find(&request)?;
+        let may_wait = conn.has_room_for_posts();
+        let handled = self.spawn_post(conn, body);
+        if !may_wait {
+            return handled.await;
+        }
+        tokio::time::timeout(ANSWER_POST_WITHIN, handled).await.unwrap_or(Ok(()))
     }
 
     /// Handles a post in a task of its own, so that all packets are handled even if the caller stops waiting.
     async fn spawn_post(&self, conn: Arc<Conn>, body: String) -> Result<(), PostError> {
         let (sender, handled) = oneshot::channel();
+        let bytes = body.len() + POST_OVERHEAD_BYTES;
+        conn.state.lock().posted_bytes += bytes;
         self.tasks.spawn(Span::current(), async move {
-            let _ = sender.send(conn.post(&body).await);
+            let result = conn.post(&body).await;
+            conn.state.lock().posted_bytes -= bytes;
+            let _ = sender.send(result);
         });
         handled.await.unwrap_or(Err(PostError::Unknown))
     }

@@ -21,6 +21,7 @@ use super::{
     ClientVersion, Feed, Greeting, Negotiation,
     encoding::dialect::Dialect,
     feed::{BUDGET, TimedMark},
+    marking::Reminder,
     request::negotiation::AskedHeartbeat,
     signals::Alarm,
 };
@@ -63,6 +64,7 @@ pub(super) struct Stream {
     every: Duration,
     beat_at: Instant,
     mark: TimedMark,
+    reminder: Reminder,
     /// True if a piece was returned that may not be written yet.
     is_given: bool,
     alarm: Alarm,
@@ -115,6 +117,7 @@ impl Stream {
             every,
             beat_at,
             mark: TimedMark::new(TimedMark::SOUND_FOR),
+            reminder: Reminder::default(),
             is_given: false,
             alarm: Alarm::new(beat_at),
             is_over: false,
@@ -192,18 +195,19 @@ impl Stream {
     }
 
     /// Returns a request to confirm everything that was sent, for a client that speaks postman.
-    /// Returns `None` while an earlier request is open. The client confirms by a post, which wakes
+    /// Returns `None` while an earlier request is open, unless it is time to repeat that. The client confirms by a post, which wakes
     /// this stream.
-    fn question(&self) -> Option<Bytes> {
+    fn question(&mut self) -> Option<Bytes> {
         let topic = self.dialect.mark_topic()?;
-        let (mark, position) = self.feed.mark(Some(topic))?;
+        let (mark, position) = self.reminder.ask(&self.feed, topic)?;
         Some(self.dialect.mark(mark, position.as_ref()))
     }
 
-    /// Handles the timers that are due. Returns a heartbeat, or an empty piece if the stream ends.
+    /// Handles the timers that are due. Returns a heartbeat, or an empty piece if the stream ends or a mark may be due.
     fn poll_alarm(&mut self, cx: &mut Context<'_>) -> Poll<Bytes> {
         loop {
-            let due = self.mark.due().map_or(self.beat_at, |due| due.min(self.beat_at));
+            let marks = self.mark.due().into_iter().chain(self.reminder.due());
+            let due = marks.fold(self.beat_at, Instant::min);
             if self.alarm.due() > due || self.alarm.due() <= clock::now() {
                 self.alarm.set(due);
             }
@@ -215,6 +219,9 @@ impl Stream {
                 self.beat_at = now + self.every;
                 self.is_over = self.heartbeat.is_none();
                 return Poll::Ready(self.heartbeat.clone().unwrap_or_default());
+            }
+            if self.reminder.due().is_some_and(|due| due <= now) {
+                return Poll::Ready(Bytes::new());
             }
         }
     }

@@ -19,6 +19,7 @@
 //!
 //! The search does not cover requests about channels, stores, drains, retirement, or what readers receive.
 
+mod ceilings;
 #[path = "search/client.rs"]
 mod client;
 mod driver;
@@ -42,6 +43,11 @@ use rules::{Excuse, Violation};
 use schedule::{Offer, Schedule};
 use stories::{STORIES, Story};
 
+/// How many pushes each excuse may cover in 10,000 schedules with one deviation, and with up to two.
+const CEILINGS: &[(&str, u64)] = &[("Crash", 10000), ("FalseDeath", 10000), ("SurplusRun", 10000)];
+const CEILINGS_OF_PAIRS: &[(&str, u64)] =
+    &[("AllCopiesCrashed", 10000), ("Crash", 10000), ("FalseDeath", 10000), ("SurplusRun", 10000)];
+
 #[test]
 fn every_schedule_keeps_the_rules() {
     let only = env::var("STORY").ok();
@@ -60,6 +66,17 @@ fn every_schedule_keeps_the_rules() {
     assert!(all.schedules > 0, "no story has this name");
     if let Some((_, first)) = all.failures.first() {
         panic!("{} of {} schedules failed, first {first}", all.failures.len(), all.schedules);
+    }
+    if only.is_none() && env::var("SCHEDULE").is_err() {
+        let ceilings = if deviations > 1 { CEILINGS_OF_PAIRS } else { CEILINGS };
+        for (excuse, covered) in all.excused {
+            ceilings::check(
+                &format!("{excuse:?}"),
+                covered as u64,
+                all.schedules as u64 / 100,
+                ceilings,
+            );
+        }
     }
 }
 

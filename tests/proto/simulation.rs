@@ -11,6 +11,7 @@
 //! | `ALL=1` | continues after a failure, and lists all failures |
 //! | `LINES=n` | prints this many steps of a failed run; 40 by default |
 
+mod ceilings;
 mod seeds;
 #[path = "simulation/sim.rs"]
 mod sim;
@@ -22,6 +23,14 @@ use std::{
 };
 
 use sim::{Failure, Seen, Summary};
+
+/// How many pushes each excuse may cover in 100 seeds.
+const CEILINGS: &[(&str, u64)] = &[
+    ("repeated after a death", 1000),
+    ("repeated in a fork", 1000),
+    ("reordered after a death", 1000),
+    ("reordered in a fork", 1000),
+];
 
 #[expect(clippy::disallowed_methods, reason = "the simulation needs an instant to count from")]
 fn run(seed: u64) -> Result<Summary, Box<Failure>> {
@@ -60,6 +69,9 @@ fn every_promise_is_kept_under_random_faults() {
         panic!("{} of {count} seeds failed, first {failure}", failures.len());
     }
     assert!(seen.lent > 0 || count < 20, "no message was read from a live topic");
+    for (excuse, covered) in seen.excused.counts() {
+        ceilings::check(excuse, covered, count as u64, CEILINGS);
+    }
 }
 
 #[test]

@@ -13,6 +13,8 @@
 mod support;
 
 mod autobahn;
+#[cfg(all(feature = "sim", feature = "socketio"))]
+mod backlogs;
 mod broadcasts;
 mod credentials;
 mod endings;

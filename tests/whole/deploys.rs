@@ -35,6 +35,7 @@ fn ready_age_and_gap_hold_through_any_deploys() {
             "deploys::ready_age_and_gap_hold_through_any_deploys",
             6,
             &["replaced", "received", "streams", "pushes"],
+            &[],
         );
     };
     simulate(seed, story::live).lock().unwrap().conclude();

@@ -20,11 +20,20 @@ mod story;
 
 use crate::{hold_rules, simulate, variable};
 
+/// How much each excuse may cover in 100 seeds.
+const CEILINGS: &[(&str, u64)] = &[
+    (faults::CUT_OFF, 100000),
+    (faults::DOUBT, 100000),
+    (faults::KILLED, 100000),
+    (faults::NEWCOMER, 100000),
+    (faults::ONLY_COPY, 100000),
+];
+
 #[test]
 #[ignore = "full tier: slow"]
 fn every_door_keeps_the_guarantees() {
     match variable("SEED") {
         Some(seed) => simulate(seed, story::live),
-        None => hold_rules("doors::every_door_keeps_the_guarantees", 6, story::COUNTED),
+        None => hold_rules("doors::every_door_keeps_the_guarantees", 6, story::COUNTED, CEILINGS),
     }
 }

@@ -41,6 +41,7 @@ fn a_key_has_one_lifetime_and_no_restart_hides_a_loss() {
             "keys::a_key_has_one_lifetime_and_no_restart_hides_a_loss",
             6,
             &["duplicates", "reuses", "gaps", "outages"],
+            &[],
         ),
     }
 }

@@ -31,6 +31,7 @@ fn a_customer_is_served_as_paid_for_through_any_year() {
             "licensed::a_customer_is_served_as_paid_for_through_any_year",
             6,
             &["installs", "handovers"],
+            &[],
         );
     };
     simulate(seed, year::live).conclude();

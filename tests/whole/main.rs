@@ -18,7 +18,11 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
+#[cfg(all(feature = "client", feature = "live", feature = "sim"))]
+mod absences;
 mod allocations;
+#[path = "../proto/ceilings.rs"]
+mod ceilings;
 #[cfg(all(feature = "client", feature = "live", feature = "sim"))]
 mod channels;
 mod cluster;
@@ -201,13 +205,14 @@ fn nodes_agree_and_lose_nothing_after_any_faults() {
 }
 
 /// Runs the seeds of a test that prints its broken rules. Each of `counted` must happen within the `usual` number of seeds.
-fn hold_rules(test: &str, usual: u64, counted: &[&str]) {
+/// `ceilings` says how much each excuse may cover in 100 seeds.
+fn hold_rules(test: &str, usual: u64, counted: &[&str], ceilings: &[(&str, u64)]) {
     let seeds = variable("SEEDS").unwrap_or(usual);
     let (seen, failed) = for_each_seed(seeds, |seed| run_alone(test, seed, &[]));
     let (excused, seen): (BTreeMap<_, _>, BTreeMap<_, _>) =
         seen.into_iter().partition(|(what, _)| what.starts_with(EXCUSED));
     println!("{seeds} seeds: {seen:?}");
-    for (excuse, covered) in excused {
+    for (excuse, covered) in &excused {
         println!("{excuse} {covered}");
     }
     let mut by_rule = BTreeMap::<&str, Vec<u64>>::new();
@@ -222,6 +227,9 @@ fn hold_rules(test: &str, usual: u64, counted: &[&str]) {
     }
     let missing = counted.iter().find(|what| seen.get(**what).is_none_or(|&n| n == 0));
     assert!(missing.is_none() || seeds < usual, "this never happened: {missing:?}");
+    for (excuse, covered) in excused {
+        ceilings::check(&excuse[EXCUSED.len()..], covered, seeds, ceilings);
+    }
 }
 
 /// Runs this many seeds from `FIRST` on. Returns the totals of their summaries, and the failures.

@@ -14,6 +14,19 @@ mod story;
 
 use crate::{hold_rules, record, variable};
 
+/// How many pushes each excuse may cover in 100 seeds.
+const CEILINGS: &[(&str, u64)] = &[
+    ("apart", 1000),
+    ("expired", 1000),
+    ("killed", 1000),
+    ("narrow", 1000),
+    ("passed", 1000),
+    ("signout", 1000),
+    ("stranded", 1000),
+    ("surplus", 1000),
+    ("token", 1000),
+];
+
 #[test]
 fn each_push_runs_once_and_in_order_wherever_its_client_goes() {
     match variable("SEED") {
@@ -22,6 +35,7 @@ fn each_push_runs_once_and_in_order_wherever_its_client_goes() {
             "pushes::each_push_runs_once_and_in_order_wherever_its_client_goes",
             8,
             story::COUNTED,
+            CEILINGS,
         ),
     }
 }

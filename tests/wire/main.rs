@@ -137,6 +137,7 @@ fn an_incomplete_header_is_an_error() {
     let optional = [
         "accepted-facts",
         "claimed-attributes",
+        "closed-knowing",
         "published-timed",
         "published-traced",
         "snapshot-keys",

@@ -110,6 +110,7 @@ pub(crate) fn encode(frame: &Frame) -> Encoded {
         Frame::ClaimAnswer(answer) => Encoded::claim_answer(answer),
         Frame::Awaits { topic, is_awaited } => Encoded::awaits(topic.as_ref(), *is_awaited),
         Frame::Needs { all_messages } => Encoded::needs(*all_messages),
+        Frame::Detour { to, from, frame } => Encoded::detour(*to, *from, frame.clone()),
         Frame::Tick(tick) => Encoded::tick(tick),
         Frame::Have(have) => Encoded::have(have),
         Frame::Hello(hello) => Encoded::hello(hello),
@@ -141,6 +142,14 @@ fn link_values() -> Vec<(&'static str, Frame)> {
         ("answers-queries", Frame::AnswersQueries),
         ("claim-answer", Frame::ClaimAnswer(query.answer(position(&[(1, 41)])))),
         ("claim-query", Frame::ClaimQuery(query)),
+        (
+            "detour",
+            Frame::Detour {
+                to: node(1),
+                from: node(2),
+                frame: Encoded::have(&Position::new()).to_bytes(),
+            },
+        ),
         ("hello", hello("127.0.0.1:5701", position(&[(2, 7)]))),
         ("hello-ipv6", hello("[fd00::1]:5701", Position::new())),
         ("have", Frame::Have(position(&[(1, 41), (2, 7)]))),
@@ -270,6 +279,16 @@ fn op_values() -> Vec<(&'static str, u64, Op)> {
     let (epoch, topic) = (Epoch::FIRST, topic());
     let closed = |reason| Op::SessionClosed { session: session(1), owner: node(2), reason };
     vec![
+        (
+            "closed-knowing",
+            10,
+            Op::ClosedKnowing {
+                session: session(1),
+                owner: node(2),
+                reason: CloseReason::Client,
+                knew: position(&[(1, 9)]),
+            },
+        ),
         ("claimed", 0, Op::SessionClaimed(new_session())),
         ("claimed-again", 300, Op::SessionClaimed(joined_session())),
         ("ready", 1, Op::SessionReady { session: session(1) }),

@@ -4,7 +4,6 @@
 //! for a slow handler. So one wait here slows every transport, and drops nothing.
 
 use std::{
-    collections::BTreeMap,
     panic::AssertUnwindSafe,
     pin::pin,
     sync::{
@@ -21,22 +20,19 @@ use parking_lot::Mutex;
 
 use super::{Directory, Params, Route, consents::Consents, internal_error, table::SessionRoute};
 use crate::{
-    app::{
-        handler::Retries,
-        session::Session,
-        websocket::{AnyWebSocketHandler, BroadcastReader, WebSocket},
-    },
+    app::{handler::Retries, session::Session},
     base::{
         clock,
-        logging::{debug, error, warn},
+        logging::{debug, error, quietly, warn},
         message_of,
     },
     hub::{
-        Allowed, Call, Callee, Denial, Fault, HandlerCall, Pass, RefusalCause, Share, SocketCall,
-        SocketQueue, Subject, Visit, counting_topics,
+        Allowed, Call, Callee, Denial, Fault, HandlerCall, Pass, RefusalCause, Share, Subject,
+        Visit, counting_topics,
     },
     id::{Principal, SessionId, TopicName},
-    proto::{Close, CloseCode, CloseReason, Core, Dismissal, Dismissed},
+    message::refusal::code,
+    proto::{Close, CloseCode, CloseReason, Core, wire::channels::Envelope},
 };
 
 /// How long to wait for another node's call of `ready`, before this node calls it too.
@@ -211,12 +207,7 @@ impl BoundSession {
             Call::Subscribed(_) | Call::Unsubscribed(_) => Box::pin(self.tell_channel(call)).await,
             Call::Disconnect(_) if hub.gate().covers_any() => {
                 for topic in hub.look(|core| core.replica().channels_of(self.id())) {
-                    // A panic must not keep the end of the session from the other handlers.
-                    let told =
-                        AssertUnwindSafe(Box::pin(self.tell_channel(Call::Unsubscribed(topic))));
-                    if let Err(panic) = told.catch_unwind().await {
-                        self.log(Fault::Panic(&message_of(&*panic)));
-                    }
+                    let _ = Box::pin(self.tell_channel(Call::Unsubscribed(topic))).await; // The session is over.
                 }
                 self.route.handler().call(&self.session, call).await
             }
@@ -224,14 +215,19 @@ impl BoundSession {
         }
     }
 
-    /// Tells the handler of a channel that it has begun or ended.
+    /// Tells the handler of a channel that it has begun or ended. A panic at its beginning ends the channel.
     async fn tell_channel(&self, call: Call) -> Result<(), Close> {
         let (Call::Subscribed(topic) | Call::Unsubscribed(topic)) = &call else { return Ok(()) };
         let principal = self.session.latest_principal();
-        match Self::new(self.session.directory(), self.id(), topic, principal.as_ref()) {
-            Some(channel) => channel.call_for(self, call).await,
-            None => Ok(()),
-        }
+        let channel = Self::new(self.session.directory(), self.id(), topic, principal.as_ref());
+        let Some(channel) = channel else { return Ok(()) };
+        let has_begun = matches!(call, Call::Subscribed(_));
+        channel.call_for(self, call).await.unwrap_or_else(|Panicked| {
+            if has_begun {
+                self.end_channel(channel.session.path().clone(), Panicked.to_close().to_refusal());
+            }
+            Ok(())
+        })
     }
 
     /// Handles a message that a client at the path of `connected` has pushed to this route as a channel. The rate
@@ -243,16 +239,25 @@ impl BoundSession {
             }
             self.charge(call.bytes(), clock::now());
         }
-        self.call_for(connected, call).await
+        self.call_for(connected, call).await.unwrap_or_else(|panicked| Err(panicked.to_close()))
     }
 
     /// Calls the handler of a channel. If it fails, the session of `connected` logs that with this route.
-    async fn call_for(&self, connected: &Self, call: Call) -> Result<(), Close> {
+    async fn call_for(&self, connected: &Self, call: Call) -> Result<Result<(), Close>, Panicked> {
         *connected.channel_route.lock() = Some(Arc::clone(&self.route));
-        let handler = self.route.handler();
-        self.metered(handler.call(&self.session, call)).await?;
-        *connected.channel_route.lock() = None;
-        Ok(())
+        let calling = async { self.route.handler().call(&self.session, call).await };
+        let result = AssertUnwindSafe(self.metered(calling)).catch_unwind().await;
+        if matches!(result, Ok(Ok(()))) {
+            *connected.channel_route.lock() = None;
+        }
+        result.map_err(|panic| {
+            let (route, topic) = (&*self.route.template, self.session.path().as_str());
+            let panic = message_of(&*panic);
+            quietly(|| {
+                error!(route, topic, panic, "handler of a channel panicked, session goes on")
+            });
+            Panicked
+        })
     }
 
     /// Calls [`ready`](Self::ready) before a message, unless it is known to be done.
@@ -356,6 +361,23 @@ impl BoundSession {
             session: Some(self.id()),
         }
     }
+
+    /// Returns the subject of what concerns one of the session's channels.
+    pub(super) fn subject_in(&self, topic: &TopicName) -> Subject {
+        let route = self.session.directory().table.sessions_at(topic);
+        let route = route.map(|route| Arc::clone(&route.template));
+        Subject { route, topic: Some(topic.clone()), ..self.subject() }
+    }
+}
+
+/// The handler of a channel has panicked, which fails only that call.
+struct Panicked;
+
+impl Panicked {
+    fn to_close(&self) -> Close {
+        let close = Close::of_message(CloseCode::Internal, "the handler failed", "it has panicked");
+        close.or_code(code::INTERNAL)
+    }
 }
 
 impl Drop for BoundSession {
@@ -377,8 +399,12 @@ impl Callee for BoundSession {
     fn end(&self, close: Close) {
         let hub = self.session.hub();
         let denial = Denial::of_close(RefusalCause::Handler, close.clone());
-        for _ in 0..hub.abort(self.id(), close) {
-            hub.gate().refusals().drop_push(&self.subject(), &denial, false);
+        let aborted = hub.abort(self.id(), close);
+        for push in aborted.dropped {
+            let topic =
+                Envelope::topic_of(&push.message).and_then(|name| TopicName::parse(name).ok());
+            let subject = topic.map_or_else(|| self.subject(), |topic| self.subject_in(&topic));
+            hub.gate().refusals().drop_push(&subject, &denial, aborted.is_connected);
         }
     }
 
@@ -408,7 +434,7 @@ impl Callee for BoundSession {
 
 impl Directory {
     /// Waits until a client's rate limits allow its next message, or the node shuts down.
-    async fn slow_down(&self, share: Share, subject: &Subject) {
+    pub(super) async fn slow_down(&self, share: Share, subject: &Subject) {
         let gate = self.hub.gate();
         while let Some((wait, cause)) = gate.limiter().wait(share, clock::now()) {
             gate.refusals().slow(subject, cause);
@@ -419,111 +445,12 @@ impl Directory {
     }
 
     /// Runs a handler, and charges the topics that it opens to its client.
-    async fn metered<T>(&self, share: Share, call: impl Future<Output = T>) -> T {
+    pub(super) async fn metered<T>(&self, share: Share, call: impl Future<Output = T>) -> T {
         let (result, topics) = counting_topics(call).await;
         if topics > 0 {
             self.hub.gate().limiter().charge_topics(share, topics, clock::now());
         }
         result
-    }
-}
-
-/// A handler of bare WebSockets, bound to the socket whose events it receives.
-pub(super) struct BoundSocket {
-    broadcasts: BroadcastReader,
-    socket: WebSocket,
-    handler: Arc<dyn AnyWebSocketHandler>,
-    queue: Arc<SocketQueue>,
-    directory: Arc<Directory>,
-    /// Stands for the session that a bare WebSocket does not have.
-    id: SessionId,
-    share: Share,
-    subject: Subject,
-}
-
-impl BoundSocket {
-    pub(super) fn new(
-        directory: &Arc<Directory>,
-        socket: WebSocket,
-        handler: &Arc<dyn AnyWebSocketHandler>,
-        queue: &Arc<SocketQueue>,
-        pass: &Pass,
-    ) -> Self {
-        let id = SessionId::random();
-        if let Some(principal) = pass.principal() {
-            let socket = (pass.topic().clone(), clock::now(), Arc::clone(queue));
-            directory.bare_sockets.0.lock().insert((principal.clone(), id), socket);
-        }
-        Self {
-            broadcasts: BroadcastReader::new(&socket),
-            socket,
-            handler: Arc::clone(handler),
-            queue: Arc::clone(queue),
-            directory: Arc::clone(directory),
-            id,
-            share: directory.hub.gate().limiter().share_of(pass.topic(), id, pass.principal()),
-            subject: pass.subject(None),
-        }
-    }
-}
-
-impl Drop for BoundSocket {
-    fn drop(&mut self) {
-        if let Some(principal) = self.subject.principal.take() {
-            self.directory.bare_sockets.0.lock().remove(&(principal, self.id));
-        }
-    }
-}
-
-impl Callee<SocketCall> for BoundSocket {
-    fn call(&self, call: SocketCall) -> BoxFuture<'_, Result<(), Close>> {
-        Box::pin(async move {
-            if call.is_message() {
-                self.directory.hub.load().turn().await;
-                self.directory.slow_down(self.share, &self.subject).await;
-                let limiter = self.directory.hub.gate().limiter();
-                limiter.charge_message(self.share, call.bytes(), clock::now());
-            }
-            let is_opening = matches!(call, SocketCall::Opened(_));
-            self.directory.metered(self.share, self.handler.call(&self.socket, call)).await?;
-            if is_opening {
-                self.broadcasts.start(self.socket.clone(), &self.directory.clients);
-            }
-            Ok(())
-        })
-    }
-
-    fn end(&self, close: Close) {
-        self.queue.close(close.code.get(), close.reason);
-    }
-
-    fn log(&self, fault: Fault<'_>) {
-        if let Fault::Panic(panic) = fault {
-            let path = self.socket.path().as_str();
-            error!(path, panic, "handler panicked, WebSocket closed (1011)");
-        }
-    }
-}
-
-/// The bare WebSockets of this node whose clients have a principal.
-#[derive(Default)]
-pub(super) struct BareSockets(Mutex<BTreeMap<(Principal, SessionId), OpenSocket>>);
-
-/// The path of a WebSocket, when it was opened, and its queue.
-type OpenSocket = (TopicName, Instant, Arc<SocketQueue>);
-
-impl BareSockets {
-    /// Closes the WebSockets that were open when a dismissal was made, and that it concerns.
-    pub(super) fn dismiss(&self, dismissal: &Dismissal, at: Instant) {
-        let Dismissed::Person { principal, topic } = &dismissal.whom else { return };
-        let [first, last] = [0, u128::MAX].map(|id| (principal.clone(), SessionId::from_bits(id)));
-        let sockets: Vec<_> =
-            self.0.lock().range(first..=last).map(|(_, socket)| socket.clone()).collect();
-        for (path, opened, queue) in sockets {
-            if opened <= at && topic.as_ref().is_none_or(|topic| *topic == path) {
-                queue.close(dismissal.close.code.get(), dismissal.close.reason.clone());
-            }
-        }
     }
 }
 

@@ -4,9 +4,13 @@
 //! A request overtakes the pushes before it, and one of those may grant the right to a channel. So a refusal counts only
 //! once they are handled. The client asks again meanwhile, because its other channels would wait for a late answer.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use futures_util::{StreamExt, stream};
+use tracing::Span;
 
 use super::{
     bound::BoundSession,
@@ -37,6 +41,9 @@ const DECIDED_AT_ONCE: usize = 16;
 /// How long an answer that decides nothing waits for earlier pushes, and how often it looks whether they are handled.
 const UNDECIDED_FOR: Duration = Duration::from_millis(200);
 const LOOK_EVERY: Duration = Duration::from_millis(10);
+
+/// How long the end of a channel waits for the answers to the client's requests.
+const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
 
 /// What a client is told if its session has not joined a topic.
 type Refused = Box<Outcome>;
@@ -85,6 +92,26 @@ impl BoundSession {
         set_answered();
         hub.counters().answered();
         Ok(())
+    }
+
+    /// Ends a channel whose handler has failed to begin it. The news waits for the answer to the client's request, which
+    /// would undo it otherwise.
+    pub(super) fn end_channel(&self, topic: TopicName, refusal: Refusal) {
+        let (id, hub) = (self.id(), Arc::clone(self.session.hub()));
+        self.session.spawn(Span::current(), async move {
+            let is_answering = |core: &Core| {
+                let inbox = core.replica().inbox(id);
+                inbox.is_some_and(|inbox| inbox.open().any(|push| push.is_request()))
+            };
+            let end = clock::now() + ANSWERED_WITHIN;
+            while clock::now() < end && hub.look(is_answering) {
+                tokio::time::sleep(LOOK_EVERY).await;
+            }
+            let reason = refusal.encode();
+            // This fails only if the node is leaving.
+            let _ = hub
+                .with(|core, now| Memberships::of(core, id).withdraw(&topic, Some(&reason), now));
+        });
     }
 
     async fn outcome_of(

@@ -16,12 +16,12 @@ use super::{
 };
 use crate::{
     base::clock,
-    hub::{Call, Denial, Intent, Pass, Refusal, RefusalCause, Subject, tell},
+    hub::{Call, Denial, Intent, Pass, Refusal, RefusalCause, Subject, tell, tell_failure},
     id::{PushKey, TopicName},
     message::Message,
     proto::{
         Close, Core, Memberships,
-        wire::channels::{Envelope, FailedPush, Outcome},
+        wire::channels::{Envelope, Outcome},
     },
 };
 
@@ -64,11 +64,17 @@ impl BoundSession {
         let (topic, message) = match Envelope::decode(message) {
             Some(Envelope::Request(request)) => return Some(self.change_channels(request).await),
             Some(Envelope::Push { topic, message }) => (TopicName::parse(&topic), message),
-            None => return refused("invalid envelope of a channel"),
+            None => {
+                return self.refuse_stray(
+                    &self.subject(),
+                    key,
+                    "invalid envelope of a channel".into(),
+                );
+            }
         };
         match topic {
             Ok(topic) => self.pass_on(&topic, Call::Message(message), key).await,
-            Err(error) => refused(error.to_string()),
+            Err(error) => self.refuse_stray(&self.subject(), key, error.to_string()),
         }
     }
 
@@ -100,7 +106,10 @@ impl BoundSession {
             // A fleeting call that waited for its rate would be stale, and would delay all calls behind it.
             Some(channel) if is_fleeting && channel.exceeds_own_rate(self) => Some(Ok(())),
             Some(channel) => Some(channel.handle_from(self, call).await),
-            None => refused("no route handles pushes to this topic"),
+            None => {
+                let reason = "no route handles pushes to this topic".into();
+                self.refuse_stray(&self.subject_in(topic), key, reason)
+            }
         }
     }
 
@@ -164,9 +173,17 @@ impl BoundSession {
         let mut applicant = self.session.applicant();
         // The request may be on a node that has died.
         let lacks_request = !applicant.has_request() && directory.hub.gate().authenticate.is_some();
+        let user = applicant.holder().principal.as_ref();
+        let has_expired =
+            user.and_then(|user| user.time_left(clock::calendar())) == Some(Duration::ZERO);
         // A sign-out revokes the credential. The push is still that of its sender.
-        if case.is_from_writer && (lacks_request || case.standing == Standing::Ended) {
+        if case.is_from_writer
+            && (lacks_request && !has_expired || case.standing == Standing::Ended)
+        {
             applicant.vouch_for(topic);
+        } else if lacks_request && has_expired {
+            let reason = "the client's credential has expired, and the client is gone";
+            return Err(Denial::new(RefusalCause::Authentication, reason));
         } else if lacks_request {
             let reason = "the client had not subscribed with the right to write, and is gone";
             return Err(Denial::new(RefusalCause::Authentication, reason));
@@ -235,19 +252,7 @@ impl BoundSession {
     /// leaves out.
     fn report_denial(&self, topic: &TopicName, key: Option<&PushKey>, denial: &Denial) {
         if key.is_some() {
-            let hub = self.session.hub();
-            let route = self
-                .session
-                .directory()
-                .table
-                .sessions_at(topic)
-                .map(|route| route.template.clone());
-            let subject = Subject { route, topic: Some(topic.clone()), ..self.subject() };
-            hub.gate().refusals().drop_push(
-                &subject,
-                denial,
-                !hub.look(|core| core.is_ending(self.id())),
-            );
+            self.count_drop(&self.subject_in(topic), denial);
         }
         // A call to an `App` gets its refusal as its answer, and only there.
         if matches!(key, Some(PushKey::Named(_)))
@@ -264,19 +269,27 @@ impl BoundSession {
         if close.failure.is_none() || !matches!(key, PushKey::Counted { .. }) {
             return;
         }
-        let (topic, message, refused) = match Envelope::decode(message) {
-            Some(Envelope::Push { topic, message }) => {
-                let topic = topic.chars().take(TopicName::MAX_BYTES + 1).collect();
-                (topic, message, Some(close.reason.to_string()))
-            }
-            _ => (self.session.path().to_string(), message.clone(), None),
-        };
-        let failed = Some(FailedPush::new(key, &message, &close.to_refusal()));
-        let outcome = Outcome { topic, refused, failed, ..Outcome::default() };
-        self.session.hub().with(|core, now| tell(core, self.id(), outcome, now));
+        let (hub, refusal) = (self.session.hub(), close.to_refusal());
+        hub.with(|core, now| tell_failure(core, self.id(), (key, message), &refusal, now));
     }
-}
 
-fn refused(reason: impl Into<String>) -> Option<Result<(), Close>> {
-    Some(Err(Refusal::new(reason.into()).into()))
+    /// Refuses a message that no route can take. `key` is that of its push, if it is stored.
+    fn refuse_stray(
+        &self,
+        subject: &Subject,
+        key: Option<&PushKey>,
+        reason: String,
+    ) -> Option<Result<(), Close>> {
+        if key.is_some() {
+            self.count_drop(subject, &Denial::new(RefusalCause::Guard, reason.clone()));
+        }
+        Some(Err(Refusal::new(reason).into()))
+    }
+
+    /// Records that no handler gets an acknowledged push.
+    fn count_drop(&self, subject: &Subject, denial: &Denial) {
+        let hub = self.session.hub();
+        let is_told = !hub.look(|core| core.is_ending(self.id()));
+        hub.gate().refusals().drop_push(subject, denial, is_told);
+    }
 }

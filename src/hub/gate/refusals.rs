@@ -30,6 +30,9 @@ const MAX_REASON_BYTES: usize = 256;
 /// The shortest time between two log lines with the same route and cause.
 const LOG_EVERY: Duration = Duration::from_secs(10);
 
+/// How many further topics get a line of their own in that time, if pushes to them are dropped.
+const MAX_LOGGED_TOPICS: usize = 16;
+
 /// The name of the route in statistics, if a refusal concerns none or it is not known.
 const NO_ROUTE: &str = "none";
 
@@ -70,6 +73,8 @@ struct Count {
     total: u64,
     /// When the last line was logged, and the total at that time.
     logged: Option<(Instant, u64)>,
+    /// The topics of dropped pushes that were logged since then.
+    topics: Vec<TopicName>,
 }
 
 #[derive(Debug)]
@@ -140,7 +145,8 @@ impl Refusals {
         let mut record = self.0.lock();
         record.remember(subject, action, cause, reason);
         let count = record.counts.entry((subject.route.clone(), action, cause)).or_default();
-        let Some(times) = count.add(clock::now()) else { return };
+        let dropped_in = subject.topic.as_ref().filter(|_| action >= Action::Dropped);
+        let Some(times) = count.add(dropped_in, clock::now()) else { return };
         drop(record);
         let route = subject.route.as_deref().unwrap_or(NO_ROUTE);
         let topic = subject.topic.as_ref().map(TopicName::as_str);
@@ -156,6 +162,9 @@ impl Refusals {
                 times,
                 "acknowledged push dropped, and its client is gone: a page that must know uses `call` or `ask`"
             ),
+            (cause @ "handler", _) if action == Action::Dropped => {
+                warn!(route, cause, topic, principal, reason, times, "acknowledged push dropped");
+            }
             (cause, _) if action == Action::Dropped => {
                 info!(route, cause, topic, principal, reason, times, "acknowledged push dropped");
             }
@@ -194,12 +203,19 @@ impl Record {
 
 impl Count {
     /// Counts one more. If a log line is due, returns how many there were since the last one.
-    fn add(&mut self, now: Instant) -> Option<u64> {
+    fn add(&mut self, dropped_in: Option<&TopicName>, now: Instant) -> Option<u64> {
         self.total += 1;
-        if self.logged.is_some_and(|(at, _)| now.saturating_duration_since(at) < LOG_EVERY) {
-            return None;
+        let recent = self.logged.filter(|&(at, _)| now.saturating_duration_since(at) < LOG_EVERY);
+        let has_room = self.topics.len() < MAX_LOGGED_TOPICS;
+        match recent {
+            None => self.topics.clear(),
+            Some(_) if has_room && dropped_in.is_some_and(|topic| !self.topics.contains(topic)) => {
+            }
+            Some(_) => return None,
         }
-        let before = self.logged.replace((now, self.total)).map_or(0, |(_, total)| total);
+        self.topics.extend(dropped_in.cloned());
+        let at = recent.map_or(now, |(at, _)| at);
+        let before = self.logged.replace((at, self.total)).map_or(0, |(_, total)| total);
         Some(self.total - before)
     }
 }
@@ -224,8 +240,18 @@ mod tests {
         let start = clock::now();
         let mut count = Count::default();
         let logged =
-            [0, 1, 9, 10, 11].map(|seconds| count.add(start + Duration::from_secs(seconds)));
+            [0, 1, 9, 10, 11].map(|seconds| count.add(None, start + Duration::from_secs(seconds)));
         assert_eq!(logged, [Some(1), None, None, Some(3), None]);
+    }
+
+    #[test]
+    fn a_dropped_push_is_logged_at_once_if_its_topic_is_another() {
+        let mut count = Count::default();
+        let mut add = |topic: usize| {
+            count.add(TopicName::parse(&format!("/{topic}")).ok().as_ref(), clock::now())
+        };
+        assert_eq!([0, 0, 1].map(&mut add), [Some(1), None, Some(2)]);
+        assert_eq!((2..100).filter_map(add).count(), MAX_LOGGED_TOPICS - 2);
     }
 
     #[test]

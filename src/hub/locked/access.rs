@@ -2,12 +2,14 @@
 
 use std::time::Instant;
 
-use super::{Hub, State};
+use super::{Hub, State, tell_failure};
 use crate::{
     base::clock,
     hub::{Denial, Gate, Pass, RefusalCause, Trial},
     id::SessionId,
-    proto::{Close, CloseReason, Core, Dismissal, Dismissed, Refused, SessionEnd},
+    proto::{
+        Close, CloseReason, Core, Dismissal, Dismissed, OpenPush, Presence, Refused, SessionEnd,
+    },
 };
 
 impl Hub {
@@ -68,18 +70,34 @@ impl Hub {
         self.change(|state, now| state.end(session, close, now));
     }
 
-    /// Does the same as [`end`](Self::end) for a handler that takes no more messages. Returns how many pushes it drops.
-    pub(crate) fn abort(&self, session: SessionId, close: Close) -> usize {
+    /// Does the same as [`end`](Self::end) for a handler that takes no more messages. The client is told of each
+    /// acknowledged push that this drops.
+    pub(crate) fn abort(&self, session: SessionId, close: Close) -> Aborted {
         self.change(|state, now| {
-            let open =
-                state.core.replica().inbox(session).into_iter().flat_map(|inbox| inbox.open());
-            let dropped =
-                open.filter(|push| !push.is_request() && push.key.answered().is_none()).count();
+            let known = state.core.replica().session(session);
+            let is_connected = known.is_some_and(|known| known.presence == Presence::Attached);
+            let dropped = SessionEnd::of(&mut state.core, session).acknowledged_pushes();
+            let refusal = close.to_refusal();
+            // A question fails with its session.
+            for push in dropped.iter().filter(|push| !push.key.is_question()) {
+                tell_failure(&mut state.core, session, (&push.key, &push.message), &refusal, now);
+            }
             state.end(session, close, now);
+            // Otherwise one whose acknowledgement is lost would run in the next session, although its client was told.
+            for push in dropped.iter().filter(|push| is_connected && !push.key.is_question()) {
+                state.core.finish_push(session, &push.key, now);
+            }
             state.core.close(session, CloseReason::Application, now);
-            dropped
+            Aborted { dropped, is_connected }
         })
     }
+}
+
+/// What the abrupt end of a session has cost.
+pub(crate) struct Aborted {
+    pub(crate) dropped: Vec<OpenPush>,
+    /// True if the client was there to be told.
+    pub(crate) is_connected: bool,
 }
 
 impl State {

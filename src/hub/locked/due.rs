@@ -156,6 +156,7 @@ impl State {
                     self.removals.note(&dismissal);
                     due.notices().access.push(AccessNews::Dismissed { dismissal, at });
                 }
+                CoreEvent::DismissalsMissed => due.notices().access.push(AccessNews::InDoubt),
                 CoreEvent::Held { session, topic } => {
                     // Usually the same change has brought the gate's consent.
                     if !Memberships::is_admitted(&self.core, session, &topic) {

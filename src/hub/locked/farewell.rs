@@ -135,6 +135,9 @@ pub(super) fn closing(why: Ended) -> Close {
         Ended::Closed(CloseReason::Abandoned(_)) => {
             Close::new(CloseCode::GoingAway, "another node closed the session as abandoned")
         }
+        Ended::Closed(CloseReason::Other) => {
+            Close::new(CloseCode::GoingAway, "the other nodes no longer have the session")
+        }
         Ended::Closed(_) => Close::new(CloseCode::Normal, "the session is over"),
     }
 }

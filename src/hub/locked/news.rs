@@ -3,11 +3,11 @@
 use std::time::Instant;
 
 use crate::{
-    id::{Answer, Cause, SessionId, TopicName},
+    id::{Answer, Cause, PushKey, SessionId, TopicName},
     message::{Message, Refusal, refusal::code},
     proto::{
         Core,
-        wire::channels::{ATTRIBUTE, OWN_USER, Outcome, USERS, news_key},
+        wire::channels::{ATTRIBUTE, Envelope, FailedPush, OWN_USER, Outcome, USERS, news_key},
     },
 };
 
@@ -30,6 +30,26 @@ pub(super) fn tell_end(
             now,
         );
     }
+}
+
+/// Tells a client that one of its pushes was refused, has failed or was dropped.
+pub(crate) fn tell_failure(
+    core: &mut Core,
+    session: SessionId,
+    (key, message): (&PushKey, &Message),
+    refusal: &Refusal,
+    now: Instant,
+) {
+    let Some(known) = core.replica().session(session) else { return };
+    let (topic, message, refused) = match Envelope::push_of(message) {
+        Some((topic, message)) => {
+            let topic = topic.chars().take(TopicName::MAX_BYTES + 1).collect();
+            (topic, message, Some(refusal.reason().to_owned()))
+        }
+        None => (known.path.to_string(), message.clone(), None),
+    };
+    let failed = Some(FailedPush::new(key, &message, refusal));
+    tell(core, session, Outcome { topic, refused, failed, ..Outcome::default() }, now);
 }
 
 /// Sends news to a client that speaks postman.

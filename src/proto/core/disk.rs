@@ -15,9 +15,9 @@ use crate::{
     id::Seq,
     proto::{
         Position, Recorded, Work,
-        duties::{lease::Awaited, schedules::Schedules},
+        duties::schedules::Schedules,
         progress::Report,
-        replication::disk::Disk,
+        replication::{disk::Disk, sync_state::Awaited},
         wire::{Frame, SnapshotPart},
     },
 };
@@ -63,7 +63,7 @@ impl Core {
         ages::add(self, now, |id| replay.age_of(id), now);
         self.retire_dead(now); // A node in a crash loop does not live until its first sweep.
         if *self.replica.known() != Position::new() {
-            self.standstill.wait_for(Awaited::Peers, now);
+            self.sync.wait_for(Awaited::Peers, now);
         }
         self.flight.set_now(now);
         self.flight.handle_missed();

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Core, Refused};
+use super::{Core, Refused, standstill::may_act};
 use crate::{
     id::MessageId,
     proto::{
@@ -95,7 +95,7 @@ impl Core {
     /// Returns whether an exclusive subscription is the one that reads, at the [last known time](Self::set_now).
     pub fn lease_state(&self, key: SubscriptionKey) -> LeaseState {
         match self.exclusives.held(key) {
-            Some(_) if self.flight.now().is_some_and(|now| !self.standstill.is_current(now)) => {
+            Some(_) if self.flight.now().is_some_and(|now| !may_act(self, now)) => {
                 LeaseState::InDoubt
             }
             Some(claim) => LeaseState::Holding { epoch: claim.epoch(self.id) },
@@ -158,7 +158,7 @@ impl Core {
         if lease.claimed_by().is_some() {
             self.exclusives.unanswered.insert(Arc::clone(name));
         }
-        let may_claim = !self.leaving && self.standstill.is_current(now);
+        let may_claim = !self.leaving && may_act(self, now);
         let is_ours = self.subscriptions.reading_from(key).is_some();
         if matches!(step, Step::Wait | Step::Claim) && (is_ours || holder == Holder::Other) {
             self.subscriptions.wait(key);
@@ -249,7 +249,7 @@ impl Core {
         let is_last_word = self.leaving && handled != told.handled;
         let is_blind = record.number < number;
         let has_won = !is_blind || !self.peers.liveness.is_alone() && self.is_caught_up();
-        let may_claim = !self.leaving && self.standstill.is_current(now);
+        let may_claim = !self.leaving && may_act(self, now);
         if handled.merge(&told.ahead) {
             self.subscriptions.skip_to(key, handled.clone(), &self.replica);
             self.set_handled(name, handled, true, now);

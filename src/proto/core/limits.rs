@@ -6,7 +6,7 @@ use super::Core;
 use crate::{
     id::{SessionId, TopicName},
     proto::{
-        Holder,
+        Holder, Threshold,
         limits::{CoreLimits, Refused},
     },
 };
@@ -53,7 +53,8 @@ impl Core {
         holder: &Holder,
     ) -> bool {
         let is_there = |session| self.replica.session_of(session, path, holder).is_some();
-        self.replica.session_count() < self.limits.sessions || asked.is_some_and(is_there)
+        !Threshold::Sessions.note(self.replica.session_count() >= self.limits.sessions)
+            || asked.is_some_and(is_there)
     }
 
     /// Closes the session whose client has been away for the longest, if any client is away.

@@ -2,13 +2,14 @@
 
 use std::time::Instant;
 
+use bytes::Bytes;
+
 use super::{Core, Lane, Patience, Takeover, Turns, disk::ages};
 use crate::{
     id::{MessageId, NodeId, Seq},
     proto::{
         Op, Position,
-        duties::lease::Awaited,
-        replication::{peers::Source, uptime::PRECISION},
+        replication::{peers::Source, sync_state::Awaited, uptime::PRECISION},
         wire::{Encoded, Frame},
     },
 };
@@ -24,11 +25,14 @@ impl Core {
         self.audiences.leavers.handle_link(&have, &self.replica);
         // The peer may know that the messages which it is about to send are handled.
         let has_read_alone = !self.exclusives.is_empty() && self.peers.linked().is_empty();
-        if has_read_alone
-            && !self.standstill.is_waiting()
-            && !self.replica.applied().includes(&have)
-        {
-            self.standstill.wait_for(Awaited::Peers, now);
+        if has_read_alone && !self.sync.is_waiting() && !self.replica.applied().includes(&have) {
+            self.sync.wait_for(Awaited::Peers, now);
+        }
+        self.sync.handle_link(peer, &have);
+        // The peer's sessions may be here before the snapshot leaves that it needs.
+        if self.peers.tails.has_dropped(MessageId::new(self.id, have.get(self.id))) {
+            let known = self.replica.known().clone();
+            self.replica.topics_mut().ledger.skipped = known;
         }
         self.peers.handle_link_up(peer, have, self.replica.topics().keys(), now);
         if let Some(peer) = self.peers.get_mut(peer) {
@@ -58,6 +62,11 @@ impl Core {
         if node != self.id {
             if !self.peers.liveness.is_live(node) {
                 self.waits.handle_new_peers(now);
+                let live = self.peers.liveness.live().len();
+                self.sync.minority.handle_found(node, live, self.limits.session_kept, now);
+            }
+            if self.peers.liveness.silent.contains(&node) && !self.is_linked(node) {
+                self.sync.handle_return(node);
             }
             self.peers.handle_live(node);
             self.replica.set_alive(node, true);
@@ -74,13 +83,16 @@ impl Core {
 
     /// Handles the loss of a node. `may_return` is true if the node may still be alive.
     fn lose(&mut self, node: NodeId, may_return: bool, now: Instant) {
+        if self.sync.has_unnoticed_pause(now) {
+            self.check_standstill(now); // Without its last peer, this node would not notice a pause.
+        }
         self.queues.note_news();
         // A node that this one has never met has stored nothing for it, so nothing waits for its return.
         let is_missed = may_return && self.peers.liveness.is_live(node);
         self.replica.set_alive(node, node == self.id);
         if is_missed {
             self.peers.liveness.silent.insert(node);
-            self.standstill.handle_lost_peer(now);
+            self.sync.minority.handle_lost(node, &self.limits, now);
             self.orphans.doubt(node, self.limits.at_once.get(), now);
         }
         if self.peers.liveness.handle_dead(node, now) {
@@ -101,6 +113,9 @@ impl Core {
 
     /// Handles a frame from `peer`.
     pub fn handle_frame(&mut self, peer: NodeId, frame: Frame, now: Instant) {
+        if self.sync.has_unnoticed_pause(now) {
+            self.check_standstill(now);
+        }
         let Some(state) = self.peers.get_mut(peer).filter(|peer| peer.linked) else {
             return; // It was still on its way when the link went down.
         };
@@ -116,11 +131,11 @@ impl Core {
                 self.peers.wake(Lane::Progress, Some(peer));
             }
             Frame::Needs { all_messages } => state.needs_all = Some(all_messages),
-            Frame::Have(mut have) => {
-                self.recall_those_in(&have);
-                self.replica.strip(&mut have);
-                self.handle_have(peer, &have, now);
+            Frame::Have(have) => self.handle_have(peer, have, now),
+            Frame::Detour { to, from, frame } if to != self.id => {
+                self.peers.pass_on(peer, from, to, Encoded::detour(to, from, frame));
             }
+            Frame::Detour { from, frame, .. } => handle_detour(self, from, &frame, now),
             Frame::Report(report) => self.handle_report(peer, report, now),
             Frame::Pull { origin, from } => self.peers.handle_pull(peer, origin, from),
             Frame::Snapshot { number, index, part } => {
@@ -248,7 +263,12 @@ impl Core {
                 };
                 self.peers.transmit_journal(peer, limit_bytes, source, now)
             }
-            Lane::Snapshot => state.transmit_snapshot(limit_bytes, now),
+            Lane::Snapshot => {
+                if let Some(offer) = state.offer.as_ref().filter(|_| state.snapshot.is_some()) {
+                    self.replica.topics_mut().ledger.skipped.clone_from(&offer.view);
+                }
+                state.transmit_snapshot(limit_bytes, now)
+            }
         }
     }
 
@@ -370,9 +390,11 @@ impl Core {
         Turns::look_at_due(self, now);
     }
 
-    fn handle_have(&mut self, peer: NodeId, have: &Position, now: Instant) {
-        if let Some(before) = self.peers.handle_have(peer, have, &self.replica, now) {
-            self.watches.handle_stored(&before, have, &self.peers);
+    fn handle_have(&mut self, peer: NodeId, mut have: Position, now: Instant) {
+        self.recall_those_in(&have);
+        self.replica.strip(&mut have);
+        if let Some(before) = self.peers.handle_have(peer, &have, &self.replica, now) {
+            self.watches.handle_stored(&before, &have, &self.peers);
         }
         self.acknowledge_pushes(now);
         for name in std::mem::take(&mut self.exclusives.unanswered) {
@@ -382,5 +404,17 @@ impl Core {
         let applied = self.replica.applied();
         let is_lacked = |(origin, next)| next > applied.get(origin) && !self.is_linked(origin);
         if have.iter().any(is_lacked) { self.sweeps.soon(now) } else { self.schedule_trim(now) }
+    }
+}
+
+/// Handles a frame of the live node `from` that a third node has passed on.
+fn handle_detour(core: &mut Core, from: NodeId, frame: &Bytes, now: Instant) {
+    if !core.peers.liveness.is_live(from) {
+        return;
+    }
+    match Frame::decode(frame) {
+        Ok(Frame::Have(have)) => core.handle_have(from, have, now),
+        Ok(Frame::Report(report)) => core.handle_report(from, report, now),
+        _ => {}
     }
 }

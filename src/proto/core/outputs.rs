@@ -186,6 +186,9 @@ pub enum CoreEvent {
         /// The attachments whose sessions end.
         attachments: Vec<AttachmentKey>,
     },
+    /// The application may have taken access away from anybody. The runtime must ask the clients that have no session to
+    /// connect again.
+    DismissalsMissed,
     /// An attachment is about to end, and the runtime must write these messages before it closes the connection.
     /// If its reader is lent, they include those that it has [read meanwhile](crate::proto::LiveTopic::finish).
     LastWords {

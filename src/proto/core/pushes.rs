@@ -11,7 +11,7 @@ use crate::{
     id::{PushKey, SessionId},
     message::Message,
     proto::{
-        CloseReason, Durability, Inbox, Op, PostKey, PushFacts, Recipients,
+        CloseReason, Durability, Inbox, Op, PostKey, PushFacts, Recipients, Threshold,
         pushing::pushes::Unstored,
     },
 };
@@ -69,7 +69,8 @@ impl Core {
             return Push::Refused(Refused::NoSession);
         };
         let unstored = self.attachments.get(attachment).map_or(0, |attachment| attachment.unstored);
-        if self.leaving || self.is_taking_over(session) || unstored >= MAX_UNSTORED {
+        let is_flooding = Threshold::UnstoredPushes.note(unstored >= MAX_UNSTORED);
+        if self.leaving || self.is_taking_over(session) || is_flooding {
             return Push::Later;
         }
         if self.lacks_peers() {
@@ -80,7 +81,10 @@ impl Core {
         if !is_known {
             // While peers lag behind, each client has one open push. Its handler may wait for an answer.
             let is_slowed = !inbox.is_idle() && key.answered().is_none() && self.is_ahead(now);
-            if !inbox.has_room() || is_slowed {
+            // The client sends this push again in its next session.
+            let is_closing =
+                self.replica.deferred_close(session).is_some() && key.answered().is_none();
+            if !inbox.has_room() || Threshold::PeerLag.note(is_slowed) || is_closing {
                 self.pushes.wait_for_room(session, attachment);
                 return Push::Later;
             }

@@ -34,6 +34,7 @@ impl Core {
         batch.fleeting.clear();
         let is_slow = self.is_to_close(key);
         if let Some(attachment) = self.attachments.get_mut(key) {
+            batch.shows_life = std::mem::take(&mut attachment.shows_life);
             if !attachment.acknowledged.is_empty() {
                 batch.acknowledged.extend(attachment.acknowledged.drain(..));
             }
@@ -276,7 +277,7 @@ impl Core {
         let is_dead = self.peers.liveness.is_lost(last_owner);
         let was_gone = resumed && (is_dead || state.session.presence != Presence::Attached);
         // The client may have given an old request up, and connected elsewhere.
-        let is_old = waited >= Evidence::OLD_AFTER || self.standstill.stale_until(now).is_some();
+        let is_old = waited >= Evidence::OLD_AFTER || self.sync.stale_until(now).is_some();
         let is_weak = resumed && is_old;
         self.end_attachment(session, if is_weak { Ended::Resumed } else { Ended::Superseded });
         super::SessionEnd::of(self, session).handle_return(now);
@@ -348,4 +349,10 @@ impl Core {
             self.attachments.follow(session, key, self.replica.topics());
         }
     }
+}
+
+/// Returns whether the client of an attachment has yet to confirm a mark.
+#[cfg(feature = "node")]
+pub(crate) fn is_unconfirmed(core: &Core, key: AttachmentKey, mark: Mark) -> bool {
+    core.attachments.get(key).is_some_and(|attachment| attachment.awaits(mark))
 }

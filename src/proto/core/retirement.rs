@@ -5,7 +5,7 @@ use std::time::Instant;
 use super::Core;
 use crate::{
     id::{NodeId, Seq},
-    proto::{Op, Position, Presence, TopicKey, tools::preload},
+    proto::{Op, Position, Presence, Threshold, TopicKey, tools::preload},
 };
 
 /// How many dead nodes positions may name. Beyond that, the oldest are retired before `CoreLimits::dead_kept`.
@@ -24,6 +24,7 @@ impl Core {
         // A node that has just started may not have met all live nodes yet.
         let surely = due.len().saturating_sub(2 * MAX_DEAD);
         due.truncate(due.len().saturating_sub(MAX_DEAD));
+        Threshold::DeadNodes.note(!due.is_empty());
         let is_dead =
             |&(at, node): &(usize, NodeId)| at < surely || self.peers.liveness.is_dead(node);
         let mut due: Vec<_> =
@@ -34,7 +35,9 @@ impl Core {
         let liveness = &self.peers.liveness;
         // A peer may itself postpone these operations for `dead_kept`.
         let kept = |node| self.limits.dead_kept.saturating_mul(if all_have(node) { 1 } else { 2 });
-        due.extend(liveness.dead().filter(|&node| liveness.is_dead_for(node, kept(node), now)));
+        due.extend(liveness.dead().filter(|&node| {
+            Threshold::DeadNodeAge.note(liveness.is_dead_for(node, kept(node), now))
+        }));
         let elsewhere: Vec<_> = self.replica.retired_elsewhere().collect();
         due.extend(&elsewhere);
         // Postponed operations may concern sessions that this node must adopt.

@@ -74,7 +74,7 @@ impl Core {
 
     /// Returns when [`publish_due`](Self::publish_due) has something to do.
     pub(super) fn next_schedule(&self) -> Option<Instant> {
-        let is_held = self.restoring.is_some() || self.leaving || self.standstill.is_waiting();
+        let is_held = self.restoring.is_some() || self.leaving || self.sync.is_waiting();
         self.schedules.next_due().filter(|_| !is_held)
     }
 

@@ -1,37 +1,77 @@
-//! Holds a node back that may not know what the cluster has done: because it stood still, or has loaded a store.
+//! Keeps a node's [`SyncState`](crate::proto::replication::sync_state) up to date, and acts when it changes.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::Core;
-use crate::{id::MessageId, proto::duties::lease::Awaited};
+#[cfg(feature = "node")]
+use crate::proto::{Search, Stage, replication::sync_state::startup::Knowledge};
+use crate::{
+    id::MessageId,
+    proto::replication::sync_state::{Awaited, Freshness},
+};
 
 impl Core {
     /// Notes that this node runs. If it stood still, asks its peers for an answer before it acts for the cluster.
     pub(super) fn check_standstill(&mut self, now: Instant) {
-        let stood_still = self.standstill.handle_awake(!self.peers.liveness.is_alone(), now);
-        if stood_still {
-            self.waits.woke_at = Some(now);
-            self.waits.handle_new_peers(now);
-            if self.scheduled() > 0 || !self.exclusives.is_empty() {
-                let asked = ask_peers(self, now);
-                self.standstill.wait_for(Awaited::Answers(asked), now);
-            }
+        if let Some(pause) = self.sync.handle_awake(!self.peers.liveness.is_alone(), now) {
+            handle_pause(self, pause, now);
         }
-        let is_over = match self.standstill.awaited() {
-            Some(Awaited::Answers(asked)) => have_answered(self, asked),
-            Some(Awaited::Peers) => !self.peers.liveness.is_alone() && self.is_caught_up(),
-            Some(Awaited::Size) | None => false,
+        let Some(awaited) = self.sync.awaited() else { return };
+        let is_over = match awaited {
+            Awaited::Answers(asked) => have_answered(self, asked),
+            Awaited::Peers => !self.peers.liveness.is_alone() && self.is_caught_up(),
         };
-        let has_asked = matches!(self.standstill.awaited(), Some(Awaited::Answers(_)));
-        let goes_on = self.standstill.poll_caught_up(is_over && self.restoring.is_none(), now);
-        if goes_on && has_asked && self.peers.iter().all(|(_, peer)| !peer.linked) {
-            self.exclusives.outdate();
-        }
-        if goes_on || stood_still {
-            self.check_exclusives(now);
-            self.subscriptions.wake_all();
+        if self.sync.poll_caught_up(is_over && self.restoring.is_none(), now) {
+            let has_asked = matches!(awaited, Awaited::Answers(_));
+            if has_asked && self.peers.iter().all(|(_, peer)| !peer.linked) {
+                self.exclusives.outdate();
+            }
+            review_duties(self, now);
         }
     }
+}
+
+/// Returns how far a node can trust what it knows.
+pub(super) fn freshness(core: &Core, now: Instant) -> Freshness {
+    core.sync.freshness(&core.peers.liveness, &core.replica, now)
+}
+
+/// Returns whether a node may act on a lease.
+pub(super) fn may_act(core: &Core, now: Instant) -> bool {
+    freshness(core, now) > Freshness::Behind
+}
+
+/// Takes the time in which a node did not run out of its timeouts, and asks its peers what it has missed.
+fn handle_pause(core: &mut Core, pause: Duration, now: Instant) {
+    core.deadlines.postpone_all(pause);
+    core.waits.handle_pause(pause, now);
+    core.replica.note_pause();
+    let asked = ask_peers(core, now);
+    core.sync.wait_for(Awaited::Answers(asked), now);
+    review_duties(core, now);
+}
+
+fn review_duties(core: &mut Core, now: Instant) {
+    core.check_exclusives(now);
+    core.subscriptions.wake_all();
+}
+
+/// Returns how far a node is that has just started. The driver calls this until it is done.
+#[cfg(feature = "node")]
+pub(crate) fn advance_startup(core: &mut Core, search: Search, now: Instant) -> Stage {
+    let known = Knowledge {
+        applied: core.replica.known().clone(),
+        peers: linked_peers(core).count(),
+        heard_of: core.heard_of(),
+        is_restoring: core.is_restoring(),
+        search,
+    };
+    let was_waiting = core.sync.is_waiting();
+    let stage = core.sync.startup.advance(&known, now);
+    if core.sync.is_waiting() != was_waiting {
+        review_duties(core, now);
+    }
+    stage
 }
 
 /// Commits an operation that changes nothing, but that peers confirm at once. Returns its id.
@@ -44,12 +84,6 @@ pub(crate) fn ask_peers(core: &mut Core, now: Instant) -> MessageId {
 /// Returns whether a node has peers, all have confirmed `asked`, and it has what they did before.
 pub(crate) fn have_answered(core: &Core, asked: MessageId) -> bool {
     !core.peers.liveness.is_alone() && core.peers.have_answered(asked, core.replica.applied())
-}
-
-/// Keeps a node that is catching up, or whose cluster `is_too_small`, from acting for the cluster, for a moment.
-#[cfg(feature = "node")]
-pub(crate) fn hold_back(core: &mut Core, is_too_small: bool, now: Instant) {
-    core.standstill.wait_for(if is_too_small { Awaited::Size } else { Awaited::Peers }, now);
 }
 
 /// Returns, for each linked peer, how many bytes of a snapshot have arrived from it.
@@ -78,6 +112,7 @@ pub(crate) fn vanished(core: &Core) -> impl Iterator<Item = crate::id::NodeId> {
 #[cfg(feature = "node")]
 pub(crate) fn note_gone(core: &mut Core, node: crate::id::NodeId) {
     core.peers.liveness.silent.remove(&node);
+    core.sync.minority.handle_gone(node);
 }
 
 /// Returns how many kept messages and open pushes no peer is known to have, not even a silent one.

@@ -8,7 +8,7 @@ use crate::{
     id::{MessageId, NodeId, TopicName},
     proto::{
         CloseReason, Detachment, Dismissal, Op, Recipients, SessionRecord, TopicKey,
-        sessions::dismissal::Consequence,
+        replication::records::RESUMED, sessions::dismissal::Consequence,
     },
 };
 
@@ -75,6 +75,7 @@ impl Core {
             return Err(Refused::NoSession);
         }
         self.commit(Op::Resumed { topic: topic.clone() }, now);
+        self.update_record(&format!("{RESUMED}{topic}").into(), None, now);
         Ok(())
     }
 
@@ -179,6 +180,15 @@ impl Core {
     pub fn is_closed(&self, topic: &TopicName) -> bool {
         self.replica.closures().are_closed(topic)
     }
+}
+
+/// Asks all clients of a node to connect again, so that they pass the guards. It has missed dismissals, and no peer
+/// remembers whose.
+pub(super) fn reconnect_all(core: &mut Core, now: Instant) {
+    for key in core.attachments.keys() {
+        core.ask_to_reconnect(key, now);
+    }
+    core.queues.push(CoreEvent::DismissalsMissed);
 }
 
 /// Reports the dismissal that has ended a session whose client is connected here. A snapshot brings only its record.

@@ -6,12 +6,12 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Core, CoreEvent, Happened, Patience, Restoration, SessionEnd, Takeover, Turns};
+use super::{Core, CoreEvent, Patience, Restoration, SessionEnd, Takeover, Turns};
 use crate::{
     id::{NodeId, SessionId},
     proto::{
         CloseReason, Closed, Detachment, Op, Position, Presence, SessionRecord, SlowConsumers,
-        TopicKey, TopicLog, Topics, What,
+        Threshold, TopicKey, TopicLog, Topics,
         duties::sweep_timer::{PAUSE, SWEEP_SOON},
         log::topics::Readers,
         tools::deadlines::earlier,
@@ -21,9 +21,6 @@ use crate::{
 /// The period before a node's detected death in which that node may have failed to notify handlers of closed
 /// sessions. It is longer than it takes to detect a death.
 const TELL_WITHIN: Duration = Duration::from_secs(5);
-
-/// How long an adopted session that no client can resume is kept, in case its node was taken for dead by mistake.
-const UNTIL_SURELY_DEAD: Duration = Duration::from_secs(3);
 
 impl Core {
     /// Returns when [`handle_timeout`](Self::handle_timeout) is due.
@@ -43,7 +40,14 @@ impl Core {
         self.publish_due(now);
         for _ in 0..self.limits.at_once.get() {
             let Some(session) = self.deadlines.pop_due(now) else { break };
-            self.close_abandoned(session, now);
+            let spared_until =
+                self.sync.minority.spares_until(self.peers.liveness.live().len(), now);
+            match spared_until.filter(|_| !self.replica.is_ended(session)) {
+                Some(until) => self
+                    .deadlines
+                    .set(session, until.min(now + self.limits.session_kept.max(SWEEP_SOON))),
+                None => self.close_abandoned(session, now),
+            }
         }
         Turns::look_at_due(self, now);
         self.audiences.expire(now);
@@ -63,7 +67,7 @@ impl Core {
         let is_urgent = self.limits.slow_consumers == SlowConsumers::Close
             || self.replica.topics().bytes() > self.limits.logs_bytes
             || self.disk.is_there()
-            || self.standstill.is_waiting()
+            || self.sync.is_waiting()
             || !self.exclusives.is_empty();
         if is_urgent { self.sweeps.soon(now) } else { self.sweeps.later(now) }
     }
@@ -106,23 +110,11 @@ impl Core {
             self.apply_deferred_reports_to(session);
             // The session may have a new owner by now, or have ended.
             let known = self.replica.session(session).filter(|session| self.is_orphan(session));
-            if known.is_some()
-                && let Some(mut state) = self.replica.state_of(session)
-            {
-                let last_owner = state.session.claim.node;
-                if state.session.presence == Presence::Attached {
-                    self.queues.push(CoreEvent::NodeDied { session: state.session.clone() });
-                    state.session.presence = Presence::Detached(Detachment::NodeDied);
-                }
-                let claim = Takeover::of(self, session).claim(state, now);
-                self.flight.record(session, Happened::Step(What::Adopted { from: last_owner }));
-                let mut kept = self.limits.session_kept;
-                if session.is_for_one_connection() {
-                    kept = kept.min(UNTIL_SURELY_DEAD);
-                }
-                self.deadlines.set(session, now + kept);
-                Takeover::of(self, session).begin(claim, last_owner, now);
+            let Some(known) = known else { continue };
+            if known.presence == Presence::Attached {
+                self.queues.push(CoreEvent::NodeDied { session: known.clone() });
             }
+            Takeover::of(self, session).adopt(Detachment::NodeDied, now);
         }
     }
 
@@ -152,6 +144,7 @@ impl Core {
             && known.claim.node == self.id
             && let Presence::Detached(why) = known.presence
         {
+            Threshold::SessionAbsence.cross();
             Turns::of(self, session).ask_if_in_doubt(now); // A peer may have the client.
             self.close_when_idle(session, CloseReason::Abandoned(why), now);
         }
@@ -181,6 +174,10 @@ impl Core {
         if self.sweeps.take_repeat(now) {
             self.repeat(now);
         }
+        let at_once = self.limits.at_once.get();
+        let report_on = |topic| self.large.report_on(topic, &self.replica, at_once);
+        self.peers.continue_detours(&self.replica, self.limits.steps_at_once(), report_on);
+        self.sync.forget_backlogs(&self.replica);
         self.handle_changes(now);
         let is_quiet = self.is_quiet();
         self.disk.record_progress(&self.replica, is_quiet, self.limits.steps_at_once(), now);
@@ -219,10 +216,10 @@ impl Core {
             return steps;
         }
         // A node that is catching up does not know yet who waits for a message.
-        let is_behind = self.standstill.is_waiting() && !self.is_caught_up();
+        let is_behind = self.sync.is_waiting() && !self.is_caught_up();
         let stable = if is_behind { &Position::new() } else { stable };
         let settled = self.subscriptions.had_by_all(key, &self.replica);
-        self.replica.topics_mut().trim(key, settled.as_ref(), stable, now);
+        self.replica.topics_mut().trim(key, settled.as_ref(), stable, self.sync.time_for_ages(now));
         self.attachments.note_log_changed(key);
         let topic = self.replica.topics().get(key);
         steps + topic.members.len() + before - topic.log.len()
@@ -285,6 +282,7 @@ impl Core {
             && let Some(key) =
                 self.replica.with_readers(&self.subscriptions, &stable, Topics::empty_least_used)
         {
+            Threshold::Topics.cross();
             self.subscriptions.close_if_idle(key, self.replica.topics());
             self.replica.topics_mut().settle(key, now);
         }
@@ -294,6 +292,7 @@ impl Core {
     fn repeat(&mut self, now: Instant) {
         let unsettled = self.large.next_repeated(self.replica.topics());
         self.peers.repeat(&unsettled, self.replica.applied());
+        self.peers.begin_detours(&unsettled, &self.replica);
         self.watch_strangers(now);
         self.tell_needs();
         Patience::relax(self);
@@ -305,6 +304,9 @@ impl Core {
         self.waits.forget_promises(&self.peers, &self.replica);
         self.dependencies.pull_late(&mut self.peers, &self.replica, now);
         self.dependencies.trust_the_living(&mut self.replica, &self.peers, now);
+        for session in self.replica.closing_sessions() {
+            SessionEnd::of(self, session).finish_pushes(now);
+        }
         self.close_idle(now);
         self.peers.drop_stale_parts(now);
         self.retire_dead(now);
@@ -318,6 +320,7 @@ impl Core {
         let named = origins.chain(owners).chain(followed);
         let named = named.filter(|&node| !self.replica.is_retired(node)).collect();
         for node in self.peers.liveness.watch_strangers(named, now) {
+            Threshold::StrangerTime.cross();
             self.handle_dead(node, now);
         }
     }
@@ -328,7 +331,7 @@ impl Core {
         let is_settled = self.replica.topics().messages() == 0;
         let is_told = !self.replica.topics().ledger.events.has_drops();
         let is_alone = self.peers.is_empty();
-        let has_duties = self.exclusives.await_turn() || self.standstill.is_waiting();
+        let has_duties = self.exclusives.await_turn() || self.sync.is_waiting();
         is_settled && is_alone && is_told && !has_duties && !self.replica.topics().has_due()
     }
 }

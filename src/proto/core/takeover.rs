@@ -1,17 +1,23 @@
 //! [`Takeover`]: how a session moves from node to node, and what its earlier owners tell the new one.
 
-use std::{collections::BTreeSet, time::Instant};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
-use super::{Core, CoreEvent, Ended, Turns};
+use super::{Core, CoreEvent, Ended, Happened, Turns};
 use crate::{
     id::{NodeId, SessionId},
     proto::{
-        AttachmentKey, Detachment, Op, Parting, Presence, Released, SessionState, Stamp,
+        AttachmentKey, Detachment, Op, Parting, Presence, Released, SessionState, Stamp, What,
         pushing::runner::Running,
         sessions::evidence::{Evidence, Loss},
         wire::{ClaimAnswer, ClaimQuery, Encoded},
     },
 };
+
+/// How long an adopted session that no client can resume is kept, in case its node was taken for dead by mistake.
+const UNTIL_SURELY_DEAD: Duration = Duration::from_secs(3);
 
 impl Core {
     /// Returns whether a client must not be read from yet, as what it sent to its last node may still be on
@@ -71,6 +77,25 @@ impl<'a> Takeover<'a> {
         state.session.claim = claim;
         core.commit(Op::SessionClaimed(state), now);
         claim
+    }
+
+    /// Makes this node the owner of a session whose client is not here. If the client is connected elsewhere, it counts as
+    /// gone for the reason `why`.
+    pub(super) fn adopt(&mut self, why: Detachment, now: Instant) {
+        let session = self.session;
+        let Some(mut state) = self.core.replica.state_of(session) else { return };
+        let last_owner = state.session.claim.node;
+        if state.session.presence == Presence::Attached {
+            state.session.presence = Presence::Detached(why);
+        }
+        let claim = self.claim(state, now);
+        self.core.flight.record(session, Happened::Step(What::Adopted { from: last_owner }));
+        let mut kept = self.core.limits.session_kept;
+        if session.is_for_one_connection() {
+            kept = kept.min(UNTIL_SURELY_DEAD);
+        }
+        self.core.deadlines.set(session, now + kept);
+        self.begin(claim, last_owner, now);
     }
 
     /// Raises the fence for this node's new `claim` of a session that `last_owner` had.

@@ -13,8 +13,8 @@
 //! partition has a holder. The epoch of a claim lets a database refuse the older one. A holder that learns of a
 //! higher epoch than its own claims again.
 //!
-//! A node that stood still may have been replaced meanwhile. [`Standstill`] holds it back until it knows. If no peer
-//! is left to tell it, it claims again.
+//! A node that stood still may have been replaced meanwhile. It acts on no lease while it is
+//! [behind](crate::proto::replication::sync_state). If no peer is left to tell it, it claims again.
 
 use std::time::{Duration, Instant};
 
@@ -26,15 +26,6 @@ const MAX_RANK: u32 = 5;
 
 /// How long a node waits for peers that it has not heard from: for their answers, or for a sign of life.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// A node stood still if its timers did not run for so long. Peers take longer to declare it dead.
-const STILL_FROM: Duration = Duration::from_millis(1_100);
-
-/// How long a node that stood still waits for its peers. By then it has new links, or takes them for dead.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// How long a node that has lost its last peer suspects that it is cut off, and that they live.
-const CUT_OFF_FOR: Duration = Duration::from_secs(60);
 
 /// One node's part in the choice of the holder.
 #[derive(Debug, Default)]
@@ -164,88 +155,6 @@ impl Lease {
     }
 }
 
-/// Notices that a node with peers stood still, and holds it back until it has caught up.
-#[derive(Debug, Default)]
-pub(crate) struct Standstill {
-    /// When the node's timers ran last, while it had peers.
-    awake_at: Option<Instant>,
-    /// What the node waits for, and until when.
-    awaited: Option<(Awaited, Instant)>,
-    /// When the node last noticed that it had stood still.
-    woken_at: Option<Instant>,
-    /// When it last lost a peer that had not said goodbye.
-    lost_peer_at: Option<Instant>,
-}
-
-/// What a node waits for before it acts for the cluster.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Awaited {
-    /// Its peers' answers to an operation that it has made after it stood still.
-    Answers(MessageId),
-    /// Its first peers, and what they did while it was not running. There may be none.
-    Peers,
-    /// Its cluster's least size. The hub renews this wait until there are enough nodes.
-    #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node has that setting"))]
-    Size,
-}
-
-impl Standstill {
-    /// Notes that the node's timers run. Returns true if they did not for too long.
-    pub(crate) fn handle_awake(&mut self, has_peers: bool, now: Instant) -> bool {
-        let stood_still = self.has_stood_still(now);
-        self.awake_at = has_peers.then_some(now);
-        if stood_still {
-            self.woken_at = Some(now);
-        }
-        stood_still
-    }
-
-    pub(crate) fn handle_lost_peer(&mut self, now: Instant) {
-        self.lost_peer_at = Some(now);
-    }
-
-    /// Holds the node back.
-    pub(crate) fn wait_for(&mut self, awaited: Awaited, now: Instant) {
-        let timeout = match awaited {
-            Awaited::Answers(_) => CATCH_UP_TIMEOUT,
-            Awaited::Peers | Awaited::Size => ANSWER_TIMEOUT,
-        };
-        self.awaited = Some((awaited, now + timeout));
-    }
-
-    /// Returns true once, when the node has caught up or stops waiting.
-    pub(crate) fn poll_caught_up(&mut self, is_over: bool, now: Instant) -> bool {
-        self.awaited.take_if(|(_, until)| is_over || *until <= now).is_some()
-    }
-
-    pub(crate) fn awaited(&self) -> Option<Awaited> {
-        self.awaited.map(|(awaited, _)| awaited)
-    }
-
-    pub(crate) fn is_waiting(&self) -> bool {
-        self.awaited.is_some()
-    }
-
-    /// Returns whether the node may act for the cluster.
-    pub(crate) fn is_current(&self, now: Instant) -> bool {
-        !self.is_waiting() && !self.has_stood_still(now)
-    }
-
-    /// Returns until when news may still arrive from the time in which the node stood still.
-    pub(crate) fn stale_until(&self, now: Instant) -> Option<Instant> {
-        let woken_at = if self.has_stood_still(now) { now } else { self.woken_at? };
-        Some(woken_at + CATCH_UP_TIMEOUT).filter(|until| now < *until)
-    }
-
-    pub(crate) fn has_just_lost_peer(&self, now: Instant) -> bool {
-        self.lost_peer_at.is_some_and(|then| now < then + CUT_OFF_FOR)
-    }
-
-    fn has_stood_still(&self, now: Instant) -> bool {
-        self.awake_at.is_some_and(|then| now > then + STILL_FROM)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -278,16 +187,5 @@ mod tests {
         let (mut lease, now) = (Lease::default(), start());
         assert_eq!(lease.decide(Holder::Unknown, 0, true, now), Step::Wait);
         assert_eq!(lease.decide(Holder::Unknown, 0, true, now + ANSWER_TIMEOUT), Step::Claim);
-    }
-
-    #[test]
-    fn a_node_that_stood_still_is_held_back_even_before_its_timers_run() {
-        let (mut standstill, start) = (Standstill::default(), start());
-        assert!(!standstill.handle_awake(true, start) && standstill.is_current(start));
-        let now = start + STILL_FROM * 2;
-        assert!(!standstill.is_current(now) && standstill.handle_awake(true, now));
-        standstill.wait_for(Awaited::Answers(CLAIM), now);
-        assert!(!standstill.poll_caught_up(false, now) && !standstill.is_current(now));
-        assert!(standstill.poll_caught_up(true, now) && standstill.is_current(now));
     }
 }

@@ -54,6 +54,8 @@ pub(crate) struct Ledger {
     pub(crate) bytes: usize,
     lines: IdMap<LedgerLine>,
     ended: VecDeque<MessageId>,
+    /// The view of the last snapshot that a peer has needed. That peer may never get the ended messages within it.
+    pub(crate) skipped: Position,
     /// The messages for whose ending a caller waits.
     pub(crate) watched: BTreeSet<MessageId>,
     /// The watched messages that have ended, until [`take_watched_ends`](Self::take_watched_ends) takes them.
@@ -75,6 +77,7 @@ impl Ledger {
             bytes: 0,
             lines: IdMap::new(),
             ended: VecDeque::new(),
+            skipped: Position::new(),
             watched: BTreeSet::new(),
             news: Vec::new(),
             now: None,

@@ -17,14 +17,11 @@ use crate::{
     proto::{
         CoreLimits, Deliveries, Entry, ExclusiveReader, Position, Replica, Scheduled,
         SessionRecord, TopicKey,
-        duties::{
-            exclusives::Exclusives, lease::Standstill, reader_record::ReaderRecord,
-            schedules::Schedules,
-        },
+        duties::{exclusives::Exclusives, reader_record::ReaderRecord, schedules::Schedules},
         readers::{
             attachments::Attachments, durable_readers::DurableReaders, subscriptions::Subscriptions,
         },
-        replication::{peers::Peers, snapshot::Snapshot},
+        replication::{peers::Peers, snapshot::Snapshot, sync_state::SyncState},
         tools::deadlines::Deadlines,
     },
 };
@@ -42,7 +39,7 @@ pub struct View<'a> {
     pub(in crate::proto) deadlines: &'a Deadlines<SessionId>,
     pub(in crate::proto) subscriptions: &'a Subscriptions,
     pub(in crate::proto) flight: &'a Flight,
-    pub(in crate::proto) standstill: &'a Standstill,
+    pub(in crate::proto) sync: &'a SyncState,
 }
 
 /// How far a peer lags behind a node.
@@ -76,12 +73,12 @@ impl<'a> View<'a> {
 
     /// Returns until when this node may lack what its peers did while it stood still.
     pub fn stale_until(self, now: Instant) -> Option<Instant> {
-        self.standstill.stale_until(now)
+        self.sync.stale_until(now)
     }
 
     /// Returns whether this node has just lost all its peers, which may still be running.
     pub fn may_be_cut_off(self, now: Instant) -> bool {
-        self.peers.liveness.is_alone() && self.standstill.has_just_lost_peer(now)
+        self.peers.liveness.is_alone() && self.sync.minority.has_just_lost_peer(now)
     }
 
     /// Returns the sessions after `after`, ordered by id. `None` returns all sessions.

@@ -11,7 +11,7 @@ use crate::id::NodeId;
 pub(super) struct Seniority {
     /// When the node's lineage (the cluster that it joined) began, in milliseconds since 1970. So
     /// clocks are compared only between clusters that did not know of each other.
-    lineage: u64,
+    pub(super) lineage: u64,
     /// One more than the highest number of the nodes that had joined before.
     seq: u64,
     /// Orders nodes that joined at the same moment.

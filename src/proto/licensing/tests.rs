@@ -195,6 +195,21 @@ fn a_late_node_is_refused_and_learns_how_many_are_active() {
 }
 
 #[test]
+fn a_newcomer_that_has_started_earlier_takes_no_place_from_an_active_node() {
+    let mut world = World::new(1, 2);
+    world.join();
+    world.join();
+    world.run(5_000);
+    let late = world.join();
+    let own = world.machines[late].licensing.own;
+    world.machines[late].licensing =
+        Licensing::new(own, world.allowance, false, 1, world.instant());
+    world.run(60_000);
+    assert_eq!(world.active(), BTreeSet::from([0, 1]));
+    assert_eq!(world.standing(late), Standing::Refused { active: 2 });
+}
+
+#[test]
 fn a_place_is_free_once_its_node_has_left_died_or_released_it() {
     let release = |world: &mut World, at: usize| world.machines[at].licensing.release();
     for free in [World::leave, World::kill, release] {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{horizon::Horizons, last_dropped::LastDropped};
 use crate::{
     id::{MessageId, NodeId, Seq, TopicName},
-    proto::{Position, Time, position::PAST, replica::Origins},
+    proto::{Position, Threshold, Time, position::PAST, replica::Origins},
 };
 
 /// The drop positions of topics that this node removed because it knew of no session in them. A session on a node
@@ -35,7 +35,7 @@ impl ForgottenTopics {
         self.topics.insert(topic.clone(), (self.turn, gone));
         self.order.insert(self.turn, topic.clone());
         self.turn += 1;
-        if self.order.len() > Self::MAX
+        if Threshold::ForgottenTopics.note(self.order.len() > Self::MAX)
             && let Some((_, first)) = self.order.pop_first()
             && let Some((_, gone)) = self.topics.remove(&first)
         {

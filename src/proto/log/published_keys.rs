@@ -16,7 +16,7 @@ use std::{
 
 use crate::{
     id::{MessageId, PushKey, TopicName},
-    proto::{Entry, time::Calendar},
+    proto::{Entry, Threshold, time::Calendar},
 };
 
 /// How long a key is remembered.
@@ -96,8 +96,8 @@ impl PublishedKeys {
         let clock = self.clock(Some(now));
         for _ in 0..at_most {
             match self.order.first() {
-                Some((until, _)) if *until <= clock => {}
-                Some(_) if self.order.len() > self.limit => self.evicted += 1,
+                Some((until, _)) if *until <= clock => Threshold::KeyAge.cross(),
+                Some(_) if Threshold::Keys.note(self.order.len() > self.limit) => self.evicted += 1,
                 _ => return,
             }
             if let Some((_, place)) = self.order.pop_first() {

@@ -32,7 +32,7 @@ use crate::{
     id::{MessageId, Seq, SessionId, TopicName},
     message::Message,
     proto::{
-        Accounting, DropCause, Ending, Entry, Position, Recipients, Tally, Time,
+        Accounting, DropCause, Ending, Entry, Position, Recipients, Tally, Threshold, Time,
         explain::ledger::Ledger,
     },
 };
@@ -75,8 +75,8 @@ pub struct TopicLog {
     start: Cursor,
     bytes: usize,
     pub(in crate::proto) gone: Gone,
-    /// Set when this node learns of sessions that lack messages which it already dropped as settled. Holds the
-    /// value of `gone.settled` at that time, and the lowest position of those sessions.
+    /// Set when this node learns of sessions that lack messages which it already dropped as settled. Holds up to
+    /// where they miss those, and the lowest position of those sessions.
     late: Option<Box<(Position, Position)>>,
     /// The message counts of this topic, except for `pending`, which is computed from the entries. The
     /// [`Ledger`] has those of the whole node, which outlast the topic.
@@ -208,10 +208,10 @@ impl TopicLog {
     /// Drops the oldest messages until the log keeps to its limits.
     fn keep_limits(&mut self, ledger: &mut Ledger) {
         let (messages, bytes) = self.capacity();
-        while self.entries.len() > messages {
+        while Threshold::TopicMessages.note(self.entries.len() > messages) {
             self.lose(Ending::Dropped(DropCause::TopicMessages), ledger);
         }
-        while self.bytes > bytes {
+        while Threshold::TopicBytes.note(self.bytes > bytes) {
             self.lose(Ending::Dropped(DropCause::TopicBytes), ledger);
         }
         self.check();
@@ -294,9 +294,11 @@ impl TopicLog {
             }
             let is_settled = settled.is_none_or(|settled| settled.covers(entry.place()));
             let may_go = age >= self.limits.floor.min(self.limits.unread_for) || self.is_crowded();
-            if is_settled && (entry.is_past || stable.covers(entry.id)) && may_go {
+            let is_overdue = age >= self.limits.unread_for;
+            // A message that all its readers have is not lost, even if some node has not confirmed it.
+            if is_settled && (entry.is_past || stable.covers(entry.id) || is_overdue) && may_go {
                 self.settle_oldest(ledger);
-            } else if age >= self.limits.unread_for {
+            } else if Threshold::MessageAge.note(is_overdue) {
                 self.lose(Ending::Expired, ledger);
             } else {
                 break;
@@ -364,11 +366,13 @@ impl TopicLog {
     }
 
     /// Handles a late reader: a session that reads from `from` on, and that this node learns of only
-    /// now. Messages dropped as settled may have been for that session too. They count as lost then.
+    /// now. Messages dropped as settled may have been for that session too. They count as lost then. But
+    /// unless the session `is_here`, its node gets them from a journal, if no snapshot has replaced that.
     pub(in crate::proto) fn handle_late_reader(
         &mut self,
         topic: &TopicName,
         from: &Position,
+        is_here: bool,
         ledger: &mut Ledger,
     ) {
         if !from.includes(&self.gone.absent) {
@@ -378,19 +382,23 @@ impl TopicLog {
             return;
         }
         self.gone.lost.merge(&self.gone.settled);
+        let mut missed = self.gone.settled.clone();
+        if !is_here {
+            missed.meet(&ledger.skipped);
+        }
         let mut all = from.clone();
         if let Some((settled, before)) = self.late.as_deref()
-            && *settled == self.gone.settled
+            && *settled == missed
         {
             if from.includes(before) {
                 return;
             }
             all.meet(before);
         }
-        for id in ledger.revoke(topic, from, &self.gone.settled) {
+        for id in ledger.revoke(topic, from, &missed) {
             self.counted.count(ledger.is_own(id), Tally::revoke);
         }
-        self.late = Some(Box::new((self.gone.settled.clone(), all)));
+        self.late = Some(Box::new((missed, all)));
     }
 
     /// Returns the entry at `cursor`, or the oldest one if that is gone, and the cursor after it.

@@ -34,7 +34,7 @@ use crate::{
     id::{MessageId, NodeId, Seq, TopicName},
     proto::{
         Accounting, DropCause, Ending, Entry, History, LogLimits, NodeEvent, Pattern, Position,
-        Recipients, Selection, TopicLog, explain::ledger::Ledger,
+        Recipients, Selection, Threshold, TopicLog, explain::ledger::Ledger,
     },
 };
 use index::{Guesses, TopicSet};
@@ -313,14 +313,26 @@ impl Topics {
     pub fn shrink(&mut self, key: TopicKey, bytes: usize) {
         let (topic, ledger) = self.change(key);
         while topic.log.bytes() > bytes {
+            Threshold::NodeBytes.cross();
             topic.log.lose(Ending::Dropped(DropCause::NodeBytes), ledger);
         }
     }
 
-    /// Notes a session that reads a topic from `from` on, and that this node learns of only now.
-    pub fn handle_late_reader(&mut self, key: TopicKey, from: &Position) {
+    /// Notes a session that reads a topic from `from` on, and that this node learns of only now. `is_here` is true if
+    /// this node owns it.
+    pub(in crate::proto) fn note_late_reader(
+        &mut self,
+        key: TopicKey,
+        from: &Position,
+        is_here: bool,
+    ) {
         let (topic, ledger) = self.change(key);
-        topic.log.handle_late_reader(&topic.name, from, ledger);
+        topic.log.handle_late_reader(&topic.name, from, is_here, ledger);
+    }
+
+    /// Notes a session of this node that reads a topic from `from` on, and that it learns of only now.
+    pub fn handle_late_reader(&mut self, key: TopicKey, from: &Position) {
+        self.note_late_reader(key, from, true);
     }
 
     /// Returns the counts of all messages, including those of closed topics.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use crate::{
     id::{MessageId, TopicName},
-    proto::Recipients,
+    proto::{Recipients, Threshold},
 };
 
 /// The last messages that were taken back. They may be kept on this node, gone, or not received
@@ -47,6 +47,7 @@ impl Withdrawals {
             }
         }
         while self.order.len() > Self::MAX || self.named > Self::MAX_NAMED {
+            Threshold::Withdrawals.cross();
             let first = self.order.pop_front().expect("a limit is exceeded");
             let (_, from) = self.taken.remove(&first).expect("`taken` has all in `order`");
             self.named -= from.named();

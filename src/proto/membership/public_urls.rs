@@ -19,6 +19,8 @@ pub(crate) struct PublicUrls {
     /// The number of nodes, or 0 before the first roster.
     size: usize,
     cluster_id: Option<String>,
+    /// True if all nodes are on this machine, whatever their addresses say: they share a broker on the loopback.
+    is_one_machine: bool,
     /// The URLs of the active nodes. This node's are last.
     urls: Vec<String>,
     own_ports: BTreeSet<u16>,
@@ -41,8 +43,8 @@ impl Vantage {
 }
 
 impl PublicUrls {
-    pub(crate) fn of_cluster(id: String) -> Self {
-        Self { cluster_id: Some(id), ..Self::default() }
+    pub(crate) fn of_cluster(id: String, is_one_machine: bool) -> Self {
+        Self { cluster_id: Some(id), is_one_machine, ..Self::default() }
     }
 
     pub(crate) fn handle_roster(&mut self, roster: &Roster) {
@@ -52,7 +54,7 @@ impl PublicUrls {
         self.urls.clear();
         for member in members[at + 1..].iter().chain(&members[..=at]) {
             let told = member.announcement();
-            let is_here = share_a_machine(member, &members[at]);
+            let is_here = self.is_one_machine || share_a_machine(member, &members[at]);
             let local = told.local_url.as_ref().filter(|_| is_here);
             if member.state() == MemberState::Active {
                 self.urls.extend(told.url.as_ref().or(local).cloned());
@@ -187,6 +189,14 @@ mod tests {
         {
             assert_eq!(seen(proxy), "https://e.example");
         }
+    }
+
+    #[test]
+    fn nodes_that_share_a_local_broker_are_on_one_machine_whatever_their_addresses() {
+        let mut urls = PublicUrls::of_cluster("id".into(), true);
+        urls.handle_roster(&Roster::new(member(1, 1, |_| {}), [member(2, 2, |_| {})]));
+        let seen = urls.view(urls.vantage("127.0.0.1:8001")).unwrap().urls;
+        assert_eq!(seen, ["http://127.0.0.1:8002", "http://127.0.0.1:8001"]);
     }
 
     #[test]

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use crate::{
     id::{Epoch, MessageId, NodeId},
-    proto::{Position, Released, Replica, Stamp, replication::peers::Peers},
+    proto::{Position, Released, Replica, Stamp, Threshold, replication::peers::Peers},
 };
 
 /// The pause before a query is repeated, which doubles each time. The handover has the first one to arrive.
@@ -162,7 +162,7 @@ impl Fence {
         self.unanswered.retain_mut(|(node, detours)| {
             let Some(peer) = peers.get(*node).filter(|peer| peer.linked) else {
                 *detours += 1;
-                return *detours <= MAX_DETOURS;
+                return !Threshold::FenceDetours.note(*detours > MAX_DETOURS);
             };
             // An earlier version answers no query. It has given the session up once it has stored the claim.
             let has_given_up =
@@ -178,13 +178,13 @@ impl Fence {
     /// Ends the hold on reading once its time is over. Returns when that or the next query is due.
     pub(super) fn poll_timeout(&mut self, now: Instant) -> Instant {
         let held_until = self.since + ASK_FOR;
-        self.holds_reading &= now < held_until;
+        self.holds_reading = self.holds_reading && !Threshold::HeldReading.note(now >= held_until);
         if self.holds_reading { self.ask_at.min(held_until) } else { self.ask_at }
     }
 
     /// Returns what is still missing, or `None` once the fence is passed.
     pub(super) fn missing(&self, replica: &Replica, now: Instant) -> Option<Missing> {
-        if now >= self.since + LONGEST_WAIT {
+        if Threshold::FenceTime.note(now >= self.since + LONGEST_WAIT) {
             return None;
         }
         match self.unanswered.first() {

@@ -1,21 +1,27 @@
 //! [`HandledKeys`]: the pushes that a closed session has handled, in little memory.
 //!
 //! A client whose acknowledgement was lost sends its push again in its next session. A key that is not remembered here
-//! makes an ordinary push then.
+//! makes an ordinary push then. A node that has deferred the session's close needs these keys too, to run no push again.
 
 use std::{ops::Range, sync::Arc};
+
+use serde::{Deserialize, Serialize};
 
 use crate::id::PushKey;
 
 /// How many named keys are kept: the last ones, and as many as can be open at once.
 const MAX_NAMED: usize = 64;
 
+/// How many ranges of numbers are kept. At the limit, the first one is forgotten.
+const MAX_RANGES: usize = 32;
+
 /// The keys of a closed session's last pushes.
-#[derive(Debug, Default)]
-pub(in crate::proto) struct HandledKeys {
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct HandledKeys {
     /// For each run of the client, its last numbers without a gap.
-    runs: Box<[(u64, Range<u64>)]>,
-    named: Box<[Arc<str>]>,
+    runs: Vec<(u64, Range<u64>)>,
+    /// The latest first.
+    named: Vec<Arc<str>>,
 }
 
 impl HandledKeys {
@@ -37,12 +43,57 @@ impl HandledKeys {
         Self { runs: runs.collect(), named: named.collect() }
     }
 
+    /// Adds the key of a push that a node has handled after the close.
+    pub(in crate::proto) fn insert(&mut self, key: PushKey) {
+        match key {
+            PushKey::Counted { epoch, number } => {
+                self.add_range(epoch, number..number.saturating_add(1))
+            }
+            PushKey::Named(name) => self.add_name(name),
+        }
+    }
+
+    pub(in crate::proto) fn merge(&mut self, other: Self) {
+        for (run, numbers) in other.runs {
+            self.add_range(run, numbers);
+        }
+        for name in other.named.into_iter().rev() {
+            self.add_name(name);
+        }
+    }
+
+    /// Returns how much memory the contents take, in bytes.
+    pub(in crate::proto) fn cost(&self) -> usize {
+        let names: usize = self.named.iter().map(|name| name.len()).sum();
+        size_of_val(&self.runs[..]) + size_of_val(&self.named[..]) + names
+    }
+
     pub(in crate::proto) fn has(&self, key: &PushKey) -> bool {
         match key {
             PushKey::Counted { epoch, number } => {
                 self.runs.iter().any(|(run, numbers)| run == epoch && numbers.contains(number))
             }
             PushKey::Named(name) => self.named.contains(name),
+        }
+    }
+
+    fn add_range(&mut self, run: u64, new: Range<u64>) {
+        let touches = |(other, known): &&mut (u64, Range<u64>)| {
+            *other == run && known.start <= new.end && new.start <= known.end
+        };
+        match self.runs.iter_mut().find(touches) {
+            Some((_, known)) => *known = known.start.min(new.start)..known.end.max(new.end),
+            None => self.runs.push((run, new)),
+        }
+        if self.runs.len() > MAX_RANGES {
+            self.runs.remove(0);
+        }
+    }
+
+    fn add_name(&mut self, name: Arc<str>) {
+        if !self.named.contains(&name) {
+            self.named.truncate(MAX_NAMED - 1);
+            self.named.insert(0, name);
         }
     }
 }

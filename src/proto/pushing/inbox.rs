@@ -32,7 +32,7 @@ use super::{
 use crate::{
     id::{Cause, MessageId, NodeId, PushKey, Seq},
     message::Message,
-    proto::{Position, tools::small_map::SmallMap},
+    proto::{Position, Threshold, tools::small_map::SmallMap},
 };
 
 /// How many pushes of one session may be open. At the limit, the node stops reading from its client.
@@ -123,7 +123,9 @@ impl Inbox {
                 self.runs.get(epoch).is_some_and(|run| run.has(*number))
             }
             PushKey::Named(name) => self.named.iter().any(|(since, known)| {
-                known == name && now.saturating_duration_since(*since) < NAMED_FOR
+                known == name
+                    && !Threshold::NamedPushAge
+                        .note(now.saturating_duration_since(*since) >= NAMED_FOR)
             }),
         }
     }
@@ -145,6 +147,11 @@ impl Inbox {
         }
         self.handled.advance(by.origin, by.seq.next());
         self.remember(key, now);
+    }
+
+    /// Counts each open push as done, unless one of these operations has accepted it.
+    pub(in crate::proto) fn keep_only(&mut self, accepted_by: &[MessageId]) {
+        self.open.retain(|push| accepted_by.contains(&push.id));
     }
 
     /// Takes the position that covers the `Handled` operations recorded since the last call.
@@ -243,7 +250,8 @@ impl Inbox {
     /// Returns whether another push may be accepted.
     pub fn has_room(&self) -> bool {
         let bytes: usize = self.open.iter().map(|push| push.message.len()).sum();
-        self.open.len() < MAX_OPEN && bytes < MAX_OPEN_BYTES
+        !Threshold::OpenPushes.note(self.open.len() >= MAX_OPEN)
+            && !Threshold::OpenPushBytes.note(bytes >= MAX_OPEN_BYTES)
     }
 
     /// Returns whether no push is open.
@@ -338,7 +346,7 @@ impl Inbox {
             PushKey::Named(name) => {
                 reserve_first(&mut self.named);
                 self.named.push_back((now, Arc::clone(name)));
-                if self.named.len() > MAX_NAMED {
+                if Threshold::NamedPushes.note(self.named.len() > MAX_NAMED) {
                     self.named.pop_front();
                 }
             }
@@ -359,7 +367,7 @@ impl Inbox {
     }
 
     fn forget_runs(&mut self) {
-        while self.runs.len() > MAX_RUNS {
+        while Threshold::ClientRuns.note(self.runs.len() > MAX_RUNS) {
             let least = self.runs.iter().min_by_key(|(_, run)| run.next).map(|(&epoch, _)| epoch);
             self.runs.remove(&least.expect("there are more runs than the limit"));
         }
@@ -400,7 +408,7 @@ impl Run {
             self.missing.extend(first..next);
             self.next = next;
         }
-        while self.missing.len() > MAX_MISSING {
+        while Threshold::MissingPushes.note(self.missing.len() > MAX_MISSING) {
             self.missing.pop_first();
         }
     }
@@ -450,6 +458,11 @@ impl InboxMemory {
         let name = |name: &Arc<str>| size_of_val(name) + name.len();
         let answers = self.answers.iter().map(KeptAnswer::cost);
         self.runs.iter().map(run).chain(self.named.iter().map(name)).chain(answers).sum()
+    }
+
+    /// Returns whether keys may have been forgotten to make room.
+    pub(in crate::proto) fn is_at_limit(&self) -> bool {
+        self.runs.len() >= MAX_RUNS || self.named.len() >= MAX_NAMED
     }
 
     /// Returns whether nothing is remembered.

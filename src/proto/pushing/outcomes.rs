@@ -16,6 +16,7 @@ use crate::message::Refusal;
 use crate::{
     id::{Answer, Cause, PushKey},
     message::Message,
+    proto::Threshold,
 };
 
 /// How long an answer is kept: as long as the key of its push.
@@ -93,7 +94,9 @@ impl Outcomes {
         answer.message = copy_of(&answer.message);
         self.0.push_back((now, answer));
         let mut bytes: usize = self.iter().map(|kept| kept.message.len()).sum();
-        while self.0.len() > MAX_ANSWERS || bytes > MAX_BYTES && self.0.len() > 1 {
+        while Threshold::Answers.note(self.0.len() > MAX_ANSWERS)
+            || Threshold::AnswerBytes.note(bytes > MAX_BYTES && self.0.len() > 1)
+        {
             bytes -= self.0.pop_front().map_or(0, |(_, oldest)| oldest.message.len());
         }
     }
@@ -104,7 +107,9 @@ impl Outcomes {
 
     /// Forgets the answers that are too old.
     pub(in crate::proto) fn expire(&mut self, now: Instant) {
-        self.0.retain(|(since, _)| now.saturating_duration_since(*since) < KEPT_FOR);
+        self.0.retain(|(since, _)| {
+            !Threshold::AnswerAge.note(now.saturating_duration_since(*since) >= KEPT_FOR)
+        });
         if self.0.is_empty() {
             self.0.shrink_to_fit();
         }

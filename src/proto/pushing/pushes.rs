@@ -15,7 +15,7 @@ use crate::{
     id::{MessageId, NodeId, PushKey, Seq, SessionId},
     message::Message,
     proto::{
-        AttachmentKey, CloseReason, Durability, Level, PostKey,
+        AttachmentKey, CloseReason, Durability, Level, PostKey, Threshold,
         readers::attachments::Attachments,
         replication::{disk::Disk, peers::Peers},
     },
@@ -91,6 +91,13 @@ impl Pushes {
         !self.unstored.is_empty()
     }
 
+    /// Returns the keys of an attachment's pushes that wait to be stored.
+    #[cfg(feature = "node")]
+    pub(crate) fn unstored_keys(&self, attachment: AttachmentKey) -> Vec<&PushKey> {
+        let own = self.unstored.iter().filter(|push| push.attachment == attachment);
+        own.map(|push| &push.key).collect()
+    }
+
     /// Takes all pushes that wait to be stored, because they never will be.
     pub(crate) fn take_unstored(&mut self) -> VecDeque<Unstored> {
         std::mem::take(&mut self.unstored)
@@ -117,7 +124,7 @@ impl Pushes {
         disk: &Disk,
         now: Instant,
     ) -> Seq {
-        self.short_until.take_if(|until| *until <= now);
+        self.short_until.take_if(|until| Threshold::LostPeerTime.note(*until <= now));
         let stored = match durability.peers().min(peers.liveness.live().len()) {
             _ if self.short_until.is_some() => Seq::FIRST,
             0 => own,

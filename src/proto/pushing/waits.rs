@@ -46,8 +46,6 @@ pub(crate) struct Waits {
     pub(crate) has_asked: bool,
     /// What an overdue fence was last seen to wait for.
     pub(crate) overdue: Option<Missing>,
-    /// When this node last went on after it had stood still. No peer is to blame for the time before.
-    pub(crate) woke_at: Option<Instant>,
 }
 
 /// The wait of one session.
@@ -93,6 +91,14 @@ impl Waits {
         self.confirmed.clear();
         self.urgent = self.sessions.keys().copied().collect();
         self.urgent_since = (!self.urgent.is_empty()).then_some(now);
+    }
+
+    /// Notes that this node stood still. No peer is to blame for that time.
+    pub(crate) fn handle_pause(&mut self, pause: Duration, now: Instant) {
+        for fence in self.sessions.values_mut().filter_map(|wait| wait.fence.as_mut()) {
+            fence.since = now.min(fence.since + pause);
+        }
+        self.handle_new_peers(now);
     }
 
     /// Notes that this node has answered the query about a claim that has not arrived yet.
@@ -157,8 +163,8 @@ impl Waits {
             // Nobody waits for a session that has neither a push nor a client, such as one that was only adopted.
             let has_client =
                 replica.session(session).is_some_and(|known| known.presence == Presence::Attached);
-            let since = self.woke_at.map_or(fence.since, |at| at.max(fence.since));
-            if missing.is_some() && now >= since + WARN_AFTER && (wait.is_held || has_client) {
+            if missing.is_some() && now >= fence.since + WARN_AFTER && (wait.is_held || has_client)
+            {
                 self.overdue = missing;
             }
         }

@@ -97,6 +97,8 @@ pub(in crate::proto) struct Attachment {
     pub(in crate::proto) fleeting: ClientQueue,
     /// The stored pushes that are still to be acknowledged to the client.
     pub(in crate::proto) acknowledged: SmallVec<[StoredPush; 1]>,
+    /// See [`Batch::shows_life`].
+    pub(in crate::proto) shows_life: bool,
     /// How many of the client's pushes must be acknowledged once they are stored.
     pub(in crate::proto) unstored: usize,
     pub(in crate::proto) pushed_at: Option<Instant>,
@@ -147,6 +149,7 @@ impl Attachment {
             waiting: false,
             fleeting: ClientQueue::default(),
             acknowledged: SmallVec::new(),
+            shows_life: false,
             unstored: 0,
             pushed_at: None,
             implied: false,
@@ -470,6 +473,11 @@ impl Attachment {
     ) -> Option<(u64, Vec<(TopicKey, Position)>)> {
         let positions = self.marked.take_if(|_| mark == self.last_mark)?;
         Some((self.marked_messages, positions))
+    }
+
+    #[cfg(feature = "node")]
+    pub(in crate::proto) fn awaits(&self, mark: Mark) -> bool {
+        self.marked.is_some() && mark == self.last_mark
     }
 
     /// Returns the positions that can be acknowledged without a mark: the client has confirmed

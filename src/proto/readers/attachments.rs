@@ -66,6 +66,11 @@ impl Attachments {
         }
     }
 
+    /// Returns the keys of all attachments.
+    pub(crate) fn keys(&self) -> Vec<AttachmentKey> {
+        self.by_session.values().copied().collect()
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.slots.len()
     }

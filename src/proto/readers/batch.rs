@@ -58,6 +58,8 @@ pub struct Batch {
     pub(in crate::proto) is_late: bool,
     /// True if a patient client must now be asked to confirm what it has.
     pub(crate) hurry: bool,
+    /// True if the client needs a sign of life now, because its posts wait for its handler.
+    pub(crate) shows_life: bool,
 }
 
 impl Batch {
@@ -69,6 +71,7 @@ impl Batch {
             && self.acknowledged.is_empty()
             && self.presence.is_none()
             && !self.hurry
+            && !self.shows_life
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use super::Replica;
 #[cfg(any(feature = "grpc", feature = "socketio"))]
-use crate::{id::PushKey, proto::PushOutcome};
+use crate::{id::PushKey, message::Refusal, proto::PushOutcome};
 use crate::{
     id::SessionId,
     proto::{
@@ -20,14 +20,19 @@ impl Replica {
         let known = self.sessions.get(&session).filter(|known| known.inbox.has(key, now));
         let Some(known) = known else { return PushOutcome::Pending };
         let is_open = self.is_open_push(session, key);
-        let has_failed = || key.failed().is_some_and(|failed| known.inbox.has(&failed, now));
+        let has =
+            |marker: Option<PushKey>| marker.is_some_and(|marker| known.inbox.has(&marker, now));
         match known.outcomes.get(key).map(|kept| PushOutcome::of(kept.kind, &kept.message)) {
             // While the push is open, another node may run its handler again.
             Some(PushOutcome::Refused { .. }) | None if is_open => PushOutcome::Pending,
             Some(outcome) => outcome,
-            None if has_failed() => {
+            None if has(key.failed_for_now()) => {
+                let reason = "the message has failed for now, and the reason is no longer known";
+                PushOutcome::Refused(Refusal::temporary(reason))
+            }
+            None if has(key.failed()) => {
                 let reason = "the message was refused, and the reason is no longer known";
-                PushOutcome::Refused(crate::message::Refusal::new(reason))
+                PushOutcome::Refused(Refusal::new(reason))
             }
             None => PushOutcome::Forgotten,
         }

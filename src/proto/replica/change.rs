@@ -31,6 +31,8 @@ pub enum Change {
         /// The node that owned it before, if there was one.
         lost: Option<NodeId>,
     },
+    /// A session ends once its open pushes are handled. The node that has closed it did not know them.
+    CloseDeferred(SessionId),
     /// A session has ended.
     Closed {
         /// The session.
@@ -42,6 +44,8 @@ pub enum Change {
         /// The topics in which it was.
         topics: Vec<TopicKey>,
     },
+    /// A snapshot has replaced dismissals that its sender has forgotten.
+    DecisionsMissed,
     /// A session has lost its attachment.
     Detached(SessionId),
     /// The application has taken access away.

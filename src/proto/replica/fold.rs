@@ -1,14 +1,14 @@
 //! The effect of each operation on the replica.
 
-use std::{collections::btree_map::Entry, sync::Arc, time::Instant};
+use std::{sync::Arc, time::Instant};
 
-use super::{Change, KnownSession, MAX_EARLY, Replica, Tombstone, people::People};
+use super::{Change, KnownSession, MAX_EARLY, Replica, people::People};
 use crate::{
-    id::{Cause, MessageId, NodeId, SessionId, TopicName},
+    id::{Cause, MessageId, NodeId, PushKey, SessionId, TopicName},
     proto::{
         Attribute, Attributes, CloseReason, Closed, Closure, Membership, Op, OpenPush, Position,
-        Presence, Recipients, Record, Records, SessionRecord, SessionState, Stamp, TopicKey,
-        Topics, duties::reader_record::ReaderRecord,
+        Presence, Recipients, Record, Records, SessionRecord, SessionState, Stamp, Threshold,
+        TopicKey, Topics, duties::reader_record::ReaderRecord,
     },
 };
 
@@ -47,7 +47,10 @@ impl Replica {
                 }
             }
             Op::SessionClosed { session, owner, reason } => {
-                self.fold_close(session, Closed { owner, reason, by: id }, now);
+                self.fold_close(session, Closed { owner, reason, by: id }, None, now);
+            }
+            Op::ClosedKnowing { session, owner, reason, knew } => {
+                self.fold_close(session, Closed { owner, reason, by: id }, Some(knew), now);
             }
             Op::Departed { session, topic, left } => self.fold_departure(session, topic, left),
             Op::Joined { session, epoch, topic, from } => {
@@ -66,14 +69,7 @@ impl Replica {
             Op::AcceptedWith { session, key, message, facts } => {
                 self.fold_push(session, OpenPush { facts, ..OpenPush::new(key, id, message) }, now);
             }
-            Op::Handled { session, key } => {
-                let own = self.origins.own();
-                let Some(known) = self.known_mut(session) else { return };
-                known.inbox.finish(&key, id, now);
-                if id.origin != own && known.session.claim.node == own {
-                    self.changes.push_back(Change::RunEnded(session));
-                }
-            }
+            Op::Handled { session, key } => self.fold_handled(session, &key, id, now),
             Op::RecordSet { name, number, value } => {
                 self.fold_record(&name, Record { number, by: id, since: now, value });
             }
@@ -97,6 +93,15 @@ impl Replica {
         {
             known.outcomes.forget(&key); // The client may use a key again once it is forgotten.
             self.changes.push_back(Change::Pushed { session, key });
+        }
+    }
+
+    fn fold_handled(&mut self, session: SessionId, key: &PushKey, by: MessageId, now: Instant) {
+        let own = self.origins.own();
+        let Some(known) = self.known_mut(session) else { return };
+        known.inbox.finish(key, by, now);
+        if by.origin != own && known.session.claim.node == own {
+            self.changes.push_back(Change::RunEnded(session));
         }
     }
 
@@ -154,40 +159,16 @@ impl Replica {
         channels.map(|topic| topic.name.clone()).collect()
     }
 
-    /// Applies a close. It ends every claim, earlier or later, so the outcome does not depend on
-    /// the order of arrival.
-    pub(super) fn fold_close(&mut self, id: SessionId, closed: Closed, now: Instant) {
-        let known = self.sessions.get(&id);
-        let session = known.map(|known| known.session.clone());
-        let attributes = known.map(|known| known.attributes.clone()).unwrap_or_default();
-        let handled = known.map(|known| known.inbox.handled_keys()).unwrap_or_default();
-        let topics: Box<[_]> = self.further_topics(id).into();
-        let channels = self.channels_of(id).into();
-        self.remove_session(id, Some(closed.owner), closed.reason);
-        self.early.retain(|&(early, _)| early != id);
-        self.early_ops.retain(|(early, ..)| *early != id);
-        if let Entry::Vacant(none) = self.tombstones.entry(id) {
-            none.insert(Tombstone {
-                closed,
-                session,
-                attributes,
-                topics,
-                channels,
-                handled,
-                since: now,
-            });
-            self.tombstone_order.push_back((now, id));
-        }
-    }
-
     /// Keeps an operation on a session that is not known yet. For example, a handler on a node that
     /// does not own the session may have let it join a topic.
     fn put_aside(&mut self, session: SessionId, id: MessageId, op: Op) {
         if !self.tombstones.contains_key(&session) {
             self.early_ops.push_back((session, id, op));
-            if self.early_ops.len() > MAX_EARLY {
+            if Threshold::EarlyOperations.note(self.early_ops.len() > MAX_EARLY) {
                 self.early_ops.pop_front();
             }
+        } else if let Op::Handled { key, .. } = op {
+            self.note_handled_later(session, key);
         }
     }
 
@@ -300,7 +281,8 @@ impl Replica {
         let key = self.topics.open(topic);
         if !self.topics.get(key).members.contains_key(&session) {
             known.topics.push(key);
-            self.topics.handle_late_reader(key, &member.acknowledged);
+            let is_here = known.session.claim.node == self.origins.own();
+            self.topics.note_late_reader(key, &member.acknowledged, is_here);
         }
         let is_channel = |topics: &Topics| {
             topics.get(key).members.get(&session).is_some_and(|member| member.is_channel())
@@ -350,6 +332,7 @@ impl Replica {
         let Some(known) = self.sessions.remove(&id) else {
             return;
         };
+        self.deferred_closes.remove(&id);
         let KnownSession { session, topics, .. } = Arc::unwrap_or_clone(known);
         for &key in &topics {
             self.topics.get_mut(key).dismiss(id);

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use super::{Change, Replica};
 use crate::{
     id::{MessageId, NodeId, Seq, TopicName},
-    proto::{Position, TopicKey, TopicState, log::topics::Retired, position::PAST},
+    proto::{Position, Threshold, TopicKey, TopicState, log::topics::Retired, position::PAST},
 };
 
 /// How many retired origins are remembered. Operations of an older one would count as new.
@@ -292,6 +292,7 @@ impl Replica {
             order.push_back(origin);
         }
         if let Some(&old) = order.iter().nth_back(MAX_KNOWN_RETIRED) {
+            Threshold::RetiredNodes.cross();
             self.known.forget(old);
         }
         if order.len() > MAX_RETIRED

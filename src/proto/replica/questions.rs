@@ -5,7 +5,7 @@ use std::time::Instant;
 use super::Replica;
 use crate::{
     id::{Epoch, MessageId, PushKey, SessionId, TopicName},
-    proto::{Choice, OpenPush, Recipients, TopicKey, sessions::attributes::ENDED},
+    proto::{Choice, CloseReason, OpenPush, Recipients, TopicKey, sessions::attributes::ENDED},
 };
 
 impl Replica {
@@ -104,7 +104,9 @@ impl Replica {
 
     /// Returns whether the application has ended a session that still has to be closed.
     pub(crate) fn is_ended(&self, session: SessionId) -> bool {
+        let deferred = self.deferred_close(session);
         self.sessions.get(&session).is_some_and(|known| known.attributes.get(ENDED).is_some())
+            || deferred.is_some_and(|close| close.reason == CloseReason::Application)
     }
 
     /// Returns how many keys of published messages were forgotten before their time.

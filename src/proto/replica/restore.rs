@@ -15,8 +15,8 @@ use super::{Change, Replica};
 use crate::{
     id::{NodeId, SessionId, TopicName},
     proto::{
-        CloseReason, Entry, InboxMemory, OpenPush, Position, Record, SessionState, Time,
-        log::published_keys::KEPT_FOR, wire::SnapshotPart,
+        Dismissal, Entry, InboxMemory, OpenPush, Position, Record, Records, SessionState, Time,
+        log::published_keys::KEPT_FOR, replication::records::RESUMED, wire::SnapshotPart,
     },
 };
 
@@ -36,6 +36,8 @@ pub(in crate::proto) struct Restoring {
     inbox: Option<(SessionId, InboxMemory, Vec<OpenPush>)>,
     /// The records in the parts that were merged so far.
     records: BTreeSet<Arc<str>>,
+    /// The effects of the decisions that the snapshot replaces. They follow once all sessions are known.
+    missed: Vec<Change>,
 }
 
 impl Replica {
@@ -75,7 +77,7 @@ impl Replica {
         let named = Vec::new();
         let inbox = None;
         let records = BTreeSet::new();
-        Some(Restoring { view, news, retired, parts, named, inbox, records })
+        Some(Restoring { view, news, retired, parts, named, inbox, records, missed: Vec::new() })
     }
 
     /// Merges about `at_most` further parts. Returns whether all are merged.
@@ -109,10 +111,15 @@ impl Replica {
                 restoring.inbox = Some((id, InboxMemory::default(), Vec::new()));
                 self.merge_session(state, &restoring.view, now);
             }
-            SnapshotPart::Closed { session, closed } => self.fold_close(session, closed, now),
+            SnapshotPart::Closed { session, closed } => self.fold_close(session, closed, None, now),
+            SnapshotPart::ClosedKnowing { session, closed, knew, handled } => {
+                self.merge_close(session, closed, knew, handled, now);
+            }
             SnapshotPart::Lost { topic, before } => self.restore_lost(&topic, before),
             SnapshotPart::Message { mut entry, .. } => {
                 if self.lacks(&entry, restoring) {
+                    // The sender may have closed the session, while this node still has the push.
+                    self.note_effect(entry.cause.as_ref(), entry.id);
                     // The keys of old messages are forgotten. Their sender has found the duplicates.
                     if entry.age < KEPT_FOR && !self.is_known_duplicate(&entry) {
                         entry = self.empty_duplicate(entry, now);
@@ -138,13 +145,8 @@ impl Replica {
                 }
             }
             SnapshotPart::Record { name, number, by, age, value } => {
-                // If this node applied the operation `by` but lacks the record, the record was removed since. Its
-                // tombstone may be gone.
-                let is_over = !self.records.contains(&name) && self.known.covers(by);
-                if !name.is_empty() && !is_over {
-                    let since = now.checked_sub(age).unwrap_or(now);
-                    self.fold_record(&name, Record { number, by, since, value });
-                }
+                let since = now.checked_sub(age).unwrap_or(now);
+                self.merge_record(restoring, &name, Record { number, by, since, value });
                 restoring.records.insert(name);
             }
             SnapshotPart::Closure { topic, closure } => self.fold_closure(&topic, closure),
@@ -161,6 +163,25 @@ impl Replica {
             }
             SnapshotPart::End { .. } => {}
         }
+    }
+
+    /// Merges a record. One that stands for a decision which this node has missed has that decision's effect.
+    fn merge_record(&mut self, restoring: &mut Restoring, name: &Arc<str>, record: Record) {
+        if let Some(forgotten) = Records::read_forgotten(name, &record) {
+            if !self.knows(&forgotten) {
+                restoring.missed.push(Change::DecisionsMissed);
+            }
+            self.records.forgotten_decisions.merge(&forgotten);
+        }
+        let is_known = self.known.covers(record.by);
+        // A known record that this node lacks was removed since. Its tombstone may be gone.
+        if name.is_empty() || is_known && !self.records.contains(name) {
+            return;
+        }
+        if !is_known {
+            restoring.missed.extend(decision_of(name, record.by.origin));
+        }
+        self.fold_record(name, record);
     }
 
     /// Returns whether a message of a snapshot is new here.
@@ -204,6 +225,7 @@ impl Replica {
             }
         }
         self.limit_known();
+        self.changes.extend(std::mem::take(&mut restoring.missed));
         self.check();
     }
 
@@ -266,6 +288,7 @@ impl Replica {
             for answer in std::mem::take(&mut memory.answers) {
                 self.keep_answer(session, answer, now);
             }
+            self.note_handled_within(session, &restoring.view, &open);
             self.merge_pushes(session, memory, open, &restoring.view, now);
         }
     }
@@ -278,14 +301,18 @@ impl Replica {
         view: &Position,
         now: Instant,
     ) {
-        let Self { sessions, known: here, changes, .. } = self;
+        let Self { sessions, known: here, before_pause, changes, .. } = self;
         let Some(known) = sessions.get_mut(&session) else { return };
         if memory.is_empty() && open.is_empty() && known.inbox.is_idle() {
             return; // The snapshot has no pushes, and no open push here could be done.
         }
         let inbox = &mut Arc::make_mut(known).inbox;
         let before: BTreeSet<_> = inbox.open().map(|push| push.key.clone()).collect();
-        inbox.merge(memory, open, |id| view.covers(id), |id| here.covers(id), now);
+        // A sender that had closed the session has ignored later pushes. So a push that it does not remember counts as handled
+        // only if it may have forgotten that.
+        let is_forgetful = memory.is_at_limit();
+        let is_forgotten = |id| view.covers(id) && (is_forgetful || before_pause.covers(id));
+        inbox.merge(memory, open, is_forgotten, |id| here.covers(id), now);
         let news = inbox.open().filter(|push| !before.contains(&push.key));
         changes.extend(news.map(|push| Change::Pushed { session, key: push.key.clone() }));
     }
@@ -298,17 +325,26 @@ impl Replica {
         let mut others = Vec::new();
         for (id, known) in self.sessions.iter() {
             while named.next_if(|named| *named < id).is_some() {}
-            if named.peek() == Some(&id) {
+            // The sender has ignored the pushes for which a close waits, even if it has applied their operations.
+            if named.peek() == Some(&id) || self.deferred_closes.contains_key(id) {
                 continue;
             }
             if known.session.claim.is_known_at(view) { gone.push(*id) } else { others.push(*id) }
         }
         for session in gone {
-            self.remove_session(session, None, CloseReason::Other);
+            self.fold_absence(session, view);
         }
         for session in others {
             self.merge_pushes(session, InboxMemory::default(), Vec::new(), view, now);
         }
+    }
+}
+
+/// Returns the effect of the decision that a record stands for, if it stands for one.
+fn decision_of(name: &str, by: NodeId) -> Option<Change> {
+    match name.strip_prefix(RESUMED) {
+        Some(topic) => TopicName::parse_any(topic).map(Change::Resumed),
+        None => Dismissal::of_record(name).map(|dismissal| Change::Dismissed { dismissal, by }),
     }
 }
 

@@ -9,7 +9,7 @@ use std::{
 use super::{peer::Peer, peers::Peers};
 use crate::{
     id::{MessageId, NodeId, Seq},
-    proto::{Op, Position, Replica, wire::Encoded},
+    proto::{Op, Position, Replica, Threshold, wire::Encoded},
 };
 
 /// How long to wait for a dead node's operation that others depend on. After that, it counts as lost.
@@ -98,14 +98,15 @@ impl Dependencies {
         };
         let is_given_up = !peers.liveness.is_live(after.origin) && peers.iter().any(has_gone_on);
         let is_lost = (is_dead_for(GIVE_UP_AFTER) || is_given_up) && !is_coming;
-        !(replica.is_retired(after.origin) || is_forgotten || is_lost)
+        !(replica.is_retired(after.origin)
+            || Threshold::DependencyTime.note(is_forgotten || is_lost))
     }
 
     /// Postpones an operation until its dependency arrives. An operation that is out of order is ignored.
     pub(crate) fn put_off(&mut self, id: MessageId, op: Op, encoded: Encoded, now: Instant) {
         let waiting = self.put_off.entry(id.origin).or_default();
         let is_next = waiting.back().is_none_or(|(last, ..)| last.seq.next() == id.seq);
-        if is_next && waiting.len() < MAX_PUT_OFF {
+        if is_next && !Threshold::PostponedOperations.note(waiting.len() >= MAX_PUT_OFF) {
             waiting.push_back((id, op, encoded, now));
         }
     }

@@ -17,7 +17,7 @@ use std::{
 use super::uptime::PRECISION;
 use crate::{
     id::{MessageId, NodeId, Seq},
-    proto::{CoreLimits, Position, wire::Encoded},
+    proto::{CoreLimits, Position, Threshold, wire::Encoded},
 };
 
 /// How much of a journal is kept. At the limit the oldest operation is dropped. A peer that still
@@ -70,6 +70,7 @@ impl Tail {
         self.bytes += op.cost();
         self.ops.push_back((op, now));
         while self.ops.len() > self.limits.ops.get() || self.bytes > self.limits.bytes.get() {
+            Threshold::JournalLength.cross();
             self.pop();
         }
         self.check();
@@ -165,6 +166,11 @@ impl Tails {
 
     pub(in crate::proto) fn get(&self, origin: NodeId) -> Option<&Tail> {
         self.0.get(&origin)
+    }
+
+    /// Returns whether an operation was in its origin's tail, and is not any more.
+    pub(in crate::proto) fn has_dropped(&self, id: MessageId) -> bool {
+        self.get(id.origin).is_some_and(|tail| id.seq < tail.next() && tail.get(id.seq).is_none())
     }
 
     pub(in crate::proto) fn iter(&self) -> impl Iterator<Item = &Tail> {

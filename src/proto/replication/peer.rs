@@ -12,8 +12,8 @@ use super::{
 use crate::{
     id::{NodeId, Seq, TopicName},
     proto::{
-        Position, PostKey, TopicKey, log::fleeting::PeerQueue, readers::held_reports::HeldReports,
-        wire::Encoded,
+        Position, PostKey, Threshold, TopicKey, log::fleeting::PeerQueue,
+        readers::held_reports::HeldReports, wire::Encoded,
     },
 };
 
@@ -63,10 +63,6 @@ pub(in crate::proto) struct Peer {
     pub(in crate::proto) unreachable: bool,
     /// The position up to which the peer has reported everything as stored.
     pub(in crate::proto) have: Position,
-    /// What it had when its link began, until this node has applied all of that.
-    pub(in crate::proto) backlog: Position,
-    /// True if it was taken for dead, and is back without a link. Its backlog is not known yet.
-    pub(in crate::proto) is_returning: bool,
     /// True if it has said that it answers queries about claims.
     pub(in crate::proto) answers_queries: bool,
     /// When the peer last confirmed further operations of this node.
@@ -190,7 +186,9 @@ impl HandedOn {
 
     /// Returns whether one more post may be forwarded.
     pub(in crate::proto) fn has_room(&self) -> bool {
-        self.unanswered.len() < MAX_HANDED_ON && self.waiting_bytes < MAX_HANDED_ON_BYTES
+        let is_full =
+            self.unanswered.len() >= MAX_HANDED_ON || self.waiting_bytes >= MAX_HANDED_ON_BYTES;
+        !Threshold::ForwardedPosts.note(is_full)
     }
 
     /// Returns the posts that were not answered.

@@ -1,5 +1,6 @@
 //! A node's peers: which are alive and linked, what each has stored, and which lanes have something to send.
 
+mod detours;
 mod journals;
 mod reports;
 mod snapshots;
@@ -40,6 +41,7 @@ pub(crate) struct Peers {
     all: BTreeMap<NodeId, Peer>,
     batching: Batching,
     reporting: reports::Reporting,
+    detours: detours::Detours,
     /// How much of this node's journal a push or a receipt waits for peers to store.
     awaited: Seq,
     /// Every peer that has confirmed operations of this node has stored at least so many of them.
@@ -60,6 +62,7 @@ impl Peers {
             all: BTreeMap::new(),
             batching: Batching::default(),
             reporting: reports::Reporting::default(),
+            detours: detours::Detours::default(),
             awaited: Seq::FIRST,
             slowest: None,
             pulls: BTreeMap::new(),
@@ -82,8 +85,6 @@ impl Peers {
         peer.have_due = true;
         peer.unreported = topics;
         peer.sending.insert(self.own, have.get(self.own));
-        peer.backlog = have.clone();
-        peer.is_returning = false;
         peer.have = have;
         self.lanes_due.extend(Lane::ALL.map(|lane| (lane, Some(node))));
     }
@@ -91,19 +92,15 @@ impl Peers {
     /// Forgets all of a peer but what it has stored and needs. Returns the posts that it has not answered.
     pub(crate) fn handle_link_down(&mut self, node: NodeId) -> Vec<PostKey> {
         let Some(peer) = self.all.get_mut(&node) else { return Vec::new() };
-        let Peer { have, backlog, is_returning, answers_queries, needs_all, handed_on, .. } =
-            std::mem::take(peer);
-        peer.is_returning = is_returning;
+        let Peer { have, answers_queries, needs_all, handed_on, .. } = std::mem::take(peer);
         peer.answers_queries = answers_queries;
-        peer.backlog = backlog;
         peer.have = have;
         peer.needs_all = needs_all;
         handed_on.into_unanswered().collect()
     }
 
     pub(crate) fn handle_live(&mut self, node: NodeId) {
-        let peer = self.all.entry(node).or_default();
-        peer.is_returning |= !peer.linked && self.liveness.silent.contains(&node);
+        self.all.entry(node).or_default();
         self.liveness.handle_live(node);
     }
 
@@ -121,7 +118,7 @@ impl Peers {
         let mut before = None;
         // Only a peer that reports fake origins can exceed `MAX_ORIGINS`.
         if merged.iter().count() <= Position::MAX_ORIGINS {
-            if have.get(self.own) > peer.have.get(self.own) {
+            if peer.linked && have.get(self.own) > peer.have.get(self.own) {
                 peer.confirmed_at = Some(now);
             }
             before = Some(std::mem::replace(&mut peer.have, merged));
@@ -298,19 +295,6 @@ impl Peers {
         if peer == from && self.is_linked(to) {
             self.push_control(to, frame);
         }
-    }
-
-    /// Returns whether this node lacks a part of a live peer's backlog. Forgets those that it has.
-    pub(crate) fn has_backlog(&mut self, replica: &Replica) -> bool {
-        let mut has_any = false;
-        for (&node, peer) in &mut self.all {
-            if peer.is_returning || !replica.knows(&peer.backlog) {
-                has_any |= self.liveness.is_live(node);
-            } else if peer.backlog != Position::new() {
-                peer.backlog = Position::new();
-            }
-        }
-        has_any
     }
 
     /// Schedules telling all peers at once what this node has stored.

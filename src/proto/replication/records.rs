@@ -13,7 +13,10 @@ use std::{
 
 use bytes::Bytes;
 
-use crate::id::{MessageId, NodeId};
+use crate::{
+    id::{MessageId, NodeId, Seq},
+    proto::{Position, Threshold, wire::SnapshotPart},
+};
 
 /// The name prefix of the records that hold scheduled messages.
 pub(in crate::proto) const SCHEDULE: &str = "schedule ";
@@ -23,6 +26,12 @@ pub(in crate::proto) const SUBSCRIPTION: &str = "subscription ";
 
 /// The name prefix of the tombstones by which snapshots carry recent dismissals.
 pub(in crate::proto) const DISMISSAL: &str = "dismissal ";
+
+/// The same for the topics whose clients were asked to connect again.
+pub(in crate::proto) const RESUMED: &str = "resumed ";
+
+/// The number of the unnamed record in which a snapshot carries [`Records::forgotten_decisions`].
+const FORGOTTEN: u64 = 1;
 
 /// A record, which may have been removed.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -58,6 +67,8 @@ pub struct Records {
     cancelled: VecDeque<(Instant, Arc<str>)>,
     /// When to check next for unused subscription records.
     expire_at: Option<Instant>,
+    /// Covers the operations of the tombstones with the prefixes [`DISMISSAL`] and [`RESUMED`] that were dropped.
+    pub(in crate::proto) forgotten_decisions: Position,
 }
 
 impl Records {
@@ -108,7 +119,7 @@ impl Records {
         if let Some(removed) = removed {
             let all = if is_cancelled { &mut self.cancelled } else { &mut self.finished };
             all.push_back(removed);
-            if all.len() > Self::MAX_REMOVED
+            if Threshold::RemovedRecords.note(all.len() > Self::MAX_REMOVED)
                 && let Some((since, name)) = all.pop_front()
             {
                 self.forget_removal(since, &name);
@@ -195,6 +206,7 @@ impl Records {
         let mut expired = Vec::new();
         let is_old = |since| now.saturating_duration_since(since) >= Self::FINISHED_FOR;
         while let Some((since, name)) = self.finished.pop_front_if(|(since, _)| is_old(*since)) {
+            Threshold::RemovedRecordAge.cross();
             self.forget_removal(since, &name);
         }
         if self.expire_at.is_none_or(|due| due <= now) {
@@ -233,7 +245,27 @@ impl Records {
     fn forget(&mut self, name: &Arc<str>) {
         if let Some(record) = self.known.remove(name) {
             self.bytes -= cost(name, &record);
+            if name.starts_with(DISMISSAL) || name.starts_with(RESUMED) {
+                self.forgotten_decisions.advance(record.by.origin, record.by.seq.next());
+            }
         }
+    }
+
+    /// Returns the snapshot part that says up to where decisions are forgotten, if any are. Earlier versions ignore it.
+    pub(in crate::proto) fn forgotten_part(&self) -> Option<SnapshotPart> {
+        (self.forgotten_decisions != Position::new()).then(|| SnapshotPart::Record {
+            name: "".into(),
+            number: FORGOTTEN,
+            by: MessageId::new(NodeId::from_bits(0), Seq::FIRST),
+            age: Duration::ZERO,
+            value: Some(self.forgotten_decisions.token().into()),
+        })
+    }
+
+    /// Reads the record of a [`forgotten_part`](Self::forgotten_part). Returns `None` for any other.
+    pub(in crate::proto) fn read_forgotten(name: &str, record: &Record) -> Option<Position> {
+        let value = record.value.as_ref().filter(|_| name.is_empty() && record.number == FORGOTTEN);
+        Position::parse_token(str::from_utf8(value?).ok()?).ok()
     }
 }
 

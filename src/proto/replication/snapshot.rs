@@ -32,7 +32,7 @@ use std::{
 use crate::{
     id::{MessageId, NodeId, Seq, SessionId, TopicName},
     proto::{
-        Entry, Membership, Position, Replica,
+        Entry, Membership, Position, Replica, Threshold,
         replica::KnownSession,
         tools::shared_map::Frozen,
         wire::{Encoded, SnapshotPart},
@@ -99,8 +99,6 @@ impl Snapshot {
                 logs.push(Log { topic: name.clone(), lost, entries: entries.into_iter() });
             }
         }
-        let closed = replica.closed_since(have);
-        let closed = closed.map(|(session, closed)| SnapshotPart::Closed { session, closed });
         Self {
             number,
             made_at: now,
@@ -108,7 +106,7 @@ impl Snapshot {
             next: VecDeque::new(),
             sessions: replica.shared().freeze(),
             members,
-            closed: closed.collect::<Vec<_>>().into_iter(),
+            closed: replica.closed_parts(have).into_iter(),
             logs: logs.into(),
             messages,
             rest: rest_of(replica, now).into_iter(),
@@ -250,6 +248,7 @@ fn rest_of(replica: &Replica, now: Option<Instant>) -> Vec<SnapshotPart> {
         .chain(closures)
         .chain(keys_of(replica, now))
         .chain(records)
+        .chain(replica.records().forgotten_part())
         .chain([mark, end])
         .collect()
 }
@@ -304,6 +303,7 @@ impl Arriving {
         if self.bytes <= limit_bytes {
             self.parts.insert(index, part);
         } else {
+            Threshold::SnapshotBytes.cross();
             (self.is_refused, self.parts) = (true, BTreeMap::new());
         }
     }

@@ -9,7 +9,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::id::{NodeId, SessionId};
+use crate::{
+    id::{NodeId, SessionId},
+    proto::Threshold,
+};
 
 /// How long the death of a node that did not say goodbye is in doubt.
 const DOUBT_FOR: Duration = Duration::from_secs(5);
@@ -33,7 +36,10 @@ impl Orphans {
     /// Returns whether a session of the dead `owner` may be adopted now, and counts it if so.
     pub(crate) fn admit(&mut self, owner: NodeId, now: Instant) -> bool {
         match self.doubts.get_mut(&owner).filter(|(until, _)| now < *until) {
-            Some((_, 0)) => return false,
+            Some((_, 0)) => {
+                Threshold::Adoptions.cross();
+                return false;
+            }
             Some((_, left)) => *left -= 1,
             None => {}
         }

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 /// The times at which keys are due.
@@ -10,11 +10,13 @@ use std::{
 pub(crate) struct Deadlines<K> {
     by_time: BTreeSet<(Instant, K)>,
     by_key: BTreeMap<K, Instant>,
+    /// How much later than its stored time each key is due.
+    delay: Duration,
 }
 
 impl<K> Default for Deadlines<K> {
     fn default() -> Self {
-        Self { by_time: BTreeSet::new(), by_key: BTreeMap::new() }
+        Self { by_time: BTreeSet::new(), by_key: BTreeMap::new(), delay: Duration::ZERO }
     }
 }
 
@@ -22,8 +24,14 @@ impl<K: Clone + Ord> Deadlines<K> {
     /// Sets the deadline of `key`, in place of an earlier one.
     pub(crate) fn set(&mut self, key: K, due: Instant) {
         self.clear(&key);
+        let due = due.checked_sub(self.delay).unwrap_or(due);
         self.by_time.insert((due, key.clone()));
         self.by_key.insert(key, due);
+    }
+
+    /// Moves all deadlines, in constant time.
+    pub(crate) fn postpone_all(&mut self, by: Duration) {
+        self.delay += by;
     }
 
     pub(crate) fn clear(&mut self, key: &K) {
@@ -34,12 +42,12 @@ impl<K: Clone + Ord> Deadlines<K> {
 
     /// Returns the earliest deadline.
     pub(crate) fn next(&self) -> Option<Instant> {
-        self.by_time.first().map(|&(due, _)| due)
+        self.by_time.first().map(|&(due, _)| due + self.delay)
     }
 
     /// Returns the key with the earliest deadline, if that has passed.
     pub(crate) fn due(&self, now: Instant) -> Option<&K> {
-        self.by_time.first().filter(|(due, _)| *due <= now).map(|(_, key)| key)
+        self.by_time.first().filter(|(due, _)| *due + self.delay <= now).map(|(_, key)| key)
     }
 
     /// Removes the earliest deadline if it has passed, and returns its key.

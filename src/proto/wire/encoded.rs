@@ -176,6 +176,9 @@ impl Encoded {
             Op::SessionClosed { session, owner, reason } => {
                 head(kind::SESSION_CLOSED).array(&(session, owner, reason)).end()
             }
+            Op::ClosedKnowing { session, owner, reason, knew } => {
+                head(kind::SESSION_CLOSED).array(&(session, owner, reason)).array(&(knew,)).end()
+            }
             Op::SessionDetached { session, epoch, why } => {
                 head(kind::SESSION_DETACHED).array(&(session, epoch, u8::from(*why))).end()
             }
@@ -200,6 +203,9 @@ impl Encoded {
             SnapshotPart::Session(state) => head(kind::SNAPSHOT_SESSION).session(state).end(),
             SnapshotPart::Closed { session, closed } => {
                 head(kind::SNAPSHOT_CLOSED).array(&(session, closed)).end()
+            }
+            SnapshotPart::ClosedKnowing { session, closed, knew, handled } => {
+                head(kind::SNAPSHOT_CLOSED).array(&(session, closed)).array(&(knew, handled)).end()
             }
             SnapshotPart::Lost { topic, before } => {
                 head(kind::SNAPSHOT_LOST).array(&(topic, before)).end()

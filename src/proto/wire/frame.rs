@@ -5,14 +5,17 @@ use std::{sync::Arc, time::Duration};
 use bytes::{Buf, Bytes};
 use serde::Deserialize;
 
-use super::{ClaimAnswer, ClaimQuery, Encoded, Header, Hello, PREFIX_BYTES, WireError, flag, kind};
+use super::{
+    ClaimAnswer, ClaimQuery, Encoded, Header, Hello, PREFIX_BYTES, SnapshotPart, WireError, flag,
+    kind,
+};
 use crate::{
     id::{Answer, MessageId, NodeId, Principal, PushKey, Seq, SessionId, TopicName},
     message::Message,
     proto::{
-        Choice, Close, CloseCode, Closed, Closure, Dismissal, Dismissed, Entry, Fleeting,
-        InboxMemory, Mark, Op, OpenPush, Position, Post, Posted, PushFacts, Recipients, Released,
-        SessionState, Tick, Time, progress::Report, pushing::outcomes::KeptAnswer,
+        Choice, Close, CloseCode, Dismissal, Dismissed, Entry, Fleeting, InboxMemory, Mark, Op,
+        OpenPush, Position, Post, Posted, PushFacts, Released, Tick, Time, progress::Report,
+        pushing::outcomes::KeptAnswer,
     },
 };
 
@@ -35,6 +38,15 @@ pub enum Frame {
     ClaimQuery(ClaimQuery),
     /// Somebody on the peer waits until this node has stored the operations before this frame.
     Confirm,
+    /// A `Have` or a `Report` of a node that has no link to its receiver, for this node or to be passed on.
+    Detour {
+        /// The receiver.
+        to: NodeId,
+        /// The sender.
+        from: NodeId,
+        /// The bytes of that frame.
+        frame: Bytes,
+    },
     /// A fleeting message, for clients that are connected to this node.
     Fleeting(Fleeting),
     /// The peer is shutting down gracefully.
@@ -149,6 +161,10 @@ impl Frame {
                 let (topic, is_awaited) = header.read()?;
                 Self::Awaits { topic, is_awaited }
             }
+            kind::DETOUR => {
+                let (to, from) = header.read()?;
+                Self::Detour { to, from, frame: payload }
+            }
             kind::PULL => {
                 let (origin, from) = header.read()?;
                 Self::Pull { origin, from }
@@ -229,7 +245,7 @@ fn read_op(kind: u8, header: &mut Header<'_>, payload: Bytes, text: bool) -> Res
         kind::SESSION_CLAIMED => Op::SessionClaimed(header.read_session()?),
         kind::SESSION_CLOSED => {
             let (session, owner, reason) = header.read()?;
-            Op::SessionClosed { session, owner, reason }
+            Op::closing(session, owner, reason, header.read_further().map(|(knew,)| knew))
         }
         kind::SESSION_DETACHED => {
             let (session, epoch, why) = header.read::<(_, _, u8)>()?;
@@ -275,7 +291,8 @@ fn read_part(
         kind::SNAPSHOT_SESSION => SnapshotPart::Session(header.read_session()?),
         kind::SNAPSHOT_CLOSED => {
             let (session, closed) = header.read()?;
-            SnapshotPart::Closed { session, closed }
+            let (knew, handled) = header.read_further().unzip();
+            SnapshotPart::closing(session, closed, knew, handled.unwrap_or_default())
         }
         kind::SNAPSHOT_LOST => {
             let (topic, before) = header.read()?;
@@ -411,144 +428,5 @@ fn read_message(payload: Bytes, text: bool) -> Result<Message, WireError> {
         Message::from_utf8(payload).map_err(|_| WireError::Malformed)
     } else {
         Ok(Message::binary(payload))
-    }
-}
-
-/// One part of a snapshot. The parts may arrive in any order, and are applied once all are there.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub enum SnapshotPart {
-    /// A session that has ended. Its claim may still arrive later.
-    Closed {
-        /// The session.
-        session: SessionId,
-        /// How it ended.
-        closed: Closed,
-    },
-    /// The state of a topic that is closed, or was closed and is open again.
-    Closure {
-        /// The topic.
-        topic: TopicName,
-        /// The last decision.
-        closure: Closure,
-    },
-    /// The message that a topic has dropped last of each origin. Earlier versions read it as `LastDropped`.
-    Dropped {
-        /// The topic.
-        topic: TopicName,
-        /// The messages with their times, the latest last.
-        last: Vec<(MessageId, Time)>,
-    },
-    /// The last part.
-    End {
-        /// The operations of every origin that the sender knew when it made the snapshot.
-        view: Position,
-    },
-    /// The deduplication state of a session's inbox, without its open pushes.
-    Inbox {
-        /// The session.
-        session: SessionId,
-        /// The deduplication state.
-        memory: InboxMemory,
-    },
-    /// The deduplication keys of published messages.
-    Keys {
-        /// The topic.
-        topic: TopicName,
-        /// Each key, and the message that was published with it first.
-        keys: Vec<(PushKey, MessageId)>,
-        /// The age of each key. Earlier versions send none.
-        ages: Vec<Duration>,
-    },
-    /// The message that a topic has dropped last.
-    LastDropped {
-        /// The topic.
-        topic: TopicName,
-        /// The message.
-        id: MessageId,
-    },
-    /// The messages that a topic lost before all sessions had them.
-    Lost {
-        /// The topic.
-        topic: TopicName,
-        /// Messages before this may be missing.
-        before: Position,
-    },
-    /// A message that is still kept.
-    Message {
-        /// The message's topic.
-        topic: TopicName,
-        /// The message.
-        entry: Arc<Entry>,
-    },
-    /// The messages that a topic has dropped because everybody had them.
-    Passed {
-        /// The topic.
-        topic: TopicName,
-        /// Messages before this may be missing.
-        before: Position,
-    },
-    /// A push from which the handler has not returned.
-    Push {
-        /// The session that sent it.
-        session: SessionId,
-        /// The push.
-        push: OpenPush,
-    },
-    /// A record, or its removal.
-    Record {
-        /// The name of the record.
-        name: Arc<str>,
-        /// The version number of the value.
-        number: u64,
-        /// The operation that set it.
-        by: MessageId,
-        /// How long ago it was set.
-        age: Duration,
-        /// The value, if the record was not removed.
-        value: Option<Bytes>,
-    },
-    /// A session of any owner.
-    Session(SessionState),
-    /// A withdrawal of a message that is still kept, or has not arrived yet.
-    Withdrawn {
-        /// The message's topic.
-        topic: TopicName,
-        /// The message.
-        id: MessageId,
-        /// The sessions from which it was taken back.
-        from: Recipients,
-    },
-}
-
-impl SnapshotPart {
-    /// How much memory every part takes in addition to its contents, in bytes.
-    const OVERHEAD_BYTES: usize = 512;
-
-    /// Returns how much memory the part takes, in bytes. The result may be too high, but not too low.
-    pub(in crate::proto) fn cost(&self) -> usize {
-        let name = |topic: &TopicName| topic.as_str().len();
-        let rest = match self {
-            Self::Closed { .. } => 0,
-            Self::Closure { topic, .. } | Self::LastDropped { topic, .. } => name(topic),
-            Self::Dropped { topic, last } => name(topic) + size_of_val(&last[..]),
-            Self::End { view } => view.cost(),
-            Self::Inbox { memory, .. } => memory.cost(),
-            Self::Keys { topic, keys, ages } => {
-                let key = |(key, _): &(PushKey, _)| size_of::<(PushKey, MessageId)>() + key.cost();
-                name(topic) + size_of_val(&ages[..]) + keys.iter().map(key).sum::<usize>()
-            }
-            Self::Lost { topic, before } | Self::Passed { topic, before } => {
-                name(topic) + before.cost()
-            }
-            Self::Message { entry, .. } => entry.cost(),
-            Self::Push { push, .. } => push.message.len(),
-            Self::Record { name, value, .. } => name.len() + value.as_ref().map_or(0, Bytes::len),
-            Self::Session(state) => state.cost(),
-            Self::Withdrawn { topic, from, .. } => {
-                name(topic) + size_of::<SessionId>() * from.named()
-            }
-        };
-        Self::OVERHEAD_BYTES + rest
     }
 }

@@ -1,6 +1,7 @@
 //! The frames with which the owner of a session [asks its peers](crate::proto::pushing::fence) before it runs pushes.
-//! Both name their sender and their receiver, so that a third node can pass them on.
+//! Both name their sender and their receiver, so that a third node can pass them on. A detour does that for other frames.
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{Encoded, encoded::Head, kind};
@@ -54,6 +55,11 @@ impl Encoded {
     /// Encodes a query.
     pub fn claim_query(query: &ClaimQuery) -> Self {
         Head::new(kind::CLAIM_QUERY).array(query).end()
+    }
+
+    /// Encodes a detour: a whole `frame` of the node `from`, which a third node passes on to the node `to`.
+    pub fn detour(to: NodeId, from: NodeId, frame: Bytes) -> Self {
+        Head::new(kind::DETOUR).array(&(to, from)).payload(frame)
     }
 
     /// Encodes the answer to a query.

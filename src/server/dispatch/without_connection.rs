@@ -10,7 +10,7 @@ use super::{Answer, BODY_TIMEOUT, Server};
 use crate::{
     hub::{Applicant, Call, Intent, Pass, states::Need},
     id::{SessionId, TopicName},
-    proto::{CloseReason, wire::MAX_MESSAGE_BYTES},
+    proto::{SessionEnd, wire::MAX_MESSAGE_BYTES},
     server::{
         Body, ClientVersion, Framing, Negotiation, Posted, ReceiveError,
         encoding::dialect::LEGACY_ACK,
@@ -129,7 +129,7 @@ impl Server {
             .await;
         }
         if let Some(session) = session {
-            self.hub.with(|core, now| core.close(session, CloseReason::Client, now));
+            self.hub.with(|core, now| SessionEnd::of(core, session).close_for_client(now));
         }
         Ok(responses::done())
     }

@@ -156,6 +156,9 @@ impl Dialect {
         {
             write(&presence);
         }
+        if batch.shows_life && self.is_postman() {
+            write(&self.envelope.wrap(self.framing, "{}")); // Every client skips a frame that it does not know.
+        }
         batch.fleeting.iter().for_each(|entry| write(self.message(entry)));
         batch.gaps.iter().filter_map(|gap| self.gap(gap)).for_each(|gap| write(&gap));
         batch.entries.iter().for_each(|entry| write(self.message(entry)));

@@ -108,10 +108,6 @@ impl Dialogue {
                 self.finish(done);
             } else if self.blocked.is_some() {
                 ready!(self.poll_blocked(cx));
-            } else if self.dispatcher.is_taking_over(self.subscriptions.values()) {
-                // No waker is registered here: polling the subscriptions has already given the hub this task's
-                // waker.
-                return Poll::Pending;
             } else {
                 match ready!(Pin::new(&mut self.incoming).poll_next(cx)) {
                     Some(message) => self.handle(message?),

@@ -21,7 +21,7 @@ use crate::{
     id::{SessionId, TopicName},
     message::{Message, refusal::Details},
     proto::{
-        Close, CloseCode, CloseReason, SessionRecord,
+        Close, CloseCode, SessionEnd, SessionRecord,
         wire::channels::{OWN_USER, USERS},
     },
     server::{Feed, Negotiation, opening},
@@ -35,17 +35,6 @@ pub(super) struct Dispatcher {
 }
 
 impl Dispatcher {
-    /// Returns true if one of these sessions is still being taken over from another node. Reading
-    /// must pause, because messages that the client sent to that node may still be in flight.
-    pub(super) fn is_taking_over<'a>(
-        &self,
-        mut subscriptions: impl Iterator<Item = &'a GrpcSubscription>,
-    ) -> bool {
-        self.hub.with(|core, _| {
-            subscriptions.any(|subscription| core.is_taking_over(subscription.feed.session()))
-        })
-    }
-
     /// Attaches the session that a SUBSCRIBE message names, or a new one. Each topic has a session
     /// of its own, so that the handler of that topic can decide about it.
     ///
@@ -142,7 +131,7 @@ impl Dispatcher {
             },
             MessageType::Heartbeat => Call::Heartbeat,
             MessageType::Unsubscribe if is_own => {
-                self.hub.with(|core, now| core.close(session.id, CloseReason::Client, now));
+                self.hub.with(|core, now| SessionEnd::of(core, session.id).close_for_client(now));
                 return Ok(AtmosphereMessage::ack(&topic, session.id));
             }
             MessageType::Unsubscribe => return Err(not_subscribed()),

@@ -23,6 +23,7 @@ use crate::{
     server::{
         Feed,
         keyed::{self, Awaited, Rerun},
+        request::received::is_full,
         signals::Alarm,
     },
 };
@@ -210,11 +211,16 @@ pub(super) async fn send(
 
 /// Posts a push until the cluster has stored it.
 async fn store(hub: &Hub, pass: &Pass, post: &Post) -> Result<(), Status> {
-    let began = clock::now();
+    let mut began = clock::now();
     let mut patience = REPEAT_AFTER;
     loop {
         match timeout(patience, hub.post(pass, post.clone())).await {
             Ok(Posted::Stored(stored)) if !stored.is_empty() => return Ok(()),
+            // The handler is behind, which only slows the client down.
+            Ok(_) if is_full(hub, post.session) && !hub.tasks().is_cancelled() => {
+                tokio::time::sleep(LONGEST_PAUSE).await;
+                began = clock::now();
+            }
             Ok(_) if clock::now() < began + ACCEPTED_WITHIN => {
                 tokio::time::sleep(LONGEST_PAUSE).await
             }

@@ -120,6 +120,10 @@ impl GrpcSubscription {
         out: &mut VecDeque<Bytes>,
         cx: &mut Context<'_>,
     ) -> Poll<Result<(), Status>> {
+        // What the client has sent to its last node may still be on its way. The feed has this task's waker.
+        if self.feed.hub().look(|core| core.is_taking_over(self.feed.session())) {
+            return Poll::Pending;
+        }
         ready!(match sent {
             Sent::Plain(message) => self.outcomes.tell(&self.feed, message, cx),
             Sent::Keyed(keyed) => self.outcomes.push(&self.feed, keyed),

@@ -35,7 +35,7 @@ use crate::{
     base::{Tasks, clock},
     id::{SessionId, TopicName},
     proto::{Bookmark, Budget, Close, CloseCode, Detachment, Mark, Position},
-    server::{Feed, feed::PooledBatch, request::received::TIME_PER_BYTE},
+    server::{Feed, feed::PooledBatch, marking::Reminder, request::received::TIME_PER_BYTE},
 };
 
 /// How long a client may take from the end of an answer to its next poll. After that, its connection counts as lost.
@@ -68,6 +68,8 @@ struct State {
     transit: Duration,
     /// The answer to the last poll.
     given: LastAnswer,
+    /// The mark that the client of a series must confirm. The next poll repeats it, if that is due.
+    reminder: Reminder,
     /// True if the client has dropped a poll, so that the session is detached, or has been told of its end.
     is_dropped: bool,
 }
@@ -145,6 +147,7 @@ impl Poller {
             away_since: Some(clock::now()),
             transit: Duration::ZERO,
             given: LastAnswer::default(),
+            reminder: Reminder::default(),
             is_dropped: false,
         };
         Self { feed, path, watches, attached_at, state: Mutex::new(state) }
@@ -290,7 +293,7 @@ impl Poller {
             }
             Poll::Pending => None,
         };
-        let question = self.feed.series.and_then(|_| self.feed.mark(Some(&self.path)));
+        let question = self.feed.series.and_then(|_| state.reminder.ask(&self.feed, &self.path));
         if batch.is_none() && question.is_none() {
             state.parked = Some(cx.waker().clone());
             return Poll::Pending;

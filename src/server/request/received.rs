@@ -11,7 +11,7 @@ use thiserror::Error;
 use crate::{
     base::clock,
     hub::{Applicant, Application, Call, Denial, Hub, Intent, Pass, RefusalCause},
-    id::{PushKey, SessionId, TopicName},
+    id::{Principal, PushKey, SessionId, TopicName},
     message::Message,
     proto,
     proto::{
@@ -148,6 +148,11 @@ const STORED_TIMEOUT: Duration = Duration::from_secs(10);
 /// next try is likely to take another way.
 const FORWARDED_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long a post waits for room among its session's open pushes, and how often it looks. Then it is answered without
+/// an acknowledgement, which slows its client down and is no error.
+const ROOM_TIMEOUT: Duration = Duration::from_secs(1);
+const LOOK_FOR_ROOM_EVERY: Duration = Duration::from_millis(20);
+
 /// Handles a post of a client that speaks postman: its pushes, and its confirmation.
 ///
 /// The answer has one line for each push that is stored. These are always the first ones of the
@@ -187,17 +192,34 @@ pub(in crate::server) async fn answer_posts(
     } else {
         application.admit_again(applicant, (session, path, intent)).await?
     };
+    let (is_own, has_same_claims) = hub.look(|core| {
+        let known = core.replica().session(session);
+        let user = known.and_then(|known| known.holder.principal.as_ref());
+        (
+            core.replica().owner(session) == Some(core.id()),
+            Principal::are_alike(user, pass.principal()),
+        )
+    });
     let mut refused = Vec::new();
-    if is_written && let Some(mailbox) = application.mailbox(&pass, Some(session)) {
-        if has_writes && let Err(close) = mailbox.check_write() {
-            refused = refuse_writes(&mut post, &close.reason);
+    if !is_own && !has_same_claims {
+        refused = refuse_channel_writes(application, applicant, &mut post).await;
+    }
+    // On the owner, this request now stands for the client when guards decide about its pushes.
+    let is_latest = is_written || is_own && !post.pushes.is_empty();
+    if is_latest && let Some(mailbox) = application.mailbox(&pass, Some(session)) {
+        if has_writes
+            && refused.is_empty()
+            && let Err(close) = mailbox.check_write()
+        {
+            refused = refuse_pushes(&mut post, &close.reason, is_write);
         }
         for message in fleeting {
             let _ = mailbox.try_post(Call::Message(message)); // Dropped if it is refused, or the handler is busy.
         }
     }
-    let is_empty =
-        (is_written || !had.is_empty()) && post.pushes.is_empty() && post.confirmed.is_none();
+    let is_empty = (is_written || !had.is_empty() || !refused.is_empty())
+        && post.pushes.is_empty()
+        && post.confirmed.is_none();
     let mut lines = if is_empty { Vec::new() } else { store(hub, &pass, post, body.len()).await? };
     lines.extend(refused);
     for (place, key) in had {
@@ -215,31 +237,71 @@ pub(in crate::server) fn is_write(key: &PushKey, message: &Message) -> bool {
     key.answered().is_none() && !Envelope::is_one(message)
 }
 
-/// Takes the pushes out of the post of a client that may only read, and returns the lines that refuse them. Each
-/// line stands for one of the post's first pushes, so a post either refuses or stores.
-fn refuse_writes(post: &mut Post, reason: &str) -> Vec<FromNode> {
-    let answers = post.pushes.iter().take_while(|(key, message)| !is_write(key, message)).count();
-    let rest = post.pushes.split_off(answers);
-    if answers > 0 {
-        return Vec::new();
+/// Refuses the pushes to a channel to which a post's own claims give no right. The session's owner does not know them.
+async fn refuse_channel_writes(
+    application: &dyn Application,
+    applicant: &Applicant,
+    post: &mut Post,
+) -> Vec<FromNode> {
+    let topics = post.pushes.iter().filter_map(|(_, message)| Envelope::topic_of(message));
+    let mut topics: Vec<_> = topics.filter_map(|topic| TopicName::parse(topic).ok()).collect();
+    topics.dedup();
+    for topic in topics {
+        if let Err(denial) = application.admit(applicant, &topic, Intent::Member).await
+            && denial.is_decision()
+            && !denial.is_about_credential()
+        {
+            let is_for_topic =
+                |_: &PushKey, message: &Message| Envelope::topic_of(message) == Some(&topic);
+            return refuse_pushes(post, &denial.reason(), is_for_topic);
+        }
     }
-    let writes = rest.into_iter().take_while(|(key, message)| is_write(key, message));
-    writes.map(|(key, _)| FromNode::Refused { key, error: reason.to_owned() }).collect()
+    Vec::new()
 }
 
+/// Cuts a post off before its first refused push, and returns the lines that refuse pushes. Each line stands for one of
+/// the post's first pushes, so a post either refuses or stores.
+fn refuse_pushes(
+    post: &mut Post,
+    reason: &str,
+    is_refused: impl Fn(&PushKey, &Message) -> bool,
+) -> Vec<FromNode> {
+    let allowed = post.pushes.iter().take_while(|(key, message)| !is_refused(key, message)).count();
+    let rest = post.pushes.split_off(allowed);
+    if allowed > 0 {
+        return Vec::new();
+    }
+    let refused = rest.into_iter().take_while(|(key, message)| is_refused(key, message));
+    refused.map(|(key, _)| FromNode::Refused { key, error: reason.to_owned() }).collect()
+}
+
+/// Returns the acknowledgements of a post's first pushes.
 async fn store(
     hub: &Hub,
     pass: &Pass,
     post: Post,
     bytes: usize,
 ) -> Result<Vec<FromNode>, Response<Body>> {
-    let is_own = hub.look(|core| core.replica().owner(post.session) == Some(core.id()));
+    let (session, has_pushes) = (post.session, !post.pushes.is_empty());
+    let is_own = hub.look(|core| core.replica().owner(session) == Some(core.id()));
     let if_forwarded = STORED_TIMEOUT.min(FORWARDED_TIMEOUT + TIME_PER_BYTE * bytes as u32);
     let timeout = if is_own { STORED_TIMEOUT } else { if_forwarded };
     match tokio::time::timeout(timeout, hub.post(pass, post)).await {
         Ok(proto::Posted::Stored(stored)) => Ok(stored.into_iter().map(FromNode::stored).collect()),
+        Ok(_) if has_pushes && is_full(hub, session) => {
+            let end = clock::now() + ROOM_TIMEOUT;
+            while clock::now() < end && is_full(hub, session) {
+                tokio::time::sleep(LOOK_FOR_ROOM_EVERY).await;
+            }
+            Ok(Vec::new())
+        }
         Ok(_) | Err(_) => Err(responses::post_again()),
     }
+}
+
+/// Returns whether a session takes no further push until its handler has finished one.
+pub(in crate::server) fn is_full(hub: &Hub, session: SessionId) -> bool {
+    hub.look(|core| core.replica().inbox(session).is_some_and(|inbox| !inbox.has_room()))
 }
 
 /// The frames of a post, by what becomes of them.

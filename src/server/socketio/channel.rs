@@ -25,7 +25,7 @@ use crate::{
     id::{MessageId, Principal, Seq},
     proto::{
         AttachmentKey, Batch, Budget, Close, CloseCode, CloseReason, Detachment, Entry, Gap, Mark,
-        Offsets, Position, in_order,
+        Offsets, Position, SessionEnd, in_order,
     },
     server::{Feed, encoding::dialect::form, keyed::Awaited},
 };
@@ -226,7 +226,9 @@ impl Channel {
             );
         }
         let reason = CloseReason::Abandoned(Detachment::Slow);
-        self.feed.hub().with(|core, now| core.close(self.feed.session(), reason, now));
+        self.feed.hub().with(|core, now| {
+            SessionEnd::of(core, self.feed.session()).close_when_idle(reason, now)
+        });
         Close::new(CloseCode::SlowConsumer, "messages were lost")
     }
 

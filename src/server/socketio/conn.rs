@@ -18,7 +18,7 @@ use std::{
     future::{Future, poll_fn},
     pin::Pin,
     sync::{Arc, Weak},
-    task::{Context, Poll, Waker},
+    task::{Context, Poll, Waker, ready},
     time::Instant,
 };
 
@@ -69,6 +69,8 @@ pub(super) struct State {
     connect_by: Option<Instant>,
     /// True while a packet is handled. Meanwhile the client's pong cannot be read.
     pub(super) is_busy: bool,
+    /// The size of the posts that were answered or are waiting, and are not handled yet.
+    pub(super) posted_bytes: usize,
     /// True while a poll waits for its answer.
     pub(super) is_parked: bool,
     /// The task that writes to the client.
@@ -107,6 +109,8 @@ pub(super) struct Heartbeat {
     /// When the next ping is sent, or the client counts as gone.
     pub(super) due: Instant,
     is_waiting: bool,
+    /// True if the client has sent anything since the last ping. Its pong may wait behind more of that.
+    has_heard: bool,
 }
 
 /// Why the node ends a connection.
@@ -158,9 +162,10 @@ impl Conn {
             carrier,
             channels: Vec::new(),
             out: VecDeque::new(),
-            heartbeat: Heartbeat { due: now + ping_interval, is_waiting: false },
+            heartbeat: Heartbeat { due: now + ping_interval, is_waiting: false, has_heard: false },
             connect_by: (!endpoint.settings.is_echo).then(|| now + connect_timeout),
             is_busy: false,
+            posted_bytes: 0,
             is_parked: false,
             writer: None,
             reader: None,
@@ -198,6 +203,7 @@ impl Conn {
                 self.send(incoming)
             }
             _ => {
+                self.state.lock().heartbeat.has_heard = true;
                 if let Some(packet) = parser.push(incoming, settings.max_bytes())? {
                     return self.handle(packet);
                 }
@@ -284,7 +290,9 @@ impl Conn {
         }
         state.reader = Some(cx.waker().clone());
         drop(state);
-        mailbox.poll_room(cx)
+        ready!(mailbox.poll_room(cx));
+        self.state.lock().reader = None;
+        Poll::Ready(())
     }
 
     /// Returns the function by which a handler acknowledges an event.
@@ -451,6 +459,11 @@ impl State {
         self.writable = Some(writable);
     }
 
+    /// Returns whether reading from the client waits for a handler.
+    pub(super) fn is_behind(&self) -> bool {
+        self.is_busy && self.reader.is_some()
+    }
+
     /// Returns whether a caller still waits for an acknowledgement of the client.
     pub(super) fn awaits_acknowledgement(&self) -> bool {
         self.asked.values().any(|asked| !asked.is_closed())
@@ -487,14 +500,16 @@ impl State {
             self.carrier = ConnTransport::Polled;
         }
         while self.heartbeat.due <= now {
+            let has_heard = std::mem::take(&mut self.heartbeat.has_heard);
             if self.heartbeat.is_waiting {
-                if !self.is_busy {
+                if !self.is_busy && !has_heard {
                     return false;
                 }
-                self.heartbeat.due = now + settings.ping_timeout;
-                break;
+                self.heartbeat.due = now; // The client gives up, too, unless it gets a further ping.
             }
-            self.out.push_back(EnginePacket::Ping);
+            if self.out.len() < Conn::MAX_OUT {
+                self.out.push_back(EnginePacket::Ping);
+            }
             self.heartbeat.is_waiting = true;
             self.heartbeat.due += settings.ping_timeout;
         }

@@ -193,7 +193,7 @@ pub(crate) trait Peers: Send + Sync {
 /// The future of an answer.
 pub(crate) type Asking<'a> = Pin<Box<dyn Future<Output = Option<PeerAnswer>> + Send + 'a>>;
 
-/// How long a node retries a forwarded request while the connection is busy.
+/// How long a node retries a forwarded request while the connection is busy. A post waits as long as its handler is behind.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The delay between those retries.
@@ -236,9 +236,10 @@ impl Endpoint {
     ) -> Result<PeerAnswer, Refused> {
         let peers = self.peers.get().ok_or(Refused)?;
         let until = clock::now() + BUSY_TIMEOUT;
+        let is_post = matches!(question, PeerQuestion::Post { .. });
         loop {
             match ask_in_parts(&**peers, node, &question).await {
-                Some(PeerAnswer::Busy) if clock::now() < until => {
+                Some(PeerAnswer::Busy) if is_post || clock::now() < until => {
                     tokio::time::sleep(BUSY_PAUSE).await;
                 }
                 Some(PeerAnswer::Busy | PeerAnswer::Refused) | None => return Err(Refused),
@@ -361,7 +362,7 @@ impl Endpoint {
     /// Handles a post that another node has received.
     async fn post_of_peer(&self, request: &ConnRequest, body: String) -> PeerAnswer {
         let Ok(conn) = self.find(request) else { return PeerAnswer::Refused };
-        if conn.parser.try_lock().is_err() {
+        if !conn.has_room_for_posts() {
             return PeerAnswer::Busy;
         }
         match tokio::time::timeout(POST_TIMEOUT, self.spawn_post(conn, body)).await {

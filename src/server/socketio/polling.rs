@@ -201,6 +201,11 @@ impl Conn {
         }
     }
 
+    /// Returns whether a further post may be answered before it is handled. Otherwise its client must wait.
+    pub(super) fn has_room_for_posts(&self) -> bool {
+        self.state.lock().posted_bytes < 2 * self.endpoint.settings.max_bytes()
+    }
+
     async fn receive_all(self: &Arc<Self>, parser: &mut Parser, body: &str) -> Result<(), End> {
         for text in body.split(packet::SEPARATOR) {
             if let Some(work) = self.receive(parser, packet::parse(text)?)? {
@@ -236,10 +241,13 @@ impl Conn {
     ///
     /// # Errors
     ///
-    /// [`Refused`]: the connection is over, or another WebSocket upgrades it or has done so.
+    /// [`Refused`]: the connection is over, or another WebSocket upgrades it or has done so. Or the client is ahead of
+    /// its handler, and would give up while the upgrade waits for that.
     pub(super) fn probe(&self) -> Result<(), Refused> {
         let mut state = self.state.lock();
-        let ConnTransport::Polled = state.carrier else { return Err(Refused) };
+        if state.carrier != ConnTransport::Polled || state.is_behind() {
+            return Err(Refused);
+        }
         let now = clock::now();
         state.carrier = ConnTransport::Probed { noop_at: now, until: now + UPGRADE_TIMEOUT };
         state.wake();

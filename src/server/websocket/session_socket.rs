@@ -47,7 +47,7 @@ use crate::{
     },
 };
 
-/// How often a client gets a sign of life while its long message is arriving.
+/// How often a client gets a sign of life while its long message is arriving, or its handler is behind.
 const SHOW_PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
 /// After how many bytes a patient client is asked to confirm promptly. A reconnect repeats little more.
@@ -102,7 +102,7 @@ struct Heartbeat {
     missed: u32,
     /// How many may be missed. A client that gets them more often has no less time to answer.
     max_missed: u32,
-    /// When the client was last shown that its long message is arriving.
+    /// When the client last got a sign of life in place of an answer to its pings.
     shown: Instant,
     /// True if anything was written since the last heartbeat.
     written: bool,
@@ -205,12 +205,7 @@ impl SocketProtocol for SessionProtocol {
 
     /// A client cannot see the progress of its upload, and its pings wait behind that.
     fn handle_incomplete(&mut self, socket: &mut Socket<impl Io>) {
-        let now = clock::now();
-        if self.dialect.is_postman() && now >= self.heartbeat.shown + SHOW_PROGRESS_EVERY {
-            self.heartbeat.shown = now;
-            let has_heartbeats = self.dialect.has_heartbeats() && !self.heartbeat.is_silent;
-            socket.push(if has_heartbeats { self.dialect.heartbeat() } else { frame::pong(&[]) });
-        }
+        self.show_life(socket, clock::now());
     }
 
     fn write(&mut self, socket: &mut Socket<impl Io>, cx: &Context<'_>) -> Result<bool, End> {
@@ -257,7 +252,7 @@ impl SocketProtocol for SessionProtocol {
     }
 
     fn timeout(&self) -> Instant {
-        let beat = self.heartbeat.due;
+        let beat = self.sign_due().map_or(self.heartbeat.due, |sign| sign.min(self.heartbeat.due));
         self.mark_due().map_or(beat, |mark| mark.min(beat))
     }
 
@@ -266,6 +261,9 @@ impl SocketProtocol for SessionProtocol {
             && let Some(close) = self.beat(socket, now)
         {
             return Err(End::Closed(close, Detachment::Lost));
+        }
+        if self.sign_due().is_some() {
+            self.show_life(socket, now);
         }
         if self.mark_due().is_some_and(|due| due <= now) {
             self.mark(socket, self.feed.mark(self.dialect.mark_topic()));
@@ -318,6 +316,24 @@ impl SessionProtocol {
         {
             self.acknowledge(mark);
         }
+    }
+
+    /// Shows a client that the node is alive, although it does not read the client's pings.
+    fn show_life(&mut self, socket: &mut Socket<impl Io>, now: Instant) {
+        if !self.dialect.is_postman() || now < self.heartbeat.shown + SHOW_PROGRESS_EVERY {
+            return;
+        }
+        self.heartbeat.shown = now;
+        if socket.has_room() {
+            let has_heartbeats = self.dialect.has_heartbeats() && !self.heartbeat.is_silent;
+            socket.push(if has_heartbeats { self.dialect.heartbeat() } else { frame::pong(&[]) });
+        }
+    }
+
+    /// Returns when a client that is ahead of its handler needs the next sign of life.
+    fn sign_due(&self) -> Option<Instant> {
+        let is_slowed = matches!(self.blocked, Some(Blocked::Mailbox(_) | Blocked::Push(..)));
+        (is_slowed && self.dialect.is_postman()).then(|| self.heartbeat.shown + SHOW_PROGRESS_EVERY)
     }
 
     /// Sends a ping, and returns its number.

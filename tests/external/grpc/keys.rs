@@ -50,6 +50,10 @@ async fn order(runs: Runs, session: Session, message: Message) -> Result<(), Clo
         "refuse" => Err(Refusal::new("sold out").into()),
         "busy" => Err(Refusal::temporary("later").into()),
         "answer" => session.answer("order 1").await.map(drop).map_err(Close::from),
+        "slow" => {
+            tokio::time::sleep(Duration::from_secs(3)).await;
+            Ok(())
+        }
         _ => Ok(()),
     }
 }
@@ -122,6 +126,21 @@ async fn keyed_messages_are_handled_in_order_before_their_stream_ends() {
     let keys = incoming.map(|said| said.unwrap().headers[KEY].clone()).collect::<Vec<_>>();
     assert_eq!(within(TIMEOUT, "the call ends", keys).await, texts);
     assert_eq!(shop.texts(), texts);
+}
+
+#[tokio::test]
+async fn a_keyed_send_waits_while_its_handler_is_behind() {
+    let shop = Shop::new("grpc-behind").await;
+    let (mut call, id) = shop.enter(0, "", "").await;
+    call.say(keyed("slow")).await;
+    for number in 1..64 {
+        call.say(keyed(&number.to_string())).await;
+    }
+    call.say(Said::new(HEARTBEAT, "")).await;
+    while call.next().await.kind != HEARTBEAT {}
+
+    let sent = send_by(shop.grpc[0], "", keyed("last").of(&id)).await.unwrap();
+    assert_eq!(outcome(&sent), ("last", Code::Ok, ""));
 }
 
 #[tokio::test]

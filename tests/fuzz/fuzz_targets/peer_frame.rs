@@ -45,6 +45,7 @@ fn check(bytes: &Bytes, frame: &Frame) {
         Frame::ClaimAnswer(answer) => Encoded::claim_answer(answer),
         Frame::Awaits { topic, is_awaited } => Encoded::awaits(topic.as_ref(), *is_awaited),
         Frame::Needs { all_messages } => Encoded::needs(*all_messages),
+        Frame::Detour { to, from, frame } => Encoded::detour(*to, *from, frame.clone()),
         Frame::Tick(tick) => Encoded::tick(tick),
         Frame::Have(have) => Encoded::have(have),
         Frame::Hello(hello) => Encoded::hello(hello),

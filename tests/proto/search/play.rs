@@ -9,7 +9,7 @@ use std::{
 
 use exosphere::{
     Message,
-    id::{Cause, NodeId},
+    id::{Cause, MessageId, NodeId},
     proto::{CoreEvent, Recipients},
 };
 
@@ -228,8 +228,9 @@ impl<'a> Play<'a> {
             self.network.say(|| format!("{node:?} has handled push {number}"));
             self.publish(node, Some(Cause::new(SESSION, key_of(number), 0)));
             let (core, instant) = self.network.core_mut(node);
+            let by = MessageId::new(node, core.replica().applied().get(node));
             core.finish_push(SESSION, &key_of(number), instant);
-            self.rules.handle_returned(node, now);
+            self.rules.handle_returned(by, now);
             return Ok(true);
         }
         if handler.running.is_some() || handler.calls == 0 {

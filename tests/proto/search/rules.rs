@@ -21,8 +21,8 @@ use std::{
 };
 
 use exosphere::{
-    id::NodeId,
-    proto::{Lane, Stamp},
+    id::{MessageId, NodeId},
+    proto::{Lane, Position, Stamp},
 };
 
 use crate::{
@@ -39,7 +39,7 @@ const REST_WITHIN: Millis = 30_000;
 
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Excuse {
-    /// Another node runs again what a crashed node had begun.
+    /// Another node runs again what a crashed node had begun, and no survivor within its reach knew the outcome.
     Crash,
     /// All nodes that had a push at its acknowledgement have crashed, so it is never handled.
     AllCopiesCrashed,
@@ -60,6 +60,8 @@ pub(crate) struct Rules {
     /// The latest claim of each node.
     claims: BTreeMap<NodeId, Stamp>,
     rifts: BTreeMap<(NodeId, NodeId), Rift>,
+    /// For each crashed node, when it crashed and what each node knew then.
+    crashes: BTreeMap<NodeId, (Millis, [(NodeId, Position); 3])>,
     /// True once a node has returned from a false death. It may have adopted the session, so the owner must ask it.
     has_returned: bool,
     /// True if a fault lets pushes wait.
@@ -84,6 +86,8 @@ struct Run {
     node: NodeId,
     began_at: Millis,
     returned_at: Option<Millis>,
+    /// The operation that says so.
+    handled_by: Option<MessageId>,
 }
 
 /// What is left of the last time that one of two nodes took the other for dead.
@@ -133,7 +137,7 @@ impl Rules {
             } else {
                 continue;
             };
-            let excuse = if network.has_crashed(run.node) {
+            let excuse = if self.has_died_unreported(run, node, network) {
                 Excuse::Crash
             } else if self.are_estranged(node, run.node, run.began_at, network) {
                 Excuse::FalseDeath
@@ -150,7 +154,13 @@ impl Rules {
         for earlier in 1..number {
             self.check_not_skipped(earlier, node, network)?;
         }
-        self.runs.push(Run { number, node, began_at: network.now, returned_at: None });
+        self.runs.push(Run {
+            number,
+            node,
+            began_at: network.now,
+            returned_at: None,
+            handled_by: None,
+        });
         Ok(())
     }
 
@@ -158,14 +168,36 @@ impl Rules {
         self.is_handled(run.number) && self.excused.contains(&(Excuse::FalseDeath, run.number))
     }
 
-    pub(crate) fn handle_returned(&mut self, node: NodeId, now: Millis) {
-        let run = self.runs.iter_mut().rfind(|run| run.node == node);
-        run.expect("the handler has begun").returned_at = Some(now);
+    /// Returns whether the node of a run has crashed before any node that has stayed with `node` knew of the run's end.
+    fn has_died_unreported(&self, run: &Run, node: NodeId, network: &Network) -> bool {
+        let Some((crashed_at, views)) = self.crashes.get(&run.node) else { return false };
+        let is_with_node = |other: NodeId| {
+            let has_stayed = match self.rifts.get(&(node.min(other), node.max(other))) {
+                None => true,
+                Some(Rift::Open) => false,
+                Some(Rift::Healed { at, .. }) => at < crashed_at,
+            };
+            has_stayed && !network.has_crashed(other)
+        };
+        let knows = |known: &Position| run.handled_by.is_some_and(|id| known.covers(id));
+        !views.iter().any(|(other, known)| is_with_node(*other) && knows(known))
+    }
+
+    /// Records that a handler has returned, which the operation `by` says.
+    pub(crate) fn handle_returned(&mut self, by: MessageId, now: Millis) {
+        let run = self.runs.iter_mut().rfind(|run| run.node == by.origin);
+        let run = run.expect("the handler has begun");
+        run.returned_at = Some(now);
+        run.handled_by = Some(by);
     }
 
     /// Records the nodes' claims, and who takes whom for dead.
     pub(crate) fn observe(&mut self, network: &Network) {
         for node in NODES {
+            if network.has_crashed(node) {
+                let known = |node| (node, network.core(node).replica().known().clone());
+                self.crashes.entry(node).or_insert_with(|| (network.now, NODES.map(known)));
+            }
             let claim = network.core(node).replica().session(SESSION).map(|session| session.claim);
             if let Some(claim) = claim.filter(|claim| claim.node == node) {
                 self.claims.insert(node, claim);

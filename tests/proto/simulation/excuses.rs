@@ -48,6 +48,17 @@ impl Excused {
         }
     }
 
+    /// Returns the counts by name.
+    #[allow(dead_code, reason = "the first seeds, which other tests run too, have no ceilings")]
+    pub(crate) fn counts(&self) -> [(&'static str, u64); 4] {
+        [
+            ("repeated after a death", self.repeated_after_a_death),
+            ("repeated in a fork", self.repeated_in_a_fork),
+            ("reordered after a death", self.reordered_after_a_death),
+            ("reordered in a fork", self.reordered_in_a_fork),
+        ]
+    }
+
     pub(super) fn add(&mut self, other: &Self) {
         self.repeated_after_a_death += other.repeated_after_a_death;
         self.repeated_in_a_fork += other.repeated_in_a_fork;

@@ -193,6 +193,15 @@ impl World {
         Ok(())
     }
 
+    /// Returns whether no handler will get a push any more, because a node that had it has closed its session.
+    fn has_ended_with_its_session(&self, session: SessionId, key: &PushKey, id: MessageId) -> bool {
+        let replicas = || self.alive().into_iter().map(|node| self.core(node).replica());
+        let mut open =
+            replicas().filter_map(|replica| replica.inbox(session)).flat_map(|inbox| inbox.open());
+        replicas().any(|replica| replica.closed(session).is_some() && replica.known().covers(id))
+            && open.all(|push| push.key != *key)
+    }
+
     /// Checks rule S3: a push begins after the earlier pushes of its client are handled.
     fn check_handled_in_order(
         &mut self,
@@ -210,6 +219,9 @@ impl World {
                 continue;
             }
             for &id in &pushes.all[&(session, earlier.clone())].accepted {
+                if self.has_ended_with_its_session(session, earlier, id) {
+                    continue;
+                }
                 // Pushes without numbers keep the order in which they were accepted.
                 let overtook = this.overtook.filter(|_| matches!(key, PushKey::Named(_)));
                 excused = self.excuse_for_lacking(node, session, id).or(overtook);
@@ -280,7 +292,7 @@ impl World {
                 core.replica().inbox(*session).is_some_and(|inbox| inbox.has(key, now))
             };
             let is_due = pushed.copies.is_some() && !pushed.lost;
-            if is_due && !self.ghost.closed.contains(session) && has(core) {
+            if is_due && has(core) {
                 let is_last = !alive.iter().any(|&other| has(self.core(other)));
                 fallen.push(((*session, key.clone()), is_last));
             }
@@ -289,7 +301,9 @@ impl World {
             let Some(pushed) = self.ghost.pushes.get_mut(session, &key) else { continue };
             pushed.died += 1;
             pushed.lost = is_last;
-            if is_last && pushed.died < pushed.copies.unwrap_or(0) {
+            // A node that has closed the session holds no copy any more.
+            let is_closed = self.ghost.closed.contains(&session);
+            if is_last && !is_closed && pushed.died < pushed.copies.unwrap_or(0) {
                 let text = format!("{key} of {} died with n{node}: {pushed:?}", short(session));
                 return violated("S1 kept", text);
             }
@@ -335,19 +349,22 @@ impl World {
     }
 
     fn check_push_handled(&self, session: SessionId, key: &PushKey, pushed: &Pushed) -> Checked {
-        // A session that was on several nodes may have been closed by a node that did not know of the
-        // others.
-        let mut homes = self.connections.iter().filter(|c| c.session == session).map(|c| c.node);
-        let first = homes.next();
-        let is_sure = !self.ghost.split && !self.ghost.bereft && homes.all(|n| Some(n) == first);
-        let is_over = self.ghost.cut_off.contains(&session)
-            || (self.ghost.closed.contains(&session) && !is_sure);
+        // Only the application drops pushes with their session.
+        let is_over = self.ghost.cut_off.contains(&session);
         if pushed.copies.is_none() || pushed.lost || is_over {
             return Ok(());
         }
         let text = |what: &str| format!("{key} of {}: {what}: {pushed:?}", short(session));
         if pushed.finished.is_empty() {
             return violated("S1 kept", text("never handled"));
+        }
+        // A session that was on several nodes may have been closed by a node that did not know of the
+        // others.
+        let mut homes = self.connections.iter().filter(|c| c.session == session).map(|c| c.node);
+        let first = homes.next();
+        let is_sure = !self.ghost.split && !self.ghost.bereft && homes.all(|n| Some(n) == first);
+        if self.ghost.closed.contains(&session) && !is_sure {
+            return Ok(());
         }
         for index in 0..Pushes::effects_of(pushed.number) {
             let cause = Cause::new(session, key.clone(), index);

@@ -13,7 +13,7 @@
 //! |---|---|
 //! | `twin` | A node that was cut off and a peer have both handled a push. The older pages of a channel that opened in that partition lack it. |
 //! | `expired` | The news of a failed push ends with its session, if the client has left before it could get that news. |
-//! | `apart` | A session ends in a partition or as it heals, if it began in that partition, or if one side saw its client away for too long. Its waiting pushes end with it. |
+//! | `apart` | A session ends in a partition or as it heals, if it began in that partition, or if one side saw its client away for too long. |
 //! | `reused` | A list that was restored without an epoch shows a mix: see `board.rs`. |
 
 mod calls;
@@ -481,8 +481,6 @@ impl Record {
         });
         let is_untold =
             has_left_before_news && (fails || self.has_lacked(*device, topic, *at, Right::Write));
-        let is_dropped = push.first_handling.is_none()
-            && expiry.is_some_and(|expiry| expiry.cause == Cause::Partition);
         let is_kept = self.kept[topic].contains(text);
         let is_told = push.is_told;
         let what = match push.is_acknowledged {
@@ -493,10 +491,6 @@ impl Record {
             Some(false) if push.first_handling.is_some() => "is refused, and handled",
             Some(true) if !is_kept && !is_told && is_untold => {
                 excuses.cover("expired", text);
-                return None;
-            }
-            Some(true) if !is_kept && !is_told && is_dropped => {
-                excuses.cover("apart", text);
                 return None;
             }
             Some(true) if !is_kept && !is_told => "is lost in silence",

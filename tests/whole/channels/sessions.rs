@@ -17,7 +17,6 @@ pub(super) struct Sessions {
 pub(super) struct Expiry {
     pub(super) left_at: Millis,
     pub(super) at: Millis,
-    pub(super) cause: Cause,
 }
 
 #[derive(Clone, Copy, Eq, PartialEq)]
@@ -54,7 +53,7 @@ impl Sessions {
         } else {
             Cause::Unknown
         };
-        self.expiries.push(Expiry { left_at: self.left_at, at: now, cause });
+        self.expiries.push(Expiry { left_at: self.left_at, at: now });
         self.is_at_risk = is_apart;
         cause
     }

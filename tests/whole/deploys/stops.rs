@@ -70,7 +70,9 @@ async fn start(cluster: &Cluster, machine: usize, runs: &Arc<Mutex<Runs>>) -> No
 fn each_push_runs_once_through_drains() {
     match variable("SEED") {
         Some(seed) => simulate(seed, drain_under_pushes).lock().unwrap().steps.conclude(),
-        None => hold_rules("deploys::stops::each_push_runs_once_through_drains", 4, &["drains"]),
+        None => {
+            hold_rules("deploys::stops::each_push_runs_once_through_drains", 4, &["drains"], &[])
+        }
     }
 }
 

@@ -21,6 +21,9 @@ const BUFFER_BYTES: usize = 16 << 10;
 /// A shorter write of a node holds at most one message, so [`Break::WithinWrite`] waits for a longer one.
 const LONG_WRITE_BYTES: usize = 200;
 
+/// The most round trips that any protocol needs until a returning client reads again. They are no wait in a node.
+const RECONNECT_ROUND_TRIPS: u32 = 4;
+
 /// How a line breaks.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Break {
@@ -40,6 +43,8 @@ pub(super) struct Line {
 }
 
 struct State {
+    /// Until when the device is still reconnecting after a break, at the speed of this line.
+    recovers_at: Instant,
     /// The break that waits for a long write.
     thousandths: Option<usize>,
     down_until: Instant,
@@ -59,7 +64,8 @@ pub(super) struct Ends {
 impl Line {
     pub(super) fn new(delay: Duration) -> Self {
         let (cut, unnoticed) = Default::default();
-        let state = State { thousandths: None, down_until: now(), cut, unnoticed };
+        let state =
+            State { recovers_at: now(), thousandths: None, down_until: now(), cut, unnoticed };
         Self { delay, state: Arc::new(Mutex::new(state)) }
     }
 
@@ -100,7 +106,13 @@ impl Line {
             Break::Reset => {}
         }
         state.down_until = now() + away;
+        state.recovers_at = state.down_until + 2 * RECONNECT_ROUND_TRIPS * self.delay;
         std::mem::take(&mut state.cut).cancel();
+    }
+
+    /// Returns whether the line has been up for long enough to reconnect on it.
+    pub(super) fn has_recovered(&self) -> bool {
+        self.state().recovers_at <= now()
     }
 
     pub(super) fn is_up(&self) -> bool {
@@ -109,7 +121,9 @@ impl Line {
 
     /// Returns how many bytes of a write arrive, if the line breaks within it.
     fn break_within(&self, bytes: usize) -> Option<usize> {
-        let thousandths = self.state().thousandths.take_if(|_| bytes >= LONG_WRITE_BYTES)?;
+        let mut state = self.state();
+        let thousandths = state.thousandths.take_if(|_| bytes >= LONG_WRITE_BYTES)?;
+        state.recovers_at = now() + 2 * RECONNECT_ROUND_TRIPS * self.delay;
         Some(bytes * thousandths / 1_000)
     }
 

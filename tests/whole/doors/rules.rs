@@ -357,14 +357,6 @@ impl Record {
         self.clients[client].unanswered.iter().copied().collect()
     }
 
-    /// Returns how long a client has waited for its oldest message or outcome.
-    pub(super) fn wait_of(&self, client: usize) -> Duration {
-        let client = &self.clients[client];
-        let message = client.owed.values().next().copied();
-        let send = client.unanswered.first().map(|_| client.waits_since);
-        message.into_iter().chain(send).min().map_or(Duration::ZERO, |since| client.clock - since)
-    }
-
     pub(super) fn is_complete(&self) -> bool {
         self.clients.iter().all(|client| client.owed.is_empty() && client.unanswered.is_empty())
     }

@@ -47,9 +47,6 @@ const DOORS: &[Door] = &[
 const TRAFFIC: Duration = Duration::from_secs(25);
 const LAST_SECONDS: Duration = Duration::from_secs(6);
 
-/// A client that has waited this long gets no further break. Each costs up to four round trips, which are no wait in a node.
-const SPARED_AFTER: Duration = Duration::from_millis(1_500);
-
 /// How often the clocks of the rule "soon" advance.
 const TICK: Duration = Duration::from_millis(100);
 
@@ -186,13 +183,8 @@ impl Story {
             let within = Break::WithinWrite(dice.below(1_000) as usize);
             let how = dice.pick(&[Break::Reset, Break::Unnoticed, within]);
             let away = millis(dice.pick(&[0, 0, 0, 1_500]));
-            if device.record().wait_of(device.number) < SPARED_AFTER {
-                device
-                    .record()
-                    .steps
-                    .step("breaks", format!("{:?} has a break: {how:?}", device.door));
-                device.line.interrupt(how, away);
-            }
+            device.record().steps.step("breaks", format!("{:?} has a break: {how:?}", device.door));
+            device.line.interrupt(how, away);
             sleep(dice.between(millis(10), millis(600))).await;
         }
     }
@@ -290,7 +282,7 @@ impl Story {
         loop {
             sleep(TICK).await;
             if !self.is_cut.get() && cluster.see_each_other(&cluster.running()) {
-                for device in self.devices.iter().filter(|device| device.line.is_up()) {
+                for device in self.devices.iter().filter(|device| device.line.has_recovered()) {
                     device.record().pass(device.number, TICK);
                 }
             }

@@ -20,7 +20,7 @@ use std::{collections::BTreeSet, time::Instant};
 use crate::{
     id::{MessageId, NodeId},
     proto::{
-        Op, Position,
+        Op, Position, Threshold,
         core::{Core, Lane},
         duties::sweep_timer::PAUSE,
         replica::Restoring,
@@ -54,7 +54,8 @@ impl Restoration {
 
     /// Holds back an operation of another node until the snapshot is restored.
     pub(in crate::proto::core) fn hold(&mut self, id: MessageId, op: Op, encoded: Encoded) {
-        if self.held.len() < MAX_HELD && encoded.cost() <= self.room_bytes {
+        let is_full = self.held.len() >= MAX_HELD || encoded.cost() > self.room_bytes;
+        if !Threshold::HeldOperations.note(is_full) {
             self.room_bytes -= encoded.cost();
             self.held.push((id, op, encoded));
         }

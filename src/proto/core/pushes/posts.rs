@@ -80,6 +80,13 @@ impl Core {
             }
             is_taken = true;
         }
+        // The client tests its connection with a push, which waits behind the others.
+        if self.replica.inbox(post.session).is_some_and(|inbox| !is_taken && !inbox.has_room())
+            && let Some(attached) = self.attachments.get_mut(attachment)
+        {
+            attached.shows_life = true;
+            self.attachments.wake(attachment);
+        }
         if is_taken {
             self.posts.finish_one(key, None, &mut self.peers)
         } else {

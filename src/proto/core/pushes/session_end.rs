@@ -12,14 +12,17 @@
 //!
 //! A client that is done sets another attribute, so that each later owner closes its session too. That client keeps its
 //! connection meanwhile, and may take its word back by resuming the session.
+//!
+//! A close that has overlooked pushes is [deferred](crate::proto::Replica::deferred_close). The session then takes no
+//! further ones, and its owner closes it again once they are handled.
 
 use std::time::{Duration, Instant};
 
 use crate::{
     id::{PushKey, SessionId},
     proto::{
-        CloseReason, Closed, Detachment, Op, Presence,
-        core::{Core, Ended, steering},
+        CloseReason, Closed, Detachment, Inbox, Op, Presence, Threshold,
+        core::{Core, Ended, Takeover, steering},
         sessions::attributes::{DONE, ENDED},
     },
 };
@@ -55,6 +58,18 @@ impl<'a> SessionEnd<'a> {
         }
     }
 
+    /// Returns the open pushes for a handler whose client has an acknowledgement, or gets one now. It sends the others again.
+    #[cfg(feature = "node")]
+    pub(crate) fn acknowledged_pushes(&mut self) -> Vec<crate::proto::OpenPush> {
+        self.acknowledge_begun();
+        let Self { core, session } = self;
+        let attachment = core.attachment_of(*session);
+        let unstored = attachment.map(|key| core.pushes.unstored_keys(key)).unwrap_or_default();
+        let open = core.replica.inbox(*session).into_iter().flat_map(Inbox::open);
+        let for_handler = open.filter(|push| !push.is_request() && push.key.answered().is_none());
+        for_handler.filter(|push| !unstored.contains(&&push.key)).cloned().collect()
+    }
+
     /// Acknowledges the pushes that a handler has got, without waiting for their copies. The client would otherwise send
     /// them again in its next session, and a push that ends its session would run for ever.
     fn acknowledge_begun(&mut self) {
@@ -79,12 +94,55 @@ impl<'a> SessionEnd<'a> {
         let Some(closed) = core.replica.closed(*session) else { return };
         if closed.by.origin != core.id && core.restoring.is_none() {
             let Closed { owner, reason, .. } = closed;
-            core.commit(Op::SessionClosed { session: *session, owner, reason }, now);
+            let knew = core.replica.known_at_close(*session);
+            core.commit(Op::closing(*session, owner, reason, knew), now);
         }
     }
 
-    /// Closes a session of this node once its pushes are handled, because its client is done.
-    pub(in crate::proto::core) fn close_for_client(&mut self, now: Instant) {
+    /// Closes a session once its pushes are handled.
+    #[cfg(feature = "socketio")]
+    pub(crate) fn close_when_idle(&mut self, reason: CloseReason, now: Instant) {
+        self.core.close_when_idle(self.session, reason, now);
+    }
+
+    /// See [`Core::close`].
+    pub(in crate::proto::core) fn close(&mut self, reason: CloseReason, now: Instant) {
+        let Self { core, session } = self;
+        let Some(owner) = core.replica.owner(*session) else { return };
+        // Exactly one node notifies the handler, even if others claim the session meanwhile.
+        let (owner, reason) = match core.replica.deferred_close(*session) {
+            Some(first) => (first.owner, first.reason),
+            None if core.peers.liveness.is_live(owner) => (owner, reason),
+            None => (core.id, reason),
+        };
+        let mut knew = core.replica.applied().clone();
+        // A push may be of a retired origin, or from a snapshot that is being restored.
+        for push in core.replica.inbox(*session).into_iter().flat_map(Inbox::open) {
+            knew.advance(push.id.origin, push.id.seq.next());
+        }
+        core.commit(Op::ClosedKnowing { session: *session, owner, reason, knew }, now);
+    }
+
+    /// Makes sure that some node handles the pushes that a close has overlooked, and then closes the session. An owner
+    /// that has accepted none of them may have dropped the session already, so this node claims it.
+    pub(in crate::proto::core) fn finish_pushes(&mut self, now: Instant) {
+        let Self { core, session } = self;
+        let Some(close) = core.replica.deferred_close(*session) else { return };
+        let Some(owner) = core.replica.owner(*session) else { return };
+        let mut open = core.replica.inbox(*session).into_iter().flat_map(Inbox::open);
+        let will_run =
+            open.any(|push| push.id.origin == owner) && !core.peers.is_gone(owner, &core.replica);
+        drop(open);
+        let is_due = close.claimed_at.is_none_or(|then| now >= then + OWNER_TIMEOUT);
+        if owner != core.id && !will_run && is_due && !core.leaving {
+            core.replica.note_closing_claim(*session, now);
+            Takeover::of(core, *session).adopt(Detachment::Other, now);
+        }
+        self.check(now);
+    }
+
+    /// Closes a session once its pushes are handled, because its client is done.
+    pub(crate) fn close_for_client(&mut self, now: Instant) {
         self.core.close_when_idle(self.session, CloseReason::Client, now);
         self.set(DONE, true, now);
     }
@@ -103,6 +161,11 @@ impl<'a> SessionEnd<'a> {
             self.core.close_when_idle(self.session, CloseReason::Client, now);
         }
         let Self { core, session } = self;
+        if let Some(close) = core.replica.deferred_close(*session)
+            && core.replica.owner(*session) == Some(core.id)
+        {
+            core.close_when_idle(*session, close.reason, now);
+        }
         let known = core.replica.session(*session).filter(|_| core.replica.is_ended(*session));
         let Some(known) = known.cloned() else { return };
         core.read_last_words(*session);
@@ -124,6 +187,7 @@ impl<'a> SessionEnd<'a> {
 
     /// Closes an ended session that has waited for its owner, or waits for its remaining pushes.
     pub(in crate::proto::core) fn handle_timeout(&mut self, now: Instant) {
+        Threshold::OwnerTime.cross();
         self.core.close_when_idle(self.session, CloseReason::Application, now);
     }
 

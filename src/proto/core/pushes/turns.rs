@@ -11,11 +11,12 @@ use crate::{
     message::Message,
     proto::{
         Core, CoreEvent, Op, OpenPush, Parting,
-        core::SessionEnd,
+        core::{SessionEnd, standstill::freshness},
         pushing::{
             fence::{Fence, Missing},
             runner::Runner,
         },
+        replication::sync_state::Freshness,
     },
 };
 
@@ -62,6 +63,9 @@ impl<'a> Turns<'a> {
     /// Goes on with a session that waits, as far as it can.
     pub(in crate::proto::core) fn look(&mut self, now: Instant) {
         let Self { core, session } = self;
+        if core.sync.has_unnoticed_pause(now) {
+            core.check_standstill(now); // A pause must not count as a wait for an answer.
+        }
         let claim = core.replica.session(*session).map(|known| known.claim);
         let Some(claim) = claim.filter(|claim| claim.node == core.id) else { return };
         let Some(wait) = core.waits.get(*session) else { return };
@@ -126,16 +130,14 @@ impl<'a> Turns<'a> {
         }
     }
 
-    /// Returns whether other nodes may have run a session's pushes without this one knowing. That is so after it has stood
-    /// still, and while it lacks what a peer had when their link began, until all peers have answered for that session.
+    /// Returns whether other nodes may have run a session's pushes without this one knowing. That is so while this node is
+    /// not [current](Freshness), until all peers have answered for that session.
     pub(in crate::proto::core) fn is_in_doubt(&mut self, now: Instant) -> bool {
-        let Self { core, session } = self;
-        let was_away = core.standstill.stale_until(now).is_some();
-        if was_away {
-            core.check_standstill(now);
+        if freshness(self.core, now) == Freshness::Current {
+            return false;
         }
-        (was_away || core.peers.has_backlog(&core.replica))
-            && !core.waits.confirmed.contains(session)
+        self.core.check_standstill(now); // No answer from before a pause counts.
+        !self.core.waits.confirmed.contains(&self.session)
     }
 
     /// Raises the fence if this node is [in doubt](Self::is_in_doubt).

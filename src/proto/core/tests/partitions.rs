@@ -94,26 +94,32 @@ fn a_forgotten_topic_still_causes_a_gap() {
     }
 }
 
-/// Goal: a message that was dropped because all sessions had it, in a topic that was then forgotten, is
-/// counted as lost once a session is heard of that did not have it.
+/// Goal: a message that was dropped because all sessions had it, in a topic that was then forgotten, is counted as lost
+/// once a session is heard of that will not get it.
+///
+/// Method: that session's node gets the message from the journal, or else a snapshot without it.
 #[test]
-fn a_message_of_a_forgotten_topic_is_recounted_as_lost_for_a_late_member() {
-    let mut nodes = Nodes::new([1]);
-    let now = nodes.now;
-    nodes.attach(1);
-    nodes.get(1).join(session(), &topic(), now).unwrap();
+fn a_message_is_recounted_as_lost_only_for_a_late_member_that_misses_it() {
+    for (stable_ops, lost) in [(100, 0), (0, 1)] {
+        let mut nodes = Nodes::new([1]);
+        let now = nodes.now;
+        let key = nodes.attach(1);
+        nodes.get(1).join(session(), &topic(), now).unwrap();
 
-    let mut apart = Core::new(NodeId::from_bits(2), CoreLimits::default());
-    apart.publish(&topic(), Recipients::Everyone, Message::from("m"), now).unwrap();
-    nodes.now = now + 2 * LogLimits::default().floor;
-    apart.handle_timeout(nodes.now);
-    assert!(apart.replica().topics().find(&topic()).is_none(), "it is forgotten");
-    assert_eq!(apart.accounting().stored.acknowledged, 1);
-    nodes.add(apart);
+        let tail = TailLimits { stable_ops, ..TailLimits::default() };
+        let mut apart =
+            Core::new(NodeId::from_bits(2), CoreLimits { tail, ..CoreLimits::default() });
+        apart.publish(&topic(), Recipients::Everyone, Message::from("m"), now).unwrap();
+        nodes.now = now + 2 * LogLimits::default().floor;
+        apart.handle_timeout(nodes.now);
+        assert!(apart.replica().topics().find(&topic()).is_none(), "it is forgotten");
+        nodes.add(apart);
 
-    for tally in [nodes.get(2).accounting().stored, nodes.get(2).accounting().published] {
-        assert_eq!((tally.acknowledged, tally.dropped.unheard), (0, 1));
-        assert_eq!(tally.unaccounted(), 0);
+        assert_eq!(nodes.get(1).read(key, ALL).entries.len() as u64, 1 - lost);
+        for tally in [nodes.get(2).accounting().stored, nodes.get(2).accounting().published] {
+            assert_eq!((tally.acknowledged, tally.dropped.unheard), (1 - lost, lost));
+            assert_eq!(tally.unaccounted(), 0);
+        }
     }
 }
 

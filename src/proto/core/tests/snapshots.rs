@@ -134,3 +134,22 @@ fn the_answer_to_a_keyed_push_outlasts_its_message_and_its_node() {
         assert_eq!(replica.outcome(session(), &key, now), PushOutcome::Answered(answer.clone()));
     }
 }
+
+#[cfg(any(feature = "grpc", feature = "socketio"))]
+#[test]
+fn a_failure_whose_answer_is_forgotten_still_says_whether_it_may_pass() {
+    use crate::proto::PushOutcome;
+
+    let mut nodes = Nodes::new([1]);
+    nodes.attach(1);
+    let (now, core) = (nodes.now, nodes.get(1));
+    for (id, may_pass) in [(7, false), (8, true)] {
+        let key = PushKey::event(id, 1);
+        let markers = [Some(key.clone()), key.failed(), key.failed_for_now().filter(|_| may_pass)];
+        for marker in markers.iter().flatten() {
+            core.note_push(session(), marker, now);
+        }
+        let outcome = core.replica().outcome(session(), &key, now);
+        assert!(matches!(outcome, PushOutcome::Refused(why) if why.is_temporary() == may_pass));
+    }
+}

@@ -422,7 +422,8 @@ fn a_client_gets_the_reason_of_a_dismissal_that_its_node_has_missed() {
             if *told == dismissal && *attachment == Some(key))
     };
     let is_end = |event: &CoreEvent| matches!(event, CoreEvent::AttachmentEnded { .. });
-    assert!(!events.iter().any(|event| matches!(event, CoreEvent::Dismissed { .. })), "a snapshot");
+    let is_from_journal = |event: &CoreEvent| matches!(event, CoreEvent::Dismissed { attachments, .. } if !attachments.is_empty());
+    assert!(!events.iter().any(is_from_journal), "a snapshot");
     assert!(events.iter().position(is_reason).unwrap() < events.iter().position(is_end).unwrap());
 }
 

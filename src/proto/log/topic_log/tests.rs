@@ -38,7 +38,7 @@ impl Kept {
     }
 
     fn handle_late_reader(&mut self, from: u64) {
-        self.0.handle_late_reader(&topic(), &upto(from), &mut self.1);
+        self.0.handle_late_reader(&topic(), &upto(from), true, &mut self.1);
     }
 
     fn ending(&self, seq: u64) -> Option<Ending> {

@@ -12,7 +12,7 @@ use super::Peers;
 use crate::{
     id::{MessageId, NodeId, Seq},
     proto::{
-        Lane, Position, Replica,
+        Lane, Position, Replica, Threshold,
         replication::{
             peer::{Offer, Peer},
             snapshot::{Arriving, Snapshot},
@@ -74,6 +74,7 @@ impl Peers {
             if state.snapshot.is_some() || waits {
                 return;
             }
+            Threshold::SnapshotTime.cross();
             refused = offer.refused + 1;
         }
         self.snapshots_made += 1;
@@ -141,7 +142,7 @@ impl Peers {
         for peer in self.all.values_mut() {
             peer.arriving.take_if(|snapshot| {
                 let silent_for = now.saturating_duration_since(snapshot.since);
-                !snapshot.is_whole() && silent_for >= ARRIVING_FOR
+                Threshold::SnapshotPartTime.note(!snapshot.is_whole() && silent_for >= ARRIVING_FOR)
             });
         }
     }

@@ -49,9 +49,9 @@ impl Leavers {
         now: Instant,
     ) {
         let (id, only) = match op {
-            Op::SessionDetached { session, .. } | Op::SessionClosed { session, .. } => {
-                (*session, None)
-            }
+            Op::SessionDetached { session, .. }
+            | Op::SessionClosed { session, .. }
+            | Op::ClosedKnowing { session, .. } => (*session, None),
             Op::Left { session, topic, .. } => (*session, Some(topic)),
             _ => return,
         };

@@ -143,6 +143,8 @@ export class Dialing {
    */
   delay(ms) {
     const { nodes } = this;
+    // A probe may have ruled out the last URL that was left.
+    if (this.#candidates.length === 0) this.#beginPass();
     this.url = this.#candidates.reduce((best, url) => (nodes.waitOf(url) < nodes.waitOf(best) ? url : best));
     return nodes.waitOf(this.url) * (1 + Math.random() / 10) + Math.min(LONGEST_DELAY_MS, ms) * (0.5 + Math.random() / 2);
   }

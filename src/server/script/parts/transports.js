@@ -17,6 +17,9 @@ const SHORT_POST = 1 << 13;
 const SECOND_POST_MS = 4000;
 // After so many POSTs in a row have failed for a cause that may pass, the application is told.
 const POST_FAILURES = 15;
+// A poll pauses if a new session has followed another within this time, as when a handler ends each at once.
+const RESTART_MS = 10_000;
+const LONGEST_RESTART_PAUSE_MS = 2000;
 // How many kinds of fleeting messages wait for a POST. Beyond that, the oldest is dropped.
 const FLEETING_KINDS = 32;
 const PROBE_LIMIT_MS = 10_000;
@@ -183,6 +186,8 @@ class Requests {
   #fleeting = new Map();
   #isHurrying = false;
   #openedAt = now();
+  /** When the last new session began, the pause after it, and whether that is still due. */
+  #restart = { at: -Infinity, pauseMs: 0, isDue: false };
   /** Twice what the last short POST has taken. `authenticate` and the guards run for each. */
   patienceMs = 0;
 
@@ -208,7 +213,11 @@ class Requests {
   }
 
   /** Switches to the new series of requests that the node has begun. */
-  join({ series }) {
+  join({ series, resumed }) {
+    if (!resumed) {
+      const isDue = now() < this.#restart.at + RESTART_MS;
+      this.#restart = { at: now(), pauseMs: isDue ? Math.min(LONGEST_RESTART_PAUSE_MS, 2 * this.#restart.pauseMs + 100) : 0, isDue };
+    }
     // A POST passes the guard twice, for reading and for writing.
     if (this.#series === null) this.patienceMs = 4 * (now() - this.#openedAt);
     this.#series = series;
@@ -239,6 +248,8 @@ class Requests {
   async #listen(isStreamed) {
     let keepsTurn = false;
     while (!this.#isOver) {
+      if (this.#restart.isDue) await sleep(this.#restart.pauseMs);
+      this.#restart.isDue = false;
       if (keepsTurn) this.#turns.extend();
       else await this.#turns?.take(() => this.#endTurn());
       keepsTurn = false;

@@ -1,0 +1,123 @@
+//! The handlers of bare WebSockets, each bound to one client, and the list of those that belong to users.
+
+use std::{collections::BTreeMap, sync::Arc, time::Instant};
+
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+
+use super::Directory;
+use crate::{
+    app::websocket::{AnyWebSocketHandler, BroadcastReader, WebSocket},
+    base::{clock, logging::error},
+    hub::{Callee, Fault, HandlerCall, Pass, Share, SocketCall, SocketQueue, Subject},
+    id::{Principal, SessionId, TopicName},
+    proto::{Close, Dismissal, Dismissed},
+};
+
+/// A handler of bare WebSockets, bound to the socket whose events it receives.
+pub(super) struct BoundSocket {
+    broadcasts: BroadcastReader,
+    socket: WebSocket,
+    handler: Arc<dyn AnyWebSocketHandler>,
+    queue: Arc<SocketQueue>,
+    directory: Arc<Directory>,
+    /// Stands for the session that a bare WebSocket does not have.
+    id: SessionId,
+    share: Share,
+    subject: Subject,
+}
+
+impl BoundSocket {
+    pub(super) fn new(
+        directory: &Arc<Directory>,
+        socket: WebSocket,
+        handler: &Arc<dyn AnyWebSocketHandler>,
+        queue: &Arc<SocketQueue>,
+        pass: &Pass,
+    ) -> Self {
+        let id = SessionId::random();
+        if let Some(principal) = pass.principal() {
+            let socket = (pass.topic().clone(), clock::now(), Arc::clone(queue));
+            directory.bare_sockets.0.lock().insert((principal.clone(), id), socket);
+        }
+        Self {
+            broadcasts: BroadcastReader::new(&socket),
+            socket,
+            handler: Arc::clone(handler),
+            queue: Arc::clone(queue),
+            directory: Arc::clone(directory),
+            id,
+            share: directory.hub.gate().limiter().share_of(pass.topic(), id, pass.principal()),
+            subject: pass.subject(None),
+        }
+    }
+}
+
+impl Drop for BoundSocket {
+    fn drop(&mut self) {
+        if let Some(principal) = self.subject.principal.take() {
+            self.directory.bare_sockets.0.lock().remove(&(principal, self.id));
+        }
+    }
+}
+
+impl Callee<SocketCall> for BoundSocket {
+    fn call(&self, call: SocketCall) -> BoxFuture<'_, Result<(), Close>> {
+        Box::pin(async move {
+            if call.is_message() {
+                self.directory.hub.load().turn().await;
+                self.directory.slow_down(self.share, &self.subject).await;
+                let limiter = self.directory.hub.gate().limiter();
+                limiter.charge_message(self.share, call.bytes(), clock::now());
+            }
+            let is_opening = matches!(call, SocketCall::Opened(_));
+            self.directory.metered(self.share, self.handler.call(&self.socket, call)).await?;
+            if is_opening {
+                self.broadcasts.start(self.socket.clone(), &self.directory.clients);
+            }
+            Ok(())
+        })
+    }
+
+    fn end(&self, close: Close) {
+        self.queue.close(close.code.get(), close.reason);
+    }
+
+    fn log(&self, fault: Fault<'_>) {
+        if let Fault::Panic(panic) = fault {
+            let path = self.socket.path().as_str();
+            error!(path, panic, "handler panicked, WebSocket closed (1011)");
+        }
+    }
+}
+
+/// The bare WebSockets of this node whose clients have a principal.
+#[derive(Default)]
+pub(super) struct BareSockets(Mutex<BTreeMap<(Principal, SessionId), OpenSocket>>);
+
+/// The path of a WebSocket, when it was opened, and its queue.
+type OpenSocket = (TopicName, Instant, Arc<SocketQueue>);
+
+impl BareSockets {
+    /// Closes the WebSockets that were open when a dismissal was made, and that it concerns.
+    pub(super) fn dismiss(&self, dismissal: &Dismissal, at: Instant) {
+        let Dismissed::Person { principal, topic } = &dismissal.whom else { return };
+        let [first, last] = [0, u128::MAX].map(|id| (principal.clone(), SessionId::from_bits(id)));
+        let sockets: Vec<_> =
+            self.0.lock().range(first..=last).map(|(_, socket)| socket.clone()).collect();
+        for (path, opened, queue) in sockets {
+            if opened <= at && topic.as_ref().is_none_or(|topic| *topic == path) {
+                queue.close(dismissal.close.code.get(), dismissal.close.reason.clone());
+            }
+        }
+    }
+
+    /// Asks all clients to connect again, so that they pass the guards.
+    pub(super) fn reconnect_all(&self) {
+        let queues: Vec<_> = self.0.lock().values().map(|(.., queue)| Arc::clone(queue)).collect();
+        let close = Close::connect_again();
+        for queue in queues {
+            queue.close(close.code.get(), close.reason.clone());
+        }
+    }
+}

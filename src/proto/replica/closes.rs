@@ -1,0 +1,221 @@
+//! Applies the close of a session, and defers one that would drop an acknowledged push.
+//!
+//! A node closes a session when all pushes that it knows are handled. Another node may have accepted more meanwhile, above
+//! all in a partition. So a close says what its node knew. A node that has further pushes keeps the session until a later
+//! close covers those, too.
+
+use std::{collections::btree_map::Entry, time::Instant};
+
+use super::{Change, Replica, Tombstone};
+use crate::{
+    id::{MessageId, NodeId, PushKey, Seq, SessionId},
+    proto::{CloseReason, Closed, HandledKeys, OpenPush, Position, wire::SnapshotPart},
+};
+
+/// A close that waits for pushes which its node did not know.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::proto) struct DeferredClose {
+    /// The node that notifies the session's handler.
+    pub(in crate::proto) owner: NodeId,
+    pub(in crate::proto) reason: CloseReason,
+    /// When this node has last claimed the session in order to run those pushes.
+    pub(in crate::proto) claimed_at: Option<Instant>,
+}
+
+impl Replica {
+    /// Returns the close that waits for a session's pushes, if one does.
+    pub(in crate::proto) fn deferred_close(&self, session: SessionId) -> Option<DeferredClose> {
+        self.deferred_closes.get(&session).copied()
+    }
+
+    /// Returns the sessions whose closes wait for their pushes.
+    pub(in crate::proto) fn closing_sessions(&self) -> Vec<SessionId> {
+        self.deferred_closes.keys().copied().collect()
+    }
+
+    /// Notes that this node claims a session whose close waits.
+    pub(in crate::proto) fn note_closing_claim(&mut self, session: SessionId, now: Instant) {
+        if let Some(close) = self.deferred_closes.get_mut(&session) {
+            close.claimed_at = Some(now);
+        }
+    }
+
+    /// Notes that this node stood still. Its peers may have handled each push that it has now.
+    pub(in crate::proto) fn note_pause(&mut self) {
+        self.before_pause = self.known.clone();
+    }
+
+    /// Returns the snapshot parts for the recently closed sessions. A node that has a close may have deferred it, and still
+    /// needs to know which pushes are handled.
+    pub(in crate::proto) fn closed_parts(&self, have: &Position) -> Vec<SnapshotPart> {
+        let needed = self
+            .tombstones
+            .iter()
+            .filter(|(_, tombstone)| tombstone.knew.is_some() || !have.covers(tombstone.closed.by));
+        // A node that has nothing has no open push either.
+        let needs_keys = *have != Position::new();
+        let part = |(&session, tombstone): (&SessionId, &Tombstone)| {
+            let handled =
+                if needs_keys { tombstone.handled.clone() } else { HandledKeys::default() };
+            SnapshotPart::closing(session, tombstone.closed, tombstone.knew.clone(), handled)
+        };
+        needed.map(part).collect()
+    }
+
+    /// Applies a close. It ends every claim, earlier or later, so the outcome does not depend on the order of arrival.
+    /// `knew` is `None` for the close of an earlier version.
+    pub(super) fn fold_close(
+        &mut self,
+        id: SessionId,
+        mut closed: Closed,
+        knew: Option<Position>,
+        now: Instant,
+    ) {
+        let is_deferred = match &knew {
+            Some(knew) => self.keep_unknown_pushes(id, |replica, push| {
+                knew.covers(push) || !names(knew, push) && replica.before_pause.covers(push)
+            }),
+            None => {
+                let is_own = self.owner(id) == Some(self.origins.own());
+                is_own
+                    && self
+                        .keep_unknown_pushes(id, |replica, push| replica.before_pause.covers(push))
+            }
+        };
+        if is_deferred {
+            return self.defer_close(id, closed.owner, closed.reason);
+        }
+        if let Some(first) = self.deferred_close(id) {
+            closed.owner = first.owner;
+            closed.reason = first.reason;
+        }
+        self.bury(id, closed, knew, now);
+    }
+
+    /// Applies the close of a snapshot. The pushes that are `handled` may have been accepted a second time, or after it.
+    pub(super) fn merge_close(
+        &mut self,
+        id: SessionId,
+        closed: Closed,
+        knew: Position,
+        handled: HandledKeys,
+        now: Instant,
+    ) {
+        if let Some(known) = self.known_mut(id) {
+            let open = known.inbox.open().map(|push| push.key.clone());
+            for key in open.filter(|key| handled.has(key)).collect::<Vec<_>>() {
+                known.inbox.finish(&key, closed.by, now);
+            }
+        } else if self.known.covers(closed.by) && !self.tombstones.contains_key(&id) {
+            return; // This node has forgotten the close already.
+        }
+        self.fold_close(id, closed, Some(knew), now);
+        if let Some(tombstone) = self.tombstones.get_mut(&id) {
+            tombstone.handled.merge(handled);
+        }
+    }
+
+    /// Notes that a push of a closed session was handled. A peer that has deferred the close must not run it again.
+    pub(super) fn note_handled_later(&mut self, id: SessionId, key: PushKey) {
+        if let Some(tombstone) = self.tombstones.get_mut(&id) {
+            tombstone.handled.insert(key);
+        }
+    }
+
+    /// Does the same for all that a snapshot with this `view` shows as handled, if it has the session with these `open` pushes.
+    pub(super) fn note_handled_within(
+        &mut self,
+        id: SessionId,
+        view: &Position,
+        open: &[OpenPush],
+    ) {
+        if let Some(Tombstone { knew: Some(knew), .. }) = self.tombstones.get_mut(&id) {
+            let mut handled = view.clone();
+            for push in open {
+                handled.retreat(push.id);
+            }
+            knew.merge(&handled);
+        }
+    }
+
+    /// Ends a session that a snapshot lacks, although its sender knew the claim. The sender has forgotten the close, which
+    /// is therefore old. Only a push that has waited through a pause of this node can be as old.
+    pub(super) fn fold_absence(&mut self, id: SessionId, view: &Position) {
+        let own = self.origins.own();
+        let is_known = |replica: &Self, push| {
+            replica.before_pause.covers(push) && (view.covers(push) || !names(view, push))
+        };
+        if self.owner(id) == Some(own) && self.keep_unknown_pushes(id, is_known) {
+            self.defer_close(id, own, CloseReason::Other);
+        } else {
+            self.remove_session(id, None, CloseReason::Other);
+        }
+    }
+
+    /// If a session has open pushes that a close does not cover, drops the others and returns true.
+    fn keep_unknown_pushes(
+        &mut self,
+        id: SessionId,
+        is_covered: impl Fn(&Self, MessageId) -> bool,
+    ) -> bool {
+        let open = self.inbox(id).into_iter().flat_map(|inbox| inbox.open());
+        let unknown: Vec<_> =
+            open.map(|push| push.id).filter(|&push| !is_covered(self, push)).collect();
+        let Some(known) = self.known_mut(id).filter(|_| !unknown.is_empty()) else { return false };
+        known.inbox.keep_only(&unknown);
+        true
+    }
+
+    fn defer_close(&mut self, id: SessionId, owner: NodeId, reason: CloseReason) {
+        let close = DeferredClose { owner, reason, claimed_at: None };
+        self.deferred_closes.entry(id).or_insert(close);
+        self.changes.push_back(Change::CloseDeferred(id));
+    }
+
+    /// Replaces a session with its tombstone.
+    fn bury(&mut self, id: SessionId, closed: Closed, mut knew: Option<Position>, now: Instant) {
+        let known = self.sessions.get(&id);
+        let session = known.map(|known| known.session.clone());
+        let attributes = known.map(|known| known.attributes.clone()).unwrap_or_default();
+        let handled = known.map(|known| known.inbox.handled_keys()).unwrap_or_default();
+        if let Some(knew) = knew.as_mut().filter(|_| known.is_some()) {
+            knew.merge(&self.applied); // No further push is open here.
+        }
+        let topics: Box<[_]> = self.further_topics(id).into();
+        let channels = self.channels_of(id).into();
+        self.remove_session(id, Some(closed.owner), closed.reason);
+        self.early.retain(|&(early, _)| early != id);
+        self.early_ops.retain(|(early, ..)| *early != id);
+        match self.tombstones.entry(id) {
+            Entry::Vacant(none) => {
+                let since = now;
+                none.insert(Tombstone {
+                    closed,
+                    knew,
+                    session,
+                    attributes,
+                    topics,
+                    channels,
+                    handled,
+                    since,
+                });
+                self.tombstone_order.push_back((now, id));
+            }
+            Entry::Occupied(first) => {
+                if let Some(knew) = knew {
+                    first.into_mut().knew.get_or_insert_default().merge(&knew);
+                }
+            }
+        }
+    }
+
+    /// Returns what the closes of a session have covered, if they have said so.
+    pub(in crate::proto) fn known_at_close(&self, session: SessionId) -> Option<Position> {
+        self.tombstones.get(&session)?.knew.clone()
+    }
+}
+
+/// Returns false if the node of a position may have retired the origin of an operation.
+fn names(position: &Position, id: MessageId) -> bool {
+    position.get(id.origin) > Seq::FIRST
+}

@@ -1,0 +1,72 @@
+//! Tells a live peer without a link, through a third node, what this node has stored and what its sessions have read.
+//! That peer would otherwise keep its messages until they expire, and count them as lost.
+//!
+//! The third node may have no link to it either. So each round takes another one, and the rounds go on through all topics.
+
+use super::Peers;
+use crate::{
+    id::NodeId,
+    proto::{Replica, TopicKey, progress::Report, wire::Encoded},
+};
+
+/// On how many topics one sweep reports at most.
+const TOPICS_AT_ONCE: usize = 256;
+
+/// The reports that are still to take a detour.
+#[derive(Debug, Default)]
+pub(super) struct Detours {
+    /// The topics, the next one last.
+    topics: Vec<TopicKey>,
+    round: usize,
+}
+
+impl Peers {
+    /// Begins a round, in which the `unsettled` topics come first.
+    pub(crate) fn begin_detours(&mut self, unsettled: &[TopicKey], replica: &Replica) {
+        if self.unlinked().is_empty() {
+            self.detours = Detours::default();
+            return;
+        }
+        let Detours { topics, round } = &mut self.detours;
+        *round += 1;
+        if topics.is_empty() {
+            *topics = replica.topics().keys();
+        }
+        // Every other round leaves all room to the topics that are settled only here.
+        if *round % 2 == 1 && topics.len() <= replica.topics().len() {
+            topics.extend(unsettled);
+        }
+        self.send_around(&Encoded::have(replica.applied()));
+    }
+
+    /// Sends the next reports of the round, on about `at_most` members.
+    pub(crate) fn continue_detours(
+        &mut self,
+        replica: &Replica,
+        at_most: usize,
+        mut report_on: impl FnMut(TopicKey) -> Option<Report>,
+    ) {
+        let mut members = 0;
+        for _ in 0..TOPICS_AT_ONCE {
+            let Some(topic) = self.detours.topics.pop_if(|_| members < at_most) else { return };
+            members += replica.topics().try_get(topic).map_or(0, |topic| topic.members.len());
+            if let Some(report) = report_on(topic) {
+                self.send_around(&Encoded::report(&report));
+            }
+        }
+    }
+
+    fn send_around(&mut self, frame: &Encoded) {
+        let linked = self.linked();
+        let Some(&via) = linked.iter().cycle().nth(self.detours.round % linked.len().max(1)) else {
+            return;
+        };
+        for to in self.unlinked() {
+            self.push_control(via, Encoded::detour(to, self.own, frame.to_bytes()));
+        }
+    }
+
+    fn unlinked(&self) -> Vec<NodeId> {
+        self.liveness.live().filter(|&node| !self.is_linked(node)).collect()
+    }
+}

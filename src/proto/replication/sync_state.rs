@@ -1,0 +1,214 @@
+//! [`SyncState`]: whether this node is behind its peers. Readiness, leases, pushes and expiry all ask it.
+//!
+//! | [`Freshness`] | from | until | the node does not |
+//! |---|---|---|---|
+//! | `Starting` | it meets its first peers | it has what they had | take clients |
+//! | `Behind` | it has stood still, or has loaded a store | its peers have answered | act on a lease, or publish a scheduled message |
+//! | `InDoubt` | it has stood still, or a link has begun | 5 s later, or it has what that peer had | run a session's pushes, or let it expire, before its peers have answered for it |
+//! | `Current` | | | |
+//!
+//! Each row also has the restrictions of the rows below it. No wait lasts for ever, because the peers may be gone.
+
+mod minority;
+#[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node has a start"))]
+pub(in crate::proto) mod startup;
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use crate::{
+    id::{MessageId, NodeId},
+    proto::{
+        Position, Replica, Threshold, duties::lease::ANSWER_TIMEOUT, membership::liveness::Liveness,
+    },
+};
+use minority::Minority;
+use startup::Startup;
+
+/// A node stood still if its timers did not run for so long. Peers take longer to declare it dead.
+const STILL_FROM: Duration = Duration::from_millis(1_100);
+
+/// How long a node that stood still waits for its peers. By then it has new links, or takes them for dead.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What a node knows about its own delay.
+#[derive(Debug, Default)]
+pub(crate) struct SyncState {
+    pub(in crate::proto) startup: Startup,
+    pub(in crate::proto) minority: Minority,
+    /// When the node's timers ran last, while it had peers.
+    awake_at: Option<Instant>,
+    /// When it last noticed that it had stood still, and for how long that was.
+    last_pause: Option<(Instant, Duration)>,
+    /// What it waits for, and until when.
+    awaited: Option<(Awaited, Instant)>,
+    /// What each peer had when its link began, until this node has all of that. `None` for a peer that was taken for
+    /// dead, and is back without a link.
+    backlogs: BTreeMap<NodeId, Option<Position>>,
+}
+
+/// How far a node can trust what it knows, the least first.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) enum Freshness {
+    Starting,
+    Behind,
+    InDoubt,
+    Current,
+}
+
+/// What a node that is [behind](Freshness::Behind) waits for.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Awaited {
+    /// Its peers' answers to an operation that it has made after it stood still.
+    Answers(MessageId),
+    /// Its first peers, and what they did while it was not running. There may be none.
+    Peers,
+}
+
+impl SyncState {
+    /// Notes that the node's timers run. If they did not, returns the time that must count for no timeout.
+    pub(crate) fn handle_awake(&mut self, has_peers: bool, now: Instant) -> Option<Duration> {
+        let pause = self.unnoticed_pause(now);
+        self.awake_at = has_peers.then_some(now);
+        self.last_pause = Some((now, pause?));
+        Threshold::Standstill.cross();
+        pause
+    }
+
+    /// Notes a new link to a peer that has stored `have`.
+    pub(crate) fn handle_link(&mut self, peer: NodeId, have: &Position) {
+        self.backlogs.insert(peer, Some(have.clone()));
+    }
+
+    /// Notes that a peer that was taken for dead is alive, and has no link yet.
+    pub(crate) fn handle_return(&mut self, peer: NodeId) {
+        self.backlogs.insert(peer, None);
+    }
+
+    /// Forgets the backlogs that this node has applied, and those of retired nodes.
+    pub(crate) fn forget_backlogs(&mut self, replica: &Replica) {
+        self.backlogs
+            .retain(|&peer, backlog| is_lacking(backlog, replica) && !replica.is_retired(peer));
+    }
+
+    /// Counts the node as behind, for a while.
+    pub(crate) fn wait_for(&mut self, awaited: Awaited, now: Instant) {
+        let timeout = match awaited {
+            Awaited::Answers(_) => CATCH_UP_TIMEOUT,
+            Awaited::Peers => ANSWER_TIMEOUT,
+        };
+        self.awaited = Some((awaited, now + timeout));
+    }
+
+    /// Returns true once, when the node has what it waits for, or stops waiting.
+    pub(crate) fn poll_caught_up(&mut self, is_over: bool, now: Instant) -> bool {
+        let has_ended = |(_, until): &mut (Awaited, Instant)| {
+            is_over || Threshold::CatchUpTime.note(*until <= now)
+        };
+        self.awaited.take_if(has_ended).is_some()
+    }
+
+    /// Returns how far the node can trust what it knows. This is right even before its timers have noticed a pause.
+    pub(crate) fn freshness(
+        &self,
+        liveness: &Liveness,
+        replica: &Replica,
+        now: Instant,
+    ) -> Freshness {
+        let has_more = |(&peer, backlog)| liveness.is_live(peer) && is_lacking(backlog, replica);
+        if self.startup.is_behind() {
+            Freshness::Starting
+        } else if self.is_waiting() || self.has_unnoticed_pause(now) {
+            Freshness::Behind
+        } else if self.stale_until(now).is_some() || self.backlogs.iter().any(has_more) {
+            Freshness::InDoubt
+        } else {
+            Freshness::Current
+        }
+    }
+
+    pub(crate) fn awaited(&self) -> Option<Awaited> {
+        self.awaited.map(|(awaited, _)| awaited)
+    }
+
+    /// Returns whether the node waits for its peers. This is for timers, which have no time at hand.
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.awaited.is_some() || self.startup.is_waiting()
+    }
+
+    /// Returns until when news, and requests of clients, may still arrive from the time in which the node stood still.
+    pub(crate) fn stale_until(&self, now: Instant) -> Option<Instant> {
+        let woken_at = if self.has_unnoticed_pause(now) { now } else { self.last_pause?.0 };
+        Some(woken_at + CATCH_UP_TIMEOUT).filter(|until| now < *until)
+    }
+
+    /// Returns the time by which the ages of messages are judged. It leaves a pause out until the peers have had time to
+    /// report who has read them.
+    pub(crate) fn time_for_ages(&self, now: Instant) -> Instant {
+        let recent = self.last_pause.filter(|&(woken_at, _)| now < woken_at + CATCH_UP_TIMEOUT);
+        recent.and_then(|(_, pause)| now.checked_sub(pause)).unwrap_or(now)
+    }
+
+    /// Returns whether the node stood still, and [`handle_awake`](Self::handle_awake) was not called since.
+    pub(crate) fn has_unnoticed_pause(&self, now: Instant) -> bool {
+        self.unnoticed_pause(now).is_some()
+    }
+
+    /// Returns how long that pause was. Its first moments count as running, so that the timeouts of a node that keeps stalling still end.
+    fn unnoticed_pause(&self, now: Instant) -> Option<Duration> {
+        let pause = now.saturating_duration_since(self.awake_at?).checked_sub(STILL_FROM)?;
+        (!pause.is_zero()).then_some(pause)
+    }
+}
+
+fn is_lacking(backlog: &Option<Position>, replica: &Replica) -> bool {
+    backlog.as_ref().is_none_or(|backlog| !replica.knows(backlog))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::{
+        LogLimits,
+        testing::{id, node, start},
+    };
+
+    fn freshness(sync: &SyncState, now: Instant) -> Freshness {
+        let mut liveness = Liveness::new(node(1));
+        liveness.handle_live(node(2));
+        sync.freshness(&liveness, &Replica::new(node(1), LogLimits::default()), now)
+    }
+
+    #[test]
+    fn a_node_that_stood_still_is_behind_even_before_its_timers_run() {
+        let mut sync = SyncState::default();
+        let began = start();
+        assert_eq!(sync.handle_awake(true, began), None);
+        assert_eq!(freshness(&sync, began), Freshness::Current);
+
+        let now = began + 3 * STILL_FROM;
+        assert_eq!(freshness(&sync, now), Freshness::Behind);
+        assert_eq!(sync.handle_awake(false, now), Some(2 * STILL_FROM));
+        sync.wait_for(Awaited::Answers(id(1, 0)), now);
+        assert!(!sync.poll_caught_up(false, now));
+        assert_eq!(freshness(&sync, now), Freshness::Behind);
+
+        assert!(sync.poll_caught_up(true, now));
+        assert_eq!(freshness(&sync, now), Freshness::InDoubt);
+        assert_eq!(freshness(&sync, now + CATCH_UP_TIMEOUT), Freshness::Current);
+    }
+
+    #[test]
+    fn a_node_is_in_doubt_until_it_has_what_a_returning_peer_had() {
+        let mut sync = SyncState::default();
+        let now = start();
+        sync.handle_return(node(2));
+        assert_eq!(freshness(&sync, now), Freshness::InDoubt);
+        sync.handle_link(node(2), &Position::from_iter([(node(2), id(2, 3).seq)]));
+        assert_eq!(freshness(&sync, now), Freshness::InDoubt);
+        sync.handle_link(node(2), &Position::new());
+        assert_eq!(freshness(&sync, now), Freshness::Current);
+    }
+}

@@ -1,0 +1,233 @@
+//! [`Startup`]: whether a node that has just started has what its cluster knows. Until then it must not take "unknown"
+//! for "none".
+//!
+//! ```text
+//!            it meets a further peer
+//!   Meeting <=======================> Behind --+ a round took long
+//!      |     it has what they had        ^-----+
+//!      | it has met nobody new for a while
+//!      v
+//!     Done
+//! ```
+
+use std::time::{Duration, Instant};
+
+use crate::proto::Position;
+
+/// How long a node expects to meet further peers, after its start or its last round.
+const MEETS_WITHIN: Duration = Duration::from_secs(5);
+
+/// After a longer round, the cluster has moved on, and another round follows.
+const SHORT_ROUND: Duration = Duration::from_secs(1);
+const MAX_ROUNDS: u32 = 3;
+
+/// When a node serves what it has: after a round this long, or after so long without a peer that has more.
+const LONGEST_ROUND: Duration = Duration::from_secs(3_600);
+const LONGEST_STALL: Duration = Duration::from_secs(15);
+
+/// The first catching up of a node.
+#[derive(Debug, Default)]
+pub(crate) struct Startup {
+    state: State,
+    is_too_small: bool,
+}
+
+#[derive(Debug)]
+enum State {
+    /// The node has all that so many peers have.
+    Meeting {
+        until: Option<Instant>,
+        peers: usize,
+    },
+    Behind(Round),
+    Done,
+}
+
+/// The wait for what the peers had at one moment.
+#[derive(Debug)]
+struct Round {
+    target: Position,
+    peers: usize,
+    number: u32,
+    since: Instant,
+    /// When a linked peer last had anything that the node lacks.
+    offered_at: Instant,
+}
+
+/// How a node's search for its cluster stands.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Search {
+    pub(crate) is_going_on: bool,
+    /// True while the cluster has fewer nodes than the application asks for.
+    pub(crate) is_too_small: bool,
+}
+
+/// What a node knows at one moment.
+pub(in crate::proto) struct Knowledge {
+    /// What it has applied, also of retired origins. Nothing of a snapshot counts until it is complete.
+    pub(in crate::proto) applied: Position,
+    /// How many peers are linked, and what they have.
+    pub(in crate::proto) peers: usize,
+    pub(in crate::proto) heard_of: Position,
+    pub(in crate::proto) is_restoring: bool,
+    pub(in crate::proto) search: Search,
+}
+
+/// How far a starting node is.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Stage {
+    /// It may meet further peers in a moment.
+    Meeting,
+    /// It has not found its cluster in that time.
+    Stranded,
+    /// It lacks so many operations.
+    Behind(u64),
+    /// It has just given up waiting for so many operations.
+    TimedOut(u64),
+    Done,
+}
+
+impl Startup {
+    /// Goes on as far as the node's knowledge allows.
+    pub(in crate::proto) fn advance(&mut self, known: &Knowledge, now: Instant) -> Stage {
+        self.is_too_small = known.search.is_too_small;
+        loop {
+            self.state = match &mut self.state {
+                State::Done => return Stage::Done,
+                State::Meeting { peers, .. } if known.peers > *peers => {
+                    State::Behind(Round::new(1, known, now))
+                }
+                State::Meeting { until, peers } => {
+                    *peers = known.peers; // Another node may take the place of one that is lost.
+                    if now < *until.get_or_insert(now + MEETS_WITHIN) {
+                        return Stage::Meeting;
+                    }
+                    if known.search.is_going_on {
+                        return Stage::Stranded;
+                    }
+                    State::Done
+                }
+                State::Behind(round) => match round.lacks(known, now) {
+                    Some(lacks) if round.is_late(now) => {
+                        self.state = State::Meeting { until: Some(now), peers: known.peers };
+                        return Stage::TimedOut(lacks);
+                    }
+                    Some(lacks) => return Stage::Behind(lacks),
+                    None if now >= round.since + SHORT_ROUND && round.number < MAX_ROUNDS => {
+                        State::Behind(Round::new(round.number + 1, known, now))
+                    }
+                    None => State::Meeting { until: None, peers: round.peers },
+                },
+            };
+        }
+    }
+
+    pub(super) fn is_behind(&self) -> bool {
+        matches!(self.state, State::Behind(_))
+    }
+
+    /// Returns whether the node waits for operations, or for further nodes.
+    pub(super) fn is_waiting(&self) -> bool {
+        self.is_behind() || self.is_too_small && !matches!(self.state, State::Done)
+    }
+}
+
+impl Default for State {
+    fn default() -> Self {
+        Self::Meeting { until: None, peers: 0 }
+    }
+}
+
+impl Round {
+    fn new(number: u32, known: &Knowledge, now: Instant) -> Self {
+        Self {
+            target: known.heard_of.clone(),
+            peers: known.peers,
+            number,
+            since: now,
+            offered_at: now,
+        }
+    }
+
+    fn lacks(&mut self, known: &Knowledge, now: Instant) -> Option<u64> {
+        // A peer that is left may be behind itself, so the target stays.
+        let is_coming =
+            |(origin, next)| known.applied.get(origin) < Ord::min(next, known.heard_of.get(origin));
+        if known.is_restoring || self.target.iter().any(is_coming) {
+            self.offered_at = now;
+        }
+        let operations = self
+            .target
+            .iter()
+            .filter_map(|(origin, next)| next.since(known.applied.get(origin)))
+            .sum();
+        (operations > 0 || known.is_restoring).then_some(operations)
+    }
+
+    fn is_late(&self, now: Instant) -> bool {
+        now >= self.since + LONGEST_ROUND || now >= self.offered_at + LONGEST_STALL
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        id::Seq,
+        proto::testing::{node, start},
+    };
+
+    /// Each step has its second, the number of peers, what they have, and what the node has.
+    fn lacks<const N: usize>(steps: [(u64, usize, u64, u64); N]) -> [Option<u64>; N] {
+        let at = |next| Position::from_iter([(node(1), Seq::new(next))]);
+        let began = start();
+        let mut startup = Startup::default();
+        steps.map(|(second, peers, heard_of, applied)| {
+            let known = Knowledge {
+                applied: at(applied),
+                peers,
+                heard_of: at(heard_of),
+                is_restoring: false,
+                search: Search::default(),
+            };
+            match startup.advance(&known, began + Duration::from_secs(second)) {
+                Stage::Behind(operations) => Some(operations),
+                _ => None,
+            }
+        })
+    }
+
+    #[test]
+    fn a_node_catches_up_although_the_cluster_moves_on() {
+        let steps = [
+            (0, 1, 100, 0),
+            (9, 1, 130, 60),
+            (10, 1, 140, 100),
+            (10, 1, 145, 140),
+            (11, 1, 900, 140),
+        ];
+        assert_eq!(lacks(steps), [Some(100), Some(40), Some(40), None, None]);
+    }
+
+    #[test]
+    fn a_node_that_loses_its_links_stays_behind_for_a_while() {
+        assert_eq!(
+            lacks([(0, 1, 100, 0), (9, 0, 0, 10), (15, 0, 0, 10)]),
+            [Some(100), Some(90), None]
+        );
+    }
+
+    #[test]
+    fn a_node_that_is_left_with_a_peer_that_lacks_as_much_stays_behind_for_a_while() {
+        assert_eq!(
+            lacks([(0, 2, 100, 0), (9, 1, 10, 10), (15, 1, 10, 10)]),
+            [Some(100), Some(90), None]
+        );
+    }
+
+    #[test]
+    fn a_node_waits_for_a_second_peer_unless_that_comes_late() {
+        assert_eq!(lacks([(0, 1, 0, 0), (1, 2, 100, 0)]), [None, Some(100)]);
+        assert_eq!(lacks([(0, 1, 0, 0), (5, 1, 0, 0), (6, 2, 100, 0)]), [None; 3]);
+    }
+}

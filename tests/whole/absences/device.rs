@@ -1,0 +1,74 @@
+//! The device of one user.
+
+use exosphere::client::Client;
+use tokio::sync::mpsc;
+
+use super::site::{BROKEN, PATH, ROOM, Shared, text_of};
+use crate::lines::Line;
+
+/// What a user does.
+#[derive(Debug)]
+pub(super) enum Command {
+    PushToRoom(usize),
+    PushToPath(usize),
+    OpenBrokenChannel,
+}
+
+pub(super) struct Device {
+    pub(super) line: Line,
+    pub(super) commands: mpsc::UnboundedSender<Command>,
+}
+
+/// Connects a user, first to the node `home`, and subscribes to the room.
+pub(super) async fn start(
+    user: usize,
+    line: Line,
+    (home, nodes): (usize, usize),
+    polls: bool,
+    record: Shared,
+) -> Device {
+    let url = |node| format!("ws://127.0.0.1:{}{PATH}", 1 + (home + node) % nodes);
+    let dialer = line.clone();
+    let mut builder = Client::builder((0..nodes).map(url))
+        .header("user", user.to_string())
+        .report_failures()
+        .dial_with(move |port| dialer.connect(usize::from(port) - 1));
+    if polls {
+        builder = builder.long_polling_only();
+    }
+    let mut client = builder.connect().await.unwrap();
+    let room = client.subscribe(ROOM).await.unwrap();
+    let (commands, mut received) = mpsc::unbounded_channel();
+    crate::spawn(async move {
+        loop {
+            let command = tokio::select! {
+                biased;
+                Some(event) = client.next() => {
+                    record.lock().see(user, &event);
+                    continue;
+                }
+                command = received.recv() => command,
+            };
+            let (push, pushed) = match command {
+                Some(Command::PushToRoom(push)) => (push, room.begin_push(text_of(push)).await),
+                Some(Command::PushToPath(push)) => (push, client.begin_push(text_of(push)).await),
+                Some(Command::OpenBrokenChannel) => {
+                    let subscribe = client.subscribe(BROKEN);
+                    crate::spawn(async move {
+                        let _channel = subscribe.await;
+                        std::future::pending().await
+                    });
+                    continue;
+                }
+                None => return,
+            };
+            let record = record.clone();
+            crate::spawn(async move {
+                if pushed.unwrap().await.is_ok() {
+                    record.lock().acknowledge(push);
+                }
+            });
+        }
+    });
+    Device { line, commands }
+}
