@@ -220,7 +220,7 @@ fn a_client_gets_missed_messages_on_another_node() {
 }
 
 #[test]
-fn sessions_expire_when_a_partition_lasts_too_long() {
+fn only_the_sessions_of_the_minority_expire_when_a_partition_lasts_too_long() {
     let cluster = cluster(3, &Chat::default());
     let (ana, bob) = (cluster.client(0, ROOM), cluster.client(1, ROOM));
     cluster.run_for(seconds(1));
@@ -235,7 +235,7 @@ fn sessions_expire_when_a_partition_lasts_too_long() {
     cluster.run_for(seconds(180));
     cluster.heal();
     cluster.run_for(seconds(10));
-    assert_eq!((ana.expired(), bob.expired()), (1, 1));
+    assert_eq!((ana.expired(), bob.expired()), (1, 0));
     bob.push("welcome");
     cluster.run_for(seconds(1));
     assert_eq!(texts(&ana), ["welcome"]);

@@ -50,7 +50,7 @@ async function beginsNoSessionsInALoop() {
 
 /** Each POST brings the client's latest credential, also beside an event stream. */
 async function pushesWithItsLatestClaims() {
-  const { client, heard, failed, subscribe } = open("/live", { parameters: { user: `ana-${transport}` } });
+  const { client, heard, failed, subscribe } = open("/live", { parameters: () => ({ user: `ana-${transport}` }) });
   const room = subscribe("/room/claims");
   await room.push("demote");
   await until(() => heard.length === 1, TIMEOUT, "the user is demoted");
