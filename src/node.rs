@@ -327,7 +327,7 @@ impl Node {
             if let pushes @ 1.. = hub.runs() {
                 warn!(
                     pushes,
-                    "shutdown: handlers are still running, so another node will run their pushes again: drain with a longer pace"
+                    "shutdown: handlers are still running, so the next node to own their sessions runs their pushes again: drain with a longer pace"
                 );
             }
             self.finish_exclusives(step_end).await;
@@ -335,7 +335,7 @@ impl Node {
             hub.tasks().shutdown(SHUTDOWN_STEP).await;
             hub.close_store(SHUTDOWN_STEP).await;
             let messages = match self.store_state() {
-                None => not_taken,
+                None => not_taken.max(self.report_stranded_pushes()),
                 Some(StoreState::Closed) => 0,
                 Some(_) => self.kept_by_no_peer(),
             };

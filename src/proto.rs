@@ -53,7 +53,8 @@ pub use core::{Attached, Core, CoreEvent, Ended, Outputs, Push};
 #[cfg(feature = "node")]
 pub(crate) use core::{
     Memberships, Patience, SessionEnd, Turns, advance_startup, ask_peers, have_answered,
-    is_cut_off, is_unconfirmed, linked_peers, note_gone, unshared, vanished,
+    is_cut_off, is_returning, is_unconfirmed, linked_peers, may_lack_sessions, note_gone, unshared,
+    vanished,
 };
 pub use duties::{
     exclusives::{ExclusiveReader, LeaseState},

@@ -15,7 +15,7 @@ use tokio::{sync::Notify, time::timeout};
 use super::{Arrival, Hub, Incident};
 use crate::{
     base::{Tasks, clock},
-    proto::{Search, Stage, advance_startup, linked_peers},
+    proto::{Search, Stage, advance_startup, is_returning, linked_peers},
 };
 
 /// How often one task of a starting node looks how far it is.
@@ -53,7 +53,9 @@ impl Hub {
         if self.is_leaving(clients) {
             return Some("this node accepts no new clients".to_owned());
         }
-        self.why_unable()
+        let is_returning = self.look(|core| is_returning(core, clock::now()));
+        let why = "this node stood still, and is catching up with the cluster";
+        self.why_unable().or_else(|| is_returning.then(|| why.to_owned()))
     }
 
     /// Returns whether this node drains or shuts down.
@@ -189,7 +191,8 @@ impl Hub {
         phase
     }
 
-    fn has_caught_up(&self) -> bool {
+    /// Returns whether the start of this node is over.
+    pub(crate) fn has_caught_up(&self) -> bool {
         self.catching_up.is_done.load(Ordering::Relaxed)
     }
 }

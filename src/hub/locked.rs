@@ -16,6 +16,7 @@ mod failing;
 mod farewell;
 mod figures;
 mod lending;
+mod missed_ends;
 mod news;
 mod presence;
 mod questions;
@@ -149,6 +150,7 @@ struct State {
     /// The presence state that is sent to clients, by topic.
     boards: BTreeMap<TopicName, PresenceBoard>,
     removals: Arc<super::gate::Removals>,
+    missed_ends: missed_ends::MissedEnds,
     /// The close that new attachments receive, once the node turns clients away.
     closing: Option<Close>,
     /// Calls that are buffered until the [handlers](Hub::set_handlers) are set. `None` after that.
@@ -210,6 +212,7 @@ impl Hub {
                 audiences: BTreeMap::new(),
                 boards: BTreeMap::new(),
                 removals: Arc::clone(&removals),
+                missed_ends: Default::default(),
                 closing: None,
                 early: Some(Vec::new()),
                 expiries: BTreeSet::new(),
@@ -379,7 +382,8 @@ impl Hub {
     pub(crate) fn detach(&self, key: AttachmentKey, why: Detachment) {
         let (session, is_sent_away) = self.let_go(key);
         let why = if is_sent_away { Detachment::NodeLeft } else { why };
-        self.counters.detached(why);
+        let has_left = why == Detachment::Lost && session.is_some_and(|id| self.has_left(id));
+        self.counters.detached(if has_left { Detachment::Left } else { why });
         let call = self.try_change(|state, now| {
             state.core.detach(key, why, state.core.limits().session_kept, now);
             let (session, why) = state.absence(session?)?;

@@ -1,6 +1,7 @@
 //! Draining a node, so that its clients notice little, and stopping a node that has failed.
 
 use std::{
+    collections::BTreeMap,
     num::NonZeroU32,
     panic::AssertUnwindSafe,
     time::{Duration, Instant},
@@ -13,7 +14,10 @@ use tracing::{Span, error, info, warn};
 use super::{Inner, Node, SHUTDOWN_STEP};
 use crate::{
     base::{Failure, OnDrop, Tasks, clock, logging, system::process::StopSignals},
-    proto::{Close, CloseCode, Core, MemberState, Pace, Roster, Turns, is_cut_off, unshared},
+    proto::{
+        Close, CloseCode, Core, MemberState, Pace, Roster, Turns, is_cut_off, unshared,
+        wire::channels::Envelope,
+    },
 };
 
 /// How long a drain waits for nodes that have just joined to announce their public URL.
@@ -29,6 +33,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// How long a drain waits at least for handlers, and a shutdown for silent peers, whatever the pace.
 pub(super) const LEAST_PATIENCE: Duration = Duration::from_secs(10);
 const LONGEST_PATIENCE: Duration = Duration::from_secs(86_400);
+
+/// For how many topics a shutdown logs the pushes that it strands.
+const MAX_LOGGED_TOPICS: usize = 16;
 
 impl Node {
     /// Leaves the cluster gradually: takes no new clients, sends the connected ones to other nodes at the
@@ -188,11 +195,31 @@ impl Node {
         }
     }
 
+    /// Returns whether no other node stays.
+    fn is_last(&self) -> bool {
+        let stays = |member: &crate::Member| !member.this && member.state() == MemberState::Active;
+        !self.members().current().members().iter().any(stays)
+    }
+
+    /// Logs the pushes that stay unhandled because no node is left to run them, and returns how many they are.
+    pub(super) fn report_stranded_pushes(&self) -> usize {
+        if !self.is_last() {
+            return 0;
+        }
+        let by_topic = self.inner.hub.look(waiting_pushes);
+        for (topic, pushes) in by_topic.iter().take(MAX_LOGGED_TOPICS) {
+            warn!(
+                topic,
+                pushes,
+                "shutdown: acknowledged pushes are not handled, and no node is left to run them"
+            );
+        }
+        by_topic.values().sum()
+    }
+
     /// Returns how many messages and pushes no peer is known to keep after this node has stopped.
     pub(super) fn kept_by_no_peer(&self) -> usize {
-        let roster = self.members().current();
-        let stays = |member: &crate::Member| !member.this && member.state() == MemberState::Active;
-        let is_last = !roster.members().iter().any(stays);
+        let is_last = self.is_last();
         self.inner.hub.look(|core| {
             let all = if is_last { core.replica().topics().messages() } else { 0 };
             unshared(core).max(all)
@@ -207,6 +234,19 @@ impl Node {
         // Spawned outside the node's task set: this task runs the shutdown, which waits for that set.
         Tasks::guarded().spawn(Span::current(), async move { node.drain(pace).await });
     }
+}
+
+/// Counts the pushes of this node's sessions that no handler has finished, by topic.
+fn waiting_pushes(core: &Core) -> BTreeMap<String, usize> {
+    let mut by_topic = BTreeMap::new();
+    for session in core.replica().sessions().filter(|session| session.claim.node == core.id()) {
+        let open = core.replica().inbox(session.id).into_iter().flat_map(|inbox| inbox.open());
+        for push in open.filter(|push| !push.is_request() && push.key.answered().is_none()) {
+            let topic = Envelope::topic_of(&push.message).unwrap_or(&session.path);
+            *by_topic.entry(topic.to_owned()).or_default() += 1;
+        }
+    }
+    by_topic
 }
 
 /// Returns how long after its start a drain waits for the streams that its node writes.

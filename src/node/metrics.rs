@@ -76,7 +76,8 @@ impl Node {
             .with(|core, _| (core.accounting(), core.view().usage(), core.scheduled()));
         write_tally(page, "messages", "published on this node", &accounting.published);
         let stored = "stored on this node, whichever node published them";
-        write_tally(page, "stored_messages", stored, &accounting.stored);
+        let counts = self.inner.hub.look(|core| core.replica().topics().sure_counts());
+        write_tally(page, "stored_messages", stored, &counts);
         if let Some(awaited) = self.awaited() {
             let help =
                 "Messages of the whole cluster that a session or a subscription has yet to get.";

@@ -16,6 +16,7 @@ use tracing::{Span, debug_span};
 
 use super::{
     Admission, Body, ClientVersion, Feed, Negotiation, Purpose, Slot,
+    encoding::dialect::Dialect,
     http::responses,
     opening,
     poll::{
@@ -221,6 +222,11 @@ impl Server {
         let waiter = is_connecting.then(|| self.waiting.enter(clock::now()));
         let applicant = self.identify(parts, Some(path), added).await?;
         negotiation.holder = applicant.holder().clone();
+        if let Some(asked) = negotiation.asked.session()
+            && !opening::can_tell_of(&self.hub, &self.tasks, asked).await
+        {
+            return Err(responses::elsewhere("this node is catching up; try another node"));
+        }
         if let Some(kept) = successor::kept_id(&negotiation) {
             self.hub.look(|core| successor::follow(&mut negotiation, kept, path, core.replica()));
         }
@@ -425,6 +431,9 @@ impl Server {
                 if matches!(lost, Some(Lost::Series)) {
                     return Err(responses::out_of_turn());
                 }
+                if let Some(answer) = self.tell_missed_end(negotiation, path).await {
+                    return Ok(answer);
+                }
                 let feed = self.open(negotiation, pass).await?;
                 self.count_client(parts);
                 if negotiation.series.is_some() || !negotiation.postman {
@@ -467,6 +476,22 @@ impl Server {
             self.reception.offer_cookie(&mut response, parts, &negotiation.holder);
         }
         Ok(response)
+    }
+
+    /// Answers the next poll of a series whose session the application has ended, perhaps on another node.
+    async fn tell_missed_end(
+        &self,
+        negotiation: &Negotiation,
+        path: &TopicName,
+    ) -> Option<Response<Body>> {
+        let session = negotiation.asked.session().filter(|_| negotiation.series.is_some())?;
+        opening::catch_up_with_peers(&self.hub, &self.tasks).await;
+        let end = self.hub.missed_end(session, &negotiation.holder)?;
+        let dialect = Dialect::new(negotiation, path);
+        let mut answer = Vec::new();
+        end.news.iter().for_each(|entry| answer.extend_from_slice(dialect.message(entry)));
+        answer.extend_from_slice(&dialect.closed(&end.close)?);
+        Some(responses::text(responses::EVENTS, Body::from(Bytes::from(answer))))
     }
 
     /// Returns what has answered the earlier polls of the client's session.

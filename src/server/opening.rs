@@ -15,7 +15,10 @@ use crate::{
     base::{Tasks, clock, logging::debug},
     hub::{Application, Call, Hub, Pass, connection::Transport},
     id::{SessionId, TopicName},
-    proto::{Attached, AttachmentKey, Bookmark, Core, Holder, Memberships, Parting, Position},
+    proto::{
+        Attached, AttachmentKey, Bookmark, Core, Holder, Memberships, Parting, Position,
+        may_lack_sessions,
+    },
 };
 
 /// How long a returning client may have to wait for its session. A dead node is noticed sooner than
@@ -188,6 +191,21 @@ pub(super) async fn catch_up(hub: &Hub, tasks: &Tasks, asked: SessionId) {
     wait(tasks, CATCH_UP_TIMEOUT, restored).await;
 }
 
+/// Waits until this node knows a session, or can tell that its peers do not. Returns false if it is too far behind for that.
+pub(super) async fn can_tell_of(hub: &Hub, tasks: &Tasks, asked: SessionId) -> bool {
+    let is_known = |core: &Core| core.replica().session_or_closed(asked).is_some();
+    // The gate holds the clients of a node that is starting.
+    if !hub.has_caught_up() || hub.look(is_known) {
+        return true;
+    }
+    let heard_of = hub.look(Core::heard_of);
+    let can_tell =
+        |core: &Core| is_known(core) || !may_lack_sessions(core, &heard_of, clock::now());
+    // Boxed, because each request has this future.
+    Box::pin(wait(tasks, CATCH_UP_TIMEOUT, hub.until(can_tell))).await;
+    hub.look(can_tell)
+}
+
 /// Waits until this node has everything that the client has received from other nodes. Otherwise
 /// the client would get it again.
 pub(super) async fn catch_up_with(hub: &Hub, tasks: &Tasks, position: &Position) {
@@ -198,6 +216,13 @@ pub(super) async fn catch_up_with(hub: &Hub, tasks: &Tasks, position: &Position)
 pub(super) fn has_reached(core: &Core, position: &Position) -> bool {
     let mut coming = position.iter().filter(|&(origin, _)| core.is_linked(origin));
     coming.all(|(origin, next)| core.replica().applied().get(origin) >= next)
+}
+
+/// Waits a moment for the operations that this node has heard of.
+pub(super) async fn catch_up_with_peers(hub: &Hub, tasks: &Tasks) {
+    let heard_of = hub.with(|core, _| core.heard_of());
+    let news = hub.until(|core| core.replica().applied().includes(&heard_of));
+    wait(tasks, NEWS_TIMEOUT, news).await;
 }
 
 async fn hear_of(hub: &Hub, tasks: &Tasks, asked: SessionId) {
@@ -211,10 +236,7 @@ async fn hear_of(hub: &Hub, tasks: &Tasks, asked: SessionId) {
     if hub.look(is_known) {
         // The session may have moved to another node since. Catch up with the peers before claiming
         // it.
-        let heard_of = hub.with(|core, _| core.heard_of());
-        let news = hub.until(|core| core.replica().applied().includes(&heard_of));
-        wait(tasks, NEWS_TIMEOUT, news).await;
-        return;
+        return catch_up_with_peers(hub, tasks).await;
     }
     let unheard_of = async {
         tokio::time::sleep(NEWS_TIMEOUT).await;

@@ -10,7 +10,8 @@ use std::{
 };
 
 use exosphere::{
-    Access, Close, Handler, Message, Node, Principal, Refusal, Session, socketio::SocketIo,
+    Access, Close, CloseCode, Handler, Message, Node, Principal, Refusal, ServeError, Session,
+    client::Client, socketio::SocketIo,
 };
 use futures_util::future::join_all;
 
@@ -19,9 +20,12 @@ use crate::{
     support::{self, Place, serve},
 };
 
-/// Does what a message says, and sends it back. It has the users who are guests by now.
+/// Does what a message says, and sends it back.
 #[derive(Clone, Default)]
-struct Worker(Arc<Mutex<BTreeSet<String>>>);
+struct Worker {
+    guests: Arc<Mutex<BTreeSet<String>>>,
+    begun: Arc<Mutex<Vec<String>>>,
+}
 
 fn fail() -> ! {
     resume_unwind(Box::new("a bug"))
@@ -40,20 +44,22 @@ impl Handler for Worker {
 
     async fn message(&self, session: &Session, message: Message) -> Result<(), Close> {
         let text = message.as_text().unwrap();
+        self.begun.lock().unwrap().push(text.to_owned());
         if let Some(millis) = text.strip_prefix("sleep ") {
             tokio::time::sleep(Duration::from_millis(millis.parse().unwrap())).await;
         } else if text == "demote" {
-            self.0.lock().unwrap().insert(session.principal().unwrap().to_string());
+            self.guests.lock().unwrap().insert(session.principal().unwrap().to_string());
         } else if text == "panic" {
             fail();
+        } else if text == "close" {
+            return Err(Close::new(CloseCode::Policy, "enough"));
         }
         Ok(session.send(message).await.map(drop)?)
     }
 }
 
-async fn start(place: &Place) -> Node {
-    let worker = Worker::default();
-    let guests = Arc::clone(&worker.0);
+async fn start(place: &Place, worker: &Worker) -> Node {
+    let guests = Arc::clone(&worker.guests);
     let second = Duration::from_secs(1);
     let mut builder = place
         .node()
@@ -82,7 +88,7 @@ async fn a_page_is_slowed_by_its_handler_and_told_of_each_dropped_push() {
         return;
     }
     let place = Place::new("backlogs");
-    let node = start(&place).await;
+    let node = start(&place, &Worker::default()).await;
     let site = format!("http://{}", serve(&node));
     let play = async |transport| run(&["drivers/script/backlogs.mjs", &site, transport]).await;
     join_all(["websocket", "sse", "long-polling"].map(play)).await;
@@ -96,9 +102,63 @@ async fn a_socket_io_client_that_is_ahead_of_its_handler_stays_connected() {
         return;
     }
     let place = Place::new("backlog-io");
-    let node = start(&place).await;
+    let node = start(&place, &Worker::default()).await;
     let url = format!("http://{}/live", serve(&node));
     let play = async |transport| run(&["drivers/socketio/backlog.mjs", &url, transport]).await;
     join_all(["websocket", "polling"].map(play)).await;
+    node.shutdown().await;
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn a_page_that_polls_any_node_learns_why_its_session_has_ended_and_what_was_dropped() {
+    if !support::has_stock_clients() {
+        return;
+    }
+    let (place, worker) = (Place::new("ends"), Worker::default());
+    let nodes = [start(&place, &worker).await, start(&place, &worker).await];
+    support::meet(nodes.each_ref()).await;
+    let [one, other] = nodes.each_ref().map(|node| format!("http://{}", serve(node)));
+    let output =
+        support::node_js(&["drivers/script/ends.mjs", &one, &other]).output().await.unwrap();
+    let said = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success(), "{said}{}", String::from_utf8_lossy(&output.stderr));
+    join_all(nodes.each_ref().map(Node::shutdown)).await;
+
+    let seen: serde_json::Value = serde_json::from_str(said.lines().last().unwrap()).unwrap();
+    let [acknowledged, told] = ["acknowledged", "told"].map(|name| seen[name].as_array().unwrap());
+    let begun = worker.begun.lock().unwrap();
+    for push in acknowledged {
+        let runs = begun.iter().filter(|text| push == *text).count();
+        let reports = told.iter().filter(|text| push == *text).count();
+        assert_eq!(runs + reports, 1, "{push} has {runs} runs and {reports} reports");
+    }
+}
+
+#[tokio::test]
+async fn the_last_node_reports_the_pushes_that_it_leaves_unhandled() {
+    let (place, worker) = (Place::new("stranded"), Worker::default());
+    let node = start(&place, &worker).await;
+    let url = format!("ws://{}/live", serve(&node));
+    let client = Client::builder([url]).connect().await.unwrap();
+    for text in ["sleep 600000", "one", "two"] {
+        client.push(text).await.unwrap();
+    }
+    node.shutdown().await;
+    let ended = node.ended().await;
+    assert!(matches!(ended, Err(ServeError::NotHandedOver { messages: 3, .. })), "{ended:?}");
+}
+
+#[tokio::test]
+async fn a_client_that_closes_its_session_does_not_count_as_lost() {
+    let place = Place::new("leaver");
+    let node = start(&place, &Worker::default()).await;
+    node.count_statistics(true);
+    let url = format!("http://{}/live", serve(&node));
+    let client = Client::builder([url]).long_polling_only().connect().await.unwrap();
+    client.close().await;
+    let ends = || node.statistics().map(|counted| (counted.clean(), counted.dirty())).unwrap();
+    support::until("the connection has ended", || ends() != (0, 0)).await;
+    assert_eq!(ends(), (1, 0));
     node.shutdown().await;
 }

@@ -13,7 +13,7 @@
 mod support;
 
 mod autobahn;
-#[cfg(all(feature = "sim", feature = "socketio"))]
+#[cfg(all(feature = "client", feature = "sim", feature = "socketio"))]
 mod backlogs;
 mod broadcasts;
 mod credentials;

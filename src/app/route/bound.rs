@@ -30,7 +30,7 @@ use crate::{
         Allowed, Call, Callee, Denial, Fault, HandlerCall, Pass, RefusalCause, Share, Subject,
         Visit, counting_topics,
     },
-    id::{Principal, SessionId, TopicName},
+    id::{Principal, PushKey, SessionId, TopicName},
     message::refusal::code,
     proto::{Close, CloseCode, CloseReason, Core, wire::channels::Envelope},
 };
@@ -136,6 +136,19 @@ impl BoundSession {
             self.charge(bytes, clock::now());
         }
         answer
+    }
+
+    /// Ends the session for its handler, and counts the pushes that this drops. The handler has returned `close` for `last`.
+    pub(super) fn abort(&self, close: Close, last: Option<&PushKey>) {
+        let hub = self.session.hub();
+        let denial = Denial::of_close(RefusalCause::Handler, close.clone());
+        let aborted = hub.abort(self.id(), close, last);
+        for push in aborted.dropped {
+            let topic =
+                Envelope::topic_of(&push.message).and_then(|name| TopicName::parse(name).ok());
+            let subject = topic.map_or_else(|| self.subject(), |topic| self.subject_in(&topic));
+            hub.gate().refusals().drop_push(&subject, &denial, aborted.is_connected);
+        }
     }
 
     /// Runs a call and counts it. One that the client has written first waits for its rate limits.
@@ -397,15 +410,7 @@ impl Callee for BoundSession {
     }
 
     fn end(&self, close: Close) {
-        let hub = self.session.hub();
-        let denial = Denial::of_close(RefusalCause::Handler, close.clone());
-        let aborted = hub.abort(self.id(), close);
-        for push in aborted.dropped {
-            let topic =
-                Envelope::topic_of(&push.message).and_then(|name| TopicName::parse(name).ok());
-            let subject = topic.map_or_else(|| self.subject(), |topic| self.subject_in(&topic));
-            hub.gate().refusals().drop_push(&subject, &denial, aborted.is_connected);
-        }
+        self.abort(close, None);
     }
 
     fn log(&self, fault: Fault<'_>) {

@@ -93,7 +93,10 @@ impl BoundSession {
                 .await
         {
             let Some(pause) = pause else {
-                hub.with(|core, now| core.finish_push(id, key, now));
+                match &result {
+                    Err(close) if close.failure.is_none() => self.abort(close.clone(), Some(key)),
+                    _ => hub.with(|core, now| core.finish_push(id, key, now)),
+                }
                 return result;
             };
             // Another node has handled the push if it has taken this one for dead.

@@ -5,8 +5,8 @@ use std::time::Instant;
 use super::{Hub, State, tell_failure};
 use crate::{
     base::clock,
-    hub::{Denial, Gate, Pass, RefusalCause, Trial},
-    id::SessionId,
+    hub::{Denial, Gate, Pass, RefusalCause, Trial, connection::Transport},
+    id::{PushKey, SessionId},
     proto::{
         Close, CloseReason, Core, Dismissal, Dismissed, OpenPush, Presence, Refused, SessionEnd,
     },
@@ -71,12 +71,18 @@ impl Hub {
     }
 
     /// Does the same as [`end`](Self::end) for a handler that takes no more messages. The client is told of each
-    /// acknowledged push that this drops.
-    pub(crate) fn abort(&self, session: SessionId, close: Close) -> Aborted {
+    /// acknowledged push that this drops. `last` is the push for which the handler has returned `close`.
+    pub(crate) fn abort(
+        &self,
+        session: SessionId,
+        close: Close,
+        last: Option<&PushKey>,
+    ) -> Aborted {
         self.change(|state, now| {
             let known = state.core.replica().session(session);
             let is_connected = known.is_some_and(|known| known.presence == Presence::Attached);
-            let dropped = SessionEnd::of(&mut state.core, session).acknowledged_pushes();
+            let mut dropped = SessionEnd::of(&mut state.core, session).acknowledged_pushes();
+            dropped.retain(|push| Some(&push.key) != last);
             let refusal = close.to_refusal();
             // A question fails with its session.
             for push in dropped.iter().filter(|push| !push.key.is_question()) {
@@ -84,8 +90,10 @@ impl Hub {
             }
             state.end(session, close, now);
             // Otherwise one whose acknowledgement is lost would run in the next session, although its client was told.
-            for push in dropped.iter().filter(|push| is_connected && !push.key.is_question()) {
-                state.core.finish_push(session, &push.key, now);
+            let told = dropped.iter().filter(|push| is_connected && !push.key.is_question());
+            // The running push is finished last, because a new owner of the session begins the next one then.
+            for key in told.rev().map(|push| &push.key).chain(last) {
+                state.core.finish_push(session, key, now);
             }
             state.core.close(session, CloseReason::Application, now);
             Aborted { dropped, is_connected }
@@ -102,8 +110,12 @@ pub(crate) struct Aborted {
 
 impl State {
     fn end(&mut self, session: SessionId, close: Close, now: Instant) {
+        // A client that polls may ask another node next.
+        let is_polled = self
+            .slot_of(session)
+            .is_some_and(|slot| slot.connection.transport == Transport::LongPolling);
         let core = &mut self.core;
-        if core.replica().owner(session).is_some_and(|owner| owner != core.id()) {
+        if core.replica().owner(session).is_some_and(|owner| owner != core.id() || is_polled) {
             // A node that is leaving still ends the session below, only without the reason.
             let _ = core.dismiss(Dismissal::new(Dismissed::Session(session), &close), now);
         }

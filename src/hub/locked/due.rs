@@ -17,7 +17,7 @@ use std::{
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 
-use super::{Hub, State, farewell, news, questions};
+use super::{Hub, State, farewell, missed_ends::MissedEnd, news, questions};
 use crate::{
     base::clock,
     hub::{AccessNews, Call, FanOutTarget, Load, fan_out},
@@ -155,6 +155,9 @@ impl State {
                     }
                     self.removals.note(&dismissal);
                     due.notices().access.push(AccessNews::Dismissed { dismissal, at });
+                }
+                CoreEvent::Dismissing { session, close, news } => {
+                    self.missed_ends.insert(session, MissedEnd { news, close }, now);
                 }
                 CoreEvent::DismissalsMissed => due.notices().access.push(AccessNews::InDoubt),
                 CoreEvent::Held { session, topic } => {

@@ -6,7 +6,8 @@ use super::{Hub, State};
 use crate::{
     id::SessionId,
     proto::{
-        AttachmentKey, Close, CloseCode, CloseReason, Detachment, Ended, Presence, SessionRecord,
+        AttachmentKey, Close, CloseCode, CloseReason, Detachment, Ended, Presence, SessionEnd,
+        SessionRecord,
     },
 };
 
@@ -66,6 +67,12 @@ impl Hub {
             }
             (Some(slot.session), is_closing && slot.ended.is_some())
         })
+    }
+
+    /// Returns whether a client has closed its session. Its connection then ends in any way.
+    pub(super) fn has_left(&self, session: SessionId) -> bool {
+        let asked = self.try_locked(|state| SessionEnd::of(&mut state.core, session).is_clients());
+        asked.unwrap_or(false)
     }
 
     /// Returns why the client of a session is away, if it was connected to this node last. `None` for a

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::{Core, Lane, Patience, Takeover, Turns, disk::ages};
+use super::{Core, Lane, Patience, Takeover, Turns, disk::ages, standstill};
 use crate::{
     id::{MessageId, NodeId, Seq},
     proto::{
@@ -116,6 +116,7 @@ impl Core {
         if self.sync.has_unnoticed_pause(now) {
             self.check_standstill(now);
         }
+        standstill::tell_ledger(self, now);
         let Some(state) = self.peers.get_mut(peer).filter(|peer| peer.linked) else {
             return; // It was still on its way when the link went down.
         };

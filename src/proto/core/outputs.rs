@@ -11,8 +11,8 @@ use crate::{
     id::{MessageId, NodeId, PushKey, SessionId, TopicName},
     message::Message,
     proto::{
-        AttachmentKey, AudienceKey, Batch, CloseReason, Dismissal, Entry, Lane, NodeEvent, PostKey,
-        Posted, SessionRecord, SubscriptionKey, TopicKey, Verdict, WatchKey,
+        AttachmentKey, AudienceKey, Batch, Close, CloseReason, Dismissal, Entry, Lane, NodeEvent,
+        PostKey, Posted, SessionRecord, SubscriptionKey, TopicKey, Verdict, WatchKey,
         membership::news::EventQueue,
     },
 };
@@ -189,6 +189,15 @@ pub enum CoreEvent {
     /// The application may have taken access away from anybody. The runtime must ask the clients that have no session to
     /// connect again.
     DismissalsMissed,
+    /// A dismissal ends a session, on whichever node. A client that polls may still ask this one.
+    Dismissing {
+        /// The session.
+        session: SessionId,
+        /// What its client is told.
+        close: Close,
+        /// What has become of its pushes and channels, as far as the client has not confirmed that.
+        news: Vec<Arc<Entry>>,
+    },
     /// An attachment is about to end, and the runtime must write these messages before it closes the connection.
     /// If its reader is lent, they include those that it has [read meanwhile](crate::proto::LiveTopic::finish).
     LastWords {

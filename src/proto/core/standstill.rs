@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::Core;
 #[cfg(feature = "node")]
-use crate::proto::{Search, Stage, replication::sync_state::startup::Knowledge};
+use crate::proto::{Position, Search, Stage, replication::sync_state::startup::Knowledge};
 use crate::{
     id::MessageId,
     proto::replication::sync_state::{Awaited, Freshness},
@@ -16,6 +16,7 @@ impl Core {
         if let Some(pause) = self.sync.handle_awake(!self.peers.liveness.is_alone(), now) {
             handle_pause(self, pause, now);
         }
+        tell_ledger(self, now);
         let Some(awaited) = self.sync.awaited() else { return };
         let is_over = match awaited {
             Awaited::Answers(asked) => have_answered(self, asked),
@@ -34,6 +35,27 @@ impl Core {
 /// Returns how far a node can trust what it knows.
 pub(super) fn freshness(core: &Core, now: Instant) -> Freshness {
     core.sync.freshness(&core.peers.liveness, &core.replica, now)
+}
+
+/// Lets the ledger know whether its node has heard who has read the messages that it evicts.
+pub(super) fn tell_ledger(core: &mut Core, now: Instant) {
+    core.replica.topics_mut().ledger.is_behind = freshness(core, now) != Freshness::Current;
+}
+
+/// Returns whether a node has stood still, and is still fetching what its peers did meanwhile.
+#[cfg(feature = "node")]
+pub(crate) fn is_returning(core: &Core, now: Instant) -> bool {
+    core.sync.is_returning(&core.peers.liveness, &core.replica, now)
+}
+
+/// Returns whether a node may still hear of a session that its peers had when they had stored `heard_of`.
+#[cfg(feature = "node")]
+pub(crate) fn may_lack_sessions(core: &Core, heard_of: &Position, now: Instant) -> bool {
+    let mut coming = heard_of.iter().filter(|&(origin, _)| core.is_linked(origin));
+    coming.any(|(origin, next)| core.replica.applied().get(origin) < next)
+        || core.is_restoring()
+        || core.sync.is_waking(now)
+        || is_returning(core, now)
 }
 
 /// Returns whether a node may act on a lease.

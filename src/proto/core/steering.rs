@@ -3,11 +3,14 @@
 
 use std::time::Instant;
 
-use super::{AttachmentKey, Core, CoreEvent, Ended, Memberships, Refused, SessionEnd};
+use super::{
+    AttachmentKey, Core, CoreEvent, Ended, Memberships, Refused, SessionEnd,
+    reading::last_words::unconfirmed_news,
+};
 use crate::{
     id::{MessageId, NodeId, TopicName},
     proto::{
-        CloseReason, Detachment, Dismissal, Op, Recipients, SessionRecord, TopicKey,
+        CloseReason, Detachment, Dismissal, Dismissed, Op, Recipients, SessionRecord, TopicKey,
         replication::records::RESUMED, sessions::dismissal::Consequence,
     },
 };
@@ -103,9 +106,17 @@ impl Core {
     /// Carries a dismissal out for this node's sessions. The node that decided it does so for all that it knows,
     /// because their owners may be dead, or of an earlier version.
     pub(super) fn handle_dismissal(&mut self, dismissal: Dismissal, by: NodeId, now: Instant) {
+        // A node that catches up must not deliver this node's later messages before it has the dismissal.
+        if matches!(dismissal.whom, Dismissed::Person { .. }) && !self.replica.is_retired(by) {
+            self.follow_journal(by, self.replica.applied().get(by), now);
+        }
         let mut attachments = Vec::new();
         let mut ending = Vec::new();
         for (session, consequence) in dismissal.consequences(&self.replica) {
+            if matches!(consequence, Consequence::Ends) {
+                let (close, news) = (dismissal.close.clone(), unconfirmed_news(self, session));
+                self.queues.push(CoreEvent::Dismissing { session, close, news });
+            }
             if by != self.id && self.replica.owner(session) != Some(self.id) {
                 continue;
             }

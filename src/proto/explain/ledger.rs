@@ -50,6 +50,10 @@ pub(crate) struct Ledger {
     /// The counts of all messages that were stored here, including those of topics that are closed
     /// by now.
     pub(crate) total: Accounting,
+    /// True while the node catches up. It may get the messages of a peer long before the news of who has read them.
+    pub(crate) is_behind: bool,
+    /// The endings of other nodes' messages meanwhile, which are part of `total`.
+    unsure: Tally,
     /// The memory that all kept messages take together, in bytes.
     pub(crate) bytes: usize,
     lines: IdMap<LedgerLine>,
@@ -74,6 +78,8 @@ impl Ledger {
         Self {
             own,
             total: Accounting::default(),
+            is_behind: false,
+            unsure: Tally::default(),
             bytes: 0,
             lines: IdMap::new(),
             ended: VecDeque::new(),
@@ -125,6 +131,9 @@ impl Ledger {
     pub(crate) fn end(&mut self, entry: &Entry, how: Ending) {
         let id = entry.id();
         self.total.count(self.is_own(id), |tally| tally.end(how));
+        if self.is_behind && !self.is_own(id) {
+            self.unsure.end(how);
+        }
         if how != Ending::Acknowledged {
             self.events.drop_one(entry.topic(), how);
         }
@@ -172,6 +181,17 @@ impl Ledger {
         revoked
     }
 
+    /// Returns the counts of all stored messages, without what was evicted while the node caught up. Its peers know better
+    /// whether those are lost.
+    #[cfg(any(test, feature = "node"))]
+    pub(crate) fn sure_counts(&self) -> Tally {
+        let (mut stored, unsure) = (self.total.stored, self.unsure.dropped);
+        stored.dropped.topic_messages -= unsure.topic_messages;
+        stored.dropped.topic_bytes -= unsure.topic_bytes;
+        stored.dropped.node_bytes -= unsure.node_bytes;
+        stored
+    }
+
     /// Takes the watched messages that have ended.
     pub(crate) fn take_watched_ends(&mut self) -> Vec<(MessageId, Ending)> {
         std::mem::take(&mut self.news)
@@ -205,6 +225,19 @@ mod tests {
     #[expect(clippy::disallowed_methods, reason = "some instant to count from")]
     fn start() -> Instant {
         Instant::now()
+    }
+
+    #[test]
+    fn a_node_that_is_behind_is_sure_only_of_the_loss_of_its_own_messages() {
+        let mut ledger = Ledger::new(NodeId::from_bits(1));
+        let topic = TopicName::parse("/a").unwrap();
+        for (origin, is_behind, lost) in [(2, true, 0), (1, true, 1), (2, false, 2)] {
+            ledger.is_behind = is_behind;
+            let id = MessageId::new(NodeId::from_bits(origin), Seq::new(lost));
+            let entry = Entry::new(id, topic.clone(), Recipients::Everyone, "m".into());
+            ledger.end(&entry, Ending::Dropped(DropCause::TopicBytes));
+            assert_eq!(ledger.sure_counts().dropped.total(), lost);
+        }
     }
 
     #[test]

@@ -340,6 +340,12 @@ impl Topics {
         self.ledger.total
     }
 
+    /// See [`Ledger::sure_counts`].
+    #[cfg(feature = "node")]
+    pub(crate) fn sure_counts(&self) -> crate::proto::Tally {
+        self.ledger.sure_counts()
+    }
+
     /// Returns the memory that all kept messages take together, in bytes.
     pub fn bytes(&self) -> usize {
         self.ledger.bytes

@@ -8,6 +8,9 @@
 //! | `Current` | | | |
 //!
 //! Each row also has the restrictions of the rows below it. No wait lasts for ever, because the peers may be gone.
+//!
+//! A node that is in doubt for both reasons [is returning](SyncState::is_returning), and fails its health check. A new link
+//! alone does not do that, or all nodes would fail it when a partition heals.
 
 mod minority;
 #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node has a start"))]
@@ -129,6 +132,28 @@ impl SyncState {
         }
     }
 
+    /// Returns whether the node stood still, and its peers have not answered since.
+    #[cfg(feature = "node")]
+    pub(crate) fn is_waking(&self, now: Instant) -> bool {
+        matches!(self.awaited(), Some(Awaited::Answers(_))) || self.has_unnoticed_pause(now)
+    }
+
+    /// Returns whether the node stood still so long that its links have begun again, and lacks what a peer had then.
+    #[cfg(any(test, feature = "node"))]
+    pub(crate) fn is_returning(
+        &self,
+        liveness: &Liveness,
+        replica: &Replica,
+        now: Instant,
+    ) -> bool {
+        const LONGEST_RETURN: Duration = Duration::from_secs(60);
+        let has_more = |(&peer, backlog): (_, &Option<Position>)| {
+            liveness.is_live(peer) && backlog.as_ref().is_some_and(|had| !replica.knows(had))
+        };
+        self.last_pause.is_some_and(|(woken_at, _)| now < woken_at + LONGEST_RETURN)
+            && self.backlogs.iter().any(has_more)
+    }
+
     pub(crate) fn awaited(&self) -> Option<Awaited> {
         self.awaited.map(|(awaited, _)| awaited)
     }
@@ -198,6 +223,21 @@ mod tests {
         assert!(sync.poll_caught_up(true, now));
         assert_eq!(freshness(&sync, now), Freshness::InDoubt);
         assert_eq!(freshness(&sync, now + CATCH_UP_TIMEOUT), Freshness::Current);
+    }
+
+    #[test]
+    fn only_a_node_that_stood_still_and_lacks_a_backlog_is_returning() {
+        let (mut sync, now) = (SyncState::default(), start() + 3 * STILL_FROM);
+        let mut liveness = Liveness::new(node(1));
+        liveness.handle_live(node(2));
+        let replica = Replica::new(node(1), LogLimits::default());
+        sync.handle_link(node(2), &Position::from_iter([(node(2), id(2, 3).seq)]));
+        assert!(!sync.is_returning(&liveness, &replica, now));
+        sync.handle_awake(true, now - 3 * STILL_FROM);
+        sync.handle_awake(true, now);
+        assert!(sync.is_returning(&liveness, &replica, now));
+        sync.handle_link(node(2), &Position::new());
+        assert!(!sync.is_returning(&liveness, &replica, now));
     }
 
     #[test]

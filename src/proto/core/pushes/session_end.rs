@@ -147,6 +147,13 @@ impl<'a> SessionEnd<'a> {
         self.set(DONE, true, now);
     }
 
+    /// Returns whether the client has closed its session, which may still wait for its pushes.
+    #[cfg(feature = "node")]
+    pub(crate) fn is_clients(&self) -> bool {
+        let closed = self.core.replica.closed(self.session).map(|closed| closed.reason);
+        closed.or_else(|| self.core.pushes.close_reason(self.session)) == Some(CloseReason::Client)
+    }
+
     /// Keeps the session open, because its client is back.
     pub(in crate::proto::core) fn handle_return(&mut self, now: Instant) {
         self.core.pushes.cancel_close(self.session);

@@ -10,6 +10,7 @@ use crate::{
     proto::{
         Batch, Budget, CloseReason, Entry, Op,
         core::{Core, CoreEvent},
+        wire::channels::is_news,
     },
 };
 
@@ -55,4 +56,16 @@ impl Core {
             self.queues.push(CoreEvent::LastWords { key, batch });
         }
     }
+}
+
+/// Returns the news of a session's pushes and channels that its client has not confirmed.
+pub(in crate::proto::core) fn unconfirmed_news(core: &Core, session: SessionId) -> Vec<Arc<Entry>> {
+    let Some(own) = core.replica.topics().by_name(&TopicName::private(session)) else {
+        return Vec::new();
+    };
+    let confirmed = own.settled().unwrap_or_default();
+    let is_due = |entry: &&Arc<Entry>| {
+        !confirmed.covers(entry.id) && entry.cause().is_some_and(|cause| is_news(&cause.key))
+    };
+    own.log.iter().filter(is_due).cloned().collect()
 }

@@ -428,6 +428,23 @@ fn a_client_gets_the_reason_of_a_dismissal_that_its_node_has_missed() {
 }
 
 #[test]
+fn no_message_of_a_third_node_overtakes_a_dismissal() {
+    let mut nodes = Nodes::new([1, 2, 3]);
+    let (now, principal) = (nodes.now, Principal::new("bob").unwrap());
+    let holder = Holder::new(Some(principal.clone()), None);
+    let key = nodes.get(3).attach(None, session(), "/a", &holder, now).key;
+    nodes.get(3).join(session(), &topic(), now).unwrap();
+    nodes.settle();
+    let whom = Dismissed::Person { principal, topic: None };
+    let dismissal = Dismissal::new(whom, &Close::new(CloseCode::Forbidden, "removed"));
+    nodes.get(1).dismiss(dismissal, now).unwrap();
+    nodes.settle_where(|from, to, _| (from, to) != (1, 3));
+    nodes.get(2).publish(&topic(), Recipients::Everyone, "secret".into(), now).unwrap();
+    nodes.settle_where(|from, to, _| (from, to) != (1, 3));
+    assert!(nodes.get(3).read(key, ALL).entries.is_empty());
+}
+
+#[test]
 fn the_application_joins_a_session_where_it_has_let_it_resume() {
     let mut nodes = Nodes::new([1]);
     let key = nodes.attach(1);

@@ -1,0 +1,93 @@
+//! [`MissedEnds`]: why sessions have just ended, for clients that poll.
+//!
+//! Such a client counts as connected between two polls, and its next poll may reach any node. So each node remembers for a
+//! moment what the client would have been told.
+
+use std::{
+    collections::VecDeque,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use super::Hub;
+use crate::{
+    id::SessionId,
+    proto::{Close, Entry, Holder},
+};
+
+/// Longer than a client may stay away between two polls.
+const KEPT_FOR: Duration = Duration::from_secs(30);
+
+/// Beyond these, the oldest end is forgotten. Its client learns only that its session is gone.
+const MAX_ENDS: usize = 4096;
+const MAX_BYTES: usize = 16 << 20;
+
+/// What a client is told of its session's end.
+#[derive(Clone, Debug)]
+pub(crate) struct MissedEnd {
+    /// What has become of its pushes. It may have got some of this already.
+    pub(crate) news: Vec<Arc<Entry>>,
+    pub(crate) close: Close,
+}
+
+impl MissedEnd {
+    fn bytes(&self) -> usize {
+        self.news.iter().map(|entry| entry.message().len()).sum()
+    }
+}
+
+/// The latest ends, the oldest first.
+#[derive(Debug, Default)]
+pub(super) struct MissedEnds {
+    ends: VecDeque<(SessionId, Instant, MissedEnd)>,
+    bytes: usize,
+}
+
+impl MissedEnds {
+    pub(super) fn insert(&mut self, session: SessionId, end: MissedEnd, now: Instant) {
+        self.bytes += end.bytes();
+        self.ends.push_back((session, now, end));
+        while let Some((_, at, oldest)) = self.ends.front()
+            && (now >= *at + KEPT_FOR || self.ends.len() > MAX_ENDS || self.bytes > MAX_BYTES)
+        {
+            self.bytes -= oldest.bytes();
+            self.ends.pop_front();
+        }
+    }
+
+    fn find(&self, session: SessionId, now: Instant) -> Option<&MissedEnd> {
+        let mut recent = self.ends.iter().rev().take_while(|(_, at, _)| now < *at + KEPT_FOR);
+        recent.find(|(ended, ..)| *ended == session).map(|(.., end)| end)
+    }
+}
+
+impl Hub {
+    /// Returns how the application has just ended a session of this holder, if it has.
+    pub(crate) fn missed_end(&self, session: SessionId, holder: &Holder) -> Option<MissedEnd> {
+        self.locked(|state| {
+            let replica = state.core.replica();
+            let is_over = replica.session(session).is_none() || replica.is_ended(session);
+            let known = replica.session_or_closed(session).filter(|_| is_over)?;
+            let end = state.missed_ends.find(session, state.now)?;
+            known.holder.admits(holder).then(|| end.clone())
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{base::clock, proto::CloseCode};
+
+    #[test]
+    fn an_end_is_kept_for_a_moment_and_while_there_is_room() {
+        let (mut ends, now) = (MissedEnds::default(), clock::now());
+        let end = MissedEnd { news: Vec::new(), close: Close::new(CloseCode::Policy, "spam") };
+        for number in 0..=MAX_ENDS {
+            ends.insert(SessionId::from_bits(number as u128), end.clone(), now);
+        }
+        assert!(ends.find(SessionId::from_bits(0), now).is_none());
+        assert_eq!(ends.find(SessionId::from_bits(1), now).unwrap().close, end.close);
+        assert!(ends.find(SessionId::from_bits(1), now + KEPT_FOR).is_none());
+    }
+}
