@@ -26,10 +26,10 @@ use sim::{Failure, Seen, Summary};
 
 /// How many pushes each excuse may cover in 100 seeds.
 const CEILINGS: &[(&str, u64)] = &[
-    ("repeated after a death", 1000),
-    ("repeated in a fork", 1000),
-    ("reordered after a death", 1000),
-    ("reordered in a fork", 1000),
+    ("repeated after a death", 190),
+    ("repeated in a fork", 300),
+    ("reordered after a death", 170),
+    ("reordered in a fork", 90),
 ];
 
 #[expect(clippy::disallowed_methods, reason = "the simulation needs an instant to count from")]

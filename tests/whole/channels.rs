@@ -26,7 +26,7 @@ fn rights_once_outcome_and_share_hold_whatever_users_and_nodes_do() {
     if let Some(seed) = variable("SEED") {
         return live_here(seed);
     }
-    let ceilings = [("apart", 10000), ("expired", 10000), ("reused", 10000), ("twin", 10000)];
+    let ceilings = [("apart", 3), ("expired", 7), ("reused", 10), ("twin", 3)];
     hold_rules(TEST, 10, story::COUNTED, &ceilings);
 }
 

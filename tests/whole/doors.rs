@@ -22,11 +22,11 @@ use crate::{hold_rules, simulate, variable};
 
 /// How much each excuse may cover in 100 seeds.
 const CEILINGS: &[(&str, u64)] = &[
-    (faults::CUT_OFF, 100000),
-    (faults::DOUBT, 100000),
-    (faults::KILLED, 100000),
-    (faults::NEWCOMER, 100000),
-    (faults::ONLY_COPY, 100000),
+    (faults::CUT_OFF, 600),
+    (faults::DOUBT, 80),
+    (faults::KILLED, 80),
+    (faults::NEWCOMER, 15),
+    (faults::ONLY_COPY, 1100),
 ];
 
 #[test]

@@ -16,15 +16,15 @@ use crate::{hold_rules, record, variable};
 
 /// How many pushes each excuse may cover in 100 seeds.
 const CEILINGS: &[(&str, u64)] = &[
-    ("apart", 1000),
-    ("expired", 1000),
-    ("killed", 1000),
-    ("narrow", 1000),
-    ("passed", 1000),
-    ("signout", 1000),
-    ("stranded", 1000),
-    ("surplus", 1000),
-    ("token", 1000),
+    ("apart", 500),
+    ("expired", 60),
+    ("killed", 80),
+    ("narrow", 10),
+    ("passed", 10),
+    ("signout", 150),
+    ("stranded", 10),
+    ("surplus", 25),
+    ("token", 10),
 ];
 
 #[test]
