@@ -28,6 +28,12 @@ impl PushKey {
         Self::Named(format!("{ASK}{epoch:016x}.{number}").into())
     }
 
+    /// Returns whether this is the key of a node's news for its client: the answer to a question of epoch 0, which no
+    /// client asks.
+    pub(crate) fn is_news(&self) -> bool {
+        matches!(self, Self::Named(name) if name.starts_with("ask:0000000000000000."))
+    }
+
     /// Returns the key of a client's answer to the question `id` of the application, or of its refusal to answer.
     pub(crate) fn answer(id: &str, is_refused: bool) -> Self {
         let kind = if is_refused { REFUSAL } else { ANSWER };

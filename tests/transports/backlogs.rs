@@ -154,7 +154,7 @@ async fn a_client_that_closes_its_session_does_not_count_as_lost() {
     let place = Place::new("leaver");
     let node = start(&place, &Worker::default()).await;
     node.count_statistics(true);
-    let url = format!("http://{}/live", serve(&node));
+    let url = format!("ws://{}/live", serve(&node));
     let client = Client::builder([url]).long_polling_only().connect().await.unwrap();
     client.close().await;
     let ends = || node.statistics().map(|counted| (counted.clean(), counted.dirty())).unwrap();

@@ -19,10 +19,7 @@ use crate::{
     message::{Message, Refusal},
     proto::{
         Level,
-        wire::{
-            channels::is_news,
-            postman::{FromNode, Subscribed},
-        },
+        wire::postman::{FromNode, Subscribed},
     },
 };
 
@@ -176,7 +173,7 @@ impl Machine {
         now: Instant,
     ) {
         match (said, self.session) {
-            (Ok(Some(news)), _) if is_news(to) => {
+            (Ok(Some(news)), _) if to.is_news() => {
                 if self.inbox.seen.record_news(to) {
                     self.channels.handle_news(&news, &mut self.inbox);
                 }

@@ -233,11 +233,6 @@ pub(crate) fn news_key(number: u64) -> PushKey {
     PushKey::question(0, number.max(1))
 }
 
-/// Returns whether a key is a [`news_key`].
-pub(crate) fn is_news(key: &PushKey) -> bool {
-    matches!(key, PushKey::Named(name) if name.starts_with("ask:0000000000000000."))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -255,7 +250,7 @@ mod tests {
         ] {
             assert_eq!(Envelope::decode(&envelope.encode()), Some(envelope));
         }
-        assert!(is_news(&news_key(0)) && !is_news(&PushKey::question(1, 1)));
+        assert!(news_key(0).is_news() && !PushKey::question(1, 1).is_news());
     }
 
     #[test]

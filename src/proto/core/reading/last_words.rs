@@ -10,7 +10,6 @@ use crate::{
     proto::{
         Batch, Budget, CloseReason, Entry, Op,
         core::{Core, CoreEvent},
-        wire::channels::is_news,
     },
 };
 
@@ -65,7 +64,7 @@ pub(in crate::proto::core) fn unconfirmed_news(core: &Core, session: SessionId) 
     };
     let confirmed = own.settled().unwrap_or_default();
     let is_due = |entry: &&Arc<Entry>| {
-        !confirmed.covers(entry.id) && entry.cause().is_some_and(|cause| is_news(&cause.key))
+        !confirmed.covers(entry.id) && entry.cause().is_some_and(|cause| cause.key.is_news())
     };
     own.log.iter().filter(is_due).cloned().collect()
 }
