@@ -46,7 +46,7 @@ use stories::{STORIES, Story};
 /// How many pushes each excuse may cover in 10,000 schedules with one deviation, and with up to two.
 const CEILINGS: &[(&str, u64)] = &[("Crash", 2200), ("FalseDeath", 2400), ("SurplusRun", 20)];
 const CEILINGS_OF_PAIRS: &[(&str, u64)] =
-    &[("AllCopiesCrashed", 10000), ("Crash", 10000), ("FalseDeath", 10000), ("SurplusRun", 10000)];
+    &[("AllCopiesCrashed", 2), ("Crash", 1500), ("FalseDeath", 3900), ("SurplusRun", 25)];
 
 #[test]
 fn every_schedule_keeps_the_rules() {
