@@ -150,13 +150,14 @@ async fn the_last_node_reports_the_pushes_that_it_leaves_unhandled() {
 }
 
 #[tokio::test]
-async fn a_client_that_closes_its_session_does_not_count_as_lost() {
+async fn a_client_that_closes_its_session_between_two_polls_does_not_count_as_lost() {
     let place = Place::new("leaver");
     let node = start(&place, &Worker::default()).await;
     node.count_statistics(true);
-    let url = format!("ws://{}/live", serve(&node));
-    let client = Client::builder([url]).long_polling_only().connect().await.unwrap();
-    client.close().await;
+    let (http, path) = (serve(&node), "/live?X-Exosphere-Postman=1&X-Atmosphere-Transport");
+    let hello = support::get(http, &format!("{path}=long-polling")).await;
+    let session = hello.header("x-atmosphere-tracking-id").unwrap();
+    support::post(http, &format!("{path}=close&X-Atmosphere-tracking-id={session}"), b"").await;
     let ends = || node.statistics().map(|counted| (counted.clean(), counted.dirty())).unwrap();
     support::until("the connection has ended", || ends() != (0, 0)).await;
     assert_eq!(ends(), (1, 0));
