@@ -93,8 +93,10 @@ impl Dependencies {
         // By then, every node that had the operation has forgotten it together with its origin.
         let is_forgotten = is_dead_for(dead_kept.max(GIVE_UP_AFTER));
         // A new node would start the wait anew, and hold up every journal that has gone on meanwhile.
+        // A peer that has the dependency has given nothing up, even if it is taken for dead.
         let has_gone_on = |(node, peer): (NodeId, &Peer)| {
-            node != id.origin && peer.linked && peer.have.covers(id)
+            let has_dependency = node == after.origin || peer.have.covers(after);
+            node != id.origin && peer.linked && peer.have.covers(id) && !has_dependency
         };
         let is_given_up = !peers.liveness.is_live(after.origin) && peers.iter().any(has_gone_on);
         let is_lost = (is_dead_for(GIVE_UP_AFTER) || is_given_up) && !is_coming;
@@ -268,6 +270,21 @@ mod tests {
         assert!(waits(&[], false));
         assert!(waits(&[(2, 1), (3, 1)], false));
         assert!(waits(&[(2, 1)], true));
+    }
+
+    #[test]
+    fn a_peer_that_has_the_dependency_and_is_taken_for_dead_does_not_end_the_wait() {
+        let (dependencies, now) = (Dependencies::default(), start());
+        let replica = Replica::new(node(1), LogLimits::default());
+        for (peer, have) in [(3, &[(2, 1)][..]), (4, &[(2, 1), (3, 1)])] {
+            let mut peers = Peers::new(node(1), TailLimits::default());
+            let have = have.iter().map(|&(origin, next)| (node(origin), Seq::new(next)));
+            peers.handle_live(node(peer));
+            peers.handle_link_up(node(peer), have.collect(), Vec::new(), now);
+            peers.liveness.handle_dead(node(peer), now);
+            let op = Op::Follows { after: id(3, 0) };
+            assert!(dependencies.must_wait(id(2, 0), &op, &replica, &peers, Duration::MAX, now));
+        }
     }
 
     #[test]
