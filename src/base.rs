@@ -14,6 +14,8 @@ pub(crate) mod day;
 )]
 pub(crate) mod dial;
 #[cfg(feature = "node")]
+pub(crate) mod expiry;
+#[cfg(feature = "node")]
 pub(crate) mod logging;
 mod on_drop;
 #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "a client reads certificates only"))]
@@ -29,8 +31,16 @@ mod warning_limiter;
 
 #[cfg(feature = "node")]
 pub(crate) use self::{
-    pem::{LOOK_EVERY, Stamps},
+    pem::Stamps,
     tasks::{Failure, Tasks, message_of},
     warning_limiter::WarningLimiter,
 };
 pub(crate) use on_drop::OnDrop;
+
+/// Returns the text of an error, followed by those of its causes.
+#[cfg(feature = "node")]
+pub(crate) fn with_causes(error: &dyn std::error::Error) -> String {
+    error
+        .source()
+        .map_or_else(|| error.to_string(), |cause| format!("{error}: {}", with_causes(cause)))
+}

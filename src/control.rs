@@ -6,7 +6,7 @@
 //! - a console for browsers at `/`
 //! - an HTTP API below `/api/v1`, which `/api/v1/openapi.json` describes
 //! - the same API in the format of Atmosphere's admin API, below `/api/admin`
-//! - `POST /api/v1/publish`, for [backends](Control::publisher) in other languages
+//! - `POST /api/v1/publish`, `/remove` and `/sign-out`, for [backends](Control::publisher) in other languages
 //! - metrics for Prometheus at `/metrics`
 //!
 //! Every node answers for the whole cluster.
@@ -21,6 +21,7 @@ mod page;
 mod problem;
 mod publisher;
 mod request_queue;
+mod scope;
 mod service;
 mod state;
 mod streams;
@@ -31,6 +32,7 @@ mod tracker;
 use std::{
     io,
     net::{SocketAddr, ToSocketAddrs},
+    sync::Arc,
 };
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
@@ -40,12 +42,12 @@ pub(crate) use keyring::Keyring;
 pub use service::ControlService;
 pub use token::Role;
 
-use self::{publisher::Publisher, service::Base};
+use self::{publisher::Publisher, scope::Scope, service::Base};
 use crate::{
     base::system::process,
     hub::InvalidPattern,
     node::{IntoListener, Node, ServeError, address_in},
-    server::{Hosts, HttpLimits, Tls, TlsError, TlsFiles, service::responder},
+    server::{Hosts, HttpLimits, TlsError, TlsFiles, service::responder},
 };
 use token::Token;
 
@@ -99,6 +101,8 @@ const MAX_CONNECTIONS: u64 = 8_192;
 #[must_use = "nothing is served until `Node::serve_control` or `Node::control_service`"]
 pub struct Control {
     tokens: Vec<Token>,
+    /// The names of the publishers that may remove users. [`check`](Self::check) passes that on to their tokens.
+    removals: Vec<(String, Arc<Scope>)>,
     /// Takes over `tokens` when the serving begins.
     keyring: Keyring,
     hosts: Hosts,
@@ -123,8 +127,8 @@ impl Control {
         self
     }
 
-    /// Adds the token of a backend, which may call `POST /api/v1/publish` and nothing else. It can read nothing, and
-    /// the audit log does not record its calls.
+    /// Adds the token of a backend, which may call `POST /api/v1/publish`. It can read nothing, and the audit log does
+    /// not record its calls. [`allow_removals`](Self::allow_removals) lets it remove users too.
     ///
     /// The backend may publish to the topics that match one of the `patterns`, which are those of
     /// [`Node::topics`]. No wildcard opens the library's own topics:
@@ -154,8 +158,32 @@ impl Control {
         patterns: impl IntoIterator<Item = impl AsRef<str>>,
     ) -> Self {
         let token = token.as_ref();
-        match Publisher::within(patterns) {
+        match Scope::parse(patterns).map(Publisher::new) {
             Ok(publisher) => self.add(Token::of_publisher(name.into(), publisher, token), token),
+            Err(invalid) => _ = self.mistake.get_or_insert(ControlError::InvalidPattern(invalid)),
+        }
+        self
+    }
+
+    /// Lets the [publisher](Self::publisher) with this name remove users from the topics that match one of the `patterns`,
+    /// by `POST /api/v1/remove`. A pattern that begins with `@user/` lets it sign those users out, by `POST /api/v1/sign-out`.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # let token = exosphere::Control::random_token();
+    /// let control = exosphere::Control::new()
+    ///     .publisher("shop", token, ["/orders/*"])
+    ///     .allow_removals("shop", ["/orders/*", "@user/*"]);
+    /// # drop(control);
+    /// ```
+    pub fn allow_removals(
+        mut self,
+        publisher: impl Into<String>,
+        patterns: impl IntoIterator<Item = impl AsRef<str>>,
+    ) -> Self {
+        match Scope::parse(patterns) {
+            Ok(scope) => self.removals.push((publisher.into(), Arc::new(scope))),
             Err(invalid) => _ = self.mistake.get_or_insert(ControlError::InvalidPattern(invalid)),
         }
         self
@@ -223,8 +251,21 @@ impl Control {
         match self.mistake.take() {
             Some(mistake) => Err(mistake),
             None if self.tokens.is_empty() => Err(ControlError::NoToken),
-            None => Ok(()),
+            None => self.grant_removals(),
         }
+    }
+
+    fn grant_removals(&mut self) -> Result<(), ControlError> {
+        for (name, scope) in self.removals.drain(..) {
+            let is_named = |token: &Token| token.name == name && token.is_of_backend();
+            if !self.tokens.iter().any(is_named) {
+                return Err(ControlError::NoSuchPublisher { name });
+            }
+            for token in self.tokens.iter_mut().filter(|token| is_named(token)) {
+                token.removals = Some(Arc::clone(&scope));
+            }
+        }
+        Ok(())
     }
 }
 
@@ -296,7 +337,7 @@ impl Node {
         if !addr.ip().to_canonical().is_loopback() && !is_protected {
             return Err(ControlError::Exposed { addr });
         }
-        let tls = control.tls.take().map(|files| Tls::watch(files, self.client_tasks()));
+        let tls = control.tls.take().map(|files| self.watch_tls(files));
         let tls = tls.transpose().map_err(ControlError::Tls)?;
         let service =
             responder(service::router(self, control, &Base::default(), max_connections()));
@@ -409,4 +450,12 @@ pub enum ControlError {
     /// A token for publishing or for metrics was added twice, so it would allow more than it should.
     #[error("a token for publishing or for metrics also has another use: give each its own")]
     SharedToken,
+    /// `Control::allow_removals` names a publisher that does not exist.
+    #[error(
+        "there is no publisher {name:?} that could remove users: add it with `Control::publisher`"
+    )]
+    NoSuchPublisher {
+        /// The name.
+        name: String,
+    },
 }

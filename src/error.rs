@@ -9,10 +9,10 @@ use crate::control::ControlError;
 use crate::{
     app::{
         dismissal::DismissError,
-        handler::with_causes,
         streams::StreamError,
         topic::{JoinError, PublishError},
     },
+    base::with_causes,
     hub::InvalidPattern,
     id::InvalidTopicName,
     message::JsonError,

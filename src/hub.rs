@@ -21,6 +21,7 @@ mod socket_queue;
 pub(crate) mod states;
 mod statistics;
 pub(crate) mod traces;
+mod watched_files;
 
 pub(crate) use self::{
     application::{Application, Bare},
@@ -35,8 +36,8 @@ pub(crate) use self::{
     incidents::{Incident, Incidents},
     load::{Load, LoadFigures},
     locked::{
-        CountedSocket, EXPIRED, Following, HEARTBEAT, Hub, LISTED, LastLoan, Presence, Turn,
-        WantedMark, Watching, tell, tell_failure,
+        CountedSocket, EXPIRED, Following, HEARTBEAT, Hub, LISTED, LastLoan, Presence,
+        PresenceSharing, Turn, WantedMark, Watching, tell, tell_failure,
     },
     mailbox::{AccessNews, Call, Callee, Callees, Fault, Full, HandlerCall, Handlers, Mailbox},
     push_scope::{
@@ -45,6 +46,7 @@ pub(crate) use self::{
     reach::{FailedLookup, Links, Reach},
     scribe::Scribe,
     socket_queue::{QueueClosed, SocketCall, SocketQueue, SocketWrite, Subprotocol},
+    watched_files::{FileKind, WatchedFiles},
 };
 pub use self::{
     filters::{Filter, FilterError, FilterInfo},
@@ -61,3 +63,5 @@ pub(crate) use event::{Acknowledge, Emitted, EventForm, Outline, Payload, Reject
 pub(crate) use gate::CATCH_UP_TIMEOUT;
 #[cfg(feature = "live")]
 pub(crate) use gate::{ChannelGuard, ShowError, show};
+#[cfg(feature = "control")]
+pub(crate) use watched_files::FileReport;

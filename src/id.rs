@@ -11,6 +11,7 @@ mod push_key;
     allow(dead_code, reason = "a client, a node and Socket.IO each use their part of the keys")
 )]
 mod questions;
+mod sort_key;
 mod topic_name;
 
 use std::{fmt, str::FromStr};
@@ -22,6 +23,7 @@ use uuid::Uuid;
 pub use principal::{InvalidPrincipal, Principal};
 pub use push_key::{Cause, InvalidPushKey, PushKey};
 pub(crate) use questions::Answer;
+pub use sort_key::SortKey;
 pub use topic_name::{InvalidTopicName, TopicName};
 
 /// The id of a node, for one run of its process.
@@ -356,6 +358,8 @@ enum ExpectedId {
     Node,
     #[error("not a session id: expected a UUID such as 123e4567-e89b-42d3-a456-426614174000")]
     Session,
+    #[error("not a sort key: expected 32 hexadecimal digits")]
+    SortKey,
 }
 
 fn serialize_bits<S: Serializer>(bits: &u128, serializer: S) -> Result<S::Ok, S::Error> {

@@ -223,7 +223,7 @@ pub use hub::{
 };
 pub use id::{
     InvalidPrincipal, InvalidPushKey, InvalidTopicName, MessageId, NodeId, Principal, PushKey,
-    SessionId, TopicName,
+    SessionId, SortKey, TopicName,
 };
 #[cfg(feature = "node")]
 pub use license::{

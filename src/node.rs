@@ -373,6 +373,10 @@ impl Node {
         self.inner.hub.incidents()
     }
 
+    pub(crate) fn watched_files(&self) -> &crate::hub::WatchedFiles {
+        self.inner.hub.watched_files()
+    }
+
     /// Returns the log of what operators did on this node.
     pub(crate) fn audit_log(&self) -> &AuditLog {
         &self.inner.audit

@@ -97,7 +97,7 @@ impl Session {
     fn send_others(&self, topic: &Topic, message: Message) -> Result<(), PublishError> {
         let others = Recipients::except([self.id()]);
         // Only where the readers know each other's names anyway.
-        if self.directory().shared_attributes(topic.name()).is_none() {
+        if self.directory().presence_sharing(topic.name()).is_none() {
             return topic.send_fleeting(Some(self.id()), others, message);
         }
         let sender = (self.id(), self.principal());

@@ -21,7 +21,6 @@ use crate::{
 };
 
 pub use errors::HandlerError;
-pub(crate) use errors::with_causes;
 #[cfg(feature = "live")]
 pub(crate) use errors::{NOT_HANDLED, Origin};
 pub(super) use retry::Retries;

@@ -31,7 +31,8 @@ use crate::{
     base::Tasks,
     hub::{
         AccessNews, Applicant, Application, Bare, Call, Callees, CountedSocket, Denial,
-        GatedMailbox, Hub, Intent, Mailbox, Pass, RefusalCause, RouteGuards, SocketQueue, Subject,
+        GatedMailbox, Hub, Intent, Mailbox, Pass, PresenceSharing, RefusalCause, RouteGuards,
+        SocketQueue, Subject,
     },
     id::{Principal, SessionId, TopicName},
     proto::{Attached, Memberships, SessionRecord, wire::channels::OWN_USER},
@@ -295,7 +296,7 @@ impl Application for Routes {
         &'a self,
         pass: &'a Pass,
         session: SessionId,
-    ) -> BoxFuture<'a, Result<Option<Arc<[String]>>, Denial>> {
+    ) -> BoxFuture<'a, Result<Option<Arc<PresenceSharing>>, Denial>> {
         Box::pin(async move {
             let (hub, topic) = (&self.directory.hub, pass.topic());
             if let Some(asking) = hub.gate().channels.ask_online(hub, pass.applicant(), topic) {
@@ -308,7 +309,7 @@ impl Application for Routes {
                 })?;
                 allowed.show(hub, session, topic);
             }
-            Ok(self.directory.shared_attributes(topic).cloned())
+            Ok(self.directory.presence_sharing(topic).cloned())
         })
     }
 

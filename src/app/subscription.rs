@@ -15,7 +15,7 @@ use futures_util::FutureExt;
 use super::topic::{Topic, Topics};
 use crate::{
     hub::Hub,
-    id::{Cause, MessageId, TopicName},
+    id::{Cause, MessageId, SortKey, TopicName},
     message::Message,
     proto::{Entry, Gap, LeaseState, Position, Reading, Selection, StartAt, SubscriptionKey},
 };
@@ -98,6 +98,8 @@ pub struct PublishedMessage {
     pub topic: TopicName,
     /// The message itself.
     pub message: Message,
+    /// The message's place in the topic's history. A subscription gets messages from different nodes as they arrive.
+    pub order: SortKey,
     /// The position after this message. A subscription that [starts](StartAt::Position) there continues
     /// with the next message, on any node.
     ///
@@ -126,7 +128,14 @@ impl PublishedMessage {
         let id = entry.id();
         let topic = entry.topic().clone();
         let message = entry.message().clone();
-        Self { id, topic, message, position, cause: entry.cause().cloned() }
+        Self {
+            id,
+            topic,
+            message,
+            order: entry.sort_key(),
+            position,
+            cause: entry.cause().cloned(),
+        }
     }
 }
 

@@ -13,7 +13,6 @@ impl fmt::Display for Day {
 }
 
 /// Formats a time since 1970 as RFC 3339, in UTC.
-#[allow(dead_code, reason = "only some features need it")]
 pub(crate) fn rfc_3339(seconds: i64, millis: u32) -> String {
     let date = date(seconds.div_euclid(86_400));
     let second = seconds.rem_euclid(86_400);

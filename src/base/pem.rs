@@ -9,7 +9,6 @@ use std::{
     fs,
     hash::{DefaultHasher, Hasher},
     path::Path,
-    time::Duration,
 };
 
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem, pem::PemObject};
@@ -123,9 +122,6 @@ impl PemKind {
         format!("this is {}: convert it with `{convert}`", contents.name())
     }
 }
-
-/// How often files such as certificates are checked for changes.
-pub(crate) const LOOK_EVERY: Duration = Duration::from_secs(5);
 
 /// The hashes of the contents of some files.
 #[derive(Clone, Debug, Eq, PartialEq)]

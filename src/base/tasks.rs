@@ -11,11 +11,11 @@ use std::{
 };
 
 use futures_util::FutureExt;
-use tokio::{runtime::Handle, sync::Notify};
+use tokio::runtime::Handle;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::{Dispatch, Instrument, Span, instrument::WithSubscriber, warn};
 
-use super::{LOOK_EVERY, logging};
+use super::logging;
 
 /// A task of any type. Without the box, the runtime's code would be compiled many times for each type.
 type BoxTask = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -40,7 +40,6 @@ pub(crate) struct Tasks {
 #[derive(Debug, Default)]
 struct Shared {
     token: CancellationToken,
-    reload: Notify,
     tracker: TaskTracker,
     /// The application's runtime, for tasks that are spawned from outside: by an application thread, by the
     /// store thread, or by the thread that talks to peers.
@@ -182,24 +181,6 @@ impl Tasks {
     /// Returns whether the node is shutting down, or has shut down.
     pub(crate) fn is_cancelled(&self) -> bool {
         self.shared.token.is_cancelled()
-    }
-
-    /// Asks the tasks that watch files to check them at once.
-    #[cfg_attr(not(feature = "control"), allow(dead_code, reason = "operators ask"))]
-    pub(crate) fn reload(&self) {
-        self.shared.reload.notify_waiters();
-    }
-
-    /// Waits until files are to be checked again: every few seconds, or after [`reload`](Self::reload).
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future changes nothing.
-    pub(crate) async fn look_due(&self) {
-        tokio::select! {
-            () = self.shared.reload.notified() => {}
-            () = tokio::time::sleep(LOOK_EVERY) => {}
-        }
     }
 
     /// Asks every task to end.

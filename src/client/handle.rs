@@ -502,7 +502,7 @@ mod tests {
     fn message(seq: u64) -> String {
         let id = MessageId::new(NodeId::from_bits(1), Seq::new(seq));
         let topic = TopicName::parse("/chat").unwrap();
-        FromNode::Message { id, topic, cause: None, message: "text".into(), ask: None }.encode()
+        FromNode::plain_message(id, topic, "text".into()).encode()
     }
 
     fn seq(event: Option<Event>) -> u64 {

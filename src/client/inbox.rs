@@ -22,7 +22,7 @@ pub(super) use self::listeners::{Arrival, ListenerId, Next, Subject};
 pub use self::person::Person;
 use super::seen::Seen;
 use crate::{
-    id::{MessageId, NodeId, SessionId, TopicName},
+    id::{MessageId, NodeId, SessionId, SortKey, TopicName},
     message::Message,
     proto::wire::postman::{FromNode, NamedCause},
 };
@@ -115,10 +115,15 @@ impl ReceiveQueue {
     pub(super) fn share_frame(&mut self, frame: FromNode, has_subscribed: bool) {
         let has_version = |json: serde_json::Value| json["version"].is_u64();
         match &frame {
-            FromNode::Message { id, topic, message, .. }
+            FromNode::Message { id, topic, message, order, .. }
                 if self.is_followed(topic) && message.parse_json().is_ok_and(has_version) =>
             {
-                let received = Received { id: *id, topic: topic.clone(), message: message.clone() };
+                let received = Received {
+                    id: *id,
+                    topic: topic.clone(),
+                    message: message.clone(),
+                    order: *order,
+                };
                 let change = Event::Message(received);
                 self.tell_followers(topic, &change);
                 if (!has_subscribed || self.is_push_only) && self.seen.record(topic, *id, None) {
@@ -151,8 +156,13 @@ impl ReceiveQueue {
     /// Queues a message, a gap, a fleeting message or presence.
     fn handle_frame(&mut self, frame: FromNode) {
         match frame {
-            FromNode::Message { id, topic, cause, message, .. } => {
-                self.handle_message(Received { id, topic, message }, cause);
+            FromNode::Message { id, topic, cause, order: Some(order), is_value: true, .. }
+                if !self.seen.record_value(&topic, order) =>
+            {
+                self.seen.record(&topic, id, cause);
+            }
+            FromNode::Message { id, topic, cause, message, order, .. } => {
+                self.handle_message(Received { id, topic, message, order }, cause);
             }
             FromNode::Fleeting { topic, message, sender } => {
                 let event = Event::Fleeting { topic, message };
@@ -161,7 +171,10 @@ impl ReceiveQueue {
             FromNode::Presence { topic, present } => {
                 self.handle_event(Event::of_presence(topic, present))
             }
-            FromNode::Gap { topic, from, to } => self.handle_event(Event::Gap { topic, from, to }),
+            FromNode::Gap { topic, from, to } => {
+                self.seen.forget_value(&topic);
+                self.handle_event(Event::Gap { topic, from, to });
+            }
             _ => {}
         }
     }
@@ -181,8 +194,8 @@ impl ReceiveQueue {
         frames: impl Iterator<Item = &'a str>,
     ) -> Vec<Received> {
         let decode = |frame| match FromNode::decode(frame) {
-            Ok(Some(FromNode::Message { id, topic, cause, message, .. })) => {
-                Some((Received { id, topic, message }, cause))
+            Ok(Some(FromNode::Message { id, topic, cause, message, order, .. })) => {
+                Some((Received { id, topic, message, order }, cause))
             }
             _ => None,
         };
@@ -545,6 +558,9 @@ pub struct Received {
     pub topic: TopicName,
     /// The message itself.
     pub message: Message,
+    /// Its place in the topic's history. Messages from different nodes can arrive in another order. A node of an earlier
+    /// version sends none.
+    pub order: Option<SortKey>,
 }
 
 #[cfg(test)]

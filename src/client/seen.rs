@@ -11,7 +11,7 @@ use std::{collections::BTreeSet, hash::Hash, num::NonZeroUsize};
 use lru::LruCache;
 
 use crate::{
-    id::{MessageId, NodeId, PushKey, Seq, TopicName},
+    id::{MessageId, NodeId, PushKey, Seq, SortKey, TopicName},
     proto::{TWINS_WITHIN, wire::postman::NamedCause},
 };
 
@@ -22,6 +22,8 @@ pub(super) struct Seen {
     progress: LruCache<(TopicName, NodeId), Progress>,
     /// The first message that came with each cause, and its time if the cause is a key.
     causes: LruCache<String, (MessageId, Option<u64>)>,
+    /// The latest value of each topic that keeps its last one.
+    values: LruCache<TopicName, SortKey>,
 }
 
 /// How far the client has received the messages that one node has published to one topic.
@@ -35,7 +37,11 @@ struct Progress {
 
 impl Default for Seen {
     fn default() -> Self {
-        Self { progress: lru_map(Self::ORIGINS), causes: lru_map(Self::CAUSES) }
+        Self {
+            progress: lru_map(Self::ORIGINS),
+            causes: lru_map(Self::CAUSES),
+            values: lru_map(Self::ORIGINS),
+        }
     }
 }
 
@@ -60,6 +66,18 @@ impl Seen {
         progress.live.get_or_insert(id.seq);
         progress.next = id.seq.next();
         cause.is_none_or(|cause| self.is_first_of(cause, id))
+    }
+
+    /// Records a value of a topic that keeps its last one. Returns false if a later value has arrived before it.
+    pub(super) fn record_value(&mut self, topic: &TopicName, order: SortKey) -> bool {
+        let latest = self.values.get_or_insert_mut(topic.clone(), || order);
+        *latest = order.max(*latest);
+        *latest == order
+    }
+
+    /// Forgets a topic's latest value. After a gap, the nodes may have lost it, and give lower keys to newer ones.
+    pub(super) fn forget_value(&mut self, topic: &TopicName) {
+        self.values.pop(topic);
     }
 
     /// Records a message from a history page. Returns whether the application gets it from this page only. If
@@ -102,6 +120,7 @@ impl Seen {
 
     /// Forgets a topic, whose messages may come again for a new subscription.
     pub(super) fn forget(&mut self, topic: &TopicName) {
+        self.forget_value(topic);
         for id in self.last_of(topic) {
             self.progress.pop(&(topic.clone(), id.origin));
         }

@@ -5,6 +5,7 @@ mod explain;
 mod license;
 mod nodes;
 mod publish;
+pub(super) mod removals;
 mod sessions;
 mod topics;
 
@@ -42,6 +43,7 @@ pub(super) fn routes(base: &str) -> Router<SharedState> {
         .merge(license::routes())
         .merge(nodes::routes())
         .merge(publish::routes())
+        .merge(removals::routes())
         .merge(sessions::routes())
         .merge(topics::routes())
         .split_for_parts();

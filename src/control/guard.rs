@@ -3,7 +3,7 @@
 //! Clients send a token in `Authorization`. Pages of other origins cannot set this header, so they cannot
 //! forge requests. Links, and clients that cannot set headers, may send `token` in the query instead, but
 //! only for requests that change nothing. Requests that change something and are not listed here need the
-//! highest role. A token for publishing or for metrics has no role, and opens one route only.
+//! highest role. A token for publishing or for metrics has no role, and opens only its own routes.
 
 use axum::{
     extract::{MatchedPath, Request, State},
@@ -13,7 +13,8 @@ use axum::{
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 
 use super::{
-    operator::Operator, problem::Problem, publisher, state::SharedState, streams, token::Role,
+    api::removals, operator::Operator, problem::Problem, publisher, state::SharedState, streams,
+    token::Role,
 };
 use crate::{
     base::clock,
@@ -35,6 +36,8 @@ const OPEN: &[&str] = &["/", "/console/index.html", "/console/{*file}"];
 /// Paths where `Role::Operate` may make changes. All other changes need `Role::Admin`.
 const OPERATE: &[&str] = &[
     publisher::PATH,
+    removals::REMOVE,
+    removals::SIGN_OUT,
     "/api/v1/topics/{name}",
     "/api/v1/topics/{name}/publish",
     "/api/v1/topics/{name}/resume",
@@ -119,6 +122,11 @@ fn check(state: &SharedState, request: &mut Request) -> Result<(), Problem> {
     let role = match token.role {
         Some(role) => role,
         None if publishes => return Ok(()),
+        None if changes && [removals::REMOVE, removals::SIGN_OUT].contains(&&*matched) => {
+            let scope = token.removals.ok_or_else(|| forbidden(removals::NOT_ALLOWED))?;
+            request.extensions_mut().insert(scope);
+            return Ok(());
+        }
         // Not audited, or a backend could push the operators' entries out of the log.
         None => {
             let why =

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq;
 use utoipa::ToSchema;
 
-use super::{publisher::Publisher, request_queue::RequestQueue};
+use super::{publisher::Publisher, request_queue::RequestQueue, scope::Scope};
 
 /// The permissions of an operator. Each role includes those before it.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize, ToSchema)]
@@ -32,13 +32,15 @@ pub(super) struct Token {
     pub(super) role: Option<Role>,
     /// Where the token may publish, if the guard lets it reach that route.
     pub(super) publisher: Option<Arc<Publisher>>,
+    /// Where a publisher may also remove users.
+    pub(super) removals: Option<Arc<Scope>>,
     hash: Digest,
     pub(super) queue: RequestQueue,
 }
 
 impl Token {
     pub(super) fn new(name: String, role: Role, token: &str) -> Self {
-        Self { role: Some(role), ..Self::of_publisher(name, Publisher::unlimited(), token) }
+        Self { role: Some(role), ..Self::of_publisher(name, Publisher::new(Scope::All), token) }
     }
 
     pub(super) fn of_publisher(name: String, publisher: Publisher, token: &str) -> Self {
@@ -50,9 +52,14 @@ impl Token {
             name,
             role: None,
             publisher: None,
+            removals: None,
             hash: hash(token),
             queue: RequestQueue::default(),
         }
+    }
+
+    pub(super) fn is_of_backend(&self) -> bool {
+        self.role.is_none() && self.publisher.is_some()
     }
 
     /// Returns whether one of `tokens` has the same text as this one.

@@ -11,7 +11,7 @@ use super::{
     variables::{Variables, invalid, read_text},
 };
 use crate::{
-    app::handler::with_causes,
+    base::with_causes,
     cluster::{Discovery, MeshConfig, Security, backplane::BackplaneError, seeds::Seed},
     license::{IfFull, License, Terms},
     node::{Builder, Node, StartError},

@@ -14,11 +14,10 @@ use super::{
     variables::{Variables, invalid},
 };
 use crate::{
-    app::handler::with_causes,
-    base::Tasks,
+    base::{Tasks, with_causes},
     control::{Control, ControlError},
     node::{IntoListener, Node, StartError},
-    proto::Pattern,
+    proto::{Pattern, wire::channels::USERS},
     server::TlsFiles,
 };
 
@@ -102,7 +101,12 @@ fn purposes(variables: &Variables) -> Result<[Purpose; 3], StartError> {
     if patterns.is_empty() && variables.given("PUBLISH_TOKEN").is_some() {
         return Err(invalid("PUBLISH_TOPICS", "it has no pattern"));
     }
-    Ok([Purpose::Control, Purpose::Publish { patterns }, Purpose::Metrics])
+    let is_removable = |pattern: &str| {
+        is_pattern(pattern) && (!pattern.starts_with(['@', '~']) || pattern.starts_with(USERS))
+    };
+    let removals =
+        variables.list("REMOVE_TOPICS", "a pattern such as /rooms/* or @user/*", is_removable)?;
+    Ok([Purpose::Control, Purpose::Publish { patterns, removals }, Purpose::Metrics])
 }
 
 fn with_tokens(variables: &Variables, purposes: &[Purpose]) -> Result<Control, StartError> {

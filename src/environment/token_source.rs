@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     control::{Control, Keyring, Role},
-    hub::Incident,
+    hub::{FileKind, Incident},
     node::{Node, StartError},
 };
 
@@ -21,7 +21,7 @@ const SETTLE_FOR: Duration = Duration::from_millis(250);
 #[derive(Clone, Debug)]
 pub(super) enum Purpose {
     Control,
-    Publish { patterns: Vec<String> },
+    Publish { patterns: Vec<String>, removals: Vec<String> },
     Metrics,
 }
 
@@ -38,7 +38,14 @@ impl Purpose {
     pub(super) fn grant(&self, control: Control, token: &str) -> Control {
         match self {
             Self::Control => control.token("admin", Role::Admin, token),
-            Self::Publish { patterns } => control.publisher("publisher", token, patterns),
+            Self::Publish { patterns, removals } => {
+                let control = control.publisher("publisher", token, patterns);
+                if removals.is_empty() {
+                    control
+                } else {
+                    control.allow_removals("publisher", removals)
+                }
+            }
             Self::Metrics => control.metrics_token("metrics", token),
         }
     }
@@ -62,15 +69,17 @@ impl TokenFile {
 
     /// Starts a task that keeps `keyring` in step with the file, until the node ends.
     pub(super) fn watch(self, keyring: Keyring, node: &Node) {
-        let tasks = node.client_tasks().clone();
+        let mut watch = node.watched_files().watch(FileKind::Tokens, Path::new(&self.path));
         let incidents = node.incidents().clone();
         let watching = async move {
             loop {
                 // Noted at each look, so that the warning stands for as long as the mistake does.
-                if let Err(error) = self.reload(&keyring).await {
-                    incidents.note(Incident::TokenFile, &self.path, error);
+                let result = self.reload(&keyring).await.map_err(|error| error.to_string());
+                if let Err(why) = &result {
+                    incidents.note(Incident::TokenFile, &self.path, why);
                 }
-                tasks.look_due().await;
+                watch.report(result);
+                watch.due().await;
             }
         };
         let ending = node.client_tasks().clone();

@@ -45,6 +45,7 @@ const NAMES: &[&str] = &[
     "PUBLISH_TOKEN",
     "PUBLISH_TOKEN_FILE",
     "PUBLISH_TOPICS",
+    "REMOVE_TOPICS",
     "METRICS_TOKEN",
     "METRICS_TOKEN_FILE",
 ];
@@ -63,6 +64,7 @@ const COMPANIONS: &[(&str, &str)] = &[
     ("PUBLISH_TOKEN", "CONTROL"),
     ("PUBLISH_TOKEN", "PUBLISH_TOPICS"),
     ("PUBLISH_TOPICS", "PUBLISH_TOKEN"),
+    ("REMOVE_TOPICS", "PUBLISH_TOKEN"),
     ("METRICS_TOKEN", "CONTROL"),
     ("OTHER_SECRET", "SECRET"),
 ];

@@ -84,13 +84,13 @@ pub(crate) trait Application: Send + Sync {
         request: Request<Bytes>,
     ) -> BoxFuture<'a, Option<Response<Bytes>>>;
 
-    /// Admits a client to see who is present at its own path. Returns which attributes of people it may see, or `None` if
+    /// Admits a client to see who is present at its own path. Returns what it may see, or `None` if
     /// the path shares no presence.
     fn admit_to_presence<'a>(
         &'a self,
         pass: &'a Pass,
         session: SessionId,
-    ) -> BoxFuture<'a, Result<Option<Arc<[String]>>, Denial>>;
+    ) -> BoxFuture<'a, Result<Option<Arc<super::PresenceSharing>>, Denial>>;
 
     /// Returns the parts of a bare WebSocket. `None` if the path has no handler of bare WebSockets.
     fn bare(&self, pass: &Pass) -> Option<Bare>;

@@ -133,6 +133,9 @@ incidents! {
     CatchingUp, "catching_up": "catching up timed out: this node serves what it has. Replace one node at a time";
     PushWait, "push_wait": "pushes have waited for over 5 s for a node that may have had their session: look at the load \
         of that node, and at the link to it";
+    CertificateExpiry, "certificate_expiry": "a certificate expires soon, or has expired: replace its file, or remove \
+        it from the list of authorities";
+    TlsFile, "tls_file": "cannot use the new TLS certificate, the old one stays in use: correct its files";
     Accept, "accept": "cannot accept connections, retrying after a pause: raise the limit of open files";
     Connections, "connections": "refused a connection: raise `Limits::connections`, or add a node";
     Head, "head": "refused a request with more than 16 KiB of headers, or more than 64: look for large cookies";

@@ -66,7 +66,7 @@ use failing::OnDrop;
 pub(crate) use figures::CountedSocket;
 pub(crate) use lending::LastLoan;
 pub(crate) use news::{tell, tell_failure};
-pub(crate) use presence::{Following, LISTED, Presence, Watching};
+pub(crate) use presence::{Following, LISTED, Presence, PresenceSharing, Watching};
 pub use presence::{OnlineChange, PresenceChange};
 pub(crate) use turns::WantedMark;
 
@@ -117,6 +117,7 @@ pub(crate) struct Hub {
     pub(super) arrival: Arc<Arrival>,
     pub(super) catching_up: Progress,
     incidents: super::Incidents,
+    watched_files: super::WatchedFiles,
     public_urls: RwLock<PublicUrls>,
     /// Each writer of a stream holds a clone.
     writers: Arc<()>,
@@ -226,6 +227,7 @@ impl Hub {
             asked: Notify::new(),
             emptied: Notify::new(),
             handlers: Handlers::default(),
+            watched_files: super::WatchedFiles::default(),
             heartbeat_millis: AtomicU64::new(HEARTBEAT.as_millis() as u64),
             filters: Filters::default(),
             gate: Gate::default(),
@@ -249,6 +251,10 @@ impl Hub {
 
     pub(crate) fn incidents(&self) -> &super::Incidents {
         &self.incidents
+    }
+
+    pub(crate) fn watched_files(&self) -> &super::WatchedFiles {
+        &self.watched_files
     }
 
     /// Returns the tasks of this node.

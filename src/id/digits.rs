@@ -12,6 +12,16 @@ static PAIRS: [[u8; 2]; 256] = {
     pairs
 };
 
+/// Returns a number as sixteen hexadecimal digits.
+#[inline]
+pub(super) fn hexadecimal(number: u64) -> [u8; 16] {
+    let mut digits = [0; 16];
+    for (pair, byte) in digits.as_chunks_mut().0.iter_mut().zip(number.to_be_bytes()) {
+        *pair = PAIRS[usize::from(byte)];
+    }
+    digits
+}
+
 /// Sixteen hexadecimal digits, a separator, and a decimal number.
 pub(crate) struct Digits {
     bytes: [u8; 16 + 1 + 20],
@@ -20,11 +30,9 @@ pub(crate) struct Digits {
 
 impl Digits {
     #[inline]
-    pub(super) fn new(hexadecimal: u64, separator: u8, mut decimal: u64) -> Self {
+    pub(super) fn new(first: u64, separator: u8, mut decimal: u64) -> Self {
         let mut bytes = [separator; _];
-        for (pair, byte) in bytes.as_chunks_mut().0.iter_mut().zip(hexadecimal.to_be_bytes()) {
-            *pair = PAIRS[usize::from(byte)];
-        }
+        bytes[..16].copy_from_slice(&hexadecimal(first));
         let len = 18 + decimal.checked_ilog10().unwrap_or(0) as usize;
         for byte in bytes[17..len].iter_mut().rev() {
             *byte = b'0' + (decimal % 10) as u8;

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     app::state::Versioned,
-    hub::{Allowed, Rates},
+    hub::{Allowed, LISTED, Rates},
     proto::History,
 };
 
@@ -60,7 +60,9 @@ pub(super) struct Offer {
 pub(super) struct Settings {
     pub(super) history: Option<History>,
     pub(super) has_last_value: bool,
-    pub(super) has_presence: bool,
+    /// Up to how many people the presence lists, if there is one.
+    pub(super) presence: Option<usize>,
+    pub(super) max_message_bytes: Option<usize>,
     pub(super) rates: Option<Rates>,
 }
 
@@ -168,7 +170,25 @@ impl<S: Clone + Send + Sync + 'static> Channel<S> {
     /// Lets subscribers see who else is in the topic, with the attributes of [`Allow::show`] and
     /// [`Caller::show`](super::Caller::show). Off by default, because people may not want to be seen.
     pub fn presence(mut self) -> Self {
-        self.settings.has_presence = true;
+        self.settings.presence.get_or_insert(LISTED);
+        self
+    }
+
+    /// Turns [`presence`](Self::presence) on, and lists up to this many people, at most 10,000. If more are there, or their
+    /// list has over 1 MiB, subscribers get only the count. Defaults to 100.
+    ///
+    /// Each change sends the whole list to each subscriber that watches it. So a long list is sent less often: one of
+    /// 1,000 people about every 2 s.
+    pub fn presence_limit(mut self, people: usize) -> Self {
+        self.settings.presence = Some(people);
+        self
+    }
+
+    /// Refuses a call whose name and data have more than this many bytes as JSON, with the code `too_large`. No handler
+    /// gets it. The default and the maximum is what nodes exchange, [1 MiB](crate::PublishError::TooLarge).
+    #[doc(alias = "max_payload", alias = "max_size", alias = "body_limit")]
+    pub fn max_message_bytes(mut self, bytes: usize) -> Self {
+        self.settings.max_message_bytes = Some(bytes);
         self
     }
 

@@ -48,6 +48,7 @@ const TIME_LIMIT: Duration = Duration::from_secs(25);
 pub(super) struct Handlers {
     pattern: Arc<str>,
     all: Vec<NamedHandler>,
+    max_message_bytes: Option<usize>,
 }
 
 struct NamedHandler {
@@ -83,7 +84,11 @@ impl Handlers {
             counts: Counts::default(),
             delay_warnings: WarningLimiter::default(),
         });
-        Self { pattern: channel.pattern.as_str().into(), all: all.collect() }
+        Self {
+            pattern: channel.pattern.as_str().into(),
+            all: all.collect(),
+            max_message_bytes: channel.settings.max_message_bytes,
+        }
     }
 
     async fn handle(
@@ -98,6 +103,11 @@ impl Handlers {
 
     /// Returns the handler of a call, and the call's data.
     fn find<'a>(&self, message: &'a Message) -> Result<(&NamedHandler, &'a RawValue)> {
+        if let Some(limit) = self.max_message_bytes.filter(|&limit| message.len() > limit) {
+            let why =
+                format!("the call has {} bytes, and this channel takes {limit}", message.len());
+            return refuse(code::TOO_LARGE, why);
+        }
         let Some(Named { name, data }) = Named::parse(message) else {
             return refuse(code::INVALID_DATA, r#"a call is the JSON text ["name", data]"#);
         };

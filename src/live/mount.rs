@@ -20,18 +20,24 @@ use crate::{
         session::Session,
         state::{state_loader, version_loader},
     },
-    hub::{Access, Allowed, ChannelGuard, Gate},
+    hub::{Access, Allowed, ChannelGuard, Gate, LISTED},
     id::TopicName,
     message::{
         Message, Refusal,
         event::{NAME_RULE, is_valid_name},
         refusal::code,
     },
-    proto::{Close, History, wire::channels::USERS},
+    proto::{
+        Close, History,
+        wire::{MAX_MESSAGE_BYTES, channels::USERS},
+    },
 };
 
 /// Where pages connect by default.
 const DEFAULT_PATH: &str = "/live";
+
+/// How many people a channel's presence may list. The traffic of a topic grows with the square of that.
+const MAX_LISTED: usize = 10_000;
 
 /// All that applications consist of, without the types of their states.
 #[derive(Clone, Default)]
@@ -105,7 +111,10 @@ impl Blueprint {
             target.table.insert(&path, route).map_err(|invalid| invalid.why)?;
         }
         if let Some(guard) = &self.online {
-            target.table.share_presence(&path, Vec::new()).map_err(|invalid| invalid.why)?;
+            target
+                .table
+                .share_presence(&path, Vec::new(), LISTED)
+                .map_err(|invalid| invalid.why)?;
             target.gate.channels.online = Some((path, gate_guard(guard, true)));
         }
         if let Some(inbox) = self.inbox {
@@ -156,16 +165,28 @@ impl BoundChannel {
         if self.settings.has_last_value && self.settings.history.is_some() {
             return Err("a channel has `history` or `last_value`, not both".to_owned());
         }
+        if self.settings.presence.is_some_and(|listed| listed > MAX_LISTED) {
+            return Err(format!("`Channel::presence_limit` is {MAX_LISTED} at most"));
+        }
+        let is_possible = |bytes| (1..=MAX_MESSAGE_BYTES).contains(&bytes);
+        if !self.settings.max_message_bytes.is_none_or(is_possible) {
+            return Err(format!(
+                "`Channel::max_message_bytes` must be from 1 to {MAX_MESSAGE_BYTES}: send larger files by HTTP"
+            ));
+        }
         Ok(())
     }
 
     fn install(&self, target: &mut Target<'_>) -> Result<(), String> {
         let Self { pattern, settings, .. } = self;
-        target.gate.channels.add(pattern, gate_guard(&self.guard, settings.has_presence))?;
+        target.gate.channels.add(pattern, gate_guard(&self.guard, settings.presence.is_some()))?;
         let route = Route::sessions(pattern, (target.wrap)(Arc::new(Handlers::new(self))));
         target.table.insert(pattern, route).map_err(|invalid| invalid.why)?;
-        if settings.has_presence {
-            target.table.share_presence(pattern, Vec::new()).map_err(|invalid| invalid.why)?;
+        if let Some(listed) = settings.presence {
+            target
+                .table
+                .share_presence(pattern, Vec::new(), listed)
+                .map_err(|invalid| invalid.why)?;
         }
         if let Some(history) = settings.history {
             let added = target.retention.prefer_history(pattern, history);
@@ -206,12 +227,14 @@ impl BoundChannel {
     fn describe(&self) -> Vec<(&'static str, String)> {
         let Self { pattern, settings, .. } = self;
         let names: Vec<_> = self.handlers.iter().map(|(offer, _)| offer.name).collect();
+        let size = settings.max_message_bytes.map(|bytes| format!(" of up to {bytes} bytes"));
+        let size = size.unwrap_or_default();
         let shown = [
-            ("mount", Some(format!("{pattern}: calls [{}]", names.join(", ")))),
+            ("mount", Some(format!("{pattern}: calls [{}]{size}", names.join(", ")))),
             ("subscribe", Some(pattern.clone())),
             ("history", settings.history.map(|history| history.describe(pattern))),
             ("last_value", settings.has_last_value.then(|| pattern.clone())),
-            ("share_presence", settings.has_presence.then(|| pattern.clone())),
+            ("share_presence", settings.presence.map(|listed| describe_presence(pattern, listed))),
             ("rate_limit", settings.rates.map(|rates| format!("{pattern}: {}", rates.describe()))),
             ("state", self.load.as_ref().map(|_| pattern.clone())),
             (
@@ -221,6 +244,10 @@ impl BoundChannel {
         ];
         shown.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
     }
+}
+
+fn describe_presence(pattern: &str, listed: usize) -> String {
+    if listed == LISTED { pattern.to_owned() } else { format!("{pattern}: up to {listed} people") }
 }
 
 /// Returns a guard as the gate calls it. Without presence, nobody would see what it shows.

@@ -163,6 +163,8 @@ pub(crate) mod code {
     pub(crate) const NOT_FOUND: &str = "not_found";
     /// A handler has refused without a code of its own.
     pub(crate) const REFUSED: &str = "refused";
+    /// A call is larger than its channel takes.
+    pub(crate) const TOO_LARGE: &str = "too_large";
     /// The client must sign in.
     pub(crate) const UNAUTHORIZED: &str = "unauthorized";
     /// A guard, a load or a sign-in has failed, or a limit is reached.

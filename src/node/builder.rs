@@ -135,7 +135,7 @@ impl Builder {
     pub fn share_presence(mut self, path: &str, attributes: &[&str]) -> Self {
         self.shown.add("share_presence", format!("{path}: attributes [{}]", attributes.join(", ")));
         let attributes = attributes.iter().map(|name| (*name).to_owned()).collect();
-        if let Err(err) = self.routes.share_presence(path, attributes) {
+        if let Err(err) = self.routes.share_presence(path, attributes, crate::hub::LISTED) {
             self.mistake.get_or_insert_with(|| err.into());
         }
         self

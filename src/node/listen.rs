@@ -10,6 +10,7 @@ use std::{
         ToSocketAddrs,
     },
     pin::{Pin, pin},
+    sync::Arc,
 };
 
 use http::{Request, Response};
@@ -375,6 +376,13 @@ impl NodeServer {
     }
 }
 
+impl Node {
+    /// Loads the certificate of a listener, and keeps it in step with its files.
+    pub(crate) fn watch_tls(&self, files: TlsFiles) -> Result<Arc<Tls>, TlsError> {
+        Tls::watch(files, &self.inner.clients, &self.inner.hub)
+    }
+}
+
 impl IntoFuture for NodeServer {
     type Output = Result<(), ServeError>;
     type IntoFuture = Pin<Box<dyn Future<Output = Result<(), ServeError>> + Send>>;
@@ -384,7 +392,7 @@ impl IntoFuture for NodeServer {
     fn into_future(self) -> Self::IntoFuture {
         let Self { node, listener, local_addr, whom, service, tls, signal, pace } = self;
         Box::pin(async move {
-            let tls = tls.map(|files| Tls::watch(files, &node.inner.clients)).transpose()?;
+            let tls = tls.map(|files| node.watch_tls(files)).transpose()?;
             if whom == CLIENTS {
                 node.announce_listener(local_addr, tls.is_some()).await;
             }

@@ -52,6 +52,8 @@ pub(crate) enum Question {
     LogFilter(String),
     /// Reload the configuration. The answer is empty.
     Reload,
+    /// Read the watched files again. The answer is a list of what became of each. Earlier versions do not know this question.
+    ReloadFiles,
     /// Drain the node. The answer is empty, and comes before the drain begins.
     Drain {
         /// How many clients the node sends to other nodes each second, or `None` for the usual pace.
@@ -149,7 +151,8 @@ impl Node {
             #[cfg(not(any(feature = "nats", feature = "redis")))]
             Question::Bridges => Ok(Value::Array(Vec::new())),
             Question::LogFilter(filter) => value(&self.set_log_filter(&filter)?),
-            Question::Reload => value(&self.reload()?),
+            Question::Reload => value(&self.reload().await?),
+            Question::ReloadFiles => value(&self.watched_files().reload().await),
             Question::Drain { per_second } => {
                 self.drain_later(per_second);
                 value(&())

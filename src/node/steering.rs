@@ -273,9 +273,8 @@ impl Node {
     }
 
     /// Reloads the files of certificates and tokens, and has the application reload its configuration.
-    pub(super) fn reload(&self) -> Result<(), String> {
-        self.inner.clients.reload();
-        self.inner.hub.tasks().reload();
+    pub(super) async fn reload(&self) -> Result<(), String> {
+        self.watched_files().reload().await;
         self.inner.hooks.reload.as_ref().map_or(Ok(()), caught)
     }
 }

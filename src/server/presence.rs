@@ -8,13 +8,14 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use ring::digest;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tracing::Span;
 
 use super::{Feed, Negotiation, Purpose, request::viewed::Viewed};
 use crate::{
     hub::{
-        Application, Following, Hub, LISTED, Pass, PresenceChange, Watching, connection::Transport,
+        Application, Following, Hub, LISTED, Pass, PresenceChange, PresenceSharing, Watching,
+        connection::Transport,
     },
     id::{SessionId, TopicName},
     proto::{
@@ -33,14 +34,21 @@ pub(crate) const NOT_SHARED: &str = "this route does not share presence: see `Ch
 const INVALID: &str = "X-Exosphere-Presence is invalid: use 1 for everybody, or a JSON list of at most 100 \
      principals in at most 4,096 characters of ASCII";
 
+/// How much longer a topic's task waits between two lists, for each person beyond the default limit. So the traffic to
+/// one client does not grow with the list.
+const PAUSE_PER_PERSON: Duration = Duration::from_millis(2);
+
+/// The longest frame with a list. Clients get only the count in place of a longer one.
+const MAX_LIST_BYTES: usize = 1 << 20;
+
 /// What a client wants to see of who is present.
 pub(super) struct View {
     hub: Arc<Hub>,
     key: AttachmentKey,
     topic: TopicName,
     viewed: Viewed,
-    /// The attributes that the client may see, or why it may not see who is present.
-    attributes: Result<Arc<[String]>, String>,
+    /// What the client may see, or why it may not see who is present.
+    sharing: Result<Arc<PresenceSharing>, String>,
 }
 
 impl View {
@@ -56,8 +64,8 @@ impl View {
         };
         let viewed = if can_read { asked.presence.clone() } else { Viewed::Nobody };
         // The guard is also asked about a client that looks at nobody, because it says what the others see of that one.
-        let attributes = match application.admit_to_presence(pass, feed.session()).await {
-            Ok(Some(attributes)) => Ok(attributes),
+        let sharing = match application.admit_to_presence(pass, feed.session()).await {
+            Ok(Some(sharing)) => Ok(sharing),
             Ok(None) => Err(NOT_SHARED.to_owned()),
             Err(denial) => Err(denial.reason().to_string()),
         };
@@ -66,25 +74,25 @@ impl View {
             key: feed.key(),
             topic: pass.topic().clone(),
             viewed,
-            attributes,
+            sharing,
         }
     }
 
     /// Starts sending presence updates, if the client has asked for them and can read them.
     pub(super) fn show(self) {
-        let Self { hub, key, topic, viewed, attributes } = self;
-        match (viewed, attributes) {
+        let Self { hub, key, topic, viewed, sharing } = self;
+        match (viewed, sharing) {
             (Viewed::Nobody, _) => {}
             (_, Err(why)) => hub.show_alone(key, encode(&topic, Err(why))),
-            (Viewed::Everybody, Ok(attributes)) => {
+            (Viewed::Everybody, Ok(sharing)) => {
                 if hub.show_presence(key, &topic, false) {
-                    let task = show_to_all(Arc::clone(&hub), topic, attributes);
+                    let task = show_to_all(Arc::clone(&hub), topic, sharing);
                     hub.tasks().spawn(Span::current(), task);
                 }
             }
-            (Viewed::Some(people), Ok(attributes)) => {
+            (Viewed::Some(people), Ok(sharing)) => {
                 let watching = hub.watch_people(Some(&topic), people);
-                let task = show_to_one(Arc::clone(&hub), key, topic, attributes, watching);
+                let task = show_to_one(Arc::clone(&hub), key, topic, sharing, watching);
                 hub.tasks().spawn(Span::current(), task);
             }
             (Viewed::Invalid, Ok(_)) => {
@@ -99,10 +107,10 @@ pub(crate) fn show_channel(
     hub: &Arc<Hub>,
     key: AttachmentKey,
     topic: &TopicName,
-    attributes: &Arc<[String]>,
+    sharing: &Arc<PresenceSharing>,
 ) {
     if hub.show_presence(key, topic, true) {
-        let task = show_to_all(Arc::clone(hub), topic.clone(), Arc::clone(attributes));
+        let task = show_to_all(Arc::clone(hub), topic.clone(), Arc::clone(sharing));
         hub.tasks().spawn(Span::current(), task);
     }
 }
@@ -116,7 +124,7 @@ async fn show_to_one(
     hub: Arc<Hub>,
     key: AttachmentKey,
     topic: TopicName,
-    attributes: Arc<[String]>,
+    sharing: Arc<PresenceSharing>,
     mut watching: Watching,
 ) {
     let mut gone = hub.until_gone(key);
@@ -128,7 +136,8 @@ async fn show_to_one(
             people = watching.next_people() => people,
         };
         let Some(people) = people else { return };
-        let people: Vec<_> = people.iter().map(|person| shown(person, &attributes)).collect();
+        let people: Vec<_> =
+            people.iter().map(|person| shown(person, &sharing.attributes)).collect();
         let text = encode(&topic, Ok(Present { count: people.len(), people: Some(people) }));
         // The text is unchanged if somebody joined and left again, or if an unshared attribute changed.
         if last.as_ref() != Some(&text) {
@@ -139,25 +148,36 @@ async fn show_to_one(
 }
 
 /// Sends presence updates to the clients of a topic, until none of them is connected to this node.
-async fn show_to_all(hub: Arc<Hub>, topic: TopicName, attributes: Arc<[String]>) {
-    let mut following = Following::new(Arc::new(hub.presence(Some(&topic))), LISTED);
+async fn show_to_all(hub: Arc<Hub>, topic: TopicName, sharing: Arc<PresenceSharing>) {
+    let mut following = Following::new(Arc::new(hub.presence(Some(&topic))), sharing.listed);
     loop {
-        let text = match timeout(LOOK_EVERY, following.next()).await {
-            Ok(Some(change)) => Some(encode(&topic, Ok(present(&change, &attributes)))),
+        let change = match timeout(LOOK_EVERY, following.next()).await {
+            Ok(Some(change)) => Some(change),
             Ok(None) => return,
             Err(_) => None,
         };
+        let text = change.as_ref().map(|change| encode_change(&topic, change, &sharing.attributes));
         if !hub.tell_presence(&topic, text) {
             return;
+        }
+        let listed = change.and_then(|change| change.people).map_or(0, |people| people.len());
+        if listed > LISTED {
+            let pause = PAUSE_PER_PERSON.saturating_mul((listed - LISTED) as u32);
+            hub.tasks().until_cancelled(sleep(pause)).await;
         }
     }
 }
 
-fn present(change: &PresenceChange, attributes: &[String]) -> Present {
+fn encode_change(topic: &TopicName, change: &PresenceChange, attributes: &[String]) -> Arc<str> {
+    let count = change.count;
     let people = change.people.as_ref();
     let people =
         people.map(|people| people.iter().map(|person| shown(person, attributes)).collect());
-    Present { count: change.count, people }
+    let text = encode(topic, Ok(Present { count, people }));
+    if text.len() > MAX_LIST_BYTES {
+        return encode(topic, Ok(Present { count, people: None }));
+    }
+    text
 }
 
 /// Returns a person as other clients may see it.

@@ -69,6 +69,11 @@ const ROWS: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "messages have their sort key",
+        &["events_that_are_sorted_by_their_keys_are_in_the_order_of_the_history", GRPC_HISTORY],
+    ),
+    ("a [last value]", &["all_clients_end_up_with_the_last_value_that_a_new_one_gets"]),
+    (
         "[older messages]",
         &["a_client_gets_history_and_live_messages_without_a_gap_or_a_duplicate", GRPC_HISTORY],
     ),

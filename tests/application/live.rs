@@ -14,7 +14,7 @@ use exosphere::{History, Node, live::*};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::support::{Client, Place, post, serve};
+use crate::support::{Client, Place, post, request, serve};
 
 const SAID: Event<String> = Event::new("said");
 
@@ -180,6 +180,43 @@ async fn a_route_emits_events_and_changes_and_reaches_an_inbox() {
 }
 
 #[tokio::test]
+async fn a_channel_refuses_a_call_that_is_larger_than_it_takes() {
+    let place = Place::new("live-size");
+    let room = Channel::new(anyone).on("say", say).max_message_bytes(r#"["say","abc"]"#.len());
+    let (_node, addr) = start(&place, App::new().channel("/room", room)).await;
+    let mut page = Page::enter(addr, "ana", "/room").await;
+
+    let refused = page.call("/room", "say", json!("abcd")).await;
+    assert_eq!(refusal(refused), ("too_large".to_owned(), false));
+    assert!(post(addr, "/room", br#"["say","abcd"]"#).await.body.contains("takes 13"));
+    assert_eq!(page.call("/room", "say", json!("abc")).await, Ok(json!(3)));
+    assert_eq!(page.event("/room").await, json!(["said", "abc"]));
+}
+
+#[tokio::test]
+async fn a_page_behind_a_proxy_that_replaces_the_host_is_no_stranger() {
+    let place = Place::new("live-proxy");
+    let app = App::new().channel("/room", Channel::new(anyone).on("say", say));
+    let node = place.node().allow_host("app.example").mount(app).start().await.unwrap();
+    let addr = serve(&node);
+    for (page, evidence, status) in [
+        ("localhost:3000", &["X-Forwarded-Host: localhost:3000"][..], 200),
+        ("localhost:3000", &["Sec-Fetch-Site: same-origin"], 200),
+        ("app.example", &["X-Forwarded-Host: app.example, inner"], 200),
+        ("localhost:3000", &[], 403),
+        ("localhost:3001", &["X-Forwarded-Host: localhost:3000"], 403),
+        ("localhost:3000", &["X-Forwarded-Host: localhost:3000", "Sec-Fetch-Site: same-site"], 403),
+        ("rebound.example", &["X-Forwarded-Host: rebound.example"], 403),
+        ("rebound.example", &["Sec-Fetch-Site: same-origin"], 403),
+    ] {
+        let origin = format!("Origin: http://{page}");
+        let headers = [&[&*origin], evidence].concat();
+        let answer = request(addr, "POST", "/room", &headers, br#"["say", "a"]"#).await;
+        assert_eq!(answer.status, status, "{headers:?}");
+    }
+}
+
+#[tokio::test]
 async fn merged_applications_keep_their_own_states() {
     let place = Place::new("live-merge");
     let numbers = Channel::new(anyone).on("get", async |State(number): State<u32>| Ok(number));
@@ -203,6 +240,9 @@ async fn a_node_with_a_mistake_in_its_application_does_not_start() {
         (with(open().on("", say)), r#"the handler "" is invalid"#),
         (with(open().version(minute, async || Ok(1))), "needs `Channel::load`"),
         (with(open().last_value().history(History::default())), "not both"),
+        (with(open().presence_limit(10_001)), "10000 at most"),
+        (with(open().max_message_bytes(0)), "from 1 to 1048576"),
+        (with(open().max_message_bytes(2 << 20)), "send larger files by HTTP"),
         (with(open()).channel("/room/lobby", open()), "a path can match both"),
         (with(open()).at("/room/live"), "a path can match both"),
         (with(open()).sign_in(by_query).sign_in(by_query), "there are two sign-ins"),

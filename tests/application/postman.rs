@@ -113,7 +113,8 @@ async fn a_message_has_an_id_and_is_settled_once_the_client_confirms_it() {
     support::until("the client has joined", || topic.members().len() == 1).await;
     let text = topic.publish("hello").await.unwrap();
     let frame = client.next().await;
-    let expected = json!({ "id": text.id().to_string(), "topic": ROOM, "message": "hello" });
+    let (id, order) = (text.id().to_string(), topic.history(None, 1).messages[0].order.to_string());
+    let expected = json!({ "id": id, "topic": ROOM, "message": "hello", "order": order });
     assert_eq!(frame, expected);
     let mark = client.next().await;
     assert!(timeout(QUIET, text.settled()).await.is_err(), "the application does not have it");

@@ -19,6 +19,8 @@ mod mounted;
 mod openapi;
 mod operations;
 mod people;
+mod reloads;
+mod removals;
 mod rotation;
 mod schedules;
 mod settings;

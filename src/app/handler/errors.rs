@@ -10,6 +10,7 @@ use crate::{
         streams::StreamError,
         topic::{ClosureError, JoinError, NoDisk, PublishError, ResumeError, WithdrawError},
     },
+    base::with_causes,
     hub::{InvalidPattern, Refusal},
     id::{InvalidPrincipal, InvalidPushKey, InvalidTopicName},
     message::{AnswerError, JsonError},
@@ -169,13 +170,6 @@ fail_the_message!(
     StreamError,
     WithdrawError
 );
-
-/// Returns the text of an error, followed by those of its causes.
-pub(crate) fn with_causes(error: &dyn StdError) -> String {
-    error
-        .source()
-        .map_or_else(|| error.to_string(), |cause| format!("{error}: {}", with_causes(cause)))
-}
 
 /// The answer to a client that must not learn why its message failed.
 pub(crate) const NOT_HANDLED: &str = "the message could not be handled";

@@ -2,7 +2,8 @@
 
 use std::{error::Error as StdError, time::Duration};
 
-use super::errors::{HandlerError, NOT_HANDLED, with_causes};
+use super::errors::{HandlerError, NOT_HANDLED};
+use crate::base::with_causes;
 use crate::{
     message::refusal::code::UNAVAILABLE,
     proto::{Close, CloseCode},

@@ -277,7 +277,7 @@ impl BoundSession {
             Position::parse_token(before).map_err(|error| refusal(&error.to_string()))?;
             return Ok(with_page(outcome, topic, wanted));
         }
-        let shown = directory.shared_attributes(topic).filter(|_| wanted.presence);
+        let shown = directory.presence_sharing(topic).filter(|_| wanted.presence);
         if wanted.presence && shown.is_none() {
             outcome.refused = Some(server::presence::NOT_SHARED.to_owned());
         }
@@ -303,8 +303,8 @@ impl BoundSession {
             return Err(Box::new(Outcome { again: true, ..Outcome::default() }));
         }
         // A later connection shows presence once the gate has agreed for it.
-        if let Some((attributes, key)) = shown.zip(here) {
-            server::presence::show_channel(hub, key, topic, attributes);
+        if let Some((sharing, key)) = shown.zip(here) {
+            server::presence::show_channel(hub, key, topic, sharing);
         }
         Ok(if wanted.history > 0 { with_page(outcome, topic, wanted) } else { outcome })
     }

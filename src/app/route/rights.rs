@@ -16,7 +16,7 @@ use super::Directory;
 use crate::{
     app::users::topic_of,
     base::clock,
-    hub::{Applicant, Denial, Gate, Intent, Mailbox, Pass, RefusalCause, Subject},
+    hub::{Applicant, Denial, Gate, Intent, Mailbox, Pass, PresenceSharing, RefusalCause, Subject},
     id::{Principal, PushKey, SessionId, TopicName},
     message::{Refusal, refusal::code},
     proto::{
@@ -74,9 +74,12 @@ impl Directory {
         Err(gate.refusals().refuse(&subject, denial))
     }
 
-    /// Returns which attributes of people the clients of a topic see, if its route shares presence.
-    pub(in crate::app) fn shared_attributes(&self, topic: &TopicName) -> Option<&Arc<[String]>> {
-        self.table.sessions_at(topic)?.shared_attributes.get()
+    /// Returns what the clients of a topic see of each other, if its route shares presence.
+    pub(in crate::app) fn presence_sharing(
+        &self,
+        topic: &TopicName,
+    ) -> Option<&Arc<PresenceSharing>> {
+        self.table.sessions_at(topic)?.presence_sharing.get()
     }
 
     /// Begins to ask the gate for all that a session's new connection holds. The future waits for the first answers.
@@ -169,8 +172,8 @@ impl Directory {
             }
             Err(_) => None,
         });
-        if let Some(attributes) = self.shared_attributes(topic).filter(|_| is_shown == Some(true)) {
-            server::presence::show_channel(&self.hub, key, topic, attributes);
+        if let Some(sharing) = self.presence_sharing(topic).filter(|_| is_shown == Some(true)) {
+            server::presence::show_channel(&self.hub, key, topic, sharing);
         }
         is_shown.is_some()
     }

@@ -11,6 +11,7 @@ use thiserror::Error;
 use crate::{
     app::{handler::AnyHandler, websocket::AnyWebSocketHandler},
     base::{WarningLimiter, logging::info},
+    hub::PresenceSharing,
 };
 
 /// The handlers of a node, by path template and by name.
@@ -47,8 +48,8 @@ pub(crate) struct SessionRoute {
     pub(super) failed: WarningLimiter,
     /// Ensures that the hint about sessions that join no topic is logged once per route.
     no_topics_logged: Once,
-    /// The attributes that presence exposes to the route's clients. Unset if presence is not shared.
-    pub(super) shared_attributes: OnceLock<Arc<[String]>>,
+    /// What the route's clients see of each other. Unset if presence is not shared.
+    pub(super) presence_sharing: OnceLock<Arc<PresenceSharing>>,
 }
 
 struct NamedHandler {
@@ -64,7 +65,7 @@ impl SessionRoute {
             ended: WarningLimiter::default(),
             failed: WarningLimiter::default(),
             no_topics_logged: Once::new(),
-            shared_attributes: OnceLock::new(),
+            presence_sharing: OnceLock::new(),
         }
     }
 
@@ -99,17 +100,18 @@ impl Table {
         Ok(())
     }
 
-    /// Lets the clients of a route see who is present, with these attributes.
+    /// Lets the clients of a route see who is present, with these attributes. They get a list of up to `listed` people.
     pub(crate) fn share_presence(
         &self,
         template: &str,
         attributes: Vec<String>,
+        listed: usize,
     ) -> Result<(), InvalidRoute> {
         let Some(Route::Sessions(route)) = self.templates.get(template) else {
             let why = "it has no handler of sessions: add the route before its presence is shared";
             return Err(InvalidRoute { template: template.to_owned(), why: why.to_owned() });
         };
-        route.shared_attributes.get_or_init(|| attributes.into());
+        route.presence_sharing.get_or_init(|| Arc::new(PresenceSharing { attributes, listed }));
         Ok(())
     }
 

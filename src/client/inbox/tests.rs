@@ -6,7 +6,7 @@ use crate::id::{MessageId, NodeId, Seq, SessionId, TopicName};
 fn received(seq: u64) -> Received {
     let id = MessageId::new(NodeId::from_bits(1), Seq::new(seq));
     let topic = TopicName::parse("/chat").unwrap();
-    Received { id, topic, message: "text".into() }
+    Received { id, topic, message: "text".into(), order: None }
 }
 
 fn mark(connection: u64, number: u64) -> ReceivedMark {

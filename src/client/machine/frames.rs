@@ -109,7 +109,7 @@ impl Machine {
                 self.note_version(answers);
                 self.renewal.handle_accepted(expires, &mut self.dice, now);
             }
-            FromNode::Message { id, topic, cause, message, ask: Some(ask) }
+            FromNode::Message { id, topic, cause, message, ask: Some(ask), .. }
                 if self.takes_questions =>
             {
                 if self.inbox.seen.record(&topic, id, cause) {

@@ -89,7 +89,7 @@ impl World {
         let id = MessageId::new(NodeId::from_bits(1), Seq::new(seq));
         let topic = TopicName::parse("/chat").unwrap();
         let message = seq.to_string().into();
-        self.hear(&FromNode::Message { id, topic, cause: None, message, ask: None });
+        self.hear(&FromNode::plain_message(id, topic, message));
     }
 
     fn lose(&mut self) {

@@ -10,7 +10,7 @@ use crate::{
         errors::ListenError,
         inbox::{Arrival, Event, ListenerId, Next, Person, Subject},
     },
-    id::MessageId,
+    id::{MessageId, SortKey},
     message::{
         JsonError, Refusal,
         event::{self, Named},
@@ -119,6 +119,8 @@ pub struct Heard<T> {
     pub data: T,
     /// The id of a stored event, which is the same for every client.
     pub id: Option<MessageId>,
+    /// The place of a stored event in the channel's history. Events from different nodes can arrive in another order.
+    pub order: Option<SortKey>,
     /// Who has sent an ephemeral event to the others, if the channel has presence.
     pub from: Option<Person>,
 }
@@ -134,21 +136,21 @@ pub struct Presence {
 }
 
 fn read_event<T: DeserializeOwned>(arrival: Arrival) -> Result<Heard<T>, ListenError> {
-    let (id, message) = match arrival.event {
-        Event::Message(received) => (Some(received.id), received.message),
-        Event::Fleeting { message, .. } => (None, message),
+    let (id, order, message) = match arrival.event {
+        Event::Message(received) => (Some(received.id), received.order, received.message),
+        Event::Fleeting { message, .. } => (None, None, message),
         _ => return Err(ListenError::Gap),
     };
     let Named { data, .. } = Named::of_event(&message).expect("a listener gets only named events");
     let data = serde_json::from_str(data.get());
     let data = data.map_err(|error| JsonError::Read { reason: error.to_string() })?;
-    Ok(Heard { data, id, from: arrival.sender })
+    Ok(Heard { data, id, order, from: arrival.sender })
 }
 
 fn read_presence(arrival: Arrival) -> Result<Heard<Presence>, ListenError> {
     match arrival.event {
         Event::Presence { count, people, .. } => {
-            Ok(Heard { data: Presence { count, people }, id: None, from: None })
+            Ok(Heard { data: Presence { count, people }, id: None, order: None, from: None })
         }
         Event::PresenceRefused { reason, .. } => Err(ListenError::Refused(Refusal::new(reason))),
         _ => Err(ListenError::Gap),

@@ -6,6 +6,7 @@ use std::{
 };
 
 use ring::digest;
+use rustls::pki_types::UnixTime;
 use thiserror::Error;
 
 use super::{
@@ -13,7 +14,13 @@ use super::{
     keys::Keys,
     secret::{InvalidSecret, Secret, SecretError},
 };
-use crate::base::{Stamps, pem, pem::PemError, saved_text::is_blank};
+use crate::base::{
+    Stamps,
+    expiry::{Expiry, Lifetime},
+    pem,
+    pem::PemError,
+    saved_text::is_blank,
+};
 
 /// How the nodes of a cluster prove to each other that they belong to it.
 ///
@@ -332,6 +339,20 @@ impl PkiFiles {
         // This fails if the key does not belong to the certificate.
         identity.server_config().map_err(unfit)?;
         Ok(identity)
+    }
+
+    /// Returns a file with a certificate that needs a renewal at the time `now`. A pipe cannot be read again, and is left out.
+    pub(crate) fn first_expiry(&self, now: UnixTime) -> Option<(&Path, Expiry)> {
+        let paths = [&*self.certificate, &*self.authorities];
+        paths.into_iter().filter(|path| path.is_file()).find_map(|path| {
+            let certificates = pem::certificates(path).ok()?;
+            let lifetimes: Vec<_> = certificates.iter().filter_map(Lifetime::of).collect();
+            Some((path, Expiry::first_due(&lifetimes, now)?))
+        })
+    }
+
+    pub(crate) fn certificate(&self) -> &Path {
+        &self.certificate
     }
 
     /// Returns when the files were last changed.

@@ -13,6 +13,7 @@ use utoipa_axum::{router::OpenApiRouter, routes};
 
 use crate::{
     control::{operator::Operator, problem::Problem, state::SharedState},
+    hub::FileReport,
     id::NodeId,
     node::{AskError, Node, NodeChange, Question},
     report::{FilterReport, LimitsPatch, LimitsReport, NodeReport, RouteReport, SettingReport},
@@ -59,14 +60,20 @@ async fn set_log_level(
     operator.apply("set log level", &filter, at, &question).await
 }
 
-/// Checks the certificates and reloads the application's configuration, on one node or on all.
+/// Reads the files of certificates and tokens again, and reloads the application's configuration, on one node or on all.
+///
+/// The answer lists each file. A node that has refused one is not `ok`, and keeps what it had.
 #[utoipa::path(post, path = "/api/v1/reload", tag = "nodes", params(NodesQuery),
     responses((status = 200, body = Outcomes)))]
 async fn reload(
     operator: Operator,
     Query(at): Query<NodesQuery>,
 ) -> Result<Json<Outcomes>, Problem> {
-    operator.apply("reload", "configuration", at, &Question::Reload).await
+    let node = operator.node();
+    let (reloaded, files) =
+        tokio::join!(at.ask(node, &Question::Reload), at.ask(node, &Question::ReloadFiles));
+    let result = reloaded.and_then(Outcomes::of).and_then(|all| Ok(all.with_files(files?)));
+    operator.record_outcomes("reload", "configuration", result)
 }
 
 /// Query parameter that selects the node to report on.
@@ -286,6 +293,9 @@ struct Outcome {
     ok: bool,
     /// The error, if it failed.
     error: Option<String>,
+    /// Only for a reload: the files that the node has read. A node of an earlier version lists none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    files: Option<Vec<FileReport>>,
 }
 
 impl Outcomes {
@@ -294,12 +304,27 @@ impl Outcomes {
             id: node.to_string(),
             ok: answer.is_ok(),
             error: answer.err().map(|error| error.to_string()),
+            files: None,
         });
         let outcomes = Self { nodes: outcomes.collect() };
         if outcomes.nodes.iter().all(|node| !node.ok) {
             return Err(Problem::conflict(outcomes.errors()));
         }
         Ok(outcomes)
+    }
+
+    /// Adds what a reload has done with the files of each node.
+    fn with_files(mut self, answers: Vec<(NodeId, Result<Vec<FileReport>, AskError>)>) -> Self {
+        for (node, answer) in answers {
+            let outcome = self.nodes.iter_mut().find(|outcome| outcome.id == node.to_string());
+            let (Some(outcome), Ok(files)) = (outcome, answer) else { continue };
+            let refusals = files.iter().filter_map(|file| file.error.clone());
+            let errors: Vec<_> = outcome.error.take().into_iter().chain(refusals).collect();
+            outcome.ok = errors.is_empty();
+            outcome.error = (!outcome.ok).then(|| errors.join("; "));
+            outcome.files = Some(files);
+        }
+        self
     }
 
     /// Returns the errors with the nodes that reported them. Empty if all nodes succeeded.
@@ -323,6 +348,15 @@ impl Operator {
         question: &Question,
     ) -> Result<Json<Outcomes>, Problem> {
         let result = at.ask(self.node(), question).await.and_then(Outcomes::of);
+        self.record_outcomes(what, target, result)
+    }
+
+    fn record_outcomes(
+        &self,
+        what: &str,
+        target: &str,
+        result: Result<Outcomes, Problem>,
+    ) -> Result<Json<Outcomes>, Problem> {
         let detail = result.as_ref().map_or_else(Problem::detail, Outcomes::errors);
         self.node().audit_log().write(self.entry(what, target, result.is_ok(), detail));
         result.map(Json)

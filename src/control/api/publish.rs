@@ -55,7 +55,7 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 const TURN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a call waits for peers and the disk. It is longer than it takes to detect the death of a peer.
-const STORE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) fn routes() -> OpenApiRouter<SharedState> {
     OpenApiRouter::new().routes(routes!(publish))
@@ -100,14 +100,7 @@ async fn publish(
     }
     let turn = timeout(TURN_TIMEOUT, hub.load().turn()).await;
     turn.map_err(|_| give_up("this node is overloaded"))?;
-    if let Some(why) = hub.why_unable() {
-        return Err(unavailable(&why));
-    }
-    let has_peer =
-        || !hub.tasks().is_cancelled() && hub.look(|core| linked_peers(core).next().is_some());
-    if hub.is_leaving(node.client_tasks()) && !has_peer() {
-        return Err(unavailable("this node is stopping, and cannot hand messages on"));
-    }
+    check_ready(node, &hub).map_err(|why| unavailable(&why))?;
 
     let mut ids = Vec::new();
     let mut refusal = None;
@@ -129,6 +122,19 @@ async fn publish(
         Some(problem) => Err(problem.after_publishing(ids.len())),
         None => Ok(Json(BackendReceipt { ids, level: level.to_string() })),
     }
+}
+
+/// Checks that this node can take a backend's call. The error says why it cannot.
+pub(super) fn check_ready(node: &Node, hub: &Hub) -> Result<(), String> {
+    if let Some(why) = hub.why_unable() {
+        return Err(why);
+    }
+    let has_peer =
+        || !hub.tasks().is_cancelled() && hub.look(|core| linked_peers(core).next().is_some());
+    if hub.is_leaving(node.client_tasks()) && !has_peer() {
+        return Err("this node is stopping, and cannot hand messages on".to_owned());
+    }
+    Ok(())
 }
 
 /// One message, or an array of 1 to 1,000.
@@ -279,9 +285,14 @@ async fn read_body(request: Request) -> Result<Bytes, Problem> {
     }
 }
 
+/// Removes the byte order mark that .NET writes.
+pub(super) fn without_mark(body: &[u8]) -> &[u8] {
+    body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body)
+}
+
 /// Returns the messages of a body, at least one, if all are valid and allowed.
 fn check_all(body: &[u8], node: &Node, publisher: &Publisher) -> Result<Vec<Checked>, Problem> {
-    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body); // .NET writes a byte order mark.
+    let body = without_mark(body);
     let items = if body.trim_ascii_start().starts_with(b"[") {
         serde_json::from_slice::<Vec<&RawValue>>(body)
     } else {
@@ -304,7 +315,7 @@ fn check_all(body: &[u8], node: &Node, publisher: &Publisher) -> Result<Vec<Chec
 ///
 /// The journal's end also covers a repeated message that another node has published first, because the core has
 /// then made this journal depend on that message.
-async fn stored(node: &Node, hub: &Hub) -> Option<Level> {
+pub(super) async fn stored(node: &Node, hub: &Hub) -> Option<Level> {
     let (durability, end) =
         hub.look(|core| (core.limits().durability, core.replica().applied().get(hub.id())));
     let Some(last) = end.get().checked_sub(1) else { return Some(Level::Local) };

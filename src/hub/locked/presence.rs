@@ -24,6 +24,15 @@ const GATHER_FOR: Duration = Duration::from_millis(200);
 /// How long changes are batched while people are only counted.
 const COUNT_EVERY: Duration = Duration::from_secs(1);
 
+/// What the clients of a route see of who is present.
+#[derive(Debug)]
+pub(crate) struct PresenceSharing {
+    /// The names of the session attributes that they see.
+    pub(crate) attributes: Vec<String>,
+    /// Up to how many people they get a list.
+    pub(crate) listed: usize,
+}
+
 /// A handle to an audience (the people present). The core updates the audience while the handle exists.
 #[derive(Debug)]
 pub(crate) struct Presence {

@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
-    id::{Cause, MessageId, NodeId, Principal, PushKey, Seq, SessionId, TopicName},
+    id::{Cause, MessageId, NodeId, Principal, PushKey, Seq, SessionId, SortKey, TopicName},
     message::{Message, TraceContext},
     proto::{Recipients, Time, position::PAST},
 };
@@ -21,6 +21,8 @@ pub struct Entry {
     pub(in crate::proto) time: Time,
     /// True if the message's origin is retired: see [`place`](Self::place).
     pub(in crate::proto) is_past: bool,
+    /// True if the message is for all readers of a topic that keeps its last value.
+    pub(in crate::proto) is_value: bool,
     pub(in crate::proto) cause: Option<Cause>, // Its alignment needs no padding here.
     pub(in crate::proto) topic: TopicName,
     pub(in crate::proto) to: Recipients,
@@ -54,6 +56,7 @@ impl Entry {
             message,
             cause: None,
             is_past: false,
+            is_value: false,
             original: None,
             first_form: OnceLock::new(),
             other_forms: OnceLock::new(),
@@ -108,9 +111,9 @@ impl Entry {
 
     /// Returns a copy with other contents, which keeps the entry's place in the log.
     pub(in crate::proto) fn with(&self, to: Recipients, message: Message) -> Self {
-        let Self { time, age, is_past, .. } = *self;
+        let Self { time, age, is_past, is_value, .. } = *self;
         let other = Self::new(self.id, self.topic.clone(), to, message);
-        Self { time, age, is_past, cause: self.cause.clone(), ..other }
+        Self { time, age, is_past, is_value, cause: self.cause.clone(), ..other }
     }
 
     /// Returns whether this is an answer to which its node must add pages of history. Only such an answer names its
@@ -158,6 +161,16 @@ impl Entry {
     /// Returns what a history is sorted by.
     pub(in crate::proto) fn rank(&self) -> (Time, NodeId) {
         (self.time, self.id.origin)
+    }
+
+    /// Returns what a history is sorted by, as readers get it.
+    pub fn sort_key(&self) -> SortKey {
+        SortKey::new(self.time.seq().get(), self.id.origin)
+    }
+
+    /// Returns whether the message is a value of its topic, so that one with a higher sort key replaces it.
+    pub fn is_value(&self) -> bool {
+        self.is_value
     }
 
     /// Returns whether this stands for messages that were lost before they came to this cluster: see

@@ -88,6 +88,7 @@ pub struct TopicLog {
     limits: LogLimits,
     /// How much is kept for later readers.
     pub(in crate::proto) history: History,
+    pub(in crate::proto) has_last_value: bool,
     order: Order,
     /// The time after the latest message that has moved to the past.
     past_end: Seq,
@@ -108,6 +109,7 @@ impl TopicLog {
             withdrawn: BTreeMap::new(),
             limits,
             history,
+            has_last_value: false,
             order: Order::default(),
             past_end: Seq::FIRST,
             version: Default::default(),
@@ -122,7 +124,9 @@ impl TopicLog {
         ledger: &mut Ledger,
     ) {
         self.version.note(entry.message().as_bytes());
-        self.place(Arc::make_mut(&mut entry), now);
+        let unshared = Arc::make_mut(&mut entry);
+        unshared.is_value = self.has_last_value && unshared.to.include_application();
+        self.place(unshared, now);
         if entry.is_past {
             self.past_end = self.past_end.max(entry.time.seq().next());
         }

@@ -107,7 +107,8 @@ impl Topics {
     }
 
     fn create(&mut self, name: &TopicName) -> TopicKey {
-        let log = TopicLog::new(self.limits, self.history_of(name), self.forgotten.take(name));
+        let mut log = TopicLog::new(self.limits, self.history_of(name), self.forgotten.take(name));
+        log.has_last_value = self.has_last_value(name);
         let key = TopicKey(self.slots.insert(TopicState::new(name.clone(), log)));
         self.names.insert(name.clone(), key);
         if name.private_session().is_none() {
@@ -149,6 +150,10 @@ impl Topics {
     /// Sets the topics whose latest message each new reader gets.
     pub(in crate::proto) fn set_latest(&mut self, latest: Vec<Pattern>) {
         self.latest = latest;
+        for key in self.keys() {
+            let has_last_value = self.has_last_value(&self.get(key).name);
+            self.get_mut(key).log.has_last_value = has_last_value;
+        }
     }
 
     /// Returns whether each new reader of a topic gets its latest message.

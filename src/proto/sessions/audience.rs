@@ -25,11 +25,14 @@ use std::{
 
 use crate::{
     id::{Principal, SessionId, TopicName},
-    proto::{Attributes, Replica, ShownBy},
+    proto::{Attributes, Presence, Replica, ShownBy},
 };
 
 /// How long an unused audience stays cached, in case it is requested again soon.
 const UNUSED_FOR: Duration = Duration::from_secs(60);
+
+/// How many sessions of one person keep their attributes through their grace time. Further ones lose them at once.
+const MAX_GONE: usize = 64;
 
 /// The node-local key of an audience, or of a watch on selected principals.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
@@ -106,7 +109,9 @@ struct Attendance {
     sessions: Vec<SessionId>,
     /// When the person leaves, if no session is attached.
     leaves_at: Option<Instant>,
-    /// The merged attributes of `sessions`.
+    /// The sessions with attributes that have gone lately, each with the end of its grace time.
+    gone: Vec<(SessionId, Instant)>,
+    /// The merged attributes of `sessions`, and of those in `gone` that may return.
     attributes: Attributes,
 }
 
@@ -149,6 +154,17 @@ impl Audience {
 }
 
 impl Attendance {
+    /// Remembers a session whose attributes stay if it has only lost its connection.
+    fn note_gone(&mut self, seen: &SeenSession, now: Instant) {
+        if seen.attributes.is_empty() {
+            return;
+        }
+        self.gone.retain(|&(other, until)| other != seen.session && until > now);
+        if self.gone.len() < MAX_GONE {
+            self.gone.push((seen.session, seen.leaves_at));
+        }
+    }
+
     fn describe(&self, identity: &Identity, topic: Option<&TopicName>, at_most: usize) -> Person {
         let attributes = self.attributes.iter();
         Person {
@@ -182,7 +198,7 @@ pub(in crate::proto) struct Audiences {
     audiences: BTreeMap<AudienceKey, Audience>,
     /// The times at which people leave. An entry without an identity expires the audience itself.
     dues: BTreeSet<(Instant, AudienceKey, Option<Identity>)>,
-    /// The times at which people who are still present lose the attributes of a session that is away.
+    /// The times at which the attributes of a person are merged again, as when the grace time of one session ends.
     fadings: BTreeSet<(Instant, AudienceKey, Identity)>,
     watches: BTreeMap<AudienceKey, PeopleWatch>,
     /// An index of the watches: audience, watched principal, and key of the watch.
@@ -291,19 +307,16 @@ impl Audiences {
             (Entry::Vacant(none), true) => {
                 let sessions = vec![*session];
                 let attributes = seen.attributes.clone();
-                none.insert(Attendance { sessions, leaves_at: None, attributes });
+                let gone = Vec::new();
+                none.insert(Attendance { sessions, leaves_at: None, gone, attributes });
                 self.report(key, identity);
             }
             (Entry::Occupied(mut here), true) => {
                 let here = here.get_mut();
                 if let Some(at) = here.leaves_at.take() {
                     self.dues.remove(&(at, key, Some(identity.clone())));
-                    here.sessions = vec![*session];
-                    let before = std::mem::replace(&mut here.attributes, seen.attributes.clone());
-                    if !before.iter().eq(seen.attributes.iter()) {
-                        self.report(key, identity);
-                    }
-                    return;
+                    here.sessions.clear();
+                    self.fadings.insert((now, key, identity.clone()));
                 }
                 if let Err(at) = here.sessions.binary_search(session) {
                     here.sessions.insert(at, *session);
@@ -315,6 +328,7 @@ impl Audiences {
             (Entry::Occupied(mut here), false) => {
                 let here = here.get_mut();
                 let Ok(at) = here.sessions.binary_search(session) else { return };
+                here.note_gone(seen, now);
                 if here.sessions.len() > 1 {
                     here.sessions.remove(at);
                     return;
@@ -330,44 +344,53 @@ impl Audiences {
         }
     }
 
-    /// Takes the attributes of a session from its person, if the person is present without that session. Those of a
-    /// session that may return stay for the grace time.
-    fn drop_attributes(&mut self, key: AudienceKey, seen: &SeenSession, replica: &Replica) {
+    /// Merges the attributes of a person again if some are those of a session that is no longer attached.
+    fn drop_attributes(&mut self, key: AudienceKey, seen: &SeenSession, now: Instant) {
         let Some(audience) = self.audiences.get(&key) else { return };
         let Some(here) = audience.people.get(&seen.identity) else { return };
-        if here.sessions.binary_search(&seen.session).is_ok()
-            || !here.attributes.overlaps(&seen.attributes)
+        if here.sessions.binary_search(&seen.session).is_err()
+            && here.attributes.overlaps(&seen.attributes)
         {
-            return;
-        }
-        if !seen.is_attached && replica.session(seen.session).is_some() {
-            self.fadings.insert((seen.leaves_at, key, seen.identity.clone()));
-        } else {
-            self.merge_again(key, &seen.identity, replica);
+            self.fadings.insert((now, key, seen.identity.clone()));
         }
     }
 
-    /// Takes away the attributes of the sessions that have not returned in time.
+    /// Merges the attributes of those people again for whom that is due.
     pub(in crate::proto) fn fade(&mut self, replica: &Replica, now: Instant) {
         while self.fadings.first().is_some_and(|(due, ..)| *due <= now)
             && let Some((_, key, identity)) = self.fadings.pop_first()
         {
-            self.merge_again(key, &identity, replica);
+            self.merge_again(key, &identity, replica, now);
         }
     }
 
-    fn merge_again(&mut self, key: AudienceKey, identity: &Identity, replica: &Replica) {
+    /// Gives a person the attributes of the attached sessions, and of the detached ones that are within their grace time.
+    /// A person without an attached session loses none.
+    fn merge_again(
+        &mut self,
+        key: AudienceKey,
+        person: &Identity,
+        replica: &Replica,
+        now: Instant,
+    ) {
         let Some(audience) = self.audiences.get_mut(&key) else { return };
-        let Some(here) = audience.people.get_mut(identity).filter(|here| here.leaves_at.is_none())
-        else {
-            return;
-        };
-        let before = std::mem::take(&mut here.attributes);
-        for attributes in here.sessions.iter().filter_map(|&id| replica.attributes(id)) {
+        let Some(here) = audience.people.get_mut(person) else { return };
+        let before = here.attributes.clone();
+        if here.leaves_at.is_none() {
+            here.attributes = Attributes::default();
+        }
+        let is_detached =
+            |id| replica.session(id).is_some_and(|known| known.presence != Presence::Attached);
+        here.gone.retain(|&(id, until)| until > now && is_detached(id));
+        let counting = here.sessions.iter().chain(here.gone.iter().map(|(id, _)| id));
+        for attributes in counting.filter_map(|&id| replica.attributes(id)) {
             here.attributes.merge(attributes);
         }
+        if let Some(until) = here.gone.iter().map(|&(_, until)| until).min() {
+            self.fadings.insert((until, key, person.clone()));
+        }
         if !before.iter().eq(here.attributes.iter()) {
-            self.report(key, identity);
+            self.report(key, person);
         }
     }
 

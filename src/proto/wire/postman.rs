@@ -17,8 +17,8 @@
 //! | client | `{"confirm": NUMBER}` | the application has everything before this mark |
 //! | client | `{"confirm": 0, "had": MESSAGE ID}` | the application has everything up to this message |
 //! | node | `{"hello": 1, "session": UUID, "node": ID, "resumed": BOOL}`, optional `"series"`, `"expires"`, `"user"`, `"bound"`, `"subscribed"` | always the first |
-//! | node | `{"id": MESSAGE ID, "topic": NAME, "cause": optional TEXT, "message": TEXT}` | a message |
-//! | node | `{"id": MESSAGE ID, "topic": NAME, "cause": optional TEXT, "binary": BASE64}` | the same, as bytes |
+//! | node | `{"id": MESSAGE ID, "topic": NAME, "message": TEXT}`, optional `"cause"`, `"order"`, `"value"` | a message |
+//! | node | the same with `"binary": BASE64` in place of `"message"` | a message of bytes |
 //! | node | `{"fleeting": NAME, "message": TEXT, "sender": optional PERSON}`, or `binary` | a fleeting message of this topic |
 //! | node | `{"mark": NUMBER, "position": optional TOKEN}` | to confirm once the application has all before |
 //! | node | `{"gap": NAME, "from": TOKEN, "to": TOKEN}` | messages between these positions were dropped |
@@ -30,6 +30,9 @@
 //! | node | `{"cluster": {"size": NUMBER, "urls": [URL], "id": TEXT}}` | the nodes have changed. The hello has the same field |
 //! | node | `{"refused": KEY, "error": TEXT}` | the push is refused for good: do not send it again |
 //! | node | `{"answer": KEY}`, optional `"message"`, `"binary"`, `"error"` | what the handler has answered, or why it refused |
+//!
+//! `order` is the message's [`SortKey`]. Earlier versions send none. `"value": true` marks a value of a topic that keeps its
+//! last one. The client skips it if it has had a value with a higher `order` since the topic's last gap.
 //!
 //! A fleeting message needs a unique KEY, because nodes of earlier versions treat it as a push. So it is
 //! posted alone, and the response is ignored.
@@ -93,7 +96,7 @@ use thiserror::Error;
 
 use self::object::Object;
 use crate::{
-    id::{MessageId, NodeId, PushKey, SessionId, TopicName},
+    id::{MessageId, NodeId, PushKey, SessionId, SortKey, TopicName},
     message::{Message, Refusal, refusal::Details},
     proto::{Level, StoredPush},
 };
@@ -162,6 +165,9 @@ pub(crate) enum FromNode {
         message: Message,
         /// The id of this question, if the application waits for an answer.
         ask: Option<String>,
+        order: Option<SortKey>,
+        /// True if a message with a higher `order` replaces this one.
+        is_value: bool,
     },
     /// What the handler has answered to a question, if anything, or why it has refused it.
     Answer { to: PushKey, said: Result<Option<Message>, Refusal> },
@@ -328,6 +334,9 @@ struct NodeFields {
     topic: Option<TopicName>,
     cause: Option<String>,
     keyed: Option<u64>,
+    order: Option<String>,
+    #[serde(default)]
+    value: bool,
     #[serde(default)]
     temporary: bool,
     code: Option<String>,
@@ -403,12 +412,9 @@ impl FromNode {
                 .optional("subscribed", subscribed)
                 .optional("cluster", cluster),
             Self::Cluster(view) => out.field("cluster", view),
-            Self::Message { id, topic, cause, message, ask } => {
-                out.plain("id", id.digits()).text("topic", topic.as_str());
-                if let Some(NamedCause { name, keyed_at }) = cause {
-                    out.text("cause", name).optional("keyed", keyed_at);
-                }
-                out.body(message).optional("ask", ask)
+            Self::Message { id, topic, cause, message, ask, order, is_value } => {
+                out.plain("id", id.digits()).text("topic", topic.as_str()).cause(cause.as_ref());
+                out.body(message).optional("ask", ask).order(*order, *is_value)
             }
             Self::Answer { to, said: Ok(None) } => out.field("answer", to),
             Self::Answer { to, said: Ok(Some(body)) } => out.field("answer", to).body(body),
@@ -464,7 +470,9 @@ impl FromNode {
             let topic = required(fields.topic)?;
             let ask = fields.ask;
             let cause = fields.cause.map(|name| NamedCause { name, keyed_at: fields.keyed });
-            Self::Message { id: parse(fields.id)?, topic, cause, message, ask }
+            let order = parse(fields.order).ok();
+            let is_value = fields.value;
+            Self::Message { id: parse(fields.id)?, topic, cause, message, ask, order, is_value }
         } else if let Some(to) = fields.answer {
             let said = message_of(fields.message, fields.binary)?;
             let details = Details { code: fields.code, data: fields.data };

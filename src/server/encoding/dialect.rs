@@ -336,6 +336,8 @@ pub(crate) fn postman_frame(entry: &Entry) -> FromNode {
         }),
         message,
         ask: cause.and_then(|cause| cause.as_question(entry.topic())).map(str::to_owned),
+        order: Some(entry.sort_key()),
+        is_value: entry.is_value(),
     }
 }
 

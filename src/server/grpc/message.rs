@@ -146,6 +146,7 @@ impl AtmosphereMessage {
         let mut delivery = Self::new(MessageType::Message, topic, "").with_payload(entry.message());
         if !entry.is_fleeting() {
             delivery = delivery.with_header(ID, id_of(entry));
+            delivery = delivery.with_header(ORDER, entry.sort_key().to_string());
         }
         delivery.encode_to_vec().into()
     }
@@ -288,6 +289,9 @@ const POSITION: &str = "X-Exosphere-Position";
 
 /// The header with the id of a delivered message.
 const ID: &str = "X-Exosphere-Id";
+
+/// The header with a message's place in its topic's history.
+const ORDER: &str = "X-Exosphere-Order";
 
 /// The header with the client's key for a message. The outcome repeats it.
 const KEY: &str = "X-Exosphere-Key";

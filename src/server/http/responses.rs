@@ -43,6 +43,9 @@ pub(crate) fn text(kind: HeaderValue, body: Body) -> Response<Body> {
 /// Returns a success whose body is written as messages come.
 pub(crate) fn going_on(kind: HeaderValue, body: Body) -> Response<Body> {
     let mut response = text(kind, body);
+    // A proxy that compresses would hold the messages back.
+    let untouched = HeaderValue::from_static("no-store, no-cache, must-revalidate, no-transform");
+    response.headers_mut().insert(header::CACHE_CONTROL, untouched);
     response.extensions_mut().insert(GoesOn);
     response
 }

@@ -1,7 +1,6 @@
 //! TLS for clients: certificates from files, which are reloaded when they change.
 
 use std::{
-    error::Error,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -13,19 +12,26 @@ use rustls::{
 };
 use thiserror::Error;
 use tokio_rustls::TlsAcceptor;
-use webpki::{EndEntityCert, KeyUsage};
 
-use crate::base::{
-    Stamps, Tasks, crypto,
-    logging::{info, warn},
-    pem::{PemError, certificates, private_key},
+use crate::{
+    base::{
+        Stamps, Tasks, crypto,
+        expiry::{Expiry, Lifetime},
+        logging::info,
+        pem::{PemError, certificates, private_key},
+        with_causes,
+    },
+    hub::{FileKind, Hub, Incident, Incidents},
 };
 
 /// The files of a certificate and its key, in PEM format.
 ///
 /// The node reloads both when one of them changes, so you can renew a certificate while clients are
 /// connected. New connections get the new one. If the node cannot use the new files, or their
-/// certificate is not valid now, it logs a warning and keeps the old certificate. So write the key first, or replace both at once.
+/// certificate is not valid now, it shows the warning `tls_file` and keeps the old certificate. So write the key first, or replace both at once.
+///
+/// The warning `certificate_expiry` begins with the last fifth of the certificate's lifetime, and 30 days before its end at
+/// the earliest.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct TlsFiles {
     certificates: PathBuf,
@@ -39,40 +45,30 @@ impl TlsFiles {
         Self { certificates: certificates.into(), key: key.into() }
     }
 
-    fn load(&self) -> Result<ServerConfig, TlsError> {
+    fn load(&self) -> Result<InUse, TlsError> {
+        let stamps = self.stamps();
         let chain = certificates(&self.certificates);
         let chain = chain.map_err(|error| TlsError::of(&self.certificates, error))?;
+        // Further ones may be cross-signatures that clients do without.
+        let lifetimes = chain.iter().take(2).filter_map(Lifetime::of).collect();
         let key = private_key(&self.key).map_err(|error| TlsError::of(&self.key, error))?;
         let builder = ServerConfig::builder_with_provider(crypto::provider());
         let builder = builder.with_safe_default_protocol_versions()?.with_no_client_auth();
         let mut config = builder.with_single_cert(chain, key)?;
         config.alpn_protocols = [HTTP2, HTTP1].map(<[u8]>::to_vec).to_vec();
-        Ok(config)
+        Ok(InUse { config: Arc::new(config), stamps, lifetimes })
     }
 
-    /// Fails if the certificate or its issuer has expired, or is not valid yet. Further ones may be cross-signatures
-    /// that clients do without.
-    fn check_dates(&self) -> Result<(), TlsError> {
-        let chain = certificates(&self.certificates);
-        let chain = chain.map_err(|error| TlsError::of(&self.certificates, error))?;
-        for (der, name) in chain.iter().zip(["the certificate", "the intermediate certificate"]) {
-            let Ok(certificate) = EndEntityCert::try_from(der) else { continue };
-            // Without authorities this always fails, but it looks at the dates first.
-            let usage = KeyUsage::server_auth();
-            let problem = match certificate.verify_for_usage(
-                &[],
-                &[],
-                &[],
-                UnixTime::now(),
-                usage,
-                None,
-                None,
-            ) {
-                Err(webpki::Error::CertExpired { .. }) => format!("{name} has expired"),
-                Err(webpki::Error::CertNotValidYet { .. }) => format!("{name} is not valid yet"),
-                _ => continue,
-            };
-            return Err(TlsError::Contents { path: self.certificates.clone(), problem });
+    /// Fails if the certificate or its issuer has expired, or is not valid yet.
+    fn check_dates(&self, lifetimes: &[Lifetime]) -> Result<(), TlsError> {
+        let now = UnixTime::now().as_secs();
+        let names = ["the certificate", "the intermediate certificate"];
+        for (&Lifetime { from, until }, name) in lifetimes.iter().zip(names) {
+            if !(from..=until).contains(&now) {
+                let why = if now < from { "is not valid yet" } else { "has expired" };
+                let path = self.certificates.clone();
+                return Err(TlsError::Contents { path, problem: format!("{name} {why}") });
+            }
         }
         Ok(())
     }
@@ -118,30 +114,35 @@ impl TlsError {
     }
 }
 
-/// The certificate that is in use.
+/// The certificate of a listener.
 #[derive(Debug)]
 pub(crate) struct Tls {
     files: TlsFiles,
-    config: Mutex<Arc<ServerConfig>>,
+    in_use: Mutex<InUse>,
+}
+
+/// What the files held when they were loaded.
+#[derive(Debug)]
+struct InUse {
+    config: Arc<ServerConfig>,
+    stamps: Stamps,
+    /// Those of the certificate and of its issuer.
+    lifetimes: Vec<Lifetime>,
 }
 
 impl Tls {
-    /// Loads these files, and starts a task that reloads them when they change, until the node
-    /// ends.
-    pub(crate) fn watch(files: TlsFiles, tasks: &Tasks) -> Result<Arc<Self>, TlsError> {
-        let stamps = files.stamps();
-        let config = Mutex::new(Arc::new(files.load()?));
-        let tls = Arc::new(Self { files, config });
+    /// Loads these files. Starts a task that reloads them when they change, and warns before the certificate expires.
+    pub(crate) fn watch(files: TlsFiles, tasks: &Tasks, hub: &Hub) -> Result<Arc<Self>, TlsError> {
+        let in_use = Mutex::new(files.load()?);
+        let mut watch = hub.watched_files().watch(FileKind::TlsCertificate, &files.certificates);
+        let tls = Arc::new(Self { files, in_use });
         let watched = Arc::downgrade(&tls);
         let ending = tasks.clone();
+        let incidents = hub.incidents().clone();
         tasks.spawn(tracing::Span::current(), async move {
-            let mut in_use = stamps;
-            let mut refused = None;
-            while ending.until_cancelled(ending.look_due()).await.is_some() {
-                match watched.upgrade() {
-                    Some(tls) => tls.reload(&mut in_use, &mut refused),
-                    None => return,
-                }
+            while ending.until_cancelled(watch.due()).await.is_some() {
+                let Some(tls) = watched.upgrade() else { return };
+                watch.report(tls.check(&incidents));
             }
         });
         Ok(tls)
@@ -150,7 +151,7 @@ impl Tls {
     /// Returns the acceptor for the next client, which offers HTTP/2 only if `offers_http2` is
     /// true.
     pub(crate) fn acceptor(&self, offers_http2: bool) -> TlsAcceptor {
-        let config = Arc::clone(&self.config.lock());
+        let config = Arc::clone(&self.in_use.lock().config);
         if offers_http2 {
             return TlsAcceptor::from(config);
         }
@@ -159,26 +160,31 @@ impl Tls {
         TlsAcceptor::from(Arc::new(config))
     }
 
-    /// Reloads the files if they differ from those `in_use`. Warns only once of files that were `refused`.
-    fn reload(&self, in_use: &mut Stamps, refused: &mut Option<Stamps>) {
-        let now = self.files.stamps();
-        if now == *in_use {
-            return;
+    /// Reloads the files, and warns of what needs an operator. The error says why the files are not in use.
+    fn check(&self, incidents: &Incidents) -> Result<(), String> {
+        let path = self.files.certificates.display();
+        let result = self.reload().map_err(|error| with_causes(&error));
+        if let Err(why) = &result {
+            incidents.note(Incident::TlsFile, &path, why);
         }
-        match self.files.check_dates().and_then(|()| self.files.load()) {
-            Ok(config) => {
-                *in_use = now;
-                *self.config.lock() = Arc::new(config);
-                info!(path = %self.files.certificates.display(), "TLS certificate reloaded");
-            }
-            Err(_) if refused.as_ref() == Some(&now) => {}
-            Err(error) => {
-                *refused = Some(now);
-                // As a field, the error is logged with its causes.
-                let error: &dyn Error = &error;
-                warn!(error, "cannot use the new TLS certificate, the old one stays in use");
-            }
+        let expiry = Expiry::first_due(&self.in_use.lock().lifetimes, UnixTime::now());
+        if let Some(expiry) = expiry {
+            incidents.note(Incident::CertificateExpiry, &path, expiry);
         }
+        result
+    }
+
+    /// Uses the files if they have changed.
+    fn reload(&self) -> Result<(), TlsError> {
+        let stamps = self.files.stamps();
+        if stamps == self.in_use.lock().stamps {
+            return Ok(());
+        }
+        let loaded = self.files.load()?;
+        self.files.check_dates(&loaded.lifetimes)?;
+        *self.in_use.lock() = loaded;
+        info!(path = %self.files.certificates.display(), "TLS certificate reloaded");
+        Ok(())
     }
 }
 
@@ -205,19 +211,21 @@ mod tests {
             std::fs::write(&files.key, key.serialize_pem()).unwrap();
         };
         write(2000, 4000);
-        let tls = Tls { files: files.clone(), config: Mutex::new(Arc::new(files.load().unwrap())) };
+        let tls = Tls { files: files.clone(), in_use: Mutex::new(files.load().unwrap()) };
         for (from, until, is_taken) in
             [(2000, 2001, false), (3000, 4000, false), (2000, 4000, true)]
         {
-            let (before, mut in_use) = (Arc::clone(&tls.config.lock()), files.stamps());
+            let before = Arc::clone(&tls.in_use.lock().config);
             write(from, until);
-            tls.reload(&mut in_use, &mut None);
-            assert_eq!(!Arc::ptr_eq(&before, &tls.config.lock()), is_taken, "{from} to {until}");
+            assert_eq!(tls.reload().is_ok(), is_taken, "{from} to {until}");
+            assert_eq!(!Arc::ptr_eq(&before, &tls.in_use.lock().config), is_taken);
         }
         let valid = std::fs::read_to_string(&files.certificates).unwrap();
+        let key = std::fs::read(&files.key).unwrap();
         write(2000, 2001);
         let expired = std::fs::read_to_string(&files.certificates).unwrap();
         std::fs::write(&files.certificates, valid + &expired).unwrap();
-        assert!(files.check_dates().unwrap_err().to_string().contains("intermediate"));
+        std::fs::write(&files.key, key).unwrap();
+        assert!(tls.reload().unwrap_err().to_string().contains("intermediate"));
     }
 }

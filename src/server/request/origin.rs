@@ -40,6 +40,24 @@ impl Origin {
         if is_same(scheme, page, &host) { Self::Same } else { Self::Foreign }
     }
 
+    /// Returns the headers `Origin` and `Host` as the browser has sent them, if a proxy may have replaced the host.
+    ///
+    /// Where the browser says in `Sec-Fetch-Site` whether both are the same, that decides. No page can set this header. It
+    /// is missing on insecure origins, and for some WebSockets. Then the proxy must name the host in `X-Forwarded-Host`,
+    /// which a page of another origin can set only if CORS allows it.
+    pub(crate) fn before_proxy(headers: &HeaderMap) -> Option<HeaderMap> {
+        let origin = headers.get(header::ORIGIN)?;
+        let host = match headers.get("sec-fetch-site") {
+            Some(site) if site == "same-origin" => origin.to_str().ok()?.split_once("://")?.1,
+            Some(_) => return None,
+            None => headers.get("x-forwarded-host")?.to_str().ok()?.split(',').next()?.trim(),
+        };
+        Some(HeaderMap::from_iter([
+            (header::HOST, host.parse().ok()?),
+            (header::ORIGIN, origin.clone()),
+        ]))
+    }
+
     /// Returns true if the page that made a request was loaded over TLS. The request then came over
     /// TLS too, because browsers allow no other.
     pub(crate) fn is_secure(headers: &HeaderMap) -> bool {

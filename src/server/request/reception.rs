@@ -152,6 +152,16 @@ impl Admission {
         Origin::read(&request.uri, &request.headers) == Origin::Foreign
             && !responses::is_listed(&request.headers, &self.origins)
             && !PageOfPeer::is_in(&request.extensions)
+            && !self.is_page_of_proxy(request)
+    }
+
+    /// Returns whether a page has the origin of a proxy that replaces `Host`, such as a rewrite of Next.js. The node must
+    /// serve the page's host too, or the proxy would undo the protection against DNS rebinding.
+    fn is_page_of_proxy(&self, request: &Parts) -> bool {
+        let Some(original) = Origin::before_proxy(&request.headers) else { return false };
+        let local = request.extensions.get::<Slot>().and_then(|slot| slot.local);
+        Origin::read(&request.uri, &original) == Origin::Same
+            && self.hosts.check(&request.uri, &original, local).is_ok()
     }
 
     /// Checks that a request is unambiguous, and that the node serves the host that it names.

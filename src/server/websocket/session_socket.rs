@@ -468,8 +468,9 @@ impl SessionProtocol {
         if heartbeat.missed > heartbeat.max_missed {
             return Some(Close::new(CloseCode::GoingAway, "the client sent nothing for too long"));
         }
-        let is_due = !std::mem::take(&mut heartbeat.written) && !heartbeat.is_silent;
-        if self.dialect.has_heartbeats() && is_due {
+        // A page sees no pings. Its silence must not last longer than one interval, also after a message.
+        let is_due = !std::mem::take(&mut heartbeat.written) || self.dialect.is_postman();
+        if self.dialect.has_heartbeats() && is_due && !heartbeat.is_silent {
             socket.push(self.dialect.heartbeat());
         }
         self.beaten = Some(self.ping(socket));

@@ -27,14 +27,18 @@ async fn a_client_reads_older_messages_and_sees_who_is_present() {
     assert_eq!(ack.headers["X-Exosphere-History-Older"], "kept");
     topic.publish("new").await.unwrap();
     let mut texts = Vec::new();
+    let mut orders = Vec::new();
     while texts.len() < 3 {
         let said = call.next().await;
+        orders.extend(said.headers.get("X-Exosphere-Order").cloned());
         match said.headers.contains_key("X-Exosphere-Presence") {
             true => assert!(said.payload.contains(r#""count":1"#), "{said:?}"),
             false => texts.push(said.payload),
         }
     }
     assert_eq!(texts, ["3", "4", "new"]);
+    let kept = topic.history(None, 3).messages;
+    assert_eq!(orders, kept.iter().map(|kept| kept.order.to_string()).collect::<Vec<_>>());
     let before = &ack.headers["X-Exosphere-History-Before"];
     call.say(ask(&[("X-Exosphere-History", "9"), ("X-Exosphere-History-Before", before)])).await;
     let mut ack = call.next().await;

@@ -82,3 +82,27 @@ fn the_attributes_of_one_of_several_devices_outlast_its_connection_for_the_grace
     nodes.pass(3 * step, step);
     assert_eq!(status(&mut nodes, 2), None);
 }
+
+#[test]
+fn a_status_stays_while_all_devices_reconnect_in_any_order() {
+    let step = Duration::from_secs(1);
+    let holder = Holder { principal: Principal::new("ana").ok(), ..Holder::default() };
+    let [laptop, phone] = [1, 2].map(SessionId::from_bits);
+    // Node 2 follows all steps. Node 3 is first asked while both devices are away.
+    for leaving in [[laptop, phone], [phone, laptop]] {
+        let mut nodes = Nodes::new([1, 2, 3]);
+        let now = nodes.now;
+        let keys = leaving.map(|device| nodes.get(1).attach(None, device, "/a", &holder, now).key);
+        nodes.get(1).set_attribute(phone, "status", Some("busy"), now).unwrap();
+        assert_eq!(status(&mut nodes, 2).as_deref(), Some("busy"));
+        for key in keys {
+            nodes.get(1).detach(key, Detachment::Lost, 60 * step, now);
+            assert_eq!(status(&mut nodes, 2).as_deref(), Some("busy"));
+        }
+        assert_eq!(status(&mut nodes, 3).as_deref(), Some("busy"));
+        nodes.get(1).attach(None, SessionId::from_bits(3), "/a", &holder, now);
+        assert_eq!([2, 3].map(|id| status(&mut nodes, id).unwrap()), ["busy", "busy"]);
+        nodes.pass(6 * step, step);
+        assert_eq!([2, 3].map(|id| status(&mut nodes, id)), [None, None]);
+    }
+}

@@ -41,6 +41,7 @@ impl Audiences {
             }
             Some(None) => {}
         }
+        self.fade(replica, now);
         key
     }
 
@@ -68,8 +69,9 @@ impl Audiences {
             Change::Closed { session, topics, .. } => {
                 self.note_absence(session, topics, replica, grace, now)
             }
-            _ => {}
+            _ => return,
         }
+        self.fade(replica, now);
     }
 
     fn note_presence(
@@ -84,12 +86,12 @@ impl Audiences {
         let seen = see(replica, session, grace, now);
         if let Some(cluster) = self.find(None) {
             self.update(cluster, &seen, true, now);
-            self.drop_attributes(cluster, &seen, replica);
+            self.drop_attributes(cluster, &seen, now);
         }
         for topic in topics.iter().filter_map(|&key| replica.topics().try_get(key)) {
             if let Some(key) = self.find(Some(&topic.name)) {
                 self.update(key, &seen, is_in(topic, id), now);
-                self.drop_attributes(key, &seen, replica);
+                self.drop_attributes(key, &seen, now);
             }
         }
     }
@@ -110,7 +112,7 @@ impl Audiences {
         for topic in names.map(|topic| Some(&topic.name)).chain([None]) {
             if let Some(key) = self.find(topic) {
                 self.update(key, &seen, false, now);
-                self.drop_attributes(key, &seen, replica);
+                self.drop_attributes(key, &seen, now);
             }
         }
     }

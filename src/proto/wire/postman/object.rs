@@ -5,7 +5,11 @@ use std::cell::Cell;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::Serialize;
 
-use crate::message::{Message, Refusal};
+use super::NamedCause;
+use crate::{
+    id::SortKey,
+    message::{Message, Refusal},
+};
 
 /// The largest buffer that a thread keeps for its next frame.
 const KEPT_BYTES: usize = 4 << 10;
@@ -91,6 +95,18 @@ impl Object {
         } else {
             self.plain("binary", STANDARD.encode(message.as_bytes()))
         }
+    }
+
+    /// Writes the fields of a message's cause, if it has one.
+    pub(super) fn cause(&mut self, cause: Option<&NamedCause>) -> &mut Self {
+        let Some(NamedCause { name, keyed_at }) = cause else { return self };
+        self.text("cause", name).optional("keyed", keyed_at)
+    }
+
+    /// Writes the fields that place a message among the others of its topic.
+    pub(super) fn order(&mut self, order: Option<SortKey>, is_value: bool) -> &mut Self {
+        let Some(order) = order else { return self };
+        self.plain("order", order.digits()).optional("value", &is_value.then_some(true))
     }
 
     /// Writes the fields of a refusal.

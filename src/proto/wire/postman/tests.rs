@@ -75,6 +75,13 @@ fn hello(resumed: bool) -> FromNode {
     }
 }
 
+impl FromNode {
+    /// Returns a message without any optional field.
+    pub(crate) fn plain_message(id: MessageId, topic: TopicName, message: Message) -> Self {
+        Self::Message { id, topic, cause: None, message, ask: None, order: None, is_value: false }
+    }
+}
+
 #[test]
 fn node_frames_survive_encoding_and_decoding() {
     let key: PushKey = "00000000000000ab.7".parse().unwrap();
@@ -84,13 +91,15 @@ fn node_frames_survive_encoding_and_decoding() {
     for said in [
         hello(true),
         hello(false),
-        FromNode::Message { id, topic: topic(), cause: None, message: "{}".into(), ask: None },
+        FromNode::plain_message(id, topic(), "{}".into()),
         FromNode::Message {
             id,
             topic: TopicName::private(session),
             cause: Some(NamedCause { name: "c".into(), keyed_at: Some(7) }),
             message: Message::binary(vec![1]),
             ask: Some("7".into()),
+            order: Some(SortKey::new(8, id.origin)),
+            is_value: true,
         },
         FromNode::Answer { to: key.clone(), said: Ok(None) },
         FromNode::Answer { to: key.clone(), said: Ok(Some("yes".into())) },
@@ -126,7 +135,7 @@ fn node_frames_survive_encoding_and_decoding() {
 fn a_frame_begins_with_its_kind_and_has_no_null() {
     let id = "0000000000000009-17".parse().unwrap();
     let topic = TopicName::parse("/a").unwrap();
-    let frame = FromNode::Message { id, topic, cause: None, message: "x".into(), ask: None };
+    let frame = FromNode::plain_message(id, topic, "x".into());
     assert_eq!(frame.encode(), r#"{"id":"0000000000000009-17","topic":"/a","message":"x"}"#);
     let frame = FromClient::Fleeting { key: "k".parse().unwrap(), message: vec![1].into() };
     assert_eq!(frame.encode(), r#"{"id":"k","binary":"AQ==","fleeting":true}"#);
