@@ -1,4 +1,5 @@
-# Runs the commands of the README on Linux, macOS and Windows. `.ci/run` has the checks that need other software.
+# Runs the commands of the README on Linux, macOS and Windows, and the Compose file on Linux.
+# `.ci/run` has the checks that need other software.
 name: systems
 
 on:
@@ -41,3 +42,11 @@ jobs:
       - name: Run the everyday tests
         if: ${{ !cancelled() }}
         run: cargo test --no-fail-fast
+
+  compose:
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+      - name: Build the image, and run three nodes behind nginx through a deploy and a kill
+        run: bash .ci/compose

@@ -23,6 +23,7 @@ x-node: &node
     EXOSPHERE_SECRET: ${EXOSPHERE_SECRET:?set it in .env}
     EXOSPHERE_OTHER_SECRET: ${EXOSPHERE_OTHER_SECRET:-}
     EXOSPHERE_STORE: /data
+    EXOSPHERE_LICENSE: ${EXOSPHERE_LICENSE:-} # If your application has licences.
     EXOSPHERE_STANDBY: "true" # Under a licence, wait for a seat instead of exiting.
     EXOSPHERE_CONTROL: 0.0.0.0:7080
     EXOSPHERE_CONTROL_BEHIND_PROXY: "true"
@@ -35,18 +36,27 @@ services:
   node1:
     <<: *node
     volumes: ["node1:/data"]
+    networks: { default: { ipv4_address: 10.57.0.11 } }
   node2:
     <<: *node
     volumes: ["node2:/data"]
+    networks: { default: { ipv4_address: 10.57.0.12 } }
   node3:
     <<: *node
     volumes: ["node3:/data"]
+    networks: { default: { ipv4_address: 10.57.0.13 } }
   nginx:
     image: nginx:1.31
     restart: unless-stopped
     volumes: ["./nginx.conf:/etc/nginx/nginx.conf:ro"]
     # Add TLS and a real sign-in before you open these to other machines.
     ports: ["127.0.0.1:8080:8080", "127.0.0.1:7080:7080"]
+
+# `nginx.conf` names the nodes by address. If your machine already uses this subnet, change both files.
+networks:
+  default:
+    ipam:
+      config: [{ subnet: 10.57.0.0/24, ip_range: 10.57.0.128/25, gateway: 10.57.0.1 }]
 
 volumes:
   node1:

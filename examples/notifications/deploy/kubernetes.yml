@@ -82,7 +82,8 @@ spec:
             - { name: http, containerPort: 8080 }
             - { name: control, containerPort: 7080 }
             - { name: nodes, containerPort: 5701, protocol: UDP }
-          # EXOSPHERE_SECRET, EXOSPHERE_CONTROL_TOKEN, EXOSPHERE_METRICS_TOKEN and EXOSPHERE_PUBLISH_TOKEN
+          # EXOSPHERE_SECRET, EXOSPHERE_CONTROL_TOKEN, EXOSPHERE_METRICS_TOKEN and EXOSPHERE_PUBLISH_TOKEN,
+          # and EXOSPHERE_LICENSE if your application has licences.
           envFrom: [{ secretRef: { name: notifications } }]
           env:
             - { name: EXOSPHERE_HTTP, value: "0.0.0.0:8080" }

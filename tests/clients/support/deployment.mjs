@@ -1,7 +1,7 @@
 // Stands in for Docker, to run the deployment of the example `notifications`. Its driver must run in `isolated.sh`.
 //
-// nginx reads the shipped `nginx.conf` itself. Each node has a network namespace, and the variables and the health check
-// of `compose.yml`. As in Docker, only a running node has a name. Each start gives it a new address.
+// nginx reads a shipped file itself. Each node has a network namespace, and the address, the variables and the health check
+// of `compose.yml`. As in Docker, only a running node has a name and an address.
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
@@ -19,7 +19,7 @@ export const CONTROL = "http://127.0.0.1:7080";
 /** The cluster's secret and all tokens begin with this text. */
 export const SECRET = "not-for-any-log";
 /** The driver's address, as the nodes see it. */
-const BRIDGE = "10.0.0.1";
+const BRIDGE = "10.57.0.1";
 /** How long `compose.yml` gives a node to become healthy. */
 const START_PERIOD_MS = 300_000;
 
@@ -49,7 +49,15 @@ process.prependListener("exit", (code) => {
 
 /** @type {Map<string, string>} The address of each name that resolves. */
 const addresses = new Map();
-let lastHost = 1;
+let lastHost = 127;
+let config = "nginx.conf";
+
+/** Chooses `nginx-fast-failover.conf`. That finds the nodes by name, so each start now gives a node a new address. */
+export function useFastFailover() {
+  config = "nginx-fast-failover.conf";
+}
+
+const isPlain = () => config === "nginx.conf";
 
 /** Answers DNS queries: those of nginx at Docker's address, and those of the nodes on the bridge. */
 export async function serveNames() {
@@ -79,10 +87,15 @@ function answerTo(query) {
   return Buffer.concat([head, record, Buffer.from(address.split(".").map(Number))]);
 }
 
-/** Adds a network namespace to the bridge. With the arguments `enter`, `nsenter` runs a program there. */
-async function addHost() {
+/**
+ * Adds the network namespace of a service to the bridge. With the arguments `enter`, `nsenter` runs a program there.
+ *
+ * @param {string} name
+ */
+async function addHost(name) {
   lastHost += 1;
-  const [link, address] = [`host${lastHost}`, `10.0.0.${lastHost}`];
+  const link = `host${lastHost}`;
+  const address = isPlain() ? new RegExp(`^  ${name}:[^]*?ipv4_address: ([\\d.]+)`, "m").exec(compose)[1] : `10.57.0.${lastHost}`;
   const holder = start("unshare", ["--net", "sh", "-c", "echo; exec sleep infinity"]);
   await once(holder.stdout, "data");
   const enter = ["--net", `--target=${holder.pid}`];
@@ -102,7 +115,7 @@ async function addHost() {
 function variablesOf(name) {
   const variables = { RUST_LOG: "info" };
   for (const [, variable, value] of compose.matchAll(/^ +(EXOSPHERE_\w+): "?(.*?)"?(?: #.*)?$/gm)) {
-    const secret = variable === "EXOSPHERE_OTHER_SECRET" ? "" : `${SECRET}-${variable}`;
+    const secret = ["EXOSPHERE_OTHER_SECRET", "EXOSPHERE_LICENSE"].includes(variable) ? "" : `${SECRET}-${variable}`;
     variables[variable] = value.replace(/^\$\{.*/, secret).replace(/^\/data/, join(home, name));
   }
   return variables;
@@ -117,7 +130,7 @@ function variablesOf(name) {
  * @param {string} name
  */
 export async function startNode(program, name) {
-  const { address, enter, remove } = await addHost();
+  const { address, enter, remove } = await addHost(name);
   addresses.set(name, address);
   const child = start("nsenter", [...enter, program], { variables: variablesOf(name), log: `${name}.log` });
   const exit = once(child, "exit");
@@ -146,8 +159,10 @@ export async function startNode(program, name) {
 export async function startNginx(program) {
   // conda-forge's build keeps its temporary files here.
   fs.mkdirSync(join(home, "var/tmp/nginx"), { recursive: true });
-  const config = shipped("examples/notifications/deploy/nginx.conf");
-  const child = start(program, ["-p", home, "-e", "stderr", "-c", config, "-g", "daemon off; user root; pid pid;"], { log: "nginx.log" });
+  // Debian's keeps them in a folder that belongs to another user.
+  if (fs.existsSync("/var/lib/nginx")) await execute("mount", ["--types", "tmpfs", "tmpfs", "/var/lib/nginx"]);
+  const file = shipped(`examples/notifications/deploy/${config}`);
+  const child = start(program, ["-p", home, "-e", "stderr", "-c", file, "-g", "daemon off; user root; pid pid;"], { log: "nginx.log" });
   await eventually("nginx serves the page", () => {
     assert.equal(child.exitCode, null, logOf("nginx"));
     return loadPage().then(() => true, () => false);
@@ -162,7 +177,7 @@ export async function loadPage() {
 }
 
 /**
- * Waits until a node is healthy, and nginx sends it both clients and backends.
+ * Waits until a node is healthy, and nginx sends it clients. With fast failover, it gets backends too.
  *
  * @param {Node} node
  */
@@ -174,7 +189,7 @@ export async function inService({ name, address, isHealthy }) {
   }
   await eventually(`nginx finds ${name}`, async () => {
     for (const url of [`${SITE}/healthz`, `${CONTROL}/api/v1/publish`]) await (await fetch(url)).text();
-    return [8080, 7080].every((port) => logOf("nginx").includes(`node="${address}:${port}"`));
+    return (isPlain() ? [8080] : [8080, 7080]).every((port) => logOf("nginx").includes(`node="${address}:${port}"`));
   });
 }
 

@@ -10,6 +10,6 @@ exec unshare --map-root-user --net --pid --mount-proc --kill-child bash -ec '
     ip link add hosts address 02:00:00:00:00:01 type bridge
     # Chromium cancels its requests when an IPv6 address appears.
     ip link set hosts addrgenmode none
-    ip address add 10.0.0.1/24 dev hosts
+    ip address add 10.57.0.1/24 dev hosts
     ip link set hosts up
     exec "$@"' isolated "$@"

@@ -1,14 +1,15 @@
-// Runs the shipped `nginx.conf` through a rolling restart, a frozen node and a node whose name is gone, with 2,000 clients.
+// Runs a shipped file for nginx through a rolling restart and a node that is gone, with 2,000 clients. The file for fast
+// failover also gets a frozen node.
 // Meanwhile pages load, and the manual's recipes publish. None may fail, and each message arrives once.
 // A node that is frozen or gone may delay a call by 15 s. A restart has no such limit: its speed depends on the machine.
 //
-//   bash support/isolated.sh node drivers/script/deployment-under-load.mjs PROGRAM NGINX [--clients N] [--readers N]
+//   bash support/isolated.sh node drivers/script/deployment-under-load.mjs PROGRAM NGINX [--clients N] [--readers N] [--failover fast]
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import fs from "node:fs";
 import { readArguments, run, sleep, TIMEOUT, until } from "../../support/clients.mjs";
-import { CONTROL, inService, loadPage, logOf, notifyByPython, publishByCurl, serveNames, SITE, startNginx, startNode, tokenOf } from "../../support/deployment.mjs";
+import { CONTROL, inService, loadPage, logOf, notifyByPython, publishByCurl, serveNames, SITE, startNginx, startNode, tokenOf, useFastFailover } from "../../support/deployment.mjs";
 import { eventually } from "../../support/processes.mjs";
 import { signInByQuery } from "../../support/signed-in.mjs";
 
@@ -29,6 +30,7 @@ const done = { page: [], curl: [], python: [] };
 /** @type {string[]} The faults that have delayed a call for too long. */
 const tooSlow = [];
 
+if (named.failover === "fast") useFastFailover();
 signInByQuery();
 await run(900_000, async () => {
   await serveNames();
@@ -58,16 +60,18 @@ await run(900_000, async () => {
   });
   await allHaveAll();
 
-  await underLoad("frozen node", MAX_DELAY_MS, async () => {
-    nodes[0].child.kill("SIGSTOP");
-    await moreCalls(10);
-    await reload(nginx);
-    await moreCalls(20);
-    // The node now reads calls that their backends have repeated elsewhere.
-    nodes[0].child.kill("SIGCONT");
-    await moreCalls(10);
-  });
-  await allHaveAll();
+  if (named.failover === "fast") {
+    await underLoad("frozen node", MAX_DELAY_MS, async () => {
+      nodes[0].child.kill("SIGSTOP");
+      await moreCalls(10);
+      await reload(nginx);
+      await moreCalls(20);
+      // The node now reads calls that their backends have repeated elsewhere.
+      nodes[0].child.kill("SIGCONT");
+      await moreCalls(10);
+    });
+    await allHaveAll();
+  }
 
   await underLoad("name gone", MAX_DELAY_MS, async () => {
     await nodes[1].stop("SIGKILL");

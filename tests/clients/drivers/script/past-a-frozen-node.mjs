@@ -1,4 +1,4 @@
-// One of three nodes freezes behind the shipped `nginx.conf`. Each node has clients of exosphere.js on each transport: some
+// One of three nodes freezes behind `nginx-fast-failover.conf`. Each node has clients of exosphere.js on each transport: some
 // push, some only read a busy topic, and some are idle. Further clients arrive during the freeze.
 //
 // Nothing may take longer than 15 s. After those 15 s, a client stays connected, and nothing of it takes longer than 5 s.
@@ -8,7 +8,7 @@
 
 import assert from "node:assert/strict";
 import { readArguments, run, sleep, TIMEOUT, until, within } from "../../support/clients.mjs";
-import { inService, serveNames, SITE, startNginx, startNode, tokenOf } from "../../support/deployment.mjs";
+import { inService, serveNames, SITE, startNginx, startNode, tokenOf, useFastFailover } from "../../support/deployment.mjs";
 import { eventually } from "../../support/processes.mjs";
 import { signInByQuery } from "../../support/signed-in.mjs";
 
@@ -77,6 +77,7 @@ class Device {
 /** @type {{ topic: string, text: string, at: number }[]} */
 const published = [];
 
+useFastFailover();
 signInByQuery();
 await run(FREEZE_MS + 10 * TIMEOUT, async () => {
   await serveNames();

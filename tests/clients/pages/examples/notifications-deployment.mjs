@@ -1,12 +1,12 @@
-// Runs the shipped `nginx.conf` of the example `notifications` in front of three nodes, one of which starts after nginx.
+// Runs a file for nginx of the example `notifications` in front of three nodes, one of which starts after nginx.
 // A node dies with a call of the manual's Python job unanswered, and each of the user's devices is notified once.
 // `drivers/script/deployment-under-load.mjs` has the slow faults.
 //
-//   bash support/isolated.sh node pages/examples/notifications-deployment.mjs PROGRAM NGINX [--chromium PATH]
+//   bash support/isolated.sh node pages/examples/notifications-deployment.mjs PROGRAM NGINX [--chromium PATH] [--failover fast]
 
 import assert from "node:assert/strict";
 import { readArguments, run, TIMEOUT } from "../../support/clients.mjs";
-import { CONTROL, inService, logOf, notifyByPython, SECRET, serveNames, SITE, startNginx, startNode, tokenOf } from "../../support/deployment.mjs";
+import { CONTROL, inService, logOf, notifyByPython, SECRET, serveNames, SITE, startNginx, startNode, tokenOf, useFastFailover } from "../../support/deployment.mjs";
 import { eventually } from "../../support/processes.mjs";
 import { launch } from "../../support/proxied-site.mjs";
 
@@ -18,11 +18,12 @@ const TRANSPORTS = ["websocket", "websocket", "websocket", "sse", "long-polling"
 /** @type {(role: Parameters<typeof tokenOf>[0]) => RequestInit} */
 const as = (role) => ({ headers: { Authorization: `Bearer ${tokenOf(role)}` } });
 
+if (named.failover === "fast") useFastFailover();
 await run(400_000, async () => {
   await serveNames();
-  const survivors = await Promise.all(["node1", "node2"].map((name) => startNode(program, name)));
+  const survivors = await Promise.all(["node2", "node3"].map((name) => startNode(program, name)));
   await startNginx(nginx);
-  const victim = await startNode(program, "node3");
+  const victim = await startNode(program, "node1");
   const browser = await launch(named);
   const page = await browser.newPage();
   for (const node of [...survivors, victim]) await inService(node);
