@@ -36,6 +36,7 @@ clients() {
         return
     fi
     packages tests/clients
+    packages tests/clients/stack
     packages examples/board/page
 }
 
@@ -113,7 +114,7 @@ proxies() {
     done
 }
 
-# The shipped `nginx.conf` needs `resolve` and `sticky`, which Debian's nginx lacks.
+# `nginx-fast-failover.conf` needs `resolve` and `sticky`, which Debian's nginx lacks.
 recent_nginx() {
     local home=${tools%/*}/nginx-1.31.1
     [[ -n ${RECENT_NGINX:-} || -x $home/bin/nginx ]] && return
@@ -122,7 +123,7 @@ recent_nginx() {
         micromamba create --quiet --yes --prefix "$home" --channel conda-forge nginx=1.31.1 </dev/null >/dev/null && return
         rm -rf "$home"
     fi
-    lack "the tests of the shipped nginx.conf" "nginx could not be installed: that takes micromamba. RECENT_NGINX may name 1.29.6 or later."
+    lack "the tests of nginx-fast-failover.conf" "nginx could not be installed: that takes micromamba. RECENT_NGINX may name 1.29.6 or later."
 }
 
 # `promtool` of Prometheus checks our metrics and alert rules.

@@ -1,6 +1,6 @@
 //! The examples in a browser, and the files that deploy one of them.
 
-use std::{fs, path::PathBuf, process::Command};
+use std::{ffi::OsStr, fs, path::PathBuf, process::Command};
 
 use crate::support;
 
@@ -17,6 +17,12 @@ async fn drive(driver: &str, example: &str) {
 #[ignore = "full tier: other software"]
 async fn the_page_of_notifications_signs_in_and_shows_what_its_user_has_missed() {
     drive("notifications", "notifications").await;
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn the_usual_stack_works_with_next_js_a_compressing_proxy_jest_and_a_lan_address() {
+    drive("usual-stack", "rooms").await;
 }
 
 /// Goal: the manual's component shows an answer exactly, through a reload and a kill of the reader's node behind a plain
@@ -41,18 +47,31 @@ async fn the_page_of_the_readme_outlives_its_node_and_misses_nothing() {
 
 #[tokio::test]
 #[ignore = "full tier: other software"]
-async fn a_python_job_notifies_a_user_once_through_the_shipped_nginx_and_a_kill() {
+async fn a_python_job_notifies_a_user_once_through_the_systems_nginx_and_a_kill() {
+    if support::has_program("nginx") {
+        notify_through("nginx".as_ref(), "plain").await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn a_python_job_notifies_a_user_once_through_nginx_with_fast_failover_and_a_kill() {
     let Some(nginx) = support::installed("nginx-1.31.1", "nginx", "RECENT_NGINX") else { return };
+    notify_through(nginx.as_ref(), "fast").await;
+}
+
+async fn notify_through(nginx: &OsStr, failover: &str) {
     let has_all = support::has_stock_clients() && has_namespaces().await;
     let Some(chromium) = has_all.then(support::chromium).flatten() else { return };
     let mut command = isolated(&["node", "pages/examples/notifications-deployment.mjs"]);
     command.arg(support::example("notifications")).arg(nginx).args(["--chromium", &chromium]);
+    command.args(["--failover", failover]);
     assert!(command.status().await.unwrap().success());
 }
 
 #[tokio::test]
 #[ignore = "full tier: other software"]
-async fn clients_behind_the_shipped_nginx_get_past_a_frozen_node_in_time() {
+async fn clients_behind_nginx_with_fast_failover_get_past_a_frozen_node_in_time() {
     let Some(nginx) = support::installed("nginx-1.31.1", "nginx", "RECENT_NGINX") else { return };
     if support::has_stock_clients() && has_namespaces().await {
         let mut command = isolated(&["node", "drivers/script/past-a-frozen-node.mjs"]);

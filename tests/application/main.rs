@@ -31,6 +31,8 @@ mod listen;
 #[cfg(feature = "control")]
 mod live;
 mod manual;
+#[cfg(all(feature = "live", feature = "sim"))]
+mod one_view;
 mod patterns;
 mod postman;
 #[cfg(feature = "sim")]

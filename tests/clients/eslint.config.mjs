@@ -7,7 +7,7 @@ import baseline, { OLDEST } from "./lint/baseline.mjs";
 
 export default [
   // npm generates these files.
-  { ignores: ["examples/board/page/dist"] },
+  { ignores: ["examples/board/page/dist", "tests/clients/stack/target"] },
   js.configs.recommended,
   stylistic.configs.customize({ quotes: "double", semi: true, arrowParens: true, braceStyle: "1tbs", quoteProps: "as-needed" }),
   {
@@ -40,7 +40,7 @@ export default [
   {
     // In a single part of the script, the rule mistakes methods of other parts for browser APIs. So it checks only the
     // joined script.
-    files: ["src/server/script/parts/*"],
+    files: ["src/server/script/parts/**"],
     rules: { "baseline/functions": "off" },
   },
   {

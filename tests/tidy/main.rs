@@ -67,7 +67,7 @@ const NOT_OURS: &[&str] =
 /// Extensions of the text files that people write.
 const WRITTEN: &[&str] = &[
     "css", "html", "js", "json", "md", "mjs", "npmrc", "proto", "rs", "sh", "toml", "ts", "tsx",
-    "yml", "run", "long", "readme", "conf", "c",
+    "yml", "run", "long", "readme", "compose", "conf", "c",
 ];
 
 /// Generated files with one of these extensions.

@@ -28,6 +28,11 @@ export interface Info {
    * only the first is delivered.
    */
   cause?: string;
+  /**
+   * The message's place in its topic's history. Messages from different nodes can arrive in different orders. Sorted by
+   * this text with `<`, all clients have that of the history. A node of an earlier version sends none.
+   */
+  order?: string;
   /** True if a channel delivers the message as a part of its history. */
   history?: boolean;
 }
@@ -87,7 +92,7 @@ export type EventListener<Data> = (data: Data, info: EventInfo) => unknown;
 export type EventListeners<T = unknown> = { [Name in EventName<T>]?: EventListener<EventsOf<T>[Name]> };
 
 /** A stored event. Its `name` tells the compiler the type of its `data`. A change of a shared state has a `version`. */
-export type StoredEvent<T = unknown> = { [Name in EventName<T>]: { name: Name; data: EventsOf<T>[Name]; id: string; version?: number } }[EventName<T>];
+export type StoredEvent<T = unknown> = { [Name in EventName<T>]: { name: Name; data: EventsOf<T>[Name]; id: string; order?: string; version?: number } }[EventName<T>];
 
 /** Calls the handlers of a channel. `T` is its `Table`. */
 export interface Calling<T = unknown> {
@@ -149,7 +154,7 @@ export class Refusal extends Error {
   temporary?: boolean;
   /**
    * What a page can switch on: the application's own code, or `refused`, `forbidden`, `unauthorized`, `not_found`,
-   * `unknown_event`, `invalid_data`, `internal` or `unavailable`. A raw route may give none.
+   * `unknown_event`, `invalid_data`, `too_large`, `internal` or `unavailable`. A raw route may give none.
    */
   code?: string;
   /** What the application has added with `Refusal::with_data`. */
@@ -223,7 +228,7 @@ export interface Presence {
  * - `expired`: the client was away for too long and has a new session. It misses what was published to its path
  *   meanwhile. Its channels come back by themselves.
  * - `unauthorized`: a node answers with 401, so the user must sign in again. The client keeps trying, and `renew`
- *   tries at once.
+ *   tries at once. A ticket that is valid only once has the same effect where no WebSocket gets through.
  * - `superseded`: another connection took the session over, and this client begins a new one.
  * - `closed`: `close` was called, or the node ended the session. In the second case, `renew` connects again.
  */
@@ -350,7 +355,7 @@ export interface Options<In = Incoming, Out = Outgoing, Fleeting = In> extends P
    * Called before each connection. The client adds what it returns to the query of the URL, such as `{ token }`. It
    * may return a promise, for example to fetch a new token. If it fails or takes 10 s, `onError` gets the error, and
    * the client tries again. After a timeout, the next call gets more time. Browsers let no page add a header to a
-   * WebSocket.
+   * WebSocket. Without a WebSocket, one result serves many requests, so it must be valid more than once.
    */
   parameters?(): Record<string, string> | Promise<Record<string, string>>;
 }
@@ -619,7 +624,7 @@ export interface Plugged {
  *
  * A connection attempt times out after 15 s: the client calls `onError`, tries the next URL or transport, and allows
  * more time. Between rounds of attempts it waits up to 5 s, or as `Retry-After` specifies. It reconnects if the node
- * is silent for 65 s, or leaves a POST unanswered for 25 s plus one second per 4 KB.
+ * is silent for 33 s, or leaves a POST unanswered for 25 s plus one second per 4 KB.
  */
 export function connect<In = Incoming, Out = Outgoing>(urls: string | string[], options?: Options<In, Out>): Client<In, Out>;
 /** Does the same, with a type of their own for fleeting messages. */

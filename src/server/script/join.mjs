@@ -3,8 +3,8 @@
 import { readFileSync } from "node:fs";
 
 const PARTS = [
-  "client", "client/keeper", "client/phase", "client/pulse", "client/recognition", "dialing", "dialing/nodes",
-  "dialing/ladder", "dialing/race", "address", "transports", "turns", "postman", "owner", "channels",
+  "client", "client/keeper", "client/phase", "client/pulse", "client/reads", "client/recognition", "client/tickets",
+  "dialing", "dialing/nodes", "dialing/ladder", "dialing/race", "address", "transports", "turns", "postman", "owner", "channels",
   "channel", "channel/stall", "listener", "events", "state", "state/reducers", "state/copy", "http", "errors", "outbox", "inbox",
   "storage/database", "storage/store", "storage/locks", "storage", "common", "plug", "api",
 ];

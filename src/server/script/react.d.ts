@@ -34,9 +34,9 @@ export interface UsedChannel<In = Incoming, Out = Outgoing, FleetingOut = Out> e
   state: ChannelState;
   /** Why the channel was refused or closed. */
   error: Error | null;
-  /** The last stored events, the oldest first. */
+  /** The last stored events, in the order of the channel's history. So one that arrives late can appear before others. */
   events: StoredEvent<In>[];
-  /** The last messages of a raw route, the oldest first. */
+  /** The last messages of a raw route, in the same order. */
   messages: (Info & { message: In })[];
 }
 

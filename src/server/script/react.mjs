@@ -92,13 +92,14 @@ export function useChannel(topic, options = {}) {
     const channel = reading.binding.subscribe(client, forward(latest, { history: reading.history, after: reading.bookmark }, isCurrent, {
       onMessage: (/** @type {any} */ message, /** @type {object} */ info) => {
         const { keep: most, onMessage } = latest.current;
-        if (most > 0) show({ messages: [...reading.view.messages, { ...info, message }].slice(-most) });
+        if (most > 0) show({ messages: inserted(reading.view.messages, { ...info, message }).slice(-most) });
         return onMessage?.(message, /** @type {any} */ (info));
       },
       onEvent: (/** @type {any} */ event, /** @type {any} */ info) => {
         const { keep: most, on } = latest.current;
+        const { id, order } = info;
         // A fleeting event has no id.
-        if (most > 0 && info.id !== undefined) show({ events: [...reading.view.events, { ...event, id: info.id }].slice(-most) });
+        if (most > 0 && id !== undefined) show({ events: inserted(reading.view.events, { ...event, id, ...(order && { order }) }).slice(-most) });
         return tellListener(on, event, info);
       },
       onState: (/** @type {any} */ state, error = null) => {
@@ -179,6 +180,13 @@ function isTable(reduce) {
 function tellListener(listeners, { name, data }, info) {
   // Otherwise an event named "toString" would have a listener.
   return Object.keys(listeners ?? {}).includes(name) ? listeners[name]?.(data, info) : undefined;
+}
+
+/** @type {(list: any[], item: { order?: string }) => any[]} Returns the list with an item in its place. One without a sort key comes last. */
+function inserted(list, item) {
+  let at = list.length;
+  while (at > 0 && list[at - 1].order > item.order) at -= 1;
+  return [...list.slice(0, at), item, ...list.slice(at)];
 }
 
 /** @type {(list: any[], count: number) => any[]} */

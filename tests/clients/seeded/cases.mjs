@@ -9,6 +9,7 @@ import { Browser, compile } from "./browser.mjs";
 import { CALL_CASES } from "./call-cases.mjs";
 import { Clock, Dice } from "./clock.mjs";
 import { Cluster } from "./cluster.mjs";
+import { DISPLAY_CASES } from "./display-cases.mjs";
 import { FINDING_A_NODE } from "./finding-cases.mjs";
 import { Line } from "./line.mjs";
 import { LIST_CASES } from "./list-cases.mjs";
@@ -23,6 +24,40 @@ const CASES = {
   ...LIST_CASES,
   ...CALL_CASES,
   ...STALL_CASES,
+  ...DISPLAY_CASES,
+  async "a page with single-use tickets and no WebSocket says why it cannot work, and goes on when it can"({ open, clock, cluster, line, handled }) {
+    const [serve, used] = [cluster.request.bind(cluster), new Set()];
+    cluster.request = (request, to) => {
+      const ticket = request.query.get("ticket");
+      if (used.has(ticket)) request.query.set("until", "0");
+      used.add(ticket);
+      return serve(request, to);
+    };
+    line.set("no upgrades");
+    let tickets = 0;
+    const states = [];
+    const { client, errors } = await open({ parameters: () => ({ ticket: ++tickets }), onState: (state) => states.push(state) });
+    client.push("hello");
+    await clock.pass(3000);
+    assert.deepEqual([states, errors], [["connected", "unauthorized"], [client.error.message]]);
+    assert.match(errors[0], /only once/);
+    await clock.pass(60_000);
+    assert.deepEqual([states.length, errors.length, tickets < 50], [2, 1, true]);
+    line.set(null);
+    await clock.pass(10_000);
+    assert.deepEqual([client.state, client.error, handled()], ["connected", null, ["ana: hello"]]);
+  },
+
+  async "a redirect stays the reason why a page is not connected"({ open, clock, line }) {
+    const { client } = await open();
+    line.set("redirect");
+    await clock.pass(2000);
+    for (let step = 0; step < 3000; step += 1) {
+      assert.match(client.error.message, /redirect/);
+      await clock.pass(5);
+    }
+  },
+
   async "a change that is written offline waits, also across a reload, and is stored once"(world) {
     const page = await world.open({ persist: "chat" });
     const list = page.client.follow(BOARD, reduce);

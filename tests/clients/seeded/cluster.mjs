@@ -65,10 +65,10 @@ export class Cluster {
     return this.#logs.get(topic);
   }
 
-  publish(topic, message, key = undefined) {
+  publish(topic, message, key = undefined, fields = {}) {
     const { now } = this.#clock;
     if (key !== undefined && this.log(topic).some(({ cause, keyed }) => cause === key && keyed > now - KEY_KEPT_MS)) return;
-    const frame = { id: `${this.#dice.pick(["a1", "b2"])}-${++this.#count}`, topic, message, ...(key !== undefined && { cause: key, keyed: now }) };
+    const frame = { id: `${this.#dice.pick(["a1", "b2"])}-${++this.#count}`, topic, message, ...(key !== undefined && { cause: key, keyed: now }), ...fields };
     this.log(topic).push(frame);
     for (const session of this.#sessions.values()) if (session.topics.has(topic)) this.#queue(session, frame);
   }
@@ -80,6 +80,11 @@ export class Cluster {
   /** Sends a fleeting message to those who are connected. */
   flit(topic, message, sender) {
     for (const { link, topics } of this.#sessions.values()) if (topics.has(topic)) link?.write({ fleeting: topic, message, sender });
+  }
+
+  /** Sends a frame to those who are connected. */
+  write(frame) {
+    for (const { link } of this.#sessions.values()) link?.write(frame);
   }
 
   /** Joins a user's sessions to a topic, as a handler does. */

@@ -125,7 +125,7 @@ export class Line {
     return pipe;
   }
 
-  /** As the shipped nginx, a balancer gives its frozen node every third request, and one in 5 s once the first has timed out. */
+  /** As nginx with fast failover, a balancer gives its frozen node every third request, and one in 5 s once the first has timed out. */
   #goesToFrozen() {
     const { now } = this.#clock;
     const isAvoided = now > this.#frozenAt[0] + 12_000 && now < this.#frozenAt.at(-1) + 5000;

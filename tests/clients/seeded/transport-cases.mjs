@@ -110,13 +110,21 @@ export const ON_EACH_TRANSPORT = {
     assert.deepEqual([client.state, client.error.message], ["reconnecting", "the node is silent; trying again"]);
   },
 
-  async "a line that dies while idle is noticed within 65 s"({ open, clock, cluster, line }) {
+  async "a line that dies while idle is noticed within 35 s"({ open, clock, cluster, line }) {
     const { client } = await open();
     cluster.publish("/live", "last");
     await clock.pass(500);
     line.set("dead");
-    await clock.pass(65_000);
+    await clock.pass(34_500);
     assert.equal(client.state, "reconnecting");
+  },
+
+  async "an idle page sends nothing"({ open, clock, line }) {
+    const { client } = await open();
+    await clock.pass(10_000);
+    const { up } = line.sent;
+    await clock.pass(600_000);
+    assert.deepEqual([client.state, line.sent.up - up], ["connected", 0]);
   },
 
   async "a lively topic does not keep a question open"({ open, clock, cluster }) {

@@ -1,14 +1,14 @@
 // The channels of a client. `proto/wire/channels.rs` describes what is said.
 
 import { Channel } from "./channel.js";
-import { bytesOf, Limit, now, parsed, readMessage, sleep, within } from "./common.js";
+import { bytesOf, fromUtf8, Limit, now, parsed, readMessage, sleep, toUtf8, within } from "./common.js";
 import { ConnectionError, readRefusal, Refusal, TimeoutError } from "./errors.js";
 import { writeCall } from "./events.js";
 import { Seen } from "./inbox.js";
 import { Listener } from "./listener.js";
 import { refusal, SILENT } from "./outbox.js";
 
-const MAGIC = [255, ...new TextEncoder().encode("exosphere\0")];
+const MAGIC = [255, ...toUtf8("exosphere\0")];
 // What a push in an envelope contains as text, and how the keys of a node's news begin.
 export const ENVELOPE = '"binary":"/2V4b3NwaGVyZQ';
 export const NEWS = "ask:0000000000000000.";
@@ -389,7 +389,7 @@ function sealFor(name, message) {
 
 /** @type {(head: string, body?: Uint8Array) => Uint8Array} */
 function seal(head, body = new Uint8Array()) {
-  const text = new TextEncoder().encode(head);
+  const text = toUtf8(head);
   const envelope = new Uint8Array(MAGIC.length + text.length + body.length);
   envelope.set(MAGIC);
   envelope.set(text, MAGIC.length);
@@ -401,7 +401,7 @@ function seal(head, body = new Uint8Array()) {
 export function unseal(message) {
   if (typeof message === "string" || !MAGIC.every((byte, at) => message[at] === byte)) return message;
   const body = message.subarray(message.indexOf("\n".charCodeAt(0)) + 1);
-  return message[MAGIC.length] === "t".charCodeAt(0) ? new TextDecoder().decode(body) : body;
+  return message[MAGIC.length] === "t".charCodeAt(0) ? fromUtf8(body) : body;
 }
 
 /** @type {(limit: number, least: number) => void} */

@@ -13,9 +13,12 @@ import { partsOf, toHttpUrl, topicOf, withQuery } from "./address.js";
 import { Keeper } from "./client/keeper.js";
 import { Phase } from "./client/phase.js";
 import { HEARTBEAT_S, LOOK_EVERY_MS, Pulse, TEST_AFTER_MS } from "./client/pulse.js";
+import { Reads } from "./client/reads.js";
 import { Recognition } from "./client/recognition.js";
-import { Limit, listen, now, sleep, within } from "./common.js";
+import { Tickets } from "./client/tickets.js";
+import { Limit, listen, now, within } from "./common.js";
 import { Dialing } from "./dialing.js";
+import { STABLE_MS } from "./dialing/ladder.js";
 import { Race } from "./dialing/race.js";
 import { ConnectionError, Outage, TimeoutError } from "./errors.js";
 import { ANSWER_MS, closedWith, readPage, readState, request, sendFarewell, unreachable } from "./http.js";
@@ -52,6 +55,8 @@ export class Client {
   #pulse;
   #recognition;
   #keeper;
+  #reads;
+  #tickets = new Tickets();
   #phase = new Phase("ended");
   /** @type {import("../exosphere.js").State} What the application was last told. */
   #state = "connecting";
@@ -62,8 +67,6 @@ export class Client {
   #gaveUp = -Infinity;
   /** The expiry of the last credential that was renewed. */
   #renewed = -Infinity;
-  /** When a read has last made the client connect again. */
-  #redialed = -Infinity;
   #outage = new Outage((error) => this.#postman.fail(error));
   #unlisten = () => {};
   /** @type {(() => void)[]} Resolves the promises of `renew`. */
@@ -87,6 +90,13 @@ export class Client {
       idleMs: () => postman.outbox.idleMs(true),
       beat: () => this.#phase.wire.beat?.(),
       onSilent: () => this.#giveUp({ why: "the node is silent", isLate: true }),
+    });
+    this.#reads = new Reads(this, this.#dialing, this.#pulse, {
+      phase: () => this.#phase,
+      isPaused: () => postman.inbox.isPaused,
+      limit: this.#limits.post,
+      giveUp: (loss) => this.#giveUp(loss),
+      reconnect: () => this.#reconnect(),
     });
     this.#postman = postman;
     postman.wire = {
@@ -128,7 +138,7 @@ export class Client {
 
   /** @type {(topic: string, reducers?: any, options?: import("../exosphere.js").StateOptions<any>) => any} */
   follow(topic, reducers, options = {}) {
-    this.#states ??= new States(this.#postman, (name, load) => readState((query) => this.#get(query), name, load));
+    this.#states ??= new States(this.#postman, (name, load) => readState((query) => this.#reads.get(query), name, load));
     return this.#states.follow(topic, reducers, options);
   }
 
@@ -143,7 +153,7 @@ export class Client {
   /** @type {import("../exosphere.js").Client<any, any>["history"]} */
   async history({ limit = 50, before = this.#postman.liveSince } = {}) {
     if (!Number.isInteger(limit) || limit < 1 || limit > 1000) throw new RangeError("limit must be a number of messages, from 1 to 1000");
-    return this.#postman.channels.path.readOlder((end) => readPage((query) => this.#get(query), limit, end), before);
+    return this.#postman.channels.path.readOlder((end) => readPage((query) => this.#reads.get(query), limit, end), before);
   }
 
   /** @type {import("../exosphere.js").Client<any, any>["renew"]} */
@@ -325,7 +335,7 @@ export class Client {
     try {
       phase.wire = TRANSPORTS[transport].open(address, {
         heard: () => this.#pulse.handleData(),
-        posted: () => this.#pulse.handlePosted(),
+        posted: () => (this.#pulse.handlePosted(), this.#tickets.handleAccepted()),
         isSettled: (key) => postman.outbox.isSettled(key),
         receive: (text) => this.#receive(text),
         lost: (loss) => this.#lose(loss),
@@ -375,7 +385,9 @@ export class Client {
     if (isNew) {
       if (this.#dialing.ladder.better.length === 0 && now() - this.#phase.since < CONNECT_LIMIT_MS) this.#limits.connect.reset();
       this.#opened = this.#enter("open", this.#phase);
-      this.#outage.end();
+      if (hello.series === undefined) this.#tickets.handleAccepted();
+      if (this.#tickets.areSpent) this.#phase.after(STABLE_MS, () => this.#trust());
+      else this.#outage.end();
       this.#dialing.succeed();
       this.#race.succeed();
       this.#pulse.start();
@@ -390,10 +402,17 @@ export class Client {
       if (expired) this.#postman.tell("onState", "expired");
       // A poll can lead to a new session while the client stays connected.
       if (expired && this.#state === "connected") this.#postman.tell("onState", "connected");
-      if (this.#phase === phase) this.#tell("connected");
+      if (this.#phase === phase && !this.#tickets.areSpent) this.#tell("connected");
       if (this.#phase === phase) this.#settleRenewals();
       this.#updateView();
     };
+  }
+
+  /** Handles a connection that has lasted, although credentials seemed to be valid only once. */
+  #trust() {
+    this.#tickets.handleAccepted();
+    this.#outage.end();
+    this.#tell("connected");
   }
 
   /** @param {number | undefined} left In how many ms the credential expires. */
@@ -470,11 +489,13 @@ export class Client {
 
   /**
    * Handles the end of a connection, or of an attempt.
-   * @param {import("./transports.js").Loss} loss
+   * @param {import("./transports.js").Loss} cause
    */
-  #lose(loss) {
-    const { code, reason, status, refusal } = loss;
+  #lose(cause) {
     const { name, since } = this.#phase;
+    const loss = name === "open" ? this.#tickets.judge(cause, now() - since) : cause;
+    const isSpent = name === "open" && this.#tickets.areSpent;
+    const { code, reason, status, refusal } = loss;
     const [dialing, postman] = [this.#dialing, this.#postman];
     const { url, isUnproven } = dialing;
     if (FINAL.includes(code) && !isUnproven) {
@@ -487,7 +508,7 @@ export class Client {
     const isSuperseded = code === SUPERSEDED && now() - this.#gaveUp > STRAGGLER_MS;
     if (code === SUPERSEDED) this.#gaveUp = -Infinity;
     const error = refusal ?? new ConnectionError(`${loss.why ?? (name === "open" ? "the connection is lost" : unreachable(url))}; trying again`, { code, status: status || undefined });
-    this.#outage.note(error, name === "open" ? 0 : status === undefined ? 1 : isUnproven ? 2 : 3);
+    this.#outage.note(error, isSpent ? 4 : name === "open" ? 0 : status === undefined ? 1 : isUnproven ? 2 : 3);
     if (isUnproven) this.#outage.elsewhere = error;
     // A series that is broken, or whose credential has expired, is no news for the application.
     if (status < 500 && !isUnproven && !(name === "open" && (status === 401 || status === 409))) this.#outage.report(error);
@@ -496,6 +517,10 @@ export class Client {
     this.#race.fail(dialing.hasTriedAll);
     if (isSuperseded) postman.forgetSession();
     if (isSuperseded) postman.tell("onState", "superseded");
+    if (isSpent && this.#phase === phase) {
+      this.#outage.report(error);
+      this.#tell("unauthorized");
+    }
     // An open connection may only have an old credential.
     if (this.#phase !== phase || (name === "open" && status === 401)) return;
     if (dialing.hasTriedAll) this.#outage.endRound(loss.isClients ? Infinity : QUIET_ROUNDS[this.#state] ?? QUIET_ROUNDS.reconnecting);
@@ -542,28 +567,6 @@ export class Client {
   /** Only a WebSocket leaves messages unconfirmed for long. */
   #confirm() {
     if (this.#phase.wire?.beat !== undefined) this.#postman.confirmNow();
-  }
-
-  /** @type {import("./http.js").Get} Waits for a connection first. */
-  async #get(query) {
-    for (const until = now() + ANSWER_MS; this.#phase.name !== "open" && this.#state !== "closed" && now() < until;) await sleep(100);
-    const phase = this.#phase;
-    const away = { why: this.error?.message ?? "the client is not connected" };
-    if (phase.name !== "open") return { ...away, code: 1000 };
-    const asked = now();
-    const answer = await request(phase.address(query), { credentials: phase.credentials, limit: this.#limits.post });
-    const { ok, status, isNodes, isLate, origin } = answer;
-    // After `renew`, the answer may be for the user before.
-    if (phase !== this.#phase) return ok && !this.#postman.inbox.isPaused ? answer : away;
-    // A node's limit is for reads, but that of a proxy is for connections too.
-    if (!isNodes) this.#dialing.obey(answer.waitMs, status);
-    // With 410, the browser has the cookie of another user. A read that always fails must not keep the client busy.
-    if ((answer.endsConnection || status === 410) && now() - this.#redialed > LOOK_EVERY_MS && !(isLate && this.#pulse.hasHeardSince(asked))) {
-      this.#redialed = now();
-      if (isLate || origin !== undefined) this.#giveUp(answer);
-      else this.#reconnect();
-    }
-    return answer;
   }
 
   #settleRenewals() {

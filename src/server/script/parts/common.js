@@ -86,15 +86,28 @@ export function bytesOf(message) {
   if (ArrayBuffer.isView(message)) return { isText: false, bytes: new Uint8Array(message.buffer, message.byteOffset, message.byteLength) };
   const said = bodyOf(message).message;
   const text = typeof said === "string" ? said : JSON.stringify(said);
-  return { isText: true, bytes: new TextEncoder().encode(text) };
+  return { isText: true, bytes: toUtf8(text) };
 }
 
 export function isTooLong(text) {
-  return text.length > FRAME_LIMIT_BYTES || new TextEncoder().encode(text).length > FRAME_LIMIT_BYTES;
+  return text.length > FRAME_LIMIT_BYTES || toUtf8(text).length > FRAME_LIMIT_BYTES;
 }
 
 export function readMessage({ message, binary }) {
   return binary === undefined ? message : fromBase64(binary);
+}
+
+/** @type {(text: string) => Uint8Array} Jest's jsdom has no `TextEncoder`. */
+export function toUtf8(text) {
+  if (typeof TextEncoder !== "undefined") return new TextEncoder().encode(text);
+  const letters = encodeURIComponent(text).replace(/%(..)/g, (_, digits) => String.fromCharCode(parseInt(digits, 16)));
+  return Uint8Array.from(letters, (letter) => letter.charCodeAt(0));
+}
+
+/** @type {(bytes: Uint8Array) => string} */
+export function fromUtf8(bytes) {
+  if (typeof TextDecoder !== "undefined") return new TextDecoder().decode(bytes);
+  return decodeURIComponent(Array.from(bytes, (byte) => `%${byte.toString(16).padStart(2, "0")}`).join(""));
 }
 
 function toBase64(bytes) {

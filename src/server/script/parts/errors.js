@@ -52,8 +52,10 @@ export class Outage {
   error = null;
   /** How many rounds of attempts have failed. */
   #rounds = 0;
-  /** How much `error` says, among the failures of this round. */
+  /** How much `error` says. */
   #rank = -1;
+  /** @type {{ error: Error, rank: number } | null} The failure of this round that says the most. */
+  #best = null;
   /** @type {Error | null} Why a learned node has failed. It is reported after `error`. */
   elsewhere = null;
   #reported = new Set();
@@ -64,16 +66,17 @@ export class Outage {
     this.#fail = fail;
   }
 
-  /** @type {(error: Error, rank: number) => void} */
+  /** @type {(error: Error, rank: number) => void} A failure that says less than `error` replaces it only at the end of its round. */
   note(error, rank) {
-    if (rank <= this.#rank) return;
-    this.#rank = rank;
-    if (error.message !== this.error?.message) this.error = error;
+    if (rank <= (this.#best?.rank ?? -1)) return;
+    this.#best = { error, rank };
+    if (rank >= this.#rank) this.#showBest();
   }
 
   /** @param {number} patience How many rounds may fail before that is reported. */
   endRound(patience) {
-    this.#rank = -1;
+    if (this.#best !== null) this.#showBest();
+    this.#best = null;
     if (++this.#rounds <= patience) return;
     this.report(this.error);
     if (this.elsewhere !== null) this.report(this.elsewhere);
@@ -91,6 +94,13 @@ export class Outage {
     this.error = this.elsewhere = null;
     this.#rounds = 0;
     this.#rank = -1;
+    this.#best = null;
     this.#reported.clear();
+  }
+
+  #showBest() {
+    const { error, rank } = this.#best;
+    this.#rank = rank;
+    if (error.message !== this.error?.message) this.error = error;
   }
 }

@@ -119,6 +119,8 @@ export class Seen {
   #causes;
   /** For each topic and origin, the number of the first message received live. All later ones arrive live too. */
   #live = new Map();
+  /** @type {Map<string, string>} For each topic that keeps its last value, the sort key of the latest one. */
+  #values = new Map();
 
   constructor(marks = [], causes = []) {
     this.#marks = new Marks(marks);
@@ -130,7 +132,12 @@ export class Seen {
     const { name, number } = splitId(frame);
     if (!this.#live.has(name)) this.#live.set(name, number);
     if (this.#live.size > MARKS_LIMIT) this.#live.delete(this.#live.keys().next().value);
-    return this.isFirst(frame);
+    return this.isFirst(frame) && this.#isLatest(frame);
+  }
+
+  /** @param {string} topic After a gap, the nodes may have lost the latest value, and give lower keys to newer ones. */
+  forgetValue(topic) {
+    this.#values.delete(topic);
   }
 
   /**
@@ -168,6 +175,15 @@ export class Seen {
   /** The latest causes. */
   causes() {
     return [...this.#causes.values()].slice(-CAUSES_KEPT);
+  }
+
+  /** @type {(frame: { topic: string, order?: string, value?: boolean }) => boolean} Returns false for a value that a later one has overtaken. */
+  #isLatest({ topic, order, value }) {
+    if (!value) return true;
+    if (order < this.#values.get(topic)) return false;
+    this.#values.set(topic, order);
+    if (this.#values.size > MARKS_LIMIT) this.#values.delete(this.#values.keys().next().value);
+    return true;
   }
 }
 

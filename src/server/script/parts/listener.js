@@ -44,6 +44,8 @@ export class Listener {
   #queue = [];
   /** @type {Promise<unknown> | undefined} */
   #busy = undefined;
+  /** @type {import("../exosphere.js").Person[]} The last list of people. Later calls may have had only a count. */
+  #people = [];
   #postman;
 
   /**
@@ -76,6 +78,7 @@ export class Listener {
   reset() {
     this.continueAt({ place: null, seen: new Seen(), start: null, queue: [] });
     this.presence = null;
+    this.#people = [];
   }
 
   /**
@@ -115,7 +118,7 @@ export class Listener {
       const { messages, start, older } = await read(before);
       if (seen !== this.seen) throw new ConnectionError("the client is another user now");
       const frames = messages.map((/** @type {any} */ frame) => this.#named(frame)).filter((/** @type {any} */ frame) => seen.isOlder(frame));
-      const decoded = frames.flatMap((/** @type {any} */ frame) => this.#decode(frame, (message) => ({ message, id: frame.id, topic: frame.topic })) ?? []);
+      const decoded = frames.flatMap((/** @type {any} */ frame) => this.#decode(frame, (message) => ({ message, id: frame.id, topic: frame.topic, ...orderOf(frame) })) ?? []);
       const page = { messages: decoded, start, older };
       if (decoded.length > 0 || older !== "kept" || start === before) return this.name === null ? page : { ...page, events: eventsOf(frames) };
       before = start;
@@ -127,9 +130,11 @@ export class Listener {
    * @param {(person: import("../exosphere.js").Person) => boolean} isWatched
    */
   see(presence, isWatched = () => true) {
-    const [before, { people }] = [this.presence?.people?.filter(isWatched) ?? [], presence];
+    const before = this.#people.filter(isWatched);
+    const { people } = presence;
     const [joined, left] = people === null ? [[], []] : [lacking(before, people), lacking(people, before)];
     this.presence = presence;
+    this.#people = people ?? before;
     this.tell("onPresence", { ...presence, joined, left });
   }
 
@@ -201,7 +206,11 @@ export class Listener {
 
   /** @type {(item: any) => Promise<unknown> | undefined} */
   #deliver(item) {
-    if (item.gap !== undefined) return this.tell("onGap", { topic: this.name ?? item.gap, from: item.from, to: item.to });
+    if (item.gap !== undefined) {
+      const topic = this.name ?? item.gap;
+      this.seen.forgetValue(topic);
+      return this.tell("onGap", { topic, from: item.from, to: item.to });
+    }
     if (item.pause) return Promise.resolve();
     if (item.next !== undefined) return void this.seen.skipTo(item.next, this.name);
     if (item.isReady) {
@@ -212,7 +221,7 @@ export class Listener {
     const frame = this.#named(item);
     const { id, topic, cause, history = false } = frame;
     if (!this.seen.isNew(frame) || (this.name === null && this.#postman.answer(frame))) return undefined;
-    const info = this.name === null ? { id, topic, cause } : { id, topic, cause, history };
+    const info = { id, topic, cause, ...orderOf(frame), ...(this.name !== null && { history }) };
     const waits = this.#decode(frame, (message, raw) => this.#call("onMessage", [message, info], raw));
     return this.events.isEmpty ? waits : allOf([waits, this.#tellEvent(frame, info)]);
   }
@@ -247,15 +256,22 @@ export class Listener {
   }
 }
 
+/** @type {(frame: { order?: string }) => { order?: string }} A node of an earlier version sends no sort key. */
+function orderOf({ order }) {
+  return order === undefined ? {} : { order };
+}
+
 /** @type {(frames: any[]) => object[]} Returns the events among the messages of a page. */
 function eventsOf(frames) {
-  return frames.flatMap(({ message, id }) => {
-    const event = readEvent(message);
-    return event === null ? [] : [{ ...event, id }];
+  return frames.flatMap((frame) => {
+    const event = readEvent(frame.message);
+    return event === null ? [] : [{ ...event, id: frame.id, ...orderOf(frame) }];
   });
 }
 
 /** @type {(some: import("../exosphere.js").Person[], all: import("../exosphere.js").Person[]) => import("../exosphere.js").Person[]} */
 function lacking(some, all) {
-  return all.filter((one) => !some.some((other) => other.principal === one.principal && other.guest === one.guest));
+  const keyOf = (/** @type {import("../exosphere.js").Person} */ { principal, guest }) => (principal === undefined ? `guest ${guest}` : `user ${principal}`);
+  const known = new Set(some.map(keyOf));
+  return all.filter((person) => !known.has(keyOf(person)));
 }

@@ -56,8 +56,8 @@ try {
 
   const installed = join(home, "node_modules/exosphere");
   assert.deepEqual((await readdir(installed)).sort(), [
-    "LICENSE-APACHE", "LICENSE-MIT", "README.md", "exosphere.d.ts", "exosphere.js", "exosphere.mjs", "join.mjs", "package.json", "parts",
-    "react.boundary.mjs", "react.d.ts", "react.mjs", "wrapper.js",
+    "LICENSE-APACHE", "LICENSE-MIT", "README.md", "exosphere.cjs", "exosphere.d.ts", "exosphere.js", "exosphere.mjs", "join.mjs", "package.json", "parts",
+    "react.boundary.mjs", "react.cjs", "react.d.ts", "react.mjs", "wrapper.js",
   ]);
 
   const { scripts } = JSON.parse(await readFile(join(installed, "package.json"), "utf8"));

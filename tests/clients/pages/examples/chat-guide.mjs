@@ -313,6 +313,8 @@ async function open(browser, index) {
 async function openPage(browser, user, urls) {
   const page = await browser.newPage();
   page.setDefaultTimeout(TIMEOUT);
+  // As at an `http://` address of the LAN.
+  await page.addInitScript("delete Crypto.prototype.randomUUID");
   page.on("pageerror", (error) => errors.push(error.message));
   page.on("dialog", (dialog) => {
     if (dialog.type() === "alert") errors.push(dialog.message());

@@ -5,8 +5,11 @@
 
 import { Limit, now } from "../common.js";
 
-// The heartbeat interval that the client requests, and how long a node may be silent.
+// The heartbeat interval that the client requests.
 export const HEARTBEAT_S = 25;
+// After this silence, the heartbeat is overdue, and the client tests the connection.
+const OVERDUE_MS = HEARTBEAT_S * 1000 + 3000;
+// How long a connection may be silent that cannot be tested.
 const SILENCE_LIMIT_MS = 65_000;
 export const LOOK_EVERY_MS = 5000;
 // How long after a push the client tests a connection that has brought nothing.
@@ -116,8 +119,10 @@ export class Pulse {
 
   #look() {
     const left = Math.ceil(this.#limit.ms - this.#silenceMs);
+    const untilOverdue = Math.ceil(OVERDUE_MS - this.#silenceMs);
     if (this.#silenceMs > HEARTBEAT_S * 1500) this.#hooks.beat();
-    if (left > 0) this.#watch = setTimeout(() => this.#look(), Math.min(left, LOOK_EVERY_MS));
+    if (untilOverdue <= 0) this.doubt(0);
+    if (left > 0) this.#watch = setTimeout(() => this.#look(), Math.min(left, LOOK_EVERY_MS, untilOverdue > 0 ? untilOverdue : Infinity));
     else this.#giveUp();
   }
 

@@ -55,9 +55,19 @@ export class Database {
     if (this.#opening === null) {
       const opening = indexedDB.open("exosphere", 1);
       opening.onupgradeneeded = () => opening.result.createObjectStore("pushes");
-      this.#opening = resultOf(opening).then((database) => (this.#open = database)).finally(() => (this.#opening = null));
+      this.#opening = resultOf(opening).then((database) => this.#keep(database)).finally(() => (this.#opening = null));
     }
     return this.#opening;
+  }
+
+  /** @type {(database: IDBDatabase) => IDBDatabase} */
+  #keep(database) {
+    // An open connection would block a page that deletes the database, and all later pages behind that one.
+    database.onversionchange = () => {
+      if (this.#open === database) this.#open = null;
+      database.close();
+    };
+    return (this.#open = database);
   }
 }
 
