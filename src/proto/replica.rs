@@ -319,6 +319,12 @@ impl Replica {
         self.sessions.get(&id).map(|known| &known.session)
     }
 
+    /// Returns whether a claim has yet to take effect here. It never does if this node has skipped it by the snapshot of
+    /// a peer that had closed the session.
+    pub(super) fn lacks_claim(&self, id: SessionId, claim: Stamp) -> bool {
+        !claim.is_known_at(&self.known) || self.session(id).is_some_and(|here| here.claim < claim)
+    }
+
     /// Returns the node that owns a session.
     pub fn owner(&self, id: SessionId) -> Option<NodeId> {
         self.session(id).map(|session| session.claim.node)

@@ -363,7 +363,7 @@ impl Core {
             if let Op::SessionClaimed(state) = &op
                 && let Some(attachment) = self.attachments.of_mut(state.session.id)
             {
-                attachment.evidence.note_claim(state, self.id);
+                attachment.evidence.note_claim(state, self.id, self.replica.known());
             }
         }
         self.replica.apply(id, op, now)

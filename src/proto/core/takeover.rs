@@ -177,7 +177,7 @@ impl<'a> Takeover<'a> {
         if to != core.id {
             return core.peers.pass_on(peer, claim.node, to, Encoded::claim_query(query));
         }
-        if !claim.is_known_at(core.replica.known()) {
+        if core.replica.lacks_claim(*session, claim) {
             core.waits.promise(*session, claim);
         }
         let known = core.replica.session(*session).map(|known| known.claim);

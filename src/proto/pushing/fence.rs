@@ -182,14 +182,23 @@ impl Fence {
         if self.holds_reading { self.ask_at.min(held_until) } else { self.ask_at }
     }
 
-    /// Returns what is still missing, or `None` once the fence is passed.
-    pub(super) fn missing(&self, replica: &Replica, now: Instant) -> Option<Missing> {
+    /// Returns what is still missing, or `None` once the fence is passed. `rival` is a live node whose higher claim this
+    /// node has answered, and which therefore has the right to run the pushes.
+    pub(super) fn missing(
+        &self,
+        rival: Option<NodeId>,
+        replica: &Replica,
+        now: Instant,
+    ) -> Option<Missing> {
         if Threshold::FenceTime.note(now >= self.since + LONGEST_WAIT) {
             return None;
         }
         match self.unanswered.first() {
             Some(&(node, _)) => Some(Missing::Answer(node)),
-            None => replica.missing(&self.awaited).map(Missing::Operation),
+            None => replica
+                .missing(&self.awaited)
+                .map(Missing::Operation)
+                .or(rival.map(Missing::Answer)),
         }
     }
 

@@ -109,8 +109,9 @@ impl Waits {
 
     /// Forgets the promises that no new claim of this node can break.
     pub(crate) fn forget_promises(&mut self, peers: &Peers, replica: &Replica) {
-        let is_coming = |claim: &Stamp| !claim.is_known_at(replica.known());
-        self.promised.retain(|_, claim| is_coming(claim) && peers.liveness.is_live(claim.node));
+        self.promised.retain(|&session, claim| {
+            replica.lacks_claim(session, *claim) && peers.liveness.is_live(claim.node)
+        });
     }
 
     /// Notes that operations were applied.
@@ -159,7 +160,8 @@ impl Waits {
                 peers.route(to, Encoded::claim_query(&query));
             }
             next_look = fence.poll_timeout(now);
-            missing = fence.missing(replica, now);
+            missing =
+                fence.missing(self.skipped_rival(session, claim, peers, replica), replica, now);
             // Nobody waits for a session that has neither a push nor a client, such as one that was only adopted.
             let has_client =
                 replica.session(session).is_some_and(|known| known.presence == Presence::Attached);
@@ -182,6 +184,19 @@ impl Waits {
             self.looks.set(session, next_look);
         }
         passed
+    }
+
+    /// Returns the live node whose higher claim this node has answered and skipped. No fence can wait for that operation.
+    fn skipped_rival(
+        &self,
+        session: SessionId,
+        own: Stamp,
+        peers: &Peers,
+        replica: &Replica,
+    ) -> Option<NodeId> {
+        let claim = *self.promised.get(&session)?;
+        let is_skipped = own < claim && claim.is_known_at(replica.known());
+        (is_skipped && peers.liveness.is_live(claim.node)).then_some(claim.node)
     }
 
     pub(crate) fn get_mut(&mut self, session: SessionId) -> Option<&mut Wait> {

@@ -301,6 +301,7 @@ impl Replica {
         view: &Position,
         now: Instant,
     ) {
+        let is_closing = self.deferred_close(session).is_some();
         let Self { sessions, known: here, before_pause, changes, .. } = self;
         let Some(known) = sessions.get_mut(&session) else { return };
         if memory.is_empty() && open.is_empty() && known.inbox.is_idle() {
@@ -312,7 +313,9 @@ impl Replica {
         // only if it may have forgotten that.
         let is_forgetful = memory.is_at_limit();
         let is_forgotten = |id| view.covers(id) && (is_forgetful || before_pause.covers(id));
-        inbox.merge(memory, open, is_forgotten, |id| here.covers(id), now);
+        // The snapshot of such a sender has also let this node skip those pushes.
+        let was_here = |id| here.covers(id) && !is_closing;
+        inbox.merge(memory, open, is_forgotten, was_here, now);
         let news = inbox.open().filter(|push| !before.contains(&push.key));
         changes.extend(news.map(|push| Change::Pushed { session, key: push.key.clone() }));
     }

@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 
 use crate::{
     id::{Epoch, NodeId},
-    proto::{Attribute, Attributes, Presence, SessionState, Stamp},
+    proto::{Attribute, Attributes, Membership, Position, Presence, SessionState, Stamp},
 };
 
 /// The attribute that has the epoch of a session's last weak claim.
@@ -52,10 +52,14 @@ impl Evidence {
         state.attributes.merge(&Attributes::of(WEAK.into(), mark));
     }
 
-    /// Notes the claim in an operation of another node than `own`. Its memberships name the claim that it succeeds.
-    pub(crate) fn note_claim(&mut self, claimed: &SessionState, own: NodeId) {
+    /// Notes the claim in an operation of another node than `own`. Its memberships name the claim that it succeeds: they
+    /// were carried by that claim, or began under it. A join within `known` says nothing new, and may be a third node's.
+    pub(crate) fn note_claim(&mut self, claimed: &SessionState, own: NodeId, known: &Position) {
         let claim = claimed.session.claim;
-        let before = claimed.memberships.iter().filter_map(|(_, member)| member.carried).max();
+        let named = |member: &Membership| {
+            member.carried.or(Some(member.stamp).filter(|join| !join.is_known_at(known)))
+        };
+        let before = claimed.memberships.iter().filter_map(|(_, member)| named(member)).max();
         let is_rival = |stamp: Stamp| stamp.node != own && stamp.epoch == self.epoch;
         self.has_rival |= is_rival(claim) || before.is_some_and(is_rival);
         if claim.epoch == self.epoch.next() && !self.has_rival {
