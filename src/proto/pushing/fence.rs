@@ -198,7 +198,7 @@ impl Fence {
             None => replica
                 .missing(&self.awaited)
                 .map(Missing::Operation)
-                .or(rival.map(Missing::Answer)),
+                .or_else(|| rival.map(Missing::Answer)),
         }
     }
 

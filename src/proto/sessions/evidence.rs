@@ -57,7 +57,7 @@ impl Evidence {
     pub(crate) fn note_claim(&mut self, claimed: &SessionState, own: NodeId, known: &Position) {
         let claim = claimed.session.claim;
         let named = |member: &Membership| {
-            member.carried.or(Some(member.stamp).filter(|join| !join.is_known_at(known)))
+            member.carried.or_else(|| Some(member.stamp).filter(|join| !join.is_known_at(known)))
         };
         let before = claimed.memberships.iter().filter_map(|(_, member)| named(member)).max();
         let is_rival = |stamp: Stamp| stamp.node != own && stamp.epoch == self.epoch;

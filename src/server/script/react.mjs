@@ -182,7 +182,7 @@ function tellListener(listeners, { name, data }, info) {
   return Object.keys(listeners ?? {}).includes(name) ? listeners[name]?.(data, info) : undefined;
 }
 
-/** @type {(list: any[], item: { order?: string }) => any[]} Returns the list with an item in its place. One without a sort key comes last. */
+/** @type {(list: any[], item: { order?: string, [field: string]: unknown }) => any[]} Returns the list with an item in its place. One without a sort key comes last. */
 function inserted(list, item) {
   let at = list.length;
   while (at > 0 && list[at - 1].order > item.order) at -= 1;
