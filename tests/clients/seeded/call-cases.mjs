@@ -66,7 +66,8 @@ export const CALL_CASES = {
       const older = watch(world, room.history());
       await world.clock.pass(1000);
       assert.deepEqual(heard, [["old", true, undefined], [null, false, undefined], ["long", false, undefined], ["changed", false, 7], ["fleeting", undefined, "ana"]]);
-      assert.deepEqual(older.answer.events, [{ name: "said", data: "oldest", id: world.cluster.log(topic)[0].id }]);
+      const [{ id, order }] = world.cluster.log(topic);
+      assert.deepEqual(older.answer.events, [{ name: "said", data: "oldest", id, order }]);
       assert.deepEqual(errors, []);
     }
   },
@@ -260,7 +261,7 @@ export const CALL_CASES = {
     room.callFleeting("typing", 1);
     await world.clock.pass(1000);
     assert.deepEqual([heard, first.answer], [["early old", "early first", "late second", "late 1"], 5]);
-    assert.deepEqual(room.events, world.cluster.log(ROOM).slice(1).map(({ id }, at) => ({ name: "said", data: ["first", "second"][at], id })));
+    assert.deepEqual(room.events, world.cluster.log(ROOM).slice(1).map(({ id, order }, at) => ({ name: "said", data: ["first", "second"][at], id, order })));
   },
 
   async "hooks with equal tables share one copy, and each has its own listeners"(world) {

@@ -68,7 +68,7 @@ export class Cluster {
   publish(topic, message, key = undefined, fields = {}) {
     const { now } = this.#clock;
     if (key !== undefined && this.log(topic).some(({ cause, keyed }) => cause === key && keyed > now - KEY_KEPT_MS)) return;
-    const frame = { id: `${this.#dice.pick(["a1", "b2"])}-${++this.#count}`, topic, message, ...(key !== undefined && { cause: key, keyed: now }), ...fields };
+    const frame = { id: `${this.#dice.pick(["a1", "b2"])}-${++this.#count}`, topic, message, order: String(this.#count).padStart(32, "0"), ...(key !== undefined && { cause: key, keyed: now }), ...fields };
     this.log(topic).push(frame);
     for (const session of this.#sessions.values()) if (session.topics.has(topic)) this.#queue(session, frame);
   }

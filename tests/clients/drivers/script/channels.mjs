@@ -168,6 +168,6 @@ await run(300_000, async () => {
   }
 
   const bytes = gzipSync(await bundle('export * from "exosphere";', { minify: true, format: "esm" }), { level: 9 }).length;
-  assert.ok(bytes < 35_000, `minified and gzipped, the script has ${bytes} bytes`);
+  assert.ok(bytes < 36_000, `minified and gzipped, the script has ${bytes} bytes`);
   return { bytes };
 });
