@@ -186,7 +186,8 @@ impl Waits {
         passed
     }
 
-    /// Returns the live node whose higher claim this node has answered and skipped. No fence can wait for that operation.
+    /// Returns the live node whose higher claim this node has answered, but will never apply, because a snapshot has moved
+    /// its position past that claim. Waiting for the operation would not stop this node from running the pushes too.
     fn skipped_rival(
         &self,
         session: SessionId,

@@ -313,7 +313,8 @@ impl Replica {
         // only if it may have forgotten that.
         let is_forgetful = memory.is_at_limit();
         let is_forgotten = |id| view.covers(id) && (is_forgetful || before_pause.covers(id));
-        // The snapshot of such a sender has also let this node skip those pushes.
+        // While a close waits here, this node may have merged the snapshot of such a sender. Its position then covers pushes
+        // that it has never had, so only the inbox's own memory shows that one is handled.
         let was_here = |id| here.covers(id) && !is_closing;
         inbox.merge(memory, open, is_forgotten, was_here, now);
         let news = inbox.open().filter(|push| !before.contains(&push.key));

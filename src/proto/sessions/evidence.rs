@@ -53,7 +53,8 @@ impl Evidence {
     }
 
     /// Notes the claim in an operation of another node than `own`. Its memberships name the claim that it succeeds: they
-    /// were carried by that claim, or began under it. A join within `known` says nothing new, and may be a third node's.
+    /// were carried by that claim, or began under it. A join that this node has applied, as `known` shows, is ignored. Any
+    /// node may have made it, and the claim of a rival would have arrived before it.
     pub(crate) fn note_claim(&mut self, claimed: &SessionState, own: NodeId, known: &Position) {
         let claim = claimed.session.claim;
         let named = |member: &Membership| {
