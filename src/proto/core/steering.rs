@@ -8,7 +8,7 @@ use super::{
     reading::last_words::unconfirmed_news,
 };
 use crate::{
-    id::{MessageId, NodeId, TopicName},
+    id::{MessageId, NodeId, SessionId, TopicName},
     proto::{
         CloseReason, Detachment, Dismissal, Dismissed, Op, Recipients, SessionRecord, TopicKey,
         replication::records::RESUMED, sessions::dismissal::Consequence,
@@ -174,16 +174,16 @@ impl Core {
     fn empty(&mut self, topic: TopicKey, now: Instant) {
         let topic = self.replica.topics().get(topic);
         let staying = topic.members.iter().filter(|(_, member)| member.until.is_none());
-        let own = staying.filter_map(|(&id, _)| {
-            let session = self.replica.session(id)?;
-            let epoch = self.replica.epoch_for(id, &topic.name)?;
-            (session.claim.node == self.id).then_some((id, epoch))
-        });
-        let (own, name): (Vec<_>, _) = (own.collect(), topic.name.clone());
-        for (session, epoch) in own {
+        let is_own = |id: &SessionId| {
+            self.replica.session(*id).is_some_and(|session| session.claim.node == self.id)
+        };
+        let own: Vec<_> = staying.map(|(&id, _)| id).filter(is_own).collect();
+        let name = topic.name.clone();
+        for session in own {
             let until = self.replica.applied().clone();
-            self.commit(Op::Left { session, epoch, topic: name.clone(), until }, now);
-            Memberships::of(self, session).tell_end(&name, "the topic is closed");
+            let mut memberships = Memberships::of(self, session);
+            // A session that has ended meanwhile has nothing to leave.
+            _ = memberships.leave_at(&name, until, "the topic is closed", now);
         }
     }
 

@@ -140,8 +140,13 @@ impl Membership {
 
     /// Returns whether a node that has seen `position` knows of this membership.
     pub fn is_known_at(&self, position: &Position) -> bool {
-        let is_known = |stamp: Stamp| stamp.is_known_at(position);
-        is_known(self.stamp) || self.carried.is_some_and(is_known)
+        self.source(position).is_some()
+    }
+
+    /// Returns an operation before `position` from which a node learns of this membership.
+    pub(in crate::proto) fn source(&self, position: &Position) -> Option<Stamp> {
+        let sources = [Some(self.stamp), self.carried];
+        sources.into_iter().flatten().find(|stamp| stamp.is_known_at(position))
     }
 
     /// Returns whether a message was published before the session left, or the session has not left.

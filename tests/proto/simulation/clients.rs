@@ -523,7 +523,13 @@ impl World {
         let now = self.instant();
         let left = self.core_mut(node).leave(session, topic, now);
         left.expect("the session exists");
-        if self.core(node).replica().applied().covers(at) {
+        let replica = self.core(node).replica();
+        if replica.applied().covers(at) {
+            // The leave may stand behind a dependency on its join.
+            let left = replica.membership(session, topic).map(|member| member.stamp);
+            let seq = left.or(replica.departed(session, topic)).expect("it has left").seq;
+            let at = MessageId::new(at.origin, seq);
+            let stamp = Stamp::new(stamp.epoch, at.origin, seq);
             self.say(|| format!("session {} leaves {topic} on n{node}", short(session)));
             self.ghost.step((session, topic), (at, stamp), false, before);
         }

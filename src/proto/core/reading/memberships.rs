@@ -135,9 +135,27 @@ impl<'a> Memberships<'a> {
         self.core.replica.session(self.session).ok_or(Refused::NoSession)?;
         if self.core.replica.is_member(self.session, topic) {
             let until = self.core.replica.topics().end_of(topic, self.core.replica.applied());
-            self.commit_leave(topic, until, now)?;
-            self.tell_end(topic, reason);
+            self.leave_at(topic, until, reason, now)?;
         }
+        Ok(())
+    }
+
+    /// Takes a member out of a topic. It still gets the messages before `until`. A channel ends with `reason`.
+    pub(in crate::proto::core) fn leave_at(
+        &mut self,
+        topic: &TopicName,
+        until: Position,
+        reason: &str,
+        now: Instant,
+    ) -> Result<(), Refused> {
+        // A node that got the leave before the join would take those messages for received.
+        let replica = &self.core.replica;
+        let member = replica.membership(self.session, topic);
+        if let Some(join) = member.and_then(|member| member.source(replica.applied())) {
+            self.core.follow_journal(join.node, join.seq.next(), now);
+        }
+        self.commit_leave(topic, until, now)?;
+        self.tell_end(topic, reason);
         Ok(())
     }
 

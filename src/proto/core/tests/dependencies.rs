@@ -26,3 +26,22 @@ fn a_dead_nodes_operation_is_awaited_while_a_linked_peer_has_it() {
     peers.handle_link_down(node(2));
     assert!(!waits(&peers), "no peer can send it");
 }
+
+#[test]
+fn a_leave_does_not_overtake_its_join() {
+    let mut nodes = Nodes::new([1, 2, 3]);
+    nodes.attach(1);
+    let (now, room) = (nodes.now, TopicName::parse("/room").unwrap());
+    let except_from_one_to_three = |from, to, _| (from, to) != (1, 3);
+
+    nodes.get(1).join(session(), &room, now).unwrap();
+    nodes.settle_where(except_from_one_to_three);
+    nodes.get(2).publish(&room, Recipients::Everyone, Message::from("m"), now).unwrap();
+    nodes.get(2).leave(session(), &room, now).unwrap();
+    nodes.settle_where(except_from_one_to_three);
+    nodes.settle();
+
+    let member = nodes.get(3).replica().membership(session(), &room).unwrap();
+    assert!(member.until.is_some());
+    assert!(member.lacks(id(2, 0)), "the client has not read what came before the leave");
+}
