@@ -45,7 +45,7 @@ use crate::{
     base::{Failure, Tasks, clock, logging},
     cluster::{Denied, Mesh},
     hub::{Hub, InvalidPattern, Scribe},
-    id::{InvalidTopicName, MessageId, NodeId, TopicName},
+    id::{InvalidTopicName, MessageId, NodeId},
     proto::{Accounting, Close, CloseCode, Turns},
     server::{Server, Slots, service::NodeService},
     store::{Recovered, StoreState},
@@ -177,7 +177,7 @@ impl Node {
     ///
     /// [`InvalidTopicName`] says what is wrong with the name.
     pub fn topic(&self, name: &str) -> Result<Topic, InvalidTopicName> {
-        Ok(Topic::new(TopicName::parse(name)?, Arc::clone(&self.inner.hub)))
+        Topic::named(name, &self.inner.hub)
     }
 
     /// Returns all topics whose names match `pattern`, in which `*` stands for any text, including slashes,

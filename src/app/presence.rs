@@ -119,9 +119,6 @@ impl Topic {
 
 impl ClusterHandle {
     /// Returns who is connected to any node of the cluster, whatever their topics are.
-    ///
-    /// The node exports the metric `exosphere_people` only while such a value exists, and for a minute afterwards.
-    /// `watch_people`, and Tower Control's `/api/v1/people` without a topic, have the same effect.
     pub fn presence(&self) -> Presence {
         Presence::new(self.directory.hub.presence(None))
     }

@@ -474,7 +474,7 @@ impl ClusterHandle {
     ///
     /// [`InvalidTopicName`] says what is wrong with the name.
     pub fn topic(&self, name: &str) -> Result<Topic, InvalidTopicName> {
-        Ok(Topic::new(TopicName::parse(name)?, Arc::clone(&self.directory.hub)))
+        Topic::named(name, &self.directory.hub)
     }
 
     /// Returns all topics whose names match `pattern`, in which `*` stands for any text, including slashes,

@@ -11,7 +11,7 @@ use thiserror::Error;
 
 use crate::{
     app::streams::STREAMS,
-    hub::{Hub, Pattern, Refusal, Trial, next_cause, traces::traced},
+    hub::{Hub, Incident, Pattern, Refusal, Trial, next_cause, traces::traced},
     id::{Cause, InvalidPushKey, InvalidTopicName, PushKey, SessionId, TopicName},
     message::{JsonError, Message},
     proto::{self, Accounting, Recipients, Refused, wire::channels::USERS},
@@ -34,6 +34,16 @@ pub struct Topic {
 impl Topic {
     pub(crate) fn new(name: TopicName, hub: Arc<Hub>) -> Self {
         Self { name, hub }
+    }
+
+    /// Returns the topic that the application names. Warns if it has probably forgotten the slash of a channel.
+    pub(crate) fn named(name: &str, hub: &Arc<Hub>) -> Result<Self, InvalidTopicName> {
+        let name = TopicName::parse(name)?;
+        if !name.starts_with(['/', '@']) && hub.gate().channels.covers(&format!("/{name}")) {
+            let why = format_args!("the channel is /{name}");
+            hub.incidents().note(Incident::TopicName, &name, why);
+        }
+        Ok(Self::new(name, Arc::clone(hub)))
     }
 
     /// Publishes a message to every session in the topic, on every node.

@@ -62,8 +62,9 @@ impl Incidents {
         let current = counts.iter().filter_map(|(incident, count)| {
             let (kind, sentence) = incident.texts();
             let (at, detail) = count.last.as_ref()?;
-            // Other clusters may share a machine or a network.
-            let is_harmless = matches!(incident, Incident::Beacon | Incident::Neighbor);
+            // Other clusters may share a machine or a network, and an application may want such a topic.
+            let is_harmless =
+                matches!(incident, Incident::Beacon | Incident::Neighbor | Incident::TopicName);
             (now < *at + WARN_EVERY && !is_harmless)
                 .then(|| (kind, format!("{sentence} ({detail})")))
         });
@@ -149,6 +150,7 @@ incidents! {
     TokenFile, "token_file": "cannot use a token file, so its old tokens stay in force: correct the file";
     Publish, "publish": "a backend must repeat its call: let it send batches, and look at the load of the nodes";
     PublishRefused, "publish_refused": "refused a backend's message: correct the call, or `EXOSPHERE_PUBLISH_TOPICS`";
+    TopicName, "topic_name": "no page hears this topic, because its name lacks the leading slash of the channel";
     State, "state": "loading a state failed";
     StateLoads, "state_loads": "clients wait too long for their states: raise `Builder::state_loads`, or share loads \
         with `Versioned::same_for_all`";

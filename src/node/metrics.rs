@@ -8,7 +8,7 @@ use super::{Node, limits::warnings, statistics::transport_name};
 use crate::{
     app::route::CallCount,
     hub::{LoadFigures, Statistics, Times},
-    proto::{Dropped, Tally},
+    proto::{Audience, Dropped, Tally},
     report::{LicensingReport, LinkReport, NodeReport, RefusalCount, detachment_name},
 };
 
@@ -117,8 +117,9 @@ impl Node {
 
     fn write_sessions(&self, page: &mut MetricsPage) {
         let hub = &self.inner.hub;
-        let (detached, people) =
-            hub.with(|core, _| (core.view().detached(), core.people_if_counted()));
+        // The node keeps counting for a while after this handle is dropped, so the next scrape finds the count ready.
+        let people = hub.presence(None).look(Audience::len);
+        let detached = hub.with(|core, _| core.view().detached());
         let help = "Sessions of this node, by whether their clients are connected, and by transport; detached sessions have none.";
         let mut sessions = page.gauge("sessions", help);
         for (transport, open) in hub.counters().open() {
@@ -126,10 +127,8 @@ impl Node {
             sessions.series("", &[("state", "attached"), ("transport", transport.name())], open);
         }
         sessions.series("", &[("state", "detached"), ("transport", "none")], detached);
-        if let Some(people) = people {
-            let help = "People who are connected to any node of the cluster, each counted once.";
-            page.gauge("people", help).value(people);
-        }
+        let help = "People who are connected to any node of the cluster, each counted once.";
+        page.gauge("people", help).value(people);
     }
 }
 

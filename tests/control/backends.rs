@@ -131,6 +131,38 @@ async fn a_backend_emits_an_event_or_a_change_by_name() {
 }
 
 #[tokio::test]
+async fn a_message_continues_the_trace_of_its_backend() {
+    let place = Place::new("publish-traced");
+    let (node, addr) = start(place.node(), control()).await;
+    call(addr, SHOP, order("untraced"), 200).await;
+    let trace = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
+    for header in [trace, "invalid"] {
+        let headers =
+            [&*format!("Authorization: Bearer {SHOP}"), &format!("traceparent: {header}")];
+        let body = order(header).to_string();
+        assert_eq!(request(addr, "POST", PATH, &headers, body.as_bytes()).await.status, 200);
+    }
+    let kept = node.topic("/orders/17").unwrap().history(None, 100).messages;
+    let traces: Vec<_> = kept.iter().map(|kept| kept.message.trace()).collect();
+    assert_eq!(traces, [None, trace.parse().ok(), None]);
+}
+
+#[cfg(feature = "live")]
+#[tokio::test]
+async fn a_topic_that_lacks_the_slash_of_its_channel_is_reported() {
+    use exosphere::live::{App, Channel, anyone};
+
+    let place = Place::new("publish-slash");
+    let app = App::new().channel("/rooms/{id}", Channel::new(anyone));
+    let (node, addr) = start(place.node().mount(app), control()).await;
+    for name in ["/rooms/7", "jobs/7", "rooms/7"] {
+        node.topic(name).unwrap();
+    }
+    let metrics = ask(addr, ADMIN, "GET", "/metrics", "").await.body;
+    assert!(metrics.contains("exosphere_incidents_total{kind=\"topic_name\"} 1\n"), "{metrics}");
+}
+
+#[tokio::test]
 async fn a_publisher_can_use_no_other_route() {
     let place = Place::new("publisher");
     let (_node, addr) = start(place.node(), control()).await;

@@ -22,7 +22,7 @@ async fn people_are_listed_with_their_attributes_and_counted_in_the_metrics() {
         let answer = tower.ask(Some(exosphere::Role::Read), "GET", "/metrics", None).await;
         answer.body.lines().find(|line| line.starts_with("exosphere_people ")).map(str::to_owned)
     };
-    assert_eq!(metrics().await, None, "nobody has asked who is connected");
+    assert!(metrics().await.is_some(), "the metric needs no code in the application");
     let all = tower.node.cluster().presence();
     until("both are there", || all.count() == 2).await;
 

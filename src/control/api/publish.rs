@@ -32,7 +32,7 @@ use crate::{
     hub::{Hub, Incident},
     id::{MessageId, Principal, PushKey, Seq},
     message::{
-        Message,
+        Message, TraceContext,
         event::{NAME_RULE, is_valid_name},
     },
     node::Node,
@@ -87,6 +87,7 @@ async fn publish(
     let _place = state.backends.try_acquire().map_err(|_| give_up("too many calls are waiting"))?;
     let call = timeout(QUEUE_TIMEOUT, publisher.begin_call()).await;
     let _call = call.map_err(|_| give_up("too many calls with this token are in progress"))?;
+    let trace = trace_of(&request);
     let batch = read_body(request).await.and_then(|body| check_all(&body, node, &publisher));
     let batch = batch.inspect_err(|problem| {
         node.incidents().note(Incident::PublishRefused, "a call", problem.detail().escape_debug())
@@ -105,7 +106,7 @@ async fn publish(
     let mut ids = Vec::new();
     let mut refusal = None;
     for checked in batch {
-        match checked.publish().await {
+        match checked.publish(trace).await {
             Ok(receipt) => ids.push(receipt.id().to_string()),
             Err(error) => {
                 refusal = Some(Problem::from(error).at(ids.len()));
@@ -265,12 +266,21 @@ impl Checked {
         Ok(Self { topic, message: fields.message()?, key: fields.key })
     }
 
-    async fn publish(self) -> Result<Receipt, PublishError> {
+    async fn publish(self, trace: Option<TraceContext>) -> Result<Receipt, PublishError> {
+        let message = match trace {
+            Some(trace) => self.message.traced(trace),
+            None => self.message,
+        };
         match &self.key {
-            Some(key) => self.topic.publish_once(key, self.message).await,
-            None => self.topic.publish(self.message).await,
+            Some(key) => self.topic.publish_once(key, message).await,
+            None => self.topic.publish(message).await,
         }
     }
+}
+
+/// Returns the backend's span. W3C Trace Context says to ignore an invalid header.
+fn trace_of(request: &Request) -> Option<TraceContext> {
+    request.headers().get("traceparent")?.to_str().ok()?.parse().ok()
 }
 
 async fn read_body(request: Request) -> Result<Bytes, Problem> {

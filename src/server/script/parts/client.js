@@ -20,7 +20,7 @@ import { Limit, listen, now, within } from "./common.js";
 import { Dialing } from "./dialing.js";
 import { STABLE_MS } from "./dialing/ladder.js";
 import { Race } from "./dialing/race.js";
-import { ConnectionError, Outage, TimeoutError } from "./errors.js";
+import { ConnectionError, Outage, RANK, TimeoutError } from "./errors.js";
 import { ANSWER_MS, closedWith, readPage, readState, request, sendFarewell, unreachable } from "./http.js";
 import { Postman, VERSION, viewed } from "./postman.js";
 import { States } from "./state.js";
@@ -508,7 +508,8 @@ export class Client {
     const isSuperseded = code === SUPERSEDED && now() - this.#gaveUp > STRAGGLER_MS;
     if (code === SUPERSEDED) this.#gaveUp = -Infinity;
     const error = refusal ?? new ConnectionError(`${loss.why ?? (name === "open" ? "the connection is lost" : unreachable(url))}; trying again`, { code, status: status || undefined });
-    this.#outage.note(error, isSpent ? 4 : name === "open" ? 0 : status === undefined ? 1 : isUnproven ? 2 : 3);
+    const rank = status === undefined ? RANK.unreachable : isUnproven ? RANK.learnedNodeRefuses : RANK.refused;
+    this.#outage.note(error, isSpent ? RANK.ticketIsSpent : name === "open" ? RANK.lost : rank);
     if (isUnproven) this.#outage.elsewhere = error;
     // A series that is broken, or whose credential has expired, is no news for the application.
     if (status < 500 && !isUnproven && !(name === "open" && (status === 401 || status === 409))) this.#outage.report(error);
@@ -560,7 +561,7 @@ export class Client {
     this.#race.stop();
     if (name === "waiting") this.#wake();
     else if (name !== "restoring") this.#reconnect();
-    if (name === "open") this.#outage.note(new ConnectionError("the network has changed"), 0);
+    if (name === "open") this.#outage.note(new ConnectionError("the network has changed"), RANK.lost);
     if (this.#state === "offline" || name === "open") this.#tell("reconnecting");
   }
 

@@ -3,6 +3,9 @@
 // How many causes of one outage are remembered. Beyond that, they are reported again.
 const REPORTED_LIMIT = 64;
 
+/** How much a failure says about an outage. */
+export const RANK = { lost: 0, unreachable: 1, learnedNodeRefuses: 2, refused: 3, ticketIsSpent: 4 };
+
 /** The node, a guard or a handler has refused something, or the handler has failed. */
 export class Refusal extends Error {
   name = /** @type {const} */ ("Refusal");
