@@ -52,7 +52,7 @@ pub mod wire;
 pub use core::{Attached, Core, CoreEvent, Ended, Outputs, Push};
 #[cfg(feature = "node")]
 pub(crate) use core::{
-    Memberships, Patience, SessionEnd, Turns, advance_startup, ask_peers, have_answered,
+    Memberships, Patience, SendOff, SessionEnd, Turns, advance_startup, ask_peers, have_answered,
     is_cut_off, is_returning, is_unconfirmed, linked_peers, may_lack_sessions, note_gone, unshared,
     vanished,
 };

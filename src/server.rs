@@ -24,6 +24,7 @@ pub(crate) mod service;
 mod signals;
 #[cfg(feature = "socketio")]
 pub(crate) mod socketio;
+mod stock;
 mod stream;
 pub(crate) mod websocket;
 mod write_queue;

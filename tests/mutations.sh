@@ -122,10 +122,10 @@ mutate 'what is given is acknowledged before it is confirmed' readers/attachment
 mutate 'what is passed over is never acknowledged' readers/attachment.rs \
   's/self\.skipped \|= reader/let _ = reader/' \
   a_message_for_others_does_not_wait_for_the_session
-mutate 'a reader passes what lies behind a leave for good' readers/attachment.rs \
+mutate 'a reader passes what lies behind a leave for good' readers/attachment/reader.rs \
   's/self\.log\.leave_out\(&next\);/let _ = self.log.take(&next, &topic.name);/' \
   a_session_that_rejoins_before_it_departs_misses_nothing
-mutate 'a reader gives what lies behind a leave' readers/attachment.rs \
+mutate 'a reader gives what lies behind a leave' readers/attachment/reader.rs \
   's/if !until\.covers\(entry\.place\(\)\) \{/if false {/'
 mutate 'a report is applied before what it speaks of' core/reports.rs \
   's/self\.replica\.missing\(&report\.as_of\)/$&.filter(|_| false)/'

@@ -106,8 +106,6 @@ pub(crate) struct Hub {
     news: Notify,
     /// Notified when takeovers start waiting for the previous owners of their sessions.
     asked: Notify,
-    /// Notified when the last client is gone, once the node turns clients away.
-    emptied: Notify,
     handlers: Handlers,
     heartbeat_millis: AtomicU64,
     filters: Filters,
@@ -225,7 +223,6 @@ impl Hub {
             timeout: Notify::new(),
             news: Notify::new(),
             asked: Notify::new(),
-            emptied: Notify::new(),
             handlers: Handlers::default(),
             watched_files: super::WatchedFiles::default(),
             heartbeat_millis: AtomicU64::new(HEARTBEAT.as_millis() as u64),
@@ -386,12 +383,23 @@ impl Hub {
     ///
     /// Never panics, because it is called from `drop`, perhaps during a panic.
     pub(crate) fn detach(&self, key: AttachmentKey, why: Detachment) {
-        let (session, is_sent_away) = self.let_go(key);
-        let why = if is_sent_away { Detachment::NodeLeft } else { why };
+        self.detach_for(key, why, None);
+    }
+
+    /// Like [`detach`](Self::detach), but keeps the session for `at_most`.
+    pub(crate) fn detach_for(
+        &self,
+        key: AttachmentKey,
+        why: Detachment,
+        at_most: Option<Duration>,
+    ) {
+        let (session, sent_away) = self.let_go(key);
+        let why = sent_away.unwrap_or(why);
         let has_left = why == Detachment::Lost && session.is_some_and(|id| self.has_left(id));
         self.counters.detached(if has_left { Detachment::Left } else { why });
         let call = self.try_change(|state, now| {
-            state.core.detach(key, why, state.core.limits().session_kept, now);
+            let kept = state.core.limits().session_kept.min(at_most.unwrap_or(Duration::MAX));
+            state.core.detach(key, why, kept, now);
             let (session, why) = state.absence(session?)?;
             Some((session.clone(), Call::Detached(why)))
         });

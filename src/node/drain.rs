@@ -27,6 +27,9 @@ const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(1);
 /// that tells it not to reuse its connection.
 const MIN_DRAIN: Duration = Duration::from_secs(1);
 
+/// How long a drain waits at most for clients that it has sent away. That covers the return of a stock client.
+const LONGEST_DEPARTURE: Duration = Duration::from_secs(8);
+
 /// How often a drain checks whether clients are still connected.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
@@ -51,7 +54,8 @@ impl Node {
     ///
     /// Keep serving while the node drains: it still handles what clients post, and load balancers learn from its
     /// answers that it leaves. `/healthz` answers 503, and gRPC's health service `NOT_SERVING`. A client that tries
-    /// to connect gets 503, or, if it is an `EventSource`, the time after which to ask again. Requests in flight are
+    /// to connect gets 503, or, if it is an `EventSource`, the time after which to ask again. A stock page of atmosphere.js
+    /// would give up after 503, so the node lets it ask the balancer again. Requests in flight are
     /// answered. Each answer is the last on its connection, which ends with `Connection: close` (HTTP/1.1) or
     /// `GOAWAY` (HTTP/2).
     ///
@@ -146,13 +150,8 @@ impl Node {
             hub.turn_away(close.clone());
             hub.send_away(client, close);
         }
-        // A polling client learns of the drain from the answer to its next poll.
-        if timeout(SHUTDOWN_STEP, hub.until_empty()).await.is_err() {
-            warn!(
-                clients = hub.attachment_count(),
-                "drain timed out: some clients are still connected; shutting down anyway"
-            );
-        }
+        let left = time_for_streams(pace).saturating_sub(clock::now() - began);
+        self.await_departures(began, left.clamp(SHUTDOWN_STEP, LONGEST_DEPARTURE)).await;
         while slots.taken() > 0 && clock::now() - began < MIN_DRAIN {
             sleep(LOOK_EVERY).await;
         }
@@ -166,6 +165,23 @@ impl Node {
         let end = clock::now() + left.clamp(LEAST_PATIENCE, LONGEST_PATIENCE);
         self.finish_pushes(end).await;
         self.shut_down(end).await;
+    }
+
+    /// Waits until the clients are gone that were there when the drain `began`, but at most for `patience`.
+    ///
+    /// A polling client learns of the drain from its next poll. A stock client counts until it is back at another node.
+    async fn await_departures(&self, began: Instant, patience: Duration) {
+        let hub = &self.inner.hub;
+        let end = clock::now() + patience;
+        while hub.has_client_from(began) {
+            if clock::now() >= end {
+                return warn!(
+                    clients = hub.attachment_count(),
+                    "drain timed out: some clients are still connected; shutting down anyway"
+                );
+            }
+            sleep(LOOK_EVERY).await;
+        }
     }
 
     /// Waits until no push runs on this node, or waits here for another node, but only until `end`.

@@ -77,6 +77,8 @@ pub(crate) use reading::is_unconfirmed;
 pub(crate) use reading::memberships::Memberships;
 pub(crate) use reading::patience::Patience;
 #[cfg(feature = "node")]
+pub(crate) use reading::send_off::SendOff;
+#[cfg(feature = "node")]
 pub(crate) use standstill::{
     advance_startup, ask_peers, have_answered, is_cut_off, is_returning, linked_peers,
     may_lack_sessions, note_gone, unshared, vanished,

@@ -31,7 +31,7 @@ use super::{
         reception::Reception,
         waiting::{Waiter, Waiting},
     },
-    script,
+    script, stock,
     stream::Stream,
     websocket,
     websocket::{
@@ -128,6 +128,9 @@ impl Server {
             Ok(response) | Err(response) => response,
         };
         let request = Request::from_parts(Arc::unwrap_or_clone(parts), ());
+        if response.status().is_client_error() || response.status().is_server_error() {
+            stock::adapt_refusal(&mut response, &request, &self.hub);
+        }
         if is_temporary(response.status()) && responses::is_event_source(&request) {
             response = responses::events_later(&response);
         }
@@ -288,7 +291,9 @@ impl Server {
     /// Refuses a client if the node takes no more, or if a limit of sessions is reached.
     #[expect(clippy::result_large_err, reason = "it is the response, one for each request")]
     fn check_room(&self, negotiation: &Negotiation, pass: &Pass) -> Result<(), Response<Body>> {
-        if let Some(close) = self.hub.turned_away() {
+        let is_stock_socket =
+            stock::is_plain(negotiation) && negotiation.uses(Transport::WebSocket);
+        if let Some(close) = self.hub.turned_away().filter(|_| !is_stock_socket) {
             return Err(responses::elsewhere(&close.reason));
         }
         let evicts = self.admission.gone_give_way;

@@ -21,7 +21,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use super::history::fill_pages;
+use super::{history::fill_pages, stock::detach_after_return};
 use crate::{
     base::clock,
     hub::{Call, GatedMailbox, HeldPage, Hub, LastLoan, Turn, WantedMark},
@@ -47,6 +47,8 @@ pub(crate) struct Feed {
     pub(super) series: Option<u64>,
     /// What the client has received in all its topics, if it reports that by a position token.
     pub(super) bookmark: Option<Box<Mutex<Bookmark>>>,
+    /// True for a stock client, which the node [sends off](super::stock).
+    pub(super) is_stock: bool,
     loan: LastLoan,
     is_detached: AtomicBool,
     /// The memory of the pages in the last batch. A transport asks for the next batch once it has written that one.
@@ -56,13 +58,28 @@ pub(crate) struct Feed {
 impl Feed {
     pub(crate) fn new(hub: Arc<Hub>, mailbox: GatedMailbox, attached: Attached) -> Self {
         let (loan, is_detached, pages) = Default::default();
-        Self { hub, mailbox, attached, series: None, bookmark: None, loan, is_detached, pages }
+        Self {
+            hub,
+            mailbox,
+            attached,
+            series: None,
+            bookmark: None,
+            is_stock: false,
+            loan,
+            is_detached,
+            pages,
+        }
     }
 
     /// Detaches the session, which its client may resume. Only the first call has an effect.
     pub(crate) fn detach(&self, why: Detachment) {
+        self.detach_for(why, None);
+    }
+
+    /// Like [`detach`](Self::detach), but keeps the session for `at_most`.
+    pub(super) fn detach_for(&self, why: Detachment, at_most: Option<Duration>) {
         if !self.is_detached.swap(true, Ordering::Relaxed) {
-            self.hub.detach(self.key(), why);
+            self.hub.detach_for(self.key(), why, at_most);
         }
     }
 
@@ -246,7 +263,10 @@ impl Feed {
 
 impl Drop for Feed {
     fn drop(&mut self) {
-        self.detach(Detachment::Lost);
+        let is_awaited = self.is_stock && !*self.is_detached.get_mut() && detach_after_return(self);
+        if !is_awaited {
+            self.detach(Detachment::Lost);
+        }
     }
 }
 

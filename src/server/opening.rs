@@ -85,6 +85,10 @@ impl Feed {
         let mut feed = Self::new(Arc::clone(hub), mailbox, attached);
         feed.series = series;
         feed.bookmark = bookmark;
+        feed.is_stock = super::stock::is_plain(negotiation);
+        if feed.is_stock {
+            hub.with(|core, _| crate::proto::SendOff::allow(core, attached.key));
+        }
         if attached.resumed
             && let Some(first_answers) = application.resume_channels(&attached)
         {

@@ -24,12 +24,13 @@ use super::{
     marking::Reminder,
     request::negotiation::AskedHeartbeat,
     signals::Alarm,
+    stock::{LAST_MESSAGE_LEAD, is_send_off},
 };
 use crate::{
     base::{clock, logging::debug},
     hub::connection::Transport,
     id::TopicName,
-    proto::Batch,
+    proto::{Batch, SendOff},
 };
 
 /// The idle timeout of a stream without heartbeats, on which the node cannot detect a dead client.
@@ -56,7 +57,8 @@ pub(super) struct Stream {
     feed: Feed,
     dialect: Dialect,
     path: TopicName,
-    is_events: bool,
+    /// True if each event has the client's position as its id.
+    has_ids: bool,
     /// The pieces to send next: the greeting at first, later what did not fit into the last piece.
     next: VecDeque<Bytes>,
     /// The heartbeat, if this client gets any.
@@ -68,7 +70,15 @@ pub(super) struct Stream {
     /// True if a piece was returned that may not be written yet.
     is_given: bool,
     alarm: Alarm,
-    is_over: bool,
+    phase: Phase,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Phase {
+    Open,
+    /// The node [sends a stock client off](super::stock) when the alarm is due.
+    Parting,
+    Over,
 }
 
 impl Stream {
@@ -77,7 +87,13 @@ impl Stream {
         let is_events = negotiation.uses(Transport::EventStream);
         let greeting = dialect.greeting(Greeting::of(negotiation), feed.session());
         let hello = dialect.hello(&feed, negotiation);
-        let mut first = if is_events { BytesMut::from(RETRY) } else { padding(negotiation) };
+        // wAsync takes each line for a message. Unlike an `EventSource`, it does not ask for events by `Accept`.
+        let has_fields = is_events && (negotiation.accepts_events || !negotiation.is_stock());
+        let mut first = match (is_events, has_fields) {
+            (true, true) => BytesMut::from(RETRY),
+            (true, false) => BytesMut::new(),
+            (false, _) => padding(negotiation),
+        };
         // Without an id, an `EventSource` that has had no message would begin anew after a break.
         let is_plain =
             is_events && !dialect.is_postman() && !negotiation.is_stock() && greeting.is_none();
@@ -109,9 +125,9 @@ impl Stream {
         );
         Self {
             feed,
+            has_ids: has_fields && !dialect.is_postman(),
             dialect,
             path: path.clone(),
-            is_events,
             next: Some(first.freeze()).filter(|first| !first.is_empty()).into_iter().collect(),
             heartbeat,
             every,
@@ -120,7 +136,7 @@ impl Stream {
             reminder: Reminder::default(),
             is_given: false,
             alarm: Alarm::new(beat_at),
-            is_over: false,
+            phase: Phase::Open,
         }
     }
 
@@ -135,14 +151,23 @@ impl Stream {
             if let Some(next) = self.next.pop_front() {
                 return Poll::Ready(Some(next));
             }
-            if self.is_over {
+            if self.phase == Phase::Parting {
+                ready!(self.alarm.poll(cx));
+                self.feed.hub().with(|core, _| SendOff::handle_end(core, self.feed.key()));
+                self.phase = Phase::Over;
+            }
+            if self.phase == Phase::Over {
                 return Poll::Ready(None);
             }
             let piece = match self.feed.poll(BUDGET, None, cx) {
                 Poll::Ready(Ok((mut batch, now))) => self.encode(&mut batch, now),
                 Poll::Ready(Err(close)) => {
                     debug!(code = close.code.get(), reason = %close.reason, "closing the streaming response");
-                    self.is_over = true;
+                    self.phase = Phase::Over;
+                    if self.feed.is_stock && is_send_off(&close) {
+                        self.phase = Phase::Parting;
+                        self.alarm.set(clock::now() + LAST_MESSAGE_LEAD);
+                    }
                     self.dialect.closed(&close).unwrap_or_default()
                 }
                 Poll::Pending => match self.question() {
@@ -158,7 +183,7 @@ impl Stream {
 
     /// Encodes a batch as one piece. Each plain event has the client's position after it as its id.
     fn encode(&mut self, batch: &mut Batch, now: Instant) -> Bytes {
-        let has_ids = self.is_events && !self.dialect.is_postman();
+        let has_ids = self.has_ids;
         let mut ids =
             if has_ids { self.feed.tokens(&self.path, &batch.entries) } else { Vec::new() };
         let last = batch.entries.pop();
@@ -217,7 +242,9 @@ impl Stream {
             }
             if self.beat_at <= now {
                 self.beat_at = now + self.every;
-                self.is_over = self.heartbeat.is_none();
+                if self.heartbeat.is_none() {
+                    self.phase = Phase::Over;
+                }
                 return Poll::Ready(self.heartbeat.clone().unwrap_or_default());
             }
             if self.reminder.due().is_some_and(|due| due <= now) {

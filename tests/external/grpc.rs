@@ -5,6 +5,7 @@ mod health;
 mod history;
 mod inbox;
 mod keys;
+mod nginx;
 mod phone;
 mod positions;
 

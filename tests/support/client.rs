@@ -153,12 +153,15 @@ impl Client {
     }
 
     /// Ends the session, like a page that the user leaves.
-    pub(crate) async fn close(mut self) {
-        let frame = tungstenite::protocol::CloseFrame {
-            code: tungstenite::protocol::frame::coding::CloseCode::Normal,
-            reason: "".into(),
-        };
-        let _ = self.socket.close(Some(frame)).await; // It may be closed already.
+    pub(crate) async fn close(self) {
+        self.close_with(Some(1000)).await;
+    }
+
+    /// Closes with this code, or without one.
+    pub(crate) async fn close_with(mut self, code: Option<u16>) {
+        let frame =
+            |code: u16| tungstenite::protocol::CloseFrame { code: code.into(), reason: "".into() };
+        let _ = self.socket.close(code.map(frame)).await; // It may be closed already.
         while !matches!(self.next().await, Received::Gone | Received::Closed(..)) {}
     }
 

@@ -45,6 +45,7 @@ mod round_robin;
 mod rust_client;
 #[cfg(feature = "client")]
 mod rust_failover;
+mod send_offs;
 #[cfg(target_os = "linux")]
 mod slow;
 #[cfg(all(feature = "sim", feature = "socketio"))]

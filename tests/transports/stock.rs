@@ -73,6 +73,18 @@ async fn rooms_of_react_vue_and_svelte_interoperate_in_a_browser() {
     .await;
 }
 
+/// Goal: each version of atmosphere.js gets each message once on each transport, and nothing else, through `resume` and
+/// a rolling restart behind a plain nginx. With `plug`, a reload loses nothing.
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn stock_pages_get_each_message_once_through_a_rolling_restart() {
+    let has_all = support::has_stock_clients() && support::has_program("nginx");
+    let Some(chromium) = has_all.then(support::chromium).flatten() else { return };
+    let chat = support::example("chat");
+    run("pages/stock/atmosphere-deploys.mjs", &[chat.to_str().unwrap(), "--chromium", &chromium])
+        .await;
+}
+
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn exosphere_js_loses_nothing_alone_and_as_a_plugin_of_each_atmosphere_js() {

@@ -156,6 +156,6 @@ mod tests {
         for key in [client, late, client] {
             hub.detach(key, Detachment::Lost);
         }
-        timeout(Duration::from_secs(9), hub.until_empty()).await.expect("nobody is attached");
+        assert_eq!(hub.attachment_count(), 0);
     }
 }

@@ -1,6 +1,6 @@
 //! Sends the clients of a node to other nodes, and notices which clients are gone.
 
-use std::task::Waker;
+use std::{task::Waker, time::Instant};
 
 use super::{Hub, State};
 use crate::{
@@ -51,21 +51,22 @@ impl Hub {
     }
 
     /// Removes an attachment's slot. Returns its session (`None` if the slot was already removed), and
-    /// whether this node sent the client to another node.
-    pub(super) fn let_go(&self, key: AttachmentKey) -> (Option<SessionId>, bool) {
+    /// why this node has sent the client away, if it has.
+    pub(super) fn let_go(&self, key: AttachmentKey) -> (Option<SessionId>, Option<Detachment>) {
         self.locked(|state| {
             state.take_back(key);
-            let Some(slot) = state.slots.remove(&key) else { return (None, false) };
+            let Some(slot) = state.slots.remove(&key) else { return (None, None) };
             if let Some(end) = slot.expires {
                 state.expiries.remove(&(end, key));
             }
             self.counters.ended(Some(slot.connection.transport));
             state.end_view(key, &slot);
-            let is_closing = state.closing.is_some();
-            if is_closing && state.slots.is_empty() {
-                self.emptied.notify_waiters();
-            }
-            (Some(slot.session), is_closing && slot.ended.is_some())
+            let why = match &slot.ended {
+                Some(_) if state.closing.is_some() => Some(Detachment::NodeLeft),
+                Some(close) if *close == Close::connect_again() => Some(Detachment::Resumed),
+                _ => None,
+            };
+            (Some(slot.session), why)
         })
     }
 
@@ -83,13 +84,9 @@ impl Hub {
         })
     }
 
-    /// Waits until no client is attached, once clients are being sent away.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future changes nothing.
-    pub(crate) async fn until_empty(&self) {
-        self.until_state(&self.emptied, |state| state.slots.is_empty()).await;
+    /// Returns whether a client is still attached that has come by `time`.
+    pub(crate) fn has_client_from(&self, time: Instant) -> bool {
+        self.locked(|state| state.slots.values().any(|slot| slot.since <= time))
     }
 
     /// Sends `close` to every client, and to those that connect later, so that they go to other nodes.

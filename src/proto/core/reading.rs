@@ -4,6 +4,7 @@ pub(super) mod last_words;
 pub(super) mod lending;
 pub(super) mod memberships;
 pub(super) mod patience;
+pub(super) mod send_off;
 
 use std::time::{Duration, Instant};
 
@@ -279,6 +280,9 @@ impl Core {
         // The client may have given an old request up, and connected elsewhere.
         let is_old = waited >= Evidence::OLD_AFTER || self.sync.stale_until(now).is_some();
         let is_weak = resumed && is_old;
+        if self.attachments.of(session).is_some_and(|attachment| attachment.is_sent_off) {
+            self.confirm_implied(session);
+        }
         self.end_attachment(session, if is_weak { Ended::Resumed } else { Ended::Superseded });
         super::SessionEnd::of(self, session).handle_return(now);
         if is_weak {

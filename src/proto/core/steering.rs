@@ -146,7 +146,10 @@ impl Core {
             None => open.into_iter().flat_map(|topic| topic.members.keys().copied()).collect(),
         };
         for session in sessions {
-            if let Some(key) = self.attachment_of(session) {
+            let Some(key) = self.attachment_of(session) else { continue };
+            if self.attachments.get(key).is_some_and(|attachment| attachment.is_sent_off) {
+                self.queues.push(CoreEvent::AttachmentEnded { key, why: Ended::Resumed });
+            } else {
                 self.ask_to_reconnect(key, now);
             }
         }

@@ -8,14 +8,17 @@
 //! A message that was handed out is not acknowledged yet. The transport requests a mark, has its client
 //! confirm the mark in whatever way it can, and then acknowledges it. At most one mark is outstanding.
 
-use std::{sync::Arc, time::Instant};
+mod reader;
+
+use std::time::Instant;
 
 use smallvec::SmallVec;
 
+use self::reader::{Gate, Reader};
 use super::{
     batch::{Batch, Budget, Gap, Mark},
     live_topic::LentReader,
-    log_reader::{LogReader, Meaning},
+    log_reader::LogReader,
 };
 use crate::{
     id::{MessageId, SessionId, TopicName},
@@ -31,32 +34,6 @@ use crate::{
 /// After how many batches from one topic, with no mark or other topic between them, a reader is lent. A loan
 /// costs more than it saves if it is shorter.
 const BUSY_AFTER: u8 = 3;
-
-/// One attachment's progress in one topic.
-#[derive(Debug)]
-struct Reader {
-    topic: TopicKey,
-    log: LogReader,
-    until: Option<Position>,
-    /// True if the client has reported its own position in this topic, so no other node knows that position
-    /// better.
-    is_told: bool,
-    /// True if the client's own position counts, even if the session has acknowledged more.
-    is_rewound: bool,
-    /// True while the reader is in a [`LiveTopic`](crate::proto::LiveTopic). `log` lags behind then.
-    is_lent: bool,
-    gate: Gate,
-}
-
-/// Whether a connection may read a topic.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Gate {
-    /// The application has chosen the topic.
-    NotAsked,
-    /// The client has chosen it, and reads nothing until the gate has agreed.
-    Held,
-    Agreed,
-}
 
 /// How soon a client is asked to confirm its messages.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -108,6 +85,8 @@ pub(in crate::proto) struct Attachment {
     pub(in crate::proto) has_offset: bool,
     /// True if the client polls and has no connection now. It may poll another node next.
     pub(in crate::proto) away: bool,
+    /// True if the driver [sends the client off](crate::proto::core::reading::send_off) itself.
+    pub(in crate::proto) is_sent_off: bool,
     /// How the client left the session's previous owner, once that node has reported it.
     pub(in crate::proto) parting: Option<Parting>,
     /// The id that the client's posts must carry to confirm this attachment's marks. Set only if the client
@@ -155,6 +134,7 @@ impl Attachment {
             implied: false,
             has_offset: false,
             away: false,
+            is_sent_off: false,
             parting: None,
             series: None,
             resumes: None,
@@ -263,8 +243,7 @@ impl Attachment {
         readers.for_each(|reader| reader.is_told = true);
     }
 
-    /// Lets a new connection read `topic` from its client's position, whatever the session has acknowledged.
-    #[cfg(feature = "node")]
+    /// Lets the connection read `topic` from its client's position, whatever the session has acknowledged.
     pub(in crate::proto) fn rewind(&mut self, topic: TopicKey, position: Position) {
         if let Some(reader) = self.readers.iter_mut().find(|reader| reader.topic == topic) {
             reader.log = LogReader::new(position);
@@ -371,6 +350,14 @@ impl Attachment {
             self.confirming = Confirming::Patient;
         }
         Some(self.last_mark)
+    }
+
+    /// Sets a mark after everything that was handed out, in place of the outstanding one.
+    pub(in crate::proto) fn mark_all(&mut self) {
+        if self.unmarked && self.marked.take().is_some() {
+            self.unmarked_messages += self.marked_messages;
+        }
+        self.mark();
     }
 
     pub(in crate::proto) fn allow_patience(&mut self) {
@@ -500,75 +487,6 @@ impl Attachment {
 
     fn sent(&self) -> Vec<(TopicKey, Position)> {
         self.readers.iter().map(|reader| (reader.topic, reader.log.given.clone())).collect()
-    }
-}
-
-impl Reader {
-    /// Returns whether the log dropped messages that the cursor had not reached. A new reader is
-    /// not affected: it starts at the oldest kept message. A lent reader is judged once it is back.
-    fn is_overtaken(&self, topic: &TopicState) -> bool {
-        let is_begun = self.log.cursor != Cursor::default() && !self.is_lent;
-        is_begun
-            && self.log.cursor < topic.log.start()
-            && !self.log.given.includes(topic.log.lost())
-    }
-
-    /// Adds the next messages to `batch`. Returns whether it skipped messages that are not for this
-    /// session.
-    fn read(
-        &mut self,
-        session: SessionId,
-        topic: &TopicState,
-        left: &mut Budget,
-        batch: &mut Batch,
-    ) -> bool {
-        let mut skipped = false;
-        let given = batch.entries.len();
-        let is_withdrawn = self.until.as_ref().is_some_and(|until| *until == Position::new());
-        if is_withdrawn
-            || self.log.cursor == topic.log.end() && self.log.given.includes(topic.log.lost())
-        {
-            return skipped;
-        }
-        if !self.log.given.includes(topic.log.lost()) {
-            batch.is_late |= self.is_overtaken(topic);
-            batch.gaps.push(self.log.jump(&topic.name, |given| _ = given.merge(topic.log.lost())));
-        }
-        while left.has_room()
-            && let Some(mut next) = self.log.peek(&topic.log)
-        {
-            let entry = next.entry;
-            if let Some(until) = &self.until {
-                if !until.covers(entry.place()) {
-                    self.log.leave_out(&next); // The session may join again and then need this message.
-                    continue;
-                }
-                if next.meaning == Meaning::Message
-                    && topic.log.is_missed_duplicate(entry, session, (&self.log.given, until))
-                {
-                    next.meaning = Meaning::Gap;
-                }
-            }
-            if next.meaning == Meaning::Gap && batch.entries.len() > given {
-                batch.more = true; // A batch lists gaps first, so this gap must wait for the next batch.
-                break;
-            }
-            // A client that has subscribed after the first copy cannot know the second for one.
-            let is_repeated =
-                self.gate == Gate::Agreed && topic.log.repeats(entry, session, &self.log.given);
-            if let Some(gap) = self.log.take(&next, &topic.name) {
-                batch.gaps.push(gap);
-            } else if next.meaning == Meaning::Message
-                && entry.to().include(session)
-                && !is_repeated
-            {
-                left.spend(entry);
-                batch.entries.push(Arc::clone(entry));
-            } else {
-                skipped = true;
-            }
-        }
-        skipped
     }
 }
 

@@ -13,6 +13,7 @@ use std::{
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
@@ -26,13 +27,18 @@ use super::{
     subscription::{AskedHistory, GrpcSubscription},
 };
 use crate::{
-    base::logging::debug,
+    base::{clock, logging::debug},
     hub::{Applicant, Call, Intent},
+    server::signals::Alarm,
 };
 
 /// How many topics one stream may subscribe to. One more is refused; the client can open another
 /// stream.
 const MAX_SUBSCRIPTIONS: usize = 64;
+
+/// How long a stream whose client sends may stay silent. HTTP/2 pings only a silent client, and a proxy counts only what the
+/// node sends.
+const HEARTBEAT_AFTER: Duration = Duration::from_secs(20);
 
 /// The response stream of a `Stream` call, which also reads the client's messages.
 pub(super) struct Dialogue {
@@ -46,6 +52,9 @@ pub(super) struct Dialogue {
     blocked: Option<(String, Sent)>,
     out: VecDeque<Bytes>,
     phase: Phase,
+    written_at: Instant,
+    /// When a heartbeat is due, if the client has sent something since the node last did.
+    heartbeat: Option<Alarm>,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -82,6 +91,18 @@ impl Dialogue {
             blocked: None,
             out: VecDeque::new(),
             phase: Phase::Open,
+            written_at: clock::now(),
+            heartbeat: None,
+        }
+    }
+
+    fn poll_heartbeat(&mut self, cx: &mut Context<'_>) {
+        if let Some(alarm) = &mut self.heartbeat
+            && self.out.is_empty()
+            && alarm.poll(cx).is_ready()
+        {
+            let kind = MessageType::Heartbeat.into();
+            self.say(&AtmosphereMessage { r#type: kind, ..AtmosphereMessage::default() });
         }
     }
 
@@ -121,6 +142,8 @@ impl Dialogue {
     }
 
     fn handle(&mut self, message: AtmosphereMessage) {
+        let due = self.written_at + HEARTBEAT_AFTER;
+        self.heartbeat.get_or_insert_with(|| Alarm::new(due));
         let topic = message.topic.clone();
         let is_new_topic = message.r#type == i32::from(MessageType::Subscribe)
             && !self.subscriptions.contains_key(&topic);
@@ -288,9 +311,14 @@ impl Stream for Dialogue {
             {
                 this.close();
             }
+            this.poll_heartbeat(cx);
         }
         match this.out.pop_front() {
-            Some(message) => Poll::Ready(Some(Ok(message))),
+            Some(message) => {
+                this.written_at = clock::now();
+                this.heartbeat = None;
+                Poll::Ready(Some(Ok(message)))
+            }
             None if this.phase == Phase::Over => Poll::Ready(None),
             None => Poll::Pending,
         }

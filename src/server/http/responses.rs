@@ -62,6 +62,13 @@ pub(crate) fn nothing_yet() -> Response<Body> {
     response
 }
 
+/// Returns a temporary redirect.
+pub(crate) fn redirect(location: HeaderValue) -> Response<Body> {
+    let mut response = answer(StatusCode::TEMPORARY_REDIRECT, Body::default());
+    response.headers_mut().insert(header::LOCATION, location);
+    response
+}
+
 /// Returns an error with a sentence that explains it.
 pub(crate) fn error(status: StatusCode, sentence: &str) -> Response<Body> {
     debug!(%status, sentence, "request refused");

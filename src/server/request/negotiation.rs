@@ -22,6 +22,8 @@ pub(crate) struct Negotiation {
     pub(crate) asked: TrackingId,
     pub(crate) client: ClientVersion,
     pub(crate) purpose: Purpose,
+    /// True if the request accepts an event stream by name, as an `EventSource` does.
+    pub(crate) accepts_events: bool,
     pub(crate) framing: Framing,
     /// True if the client understands a handshake.
     pub(crate) protocol: bool,
@@ -75,6 +77,7 @@ impl Negotiation {
                     None => Purpose::Undefined,
                 }
             },
+            accepts_events: accepts_events(headers),
             framing: match value(name::TRACK_MESSAGE_SIZE) {
                 Some(text) if text.eq_ignore_ascii_case("true") => Framing::Length,
                 _ => Framing::Bare,
@@ -420,6 +423,7 @@ mod tests {
              &Content-Type=application%2Fjson&X-atmo-protocol=true&_=1724300000000",
         );
         let expected = Negotiation {
+            accepts_events: false,
             parts: false,
             patient: false,
             vantage: None,

@@ -631,7 +631,7 @@ export function connect<In = Incoming, Out = Outgoing>(urls: string | string[], 
 export function connect<In, Out, Fleeting>(urls: string | string[], options?: Options<In, Out, Fleeting>): Client<In, Out, Fleeting, Fleeting>;
 
 /**
- * Subscribes with atmosphere.js 2.3, 3 or 5, with the given `request`. Without `options.onMessage`, messages go to
+ * Subscribes with atmosphere.js 2.3, 3, 4 or 5, with the given `request`. Without `options.onMessage`, messages go to
  * the request's `onMessage`, or in version 5 to `handlers.message`. This script makes the connections in place of
  * atmosphere.js.
  *

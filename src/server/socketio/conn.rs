@@ -93,8 +93,9 @@ pub(super) struct State {
 pub(super) enum ConnTransport {
     /// By polls.
     Polled,
-    /// By polls, while a WebSocket tries to take over. At `noop_at`, a waiting poll is answered.
-    Probed { noop_at: Instant, until: Instant },
+    /// By polls, while a WebSocket tries to take over. At `noop_at`, a waiting poll is answered. The next
+    /// poll waits for `pause`.
+    Probed { noop_at: Instant, pause: std::time::Duration, until: Instant },
     /// By a WebSocket.
     Socket,
     /// Another node has taken the connection over.

@@ -18,7 +18,8 @@ use crate::{
     server::signals::Alarm,
 };
 
-/// How long a poll that arrives during an upgrade is parked. The upgrade usually finishes first.
+/// How long each further poll that arrives during an upgrade is parked. The first one is answered at once, because its
+/// client upgrades only after that.
 const PROBED_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The timeout for an upgrade from polling to WebSocket.
@@ -140,7 +141,9 @@ impl Conn {
         }
         match &mut state.carrier {
             ConnTransport::Polled => {}
-            ConnTransport::Probed { noop_at, .. } => *noop_at = now + PROBED_TIMEOUT,
+            ConnTransport::Probed { noop_at, pause, .. } => {
+                *noop_at = now + std::mem::replace(pause, PROBED_TIMEOUT);
+            }
             ConnTransport::Ended { last, .. } => {
                 return last.take().map(|last| Some(last.to_owned())).ok_or(Refused);
             }
@@ -249,7 +252,11 @@ impl Conn {
             return Err(Refused);
         }
         let now = clock::now();
-        state.carrier = ConnTransport::Probed { noop_at: now, until: now + UPGRADE_TIMEOUT };
+        state.carrier = ConnTransport::Probed {
+            noop_at: now,
+            pause: Duration::ZERO,
+            until: now + UPGRADE_TIMEOUT,
+        };
         state.wake();
         Ok(())
     }

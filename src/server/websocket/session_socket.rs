@@ -44,6 +44,7 @@ use crate::{
         http::Io,
         marking::Marking,
         request::negotiation::AskedHeartbeat,
+        stock::{RETURN_WITHIN, is_parting_code, is_send_off},
     },
 };
 
@@ -55,6 +56,9 @@ const MAX_UNMARKED_BYTES: usize = 16 << 10;
 
 /// How long a patient client confirms promptly after a reconnect. A line that keeps breaking would fill up with repeats.
 const PROMPT_AFTER_RESUME: Duration = Duration::from_secs(30);
+
+/// How long a stock client that is sent off may take to confirm its last messages, and to answer the close frame.
+const PARTING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How serving a client ended.
 enum End {
@@ -84,6 +88,16 @@ struct SessionProtocol {
     /// The number of the last ping.
     pings: u64,
     heartbeat: Heartbeat,
+    parting: Option<Box<Parting>>,
+}
+
+/// A stock client that the node [sends off](crate::server::stock). It gets no further message.
+/// What it sends is handled until it answers the close frame.
+struct Parting {
+    close: Close,
+    /// The number of the ping behind its last message.
+    ping: u64,
+    closes_at: Instant,
 }
 
 /// Why reading from a client is paused. What waits is boxed, so that other clients reserve no memory for it.
@@ -155,6 +169,7 @@ pub(in crate::server) fn serve<IO: Io>(
         beaten: None,
         pings: 0,
         heartbeat,
+        parting: None,
     };
     let task = SocketTask::new(socket, protocol);
     hub.set_writable(key, task.target());
@@ -188,12 +203,17 @@ impl SocketProtocol for SessionProtocol {
             Incoming::Ping(_) => Ok(()),
             Incoming::Pong(payload) => {
                 if let Some(number) = frame::pong_number(&payload) {
-                    self.handle_pong(number);
+                    self.handle_pong(socket, number);
                 }
                 Ok(())
             }
             Incoming::Piece { .. } => unreachable!("a session reads only whole messages"),
+            Incoming::Closed { .. } if self.parting.is_some() => Err(End::Gone(Detachment::Other)),
             Incoming::Closed { code, .. } if code == CloseCode::Normal.get() => Err(End::Done),
+            Incoming::Closed { code, .. } if self.feed.is_stock && is_parting_code(code) => {
+                self.feed.detach_for(Detachment::Left, Some(RETURN_WITHIN));
+                Err(End::Gone(Detachment::Left))
+            }
             Incoming::Closed { code, reason } => {
                 debug!(code, reason, "client closed the WebSocket");
                 Err(End::Gone(Detachment::Left))
@@ -209,13 +229,16 @@ impl SocketProtocol for SessionProtocol {
     }
 
     fn write(&mut self, socket: &mut Socket<impl Io>, cx: &Context<'_>) -> Result<bool, End> {
+        if self.parting.is_some() {
+            return Ok(false);
+        }
         let topic = self.dialect.mark_topic();
         let mut from = self.marking.with_messages_from();
         let mark = self.marked.is_none().then_some(WantedMark { from, topic });
-        let polled =
-            self.feed.poll(BUDGET, mark, cx).map_err(|close| End::Closed(close, Detachment::Other));
-        let Poll::Ready((mut batch, now)) = polled? else {
-            return Ok(false);
+        let (mut batch, now) = match self.feed.poll(BUDGET, mark, cx) {
+            Poll::Ready(Ok(polled)) => polled,
+            Poll::Ready(Err(close)) => return self.end(socket, close).map(|()| false),
+            Poll::Pending => return Ok(false),
         };
         if batch.hurry {
             // Without new messages, a receipt has just begun to wait for earlier ones.
@@ -234,7 +257,7 @@ impl SocketProtocol for SessionProtocol {
             return Ok(());
         };
         let _ = self.write(socket, cx); // What was sent before the close, if anything.
-        Err(End::Closed(close, Detachment::Other))
+        self.end(socket, close)
     }
 
     /// Retries a push that the core deferred, or checks whether a takeover has finished. Only now does the hub have
@@ -252,11 +275,17 @@ impl SocketProtocol for SessionProtocol {
     }
 
     fn timeout(&self) -> Instant {
+        if let Some(parting) = &self.parting {
+            return parting.closes_at;
+        }
         let beat = self.sign_due().map_or(self.heartbeat.due, |sign| sign.min(self.heartbeat.due));
         self.mark_due().map_or(beat, |mark| mark.min(beat))
     }
 
     fn handle_timeout(&mut self, socket: &mut Socket<impl Io>, now: Instant) -> Result<(), End> {
+        if let Some(parting) = self.parting.take_if(|parting| parting.closes_at <= now) {
+            return Err(End::Closed(parting.close, Detachment::Other));
+        }
         if self.heartbeat.due <= now
             && let Some(close) = self.beat(socket, now)
         {
@@ -274,11 +303,7 @@ impl SocketProtocol for SessionProtocol {
     fn finish(&mut self, socket: &mut Socket<impl Io>, end: End) {
         let why = match end {
             End::Closed(close, why) => {
-                debug!(code = close.code.get(), reason = %close.reason, "closing WebSocket");
-                if let Some(frame) = self.dialect.before_close(&close) {
-                    socket.push(frame);
-                }
-                socket.start_close(close.code.get(), &close.reason);
+                self.send_close(socket, &close);
                 why
             }
             End::Done => {
@@ -300,11 +325,36 @@ impl SocketProtocol for SessionProtocol {
 }
 
 impl SessionProtocol {
+    /// Ends the connection, because the node has ended the attachment. A stock client first confirms what it has.
+    fn end(&mut self, socket: &mut Socket<impl Io>, close: Close) -> Result<(), End> {
+        if !self.feed.is_stock || !is_send_off(&close) {
+            return Err(End::Closed(close, Detachment::Other));
+        }
+        if self.parting.is_none() {
+            let ping = self.ping(socket);
+            let closes_at = clock::now() + PARTING_TIMEOUT;
+            self.parting = Some(Box::new(Parting { close, ping, closes_at }));
+        }
+        Ok(())
+    }
+
+    fn send_close(&self, socket: &mut Socket<impl Io>, close: &Close) {
+        debug!(code = close.code.get(), reason = %close.reason, "closing WebSocket");
+        if let Some(frame) = self.dialect.before_close(close) {
+            socket.push(frame);
+        }
+        socket.start_close(close.code.get(), &close.reason);
+    }
+
     /// Handles a pong, which also answers all earlier pings. A number that was never sent has no
     /// effect.
-    fn handle_pong(&mut self, number: u64) {
+    fn handle_pong(&mut self, socket: &mut Socket<impl Io>, number: u64) {
         if number > self.pings {
             return;
+        }
+        if let Some(parting) = self.parting.as_ref().filter(|parting| parting.ping <= number) {
+            self.send_close(socket, &parting.close);
+            return self.acknowledge_all();
         }
         if self.beaten.take_if(|ping| *ping <= number).is_some() {
             // The heartbeat call is dropped if the handler's mailbox is full.

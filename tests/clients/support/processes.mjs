@@ -79,11 +79,12 @@ export async function nginx(targets, location, isPlain = false) {
 /**
  * Starts nginx, which sends each request straight to the next of these ports.
  * @param {number[]} ports
+ * @param {string} location Other paths are files in `home`.
  */
-export async function roundRobin(ports) {
+export async function roundRobin(ports, location = "/") {
   const port = await reservedPort();
   const url = `http://127.0.0.1:${port}`;
-  const child = startNginx(`nginx-${port}`, `127.0.0.1:${port}`, ports.map((node) => `127.0.0.1:${node}`), "/", false);
+  const child = startNginx(`nginx-${port}`, `127.0.0.1:${port}`, ports.map((node) => `127.0.0.1:${node}`), location, false);
   await eventually("nginx listens", () => fetch(url).then(() => true, () => false));
   return { url, child };
 }
@@ -96,6 +97,7 @@ function startNginx(name, address, servers, location, isPlain) {
     daemon off; master_process off; pid ${at("pid")}; events {}
     http {
       access_log off;
+      types { text/html html; text/javascript js; }
       ${["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map((kind) => `${kind}_temp_path ${at(kind)};`).join(" ")}
       map $http_upgrade $upgrade { default upgrade; "" close; }
       upstream nodes { ${servers.map((server) => `server ${server} max_fails=0;`).join(" ")} }

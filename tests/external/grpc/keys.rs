@@ -50,6 +50,9 @@ async fn order(runs: Runs, session: Session, message: Message) -> Result<(), Clo
         "refuse" => Err(Refusal::new("sold out").into()),
         "busy" => Err(Refusal::temporary("later").into()),
         "answer" => session.answer("order 1").await.map(drop).map_err(Close::from),
+        long if long.starts_with("long") => {
+            session.answer("x".repeat(70_000)).await.map(drop).map_err(Close::from)
+        }
         "slow" => {
             tokio::time::sleep(Duration::from_secs(3)).await;
             Ok(())
@@ -110,6 +113,20 @@ async fn a_retry_has_the_same_push_id_after_a_temporary_failure_and_in_a_later_s
     let runs = shop.runs.lock().unwrap();
     let is_first: Vec<_> = runs.iter().map(|(_, id)| id.is_some() && *id == runs[0].1).collect();
     assert_eq!(is_first, [true, true, true, true, false, false]);
+}
+
+#[tokio::test]
+async fn a_temporary_failure_stays_one_after_longer_answers_have_displaced_it() {
+    let shop = Shop::new("grpc-displaced").await;
+    let (mut call, id) = shop.enter(0, "ana", "").await;
+    for text in ["busy", "long 1", "long 2", "long 3", "long 4"] {
+        call.say(keyed(text)).await;
+        assert_eq!(outcome(&call.next().await).0, text);
+    }
+    for addr in shop.grpc {
+        let again = send_by(addr, "ana", keyed("busy").of(&id)).await.unwrap();
+        assert_eq!(outcome(&again).1, Code::Unavailable);
+    }
 }
 
 /// Goal: more messages than may be open are handled in order, and a client that has ended its side gets all outcomes.

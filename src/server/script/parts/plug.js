@@ -9,16 +9,21 @@ import { Postman } from "./postman.js";
 // Our transports for each of atmosphere.js. All others become long polls.
 const LIKE = { websocket: ["websocket"], sse: ["sse", "long-polling"], streaming: ["sse", "long-polling"], none: [] };
 
+// The events of a page that is left.
+const LEAVING = ["beforeunload", "pagehide", "unload"];
+
 /** @type {WeakMap<object, Set<() => void>>} The functions that close the plugged clients of each atmosphere.js. */
 const closers = new WeakMap();
 
 /** @type {typeof import("../exosphere.js").plug} */
 export function plug(/** @type {any} */ atmosphere, /** @type {any} */ request, options = {}) {
-  const { handlers = {}, ...rest } = options;
+  // Version 5 takes its handlers as a further argument, so a page may pass them as the options.
+  const { handlers = /** @type {any} */ (options), ...rest } = options;
   const legacy = atmosphere.util !== undefined;
-  const own = legacy ? request : handlers;
-  const nameOf = (/** @type {string} */ event) => (legacy ? `on${event[0].toUpperCase()}${event.slice(1)}` : event);
-  const call = (/** @type {string} */ event, /** @type {any[]} */ ...args) => own[nameOf(event)]?.(...args);
+  const call = (/** @type {string} */ event, /** @type {any[]} */ ...args) => {
+    if (!legacy && handlers[event] !== undefined) return handlers[event](...args);
+    return request[`on${event[0].toUpperCase()}${event.slice(1)}`]?.(...args);
+  };
   const onMessage = (/** @type {any} */ responseBody) => call("message", { status: 200, state: "messageReceived", transport: client.transport, request, responseBody });
   const postman = new Postman({ ...rest, onMessage: options.onMessage ?? onMessage });
   const { transport = legacy ? "long-polling" : "websocket", fallbackTransport = legacy ? "streaming" : "none" } = request;
@@ -41,7 +46,7 @@ export function plug(/** @type {any} */ atmosphere, /** @type {any} */ request, 
     } else if (state === "reconnecting" || state === "offline") call("reconnect", request, response);
     else if (state === "unauthorized") call("error", legacy ? { ...response, status: 401, reasonPhrase: why?.message } : why);
     else if (state === "closed") {
-      open.delete(close);
+      open.delete(closeWithAll);
       if (!isClosed) call("error", legacy ? { ...response, reasonPhrase: why?.message } : why);
       call("close", response);
     }
@@ -59,7 +64,11 @@ export function plug(/** @type {any} */ atmosphere, /** @type {any} */ request, 
     isClosed = true;
     return client.close();
   };
-  const open = closedWithAll(atmosphere, legacy ? "unsubscribe" : "closeAll").add(close);
+  // The library, and many pages, close all connections when the page is left. The next page continues a saved session.
+  const closeWithAll = () => {
+    if (!persist || !LEAVING.includes(globalThis.event?.type)) close();
+  };
+  const open = closedWithAll(atmosphere, legacy ? "unsubscribe" : "closeAll").add(closeWithAll);
 
   return {
     push: (message) => postman.push(message),

@@ -1,10 +1,11 @@
 // The README's program with what web applications usually have: the packed npm package in Next.js and in Jest, a rewrite,
-// a proxy that compresses, and a page at an `http://` address of the LAN.
+// Vite's proxy, a proxy that compresses, and a page at an `http://` address of the LAN.
 //
 //   node pages/examples/usual-stack.mjs PROGRAM [--chromium PATH]
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
+import { once } from "node:events";
 import fs from "node:fs";
 import http from "node:http";
 import { createRequire } from "node:module";
@@ -46,7 +47,7 @@ const NEXT_FILES = {
     export default function Page() {
       const [name, setName] = useState(null);
       useEffect(() => setName(location.hash.slice(1)), []);
-      const options = { persist: "chat", transports: name === "websocket" ? undefined : [name] };
+      const options = { persist: "chat", transports: ["websocket", "restarts"].includes(name) ? undefined : [name] };
       return name && <ExosphereProvider url="/live?user=ana" options={options}><Room name={name} /></ExosphereProvider>;
     }`,
 };
@@ -79,9 +80,8 @@ const jestTest = (environment, node) => `
 await run(600_000, async () => {
   const port = await reservedPort();
   const node = `http://127.0.0.1:${port}`;
-  start(program, [], { variables: { EXOSPHERE_HTTP: `127.0.0.1:${port}` } });
+  const nodes = [await startNode(port), await startNode(await reservedPort())];
   const project = await newProject();
-  await eventually("the node is ready", () => fetch(`${node}/healthz`).then(({ ok }) => ok, () => false));
   await runJest(project, node);
   const site = await startNext(project, node);
   const browser = await launch(named, { args: [...CHROMIUM_ARGS, "--no-proxy-server", `--host-resolver-rules=MAP ${LAN} 127.0.0.1`] });
@@ -89,10 +89,64 @@ await run(600_000, async () => {
   context.setDefaultTimeout(TIMEOUT);
   for (const transport of ["websocket", "sse", "long-polling"]) await chat(context, site, transport);
   await deleteDatabases(context, site);
+  await restartBehindProxies(context, nodes, site, await startVite(node));
   await readThroughCompression(context, port);
   await browser.close();
   return {};
 });
+
+/** @param {number} port */
+async function startNode(port) {
+  const child = start(program, [], { variables: { EXOSPHERE_HTTP: `127.0.0.1:${port}` } });
+  await eventually("the node is ready", () => fetch(`http://127.0.0.1:${port}/healthz`).then(({ ok }) => ok, () => false));
+  return { port, child };
+}
+
+/** @type {(node: string) => Promise<string>} Starts Vite with the manual's proxy, for a page of the same room as Next.js has. */
+async function startVite(node) {
+  const manual = fs.readFileSync(join(ROOT, "docs/react.md"), "utf8");
+  const project = join(home, "vite");
+  write(project, {
+    "vite.config.mjs": /^\/\/ vite\.config\.js[^]*?\n(export default .*)/m.exec(manual)[1].replace("http://127.0.0.1:8080", node),
+    "exosphere.js": await (await fetch(`${node}/exosphere.js`)).text(),
+    "exosphere.mjs": await (await fetch(`${node}/exosphere.mjs`)).text(),
+    "index.html": `<script type="module">
+      import { connect } from "./exosphere.mjs";
+      const room = connect("/live?user=bob").subscribe("/chat/restarts");
+      room.on("said", ({ text }) => document.body.append(Object.assign(document.createElement("p"), { textContent: text })));
+      room.ready.then(() => (document.title = "ready"));
+    </script>`,
+  });
+  const port = await reservedPort();
+  const vite = join(ROOT, "examples/board/page/node_modules/vite/bin/vite.js");
+  start(process.execPath, [vite, project, "--host", "127.0.0.1", "--port", String(port), "--strictPort"], { log: "vite.log" });
+  await eventually("Vite serves the page", () => fetch(`http://127.0.0.1:${port}`).then(({ ok }) => ok, () => false));
+  return `http://127.0.0.1:${port}`;
+}
+
+/**
+ * Replaces each node. The pages behind Next.js and Vite get what is said meanwhile.
+ * @param {import("playwright-core").BrowserContext} context
+ * @param {Awaited<ReturnType<typeof startNode>>[]} nodes
+ * @param {string} next
+ * @param {string} vite
+ */
+async function restartBehindProxies(context, nodes, next, vite) {
+  const pages = [await context.newPage(), await context.newPage()];
+  await pages[0].goto(`${next}/#restarts`);
+  await pages[0].waitForSelector("button:enabled");
+  await pages[1].goto(vite);
+  await pages[1].waitForFunction("document.title === 'ready'");
+  for (const at of [0, 1]) {
+    nodes[at].child.kill("SIGTERM");
+    await once(nodes[at].child, "exit");
+    const say = () => fetch(`http://127.0.0.1:${nodes[1 - at].port}/chat/restarts?user=ana`, { method: "POST", body: `["say", "restart ${at}"]` });
+    assert.equal((await say()).status, 200);
+    nodes[at] = await startNode(nodes[at].port);
+    for (const page of pages) await page.getByText(`restart ${at}`).waitFor();
+  }
+  for (const page of pages) assert.equal(await page.getByText("restart").count(), 2);
+}
 
 /** Makes a project that has the packed package, and finds its other packages in the folder above. */
 async function newProject() {

@@ -1,0 +1,37 @@
+//! [`SendOff`]: how a node ends the sound connection of a client that reports no position.
+//!
+//! Such a client would get its last messages again. So its attachment outlasts the request to reconnect, until the driver
+//! has evidence of what has arrived. For a response, the evidence is a prompt return to any node: the client has seen the end
+//! of the response, and so everything before it.
+#![cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node has clients"))]
+
+use crate::proto::{AttachmentKey, Core};
+
+/// The rules for clients that are sent off.
+#[derive(Debug)]
+pub(crate) struct SendOff;
+
+impl SendOff {
+    /// Leaves it to the driver to detach a client that is asked to connect again.
+    pub(crate) fn allow(core: &mut Core, key: AttachmentKey) {
+        if let Some(attachment) = core.attachments.get_mut(key) {
+            attachment.is_sent_off = true;
+        }
+    }
+
+    /// Notes that a response has ended. The client's return confirms all that the attachment has read.
+    pub(crate) fn handle_end(core: &mut Core, key: AttachmentKey) {
+        if let Some(attachment) = core.attachments.get_mut(key) {
+            attachment.mark_all();
+            attachment.implied = true;
+            attachment.away = true;
+        }
+    }
+
+    /// Returns whether an attachment's client has got a whole response, and has not come back yet.
+    pub(crate) fn is_awaited(core: &Core, key: AttachmentKey) -> bool {
+        core.attachments
+            .get(key)
+            .is_some_and(|attachment| attachment.is_sent_off && attachment.away)
+    }
+}

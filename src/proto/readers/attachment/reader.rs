@@ -1,0 +1,109 @@
+//! [`Reader`]: how an attachment reads the log of one topic.
+
+use std::sync::Arc;
+
+use crate::{
+    id::SessionId,
+    proto::{
+        Cursor, Position, TopicKey, TopicState,
+        readers::{
+            batch::{Batch, Budget},
+            log_reader::{LogReader, Meaning},
+        },
+    },
+};
+
+/// One attachment's progress in one topic.
+#[derive(Debug)]
+pub(super) struct Reader {
+    pub(super) topic: TopicKey,
+    pub(super) log: LogReader,
+    pub(super) until: Option<Position>,
+    /// True if the client has reported its own position in this topic, so no other node knows that position
+    /// better.
+    pub(super) is_told: bool,
+    /// True if the client's own position counts, even if the session has acknowledged more.
+    pub(super) is_rewound: bool,
+    /// True while the reader is in a [`LiveTopic`](crate::proto::LiveTopic). `log` lags behind then.
+    pub(super) is_lent: bool,
+    pub(super) gate: Gate,
+}
+
+/// Whether a connection may read a topic.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Gate {
+    /// The application has chosen the topic.
+    NotAsked,
+    /// The client has chosen it, and reads nothing until the gate has agreed.
+    Held,
+    Agreed,
+}
+
+impl Reader {
+    /// Returns whether the log dropped messages that the cursor had not reached. A new reader is
+    /// not affected: it starts at the oldest kept message. A lent reader is judged once it is back.
+    pub(super) fn is_overtaken(&self, topic: &TopicState) -> bool {
+        let is_begun = self.log.cursor != Cursor::default() && !self.is_lent;
+        is_begun
+            && self.log.cursor < topic.log.start()
+            && !self.log.given.includes(topic.log.lost())
+    }
+
+    /// Adds the next messages to `batch`. Returns whether it skipped messages that are not for this
+    /// session.
+    pub(super) fn read(
+        &mut self,
+        session: SessionId,
+        topic: &TopicState,
+        left: &mut Budget,
+        batch: &mut Batch,
+    ) -> bool {
+        let mut skipped = false;
+        let given = batch.entries.len();
+        let is_withdrawn = self.until.as_ref().is_some_and(|until| *until == Position::new());
+        if is_withdrawn
+            || self.log.cursor == topic.log.end() && self.log.given.includes(topic.log.lost())
+        {
+            return skipped;
+        }
+        if !self.log.given.includes(topic.log.lost()) {
+            batch.is_late |= self.is_overtaken(topic);
+            batch.gaps.push(self.log.jump(&topic.name, |given| _ = given.merge(topic.log.lost())));
+        }
+        while left.has_room()
+            && let Some(mut next) = self.log.peek(&topic.log)
+        {
+            let entry = next.entry;
+            if let Some(until) = &self.until {
+                if !until.covers(entry.place()) {
+                    self.log.leave_out(&next); // The session may join again and then need this message.
+                    continue;
+                }
+                if next.meaning == Meaning::Message
+                    && topic.log.is_missed_duplicate(entry, session, (&self.log.given, until))
+                {
+                    next.meaning = Meaning::Gap;
+                }
+            }
+            if next.meaning == Meaning::Gap && batch.entries.len() > given {
+                batch.more = true; // A batch lists gaps first, so this gap must wait for the next batch.
+                break;
+            }
+            // A client that has subscribed after the first copy cannot know the second for one.
+            let is_repeated =
+                self.gate == Gate::Agreed && topic.log.repeats(entry, session, &self.log.given);
+            if let Some(gap) = self.log.take(&next, &topic.name) {
+                batch.gaps.push(gap);
+            } else if next.meaning == Meaning::Message
+                && entry.to().include(session)
+                && !is_repeated
+            {
+                left.spend(entry);
+                batch.entries.push(Arc::clone(entry));
+            } else {
+                skipped = true;
+            }
+        }
+        skipped
+    }
+}

@@ -1,0 +1,128 @@
+//! How a node parts from a stock Atmosphere client, in a drain or when it asks the client to connect again.
+//!
+//! Such a client reports no position, and some versions give up after one refusal. So the node
+//!
+//! - finds out what the client has received before it detaches the session: see [`SendOff`];
+//! - refuses no such client while it drains. It redirects a request to its own URL, so that the balancer chooses
+//!   again. It accepts a WebSocket, and then closes it.
+
+use std::{sync::Arc, time::Duration};
+
+use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use tokio::{runtime::Handle, time::timeout};
+use tracing::Span;
+
+use super::{Body, ClientVersion, Feed, Negotiation, Purpose, http::responses};
+use crate::{
+    hub::{Hub, connection::Transport},
+    proto::{Close, CloseCode, Core, Detachment, SendOff},
+};
+
+/// How soon a client is back whose connection has ended cleanly, if it comes back. Atmosphere's own samples wait for 5 s.
+pub(super) const RETURN_WITHIN: Duration = Duration::from_secs(6);
+
+/// How long after its last message a response ends. Up to 4.0, atmosphere.js drops a message that a browser reports
+/// together with the end.
+pub(super) const LAST_MESSAGE_LEAD: Duration = Duration::from_millis(250);
+
+/// The parameter that counts the redirects of a request.
+const REDIRECTS: &str = "X-Exosphere-Redirects=";
+
+/// How often a request is redirected. Browsers give up after 16 to 20.
+const MAX_REDIRECTS: u8 = 14;
+
+/// The longest query that is redirected. nginx refuses a response whose head exceeds 4 KiB.
+const MAX_QUERY_BYTES: usize = 2 << 10;
+
+/// Returns whether this is a stock client, which does not speak postman.
+pub(super) fn is_plain(negotiation: &Negotiation) -> bool {
+    negotiation.is_stock() && !negotiation.postman
+}
+
+/// Returns whether a close asks its client to come back, although nothing is wrong with its connection.
+pub(super) fn is_send_off(close: &Close) -> bool {
+    close.code == CloseCode::GoingAway
+}
+
+/// Returns whether a client that closes its WebSocket with this code is back at once, or never.
+///
+/// A browser sends 1001 when a page is left, and so does a proxy that restarts. atmosphere.js sends no code when it is
+/// closed, and when its device goes offline.
+pub(super) fn is_parting_code(code: u16) -> bool {
+    code == CloseCode::GoingAway.get() || code == CloseCode::NONE
+}
+
+/// Detaches the session of a client that was sent off once it is back at any node, or has failed to come back.
+/// Returns false if there is no such return to wait for.
+pub(super) fn detach_after_return(feed: &Feed) -> bool {
+    let (hub, key) = (feed.hub(), feed.key());
+    let is_awaited = move |core: &Core| SendOff::is_awaited(core, key);
+    let can_wait = !hub.tasks().is_cancelled() && Handle::try_current().is_ok();
+    if !can_wait || !feed.ended().is_some_and(|close| is_send_off(&close)) || !hub.look(is_awaited)
+    {
+        return false;
+    }
+    let waiting = Arc::clone(hub);
+    hub.tasks().spawn(Span::current(), async move {
+        let is_back = waiting.until(|core| !is_awaited(core));
+        waiting.tasks().until_cancelled(timeout(RETURN_WITHIN, is_back)).await;
+        waiting.detach(key, Detachment::Lost);
+    });
+    true
+}
+
+/// Changes the refusal of a stock client into one that does it no harm.
+pub(super) fn adapt_refusal(response: &mut Response<Body>, request: &Request<()>, hub: &Hub) {
+    let Ok(negotiation) = Negotiation::read(request.uri(), request.headers()) else { return };
+    let Purpose::Connect(transport) = negotiation.purpose else { return };
+    if !is_plain(&negotiation)
+        || request.method() != Method::GET
+        || transport == Transport::WebSocket
+    {
+        return;
+    }
+    let is_leaving =
+        response.status() == StatusCode::SERVICE_UNAVAILABLE && hub.turned_away().is_some();
+    if is_leaving
+        && follows_redirects(request, &negotiation)
+        && let Some(location) = same_url_again(request.uri().query().unwrap_or_default())
+    {
+        *response = responses::redirect(location);
+    } else if transport == Transport::Streaming {
+        // Up to 4.0, the page would get the body as a message. A header has the reason too.
+        *response.body_mut() = Body::default();
+    }
+}
+
+/// Returns true for browsers and for `fetch`. The `XMLHttpRequest` of Node.js misreads a relative redirect.
+fn follows_redirects(request: &Request<()>, negotiation: &Negotiation) -> bool {
+    let agent = request.headers().get(header::USER_AGENT);
+    negotiation.client == ClientVersion::Modern
+        || agent.is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"))
+}
+
+/// Returns the relative URL of the same request with one more redirect, unless it has had enough.
+fn same_url_again(query: &str) -> Option<HeaderValue> {
+    let (query, count) = match query.rsplit_once(&format!("&{REDIRECTS}")) {
+        Some((rest, count)) => (rest, count.parse().ok()?),
+        None => (query, 0),
+    };
+    if count >= MAX_REDIRECTS || query.len() > MAX_QUERY_BYTES {
+        return None;
+    }
+    HeaderValue::try_from(format!("?{query}&{REDIRECTS}{}", count + 1)).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_is_redirected_fewer_times_than_a_browser_allows() {
+        let mut query = "a=1".to_owned();
+        while let Some(location) = same_url_again(&query) {
+            query = location.to_str().unwrap().strip_prefix('?').unwrap().to_owned();
+        }
+        assert_eq!(query, "a=1&X-Exosphere-Redirects=14");
+    }
+}
