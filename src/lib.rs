@@ -227,8 +227,8 @@ pub use id::{
 };
 #[cfg(feature = "node")]
 pub use license::{
-    Grant, InstallError, InvalidKey, InvalidLicense, License, NotInForce, PublicKey, SigningKey,
-    Validity,
+    Grant, InstallError, InvalidKey, InvalidLicense, License, NotInForce, PublicKey, RemoveError,
+    SigningKey, Validity,
 };
 #[cfg(any(feature = "client", feature = "node"))]
 pub use message::{AnswerError, JsonError, Refusal};

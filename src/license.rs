@@ -4,29 +4,36 @@
 //! payload is JSON. The signature (Ed25519, RFC 8032) is of everything before the last dot, byte for byte:
 //! nothing is encoded again to be checked. So a token of which one bit was changed is not signed.
 
+mod decisions;
 mod grant;
 mod licenses;
+mod peaks;
+mod saved;
+mod schedule;
 mod signing_key;
 
-use std::{fmt, num::NonZeroU32, sync::Arc, time::SystemTime};
+use std::{borrow::Cow, fmt, num::NonZeroU32, sync::Arc, time::SystemTime};
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use ed25519_dalek::Signature;
 use thiserror::Error;
 
-pub(crate) use grant::{IfFull, Terms};
-pub(crate) use licenses::Licenses;
+pub(crate) use decisions::Verdict;
+pub(crate) use grant::{DAY, IfFull, Terms};
+pub(crate) use licenses::{Licenses, Shown};
+pub(crate) use peaks::{Peak, Peaks};
+pub(crate) use saved::SavedLicenses;
 
 use crate::{
     base::{
         day::Day,
-        saved_text::{Contents, compact},
+        saved_text::{Contents, compact, decode_or_latin_1},
     },
     proto::licensing::Papers,
 };
 
 pub use grant::{Grant, Validity};
-pub use licenses::InstallError;
+pub use licenses::{InstallError, RemoveError};
 pub use signing_key::{InvalidKey, PublicKey, SigningKey};
 
 /// The start of every token, before the number of its version.
@@ -34,6 +41,9 @@ const FORM: &str = "EXO";
 
 /// The start of every token of this version.
 const VERSION: &str = "EXO1";
+
+/// What a token begins with, and has nowhere else.
+const START: &str = "EXO1.";
 
 /// A licence that a vendor has signed. Cheap to clone.
 ///
@@ -88,6 +98,20 @@ impl License {
         }
         let grant = Arc::new(Grant::read(payload)?);
         Ok(Self { token: text.into(), grant, vendors: vendors.into() })
+    }
+
+    /// Reads and checks all tokens of a licence file.
+    pub(crate) fn verify_all(
+        file: &[u8],
+        vendors: &[PublicKey],
+    ) -> Result<Vec<Self>, InvalidLicense> {
+        let joined = compact(&without_comments(file));
+        let Some(tokens) = joined.strip_prefix(START) else {
+            return Ok(vec![Self::verify(file, vendors)?]);
+        };
+        let verify =
+            |rest: &str| Self::verify([START, rest.trim_end_matches(',')].concat(), vendors);
+        tokens.split(START).map(verify).collect()
     }
 
     /// Reads a token without a check of its signature. The result is for people to read, not to rely on.
@@ -149,15 +173,30 @@ impl License {
 
 /// Strips what mail programs, editors and clipboards add to a token.
 fn clean(token: &[u8]) -> Result<String, InvalidLicense> {
-    let text = compact(token);
-    match Contents::of(token) {
+    let token = without_comments(token);
+    let text = compact(&token);
+    match Contents::of(&token) {
         None | Some(Contents::License) => {}
         Some(other) => return Err(InvalidLicense::OtherFile { contents: other.name() }),
+    }
+    if text.matches(START).count() > 1 {
+        return Err(InvalidLicense::Several);
     }
     match text.len() {
         0..=License::MAX_BYTES => Ok(text),
         bytes => Err(InvalidLicense::TooLong { bytes }),
     }
+}
+
+/// Removes the comments of a file that has a token. One begins with `#`, at the start of a line or after a space.
+fn without_comments(file: &[u8]) -> Cow<'_, [u8]> {
+    let text = decode_or_latin_1(file);
+    if !text.contains('#') || !text.contains(START) {
+        return file.into();
+    }
+    let lines = text.split(['\n', '\r']).filter(|line| !line.trim_start().starts_with('#'));
+    let lines = lines.map(|line| line.split_once(" #").map_or(line, |(before, _)| before));
+    lines.collect::<Vec<_>>().join("\n").into_bytes().into()
 }
 
 /// The parts of a token, unchanged.
@@ -236,6 +275,9 @@ pub enum InvalidLicense {
         /// The apparent content of the file.
         contents: &'static str,
     },
+    /// It has more than one licence, which only a node's [licence file](crate::Builder::license_file) may.
+    #[error("this has several licences: install or check them one by one")]
+    Several,
     /// It is for a later version of this library.
     #[error("this licence is for a later version: update the application")]
     OtherVersion,
@@ -355,6 +397,42 @@ mod tests {
             refused.starts_with("this is a vendor's public key, not a vendor's secret key"),
             "{refused}"
         );
+    }
+
+    #[test]
+    fn a_file_may_have_several_licences_and_comments() {
+        let (first, vendor) = issue();
+        let (second, _) = issue();
+        let both = Ok(vec![first.clone(), second.clone()]);
+        for file in [
+            format!("{first}\n{second}\n"),
+            format!("\u{feff}# 2026\r\n{first}\r\n\r\n# the renewal\r\n{second}"),
+            format!("{first},{second}"),
+            format!("{first}{second}"), // `cat` of files without a last line end
+        ] {
+            assert_eq!(License::verify_all(file.as_bytes(), &[vendor]), both, "{file}");
+        }
+        let cut = format!("{first}\n{second:.60}");
+        assert_eq!(License::verify_all(cut.as_bytes(), &[vendor]), Err(InvalidLicense::NotAToken));
+        assert_eq!(
+            License::verify(format!("{first}\n{second}"), &[vendor]),
+            Err(InvalidLicense::Several)
+        );
+    }
+
+    #[test]
+    fn comments_are_ignored_however_the_file_is_saved() {
+        let vendor = SigningKey::from_bytes([7; 32]);
+        let license = vendor.issue(&Grant::new("Example Ltd", 3).unwrap()).unwrap();
+        let (token, keys) = (license.to_string(), [vendor.public_key()]);
+        for (before, after) in
+            [(&b"# f\xfcr uns\n"[..], &b""[..]), (b"# ours\r", b"\r"), (b"", b" # ours\n")]
+        {
+            let file = [before, token.as_bytes(), after].concat();
+            assert_eq!(License::verify(&file, &keys).as_ref(), Ok(&license));
+            let twice = [&file[..], b"\n", &file].concat();
+            assert_eq!(License::verify_all(&twice, &keys).unwrap().len(), 2);
+        }
     }
 
     #[test]

@@ -106,6 +106,8 @@ struct Inner {
     ended: CancellationToken,
     /// Why the node ended, if the licence did not allow it to run.
     denied: OnceLock<Denied>,
+    /// Saves the cluster's licences, if the node has a limit and a store.
+    license_store: Option<Arc<licensing::LicenseStore>>,
     /// How many messages the shutdown has lost, if any.
     lost: OnceLock<usize>,
     limits: Mutex<Limits>,

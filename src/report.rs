@@ -13,7 +13,7 @@ use std::num::NonZeroUsize;
 
 use serde::{Deserialize, Serialize};
 
-pub use license::{LicenseReport, LicensingReport, RefusedNodeReport};
+pub use license::{LicenseReport, LicensingReport, PeakReport, RefusedNodeReport, SpareSeatReport};
 pub use message::{
     AccountingReport, DroppedReport, FateReport, MessageDetails, MessageEntry, ReaderReport,
     ScheduleReport, SubscriptionReport, TopicReport,

@@ -3,7 +3,7 @@
 use std::{error::Error, fs, path::Path, path::PathBuf};
 
 use clap::Args;
-use exosphere::{Builder, License, Node, PublicKey, ServeError, StartError};
+use exosphere::{Builder, Node, PublicKey, ServeError, StartError};
 
 /// The status that a node exits with that is one too many.
 pub(crate) const ONE_TOO_MANY: u8 = 3;
@@ -14,7 +14,7 @@ pub(crate) struct Licensed {
     /// May be given many times, for a change of key.
     #[arg(long, value_name = "FILE")]
     license_key: Vec<PathBuf>,
-    /// The file with the licence.
+    /// The file with the licences. The node reads it again when it changes.
     #[arg(long, value_name = "FILE", requires = "license_key")]
     license: Option<PathBuf>,
     /// Waits for a seat if none is free. The node is not ready until it has one. If it is the last node
@@ -36,11 +36,9 @@ impl Licensed {
             let key = fs::read(path).map_err(|error| named(path, &error))?;
             vendors.push(PublicKey::read(key).map_err(|error| named(path, &error))?);
         }
-        let builder = builder.max_unlicensed_nodes(1, vendors.clone()).wait_for_seat(self.standby);
+        let builder = builder.max_unlicensed_nodes(1, vendors).wait_for_seat(self.standby);
         let Some(path) = &self.license else { return Ok(builder) };
-        let token = fs::read(path).map_err(|error| named(path, &error))?;
-        let license = License::verify(token, &vendors).map_err(|error| named(path, &error))?;
-        Ok(builder.license(license))
+        Ok(builder.license_file(path))
     }
 }
 

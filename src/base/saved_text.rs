@@ -190,7 +190,7 @@ fn is_every_other_zero(bytes: &[u8], first: usize) -> bool {
         && bytes.iter().enumerate().all(is_as_expected)
 }
 
-fn decode_or_latin_1(bytes: &[u8]) -> Cow<'_, str> {
+pub(crate) fn decode_or_latin_1(bytes: &[u8]) -> Cow<'_, str> {
     let latin_1 = || bytes.iter().copied().map(char::from).collect::<String>().into();
     decode(bytes).unwrap_or_else(latin_1)
 }

@@ -1,8 +1,10 @@
 //! Enforces the licensed node limit. The warden exchanges claims with the other nodes, and decides whether
 //! this one may serve clients. The rule itself is in [`Licensing`].
 
+mod changes;
 mod exclusions;
 mod notices;
+mod peers;
 mod refusals;
 
 use std::{
@@ -18,15 +20,24 @@ use tokio::sync::watch;
 pub(super) use self::exclusions::Exclusions;
 #[cfg(feature = "control")]
 pub(crate) use self::notices::WARNING_KINDS;
-use self::{notices::Logged, refusals::Refusals};
+use self::{
+    changes::{Cause, Changes},
+    notices::Logged,
+    peers::{activity_of, is_of_cluster, limit_of, shown_by},
+    refusals::Refusals,
+};
 use crate::{
     base::clock,
     id::NodeId,
-    license::{IfFull, InstallError, License, Licenses, NotInForce, Terms},
+    license::{
+        IfFull, InstallError, InvalidLicense, License, Licenses, NotInForce, Peaks, RemoveError,
+        SavedLicenses, Terms,
+    },
     proto::{
         MemberState,
         licensing::{Activity, Allowance, Licensing, Papers, Standing, Status, Usage},
     },
+    report::AuditEntry,
 };
 
 /// A node's permission to serve clients.
@@ -88,12 +99,16 @@ pub(crate) struct Warden {
     /// licence stops a running node.
     staying: NonZeroU32,
     usage: Usage,
+    peaks: Peaks,
+    /// When this node's spare seat ends, in milliseconds since 1970, if it has one.
+    spare_until_ms: Option<u64>,
+    changes: Changes,
     refusals: Refusals,
     pub(super) exclusions: Exclusions,
     permit: watch::Sender<Permit>,
     license: watch::Sender<Option<License>>,
-    /// The tokens that are worth keeping across a restart.
-    tokens: watch::Sender<Vec<Arc<str>>>,
+    /// What is worth keeping across a restart.
+    saved: watch::Sender<SavedLicenses>,
     logged: Logged,
     is_searching: bool,
     /// When discovery first named a peer that did not answer.
@@ -121,6 +136,9 @@ impl Warden {
     pub(super) fn new(own: NodeId, terms: Terms, cluster: &str) -> Self {
         let wall = clock::calendar();
         let if_full = terms.if_full;
+        let saved = watch::Sender::new(terms.stored.clone());
+        let mut peaks = Peaks::default();
+        peaks.merge(&terms.stored.peaks);
         let licenses = Licenses::new(terms, cluster.to_owned(), wall);
         let (seats, _) = licenses.seats(wall);
         let waits = if_full != IfFull::Fail;
@@ -131,11 +149,14 @@ impl Warden {
             if_full,
             staying: seats,
             usage: Usage::default(),
+            peaks,
+            spare_until_ms: None,
+            changes: Changes::default(),
             refusals: Refusals::default(),
             exclusions: Exclusions::default(),
             permit: watch::Sender::new(Permit::Pending),
             license: watch::Sender::new(licenses.in_force(wall).cloned()),
-            tokens: watch::Sender::default(),
+            saved,
             licenses,
             logged: Logged::default(),
             is_searching: false,
@@ -155,8 +176,35 @@ impl Warden {
     pub(crate) fn install(&mut self, token: &[u8]) -> Result<License, InstallError> {
         let wall = clock::calendar();
         let license = self.licenses.install(token, wall)?;
-        self.publish_licenses(wall);
+        self.publish_licenses(Cause::Operator, wall);
         Ok(license)
+    }
+
+    /// Removes a licence on this node. Gossip then takes the removal to the others.
+    pub(crate) fn remove(&mut self, id: &str) -> Result<License, RemoveError> {
+        let wall = clock::calendar();
+        let license = self.licenses.remove(id, wall)?;
+        self.publish_licenses(Cause::Operator, wall);
+        Ok(license)
+    }
+
+    /// Takes the contents of the node's licence file.
+    pub(crate) fn handle_file(&mut self, contents: &[u8]) -> Result<(), InvalidLicense> {
+        let wall = clock::calendar();
+        self.licenses.read_own(contents, wall)?;
+        self.publish_licenses(Cause::Settings, wall);
+        Ok(())
+    }
+
+    /// Takes the entries for the audit log. There may be new ones after each change of [`saved`](Self::saved) or
+    /// [`license`](Self::license).
+    pub(crate) fn take_audit_entries(&mut self) -> Vec<AuditEntry> {
+        self.changes.take()
+    }
+
+    /// Returns what the customer would lose by installing a licence.
+    pub(crate) fn losses(&self, token: &[u8]) -> Result<Vec<String>, InstallError> {
+        self.licenses.losses(token, self.usage.used(), clock::calendar())
     }
 
     /// Returns the node's permission to serve clients, now and after each change.
@@ -169,9 +217,9 @@ impl Warden {
         self.license.subscribe()
     }
 
-    /// Returns the tokens that a store should keep, now and after each change.
-    pub(crate) fn tokens(&self) -> watch::Receiver<Vec<Arc<str>>> {
-        self.tokens.subscribe()
+    /// Returns what a store should keep, now and after each change.
+    pub(crate) fn saved(&self) -> watch::Receiver<SavedLicenses> {
+        self.saved.subscribe()
     }
 
     pub(crate) fn if_full(&self) -> IfFull {
@@ -188,9 +236,7 @@ impl Warden {
 
     /// Returns whether a peer may yet be refused, or has been.
     pub(super) fn may_go(&self, peer: NodeId) -> bool {
-        let status = self.heard.get(&peer).and_then(|papers| papers.status);
-        status
-            .is_some_and(|status| matches!(status.activity, Activity::Deciding | Activity::Refused))
+        self.heard.get(&peer).is_some_and(|papers| !is_of_cluster(papers))
     }
 
     /// Returns the addresses that do not answer because of the licence, and until when that explains it.
@@ -236,9 +282,10 @@ impl Warden {
         let wall = clock::calendar();
         let there = &census.members;
         self.told.extend(self.heard.iter().map(|(&node, papers)| (node, papers.clone())));
-        let tokens = self.told.values().flat_map(Papers::tokens).cloned().collect();
-        self.licenses.handle_shown(&tokens, wall);
-        self.publish_licenses(wall);
+        self.licenses.plan(wall);
+        self.publish_licenses(Cause::Date, wall);
+        self.licenses.handle_shown(&shown_by(&self.told, self.activity()), wall);
+        self.publish_licenses(Cause::Peer, wall);
         self.told.retain(|node, _| there.contains_key(node));
         self.addrs.extend(there.iter().map(|(&node, &(addr, _))| (node, addr)));
         let activity = |(&node, papers)| (node, activity_of(papers, there[&node].1));
@@ -248,6 +295,8 @@ impl Warden {
         self.set_allowance(wall);
         self.rule.handle_timeout(now);
         self.count(now, wall);
+        self.note_spare_seat(now, wall);
+        self.publish_licenses(Cause::Settings, wall); // The node may have got its seat.
         let refused = self.rule.refused(now).into_iter();
         let refused = refused.map(|node| (node, self.addrs.get(&node).copied())).collect();
         let before = std::mem::replace(&mut self.refused, refused);
@@ -266,7 +315,17 @@ impl Warden {
         let limit = self.staying.get().saturating_add(spare);
         let mut papers = Papers::new(self.rule.claim().clone(), token);
         papers.later = later;
-        papers.status = Some(Status::new(self.activity(), limit, self.usage.peak()));
+        let mut status = Status::new(self.activity(), limit, self.usage.peak());
+        status.spare_until_ms = self.spare_until_ms;
+        papers.status = Some(status);
+        let in_force =
+            self.licenses.in_force(wall).filter(|_| status.activity == Activity::Deciding);
+        papers.offer = in_force.map(|license| Arc::from(license.to_string()));
+        let replaced =
+            self.licenses.replaced(wall).filter(|_| status.activity == Activity::Serving);
+        papers.replaced = replaced.map(|license| Arc::from(license.to_string()));
+        papers.decisions = self.licenses.decisions().to_string();
+        papers.peaks = self.peaks.to_string();
         let is_news = self.presented.as_ref() != Some(&papers);
         is_news.then(|| self.presented.insert(papers).clone())
     }
@@ -321,6 +380,9 @@ impl Warden {
         let awaits_named = is_forming && now < *self.named_at.get_or_insert(now) + EXPECTED_FOR;
         self.rule.set_expecting(awaits_named || !self.expected.is_empty());
         self.rule.set_searching(census.is_searching);
+        let lacks_place = |node| !self.told[&node].claim.has_place();
+        let has_rival = self.peers_that(Activity::Deciding).any(lacks_place);
+        self.rule.set_rival(has_rival);
         self.is_searching = census.is_searching;
     }
 
@@ -340,15 +402,44 @@ impl Warden {
         let used = self.serving_peers().count() + usize::from(self.activity() == Activity::Serving);
         let used = u32::try_from(used).unwrap_or(u32::MAX);
         self.usage.observe(used, Allowance::new(seats, seats).with_spare(spare), now);
-        let (token, _) = self.licenses.tokens(wall);
-        let alike = self.told.values().filter(|papers| papers.token == token);
-        for status in alike.filter_map(|papers| papers.status) {
+        for papers in self.told.values().filter(|papers| is_of_cluster(papers)) {
+            self.peaks.merge(&papers.peaks);
+        }
+        let Some(license) = self.licenses.in_force(wall) else { return };
+        // Nodes of earlier versions announce only the peak of their current licence.
+        let token = license.to_string();
+        let alike = self.told.values().filter(|papers| papers.token.as_deref() == Some(&*token));
+        for status in
+            alike.filter(|papers| papers.peaks.is_empty()).filter_map(|papers| papers.status)
+        {
             self.usage.handle_peak(status.peak);
+        }
+        self.usage.handle_peak(self.peaks.of(license));
+        if self.activity() == Activity::Serving {
+            self.peaks.note(license, self.usage.peak(), millis(wall));
         }
     }
 
-    /// Updates the licence in force, and the tokens for the store.
-    fn publish_licenses(&mut self, wall: SystemTime) {
+    /// Notes and logs that this node has got a spare seat, or no longer has one.
+    fn note_spare_seat(&mut self, now: Instant, wall: SystemTime) {
+        let Some(until) = self.rule.spare_until() else {
+            self.spare_until_ms = None;
+            return;
+        };
+        if self.spare_until_ms.is_none() {
+            self.spare_until_ms = Some(millis(wall + until.saturating_duration_since(now)));
+            self.log_spare_seat();
+        }
+    }
+
+    /// Updates the licence in force, and what the store keeps. `cause` says why they may have changed.
+    fn publish_licenses(&mut self, cause: Cause, wall: SystemTime) {
+        if self.activity() == Activity::Serving {
+            self.licenses.handle_seat();
+            self.changes.note(&self.licenses, cause, &self.told, wall);
+        } else {
+            self.changes.follow(&self.licenses, wall);
+        }
         let in_force = self.licenses.in_force(wall);
         if self.license.borrow().as_ref() != in_force {
             if in_force.map(License::max_nodes)
@@ -362,10 +453,13 @@ impl Warden {
             self.license.send_replace(in_force.cloned());
         }
         self.logged.log_licenses(&self.licenses, wall);
-        let (token, later) = self.licenses.tokens(wall);
-        let tokens: Vec<_> = token.into_iter().chain(later).collect();
-        if *self.tokens.borrow() != tokens {
-            self.tokens.send_replace(tokens);
+        let saved = SavedLicenses {
+            tokens: self.licenses.worth_saving(),
+            decisions: self.licenses.decisions().to_string(),
+            peaks: self.peaks.to_string(),
+        };
+        if *self.saved.borrow() != saved {
+            self.saved.send_replace(saved);
         }
     }
 
@@ -377,7 +471,10 @@ impl Warden {
         Some(match self.rule.standing() {
             Standing::Active if self.exclusions.any(clock::now()) => Permit::Excluded,
             Standing::Active => Permit::Granted,
-            Standing::Standby { active } => Permit::Standby(denied(active)),
+            // The rank also counts the nodes that are about to be refused.
+            Standing::Standby { active } => {
+                Permit::Standby(denied(active.min(self.usage.used().max(max))))
+            }
             Standing::Refused { active } | Standing::Exceeded { active } => {
                 Permit::Denied(denied(active))
             }
@@ -404,23 +501,6 @@ impl Warden {
     fn peers_that(&self, activity: Activity) -> impl Iterator<Item = NodeId> {
         self.activities.iter().filter(move |(_, does)| **does == activity).map(|(&node, _)| node)
     }
-}
-
-/// Returns what a peer does. For a node of an earlier version, its state and its claim show that.
-fn activity_of(papers: &Papers, state: Option<MemberState>) -> Activity {
-    match (papers.status, state) {
-        (_, Some(MemberState::Draining)) => Activity::Leaving,
-        (Some(status), _) => status.activity,
-        (None, Some(MemberState::Active)) => Activity::Serving,
-        (None, _) if papers.claim.has_place() => Activity::Deciding,
-        (None, _) => Activity::Waiting,
-    }
-}
-
-/// Returns the limit that a peer keeps to. For a node of an earlier version, its licence shows that.
-fn limit_of(papers: &Papers) -> u32 {
-    let of_license = || Some(License::inspect(&**papers.token.as_ref()?).ok()?.max_nodes.get());
-    papers.status.map(|status| status.limit).or_else(of_license).unwrap_or(0)
 }
 
 /// Returns the milliseconds since 1970.
@@ -465,6 +545,18 @@ mod tests {
         assert_eq!(seeing(99, 7).await, 8, "slow gossip");
         assert_eq!(seeing(1, 99).await, 5, "the other node has left");
         assert_eq!(seeing(99, 99).await, 16, "the other node never answers");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_start_waits_a_while_for_the_place_of_a_node_that_starts_too() {
+        let rival = NodeId::from_bits(2);
+        let mut papers = Papers::new("5,0,0".parse().unwrap(), None);
+        papers.status = Some(Status::new(Activity::Deciding, 1, 0));
+        let prepare = |warden: &mut Warden, census: &mut Census, _| {
+            census.members.insert(rival, (([127, 0, 0, 1], 1).into(), None));
+            warden.hear([(rival, papers.clone())].into());
+        };
+        assert_eq!(seconds_to_start(prepare).await, 7);
     }
 
     #[tokio::test(start_paused = true)]

@@ -3,7 +3,7 @@
 use std::{
     ffi::OsString,
     net::{IpAddr, UdpSocket},
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use super::{
@@ -168,16 +168,18 @@ fn secret(variables: &Variables, name: &str) -> Result<Option<Security>, StartEr
 
 /// The keys of vendors come from the program alone. Otherwise anybody could sign a licence.
 fn apply_license(variables: &Variables, terms: &mut Terms) -> Result<(), StartError> {
-    let license = variables.token("LICENSE", |token| {
+    let licenses = variables.token("LICENSE", |token| {
         if terms.vendors.is_empty() {
             return Err("the program trusts no vendor: call `Builder::max_unlicensed_nodes` \
                         before `from_env`"
                 .to_owned());
         }
-        License::verify(token, &terms.vendors).map_err(|error| error.to_string())
+        License::verify_all(token.as_bytes(), &terms.vendors).map_err(|error| error.to_string())
     })?;
-    if license.is_some() {
-        terms.license = license;
+    if let Some(licenses) = licenses {
+        terms.licenses = licenses;
+        terms.file =
+            variables.text("LICENSE_FILE").map(PathBuf::from).filter(|path| path.is_file());
     }
     if let Some(waits) = variables.flag("STANDBY")? {
         terms.if_full = if waits { IfFull::Wait } else { IfFull::Fail };

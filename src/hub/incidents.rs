@@ -7,6 +7,7 @@
 use std::{
     collections::BTreeMap,
     fmt::Display,
+    path::Path,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -29,7 +30,27 @@ const MAX_DETAIL_CHARS: usize = 256;
 
 /// How often each incident has happened. Cheap to clone: clones share the counts.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Incidents(Arc<Mutex<BTreeMap<Incident, Count>>>);
+pub(crate) struct Incidents(Arc<Mutex<BTreeMap<Subject, Count>>>);
+
+/// What is counted together. Each of a node's own files has its own count, so that none hides another.
+#[derive(Debug, Eq, Ord, PartialEq, PartialOrd)]
+struct Subject {
+    incident: Incident,
+    file: Option<String>,
+}
+
+impl Subject {
+    fn new(incident: Incident, who: impl Display) -> Self {
+        let is_file = matches!(
+            incident,
+            Incident::CertificateExpiry
+                | Incident::LicenseFile
+                | Incident::TlsFile
+                | Incident::TokenFile
+        );
+        Self { incident, file: is_file.then(|| who.to_string()) }
+    }
+}
 
 #[derive(Debug, Default)]
 struct Count {
@@ -44,7 +65,7 @@ impl Incidents {
     pub(crate) fn note(&self, incident: Incident, who: impl Display, why: impl Display) {
         let (kind, sentence) = incident.texts();
         let detail = format!("{who}: {why}").chars().take(MAX_DETAIL_CHARS).collect();
-        match self.count(incident, detail, clock::now()) {
+        match self.count(Subject::new(incident, &who), detail, clock::now()) {
             Some(times) if incident <= Incident::Gossip => {
                 warn!(target: OF_PEERS, kind, %who, %why, times, "{sentence}")
             }
@@ -56,10 +77,19 @@ impl Incidents {
         }
     }
 
+    /// Notes the result of a look at one of the node's files. A good one ends the file's warning.
+    pub(crate) fn note_file(&self, incident: Incident, path: &Path, problem: Option<impl Display>) {
+        if let Some(why) = problem {
+            self.note(incident, path.display(), why);
+        } else if let Some(count) = self.0.lock().get_mut(&Subject::new(incident, path.display())) {
+            count.last = None;
+        }
+    }
+
     /// Returns the kind and the text of each current warning.
     pub(crate) fn warnings(&self, now: Instant) -> Vec<(&'static str, String)> {
         let counts = self.0.lock();
-        let current = counts.iter().filter_map(|(incident, count)| {
+        let current = counts.iter().filter_map(|(Subject { incident, .. }, count)| {
             let (kind, sentence) = incident.texts();
             let (at, detail) = count.last.as_ref()?;
             // Other clusters may share a machine or a network, and an application may want such a topic.
@@ -74,14 +104,18 @@ impl Incidents {
     /// Returns each kind with its count.
     #[cfg(feature = "control")]
     pub(crate) fn totals(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        let total = |incident| self.0.lock().get(incident).map_or(0, |count| count.total);
+        let total = |incident: &Incident| {
+            let counts = self.0.lock();
+            let of_kind = counts.iter().filter(|(subject, _)| subject.incident == *incident);
+            of_kind.map(|(_, count)| count.total).sum()
+        };
         Incident::ALL.iter().map(move |incident| (incident.texts().0, total(incident)))
     }
 
     /// Counts an incident. If a warning is due, returns the number of such incidents since the last warning.
-    fn count(&self, incident: Incident, detail: String, now: Instant) -> Option<u64> {
+    fn count(&self, subject: Subject, detail: String, now: Instant) -> Option<u64> {
         let mut counts = self.0.lock();
-        let count = counts.entry(incident).or_default();
+        let count = counts.entry(subject).or_default();
         count.total += 1;
         count.last = Some((now, detail));
         if count.warned.is_some_and(|(at, _)| now < at + WARN_EVERY) {
@@ -148,6 +182,7 @@ incidents! {
     ControlRequests, "control_requests": "Tower Control did not answer a request: ask less often, or for less";
     Token, "token": "refused an unknown token: give all nodes a new token before its callers use it";
     TokenFile, "token_file": "cannot use a token file, so its old tokens stay in force: correct the file";
+    LicenseFile, "license_file": "cannot use the licence file, so the known licences stay in force: correct the file";
     Publish, "publish": "a backend must repeat its call: let it send batches, and look at the load of the nodes";
     PublishRefused, "publish_refused": "refused a backend's message: correct the call, or `EXOSPHERE_PUBLISH_TOPICS`";
     TopicName, "topic_name": "no page hears this topic, because its name lacks the leading slash of the channel";
@@ -167,7 +202,7 @@ mod tests {
     fn each_incident_is_logged_at_once_and_then_once_a_minute_with_its_count() {
         let incidents = Incidents::default();
         let start = clock::now();
-        let count = |incident, at| incidents.count(incident, String::new(), at);
+        let count = |incident, at| incidents.count(Subject::new(incident, ""), String::new(), at);
         assert_eq!(count(Incident::Beacon, start), Some(1));
         assert_eq!(count(Incident::Gossip, start), Some(1));
         for _ in 0..1000 {
@@ -181,9 +216,21 @@ mod tests {
     fn a_warning_stands_for_a_minute_after_its_last_incident() {
         let incidents = Incidents::default();
         let start = clock::now();
-        incidents.count(Incident::Lookup, "node1".to_owned(), start);
-        incidents.count(Incident::Lookup, "node2".to_owned(), start + WARN_EVERY / 2);
+        for (who, at) in [("node1", start), ("node2", start + WARN_EVERY / 2)] {
+            incidents.count(Subject::new(Incident::Lookup, who), who.to_owned(), at);
+        }
         assert!(incidents.warnings(start + WARN_EVERY)[0].1.ends_with("(node2)"));
         assert_eq!(incidents.warnings(start + 2 * WARN_EVERY), []);
+    }
+
+    #[test]
+    fn each_file_has_its_own_warning_until_it_is_mended() {
+        let incidents = Incidents::default();
+        for file in ["site.pem", "node.pem", "site.pem"] {
+            incidents.note(Incident::CertificateExpiry, file, "expires soon");
+        }
+        assert_eq!(incidents.warnings(clock::now()).len(), 2);
+        incidents.note_file(Incident::CertificateExpiry, Path::new("site.pem"), None::<&str>);
+        assert_eq!(incidents.warnings(clock::now()).len(), 1);
     }
 }

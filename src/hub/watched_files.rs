@@ -83,6 +83,8 @@ pub(crate) enum FileKind {
     TlsCertificate,
     /// Tokens of Tower Control.
     Tokens,
+    /// The node's licences.
+    License,
     /// A kind that only a later version knows.
     #[serde(other)]
     Other,

@@ -3,6 +3,7 @@
 use std::{
     fmt,
     num::NonZeroU32,
+    path::PathBuf,
     time::{Duration, SystemTime},
 };
 
@@ -10,7 +11,7 @@ use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{Day, InvalidLicense, License, PublicKey};
+use super::{Day, InvalidLicense, License, PublicKey, SavedLicenses};
 use crate::base::clock;
 
 /// The contents of a licence: what it allows, and to which customer.
@@ -45,7 +46,8 @@ pub struct Grant {
     /// When it was issued, in milliseconds since 1970. Of the licences in force, the one that was issued last
     /// applies. [`Grant::new`] sets the current time, so begin each renewal with that function.
     ///
-    /// Licences of earlier versions have none. They apply only if no other is in force.
+    /// Licences of earlier versions have none, and so has a grant that is read from JSON without this field. They apply
+    /// only if no other is in force.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub issued_ms: Option<u64>,
     /// How many further nodes may be active for ten minutes at a time, so that a deploy can start a new node before it
@@ -95,6 +97,30 @@ impl Grant {
     /// Returns whether it allows the feature of this name.
     pub fn has_feature(&self, name: &str) -> bool {
         self.features.iter().any(|feature| feature == name)
+    }
+
+    /// Returns what a customer loses when this grant replaces `before`, as sentences for people.
+    pub(crate) fn losses_from(&self, before: &Self) -> Vec<String> {
+        let mut losses = Vec::new();
+        if self.max_nodes < before.max_nodes {
+            losses.push(format!("the seats fall from {} to {}", before.max_nodes, self.max_nodes));
+        }
+        for feature in before.features.iter().filter(|feature| !self.has_feature(feature)) {
+            losses.push(format!("the feature {feature} is dropped"));
+        }
+        if self.customer != before.customer {
+            losses.push(format!(
+                "the customer changes from {} to {}",
+                before.customer, self.customer
+            ));
+        }
+        losses
+    }
+
+    /// Returns whether it begins on the last day of `before`, or later.
+    pub(super) fn follows(&self, before: &Self) -> bool {
+        let day = |seconds: u64| seconds / DAY.as_secs();
+        before.expires.is_some_and(|end| day(self.not_before) >= day(end))
     }
 
     /// Returns when it becomes valid.
@@ -174,7 +200,7 @@ impl Validity {
     }
 }
 
-pub(super) const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+pub(crate) const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// How far the first time zone is ahead of UTC, and the last one behind it.
 const FIRST_ZONE: Duration = Duration::from_secs(14 * 60 * 60);
@@ -192,22 +218,24 @@ fn is_zero(number: &u32) -> bool {
 }
 
 /// Returns the seconds since 1970, or 0 for an earlier time.
-fn seconds(time: SystemTime) -> u64 {
+pub(super) fn seconds(time: SystemTime) -> u64 {
     time.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }
 
 /// The licence settings of a node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Terms {
-    /// Its own licence.
-    pub(crate) license: Option<License>,
+    /// Its own licences.
+    pub(crate) licenses: Vec<License>,
+    /// The file that has those licences, if the node is to read it again.
+    pub(crate) file: Option<PathBuf>,
     /// Vendors whose licences count, in addition to those of the node's own licence.
     pub(crate) vendors: Vec<PublicKey>,
     /// How many nodes may be active without a licence. With neither this nor a licence, any number may be.
     pub(crate) unlicensed: Option<NonZeroU32>,
     pub(crate) if_full: IfFull,
-    /// The tokens that its store has kept.
-    pub(crate) stored: Vec<String>,
+    /// What its store has kept.
+    pub(crate) stored: SavedLicenses,
 }
 
 /// What a starting node does if no seat is free.
@@ -224,7 +252,7 @@ pub(crate) enum IfFull {
 impl Terms {
     /// Returns whether these settings limit the number of active nodes.
     pub(crate) fn limits(&self) -> bool {
-        self.license.is_some() || self.unlicensed.is_some()
+        !self.licenses.is_empty() || self.unlicensed.is_some()
     }
 }
 

@@ -1,4 +1,7 @@
-//! The licences that a node knows of, and which of them applies when.
+//! The licences that a node knows of, where they come from, and which of them it passes on.
+//!
+//! A node passes on only the *cluster's* licences: those that were installed, those that peers have passed on, and its own
+//! once it has a seat. So a node that is started with a wrong licence, and is refused, changes nothing.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,25 +12,48 @@ use std::{
 
 use thiserror::Error;
 
-use super::{Grant, InvalidLicense, License, NotInForce, PublicKey, Terms, Validity, grant::DAY};
+use super::{
+    InvalidLicense, License, NotInForce, PublicKey, Terms, Validity,
+    decisions::{Decisions, Verdict},
+    grant::DAY,
+    schedule::{Schedule, applying},
+};
 use crate::{base::day::Day, proto::licensing::Papers};
 
+/// How many licences are kept that no longer apply. One is needed again after a removal, or when a clock is set back.
+const MAX_REPLACED: usize = 4;
+
 /// The licences that a node knows of: its own, those that were installed or stored, and those that other nodes send.
-///
-/// Of those that are in force, the one that was issued last applies, but a valid one comes before one in its
-/// days of grace. Licences without a date of issue come after all others. Among them, the one for the most nodes applies. Licences are not added up.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Licenses {
     cluster: String,
     vendors: Vec<PublicKey>,
     /// How many nodes may be active without a licence.
     unlicensed: NonZeroU32,
-    /// The licence that the node was started with. It is never forgotten.
-    own: Option<License>,
-    /// The licences that apply now or later, in that order. They are kept even if their senders are gone.
-    schedule: Vec<License>,
+    /// The licences in the node's settings.
+    own: Vec<License>,
+    /// The licences in its store, until it has a seat.
+    stored: Vec<License>,
+    /// The cluster's licences, the oldest first. They are kept even if their senders are gone.
+    kept: Vec<License>,
+    /// The licences of the nodes that start together with this one.
+    offered: Vec<License>,
     /// The tokens that other nodes send, each with its licence if that is valid.
     shown: BTreeMap<Arc<str>, Option<License>>,
+    decisions: Decisions,
+    /// What applies for this node.
+    schedule: Schedule,
+}
+
+/// What other nodes send about licences.
+#[derive(Debug, Default)]
+pub(crate) struct Shown<'a> {
+    /// The tokens of the cluster's licences.
+    pub(crate) kept: BTreeSet<Arc<str>>,
+    /// The tokens of nodes that start together with this one. They count only if they give it more seats.
+    pub(crate) offered: BTreeSet<Arc<str>>,
+    /// The text of each node's [`Decisions`].
+    pub(crate) decisions: Vec<&'a str>,
 }
 
 impl Licenses {
@@ -37,41 +63,70 @@ impl Licenses {
     pub(crate) const NOT_IN_FORCE: &str = "license_not_in_force";
 
     /// How many days before its end a licence causes a warning.
-    const WARNING_DAYS: u32 = 30;
+    pub(crate) const WARNING_DAYS: u32 = 30;
 
     /// Returns what a node of `cluster` knows when it starts.
     pub(crate) fn new(terms: Terms, cluster: String, now: SystemTime) -> Self {
-        let Terms { license: own, mut vendors, unlicensed, stored, .. } = terms;
+        let Terms { licenses: own, mut vendors, unlicensed, stored, .. } = terms;
         for vendor in own.iter().flat_map(|license| &*license.vendors) {
             if !vendors.contains(vendor) {
                 vendors.push(*vendor);
             }
         }
-        let stored = stored.iter().filter_map(|token| License::verify(token, &vendors).ok());
+        let mut decisions = Decisions::default();
+        decisions.merge(&stored.decisions);
+        let stored = stored.tokens.iter().filter_map(|token| License::verify(token, &vendors).ok());
         // Only a stop of all nodes can replace an undated licence with a smaller one, so the store must not keep it then.
-        let stored = stored.filter(|license| own.is_none() || license.grant.issued_ms.is_some());
+        let stored = stored.filter(|license| own.is_empty() || license.grant.issued_ms.is_some());
         let mut licenses = Self {
-            schedule: stored.collect(),
+            stored: stored.collect(),
             cluster,
             vendors,
             unlicensed: unlicensed.unwrap_or(NonZeroU32::MIN),
             own,
+            kept: Vec::new(),
+            offered: Vec::new(),
             shown: BTreeMap::new(),
+            decisions,
+            schedule: Schedule::default(),
         };
         licenses.plan(now);
         licenses
     }
 
-    /// Handles the tokens that other nodes send now. Invalid tokens are ignored, and so are those
+    /// Handles what other nodes send now. Invalid tokens are ignored, and so are those
     /// of vendors that this node does not trust.
-    pub(crate) fn handle_shown(&mut self, tokens: &BTreeSet<Arc<str>>, now: SystemTime) {
-        self.shown.retain(|token, _| tokens.contains(token));
-        for token in tokens {
+    pub(crate) fn handle_shown(&mut self, shown: &Shown<'_>, now: SystemTime) {
+        for text in &shown.decisions {
+            self.decisions.merge(text);
+        }
+        self.shown.retain(|token, _| shown.kept.contains(token) || shown.offered.contains(token));
+        for token in shown.kept.union(&shown.offered) {
             let vendors = &self.vendors;
             let read = || License::verify(&**token, vendors).ok();
             self.shown.entry(Arc::clone(token)).or_insert_with(read);
         }
+        let valid = |tokens: &BTreeSet<Arc<str>>| -> Vec<_> {
+            tokens.iter().filter_map(|token| self.shown[token].clone()).collect()
+        };
+        let kept = valid(&shown.kept);
+        self.offered = valid(&shown.offered);
+        self.keep(kept);
         self.plan(now);
+    }
+
+    /// Makes the licences of this node the cluster's, because it has a seat.
+    pub(crate) fn handle_seat(&mut self) {
+        let stored = std::mem::take(&mut self.stored);
+        self.keep(stored);
+        self.keep(self.schedule.licenses.clone());
+    }
+
+    /// Replaces the node's own licences with those in the contents of its file.
+    pub(crate) fn read_own(&mut self, file: &[u8], now: SystemTime) -> Result<(), InvalidLicense> {
+        self.own = License::verify_all(file, &self.vendors)?;
+        self.plan(now);
+        Ok(())
     }
 
     /// Adds a licence that applies now or later.
@@ -85,20 +140,108 @@ impl Licenses {
             Ok(()) | Err(NotInForce::NotYet { .. }) => {}
             Err(reason) => return Err(reason.into()),
         }
-        let before = self.schedule.clone();
-        self.schedule.push(license.clone());
-        self.plan(now);
+        let mut after = self.clone();
+        after.decisions.decide(&license, Verdict::Installed);
+        after.keep(vec![license.clone()]);
+        after.plan(now);
         // Further ones would stay on this node, and end with it.
-        if self.schedule.len() > before.len() && self.tokens(now).1.len() > Papers::MAX_LATER {
-            self.schedule = before;
+        let (_, later) = after.schedule.tokens(&self.cluster, now);
+        if after.later().len() > self.later().len() && later.len() > Papers::MAX_LATER {
             return Err(InstallError::TooManyLater);
         }
-        if self.schedule.contains(&license) {
-            return Ok(license);
+        if !after.schedule.licenses.contains(&license) {
+            let scheduled: Vec<_> = after.schedule.licenses.iter().collect();
+            let other = applying(&scheduled, &self.cluster, license.grant.start().max(now));
+            let other = other.expect("the schedule is not empty");
+            return Err(InstallError::Superseded {
+                id: other.id().to_owned(),
+                issued_ms: other.grant.issued_ms,
+                own_issued_ms: license.grant.issued_ms,
+            });
         }
-        let start = license.grant.start().max(now);
-        let other = self.best(self.schedule.iter(), start).expect("the schedule is not empty");
-        Err(InstallError::Superseded { id: other.id().to_owned() })
+        *self = after;
+        Ok(license)
+    }
+
+    /// Removes the licence with this id for good, unless it is installed again.
+    pub(crate) fn remove(&mut self, id: &str, now: SystemTime) -> Result<License, RemoveError> {
+        let has_id = |license: &&License| license.id() == id;
+        let license = self.schedule.licenses.iter().chain(self.certain()).find(has_id).cloned();
+        let license = license.ok_or_else(|| RemoveError::Unknown { id: id.to_owned() })?;
+        self.decisions.decide(&license, Verdict::Removed);
+        self.plan(now);
+        Ok(license)
+    }
+
+    /// Makes the schedule from all known licences, and forgets the oldest of those that will never apply.
+    pub(crate) fn plan(&mut self, now: SystemTime) {
+        let decisions = &self.decisions;
+        let is_wanted = |license: &License| decisions.about(license) != Some(Verdict::Removed);
+        for licenses in [&mut self.stored, &mut self.kept, &mut self.offered] {
+            licenses.retain(is_wanted);
+        }
+        let mut known: Vec<_> = self.certain().collect();
+        let mut schedule = Schedule::new(&known, &self.cluster, now);
+        if !self.offered.is_empty() {
+            let seats = schedule.in_force(&self.cluster, now).map(License::max_nodes);
+            known.extend(self.offered.iter().filter(|license| Some(license.max_nodes()) > seats));
+            schedule = Schedule::new(&known, &self.cluster, now);
+        }
+        self.schedule = schedule;
+        self.forget_replaced(now);
+    }
+
+    /// Returns what the customer would lose by installing a licence, while `used` nodes serve.
+    pub(crate) fn losses(
+        &self,
+        token: &[u8],
+        used: u32,
+        now: SystemTime,
+    ) -> Result<Vec<String>, InstallError> {
+        let mut after = self.clone();
+        let license = after.install(token, now)?;
+        let earlier = after.schedule.licenses.iter().take_while(|other| **other != license);
+        let Some(replaced) = earlier.last().or_else(|| self.current()) else {
+            return Ok(Vec::new());
+        };
+        let mut losses = license.grant.losses_from(&replaced.grant);
+        if license.grant.spare_nodes == 0 && replaced.grant.spare_nodes > 0 {
+            losses.push("no spare seat is left for deploys".to_owned());
+        }
+        if after.later().first() == Some(&license) {
+            losses.extend(after.coming_shortage(used, now).map(|(_, text)| text));
+        }
+        Ok(losses)
+    }
+
+    /// Returns when the next licence takes over and what that means, if it has too few seats for `used` nodes.
+    pub(crate) fn coming_shortage(
+        &self,
+        used: u32,
+        now: SystemTime,
+    ) -> Option<(SystemTime, String)> {
+        let seats = self.later().first()?.max_nodes().max(self.unlicensed).get();
+        // A node on a spare seat leaves anyway.
+        let used = used.min(self.seats(now).0.get());
+        let (at, day) = self.schedule.next_at.zip(self.schedule.next_day())?;
+        (used > seats)
+            .then(|| (at, format!("from {day}, only {seats} of the {used} nodes have a seat")))
+    }
+
+    pub(crate) fn decisions(&self) -> &Decisions {
+        &self.decisions
+    }
+
+    /// Returns the tokens that a store should keep.
+    pub(crate) fn worth_saving(&self) -> Vec<String> {
+        let unkept = self.stored.iter().filter(|license| !self.kept.contains(license));
+        unkept.chain(&self.kept).map(License::to_string).collect()
+    }
+
+    /// Returns the licence that would be in force without this node's settings.
+    pub(crate) fn in_force_without_own(&self, now: SystemTime) -> Option<License> {
+        let known: Vec<_> = self.stored.iter().chain(&self.kept).collect();
+        Schedule::new(&known, &self.cluster, now).in_force(&self.cluster, now).cloned()
     }
 
     pub(crate) fn cluster(&self) -> &str {
@@ -115,26 +258,29 @@ impl Licenses {
 
     /// Returns the licence that applies now.
     pub(crate) fn in_force(&self, now: SystemTime) -> Option<&License> {
-        self.current().filter(|current| current.check(&self.cluster, now).is_ok())
+        self.schedule.in_force(&self.cluster, now)
     }
 
     /// Returns the licence that applies, or else the one that comes closest.
     pub(crate) fn current(&self) -> Option<&License> {
-        self.schedule.first()
+        self.schedule.licenses.first()
     }
 
     /// Returns the licences that will apply after the current one.
     pub(crate) fn later(&self) -> &[License] {
-        self.schedule.get(1..).unwrap_or_default()
+        self.schedule.licenses.get(1..).unwrap_or_default()
     }
 
-    /// Returns the tokens that are of use to other nodes: that of a licence which has begun, and the later ones.
+    /// Returns the tokens that this node passes on: that of a licence which has begun, and the later ones.
     pub(crate) fn tokens(&self, now: SystemTime) -> (Option<Arc<str>>, Vec<Arc<str>>) {
-        let useful = self.schedule.iter().filter(|license| license.is_for(&self.cluster));
-        let mut useful = useful.peekable();
-        let begun = useful.next_if(|license| license.validity(now) != Validity::NotYet);
-        let token = |license: &License| Arc::clone(&license.token);
-        (begun.map(token), useful.map(token).collect())
+        self.shared_schedule(now).tokens(&self.cluster, now)
+    }
+
+    /// Returns the licence that would be in force after a removal of the one that is.
+    pub(crate) fn replaced(&self, now: SystemTime) -> Option<License> {
+        let in_force = self.in_force(now)?;
+        let others: Vec<_> = self.certain().filter(|license| *license != in_force).collect();
+        Schedule::new(&others, &self.cluster, now).in_force(&self.cluster, now).cloned()
     }
 
     /// Returns whether another node sends this token, and no key of this node verifies it.
@@ -142,9 +288,10 @@ impl Licenses {
         matches!(self.shown.get(token), Some(None))
     }
 
-    /// Returns the node's own licence, if another one applies for all its remaining time.
+    /// Returns the last of the node's own licences, if others apply for all the time that those have left.
     pub(crate) fn passed_over(&self) -> Option<&License> {
-        self.own.as_ref().filter(|own| !self.schedule.contains(own))
+        let applies = self.own.iter().any(|own| self.schedule.licenses.contains(own));
+        self.own.last().filter(|_| !applies)
     }
 
     /// Returns why the current licence does not apply, if it does not.
@@ -192,48 +339,39 @@ impl Licenses {
     fn advice(&self) -> String {
         let last = self.last_covering();
         let mut after_a_gap =
-            self.schedule.iter().skip_while(|license| Some(*license) != last).skip(1);
+            self.schedule.licenses.iter().skip_while(|license| Some(*license) != last).skip(1);
         match after_a_gap.next() {
             Some(next) => format!("the next licence begins only on {}", Day(next.grant.not_before)),
             None => "ask the vendor for a new licence, and install it".to_owned(),
         }
     }
 
-    /// Makes the schedule from all known licences, and forgets those that will never apply.
-    fn plan(&mut self, now: SystemTime) {
-        let known = self.own.iter().chain(&self.schedule).chain(self.shown.values().flatten());
-        let changes = known.clone().flat_map(|license| {
-            let grant = &license.grant;
-            [Some(grant.start()), grant.valid_until(), grant.in_force_until()].into_iter().flatten()
-        });
-        let changes: BTreeSet<_> = changes.filter(|time| *time > now).collect();
-        let mut schedule = Vec::from_iter(self.best(known.clone(), now).cloned());
-        for time in changes {
-            if let Some(best) = self.best(known.clone(), time)
-                && best.check(&self.cluster, time).is_ok()
-                && !schedule.contains(best)
-            {
-                schedule.push(best.clone());
-            }
-        }
-        self.schedule = schedule;
+    /// Returns the licences that count whichever other nodes start.
+    fn certain(&self) -> impl Iterator<Item = &License> {
+        let is_wanted =
+            |license: &&License| self.decisions.about(license) != Some(Verdict::Removed);
+        self.own.iter().filter(is_wanted).chain(&self.stored).chain(&self.kept)
     }
 
-    /// Returns the licence that applies at some time, or else the one that comes closest.
-    fn best<'a>(
-        &self,
-        among: impl Iterator<Item = &'a License>,
-        at: SystemTime,
-    ) -> Option<&'a License> {
-        among.max_by_key(|license| {
-            let Grant { issued_ms, max_nodes, expires, .. } = *license.grant;
-            let is_ours = license.is_for(&self.cluster);
-            let is_in_force = is_ours && license.validity(at).allows_start();
-            // Among undated licences, the days of grace count as any others.
-            let is_paid = issued_ms.is_some() && license.validity(at) == Validity::Valid;
-            let end = expires.unwrap_or(u64::MAX);
-            (is_in_force, is_ours, is_paid, issued_ms, max_nodes, end, &license.token)
-        })
+    fn shared_schedule(&self, now: SystemTime) -> Schedule {
+        Schedule::new(&Vec::from_iter(&self.kept), &self.cluster, now)
+    }
+
+    fn keep(&mut self, licenses: Vec<License>) {
+        for license in licenses {
+            if license.is_for(&self.cluster) && !self.kept.contains(&license) {
+                self.kept.push(license);
+            }
+        }
+    }
+
+    fn forget_replaced(&mut self, now: SystemTime) {
+        let needed = self.shared_schedule(now).licenses;
+        while self.kept.len() > needed.len() + MAX_REPLACED
+            && let Some(oldest) = self.kept.iter().position(|license| !needed.contains(license))
+        {
+            self.kept.remove(oldest);
+        }
     }
 }
 
@@ -252,18 +390,48 @@ pub enum InstallError {
     NotInForce(#[from] NotInForce),
     /// Another licence applies instead, for all the time that this one has left.
     #[error(
-        "this licence would never apply, because the installed licence {id} comes first: ask the vendor to issue a new one"
+        "this licence ({}) would never apply, because the installed licence {id} ({}) comes first: \
+         if that one is wrong, remove it with `exosphere license remove {id}`",
+        issued(*.own_issued_ms),
+        issued(*.issued_ms)
     )]
     #[non_exhaustive]
     Superseded {
         /// The id of the other licence.
         id: String,
+        /// When the other licence was issued, in milliseconds since 1970.
+        issued_ms: Option<u64>,
+        /// When this licence was issued.
+        own_issued_ms: Option<u64>,
     },
     /// The nodes pass on only three licences that apply after the current one.
     #[error(
         "three licences already wait for their turn: install this one when the first of them has begun"
     )]
     TooManyLater,
+}
+
+/// Why no licence was removed. Nothing was changed, and trying again does not help.
+#[derive(Clone, Debug, Eq, Error, PartialEq)]
+#[non_exhaustive]
+pub enum RemoveError {
+    /// The node does not limit the number of nodes.
+    #[error("this application does not limit its number of nodes, so it has no licence")]
+    Unlimited,
+    /// The node has no licence with this id.
+    #[error("no licence has the id {id:?}: `exosphere license` shows the ids")]
+    #[non_exhaustive]
+    Unknown {
+        /// The id.
+        id: String,
+    },
+}
+
+fn issued(ms: Option<u64>) -> String {
+    match ms {
+        Some(ms) => format!("issued on {}", Day(ms / 1_000)),
+        None => "without a date of issue".to_owned(),
+    }
 }
 
 #[cfg(test)]

@@ -29,6 +29,7 @@ pub(super) use settings::ShownSettings;
 use super::{
     Hooks, Inner, Limits, Node, StartError,
     drain::watch_for_failure,
+    licensing::{LicenseStore, read_license_file},
     opening::{LoadedStore, begin, cancel_on_drop},
 };
 use crate::{
@@ -42,6 +43,7 @@ use crate::{
     base::{Tasks, clock, logging},
     cluster::{Mesh, MeshConfig, NodeKey, Security},
     hub::{Application, Gate, Hub, Named, connection::Transport},
+    license::SavedLicenses,
     proto,
     proto::{Durability, FlightLimits, PublicUrls, SlowConsumers},
     server::{Admission, Server, Slots},
@@ -402,6 +404,7 @@ impl Builder {
         self.mistake.take().map_or(Ok(()), Err)?;
         #[cfg(feature = "live")]
         self.install_apps()?;
+        read_license_file(&mut self.mesh.licensing)?;
         if self.core.durability == Durability::Disk && self.store.is_none() {
             warn!("`Durability::Disk` needs a store: set `Builder::store` or EXOSPHERE_STORE");
         }
@@ -424,6 +427,7 @@ impl Builder {
         swappable::prepare_core(&hub, self.retention, &self.mesh);
         let store = open_store(self.store.clone(), &mut self.mesh, &hub, &span).await?;
         let is_one_machine = self.mesh.backplane.as_ref().is_some_and(|broker| broker.is_local());
+        let license_file = self.mesh.licensing.file.take();
         let mesh = start_mesh(self.mesh, key, &hub).instrument(span.clone()).await?;
         if let Some(store) = store {
             store.begin(&hub, &span)?;
@@ -441,6 +445,7 @@ impl Builder {
         let server =
             Server::new(hub.clone(), app, clients.clone(), admission, reception, span.clone());
         let inner = Inner {
+            license_store: LicenseStore::of(self.store, &mesh),
             slots: Slots::new(self.limits.connections, hub.incidents().clone()),
             hub,
             mesh,
@@ -463,9 +468,7 @@ impl Builder {
         let node = Node { inner: Arc::new(inner) };
         node.answer_peers();
         node.set_limits(self.limits)?;
-        if let Some(path) = self.store {
-            node.keep_licenses(path, span.clone());
-        }
+        node.follow_licenses(license_file, &span);
         tokio::select! {
             biased;
             begun = begin(&node) => begun?,
@@ -492,8 +495,8 @@ async fn open_store(
     span: &Span,
 ) -> Result<Option<LoadedStore>, StartError> {
     let Some(path) = path else { return Ok(None) };
-    let mut store = LoadedStore::open(path, &mesh.cluster, hub, span).await?;
-    mesh.licensing.stored = std::mem::take(&mut store.licenses);
+    let store = LoadedStore::open(path, &mesh.cluster, hub, span).await?;
+    mesh.licensing.stored = SavedLicenses::read(&store.licenses);
     Ok(Some(store))
 }
 

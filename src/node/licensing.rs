@@ -1,10 +1,12 @@
 //! A node under a limit: its licence, and how it takes, loses and hands on its seat.
 
+mod files;
+mod installing;
+
 use std::{
     future::poll_fn,
     path::PathBuf,
     pin::Pin,
-    sync::Arc,
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -17,14 +19,14 @@ use tokio::{
 use tokio_util::sync::{CancellationToken, ReusableBoxFuture};
 use tracing::{Span, info, warn};
 
+pub(super) use self::files::{LicenseStore, read_license_file};
 use super::{Node, StartError};
 use crate::{
-    base::{Tasks, logging},
+    base::Tasks,
     cluster::{Denied, Permit},
-    license::{IfFull, InstallError, License},
+    license::{IfFull, License},
     proto::{Close, CloseCode, MemberState, Pace, Roster, licensing::MARGIN},
     report::LicensingReport,
-    store,
 };
 
 /// How long a start waits for a node that looks for its cluster. The first node of a cluster needs three seconds.
@@ -38,22 +40,6 @@ impl Node {
     /// if there is none, or if the node does not limit the size of the cluster.
     pub fn license(&self) -> Option<License> {
         self.licenses()?.borrow().clone()
-    }
-
-    /// Installs a licence in the running cluster. It reaches all nodes within about a second. A licence that begins
-    /// later applies from its first day.
-    ///
-    /// The token may be the bytes of a file. The node verifies it with the vendor keys of the application.
-    ///
-    /// Nodes with a [store](crate::Builder::store) keep the licence there. Without a store, it lasts only while
-    /// one node runs, so also give it to the nodes that you start.
-    ///
-    /// # Errors
-    ///
-    /// [`InstallError`] says why the licence is invalid, or would never apply.
-    pub fn install_license(&self, token: impl AsRef<[u8]>) -> Result<License, InstallError> {
-        let warden = self.inner.mesh.warden().ok_or(InstallError::Unlimited)?;
-        warden.lock().install(token.as_ref())
     }
 
     /// Returns the changes of the licence in force, from now on: another one is installed or begins, or it expires.
@@ -85,6 +71,15 @@ impl Node {
     /// Returns the licence in force, now and after each change. `None` if the node has no limit.
     pub(crate) fn licenses(&self) -> Option<watch::Receiver<Option<License>>> {
         Some(self.inner.mesh.warden()?.lock().license())
+    }
+
+    /// Starts the tasks that save and audit the cluster's licences, and that watch the node's licence file.
+    pub(super) fn follow_licenses(&self, file: Option<PathBuf>, span: &Span) {
+        self.keep_licenses(span.clone());
+        self.audit_licenses(span.clone());
+        if let Some(path) = file {
+            self.watch_license_file(path, span.clone());
+        }
     }
 
     /// Waits until the node knows whether it has a seat, unless its cluster is slow to appear. Shuts a refused node down.
@@ -180,35 +175,6 @@ impl Node {
                 );
             }
         }
-    }
-
-    /// Starts the task that saves the cluster's licences in the store at `path`.
-    pub(super) fn keep_licenses(&self, path: PathBuf, span: Span) {
-        let Some(warden) = self.inner.mesh.warden() else { return };
-        let mut tokens = warden.lock().tokens();
-        let tasks = self.inner.hub.tasks().clone();
-        self.inner.hub.tasks().spawn(span, async move {
-            let mut saved = Vec::new();
-            loop {
-                let is_last = tasks.is_cancelled();
-                let current = tokens.borrow_and_update().clone();
-                if current != saved {
-                    saved = current.clone();
-                    save(path.clone(), current).await;
-                }
-                if is_last {
-                    return;
-                }
-                tasks.until_cancelled(tokens.changed()).await;
-            }
-        });
-    }
-}
-
-async fn save(path: PathBuf, tokens: Vec<Arc<str>>) {
-    let write = logging::guard_thread(move || store::licenses::write(&path, &tokens));
-    if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
-        warn!(%error, "cannot save the licence in the store; give it to the nodes when you start them");
     }
 }
 

@@ -27,7 +27,7 @@ pub(super) struct LoadedStore {
     recovered: Recovered,
     path: PathBuf,
     /// The tokens of the licences that it has kept.
-    pub(super) licenses: Vec<String>,
+    pub(super) licenses: String,
 }
 
 impl LoadedStore {

@@ -68,6 +68,14 @@ pub enum StartError {
     /// Two routes cannot be told apart, or one is malformed.
     #[error(transparent)]
     InvalidRoute(#[from] InvalidRoute),
+    /// The [licence file](crate::Builder::license_file) cannot be read, or has an invalid licence.
+    #[error("{}: {why}", path.display())]
+    LicenseFile {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with it.
+        why: String,
+    },
     /// Other nodes are active, and the licence that would allow this node as well is not in force. Install
     /// a new licence, or wait until this one begins.
     ///

@@ -53,6 +53,9 @@ pub const LOOK: Duration = Duration::from_secs(1);
 /// How long a node that has chosen its place waits to hear of nodes that rank before it.
 pub const PROBATION: Duration = Duration::from_secs(1);
 
+/// How long the probation lasts at most while another starting node has not announced its place.
+const CONTESTED_PROBATION: Duration = Duration::from_secs(6);
+
 /// How long after finding its cluster a node puts off its steps for members whose claims it has not heard.
 pub const TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -151,6 +154,8 @@ pub struct Licensing {
     is_searching: bool,
     /// True while the node knows of members that gossip has not told it about.
     is_expecting: bool,
+    /// True while another starting node has not announced its place.
+    has_rival: bool,
     /// When the node found its cluster, or else started.
     found_at: Instant,
     over: Option<Excess>,
@@ -199,6 +204,7 @@ impl Licensing {
             since: now,
             is_searching: false,
             is_expecting: false,
+            has_rival: false,
             found_at: now,
             over: None,
             others: BTreeMap::new(),
@@ -214,6 +220,11 @@ impl Licensing {
     /// [`LOOK`] and [`PROBATION`].
     pub fn set_expecting(&mut self, is_expecting: bool) {
         self.is_expecting = is_expecting;
+    }
+
+    /// Sets whether another starting node has yet to announce its place. That may rank before this node's.
+    pub fn set_rival(&mut self, has_rival: bool) {
+        self.has_rival = has_rival;
     }
 
     /// Sets whether the node still looks for its cluster. It decides nothing until it has found it.
@@ -270,12 +281,13 @@ impl Licensing {
         let spare = if now < self.found_at + SPARE_WITHIN { self.allowance.spare } else { 0 };
         let may_join = active < self.allowance.joining.get().saturating_add(spare);
         let is_patient = self.is_expecting && now < self.found_at + TIMEOUT;
+        let probation = if self.has_rival { CONTESTED_PROBATION } else { PROBATION };
         match self.standing {
             Standing::Discovering | Standing::Joining if self.is_searching => self.found_at = now,
             Standing::Discovering | Standing::Joining if is_patient => {}
             Standing::Discovering if now >= self.since + LOOK => self.join(now),
             // Decide only after the probation: a node that ranked before this one may give up until then.
-            Standing::Joining if now >= self.since + PROBATION => {
+            Standing::Joining if now >= self.since + probation => {
                 if may_join {
                     self.standing = Standing::Active
                 } else {
@@ -307,6 +319,17 @@ impl Licensing {
     /// Returns whether this node is active over the limit, and so will give up its place.
     pub fn is_over(&self) -> bool {
         self.standing == Standing::Active && self.over.is_some()
+    }
+
+    /// Returns when this node must give up its place, if it has a spare seat.
+    pub fn spare_until(&self) -> Option<Instant> {
+        let over = self.over.filter(|over| self.is_over() && over.uncovered_since.is_none())?;
+        Some(over.since + SPARE_FOR)
+    }
+
+    /// Returns since when this node is active although not even a spare seat covers it. It may stay for [`GRACE`].
+    pub fn uncovered_since(&self) -> Option<Instant> {
+        self.over.filter(|_| self.is_over())?.uncovered_since
     }
 
     /// Returns the nodes that have stayed active over the limit for too long. No node may talk to them.

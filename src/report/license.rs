@@ -22,8 +22,13 @@ pub struct LicensingReport {
     pub spare_seats: u32,
     /// How many nodes serve clients. Nodes that drain, wait or have died hold no seat.
     pub used: u32,
-    /// The most nodes that have served at one time, since this licence took effect in the running cluster.
+    /// The most nodes that have served at one time under this licence. Without a store, the count begins again when
+    /// all nodes restart.
     pub peak: u32,
+    /// The peaks of the last four licences before this one, the latest first.
+    pub earlier_peaks: Vec<PeakReport>,
+    /// The nodes that serve on a spare seat.
+    pub on_spare_seats: Vec<SpareSeatReport>,
     /// The ids of the nodes that wait for a seat.
     pub standbys: Vec<String>,
     /// How many nodes have stopped for lack of a seat, since the reporting node was started.
@@ -75,4 +80,30 @@ pub struct RefusedNodeReport {
     pub address: String,
     /// When the reporting node learned of the refusal.
     pub at_ms: u64,
+}
+
+/// The most nodes that have served at one time under a licence.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+#[cfg_attr(feature = "control", derive(utoipa::ToSchema))]
+#[serde(default)]
+#[non_exhaustive]
+pub struct PeakReport {
+    /// The licence's id, up to its 64th character.
+    pub license: String,
+    /// When the licence took effect in this cluster.
+    pub since_ms: u64,
+    /// The number of nodes.
+    pub peak: u32,
+}
+
+/// A node that serves on a spare seat.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+#[cfg_attr(feature = "control", derive(utoipa::ToSchema))]
+#[serde(default)]
+#[non_exhaustive]
+pub struct SpareSeatReport {
+    /// Its id.
+    pub node: String,
+    /// When it gives the seat up, unless a regular one becomes free.
+    pub until_ms: u64,
 }

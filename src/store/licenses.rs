@@ -1,4 +1,4 @@
-//! The file `licenses` of a store: the tokens that the cluster knows, one on each line.
+//! The file `licenses` of a store: what the cluster knows of licences, as lines of text.
 
 use std::{
     fs::{self, File},
@@ -6,31 +6,32 @@ use std::{
     path::Path,
 };
 
+use crate::base::system::files::sync_dir;
+
 const NAME: &str = "licenses";
 
 /// The name of the file while it is written.
 const UNFINISHED: &str = "licenses.tmp";
 
-/// How much of the file is read. That is room for 64 of the longest tokens.
+/// How much of the file is read. That is room for 64 of the longest lines.
 const MAX_BYTES: u64 = 64 << 10;
 
-/// Returns the tokens in the store at `path`, without checking them.
-pub(crate) fn read(path: &Path) -> io::Result<Vec<String>> {
+/// Returns the text in the store at `path`, without checking it.
+pub(crate) fn read(path: &Path) -> io::Result<String> {
     let file = match File::open(path.join(NAME)) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(String::new()),
         opened => opened?,
     };
     let mut bytes = Vec::new();
     file.take(MAX_BYTES).read_to_end(&mut bytes)?;
-    Ok(String::from_utf8_lossy(&bytes).lines().map(str::to_owned).collect())
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// Replaces the tokens in the store at `path`.
-pub(crate) fn write(path: &Path, tokens: &[impl AsRef<str>]) -> io::Result<()> {
+/// Replaces the text in the store at `path`, and waits for the disk.
+pub(crate) fn write(path: &Path, text: &str) -> io::Result<()> {
     let mut file = File::create(path.join(UNFINISHED))?;
-    for token in tokens {
-        writeln!(file, "{}", token.as_ref())?;
-    }
+    file.write_all(text.as_bytes())?;
     file.sync_all()?;
-    fs::rename(path.join(UNFINISHED), path.join(NAME))
+    fs::rename(path.join(UNFINISHED), path.join(NAME))?;
+    sync_dir(path)
 }

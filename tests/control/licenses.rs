@@ -55,7 +55,7 @@ pub(crate) async fn full_cluster(plan: impl Fn() -> Builder) -> [Tower; 3] {
 }
 
 /// Sends a file as `curl --data-binary` does.
-async fn install(tower: &Tower, file: impl AsRef<[u8]>) -> Answer {
+pub(crate) async fn install(tower: &Tower, file: impl AsRef<[u8]>) -> Answer {
     let headers = [
         "Authorization: Bearer the token of admins",
         "Content-Type: application/x-www-form-urlencoded",

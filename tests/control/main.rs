@@ -13,6 +13,7 @@ mod api;
 mod backends;
 mod console;
 mod explain;
+mod license_mistakes;
 mod licenses;
 mod metrics;
 mod mounted;

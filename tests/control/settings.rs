@@ -188,6 +188,7 @@ const SHOWN_AS: &[(&str, &str)] = &[
     ("handler", "/handlers/0"),
     ("jsonp", "transport"),
     ("license", "/license"),
+    ("license_file", "/license"),
     ("limits", "/limits"),
     ("max_connections", "/limits/connections"),
     ("max_parked_polls", "/limits/parked_polls"),

@@ -279,7 +279,7 @@ async fn seats_are_shown_and_a_licence_is_installed_from_a_file_or_standard_inpu
     let file = place.dir().join("license");
     std::fs::write(&file, token(&grant(3, 0, 365)) + "\n").unwrap();
     let said = asked(&tower, &["license", "install", file.to_str().unwrap()]).await;
-    assert!(said.ends_with("the licence of Example Ltd is in force\n"), "{said}");
+    assert!(said.contains("the licence of Example Ltd is in force. It is not saved"), "{said}");
     std::fs::write(&file, token(&grant(4, 365, 730))).unwrap();
     let mut piped = exosphere(tower.control, "the token of admins", &["license", "install", "-"]);
     let output = piped.stdin(std::fs::File::open(&file).unwrap()).output().await.unwrap();

@@ -21,7 +21,8 @@ const GIVEN_WAY: Duration = Duration::from_secs(40);
 /// Goal: through a customer's year, the customer is served as paid for, an excess ends or is reported, and each report
 /// is true.
 ///
-/// Method: `year.rs` draws licences, keys, dates, rollouts, crashes and partitions from a seed. `rules.rs` compares the
+/// Method: `year.rs` draws licences, mistakes, keys, dates, clocks, rollouts, crashes and partitions from a seed.
+/// `rules.rs` compares the
 /// nodes with the model in `account.rs` after each step. `SEED=n` runs one seed.
 #[test]
 #[ignore = "full tier: slow"]
@@ -149,6 +150,29 @@ fn a_node_that_is_refused_late_was_never_ready_and_does_not_count() {
             matches!(ended[..], [Err(ServeError::MaxLicenses { max: 1, active: 1 })]),
             "{ended:?}"
         );
+    });
+}
+
+#[test]
+#[ignore = "full tier: slow"]
+fn a_node_on_a_spare_seat_is_reported_and_warns_minutes_before_it_stops() {
+    simulate_isolated(1, async |dice: Dice| {
+        let cluster = Cluster::new(2, Weather::CALM, dice);
+        let mut grant = Grant::new("Example Ltd", 1).unwrap();
+        grant.spare_nodes = 1;
+        let license = SigningKey::from_bytes([7; 32]).issue(&grant).unwrap();
+        for machine in [0, 1] {
+            cluster.try_start(machine, |builder| builder.license(license.clone())).await.unwrap();
+        }
+        let [first, spare] = [0, 1].map(|machine| cluster.node(machine));
+        let warnings =
+            || Vec::from_iter(spare.report().warnings.into_iter().map(|warning| warning.kind));
+        tokio::time::sleep(Duration::from_secs(240)).await;
+        assert_eq!(first.licensing().unwrap().on_spare_seats[0].node, spare.id().to_string());
+        assert_eq!(warnings(), [""; 0], "a deploy may take this long");
+        tokio::time::sleep(Duration::from_secs(90)).await;
+        assert_eq!(warnings(), ["license_spare"]);
+        assert!(matches!(spare.ended().await, Err(ServeError::MaxLicenses { .. })));
     });
 }
 

@@ -94,6 +94,19 @@ impl Api {
         self.read(request.header("Authorization", format!("Bearer {}", self.token)).send(body))
     }
 
+    /// Sends a `POST` request with the bytes of a text file.
+    pub(crate) fn post_file(&self, path: &str, body: &[u8]) -> Result<Value, Box<dyn Error>> {
+        let request = self.agent.post(format!("{}/api/v1/{path}", self.base));
+        let request = request.content_type("text/plain");
+        self.read(request.header("Authorization", format!("Bearer {}", self.token)).send(body))
+    }
+
+    /// Sends a `DELETE` request.
+    pub(crate) fn delete(&self, path: &str) -> Result<Value, Box<dyn Error>> {
+        let request = self.agent.delete(format!("{}/api/v1/{path}", self.base));
+        self.read(request.header("Authorization", format!("Bearer {}", self.token)).call())
+    }
+
     /// Sends a `POST` request.
     pub(crate) fn post(&self, path: &str, body: &Value) -> Result<Value, Box<dyn Error>> {
         let request = self.agent.post(format!("{}/api/v1/{path}", self.base));

@@ -1,9 +1,9 @@
-//! Shows the licence and the seats of a cluster, and installs a licence.
+//! Shows the licence and the seats of a cluster, and installs or removes a licence.
 
 use std::{
     error::Error,
     fs::File,
-    io::{self, Read},
+    io::{self, IsTerminal, Read},
     path::Path,
 };
 
@@ -31,18 +31,48 @@ pub(crate) fn describe(api: &Api, json: bool) -> Result<String, Box<dyn Error>> 
         return Ok(show::json(&license));
     }
     Ok(match licensing {
-        Some(licensing) => report(&licensing),
+        Some(licensing) => report(&licensing) + &warnings(&api.get("cluster", &[])?),
         None => report_of_older_node(&api.get("license", &[])?),
     })
 }
 
 /// Installs the licence in `file`, or that on standard input if `file` is `-`. Returns the node's answer.
-pub(crate) fn install(api: &Api, file: &Path) -> Result<Value, Box<dyn Error>> {
+///
+/// If the customer would lose something, this says so first. In a terminal it then asks, unless `is_sure`.
+pub(crate) fn install(api: &Api, file: &Path, is_sure: bool) -> Result<Value, Box<dyn Error>> {
     let token = read(file).map_err(|error| format!("{}: {error}", file.display()))?;
     if api.get_if_served("licensing")?.is_none() {
         return Err("this node's version takes a licence only when it starts".into());
     }
+    // The installation reports each error again, and records it in the audit log. Older nodes have no such check.
+    let checked = api.post_file("license/check", &token).unwrap_or_default();
+    let losses: Vec<_> = items(&checked["losses"]).map(text).collect();
+    for loss in &losses {
+        eprintln!("warning: with this licence, {loss}");
+    }
+    if !losses.is_empty() && !is_sure && io::stdin().is_terminal() && !is_confirmed()? {
+        return Err("nothing was installed".into());
+    }
     api.put("license", &token)
+}
+
+fn is_confirmed() -> io::Result<bool> {
+    eprint!("install it anyway? [y/N] ");
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer)?;
+    Ok(["y", "yes"].contains(&&*answer.trim().to_lowercase()))
+}
+
+/// Formats the answer to a removal.
+pub(crate) fn removed(answer: &Value) -> String {
+    format!("removed {}: {}\n", text(&answer["id"]), text(&answer["detail"]))
+}
+
+/// Formats the cluster's warnings about licences.
+fn warnings(cluster: &Value) -> String {
+    let is_of_license = |warning: &&Value| text(&warning["kind"]).starts_with("license_");
+    let lines = show::warnings(items(&cluster["warnings"]).filter(is_of_license));
+    if lines.is_empty() { lines } else { format!("\n{lines}") }
 }
 
 /// Formats the answer to an installation.
@@ -142,13 +172,24 @@ fn seats(licensing: &Value) -> String {
     let standbys = if standbys.is_empty() { "none".to_owned() } else { standbys.join(" ") };
     let mut output = row("seats", &used);
     output += &row("spare_seats", &text(&licensing["spare_seats"]));
+    for spare in items(&licensing["on_spare_seats"]) {
+        output +=
+            &row("", &format!("node {} until {}", text(&spare["node"]), time(&spare["until_ms"])));
+    }
     output += &row("peak", &text(&licensing["peak"]));
+    for earlier in items(&licensing["earlier_peaks"]) {
+        let license = format!(
+            "licence {}, from {}",
+            text(&earlier["license"]),
+            day_of_ms(&earlier["since_ms"])
+        );
+        output += &row("", &format!("{} under {license}", text(&earlier["peak"])));
+    }
     output += &row("standbys", &standbys);
     output += &row("refusals", &text(&licensing["refusals"]));
     for refused in items(&licensing["recent_refusals"]) {
-        let at = rfc_3339(refused["at_ms"].as_i64().unwrap_or_default() / 1_000, 0);
         let node = format!("node {} at {}", text(&refused["node"]), text(&refused["address"]));
-        output += &row("", &format!("{}  {node}", at.replace(".000", "")));
+        output += &row("", &format!("{}  {node}", time(&refused["at_ms"])));
     }
     output
 }
@@ -173,11 +214,24 @@ fn terms(license: &Value) -> String {
         let is_day = matches!(name, "not_before" | "expires");
         output += &row(name, &if is_day { day(value) } else { text(value) });
     }
+    if let Some(issued) = license.get("issued_ms") {
+        output += &row("issued", &day_of_ms(issued));
+    }
     output
 }
 
 fn row(name: &str, value: &str) -> String {
     format!("{name:12}{value}\n")
+}
+
+/// Formats milliseconds since 1970 as a time.
+fn time(ms: &Value) -> String {
+    rfc_3339(ms.as_i64().unwrap_or_default() / 1_000, 0).replace(".000", "")
+}
+
+/// Formats milliseconds since 1970 as a day.
+fn day_of_ms(ms: &Value) -> String {
+    day(&ms.as_u64().map(|ms| ms / 1_000).into())
 }
 
 /// Formats seconds since 1970 as a day. A licence without a start has 0, and one without an end has null.

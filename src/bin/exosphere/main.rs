@@ -146,6 +146,14 @@ enum LicenseAction {
     Install {
         /// The file with the licence, or `-` for standard input.
         file: PathBuf,
+        /// Does not ask before it installs a licence with fewer seats or features, or of another customer.
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Removes a wrong licence from all nodes. The one that it had replaced applies again.
+    Remove {
+        /// The licence's id.
+        id: String,
     },
 }
 
@@ -222,8 +230,11 @@ fn run(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
             (api.post(&path, &json!({ "message": message, "to": to }))?, show::published)
         }
         Command::License { action: None } => return print(&license::describe(&api, *json)?),
-        Command::License { action: Some(LicenseAction::Install { file }) } => {
-            (license::install(&api, file)?, license::installed)
+        Command::License { action: Some(LicenseAction::Install { file, yes }) } => {
+            (license::install(&api, file, *yes)?, license::installed)
+        }
+        Command::License { action: Some(LicenseAction::Remove { id }) } => {
+            (api.delete(&format!("licenses/{}", api::encoded(id)))?, license::removed)
         }
     };
     print(&if *json { show::json(&answer) } else { show(&answer) })

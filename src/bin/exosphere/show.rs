@@ -39,13 +39,19 @@ pub(crate) fn members(cluster: &Value) -> String {
             text(&node["host"]),
         ]);
     }
-    let mut output = table.to_string();
-    for warning in items(&cluster["warnings"]) {
-        output += &format!(
-            "warning from node {}: {}\n",
-            text(&warning["node"]),
-            text(&warning["message"])
-        );
+    table.to_string() + &warnings(items(&cluster["warnings"]))
+}
+
+/// Formats each warning once, with the nodes that have it.
+pub(crate) fn warnings<'a>(all: impl Iterator<Item = &'a Value>) -> String {
+    let mut nodes_of = std::collections::BTreeMap::<_, Vec<_>>::new();
+    for warning in all {
+        nodes_of.entry(text(&warning["message"])).or_default().push(text(&warning["node"]));
+    }
+    let mut output = String::new();
+    for (message, nodes) in nodes_of {
+        let word = if nodes.len() == 1 { "node" } else { "nodes" };
+        output += &format!("warning from {word} {}: {message}\n", nodes.join(", "));
     }
     output
 }

@@ -9,20 +9,23 @@ use tracing::{info, warn};
 
 use super::{Denied, Permit, Warden};
 use crate::{
-    base::clock,
-    license::{IfFull, License, Licenses, Validity},
+    base::{clock, day::rfc_3339},
+    id::NodeId,
+    license::{DAY, IfFull, License, Licenses, Peak, Validity, Verdict},
     proto::licensing::{Activity, GRACE, SPARE_FOR},
-    report::{LicenseReport, LicensingReport},
+    report::{LicenseReport, LicensingReport, PeakReport, SpareSeatReport},
 };
 
 const EXCESS: &str = "license_excess";
 const UNVERIFIED: &str = "license_unverified";
 const EXCLUDED: &str = "license_excluded";
 const REFUSAL: &str = "license_refusal";
+const SPARE: &str = "license_spare";
+const SHORTAGE: &str = "license_shortage";
 
 /// The kinds of all warnings about licences.
 #[cfg(feature = "control")]
-pub(crate) const WARNING_KINDS: [&str; 7] = [
+pub(crate) const WARNING_KINDS: [&str; 9] = [
     Licenses::ENDS,
     Licenses::GRACE,
     Licenses::NOT_IN_FORCE,
@@ -30,10 +33,18 @@ pub(crate) const WARNING_KINDS: [&str; 7] = [
     UNVERIFIED,
     EXCLUDED,
     REFUSAL,
+    SPARE,
+    SHORTAGE,
 ];
 
 const WHY_EXCLUDED: &str = "peers have cut this node off, because it exceeds the licence that they know: \
     replace them with this version, whose vendor keys or limit differ, or stop this node";
+
+/// How long before the end of its spare seat a node warns. A deploy needs the seat for a shorter time.
+const SPARE_WARNING: Duration = Duration::from_secs(5 * 60);
+
+/// How long a node may be without any seat before it warns. It may learn of a peer's death only a moment later.
+const UNCOVERED_WARNING: Duration = Duration::from_secs(5);
 
 /// How often the node logs a warning again that has not changed.
 const WARN_EVERY: Duration = Duration::from_secs(24 * 60 * 60);
@@ -45,6 +56,7 @@ impl Warden {
         let own = (self.activity() == Activity::Waiting).then_some(self.own);
         let standbys = self.peers_that(Activity::Waiting).chain(own);
         let describe = |license| describe(license, self.licenses.cluster(), wall);
+        let earlier = self.peaks.except(self.licenses.in_force(wall)).into_iter();
         LicensingReport {
             license: self.licenses.current().map(describe),
             next: self.licenses.later().first().map(describe),
@@ -53,6 +65,10 @@ impl Warden {
             spare_seats,
             used: self.usage.used(),
             peak: self.usage.peak().max(self.usage.used()),
+            earlier_peaks: earlier
+                .map(|Peak { license, since_ms, peak }| PeakReport { license, since_ms, peak })
+                .collect(),
+            on_spare_seats: self.spare_seats(),
             standbys: standbys.map(|node| node.to_string()).collect(),
             refusals: self.refusals.count(),
             recent_refusals: self.refusals.report(),
@@ -65,8 +81,22 @@ impl Warden {
         let wall = clock::calendar();
         let seats = self.licenses.seats(wall).0.get();
         let mut warnings = Vec::from_iter(self.licenses.concern(wall));
-        if self.usage.is_excess(now) {
+        let is_uncovered =
+            self.rule.uncovered_since().is_some_and(|at| now >= at + UNCOVERED_WARNING);
+        if self.usage.is_excess(now) || is_uncovered {
             warnings.push((EXCESS, self.describe_excess(seats)));
+        }
+        if self.rule.spare_until().is_some_and(|until| now + SPARE_WARNING >= until) {
+            let advice = "stop another node, or install a licence for more";
+            warnings.extend(
+                self.describe_spare_seat().map(|text| (SPARE, format!("{text}: {advice}"))),
+            );
+        }
+        if let Some((at, shortage)) = self.licenses.coming_shortage(self.usage.used(), wall)
+            && at <= wall + DAY * Licenses::WARNING_DAYS
+        {
+            let advice = "run fewer nodes by then, or install a licence for more";
+            warnings.push((SHORTAGE, format!("the next licence is smaller: {shortage}; {advice}")));
         }
         let is_unverified = |token: &std::sync::Arc<str>| self.licenses.is_unverified(token);
         if self.told.values().any(|papers| papers.tokens().any(is_unverified)) {
@@ -92,10 +122,38 @@ impl Warden {
         if !self.rule.is_over() {
             return format!("{excess}: {advice}");
         }
-        let ends = if self.if_full == IfFull::Fail { "stops" } else { "waits for a seat again" };
+        let ends = self.what_a_node_without_seat_does();
         let (seconds, minutes) = (GRACE.as_secs(), SPARE_FOR.as_secs() / 60);
         let when = format!("after {seconds} s, or {minutes} minutes on a spare seat");
         format!("{excess}; this node came last, so it {ends} {when}: {advice}")
+    }
+
+    fn what_a_node_without_seat_does(&self) -> &'static str {
+        if self.if_full == IfFull::Fail { "stops" } else { "waits for a seat again" }
+    }
+
+    fn spare_seats(&self) -> Vec<SpareSeatReport> {
+        let of_peers = self
+            .serving_peers()
+            .map(|node| (node, self.told[&node].status.and_then(|status| status.spare_until_ms)));
+        let report = |(node, until_ms): (NodeId, Option<u64>)| {
+            Some(SpareSeatReport { node: node.to_string(), until_ms: until_ms? })
+        };
+        of_peers.chain([(self.own, self.spare_until_ms)]).filter_map(report).collect()
+    }
+
+    fn describe_spare_seat(&self) -> Option<String> {
+        let until = rfc_3339((self.spare_until_ms? / 1_000).cast_signed(), 0).replace(".000", "");
+        let ends = self.what_a_node_without_seat_does();
+        Some(format!(
+            "this node has a spare seat, and {ends} at {until} unless a seat is free by then"
+        ))
+    }
+
+    pub(super) fn log_spare_seat(&self) {
+        if let Some(text) = self.describe_spare_seat() {
+            info!("licence state: {text}");
+        }
     }
 
     pub(super) fn log_permit(&self, permit: &Permit) {
@@ -188,7 +246,11 @@ impl Logged {
         }
         if let (Some(own), Some(other)) = (news(2), licenses.current()) {
             let passed_over = format!("licence {} of this node is passed over", own.id());
-            if other.grant().issued_ms > own.grant().issued_ms {
+            if licenses.decisions().about(own) == Some(Verdict::Removed) {
+                warn!(
+                    "{passed_over}: an operator has removed it; correct this node's licence file"
+                );
+            } else if other.grant().issued_ms > own.grant().issued_ms {
                 info!("{passed_over}: licence {} was issued later", other.id());
             } else if own.check(licenses.cluster(), wall).is_err() {
                 info!("{passed_over}: it is not in force");

@@ -394,10 +394,10 @@ export function form(label, role, fields, action, run, facts = {}) {
     event.preventDefault();
     const values = Object.fromEntries(new FormData(element));
     let step;
-    if (facts.confirm === undefined) {
+    const asked = await facts.confirm?.(values);
+    if (asked === undefined) {
       step = await busy(button, () => run(values));
     } else {
-      const asked = facts.confirm(values);
       step = await confirm({ action, run: () => run(values), ...asked });
       if (step === null) return;
     }

@@ -9,8 +9,8 @@ import { fresh } from "./parts.js";
 
 /** The lag, in operations, at which a link is shown as slow and as bad. A few operations are always in flight. */
 const LAG = { warm: 10, hot: 1_000 };
-/** Links have labels only up to this number of nodes, because more leave no room. */
-const LABELLED_NODES = 5;
+/** Links have labels only up to this number of nodes. With more, links cross each other and the nodes' names. */
+const LABELLED_NODES = 3;
 /** Node names are below the planets up to `CALM_NODES`, outside the ring up to `NAMED_NODES`, then only on hover. */
 const CALM_NODES = 6;
 const NAMED_NODES = 16;
@@ -78,10 +78,11 @@ function arrange(state) {
   all.forEach((node, n) => {
     there.add(node.id);
     const turn = (n / all.length) * 2 * Math.PI + (all.length === 2 ? Math.PI : -Math.PI / 2);
+    const isAboveLinks = all.length > 3 && Math.sin(turn) < -0.9;
     const target = all.length === 1 ? middle : { x: middle.x + rx * Math.cos(turn), y: middle.y + ry * Math.sin(turn) };
     const radius = (16 + 20 * Math.sqrt(node.sessions / most)) * crowd;
     const had = state.nodes.get(node.id);
-    state.nodes.set(node.id, { ...had, x: had?.x ?? target.x, y: had?.y ?? target.y, target, radius, node, isGone: live.gone.has(node.id), outwards: all.length > CALM_NODES ? turn : null });
+    state.nodes.set(node.id, { ...had, x: had?.x ?? target.x, y: had?.y ?? target.y, target, radius, node, isGone: live.gone.has(node.id), outwards: all.length > CALM_NODES || isAboveLinks ? turn : null });
   });
   for (const id of state.nodes.keys()) if (!there.has(id)) state.nodes.delete(id);
   state.middle = middle;

@@ -1,6 +1,6 @@
 //! The settings that limit the number of nodes.
 
-use std::num::NonZeroU32;
+use std::{num::NonZeroU32, path::PathBuf};
 
 use super::Builder;
 use crate::license::{IfFull, License, PublicKey};
@@ -8,7 +8,7 @@ use crate::license::{IfFull, License, PublicKey};
 impl Builder {
     /// Gives this node a licence, which limits the number of active nodes. Defaults to none.
     ///
-    /// A licence of any node applies to all nodes that trust its vendor. Of those that are in force, the one that was
+    /// Once the node has a seat, its licence applies to all nodes that trust the vendor. Of those that are in force, the one that was
     /// [issued](crate::Grant::issued_ms) last applies. Licences are not added up.
     ///
     /// Each node that takes clients holds one of the licence's seats. A node that drains or has died holds none. So
@@ -22,7 +22,18 @@ impl Builder {
     /// two or three seconds to its start. If the search takes more than four, [`start`](Self::start) returns a node
     /// that is not ready, and `Node::ended` reports a refusal.
     pub fn license(mut self, license: License) -> Self {
-        self.mesh.licensing.license = Some(license);
+        self.mesh.licensing.licenses = vec![license];
+        self.mesh.licensing.file = None;
+        self
+    }
+
+    /// Gives this node the licences in a file, in place of a [`license`](Self::license). The node verifies them with
+    /// the keys of [`max_unlicensed_nodes`](Self::max_unlicensed_nodes).
+    ///
+    /// The file may hold several licences, such as the current one and its renewal. The node reads it again within five
+    /// seconds of a change.
+    pub fn license_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.mesh.licensing.file = Some(path.into());
         self
     }
 

@@ -17,6 +17,14 @@ pub struct Papers {
     pub later: Vec<Arc<str>>,
     /// The node's status. Nodes of earlier versions announce none.
     pub status: Option<Status>,
+    /// The licence of a node that has no seat yet. It counts only for nodes that start at the same time.
+    pub offer: Option<Arc<str>>,
+    /// The licence that would apply after a removal of `token`.
+    pub replaced: Option<Arc<str>>,
+    /// Which licences operators have installed or removed, as text.
+    pub decisions: String,
+    /// The peak of each of the last licences, as text.
+    pub peaks: String,
 }
 
 impl Papers {
@@ -28,7 +36,16 @@ impl Papers {
 
     /// Creates the papers from a claim and a licence token.
     pub fn new(claim: Claim, token: Option<Arc<str>>) -> Self {
-        Self { claim, token, later: Vec::new(), status: None }
+        Self {
+            claim,
+            token,
+            later: Vec::new(),
+            status: None,
+            offer: None,
+            replaced: None,
+            decisions: String::new(),
+            peaks: String::new(),
+        }
     }
 
     /// Returns the names and values of the gossip entries that all versions read.
@@ -44,6 +61,10 @@ impl Papers {
         for (index, key) in LATER.into_iter().enumerate() {
             entries.push((key, self.later.get(index).map(Arc::to_string).unwrap_or_default()));
         }
+        entries.push((OFFER, self.offer.as_deref().unwrap_or_default().to_owned()));
+        entries.push((REPLACED, self.replaced.as_deref().unwrap_or_default().to_owned()));
+        entries.push((DECISIONS, self.decisions.clone()));
+        entries.push((PEAKS, self.peaks.clone()));
         entries
     }
 
@@ -57,6 +78,10 @@ impl Papers {
             token: token(TOKEN),
             later: LATER.into_iter().filter_map(token).collect(),
             status: entry(STATUS).and_then(Status::read),
+            offer: token(OFFER),
+            replaced: token(REPLACED),
+            decisions: entry(DECISIONS).unwrap_or_default().to_owned(),
+            peaks: entry(PEAKS).unwrap_or_default().to_owned(),
         })
     }
 
@@ -68,7 +93,7 @@ impl Papers {
 
 /// What a node does with its seat, and what it knows of the limit.
 ///
-/// Gossip carries it as text: `<activity>,<limit>,<peak>`. Later versions may add fields.
+/// Gossip carries it as text: `<activity>,<limit>,<peak>`, and `,<spare_until_ms>` on a spare seat. Later versions may add fields.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Status {
@@ -78,12 +103,14 @@ pub struct Status {
     pub limit: u32,
     /// The most nodes that have served at once under the node's licence.
     pub peak: u32,
+    /// When the node must give up its spare seat, in milliseconds since 1970, if it has one.
+    pub spare_until_ms: Option<u64>,
 }
 
 impl Status {
     /// Creates a status.
     pub fn new(activity: Activity, limit: u32, peak: u32) -> Self {
-        Self { activity, limit, peak }
+        Self { activity, limit, peak, spare_until_ms: None }
     }
 
     fn read(text: &str) -> Option<Self> {
@@ -92,13 +119,15 @@ impl Status {
         let activity = Activity::ALL.into_iter().find(|activity| activity.name() == name)?;
         let limit = fields.next()?.parse().ok()?;
         let peak = fields.next()?.parse().ok()?;
-        Some(Self { activity, limit, peak })
+        let spare_until_ms = fields.next().and_then(|field| field.parse().ok());
+        Some(Self { activity, limit, peak, spare_until_ms })
     }
 }
 
 impl fmt::Display for Status {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{},{},{}", self.activity.name(), self.limit, self.peak)
+        write!(f, "{},{},{}", self.activity.name(), self.limit, self.peak)?;
+        self.spare_until_ms.map_or(Ok(()), |until| write!(f, ",{until}"))
     }
 }
 
@@ -137,6 +166,10 @@ impl Activity {
 const CLAIM: &str = "lic.k";
 const TOKEN: &str = "lic";
 const STATUS: &str = "lic.s";
+const OFFER: &str = "lic.o";
+const REPLACED: &str = "lic.r";
+const DECISIONS: &str = "lic.d";
+const PEAKS: &str = "lic.p";
 const LATER: [&str; 3] = ["lic.1", "lic.2", "lic.3"];
 
 #[cfg(test)]
@@ -152,8 +185,18 @@ mod tests {
     fn papers_round_trip_through_gossip_and_released_nodes_read_their_part() {
         for token in [None, Some("EXO1.x.y".into())] {
             let released = Papers::new(Claim::new(5), token);
-            let status = Some(Status::new(Activity::Waiting, 4, 3));
-            let told = Papers { later: vec!["EXO1.z.z".into()], status, ..released.clone() };
+            let told = Papers {
+                later: vec!["EXO1.z.z".into()],
+                status: Some(Status {
+                    spare_until_ms: Some(9),
+                    ..Status::new(Activity::Serving, 4, 3)
+                }),
+                offer: Some("EXO1.o.o".into()),
+                replaced: Some("EXO1.r.r".into()),
+                decisions: "-00000000000000aa@1".to_owned(),
+                peaks: r#"[["7",5,3]]"#.to_owned(),
+                ..released.clone()
+            };
             assert_eq!(read(&told.all_entries()), Some(told.clone()));
             assert_eq!(read(&told.entries()), Some(released));
         }

@@ -9,6 +9,18 @@ use crate::dice::Dice;
 
 pub(super) const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
+/// Returns the time by the nodes' calendar.
+pub(super) fn calendar() -> SystemTime {
+    let issued_ms = Grant::new("", 1).unwrap().issued_ms.unwrap();
+    SystemTime::UNIX_EPOCH + Duration::from_millis(issued_ms)
+}
+
+/// Returns the time that is so many seconds later, or earlier.
+pub(super) fn shifted(time: SystemTime, seconds: i64) -> SystemTime {
+    let shift = Duration::from_secs(seconds.unsigned_abs());
+    if seconds < 0 { time - shift } else { time + shift }
+}
+
 pub(super) struct Account {
     pub(super) today: SystemTime,
     /// The licences that the cluster has got, in the order of their issue.
@@ -70,12 +82,35 @@ impl Account {
         self.licenses.retain(|license| Some(license) == given);
     }
 
+    /// Issues a licence for one node, which the customer does not mean to use.
+    pub(super) fn issue_wrong(&self, number: u8) -> License {
+        let mut grant = self.grant(1, self.today - DAY * 400, 800);
+        grant.id = format!("wrong-{}", grant.issued_ms.unwrap());
+        key(number).issue(&grant).unwrap()
+    }
+
     pub(super) fn in_force(&self) -> Option<&License> {
-        let is_paid = |license: &&License| {
-            license.grant().issued_ms.is_some() && license.validity(self.today) == Validity::Valid
-        };
-        let has_grace = |license: &&License| license.validity(self.today).allows_start();
-        self.licenses.iter().rfind(is_paid).or_else(|| self.licenses.iter().rfind(has_grace))
+        self.in_force_on(self.today)
+    }
+
+    fn in_force_on(&self, day: SystemTime) -> Option<&License> {
+        let last = last_in_force(self.licenses.iter().collect(), day)?;
+        let others = self.licenses.iter().filter(|license| *license != last);
+        // A smaller renewal waits until the last day before it has ended everywhere.
+        let ending = last_in_force(others.collect(), day).filter(|before| {
+            let is_followed = |end| last.grant().not_before / DAY.as_secs() >= end / DAY.as_secs();
+            before.validity(day) == Validity::Valid
+                && before.grant().expires.is_some_and(is_followed)
+                && last.max_nodes() < before.max_nodes()
+        });
+        ending.or(Some(last))
+    }
+
+    /// Returns whether the next licence begins within 30 days, and has fewer seats than `used`.
+    pub(super) fn has_shortage(&self, used: usize) -> bool {
+        let mut coming = (1..=30).filter_map(|days| self.in_force_on(self.today + DAY * days));
+        let next = coming.find(|license| Some(*license) != self.in_force());
+        next.is_some_and(|next| (next.max_nodes().get() as usize) < used.min(self.seats()))
     }
 
     pub(super) fn seats(&self) -> usize {
@@ -100,4 +135,13 @@ impl Account {
             (!(1..=30).all(is_paid)).then_some("license_ends")
         }
     }
+}
+
+fn last_in_force(licenses: Vec<&License>, day: SystemTime) -> Option<&License> {
+    let is_paid = |license: &&License| {
+        license.grant().issued_ms.is_some() && license.validity(day) == Validity::Valid
+    };
+    let has_grace = |license: &&License| license.validity(day).allows_start();
+    let licenses = licenses.into_iter();
+    licenses.clone().rfind(is_paid).or_else(|| licenses.clone().rfind(has_grace))
 }

@@ -99,6 +99,9 @@ impl Facts<'_> {
         if ready > self.account.seats() + self.account.spare() {
             due.insert("license_excess");
         }
+        if self.account.has_shortage(ready) {
+            due.insert("license_shortage");
+        }
         let mut kinds: BTreeSet<_> = warnings.iter().map(|warning| &*warning.kind).collect();
         if self.site.refused() > 0 && ready >= self.account.seats() {
             kinds.remove("license_refusal"); // Only the nodes that have seen the refusal warn.

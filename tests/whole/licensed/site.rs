@@ -2,6 +2,7 @@
 
 use std::{
     error::Error,
+    future::poll_fn,
     io,
     net::SocketAddr,
     sync::{Arc, Mutex},
@@ -16,6 +17,7 @@ use futures_util::FutureExt;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+use super::account::{calendar, shifted};
 use crate::{
     cluster::{Cluster, addr},
     deploys::site::{get, serve},
@@ -42,6 +44,8 @@ pub(super) struct Template {
     pub(super) min_nodes: usize,
     /// How long the name service takes to answer.
     pub(super) lookup: Duration,
+    /// By how many seconds the pod's clock is ahead while it starts. Its rank among the pods depends on that clock.
+    pub(super) clock_error: i64,
 }
 
 impl Template {
@@ -96,7 +100,7 @@ impl Site {
         let mut templates = self.templates.lock().unwrap();
         let pod = templates.len();
         templates.push(template.clone());
-        self.listed.lock().unwrap().push(pod);
+        self.list(pod);
         spawn(self.clone().supervise(pod, template.clone()));
         pod
     }
@@ -104,7 +108,8 @@ impl Site {
     /// Runs a pod, and removes it if it gets no seat.
     async fn supervise(self, pod: usize, template: Template) {
         let listed = Arc::clone(&self.listed);
-        match self.cluster.try_start(pod, |builder| template.configure(builder, listed)).await {
+        let starting = self.cluster.try_start(pod, |builder| template.configure(builder, listed));
+        match with_clock_error(template.clock_error, starting).await {
             Err(StartError::MaxLicenses { .. } | StartError::LicenseNotInForce { .. }) => {}
             Err(other) => panic!("pod {pod} does not start: {other}"),
             Ok(()) => {
@@ -135,7 +140,11 @@ impl Site {
         }
     }
 
-    fn unlist(&self, pod: usize) {
+    pub(super) fn list(&self, pod: usize) {
+        self.listed.lock().unwrap().push(pod);
+    }
+
+    pub(super) fn unlist(&self, pod: usize) {
         self.listed.lock().unwrap().retain(|other| *other != pod);
     }
 
@@ -188,4 +197,20 @@ impl Site {
         };
         Client::builder(["ws://127.0.0.1:1/live"]).dial_with(dial).connect().await.unwrap()
     }
+}
+
+/// Runs a future, which alone sees a calendar that is wrong by so many seconds.
+async fn with_clock_error<F: Future>(seconds: i64, future: F) -> F::Output {
+    if seconds == 0 {
+        return future.await;
+    }
+    let mut future = Box::pin(future);
+    poll_fn(|cx| {
+        let time = calendar();
+        exosphere::network::set_calendar(shifted(time, seconds));
+        let polled = future.as_mut().poll(cx);
+        exosphere::network::set_calendar(time);
+        polled
+    })
+    .await
 }

@@ -9,7 +9,7 @@ use exosphere::client::{Client, Event};
 use tokio::time::{sleep, timeout_at};
 
 use super::{
-    account::Account,
+    account::{Account, DAY, calendar},
     rules::Facts,
     site::{MACHINES, Site, TOPIC, Template},
 };
@@ -40,8 +40,14 @@ pub(super) async fn live(mut dice: Dice) -> Steps {
     let site = Site::new(Cluster::new(MACHINES, weather, Dice::new(dice.below(1 << 32))));
     let mut account = Account::new();
     let license = dice.happens(850).then(|| account.issue_trial(&mut dice));
-    let template =
-        Template { version: 1, license, waits: true, min_nodes: 1, lookup: Duration::ZERO };
+    let template = Template {
+        version: 1,
+        license,
+        waits: true,
+        min_nodes: 1,
+        lookup: Duration::ZERO,
+        clock_error: 0,
+    };
     let mut year = Year {
         dice,
         site,
@@ -87,7 +93,7 @@ impl Year {
     async fn live(&mut self) -> Outcome {
         self.start_all().await?;
         for _ in 0..STEPS {
-            match self.dice.below(16) {
+            match self.dice.below(21) {
                 0..3 => self.install().await?,
                 3..5 => {
                     self.buy(false);
@@ -99,6 +105,10 @@ impl Year {
                 10..12 => self.crash().await?,
                 12..14 => self.add_pod().await?,
                 14 => self.partition().await?,
+                15 => self.join_late().await?,
+                16 => self.jump_clocks().await,
+                17 => self.start_with_wrong_licence().await?,
+                18..20 => self.undo_wrong_licence().await?,
                 _ => self.start_all().await?,
             }
             self.settle().await?;
@@ -132,10 +142,7 @@ impl Year {
 
     /// Stops all pods, and starts new ones at once. They may be too many, and their name service may be slow.
     async fn start_all(&mut self) -> Outcome {
-        for pod in self.site.pods() {
-            self.site.crash(pod);
-        }
-        self.account.keep_only(self.template.license.as_ref());
+        self.stop_all();
         let seats = self.account.seats().min(self.dice.pick(&[2, 3]));
         let most = self.account.seats() + self.account.spare();
         let pods = seats + self.dice.pick(&[0, 0, 0, 1, 1, 2]).min(4 - seats);
@@ -151,6 +158,83 @@ impl Year {
         let has_too_many =
             until(template.lookup + 6 * SECOND, || self.site.ready().len() > most).await;
         hold(!has_too_many, || format!("excess: {:?} are ready", self.site.ready()))?;
+        self.begin_service().await
+    }
+
+    fn stop_all(&mut self) {
+        for pod in self.site.pods() {
+            self.site.crash(pod);
+        }
+        self.account.keep_only(self.template.license.as_ref());
+    }
+
+    /// Stops all pods, and starts one that finds the next ones only long after they have begun to serve.
+    async fn join_late(&mut self) -> Outcome {
+        self.stop_all();
+        let waits = self.dice.happens(500);
+        let early = self.site.start(&Template { waits, min_nodes: 2, ..self.template.clone() });
+        self.steps
+            .step("late joins", format!("pod {early} starts, and is cut off; it waits: {waits}"));
+        self.site.unlist(early);
+        self.site.cluster.net.split(&[early], &Vec::from_iter(early + 1..early + 4));
+        sleep(self.dice.between(5 * SECOND, 20 * SECOND)).await;
+        let serving: Vec<_> =
+            (0..self.account.seats().min(3)).map(|_| self.site.start(&self.template)).collect();
+        let have_seats = until(20 * SECOND, || self.site.ready() == serving).await;
+        hold(have_seats, || format!("served: only {:?} are ready", self.site.ready()))?;
+        self.site.list(early);
+        self.site.cluster.net.heal();
+        self.keep_seats(&serving).await?;
+        self.begin_service().await
+    }
+
+    /// Checks that these pods serve for longer than one may that is over the limit.
+    async fn keep_seats(&self, serving: &[usize]) -> Outcome {
+        let has_lost =
+            until(45 * SECOND, || !serving.iter().all(|&pod| self.site.is_ready(pod))).await;
+        hold(!has_lost, || format!("served: {:?} are ready, not {serving:?}", self.site.ready()))
+    }
+
+    /// Sets all clocks months ahead or back, for a moment.
+    async fn jump_clocks(&mut self) {
+        if !self.site.unready().is_empty() {
+            return; // A standby would take a seat of the other time, and keep it.
+        }
+        let time = calendar();
+        let wrong = self.dice.pick(&[time + DAY * 60, time + DAY * 400, time - DAY * 90]);
+        self.steps.step("clock jumps", format!("the clocks show {wrong:?} for two seconds"));
+        exosphere::network::set_calendar(wrong);
+        sleep(2 * SECOND).await;
+        exosphere::network::set_calendar(time + 2 * SECOND);
+    }
+
+    /// Starts a pod with a newer licence for one node. It gets no seat, and must change nothing.
+    async fn start_with_wrong_licence(&mut self) -> Outcome {
+        let license = Some(self.account.issue_wrong(self.template.version));
+        let waits = self.dice.happens(500);
+        let pod = self.site.start(&Template { license, waits, ..self.template.clone() });
+        self.steps.step("wrong files", format!("pod {pod} has a wrong licence; it waits: {waits}"));
+        let is_ready = until(8 * SECOND, || self.site.is_ready(pod)).await;
+        self.site.terminate(pod).await;
+        hold(!is_ready, || format!("excess: pod {pod} is ready"))
+    }
+
+    /// Installs a newer licence for one node on one pod, and removes it on another.
+    async fn undo_wrong_licence(&mut self) -> Outcome {
+        let wrong = self.account.issue_wrong(self.template.version);
+        let [installer, remover] = [(); 2].map(|()| self.dice.pick(&self.site.pods()));
+        self.steps.step(
+            "removals",
+            format!("pod {installer} gets a wrong licence, and {remover} removes it"),
+        );
+        self.site.node(installer).unwrap().install_license(wrong.to_string()).unwrap();
+        sleep(3 * SECOND).await;
+        let removed = self.site.node(remover).unwrap().remove_license(wrong.id());
+        hold(removed.is_ok(), || format!("served: removing gives {removed:?}"))
+    }
+
+    /// Connects a client to a cluster that has just started.
+    async fn begin_service(&mut self) -> Outcome {
         self.published = 0;
         self.has_crashed = false;
         self.seen = Arc::default();
@@ -293,8 +377,11 @@ impl Year {
         let waits = old.len() < 4 && self.dice.happens(600);
         let refusals = |site: &Site| Some(site.node(old[0])?.licensing()?.refusals);
         let before = refusals(&self.site);
-        let new = self.site.start(&Template { waits, ..self.template.clone() });
-        self.steps.step("additions", format!("pod {new} is added; it waits: {waits}"));
+        let clock_error = self.dice.pick(&[0, 0, 120, -120, -3_600, -400 * 86_400]);
+        let serving = self.site.ready();
+        let new = self.site.start(&Template { waits, clock_error, ..self.template.clone() });
+        let how = format!("it waits: {waits}; its clock is off by {clock_error} s");
+        self.steps.step("additions", format!("pod {new} is added; {how}"));
         let is_ready = until(8 * SECOND, || self.site.is_ready(new)).await;
         let rule = if is_full { "excess" } else { "served" };
         hold(is_ready != is_full, || format!("{rule}: pod {new} is ready: {is_ready}"))?;
@@ -303,6 +390,9 @@ impl Year {
             hold(!self.site.exists(new), || "excess: a pod without a seat runs".to_owned())?;
             let after = refusals(&self.site);
             hold(after == before.map(|count| count + 1), || format!("true: {after:?} refusals"))?;
+        }
+        if clock_error < 0 && is_ready {
+            self.keep_seats(&serving).await?;
         }
         Ok(())
     }

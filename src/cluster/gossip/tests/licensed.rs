@@ -18,9 +18,9 @@ impl Licensed {
         gossip.meet(member(1).1);
         let vendor = SigningKey::from_bytes([7; 32]);
         let issue = |nodes| vendor.issue(&Grant::new("Example Ltd", nodes).unwrap()).unwrap();
-        let (license, unlicensed) = (nodes.map(issue), 1.try_into().ok());
+        let (licenses, unlicensed) = (Vec::from_iter(nodes.map(issue)), 1.try_into().ok());
         let vendors = vec![vendor.public_key()];
-        let terms = Terms { license, vendors, unlicensed, ..Terms::default() };
+        let terms = Terms { licenses, vendors, unlicensed, ..Terms::default() };
         let warden = Warden::new(member(id).0, terms, "chat");
         Self { gossip, warden }
     }

@@ -1,10 +1,11 @@
-// The licence with its state, the seats that it grants, and the form that installs another one.
+// The licence with its state, the seats that it grants, and the controls that install or remove one.
 
-import { get, path, put } from "../api.js";
+import { get, path, post, put, remove } from "../api.js";
 import { h, icon } from "../dom.js";
 import { number, plural, time } from "../format.js";
 import { live, nodeName, watch } from "../live.js";
-import { badge, facts, field, figure, form, head, nodeLink, panel, poll, showOnce, table, when } from "../parts.js";
+import { act, badge, facts, field, figure, form, head, nodeLink, panel, poll, showOnce, table, when } from "../parts.js";
+import { notices } from "../warnings.js";
 
 /**
  * @typedef {object} Licence
@@ -30,6 +31,8 @@ import { badge, facts, field, figure, form, head, nodeLink, panel, poll, showOnc
  * @property {number} spare_seats
  * @property {number} used
  * @property {number} peak
+ * @property {{ license: string, since_ms: number, peak: number }[]} earlier_peaks
+ * @property {{ node: string, until_ms: number }[]} on_spare_seats
  * @property {string[]} standbys
  * @property {number} refusals
  * @property {{ node: string, address: string, at_ms: number }[]} recent_refusals
@@ -63,13 +66,14 @@ export function licence({ signal }) {
 
   const again = poll(signal, state, (own) => get(path("licensing"), own), (/** @type {?Licensing} */ told) => {
     const warnings = licenceWarnings();
-    showOnce(state.body, { told, warnings }, () => [summary(told), warnings.map((text) => h("p", { class: "notice warn licence-warning" }, text))]);
+    showOnce(state.body, { told, warnings }, () => [summary(told), notices(warnings, "licence").map((notice) => h("div", { class: "licence-warning" }, notice))]);
     limited.hidden = told === null;
     if (told === null) return;
     seats.update(told);
     nodes.update(told);
-    showOnce(current.body, told.license, terms);
-    showOnce(next.body, told.next, terms);
+    const draw = (/** @type {?Licence} */ license) => [terms(license), license === null ? null : removeButton(license, again)];
+    showOnce(current.body, told.license, draw);
+    showOnce(next.body, told.next, draw);
     next.element.hidden = told.next === null;
   });
   watch(signal, (what, event) => {
@@ -78,10 +82,18 @@ export function licence({ signal }) {
   return { title: "Licence", element: h("div", {}, head("Licence"), state.element, limited) };
 }
 
-/** Returns one warning of each kind, because most of them stand on all nodes. */
 function licenceWarnings() {
-  const all = (live.cluster?.warnings ?? []).filter(({ kind }) => kind.startsWith("license_") && !EXPLAINED.includes(kind));
-  return [...new Map(all.map(({ kind, node, message }) => [kind, `Node ${nodeName(node)}: ${message}`])).values()];
+  return (live.cluster?.warnings ?? []).filter(({ kind }) => kind.startsWith("license_") && !EXPLAINED.includes(kind));
+}
+
+/**
+ * @param {Licence} license
+ * @param {() => void} then
+ */
+function removeButton({ id, customer }, then) {
+  const says = [`All nodes then ignore the licence ${id} of ${customer}, until it is installed again.`, "The licence that it had replaced applies again, if there is one."];
+  const button = act("Remove", "admin", () => remove(path("licenses", id)), { confirm: { title: "Remove this licence?", says }, then });
+  return button && h("div", { class: "form-foot" }, button);
 }
 
 /** @param {?Licensing} told */
@@ -115,7 +127,7 @@ function sentence({ license, next, seats, covered_until: until }) {
     case "valid":
       if (license.expires === null) return `${subject} does not end.${follows}`;
       if (next === null || until === license.expires) return `${subject} ends on ${day(license.expires)}.${follows}`;
-      return `${subject} ends on ${day(license.expires)}. With the next one, the cluster is covered ${until === null ? "without an end" : `until ${day(until)}`}.`;
+      return `${subject} ends on ${day(license.expires)}. With the next one, there is a licence ${until === null ? "without an end" : `until ${day(until)}`}.`;
     case "grace":
       return `${subject} ended on ${day(license.expires)}. It stays in force until ${day(license.expires + license.grace_days * DAY_SECONDS)}.${follows || " Install a new one before then."}`;
     case "expired":
@@ -167,7 +179,7 @@ export function terms(license) {
   });
 }
 
-/** Creates the lists of standbys and of refused nodes. Each is hidden while it is empty. */
+/** Creates the lists of spare seats, standbys, refused nodes and earlier peaks. Each is hidden while it is empty. */
 function nodePanels() {
   const standbys = table("Standbys", [
     { name: "Node", text: (id) => nodeName(id), draw: (id) => nodeLink(id) },
@@ -178,15 +190,30 @@ function nodePanels() {
     { name: "Node", text: (one) => one.node, kind: "mono" },
     { name: "Address", text: (one) => one.address, kind: "mono" },
   ], (one) => `${one.node} ${one.at_ms}`, { cards: true });
+  const spares = table("Spare seats", [
+    { name: "Node", text: (one) => nodeName(one.node), draw: (one) => nodeLink(one.node) },
+    { name: "Until", text: (one) => time(one.until_ms) },
+  ], (one) => one.node);
+  const peaks = table("Earlier peaks", [
+    { name: "Licence", text: (one) => one.license, kind: "mono" },
+    { name: "From", text: (one) => day(one.since_ms / 1000) },
+    { name: "Peak", text: (one) => number(one.peak), kind: "num" },
+  ], (one) => one.license, { cards: true });
+  const spare = panel("On a spare seat", { note: "Each gives it up, unless a seat becomes free" }, spares.element).element;
+  const earlier = panel("Earlier peaks", { note: "The most nodes under each licence before" }, peaks.element).element;
   const waiting = panel("Standbys", { note: "Waiting for the next free seat" }, standbys.element).element;
   const stopped = panel("Refused nodes", { note: "They stopped, because no seat was free" }, refused.element).element;
   const update = (/** @type {Licensing} */ told) => {
     standbys.update(told.standbys);
     refused.update(told.recent_refusals);
+    spares.update(told.on_spare_seats);
+    peaks.update(told.earlier_peaks);
+    spare.hidden = told.on_spare_seats.length === 0;
+    earlier.hidden = told.earlier_peaks.length === 0;
     waiting.hidden = told.standbys.length === 0;
     stopped.hidden = told.recent_refusals.length === 0;
   };
-  return { elements: [waiting, stopped], update };
+  return { elements: [spare, waiting, stopped, earlier], update };
 }
 
 /**
@@ -207,8 +234,15 @@ function installForm(then) {
     text.value = "";
     text.required = file.files.length === 0;
   });
-  return form("Install a licence", "admin", fields, "Install", ({ token }) => put(path("license"), file.files.length > 0 ? file.files[0] : { token }), {
+  const body = (/** @type {{ token: string }} */ { token }) => (file.files.length > 0 ? file.files[0] : { token });
+  return form("Install a licence", "admin", fields, "Install", (values) => put(path("license"), body(values)), {
     reset: true,
+    confirm: async (values) => {
+      // The installation reports each error again, and records it in the audit log.
+      const { losses } = await post(path("license", "check"), body(values)).catch(() => ({ losses: [] }));
+      if (losses.length === 0) return undefined;
+      return { title: "Install this licence?", says: losses.map((loss) => `With it, ${loss}.`), done: "Installed" };
+    },
     done: (_, told) => `Installed: ${told.detail}.`,
     then: () => {
       text.required = true;

@@ -8,6 +8,7 @@ import { ledger } from "../ledger.js";
 import { connections, linkKey, live, sum, watch } from "../live.js";
 import { figure, head, nodeLink, panel, showOnce, table } from "../parts.js";
 import { picture } from "../picture.js";
+import { notices } from "../warnings.js";
 
 /** How many of the latest samples a sparkline shows. */
 const SPARK = 90;
@@ -33,7 +34,7 @@ export function overview({ signal }) {
 
   const update = () => {
     if (live.cluster === null) return;
-    showOnce(warnings, live.cluster.warnings, (all) => all.map(warning));
+    showOnce(warnings, live.cluster.warnings, (all) => notices(all, "overview"));
     showFigures(figures);
     for (const [name, line] of Object.entries(lines)) line.update(live.samples.slice(-SPARK).map((sample) => sample[name] ?? 0));
     sky.update();
@@ -65,10 +66,6 @@ export function overview({ signal }) {
   update();
   happened.update();
   return { title: "Overview", element };
-}
-
-function warning({ node, message }) {
-  return h("p", { class: "notice warn" }, `Node ${short(node)}: ${message}`);
 }
 
 function showFigures(figures) {
