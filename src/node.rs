@@ -367,6 +367,13 @@ impl Node {
         &self.inner.clients
     }
 
+    /// Returns whether clients connect at `path`, and may then subscribe to the channels of an `App`.
+    pub(crate) fn carries_channels_at(&self, path: &str) -> bool {
+        use crate::hub::Application;
+        let channels = &self.inner.hub.gate().channels;
+        self.inner.routes.has_route(path) && !channels.is_empty() && !channels.covers(path)
+    }
+
     pub(crate) fn has_ended(&self) -> bool {
         self.inner.ended.is_cancelled()
     }

@@ -69,10 +69,15 @@ pub(crate) enum PemError {
 
 impl PemError {
     fn of(bytes: &[u8], wanted: PemKind, error: pem::Error) -> Self {
-        let contents = Contents::of(bytes);
-        match contents {
-            Some(Contents::Certificate) if wanted == PemKind::Certificate => Self::Pem(error),
-            Some(Contents::PrivateKey) if wanted == PemKind::PrivateKey => Self::Pem(error),
+        let damaged = || match error {
+            pem::Error::MissingSectionEnd { .. } => {
+                Self::Contents("it is cut off: a line `-----END` is missing".to_owned())
+            }
+            error => Self::Pem(error),
+        };
+        match Contents::of(bytes) {
+            Some(Contents::Certificate) if wanted == PemKind::Certificate => damaged(),
+            Some(Contents::PrivateKey) if wanted == PemKind::PrivateKey => damaged(),
             Some(contents) => Self::Contents(wanted.sentence(contents)),
             None => Self::Contents(format!(
                 "it has no line `-----BEGIN {}-----`, so it is not {} as PEM",
@@ -225,7 +230,7 @@ mod tests {
             (encrypted.as_bytes(), "encrypted private key, not a cert", "`openssl pkey -in FILE`"),
             (b"", "an empty file", "an empty file"),
             (b"hello", "no line `-----BEGIN CERTIFICATE-----`", "no line `-----BEGIN PRIVATE KEY"),
-            (&chain.as_bytes()[..500], "missing section end", "this is a certificate, not"),
+            (&chain.as_bytes()[..500], "it is cut off", "this is a certificate, not"),
         ] {
             fs::write(&file, bytes).unwrap();
             let errors = [

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use thiserror::Error;
 
-use crate::message::{JsonError, Refusal};
+use crate::message::{JsonError, Refusal, refusal::code};
 
 /// The reason why a client did not connect.
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
@@ -173,9 +173,14 @@ pub enum CallError {
 }
 
 impl CallError {
-    /// Returns the code of a [refusal](Self::Refused), such as `invalid_data` or one of the handler's.
+    /// Returns the code of a [refusal](Self::Refused), such as `invalid_data` or one of the handler's. That of
+    /// [`TooLarge`](Self::TooLarge) is `too_large`.
     pub fn code(&self) -> Option<&str> {
-        if let Self::Refused(refusal) = self { refusal.code() } else { None }
+        match self {
+            Self::Refused(refusal) => refusal.code(),
+            Self::TooLarge { .. } => Some(code::TOO_LARGE),
+            _ => None,
+        }
     }
 }
 

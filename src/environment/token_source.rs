@@ -119,6 +119,9 @@ impl TokenFile {
     }
 
     fn read(&self) -> Result<Vec<String>, StartError> {
+        if Path::new(&self.path).is_dir() {
+            return Err(invalid(self.variable, "this is a directory, and not a file"));
+        }
         if !Path::new(&self.path).is_file() {
             return Err(invalid(self.variable, "there is no such file"));
         }

@@ -94,12 +94,12 @@ async fn a_reload_says_which_files_it_has_loaded_and_which_it_has_refused() {
             outcome["error"].as_str().unwrap().to_lowercase().contains(&file[..5]),
             "{outcome}"
         );
+        assert_eq!(warning(&node, "tls_file").is_some(), file == "site.pem");
 
         fs::write(&path, good).unwrap();
         let (outcome, loaded) = reload(control).await;
         assert_eq!((loaded, &outcome["ok"]), (all.clone(), &json!(true)));
     }
-    assert!(warning(&node, "tls_file").is_some());
     assert_eq!(warning(&node, "certificate_expiry"), None);
 }
 

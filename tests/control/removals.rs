@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use exosphere::{Control, ControlError, Node, Principal, Role};
+use exosphere::{Builder, Control, ControlError, Node, Principal, Role};
 use serde_json::{Value, json};
 
 use crate::support::{
@@ -16,6 +16,13 @@ const SIGN_OUT: &str = "/api/v1/sign-out";
 
 /// Starts a node whose backend may remove users from these topics. Returns it with the address of its Tower Control.
 async fn start(place: &Place, topics: &str) -> (Node, SocketAddr) {
+    let builder = place.node().route("/{kind}/{id}", publish).authenticate(async |request| {
+        Ok(request.uri.query().and_then(|name| Principal::new(name).ok()))
+    });
+    start_with(builder, topics).await
+}
+
+async fn start_with(builder: Builder, topics: &str) -> (Node, SocketAddr) {
     let control = reserved_addr();
     let variables = [
         ("CONTROL", &*control.to_string()),
@@ -26,9 +33,6 @@ async fn start(place: &Place, topics: &str) -> (Node, SocketAddr) {
     ];
     let variables =
         variables.map(|(name, value)| (format!("EXOSPHERE_{name}").into(), value.into()));
-    let builder = place.node().route("/{kind}/{id}", publish).authenticate(async |request| {
-        Ok(request.uri.query().and_then(|name| Principal::new(name).ok()))
-    });
     (builder.with_variables(variables.into()).start().await.unwrap(), control)
 }
 
@@ -93,6 +97,7 @@ async fn a_token_removes_only_what_its_own_patterns_allow() {
         (REMOVE, removal("/room/1"), 200),
         (REMOVE, removal("/staff/1"), 403),
         (REMOVE, removal("@user/ana"), 400),
+        (REMOVE, removal("/room/*"), 400),
         (REMOVE, json!({ "user": "ana" }), 400),
         (SIGN_OUT, json!({ "user": "ana", "reason": "x".repeat(9_000) }), 200),
         (SIGN_OUT, json!({ "user": "bob" }), 403),
@@ -104,6 +109,22 @@ async fn a_token_removes_only_what_its_own_patterns_allow() {
     }
     let (_node, control) = start(&place, "*").await;
     assert_eq!(call(control, BACKEND, SIGN_OUT, &json!({ "user": "ana" })).await.0, 403);
+}
+
+#[cfg(feature = "live")]
+#[tokio::test]
+async fn a_removal_from_the_path_of_the_connection_needs_the_right_to_sign_out() {
+    use exosphere::live::{App, Channel, anyone};
+
+    let place = Place::new("removal-path");
+    let app = App::new().channel("/room/{id}", Channel::new(anyone));
+    let (_node, control) = start_with(place.node().mount(app), "/*,@user/bob").await;
+    for (user, topic, status) in
+        [("ana", "/room/1", 200), ("ana", "/live", 403), ("bob", "/live", 200)]
+    {
+        let body = json!({ "user": user, "topic": topic });
+        assert_eq!(call(control, BACKEND, REMOVE, &body).await.0, status, "{body}");
+    }
 }
 
 #[tokio::test]

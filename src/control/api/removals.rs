@@ -51,6 +51,13 @@ async fn remove(
     if topic.starts_with('@') {
         return Err(Problem::invalid(format!("`topic` is no channel: use {SIGN_OUT} for a user")));
     }
+    if topic.ends_with('*') {
+        return Err(Problem::invalid("`topic` is a pattern: name one channel"));
+    }
+    // This ends all channels of those sessions, as a sign-out does.
+    if node.carries_channels_at(&topic) {
+        check_scope(scope.as_deref(), node.cluster().user(user.as_str()).topic())?;
+    }
     let topic = node.topic(&topic).map_err(Problem::invalid)?;
     let removing = topic.remove_person(&user, close(reason, "you were removed"));
     let result = carry_out(&node, scope.as_deref(), &topic, removing).await;
@@ -95,16 +102,21 @@ async fn carry_out(
     topic: &Topic,
     removing: impl Future<Output = Result<(), DismissError>>,
 ) -> Result<Json<RemovalReceipt>, Problem> {
-    if scope.is_some_and(|scope| !scope.contains(topic.name())) {
-        let why = format!("no pattern for removals of this token allows {}", topic.name());
-        return Err(Problem::new(StatusCode::FORBIDDEN, why));
-    }
+    check_scope(scope, topic)?;
     check_ready(node, &topic.hub).map_err(|why| unavailable(&why))?;
     removing.await.map_err(|_| unavailable("this node is shutting down"))?;
     match timeout(STORE_TIMEOUT, stored(node, &topic.hub)).await {
         Ok(Some(level)) => Ok(Json(RemovalReceipt { level: level.to_string() })),
         _ => Err(unavailable("the removal may take effect, but is not stored safely")),
     }
+}
+
+fn check_scope(scope: Option<&Arc<Scope>>, topic: &Topic) -> Result<(), Problem> {
+    if scope.is_some_and(|scope| !scope.contains(topic.name())) {
+        let why = format!("no pattern for removals of this token allows {}", topic.name());
+        return Err(Problem::new(StatusCode::FORBIDDEN, why));
+    }
+    Ok(())
 }
 
 /// Reads JSON whatever the request calls it, as the route for publishing does.

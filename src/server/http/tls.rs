@@ -160,18 +160,16 @@ impl Tls {
         TlsAcceptor::from(Arc::new(config))
     }
 
-    /// Reloads the files, and warns of what needs an operator. The error says why the files are not in use.
+    /// Reloads the files, and warns of what needs an operator. The error says what is wrong with the files.
     fn check(&self, incidents: &Incidents) -> Result<(), String> {
-        let path = self.files.certificates.display();
+        let path = &self.files.certificates;
         let result = self.reload().map_err(|error| with_causes(&error));
-        if let Err(why) = &result {
-            incidents.note(Incident::TlsFile, &path, why);
-        }
-        let expiry = Expiry::first_due(&self.in_use.lock().lifetimes, UnixTime::now());
-        if let Some(expiry) = expiry {
-            incidents.note(Incident::CertificateExpiry, &path, expiry);
-        }
-        result
+        incidents.note_file(Incident::TlsFile, path, result.as_ref().err());
+        let lifetimes = self.in_use.lock().lifetimes.clone();
+        let expiry = Expiry::first_due(&lifetimes, UnixTime::now());
+        incidents.note_file(Incident::CertificateExpiry, path, expiry);
+        // Files that have not changed may have expired since.
+        result.and_then(|()| self.files.check_dates(&lifetimes).map_err(|error| error.to_string()))
     }
 
     /// Uses the files if they have changed.
@@ -210,8 +208,9 @@ mod tests {
             std::fs::write(&files.certificates, params.self_signed(&key).unwrap().pem()).unwrap();
             std::fs::write(&files.key, key.serialize_pem()).unwrap();
         };
-        write(2000, 4000);
+        write(2000, 2001);
         let tls = Tls { files: files.clone(), in_use: Mutex::new(files.load().unwrap()) };
+        assert!(tls.check(&Incidents::default()).unwrap_err().contains("has expired"));
         for (from, until, is_taken) in
             [(2000, 2001, false), (3000, 4000, false), (2000, 4000, true)]
         {

@@ -161,6 +161,11 @@ export async function startNginx(program) {
   fs.mkdirSync(join(home, "var/tmp/nginx"), { recursive: true });
   // Debian's keeps them in a folder that belongs to another user.
   if (fs.existsSync("/var/lib/nginx")) await execute("mount", ["--types", "tmpfs", "tmpfs", "/var/lib/nginx"]);
+  if (isPlain()) {
+    // nginx's image has this link.
+    await execute("mount", ["--types", "tmpfs", "tmpfs", "/var/log/nginx"]);
+    fs.symlinkSync("/dev/stdout", "/var/log/nginx/access.log");
+  }
   const file = shipped(`examples/notifications/deploy/${config}`);
   const child = start(program, ["-p", home, "-e", "stderr", "-c", file, "-g", "daemon off; user root; pid pid;"], { log: "nginx.log" });
   await eventually("nginx serves the page", () => {

@@ -15,6 +15,7 @@ use exosphere::{
 use super::{
     Checked,
     ghost::{Ghost, Published},
+    links::brief_id,
     pushers::Run,
     soon::Waiting,
     world::{Happening, Micros, Parcel, World, short},
@@ -527,7 +528,7 @@ impl World {
         if replica.applied().covers(at) {
             // The leave may stand behind a dependency on its join.
             let left = replica.membership(session, topic).map(|member| member.stamp);
-            let seq = left.or(replica.departed(session, topic)).expect("it has left").seq;
+            let seq = left.or_else(|| replica.departed(session, topic)).expect("it has left").seq;
             let at = MessageId::new(at.origin, seq);
             let stamp = Stamp::new(stamp.epoch, at.origin, seq);
             self.say(|| format!("session {} leaves {topic} on n{node}", short(session)));
@@ -594,8 +595,4 @@ impl World {
         let at = MessageId::new(core.id(), applied.get(core.id()));
         Some((at, Stamp::new(epoch, at.origin, at.seq), applied.clone()))
     }
-}
-
-fn brief_id(id: MessageId) -> String {
-    format!("{}-{}", &id.origin.short()[..4], id.seq)
 }

@@ -2,9 +2,12 @@
 
 use std::collections::VecDeque;
 
-use exosphere::proto::{
-    Lane, Position,
-    wire::{Encoded, Frame},
+use exosphere::{
+    id::MessageId,
+    proto::{
+        Lane, Position,
+        wire::{Encoded, Frame},
+    },
 };
 
 use super::{
@@ -363,4 +366,8 @@ fn describe(frame: &Frame) -> String {
         }
         other => format!("{other:?}"),
     }
+}
+
+pub(super) fn brief_id(id: MessageId) -> String {
+    format!("{}-{}", &id.origin.short()[..4], id.seq)
 }

@@ -88,10 +88,19 @@ impl<'a> Memberships<'a> {
         if left.is_none() && core.replica.topics_of(*session).len() >= SessionState::MAX_TOPICS {
             return Err(Refused::TooManyTopics);
         }
+        // The membership that is ending covers messages that the client may have dropped since.
+        let again = from.clone().filter(|_| left.is_some() && choice.has(Choice::CHANNEL));
         core.make_room_for(topic, now)?;
         let start = || core.replica.topics().start_of(topic, core.replica.applied());
         let from = unread.or(from).unwrap_or_else(start);
-        self.record(topic, choice, Some(from), now)
+        self.record(topic, choice, Some(from), now)?;
+        if let Some(from) = again
+            && let Some(key) = self.core.replica.topics().find(topic)
+            && let Some(attachment) = self.core.attachments.of_mut(self.session)
+        {
+            attachment.rewind(key, from);
+        }
+        Ok(())
     }
 
     /// Lets a client that is back read `topic` from its own position `from`. A node that cannot ask a client takes

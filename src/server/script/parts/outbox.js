@@ -2,7 +2,7 @@
 
 import { unseal } from "./channels.js";
 import { bodyOf, isTooLong, MS_PER_CHARACTER, now, randomEpoch, readMessage } from "./common.js";
-import { readRefusal, TimeoutError } from "./errors.js";
+import { readRefusal, Refusal, TimeoutError } from "./errors.js";
 import { Owner } from "./owner.js";
 import { byTime } from "./storage/store.js";
 
@@ -117,7 +117,7 @@ export class Outbox {
       return refusal(error);
     }
     const textOf = (/** @type {string} */ key) => `{"id":${JSON.stringify(key)},${body}`;
-    if (isTooLong(textOf(name ?? `${this.#epochs.open.name}.${this.#epochs.open.number + 1}`))) return refusal(new Error("the message is longer than a node accepts"));
+    if (isTooLong(textOf(name ?? `${this.#epochs.open.name}.${this.#epochs.open.number + 1}`))) return refusal(new Refusal("the message is longer than a node accepts", { code: "too_large" }));
     this.#time = Math.max(this.#time, Date.now());
     const push = { ...newPush(name, shown, "", writer), time: this.#time, topic: gate?.channel.name, change, gate, overtakes, outlivesPage, name, textOf };
     const acknowledged = new Promise((resolve, reject) => Object.assign(push, { resolve, reject }));
