@@ -355,8 +355,9 @@ impl Licensing {
 
     fn join(&mut self, now: Instant) {
         // A node that has started long ago, or whose clock is behind, must not rank before those that have a place.
-        let present = self.others.values().filter(|other| other.gone_since.is_none());
-        if let Some(last) = present.filter_map(|other| other.place).max() {
+        // Lost nodes count if no live one has a place: they may be beyond a partition.
+        let placed = self.others.values().filter_map(|other| Some((other.is_live(), other.place?)));
+        if let Some((_, last)) = placed.max() {
             self.claim.lineage = last.lineage;
         }
         let seq = (self.claim.highest + 1).min(Claim::MAX_NUMBER);

@@ -435,3 +435,20 @@ fn a_node_waits_for_the_claims_of_members_that_it_knows_of_but_not_for_ever() {
         assert_eq!(late.standing(), end);
     }
 }
+
+#[test]
+fn a_standby_that_has_heard_a_wrong_clock_ranks_behind_the_node_that_it_has_lost() {
+    let [serving, waiting, wrong] = [1, 2, 3].map(NodeId::from_bits);
+    let (one, start) = (NonZeroU32::MIN, start());
+    let mut standby = Licensing::new(waiting, Allowance::new(one, one), true, 2_000, start);
+    let seated: Claim = "1000,1,1".parse().unwrap();
+    let both = [(serving, seated.clone()), (wrong, Claim::new(5))].into();
+    let nobody = BTreeMap::new();
+    for second in 0..10 {
+        let now = start + Duration::from_secs(second);
+        standby.handle_members(if second < 5 { &both } else { &nobody }, |_| false, now);
+        standby.handle_timeout(now);
+    }
+    assert_eq!(standby.standing(), Standing::Active);
+    assert!(standby.claim().place(waiting) > seated.place(serving));
+}
