@@ -21,10 +21,6 @@ use crate::{
 /// How soon a client is back whose connection has ended cleanly, if it comes back. Atmosphere's own samples wait for 5 s.
 pub(super) const RETURN_WITHIN: Duration = Duration::from_secs(6);
 
-/// How long after its last message a response ends. Up to 4.0, atmosphere.js drops a message that a browser reports
-/// together with the end.
-pub(super) const LAST_MESSAGE_LEAD: Duration = Duration::from_millis(250);
-
 /// The parameter that counts the redirects of a request.
 const REDIRECTS: &str = "X-Exosphere-Redirects=";
 

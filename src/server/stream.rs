@@ -24,13 +24,12 @@ use super::{
     marking::Reminder,
     request::negotiation::AskedHeartbeat,
     signals::Alarm,
-    stock::{LAST_MESSAGE_LEAD, is_send_off},
 };
 use crate::{
     base::{clock, logging::debug},
     hub::connection::Transport,
     id::TopicName,
-    proto::{Batch, SendOff},
+    proto::Batch,
 };
 
 /// The idle timeout of a stream without heartbeats, on which the node cannot detect a dead client.
@@ -70,15 +69,7 @@ pub(super) struct Stream {
     /// True if a piece was returned that may not be written yet.
     is_given: bool,
     alarm: Alarm,
-    phase: Phase,
-}
-
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Phase {
-    Open,
-    /// The node [sends a stock client off](super::stock) when the alarm is due.
-    Parting,
-    Over,
+    is_over: bool,
 }
 
 impl Stream {
@@ -136,7 +127,7 @@ impl Stream {
             reminder: Reminder::default(),
             is_given: false,
             alarm: Alarm::new(beat_at),
-            phase: Phase::Open,
+            is_over: false,
         }
     }
 
@@ -151,23 +142,14 @@ impl Stream {
             if let Some(next) = self.next.pop_front() {
                 return Poll::Ready(Some(next));
             }
-            if self.phase == Phase::Parting {
-                ready!(self.alarm.poll(cx));
-                self.feed.hub().with(|core, _| SendOff::handle_end(core, self.feed.key()));
-                self.phase = Phase::Over;
-            }
-            if self.phase == Phase::Over {
+            if self.is_over {
                 return Poll::Ready(None);
             }
             let piece = match self.feed.poll(BUDGET, None, cx) {
                 Poll::Ready(Ok((mut batch, now))) => self.encode(&mut batch, now),
                 Poll::Ready(Err(close)) => {
                     debug!(code = close.code.get(), reason = %close.reason, "closing the streaming response");
-                    self.phase = Phase::Over;
-                    if self.feed.is_stock && is_send_off(&close) {
-                        self.phase = Phase::Parting;
-                        self.alarm.set(clock::now() + LAST_MESSAGE_LEAD);
-                    }
+                    self.is_over = true;
                     self.dialect.closed(&close).unwrap_or_default()
                 }
                 Poll::Pending => match self.question() {
@@ -242,9 +224,7 @@ impl Stream {
             }
             if self.beat_at <= now {
                 self.beat_at = now + self.every;
-                if self.heartbeat.is_none() {
-                    self.phase = Phase::Over;
-                }
+                self.is_over = self.heartbeat.is_none();
                 return Poll::Ready(self.heartbeat.clone().unwrap_or_default());
             }
             if self.reminder.due().is_some_and(|due| due <= now) {

@@ -33,26 +33,6 @@ async fn stream(http: SocketAddr, id: &str) -> Stream {
     stream
 }
 
-#[tokio::test]
-async fn a_streamed_response_that_the_node_ends_repeats_nothing_on_any_node() {
-    let place = Place::new("sent-off");
-    let (nodes, http) = two(&place).await;
-    let mut reading = stream(http[0], "0").await;
-    let id = reading.id();
-    for (round, back_at) in [0, 1, 0].into_iter().enumerate() {
-        agree_on_owner(&nodes, &id).await;
-        for text in [format!("a{round}"), format!("b{round}")] {
-            post(http[1], ROOM, text.as_bytes()).await;
-            assert_eq!(reading.framed().await, Some(text));
-        }
-        nodes[back_at].topic(ROOM).unwrap().resume().await.unwrap();
-        assert_eq!(reading.rest().await, "");
-        reading = stream(http[back_at], &id).await;
-    }
-    post(http[0], ROOM, b"last").await;
-    assert_eq!(reading.framed().await.unwrap(), "last");
-}
-
 /// Goal: a client whose line was dead when the node ended its response loses nothing.
 #[tokio::test]
 async fn a_client_that_is_not_back_soon_gets_its_last_messages_again() {

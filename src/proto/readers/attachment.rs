@@ -352,14 +352,6 @@ impl Attachment {
         Some(self.last_mark)
     }
 
-    /// Sets a mark after everything that was handed out, in place of the outstanding one.
-    pub(in crate::proto) fn mark_all(&mut self) {
-        if self.unmarked && self.marked.take().is_some() {
-            self.unmarked_messages += self.marked_messages;
-        }
-        self.mark();
-    }
-
     pub(in crate::proto) fn allow_patience(&mut self) {
         self.confirming = Confirming::Patient;
     }

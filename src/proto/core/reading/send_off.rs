@@ -1,8 +1,8 @@
 //! [`SendOff`]: how a node ends the sound connection of a client that reports no position.
 //!
 //! Such a client would get its last messages again. So its attachment outlasts the request to reconnect, until the driver
-//! has evidence of what has arrived. For a response, the evidence is a prompt return to any node: the client has seen the end
-//! of the response, and so everything before it.
+//! has evidence of what has arrived. That is a pong, or the next poll. A streamed response has none: a client
+//! whose line was dead comes back just as soon.
 #![cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node has clients"))]
 
 use crate::proto::{AttachmentKey, Core};
@@ -16,15 +16,6 @@ impl SendOff {
     pub(crate) fn allow(core: &mut Core, key: AttachmentKey) {
         if let Some(attachment) = core.attachments.get_mut(key) {
             attachment.is_sent_off = true;
-        }
-    }
-
-    /// Notes that a response has ended. The client's return confirms all that the attachment has read.
-    pub(crate) fn handle_end(core: &mut Core, key: AttachmentKey) {
-        if let Some(attachment) = core.attachments.get_mut(key) {
-            attachment.mark_all();
-            attachment.implied = true;
-            attachment.away = true;
         }
     }
 
