@@ -124,7 +124,9 @@ mod tests {
         let later = decisions.to_string();
         for texts in [[&earlier, &later], [&later, &earlier]] {
             let mut peer = Decisions::default();
-            texts.into_iter().for_each(|text| peer.merge(text));
+            for text in texts {
+                peer.merge(text);
+            }
             assert_eq!(peer.about(&license), Some(Verdict::Installed));
         }
     }

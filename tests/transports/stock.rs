@@ -77,7 +77,7 @@ async fn rooms_of_react_vue_and_svelte_interoperate_in_a_browser() {
 /// a rolling restart behind a plain nginx. With `plug`, a reload loses nothing.
 #[tokio::test]
 #[ignore = "full tier: other software"]
-async fn stock_pages_get_each_message_once_through_a_rolling_restart() {
+async fn stock_pages_lose_no_message_in_a_rolling_restart() {
     let has_all = support::has_stock_clients() && support::has_program("nginx");
     let Some(chromium) = has_all.then(support::chromium).flatten() else { return };
     let chat = support::example("chat");
