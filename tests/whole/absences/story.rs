@@ -233,6 +233,7 @@ impl Story {
         self.pass(20 * SECOND);
         if let Some(line) = &leaver {
             line.mend();
+            self.pass(15 * SECOND); // The client learns of a loss only once it is back.
         }
         for &user in others.iter().filter(|_| others.len() > 1 && time <= BEYOND_A_SESSION) {
             let is_kept = self.record.lock().users[user].expiries.is_empty();
