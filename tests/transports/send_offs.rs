@@ -35,7 +35,7 @@ async fn stream(http: SocketAddr, id: &str) -> Stream {
 
 /// Goal: a client whose line was dead when the node ended its response loses nothing.
 #[tokio::test]
-async fn a_client_that_is_not_back_soon_gets_its_last_messages_again() {
+async fn a_streamed_response_repeats_its_last_messages_after_a_drain() {
     let place = Place::new("not-back");
     let (nodes, http) = two(&place).await;
     let mut reading = stream(http[0], "0").await;
