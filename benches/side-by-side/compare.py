@@ -25,6 +25,8 @@ SEVERAL_NODES = f"{CHANNELS} exosphere-plain socketio centrifugo"
 INTERRUPTED = "exosphere-route exosphere-socketio centrifugo socketio socketioxide"
 
 LATENCY = [("p50_ms", "p50", "ms"), ("p99_ms", "p99", "ms")]
+ACKS = [("ack_p50_ms", "acknowledged, p50", "ms"), ("ack_p99_ms", "p99", "ms")]
+DATAGRAMS = ("datagrams", "UDP datagrams", "")
 CALLS = [("writes", "writes", ""), ("reads", "reads", "")]
 CARRIED = ("per_second", "messages a second", "")
 WORTH = ("per_cpu_second", "deliveries for each second of processor time", "")
@@ -69,7 +71,7 @@ def rooms(nodes, rate):
     where = "on one node" if nodes == 1 else "whose members are on two nodes"
     return Scenario(
         f"500 rooms of two {where}, {rate:,} messages a second in all", f"rooms --rate {rate}",
-        [cpu("message" if nodes == 1 else "message, with the broker's"), *CALLS, *LATENCY, CARRIED],
+        [cpu("message" if nodes == 1 else "message, with the broker's"), *CALLS, *LATENCY, *ACKS, CARRIED],
         ONE_NODE if nodes == 1 else SEVERAL_NODES, nodes=nodes, is_fresh=True, recovers=True, is_steady=True,
     )
 
@@ -159,8 +161,21 @@ SCENARIOS = {
     ),
     "spread": Scenario(
         "500 rooms of two on four nodes, 2,000 messages a second in all", "",
-        [cpu("message"), ("each", "load of each node, relative to one alone", ""), ("datagrams", "UDP datagrams", ""), *LATENCY],
+        [cpu("message"), ("each", "load of each node, relative to one alone", ""), DATAGRAMS, *LATENCY, *ACKS],
         SEVERAL_NODES, nodes=4, recovers=True, drive=crowds.spread,
+    ),
+    "further": Scenario(
+        "500 rooms of two on four nodes, 4,000 messages a second instead of 2,000", "",
+        [("further_us", "processor time for each further message", "us"), cpu("message"), DATAGRAMS, *LATENCY, *ACKS, CARRIED],
+        "exosphere centrifugo", nodes=4, recovers=True, drive=crowds.further,
+    ),
+    "capacity": Scenario(
+        "500 rooms of two whose members answer each other as fast as they can", "",
+        [
+            ("cpu_us_1", "processor time for each message on one node", "us"),
+            *((f"gain_{nodes}", f"{nodes} nodes carry", "times as many") for nodes in (2, 4, 8)),
+        ],
+        "exosphere centrifugo", nodes=8, recovers=True, drive=crowds.capacity,
     ),
     "crowd": Scenario(
         "54,000 clients of three nodes, in rooms of six, speak at once and leave", "", CROWD,

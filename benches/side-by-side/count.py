@@ -11,6 +11,7 @@ import shutil
 import subprocess
 import sys
 import time
+from collections.abc import Iterator
 
 from crowds import SECONDS, WARM_SECONDS, Crowd
 from systems import CHAT, INSTALLED, ROOMS, Server, System, systems
@@ -52,9 +53,8 @@ class Counts:
         return counts
 
 
-def control(server: Server, command: str) -> None:
-    for pid in server.pids:
-        subprocess.run(["callgrind_control", command, str(pid)], check=True, capture_output=True)
+def control(pid: int, command: str) -> None:
+    subprocess.run(["callgrind_control", command, str(pid)], check=True, capture_output=True)
 
 
 def send(crowd: Crowd, silent_nodes: int, seconds: float, rate: int = RATE) -> float:
@@ -63,8 +63,8 @@ def send(crowd: Crowd, silent_nodes: int, seconds: float, rate: int = RATE) -> f
     return crowd.end()[0]["messages"]
 
 
-def profile(system: System, roles: tuple[str, ...], folder: pathlib.Path) -> float:
-    """Writes a profile of each node into `folder`, and returns how many messages it covers."""
+def profile(system: System, roles: tuple[str, ...], folder: pathlib.Path) -> Iterator[tuple[str, float]]:
+    """Writes a profile of each node into `folder`. Yields its role, and how many messages it covers."""
     callgrind = ["valgrind", "--tool=callgrind", "--instr-atstart=no", "--compress-strings=no", "--fair-sched=yes"]
     callgrind += [f"--separate-callers60={name}" for name in ALLOCATORS]
     with contextlib.ExitStack() as stack:
@@ -77,16 +77,21 @@ def profile(system: System, roles: tuple[str, ...], folder: pathlib.Path) -> flo
             stack.callback(crowd.stop)
             crowd.do("join")
         time.sleep(2)  # Until all nodes know all clients.
-        control(server, "--instr=on")
-        # Callgrind now translates all code again. Under the full load, the nodes would take each other for dead.
-        send(busy, len(server.ports) - 1, WARM_SECONDS, RATE // 10)
-        send(busy, len(server.ports) - 1, WARM_SECONDS)
-        control(server, "--zero")
-        messages = send(busy, len(server.ports) - 1, SECONDS)
-        control(server, "--dump")
+        silent_nodes = len(server.ports) - 1
+        # Counting all nodes at once would saturate two cores, and nodes that are behind do other work.
         for role, pid in zip(roles, server.pids):
+            control(pid, "--instr=on")
+            # Callgrind now translates all code again. Under the full load, the nodes would take each other for dead.
+            send(busy, silent_nodes, WARM_SECONDS, RATE // 10)
+            send(busy, silent_nodes, WARM_SECONDS)
+            control(pid, "--zero")
+            messages = send(busy, silent_nodes, SECONDS)
+            control(pid, "--dump")
+            control(pid, "--instr=off")
+            if messages < 0.99 * RATE * SECONDS:
+                sys.exit(f"the nodes have fallen behind while `{role}` was counted: try again when the machine is idle")
             shutil.copy(f"{server.folder.name}/callgrind.out.{pid}.1", folder / role)
-        return messages
+            yield role, messages
 
 
 def main() -> None:
@@ -105,8 +110,7 @@ def main() -> None:
     print("| node | instructions | under the lock | allocations | under the lock |\n|---|---|---|---|---|")
     system = systems(options.rooms.resolve(), options.chat.resolve())[options.system]
     for roles in CLUSTERS[:1] if options.alone else CLUSTERS:
-        messages = profile(system, roles, options.profiles)
-        for role in roles:
+        for role, messages in profile(system, roles, options.profiles):
             each = (count / messages for count in dataclasses.astuple(Counts.read(options.profiles / role)))
             print("| {} | {:,.0f} | {:,.0f} | {:.1f} | {:.1f} |".format(role, *each), flush=True)
 

@@ -189,18 +189,40 @@ def overload(serve: Serve, load_cpus: str) -> Result:
         }
 
 
+def at_random(serve: Serve, nodes: int, load_cpus: str, *scenario: str) -> Result:
+    """Runs a scenario of the load generator on new nodes, and gives each client a random one."""
+    server = serve(nodes)
+    try:
+        command = [*load(server, load_cpus), *scenario, "--random", *STEADY]
+        return json.loads(subprocess.run(command, stdout=subprocess.PIPE, timeout=300, check=False).stdout)
+    finally:
+        server.stop()
+
+
 def spread(serve: Serve, load_cpus: str) -> Result:
     """The same small rooms on one node, and on four."""
-    measured = []
-    for nodes in (1, 4):
-        server = serve(nodes)
-        try:
-            command = [*load(server, load_cpus), "rooms", "--rate=2000", *STEADY]
-            measured.append(json.loads(subprocess.run(command, stdout=subprocess.PIPE, timeout=300, check=False).stdout))
-        finally:
-            server.stop()
-    one, four = measured
+    one = at_random(serve, 1, load_cpus, "rooms", "--rate=2000")
+    four = at_random(serve, 4, load_cpus, "rooms", "--rate=2000")
     return four | {"each": four["server_load"] / 4 / one["server_load"], "alone_cpu_us": one["cpu_us"]}
+
+
+def capacity(serve: Serve, load_cpus: str) -> Result:
+    """Saturated nodes. They share one core, so the gain is what they would carry if each had its own."""
+    result: Result = {}
+    for nodes in (1, 2, 4, 8):
+        measured = at_random(serve, nodes, load_cpus, "saturate")
+        result[f"cpu_us_{nodes}"] = measured["cpu_us"]
+        result[f"server_load_{nodes}"] = measured["server_load"]
+        result[f"gain_{nodes}"] = nodes * result["cpu_us_1"] / measured["cpu_us"]
+    return result
+
+
+def further(serve: Serve, load_cpus: str) -> Result:
+    """What 2,000 further messages a second add to the load of four nodes. That leaves out their fixed costs."""
+    low = at_random(serve, 4, load_cpus, "rooms", "--rate=2000")
+    high = at_random(serve, 4, load_cpus, "rooms", "--rate=4000")
+    added = (high["server_load"] - low["server_load"]) / (high["per_second"] - low["per_second"])
+    return high | {"further_us": added * 1e6}
 
 
 def locked_seconds(server: Server) -> float:

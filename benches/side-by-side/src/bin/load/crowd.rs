@@ -1,6 +1,7 @@
 //! All clients, in one event loop.
 
 use std::{
+    collections::VecDeque,
     io::{self, ErrorKind, Read, Write},
     net::{Ipv4Addr, SocketAddr, TcpStream},
     os::fd::OwnedFd,
@@ -50,6 +51,10 @@ struct Client {
     session: Session,
     /// The beginning of an incomplete frame or response.
     rest: Vec<u8>,
+    /// When the messages were sent whose acknowledgements are timed, each with its place on this connection.
+    timed: VecDeque<(u64, Duration)>,
+    /// How many messages were sent on this connection.
+    sent: u64,
 }
 
 /// A message that a client received.
@@ -78,6 +83,8 @@ pub(crate) struct Crowd {
     pub(crate) joined: usize,
     /// How many connections failed, or were closed by the server.
     pub(crate) lost: usize,
+    /// How long each acknowledgement has taken. They are timed only while this is set.
+    pub(crate) acknowledgements: Option<Vec<Duration>>,
 }
 
 impl Crowd {
@@ -96,6 +103,7 @@ impl Crowd {
             cut_off: Vec::new(),
             joined: 0,
             lost: 0,
+            acknowledgements: None,
         })
     }
 
@@ -109,6 +117,8 @@ impl Crowd {
             at,
             session: Session::new(room, token),
             rest: Vec::new(),
+            timed: VecDeque::new(),
+            sent: 0,
         });
         self.clients.len() - 1
     }
@@ -199,12 +209,16 @@ impl Crowd {
         count: usize,
         sent: Duration,
     ) -> io::Result<()> {
-        let Client { stream, session, .. } = &mut self.clients[client];
-        let Some(stream) = stream else { return Ok(()) };
+        let client = &mut self.clients[client];
+        let Some(stream) = &mut client.stream else { return Ok(()) };
         let mut frames = Vec::new();
         for number in first..first + count as u64 {
             let message = frame::message(number, sent, self.bytes);
-            self.protocol.send(session, &message, &mut frames);
+            self.protocol.send(&mut client.session, &message, &mut frames);
+            client.sent += 1;
+            if self.acknowledgements.is_some() {
+                client.timed.push_back((client.sent, sent));
+            }
         }
         write_all(stream, &frames)
     }
@@ -299,6 +313,12 @@ impl Crowd {
         let is_open = client.handle(self.protocol, bytes, &mut answers, |message, sent| {
             received(Received { client: number, number: message, sent });
         })?;
+        while let Some((_, sent)) =
+            client.timed.pop_front_if(|(place, _)| *place <= client.session.acknowledged)
+            && let Some(times) = &mut self.acknowledgements
+        {
+            times.push(now().saturating_sub(sent));
+        }
         if client.session.is_joined && !was_joined {
             self.joining -= 1;
             self.joined += 1;
@@ -337,6 +357,8 @@ impl Client {
     fn reset(&mut self) {
         self.session.resumes |= self.session.is_joined;
         self.session.is_joined = false;
+        self.timed.clear();
+        self.sent = 0;
         (self.stream, self.state, self.rest) = (None, State::Disconnected, Vec::new());
     }
 

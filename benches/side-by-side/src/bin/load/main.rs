@@ -49,9 +49,12 @@ struct Target {
     /// How many clients connect at the same time.
     #[arg(long, value_name = "N", default_value_t = 64)]
     connecting: usize,
-    /// Seconds of messages before `fanout`, `rooms` and `pair` measure.
+    /// Seconds of messages before `fanout`, `rooms`, `saturate` and `pair` measure.
     #[arg(long, global = true, default_value_t = 0.5)]
     warm_up: f64,
+    /// Gives each client of `rooms` and `saturate` a random node, instead of the next one.
+    #[arg(long, global = true)]
+    random: bool,
 }
 
 #[derive(Clone, Debug, Subcommand)]
@@ -83,6 +86,13 @@ enum Scenario {
         /// Messages per second, in all rooms together.
         #[arg(long, default_value_t = 1_000.0)]
         rate: f64,
+        #[arg(long, default_value_t = 3.0)]
+        seconds: f64,
+    },
+    /// Two clients in each room answer each other as fast as the server delivers.
+    Saturate {
+        #[arg(long, default_value_t = 500)]
+        rooms: usize,
         #[arg(long, default_value_t = 3.0)]
         seconds: f64,
     },

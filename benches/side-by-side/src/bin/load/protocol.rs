@@ -42,6 +42,8 @@ pub(crate) struct Session {
     /// The position of the last message that the client received.
     offset: String,
     script: Script,
+    /// How many messages the server has acknowledged on this connection, if its protocol does that.
+    pub(crate) acknowledged: u64,
 }
 
 impl Session {
@@ -71,6 +73,7 @@ impl Protocol {
     pub(crate) fn handle_open(self, session: &mut Session) -> Option<String> {
         session.is_joined = self == Self::Bare;
         session.script = Script::new(self == Self::Call);
+        session.acknowledged = 0;
         (self == Self::Centrifugo).then(|| {
             let Session { room, token, id, offset, resumes, .. } = session;
             let recover = match resumes {
@@ -99,6 +102,7 @@ impl Protocol {
             Self::Script | Self::Push | Self::Call => {
                 session.script.handle(&session.room, text, frames)?;
                 session.is_joined = session.script.is_subscribed;
+                session.acknowledged = session.script.acknowledged();
                 None
             }
             Self::Bare => None,
@@ -178,9 +182,11 @@ impl Protocol {
 /// Handles replies and publications of Centrifugo, one a line.
 fn handle_replies(text: &[u8], session: &mut Session) -> Option<String> {
     const OFFSET: &[u8] = b"\"offset\":";
+    const PUBLISHED: &[u8] = br#"{"id":3,"publish""#;
     // A ping may share its frame with replies.
     let pong = text.split(|&byte| byte == b'\n').any(|line| line == b"{}").then(|| "{}".to_owned());
     if session.is_joined {
+        session.acknowledged += memchr::memmem::find_iter(text, PUBLISHED).count() as u64;
         // Only a stream that can be resumed has an id. Its publications have offsets.
         if !session.id.is_empty()
             && let Some(at) = memchr::memmem::rfind(text, OFFSET)

@@ -1,6 +1,11 @@
 //! What clients do in each scenario, and what is measured meanwhile.
 
-use std::{cell::Cell, io, time::Duration};
+use std::{
+    cell::Cell,
+    hash::{BuildHasher, RandomState},
+    io,
+    time::Duration,
+};
 
 use serde_json::{Value, json};
 
@@ -28,6 +33,7 @@ pub(crate) fn run(target: &Target, scenario: &Scenario) -> io::Result<Value> {
         Scenario::Rooms { rooms, members, rate, seconds } => {
             small_rooms(target, rooms, members, rate, duration(seconds))
         }
+        Scenario::Saturate { rooms, seconds } => saturate(target, rooms, duration(seconds)),
         Scenario::Pair { rate, seconds } => pair(target, rate, duration(seconds)),
         Scenario::Connect { clients } => connect(target, clients),
         Scenario::Comeback { clients, missed, away } => {
@@ -112,16 +118,52 @@ fn small_rooms(
     rate: f64,
     duration: Duration,
 ) -> io::Result<Value> {
-    let mut crowd = Crowd::new(target)?;
-    for number in 0..rooms * members {
-        crowd.add(target.at[number % target.at.len()], format!("room{}", number / members));
-    }
-    crowd.join(|_| {})?;
-    pass(&mut crowd, SETTLE, |_| {})?;
+    let mut crowd = join_rooms(target, rooms, members)?;
     // The first member of each room, then the second, and so on.
     let in_turn = |member: usize| (0..rooms).map(move |room| room * members + member);
     let senders: Vec<_> = (0..members).flat_map(in_turn).collect();
     Pace { rate, duration, readers: members as u64 }.send(&mut crowd, target, &senders, |_| true)
+}
+
+/// Each room has one message under way. Its first member sends the even numbers, and its second the odd ones.
+fn saturate(target: &Target, rooms: usize, duration: Duration) -> io::Result<Value> {
+    let mut crowd = join_rooms(target, rooms, 2)?;
+    let mut turns: Vec<_> = (0..rooms).map(|room| (2 * room, 0)).collect();
+    // Sends until `end`. Returns the latency of each message.
+    let mut send_until = |crowd: &mut Crowd, end: Duration| -> io::Result<Vec<Duration>> {
+        let mut times = Vec::new();
+        while now() < end {
+            for (client, number) in turns.drain(..) {
+                crowd.send(client, number, 1, now())?;
+            }
+            crowd.turn(Duration::from_millis(20), &mut |Received { client, number, sent }| {
+                if number % 2 != client as u64 % 2 {
+                    times.push(now().saturating_sub(sent));
+                    turns.push((client, number + 1));
+                }
+            })?;
+        }
+        Ok(times)
+    };
+    send_until(&mut crowd, now() + Duration::from_secs_f64(target.warm_up))?;
+    let meter = Meter::start(&target.pids);
+    let times = send_until(&mut crowd, now() + duration)?;
+    let (cost, lost) = (meter.stop(), crowd.lost);
+    crowd.leave()?;
+    Ok(merged([per_message(cost, times.len() as u64), latencies(times), json!({ "lost": lost })]))
+}
+
+/// Returns clients that have joined their rooms. The members of a room have consecutive numbers.
+fn join_rooms(target: &Target, rooms: usize, members: usize) -> io::Result<Crowd> {
+    let mut crowd = Crowd::new(target)?;
+    let dice = RandomState::new();
+    for number in 0..rooms * members {
+        let place = if target.random { dice.hash_one(number) as usize } else { number };
+        crowd.add(target.at[place % target.at.len()], format!("room{}", number / members));
+    }
+    crowd.join(|_| {})?;
+    pass(&mut crowd, SETTLE, |_| {})?;
+    Ok(crowd)
 }
 
 fn pair(target: &Target, rate: f64, duration: Duration) -> io::Result<Value> {
@@ -232,6 +274,7 @@ impl Pace {
             }
             if number == warm_up {
                 deliveries.set(0);
+                crowd.acknowledgements = Some(Vec::new());
                 meter = Some((crowd.segments()?, Meter::start(&target.pids)));
             }
             crowd.send(senders[number as usize % senders.len()], number, 1, due)?;
@@ -243,7 +286,13 @@ impl Pace {
         let calls = writes_and_reads(before, crowd.segments()?, delivered);
         pass(crowd, SETTLE, &mut receive)?; // Late messages count as received.
         let received = times.len() as f64 / (count * self.readers) as f64;
-        let more = json!({ "received": received, "lost": crowd.lost });
+        let acknowledged = latencies(crowd.acknowledgements.take().unwrap_or_default());
+        let more = json!({
+            "received": received,
+            "lost": crowd.lost,
+            "ack_p50_ms": acknowledged["p50_ms"],
+            "ack_p99_ms": acknowledged["p99_ms"],
+        });
         crowd.leave()?;
         Ok(merged([per_message(cost, delivered), calls, latencies(times), more]))
     }

@@ -56,6 +56,11 @@ impl Script {
         self.transmit(frames);
     }
 
+    /// Returns how many pushes the node has acknowledged.
+    pub(crate) fn acknowledged(&self) -> u64 {
+        self.acknowledged
+    }
+
     /// Handles a text from the node. Its first field tells its kind, so deliveries need no parsing.
     pub(crate) fn handle(
         &mut self,
