@@ -15,6 +15,8 @@
 //!    from `next` on is.
 //! 2. No push is open twice.
 
+mod named_keys;
+
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
@@ -23,6 +25,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+use self::named_keys::{MAX_NAMED, NAMED_FOR, NamedKeys};
 use super::{
     facts::PushFacts,
     handled_keys::HandledKeys,
@@ -48,12 +51,6 @@ const MAX_RUNS: usize = 16;
 
 /// How many numbers of a run may be missing. At the limit, the lowest one counts as done.
 const MAX_MISSING: usize = 1_024;
-
-/// How many named pushes are remembered. At the limit, the first one is forgotten.
-const MAX_NAMED: usize = 1_024;
-
-/// How long a named push is remembered.
-const NAMED_FOR: Duration = Duration::from_secs(600);
 
 /// The first bytes of a request about channels: see `wire/channels.rs`.
 const REQUEST: &[u8] = b"\xffexosphere\0r";
@@ -108,7 +105,7 @@ impl OpenPush {
 #[derive(Clone, Debug, Default)]
 pub struct Inbox {
     runs: SmallMap<u64, Run>,
-    named: VecDeque<(Instant, Arc<str>)>,
+    named: NamedKeys,
     open: VecDeque<OpenPush>,
     /// For each journal, its last operation that reports a handled push, until
     /// [`take_handled`](Self::take_handled) returns it. This node's own journal counts up to where it gave the session up.
@@ -122,11 +119,7 @@ impl Inbox {
             PushKey::Counted { epoch, number } => {
                 self.runs.get(epoch).is_some_and(|run| run.has(*number))
             }
-            PushKey::Named(name) => self.named.iter().any(|(since, known)| {
-                known == name
-                    && !Threshold::NamedPushAge
-                        .note(now.saturating_duration_since(*since) >= NAMED_FOR)
-            }),
+            PushKey::Named(name) => self.named.has(name, now),
         }
     }
 
@@ -315,14 +308,12 @@ impl Inbox {
         }
         self.forget_runs();
         let ages = memory.ages.into_iter().chain(std::iter::repeat(0));
-        for (name, age) in memory.named.into_iter().zip(ages) {
-            if !self.has(&PushKey::Named(Arc::clone(&name)), now) {
-                let since = now.checked_sub(Duration::from_secs(age.into())).unwrap_or(now);
-                self.named.push_back((since, name));
-            }
+        let named = memory.named.into_iter().zip(ages);
+        // Each new name may displace a known one, which must not return as a new one.
+        let unknown: Vec<_> = named.filter(|(name, _)| !self.named.has(name, now)).collect();
+        for (name, age) in unknown {
+            self.named.push(name, now.checked_sub(Duration::from_secs(age.into())).unwrap_or(now));
         }
-        let surplus = self.named.len().saturating_sub(MAX_NAMED);
-        self.named.drain(..surplus);
     }
 
     fn find_mut(&mut self, key: &PushKey) -> Option<&mut OpenPush> {
@@ -343,13 +334,7 @@ impl Inbox {
         }
         match key {
             PushKey::Counted { epoch, number } => self.count(*epoch, *number),
-            PushKey::Named(name) => {
-                reserve_first(&mut self.named);
-                self.named.push_back((now, Arc::clone(name)));
-                if Threshold::NamedPushes.note(self.named.len() > MAX_NAMED) {
-                    self.named.pop_front();
-                }
-            }
+            PushKey::Named(name) => self.named.push(Arc::clone(name), now),
         }
         true
     }

@@ -66,7 +66,7 @@ fn a_named_push_is_remembered_for_a_while() {
     for number in 0..MAX_NAMED {
         inbox.accept(push(named(&number.to_string()), 3), now);
     }
-    assert_eq!(inbox.named.len(), MAX_NAMED);
+    assert_eq!(inbox.named.iter().count(), MAX_NAMED);
 }
 
 #[test]
