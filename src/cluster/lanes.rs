@@ -11,6 +11,7 @@ use quinn::{Connection, RecvStream, SendStream};
 use thiserror::Error;
 use tokio::{sync::watch, task::JoinSet, time::sleep_until};
 use tracing::{debug, trace};
+use zstd::bulk::Compressor;
 
 use crate::{
     base::clock::far_off,
@@ -36,6 +37,9 @@ const COPY_BELOW_BYTES: usize = 2 << 10;
 
 /// Compressing fewer bytes than this saves little, and costs more than sending them.
 const STORE_BELOW_BYTES: usize = 160;
+
+/// The level of zstd for gossip. From level 1 on, zstd builds a Huffman table for each message, which takes half its time.
+const GOSSIP_LEVEL: i32 = -1;
 
 /// How many chunks are read at once. A chunk is usually one packet. Their frames share one allocation, all of which
 /// stays while any of their messages is kept. So histories keep copies.
@@ -330,7 +334,8 @@ pub(super) async fn send_gossip(connection: Connection, message: Bytes) {
 fn compress(bytes: &[u8]) -> Bytes {
     thread_local! {
         /// Creating a compressor costs more than compressing a small message.
-        static COMPRESSOR: RefCell<zstd::bulk::Compressor<'static>> = RefCell::default();
+        static COMPRESSOR: RefCell<Compressor<'static>> =
+            RefCell::new(Compressor::new(GOSSIP_LEVEL).expect("zstd has this level"));
     }
     if bytes.len() < STORE_BELOW_BYTES {
         return store(bytes);
