@@ -36,7 +36,7 @@ pub(crate) use self::{
     incidents::{Incident, Incidents},
     load::{Load, LoadFigures},
     locked::{
-        CountedSocket, EXPIRED, Following, HEARTBEAT, Hub, LISTED, LastLoan, Presence,
+        CountedSocket, EXPIRED, Following, Gathering, HEARTBEAT, Hub, LISTED, LastLoan, Presence,
         PresenceSharing, Turn, WantedMark, Watching, tell, tell_failure,
     },
     mailbox::{AccessNews, Call, Callee, Callees, Fault, Full, HandlerCall, Handlers, Mailbox},

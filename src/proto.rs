@@ -114,6 +114,12 @@ pub use readers::{
     subscriptions::{Reading, StartAt, SubscriptionKey},
 };
 pub use replica::{Change, Replica};
+#[cfg(feature = "node")]
+pub(crate) use replication::{
+    copies::Copies,
+    peer::ReportLane,
+    sync_state::startup::{Search, Stage},
+};
 pub use replication::{
     journal::{Tail, TailLimits},
     peer::Lane,
@@ -121,11 +127,6 @@ pub use replication::{
     records::{Record, Records},
     snapshot::Snapshot,
     uptime::Tick,
-};
-#[cfg(feature = "node")]
-pub(crate) use replication::{
-    peer::ReportLane,
-    sync_state::startup::{Search, Stage},
 };
 #[cfg(feature = "node")]
 pub(crate) use sessions::audience::Identity;

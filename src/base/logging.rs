@@ -53,6 +53,14 @@ pub(crate) fn guard_thread<T>(work: impl FnOnce() -> T) -> impl FnOnce() -> T {
     }
 }
 
+/// Records spans with the application's own subscriber, whose layers a [`Guard`] hides. Catches its panics.
+#[cfg(feature = "otel")]
+pub(crate) fn without_guard(record: impl FnOnce()) {
+    let own = get_default(|current| current.downcast_ref::<Guard>().map(|guard| guard.0.clone()));
+    let _own = own.as_ref().map(set_default);
+    quietly(record);
+}
+
 /// Logs something from a task whose subscriber is not guarded, and catches panics.
 pub(crate) fn quietly(log: impl FnOnce()) {
     let _ = catch_unwind(AssertUnwindSafe(log)); // The line is lost.

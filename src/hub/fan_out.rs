@@ -3,12 +3,16 @@
 //! A client's own task is woken only if the loop cannot finish the write, for example because the socket is
 //! full. Each loop serves a share of the clients, so that several threads can work on one message.
 
-use std::sync::{Arc, Weak};
+use std::{
+    sync::{Arc, Weak},
+    time::{Duration, Instant},
+};
 
+use parking_lot::Mutex;
 use tokio::task::coop::unconstrained;
 use tracing::Span;
 
-use crate::base::Tasks;
+use crate::base::{Tasks, clock};
 
 /// The minimum number of clients for which a loop is cheaper than waking their tasks.
 const MIN_CLIENTS: usize = 8;
@@ -19,6 +23,12 @@ const CLIENTS_PER_LOOP: usize = 128;
 /// For how many clients a loop queues messages before it writes to their sockets. A system call evicts our code
 /// from the processor's caches, so it is cheaper not to alternate between the two steps.
 const CLIENTS_PER_GROUP: usize = 32;
+
+/// The cluster thread spends at most one part in this many of its time on writes to clients.
+const DIRECT_SHARE: u32 = 4;
+
+/// For how long it may be ahead of that share.
+const DIRECT_AHEAD: Duration = Duration::from_millis(20);
 
 /// A connection that other tasks can write to.
 pub(crate) trait FanOutTarget: Send + Sync {
@@ -54,6 +64,32 @@ pub(super) fn write_to(
     }
 }
 
+/// Lets the cluster thread write a peer's message or confirmation to a few clients, which saves waking another thread.
+///
+/// Its time for that is limited, because it must keep up with peers, and must not be the only writer of a large machine.
+#[derive(Debug, Default)]
+pub(super) struct DirectWrites {
+    /// When the writes so far would have ended at the pace of [`DIRECT_SHARE`].
+    paced_until: Mutex<Option<Instant>>,
+}
+
+impl DirectWrites {
+    /// Takes the clients and writes to them, unless they are too many or the time is used up.
+    pub(super) fn try_write(&self, clients: &mut Vec<Weak<dyn FanOutTarget>>) {
+        if !(1..=CLIENTS_PER_GROUP).contains(&clients.len()) {
+            return;
+        }
+        let began = clock::now();
+        let paced_until = self.paced_until.lock().map_or(began, |until| until.max(began));
+        if paced_until < began + DIRECT_AHEAD {
+            Unwritten(clients.split_off(0)).write();
+            let taken = clock::now().saturating_duration_since(began);
+            // A thread that was stopped during a write has not worked for all that time.
+            *self.paced_until.lock() = Some(paced_until + taken.min(DIRECT_AHEAD) * DIRECT_SHARE);
+        }
+    }
+}
+
 /// Clients that have new messages. Dropping this wakes their tasks, so none is forgotten after a panic.
 struct Unwritten(Vec<Weak<dyn FanOutTarget>>);
 
@@ -78,9 +114,7 @@ impl Drop for Unwritten {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
-    use parking_lot::Mutex;
+    use futures_util::FutureExt;
 
     use super::*;
 
@@ -129,6 +163,42 @@ mod tests {
     #[tokio::test]
     async fn a_few_clients_are_served_by_their_own_tasks() {
         assert_eq!(outcomes(&["free"; 2]).await, ["+woken"; 2]);
+    }
+
+    /// A client whose socket takes a millisecond for each write.
+    struct SlowSocket;
+
+    impl FanOutTarget for SlowSocket {
+        fn try_queue(&self) -> bool {
+            true
+        }
+
+        fn try_flush(&self) -> bool {
+            // This moves the paused clock at once. Only its yield is left out.
+            let _ = tokio::time::advance(Duration::from_millis(1)).now_or_never();
+            true
+        }
+
+        fn wake(&self) {}
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_cluster_thread_writes_to_few_clients_and_for_a_quarter_of_its_time() {
+        let client: Arc<dyn FanOutTarget> = Arc::new(SlowSocket);
+        let writes = DirectWrites::default();
+        let is_written = |count| {
+            let mut clients = (0..count).map(|_| Arc::downgrade(&client)).collect();
+            writes.try_write(&mut clients);
+            clients.is_empty()
+        };
+        assert!(!is_written(CLIENTS_PER_GROUP + 1));
+        let end = clock::now() + Duration::from_secs(1);
+        let mut written = 0;
+        while clock::now() < end {
+            written += u32::from(is_written(1));
+            tokio::time::advance(Duration::from_micros(100)).await;
+        }
+        assert!((245..=260).contains(&written), "{written}");
     }
 
     #[tokio::test]

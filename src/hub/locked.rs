@@ -15,6 +15,7 @@ mod due;
 mod failing;
 mod farewell;
 mod figures;
+mod gathering;
 mod lending;
 mod missed_ends;
 mod news;
@@ -46,6 +47,7 @@ use super::{
     Arrival, Call, Callees, FanOutTarget, Filters, Gate, Handlers, Load, Pass, Scribe,
     catching_up::Progress,
     connection::{ClientRequest, Connection},
+    fan_out::DirectWrites,
     gate::note_opened,
     statistics::Counters,
 };
@@ -58,12 +60,14 @@ use crate::{
         Verdict, WatchKey,
     },
 };
+use due::Writer;
 use figures::Samples;
 use lending::{LiveTopics, SharedLoan};
 use presence::{PresenceBoard, PresenceView};
 
 use failing::OnDrop;
 pub(crate) use figures::CountedSocket;
+pub(crate) use gathering::Gathering;
 pub(crate) use lending::LastLoan;
 pub(crate) use news::{tell, tell_failure};
 pub(crate) use presence::{Following, LISTED, Presence, PresenceSharing, Watching};
@@ -102,6 +106,7 @@ pub(crate) struct Hub {
     followers: broadcast::Sender<NodeEvent>,
     state: Mutex<State>,
     lanes: due::AllLanes,
+    direct_writes: DirectWrites,
     timeout: Notify,
     news: Notify,
     /// Notified when takeovers start waiting for the previous owners of their sessions.
@@ -220,6 +225,7 @@ impl Hub {
                 now,
             }),
             lanes: Default::default(),
+            direct_writes: DirectWrites::default(),
             timeout: Notify::new(),
             news: Notify::new(),
             asked: Notify::new(),
@@ -280,7 +286,8 @@ impl Hub {
     }
 
     /// Does the same as [`with`](Self::with), but lets other tasks of this thread run while the lock is busy. This is
-    /// for the thread that talks to peers, whose heartbeats must not wait for the lock.
+    /// for the thread that talks to peers, whose heartbeats must not wait for the lock. If a few clients have news
+    /// afterwards, this thread [writes to them](DirectWrites).
     ///
     /// # Cancel safety
     ///
@@ -288,7 +295,8 @@ impl Hub {
     pub(crate) async fn with_when_free<T>(&self, act: impl FnOnce(&mut Core, Instant) -> T) -> T {
         loop {
             if let Some(state) = self.state.try_lock_for(BLOCK_FOR) {
-                let done = self.change_held(state, |state, now| act(&mut state.core, now));
+                let done =
+                    self.change_held(state, Writer::Caller, |state, now| act(&mut state.core, now));
                 return done.unwrap_or_else(|panic| resume_unwind(panic));
             }
             tokio::time::sleep(BLOCK_FOR).await;
@@ -303,7 +311,7 @@ impl Hub {
     /// Does the same as [`change`](Self::change) for a `drop`, which must not panic. It may ignore the error,
     /// because the node has already failed then.
     fn try_change<T>(&self, act: impl FnOnce(&mut State, Instant) -> T) -> thread::Result<T> {
-        self.change_held(self.state.lock(), act)
+        self.change_held(self.state.lock(), Writer::Tasks, act)
     }
 
     /// Changes the slot of an attachment, if there is one, and wakes its task.

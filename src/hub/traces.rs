@@ -38,7 +38,12 @@ impl Hub {
         if entries.peek().is_some()
             && let Some(session) = self.session_of(key)
         {
-            entries.for_each(|entry| spans::deliver(self.id(), session, entry));
+            // A fan-out loop or the cluster thread may write the batch.
+            crate::base::logging::without_guard(|| {
+                for entry in entries {
+                    spans::deliver(self.id(), session, entry);
+                }
+            });
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Copies of a node's journal and of its replica, for its peers and for its disk.
 
 pub(super) mod batching;
+pub(super) mod copies;
 pub(super) mod dependencies;
 pub(super) mod disk;
 pub(super) mod journal;

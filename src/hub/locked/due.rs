@@ -17,16 +17,25 @@ use std::{
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 
-use super::{Hub, State, farewell, missed_ends::MissedEnd, news, questions};
+use super::{Gathering, Hub, State, farewell, missed_ends::MissedEnd, news, questions};
 use crate::{
     base::clock,
     hub::{AccessNews, Call, FanOutTarget, Load, fan_out},
     id::NodeId,
     proto::{
-        Budget, CoreEvent, Detachment, Lane, LeaseState, Memberships, NodeEvent, Position, Posted,
-        Reading, Selection, SessionRecord, StartAt, SubscriptionKey, Verdict,
+        Budget, Copies, CoreEvent, Detachment, Lane, LeaseState, Memberships, NodeEvent, Position,
+        Posted, Reading, Selection, SessionRecord, StartAt, SubscriptionKey, Verdict,
     },
 };
+
+/// Who writes new messages to the sockets of clients.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Writer {
+    /// Tasks of the application's runtime.
+    Tasks,
+    /// The thread that has changed the core, as far as it has time for that.
+    Caller,
+}
 
 /// The work that remains once the lock is released.
 #[derive(Default)]
@@ -89,9 +98,6 @@ impl State {
         }
         self.collect_readers(due, now);
         let out = self.core.outputs();
-        while !out.lanes.is_empty() {
-            due.lanes.extend(out.lanes.pop_first());
-        }
         due.has_news = take(out.has_news);
         due.has_asked = take(out.has_asked);
         due.is_store_due = self.core.has_work();
@@ -101,6 +107,13 @@ impl State {
             next.is_some_and(|next| self.sweep_at.is_none_or(|planned| next < planned));
         if due.is_sweep_earlier {
             self.sweep_at = next;
+        }
+    }
+
+    fn collect_lanes(&mut self, due: &mut Due) {
+        let lanes = self.core.outputs().lanes;
+        while !lanes.is_empty() {
+            due.lanes.extend(lanes.pop_first());
         }
     }
 
@@ -221,15 +234,25 @@ impl Hub {
     pub(super) fn change_held<T>(
         &self,
         state: MutexGuard<'_, State>,
+        writer: Writer,
         act: impl FnOnce(&mut State, Instant) -> T,
     ) -> thread::Result<T> {
         let mut due = Due::empty();
         let value = self.hold(state, |state| {
             state.core.set_now(state.now);
+            let is_gathering = Gathering::is_on(self.id, state.now);
+            Copies::set_gathering(&mut state.core, is_gathering);
             let value = act(state, state.now);
             state.collect(&mut due, &self.load);
+            if !is_gathering {
+                state.collect_lanes(&mut due);
+            }
             value
         })?;
+        // Filters are the application's code, which may block.
+        if writer == Writer::Caller && self.filters.let_all_pass() {
+            self.direct_writes.try_write(&mut due.writables);
+        }
         self.carry_out(due);
         Ok(value)
     }
@@ -381,6 +404,11 @@ impl Lanes {
 }
 
 impl AllLanes {
+    /// Returns whether this node has ever had a link.
+    pub(super) fn has_any(&self) -> bool {
+        !self.0.lock().is_empty()
+    }
+
     /// Wakes the tasks that send on these lanes, each to the given peer, or to all peers.
     fn wake(&self, due: &[(Lane, Option<NodeId>)]) {
         if due.is_empty() {

@@ -240,6 +240,9 @@ impl Core {
         match lane {
             Lane::Control => state.control.drain(..).collect(),
             Lane::Progress => {
+                if self.pushes.sharing.take_overdue(now) && self.pushes.has_unstored() {
+                    self.peers.await_copies(self.limits.durability.peers(), self.replica.applied());
+                }
                 self.peers.send_due_batch(peer, now);
                 // During a restore, owners may be newer than the `as_of` of a report.
                 if self.restoring.is_none() {

@@ -269,3 +269,11 @@ impl crate::proto::Sharing {
         &core.pushes.sharing
     }
 }
+
+#[cfg(feature = "node")]
+impl crate::proto::Copies {
+    /// Sets whether further operations of the same push are expected. Meanwhile, the driver leaves the lanes in the outputs.
+    pub(crate) fn set_gathering(core: &mut Core, is_gathering: bool) {
+        core.peers.set_gathering(is_gathering);
+    }
+}

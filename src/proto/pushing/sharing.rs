@@ -42,18 +42,31 @@ impl Sharing {
             || before.is_none_or(|before| now < before + EAGER_WITHIN)
             || now >= *self.since.get_or_insert(now) + SHARED_FOR;
         if asks {
-            self.since = None;
-            self.pauses_until =
-                (std::mem::take(&mut self.count) >= PAUSE_FROM).then(|| now + SHARED_FOR * 2);
+            self.handle_asked(now);
         }
         self.count += 1;
         asks
+    }
+
+    /// Returns whether the pushes that wait must ask now, because no further push has come to do so.
+    pub(crate) fn take_overdue(&mut self, now: Instant) -> bool {
+        let is_overdue = self.since.is_some_and(|since| now >= since + SHARED_FOR);
+        if is_overdue {
+            self.handle_asked(now);
+        }
+        is_overdue
     }
 
     /// Returns until when a lane that sends operations now should gather the next ones.
     #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node has lanes"))]
     pub(crate) fn pause(&self, now: Instant) -> Option<Instant> {
         self.pauses_until.filter(|until| now < *until).map(|_| now + PAUSE)
+    }
+
+    fn handle_asked(&mut self, now: Instant) {
+        self.since = None;
+        self.pauses_until =
+            (std::mem::take(&mut self.count) >= PAUSE_FROM).then(|| now + SHARED_FOR * 2);
     }
 }
 

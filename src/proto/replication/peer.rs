@@ -7,6 +7,7 @@ use std::{
 
 use super::{
     batching::{Batching, Coalescing},
+    copies::RoundTrip,
     snapshot::{Arriving, Snapshot},
 };
 use crate::{
@@ -69,6 +70,7 @@ pub(in crate::proto) struct Peer {
     pub(in crate::proto) confirmed_at: Option<Instant>,
     /// How much of this node's journal the peer was asked to confirm at once.
     pub(in crate::proto) asked: Seq,
+    pub(in crate::proto) round_trip: RoundTrip,
     /// Whether the peer needs every message at once. `None` for a peer of an earlier version, which does not say so,
     /// and does not ask for confirmations either.
     pub(in crate::proto) needs_all: Option<bool>,

@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{batching::Batching, journal::Tails, peer::Peer};
+use super::{batching::Batching, copies::Copies, journal::Tails, peer::Peer};
 use crate::{
     id::{MessageId, NodeId, Seq},
     proto::{
@@ -42,8 +42,7 @@ pub(crate) struct Peers {
     batching: Batching,
     reporting: reports::Reporting,
     detours: detours::Detours,
-    /// How much of this node's journal a push or a receipt waits for peers to store.
-    awaited: Seq,
+    copies: Copies,
     /// Every peer that has confirmed operations of this node has stored at least so many of them.
     slowest: Option<Seq>,
     /// For each origin, when a peer was last asked for its operations, and the first one that was missing then.
@@ -63,7 +62,7 @@ impl Peers {
             batching: Batching::default(),
             reporting: reports::Reporting::default(),
             detours: detours::Detours::default(),
-            awaited: Seq::FIRST,
+            copies: Copies::default(),
             slowest: None,
             pulls: BTreeMap::new(),
             snapshots_made: 0,
@@ -120,6 +119,7 @@ impl Peers {
         if merged.iter().count() <= Position::MAX_ORIGINS {
             if peer.linked && have.get(self.own) > peer.have.get(self.own) {
                 peer.confirmed_at = Some(now);
+                peer.round_trip.handle_stored(have.get(self.own), now);
             }
             before = Some(std::mem::replace(&mut peer.have, merged));
             peer.cancel_snapshot(replica);
@@ -133,6 +133,8 @@ impl Peers {
         }
         let confirming = self.all.values().filter(|peer| peer.confirmed_at.is_some());
         self.slowest = confirming.map(|peer| peer.have.get(self.own)).min();
+        let live = self.all.iter().filter(|(node, _)| self.liveness.is_live(**node));
+        self.copies.handle_stored(live.map(|(_, peer)| peer.have.get(self.own)));
         before
     }
 

@@ -33,7 +33,7 @@ use crate::{
         clock,
         logging::{debug, trace},
     },
-    hub::{Call, Full, WantedMark},
+    hub::{Call, Full, Gathering, WantedMark},
     id::{MessageId, PushKey, TopicName},
     message::Message,
     proto::{Batch, Close, CloseCode, Detachment, Mark, Patience, Position, Push},
@@ -75,6 +75,7 @@ struct SessionProtocol {
     feed: Feed,
     dialect: Dialect,
     marking: Marking,
+    gathering: Gathering,
     /// Why reading from the client is paused, if it is.
     blocked: Option<Blocked>,
     /// The mark that the client was asked to confirm, and the number of the last ping at that time.
@@ -161,6 +162,7 @@ pub(in crate::server) fn serve<IO: Io>(
         prompt_until: if feed.attached().resumed { now + PROMPT_AFTER_RESUME } else { now },
         feed,
         marking: Marking::new(dialect.marks_within(), now),
+        gathering: Gathering::default(),
         dialect,
         blocked: Some(Blocked::Takeover),
         marked: None,
@@ -424,7 +426,8 @@ impl SessionProtocol {
     /// Passes a push to the core, or keeps it until the core accepts it.
     fn push(&mut self, socket: &mut Socket<impl Io>, key: PushKey, message: Message) {
         // So the acknowledgement shares a write with what the handler publishes before it first waits.
-        match self.feed.mailbox().call_after(|| self.feed.push(&key, &message)) {
+        let push = || self.feed.mailbox().call_after(|| self.feed.push(&key, &message));
+        match self.gathering.run(self.feed.hub(), push) {
             Ok(Push::Later) => self.blocked = Some(Blocked::Push(key.into(), message.into())),
             Ok(Push::Refused(refused)) => {
                 socket.push(self.dialect.refused(key, &refused.to_string()));

@@ -1,8 +1,10 @@
 //! Tests of the traffic between nodes that messages and new nodes cause.
 
 use super::*;
-use crate::proto::{LiveTopic, core::Patience};
-use crate::proto::{Selection, StartAt};
+use crate::{
+    id::PushKey,
+    proto::{LiveTopic, Push, Selection, StartAt, core::Patience},
+};
 
 const MESSAGES: usize = 200;
 
@@ -325,4 +327,126 @@ fn patient_client(nodes: &mut Nodes) -> AttachmentKey {
     nodes.get(1).join(session(), &topic(), now).unwrap();
     nodes.settle();
     key
+}
+
+/// Lets a client of node 1 push, and a handler publish to `topic` at once. Returns the client's attachment.
+fn push_to(nodes: &mut Nodes, topic: &str, number: u64) -> AttachmentKey {
+    let (sender, now) = (SessionId::from_bits(98), nodes.now);
+    let known = nodes.get(1).attachment_of(sender);
+    let attachment = known.unwrap_or_else(|| {
+        let key = nodes.get(1).attach(None, sender, "/a", &Holder::default(), now).key;
+        nodes.settle();
+        key
+    });
+    let key = PushKey::Counted { epoch: 9, number };
+    let core = nodes.get(1);
+    core.outputs().lanes.clear();
+    core.peers.set_gathering(true);
+    assert_eq!(core.push(attachment, &key, &"p".into(), now), Push::Accepted);
+    core.begin_push(sender, now).unwrap();
+    publish_to(nodes, topic);
+    let core = nodes.get(1);
+    core.finish_push(sender, &key, now);
+    core.peers.set_gathering(false);
+    attachment
+}
+
+/// Passes the frames of one lane, and returns how many they were.
+fn transmit(nodes: &mut Nodes, from: u64, to: u64, lane: Lane) -> usize {
+    let now = nodes.now;
+    let frames = nodes.get(from).poll_transmit(NodeId::from_bits(to), lane, usize::MAX, now);
+    for frame in &frames {
+        let frame = Frame::decode(&frame.to_bytes()).unwrap();
+        nodes.get(to).handle_frame(NodeId::from_bits(from), frame, now);
+    }
+    frames.len()
+}
+
+fn is_acknowledged(nodes: &mut Nodes, attachment: AttachmentKey) -> bool {
+    !nodes.get(1).read(attachment, ALL).acknowledged.is_empty()
+}
+
+#[test]
+fn a_whole_push_wakes_one_peer_and_only_that_one_is_asked_to_confirm() {
+    let mut nodes = busy_cluster();
+    for (number, topic, keeper) in [(1, "/a", 3), (2, "/unread", 2)] {
+        let attachment = push_to(&mut nodes, topic, number);
+        assert_eq!(woken(nodes.get(1)), [Some(keeper)]);
+        assert_eq!(transmit(&mut nodes, 1, keeper, Lane::Journal), 4, "the last is CONFIRM");
+        transmit(&mut nodes, keeper, 1, Lane::Progress);
+        assert!(is_acknowledged(&mut nodes, attachment));
+        assert_eq!(transmit(&mut nodes, 1, 4, Lane::Journal), 3);
+        nodes.settle();
+    }
+}
+
+#[test]
+fn a_reader_that_confirms_more_slowly_than_the_successor_does_not_keep_the_copy() {
+    let mut nodes = busy_cluster();
+    push_to(&mut nodes, "/a", 1);
+    transmit(&mut nodes, 1, 3, Lane::Journal);
+    nodes.now += Duration::from_millis(5);
+    transmit(&mut nodes, 3, 1, Lane::Progress);
+    push_to(&mut nodes, "/a", 2);
+    assert_eq!(woken(nodes.get(1)), [Some(2), Some(3)]);
+}
+
+#[test]
+fn a_push_that_only_its_readers_node_has_survives_the_death_of_its_senders_node() {
+    let mut nodes = busy_cluster();
+    let reader = nodes.get(3).attachment_of(session()).unwrap();
+    nodes.receive(3, reader);
+    let attachment = push_to(&mut nodes, "/a", 1);
+    transmit(&mut nodes, 1, 3, Lane::Journal);
+    transmit(&mut nodes, 3, 1, Lane::Progress);
+    assert!(is_acknowledged(&mut nodes, attachment));
+    let journal = |core: &Core| core.replica().applied().get(NodeId::from_bits(1));
+    let end = journal(nodes.get(1));
+    assert!(journal(nodes.get(2)) < end && journal(nodes.get(4)) < end);
+    nodes.kill(1);
+    nodes.pass(Duration::from_secs(1), Duration::from_millis(50));
+    assert!(nodes.cores.values().all(|core| journal(core) == end));
+    assert_eq!(nodes.receive(3, reader), 1);
+}
+
+/// Goal: a frozen reader's node delays an acknowledgement by 100 ms at most, also that of the last push which shares one.
+///
+/// Method: lanes are polled only when they are woken or their timers are due, as a node does. Node 3 gets nothing.
+#[test]
+fn a_frozen_readers_node_delays_an_acknowledgement_until_the_next_beats() {
+    for (is_shared, offset_ms) in (0..100).map(|case| (case >= 50, case % 50)) {
+        let mut nodes = busy_cluster();
+        push_to(&mut nodes, "/a", 1);
+        nodes.pass(Duration::from_millis(150 + offset_ms), Duration::from_millis(1));
+        (0..110).for_each(|_| nodes.publish(1));
+        let now = nodes.now;
+        if is_shared {
+            (0..110).for_each(|_| _ = nodes.get(1).pushes.sharing.asks(None, now));
+        }
+        let attachment = nodes.get(1).attachment_of(SessionId::from_bits(98)).unwrap();
+        assert!(is_acknowledged(&mut nodes, attachment));
+        push_to(&mut nodes, "/a", 2);
+        while !is_acknowledged(&mut nodes, attachment) {
+            nodes.now += Duration::from_millis(1);
+            assert!(nodes.now <= now + Duration::from_millis(70), "{is_shared}, {offset_ms}");
+            for (from, to) in [(1, 2), (1, 4), (2, 1), (4, 1)] {
+                transmit_due(&mut nodes, from, to);
+            }
+        }
+    }
+}
+
+fn transmit_due(nodes: &mut Nodes, from: u64, to: u64) {
+    let (peer, now) = (NodeId::from_bits(to), nodes.now);
+    for lane in [Lane::Progress, Lane::Journal] {
+        let core = nodes.get(from);
+        let is_late = lane == Lane::Progress && core.poll_reports(peer).is_some_and(|at| at <= now);
+        let woken = core.outputs().lanes;
+        if woken.remove(&(lane, None)) {
+            woken.extend((1..=4).map(|id| (lane, Some(NodeId::from_bits(id)))));
+        }
+        if woken.remove(&(lane, Some(peer))) || is_late {
+            transmit(nodes, from, to, lane);
+        }
+    }
 }

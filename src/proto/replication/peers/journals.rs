@@ -1,7 +1,7 @@
 //! Sends journals to peers, and asks peers for the operations that are missing here.
 //!
 //! A busy node sends a message at once only to the peers whose clients or subscriptions read it, and to those that
-//! make it durable. The others get it [in a batch](crate::proto::replication::batching). A peer confirms at once only what it
+//! keep its [copies](crate::proto::replication::copies). The others get it [in a batch](crate::proto::replication::batching). A peer confirms at once only what it
 //! is asked to confirm.
 
 use std::{
@@ -12,7 +12,11 @@ use std::{
 use super::{Peers, Source, snapshots::up_to};
 use crate::{
     id::{MessageId, NodeId, Seq, TopicName},
-    proto::{Budget, Lane, Op, Position, Replica, replication::peer::Peer, wire::Encoded},
+    proto::{
+        Budget, Lane, Op, Position, Replica,
+        replication::{copies::Unplaced, peer::Peer},
+        wire::Encoded,
+    },
 };
 
 /// The most sessions that are scanned to find the nodes that read a topic. With more, all nodes count.
@@ -47,32 +51,35 @@ impl Peers {
         if linked <= copies.max(1) || !op.may_wait() || !self.batching.hold(bytes, now) {
             return self.send_batch();
         }
-        let topic = if let Op::Published { topic, .. } = op { Some(topic) } else { None };
-        let mut urgent = Vec::new();
-        if let Some(topic) = topic {
-            urgent = self.readers_of(topic, MAX_LOOKED_AT, replica);
+        let mut unplaced = Unplaced { copies: copies.max(1), readers: Vec::new(), message: None };
+        if let Op::Published { topic, .. } = op {
+            let mut readers = self.readers_of(topic, MAX_LOOKED_AT, replica);
             for (&node, peer) in &self.all {
-                if peer.linked && peer.needs_all == Some(true) && !urgent.contains(&node) {
-                    urgent.push(node);
+                if peer.linked && peer.needs_all == Some(true) && !readers.contains(&node) {
+                    readers.push(node);
                 }
             }
-        }
-        if urgent.len() == linked {
-            return self.send_batch();
+            if readers.len() == linked {
+                return self.send_batch();
+            }
+            for &node in &readers {
+                self.send_message(node, topic, now);
+            }
+            unplaced.readers = readers;
+            unplaced.message = Some((topic.clone(), now));
         }
         if is_first {
             self.lanes_due.insert((Lane::Progress, None)); // Its timer sends the batch.
         }
-        for node in self.with_copies(urgent, copies.max(1)) {
-            let peer = self.all.get_mut(&node).expect("the peer is linked");
-            let has_timer = peer.coalescing.due().is_some();
-            let topic = topic.filter(|_| peer.needs_all == Some(false));
-            if !topic.is_some_and(|topic| peer.coalescing.hold(topic, now)) {
-                self.lanes_due.insert((Lane::Journal, Some(node)));
-            } else if !has_timer {
-                self.lanes_due.insert((Lane::Progress, Some(node)));
-            }
-        }
+        self.copies.add(unplaced);
+        self.place_copies();
+    }
+
+    /// Sets whether further operations of the same push are expected. Their copies are placed once that ends.
+    #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node runs handlers"))]
+    pub(in crate::proto) fn set_gathering(&mut self, is_gathering: bool) {
+        self.copies.is_gathering = is_gathering;
+        self.place_copies();
     }
 
     /// Returns the linked peers whose clients may read a topic, or all of them if it has over `at_most` sessions.
@@ -102,10 +109,9 @@ impl Peers {
     /// Asks `copies` peers to confirm this node's journal at once, because a push or a receipt waits for that.
     pub(in crate::proto) fn await_copies(&mut self, copies: usize, applied: &Position) {
         if copies > 0 {
-            self.awaited = applied.get(self.own);
-            for node in self.with_copies(Vec::new(), copies) {
-                self.wake(Lane::Journal, Some(node));
-            }
+            self.copies.wait_for(applied.get(self.own), copies);
+            self.copies.add(Unplaced { copies, readers: Vec::new(), message: None });
+            self.place_copies();
         }
     }
 
@@ -259,6 +265,9 @@ impl Peers {
         let state = self.all.get_mut(&peer).expect("the peer is linked");
         if let Some(asked) = asked {
             state.asked = asked;
+            if !frames.is_empty() {
+                state.round_trip.handle_asked(asked, now);
+            }
             frames.push(Encoded::confirm());
         }
         // Posts have their own byte limit, so that posts and operations cannot starve each other.
@@ -282,21 +291,32 @@ impl Peers {
     /// Returns whether to ask a peer to confirm this node's journal before `sent`, which is on its way to it.
     fn needs_confirmation(&self, peer: &Peer, sent: Seq) -> bool {
         let known = peer.have.get(self.own).max(peer.asked);
-        known < self.awaited.min(sent) || sent.since(known) > Some(self.max_lag() / 4)
+        known < self.copies.awaited().min(sent) || sent.since(known) > Some(self.max_lag() / 4)
     }
 
-    /// Adds linked peers to `peers` until they are `copies`.
-    fn with_copies(&self, mut peers: Vec<NodeId>, copies: usize) -> Vec<NodeId> {
-        if peers.len() >= copies {
-            return peers;
-        }
-        // Copies go to this node's successors in id order, so that no single node gets everyone's copies.
-        for (&node, peer) in self.all.range(self.own..).chain(self.all.range(..self.own)) {
-            if peer.linked && peers.len() < copies && !peers.contains(&node) {
-                peers.push(node);
+    /// Schedules sending the newest operations to the peers that keep their copies.
+    fn place_copies(&mut self) {
+        let Some(unplaced) = self.copies.take_unplaced() else { return };
+        let ring = self.all.range(self.own..).chain(self.all.range(..self.own));
+        let linked = ring.filter(|(_, peer)| peer.linked);
+        for node in unplaced.keepers(linked.map(|(&node, peer)| (node, peer.round_trip.get()))) {
+            match &unplaced.message {
+                None => self.wake(Lane::Journal, Some(node)),
+                Some(_) if unplaced.readers.contains(&node) => {}
+                Some((topic, published)) => self.send_message(node, topic, *published),
             }
         }
-        peers
+    }
+
+    /// Schedules sending a new message to a linked peer: at once, or together with the next ones.
+    fn send_message(&mut self, node: NodeId, topic: &TopicName, now: Instant) {
+        let peer = self.all.get_mut(&node).expect("the peer is linked");
+        let has_timer = peer.coalescing.due().is_some();
+        if peer.needs_all != Some(false) || !peer.coalescing.hold(topic, now) {
+            self.wake(Lane::Journal, Some(node));
+        } else if !has_timer {
+            self.wake(Lane::Progress, Some(node));
+        }
     }
 
     /// Returns by how many operations a peer may lag behind: a quarter of what the tail holds.
