@@ -21,13 +21,8 @@ mod story;
 use crate::{hold_rules, simulate, variable};
 
 /// How much each excuse may cover in 100 seeds.
-const CEILINGS: &[(&str, u64)] = &[
-    (faults::CUT_OFF, 600),
-    (faults::DOUBT, 80),
-    (faults::KILLED, 80),
-    (faults::NEWCOMER, 15),
-    (faults::ONLY_COPY, 1100),
-];
+const CEILINGS: &[(&str, u64)] =
+    &[(faults::CUT_OFF, 600), (faults::DOUBT, 80), (faults::KILLED, 80), (faults::ONLY_COPY, 1100)];
 
 #[test]
 #[ignore = "full tier: slow"]

@@ -7,15 +7,10 @@ use exosphere::NodeId;
 /// How long the peers of a node may take to learn what it has done. This includes the longest handler.
 const NEWS_TAKE: Duration = Duration::from_millis(600);
 
-/// How long the peers of a killed node may take to adopt its sessions.
-const ADOPTION_TAKES: Duration = Duration::from_secs(6);
-
 /// A message that only a killed node had.
 pub(super) const ONLY_COPY: &str = "only_copy";
 /// A node has died before a peer knew what it had handled or delivered.
 pub(super) const KILLED: &str = "killed";
-/// A node has started just after another was killed, so it never heard how far that node's clients had read.
-pub(super) const NEWCOMER: &str = "newcomer";
 /// A client was at a node while that node was cut off.
 pub(super) const CUT_OFF: &str = "cut_off";
 /// A new session gets a gap, because its position is from a node that is dead or cut off.
@@ -30,7 +25,6 @@ pub(super) struct Deed {
 
 #[derive(Default)]
 pub(super) struct Faults {
-    starts: Vec<Deed>,
     kills: Vec<Deed>,
     cuts: Vec<Cut>,
 }
@@ -43,10 +37,6 @@ struct Cut {
 }
 
 impl Faults {
-    pub(super) fn start(&mut self, node: NodeId, now: Duration) {
-        self.starts.push(Deed { node, at: now });
-    }
-
     pub(super) fn kill(&mut self, node: NodeId, now: Duration) {
         self.kills.push(Deed { node, at: now });
     }
@@ -61,13 +51,6 @@ impl Faults {
 
     pub(super) fn is_killed(&self, node: NodeId) -> bool {
         self.kills.iter().any(|kill| kill.node == node)
-    }
-
-    /// Returns whether `later` has started between the kill of `earlier` and the adoption of its sessions.
-    pub(super) fn has_missed_reports(&self, earlier: NodeId, later: NodeId) -> bool {
-        let when = |deeds: &[Deed], node| Some(deeds.iter().find(|deed| deed.node == node)?.at);
-        let times = when(&self.kills, earlier).zip(when(&self.starts, later));
-        times.is_some_and(|(kill, start)| (kill..=kill + ADOPTION_TAKES).contains(&start))
     }
 
     /// Returns the fault that kept the node of `later` from knowing of `earlier`, if there is one.

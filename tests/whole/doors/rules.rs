@@ -19,7 +19,7 @@ use exosphere::{MessageId, NodeId, SessionId};
 
 use super::{
     device::Door,
-    faults::{DOUBT, Deed, Faults, NEWCOMER, ONLY_COPY},
+    faults::{DOUBT, Deed, Faults, ONLY_COPY},
 };
 use crate::record::Steps;
 
@@ -226,8 +226,6 @@ impl Record {
             self.steps.step("repeats", "which its protocol allows");
         } else if let Some(excuse) = self.faults.hid(earlier, delivery, repeats) {
             self.steps.excuse(excuse, format!("{door:?} {message}"), format!("{what} again"));
-        } else if self.faults.has_missed_reports(earlier.node, node) {
-            self.steps.excuse(NEWCOMER, format!("{door:?} {message}"), format!("{what} again"));
         } else {
             self.steps
                 .check(false, format!("once: {what} again, {:?} before a break", end - earlier.at));

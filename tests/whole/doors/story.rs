@@ -11,7 +11,7 @@ use super::grpc;
 use super::{
     atmosphere::Atmosphere,
     device::{Device, Door},
-    faults::{CUT_OFF, DOUBT, KILLED, NEWCOMER, ONLY_COPY},
+    faults::{CUT_OFF, DOUBT, KILLED, ONLY_COPY},
     line::Break,
     plain::{Events, Polls},
     rules::Target,
@@ -60,7 +60,7 @@ const fn millis(millis: u64) -> Duration {
 pub(super) async fn live(mut dice: Dice) {
     let mut fork = || Dice::new(dice.below(u64::MAX));
     let site = Site::new(Cluster::new(MACHINES, Weather::CALM, fork()));
-    site.record().steps.excuses.list(&[ONLY_COPY, KILLED, NEWCOMER, CUT_OFF, DOUBT]);
+    site.record().steps.excuses.list(&[ONLY_COPY, KILLED, CUT_OFF, DOUBT]);
     join_all((0..3).map(|machine| site.start(machine))).await;
     until("the nodes meet", PATIENCE, || site.cluster.differs().is_none()).await;
     let devices: Vec<_> = DOORS.iter().map(|&door| start_device(&site, door, fork())).collect();
@@ -207,9 +207,7 @@ impl Story {
             }
             if self.site.cluster.running().len() < 3 {
                 let machine = dice.pick(&self.site.cluster.down());
-                let at = self.site.record().steps.now();
                 self.site.start(machine).await;
-                self.site.record().faults.start(self.site.cluster.node(machine).id(), at);
             }
             self.until_linked().await;
         }

@@ -153,3 +153,23 @@ fn a_failure_whose_answer_is_forgotten_still_says_whether_it_may_pass() {
         assert!(matches!(outcome, PushOutcome::Refused(why) if why.is_temporary() == may_pass));
     }
 }
+
+#[test]
+fn a_node_that_starts_just_after_a_crash_repeats_nothing_that_was_read() {
+    let mut nodes = Nodes::new([1, 2]);
+    let key = nodes.attach(1);
+    let now = nodes.now;
+    nodes.get(1).join(session(), &topic(), now).unwrap();
+    nodes.publish(1);
+    assert_eq!(nodes.receive(1, key), 1);
+    nodes.pass(Duration::from_millis(200), Duration::from_millis(50));
+    nodes.publish(1);
+
+    // Node 2 has not noticed the crash, so it adopts no session.
+    nodes.cores.remove(&NodeId::from_bits(1));
+    nodes.start(3);
+    nodes.pass(Duration::from_secs(2), Duration::from_millis(100));
+    assert!(nodes.get(3).replica().session(session()).is_some());
+    let key = nodes.attach(3);
+    assert_eq!(nodes.receive(3, key), 1);
+}

@@ -217,7 +217,7 @@ impl Peers {
         source: Source<'_>,
         now: Instant,
     ) -> Vec<Encoded> {
-        let Source { replica, has_schedules, .. } = source;
+        let replica = source.replica;
         let mut frames = Vec::new();
         let mut bytes = 0;
         let mut after = Unbounded;
@@ -227,14 +227,8 @@ impl Peers {
             let mut next = next.max(self.all[&peer].have.get(origin));
             let end = replica.known().get(origin);
             let tail = self.tails.get(origin);
-            // A new node needs a snapshot if origins have been forgotten: no journal contains their
-            // operations any more, but sessions and reports still refer to them. It also needs one for
-            // scheduled messages, whose ages no journal has. Earlier versions need one for histories, too.
-            let is_newcomer = next == Seq::FIRST
-                && !(origin == self.own && self.all[&peer].is_elder)
-                && (replica.has_retired()
-                    || (has_schedules || replica.topics().has_resting())
-                        && self.all[&peer].have.iter().all(|(origin, _)| origin == peer));
+            let is_newcomer =
+                next == Seq::FIRST && self.journal_is_not_enough(peer, origin, source);
             let is_missing = tail.and_then(|tail| tail.get(next)).is_none();
             if next < end && (is_missing || is_newcomer) {
                 self.offer_snapshot(peer, MessageId::new(origin, next), source, now);

@@ -53,6 +53,28 @@ pub(in crate::proto) struct Source<'a> {
 }
 
 impl Peers {
+    /// Returns whether `peer`, which has nothing of the journal of `origin`, also needs what no journal holds.
+    pub(super) fn journal_is_not_enough(
+        &self,
+        peer: NodeId,
+        origin: NodeId,
+        source: Source<'_>,
+    ) -> bool {
+        let Source { replica, has_schedules, .. } = source;
+        let state = &self.all[&peer];
+        if origin == self.own && state.is_elder {
+            return false;
+        }
+        // Sessions and reports still refer to the operations of forgotten origins.
+        let lacks_origins = replica.has_retired();
+        // No journal has the ages of scheduled messages. Earlier versions need those of histories, too.
+        let lacks_ages = (has_schedules || replica.topics().has_resting())
+            && state.have.iter().all(|(origin, _)| origin == peer);
+        // Only their own node reports how far clients have read. The peer does not reach it, and it may be dead.
+        let lacks_reports = origin != self.own && replica.owners().any(|owner| owner == origin);
+        lacks_origins || lacks_ages || lacks_reports
+    }
+
     /// Queues a snapshot for a peer that lacks an operation, unless one that contains it is under way.
     pub(super) fn offer_snapshot(
         &mut self,
