@@ -300,7 +300,8 @@ export interface PostmanOptions<In = Incoming, Out = Outgoing, Fleeting = In> {
   onAckFailed?(failed: Failed): void;
   /**
    * Called for all other errors: a callback threw, the node has no route for the path, or the handler has failed
-   * for a push, which is then the `message`. Without this, errors go to the console. If there is no `onState`, the reason for which a node ended the session is
+   * for a push, which is then the `message`. So is a call or a change that an earlier page has stored, if it fails.
+   * Without this, errors go to the console. If there is no `onState`, the reason for which a node ended the session is
    * such an error, too. So is each cause for which attempts to connect keep failing, once.
    */
   onError?(error: any, message?: string | Uint8Array): void;

@@ -43,11 +43,12 @@ export const CALL_CASES = {
     await world.clock.pass(1000);
     page.unload();
     world.line.set(null);
-    const again = await world.open({ persist: "chat" }, page.tab);
+    const refused = [];
+    const again = await world.open({ persist: "chat", onError: (_, call) => refused.push(call) }, page.tab);
     again.client.subscribe(ROOM);
     await world.clock.pass(10_000);
     assert.deepEqual(world.handled(), ["ana: patient", "ana: kept"]);
-    assert.equal(again.errors.length, 1, "the next page reports the refusal");
+    assert.deepEqual(refused.map((call) => JSON.parse(call)[0]), ["unknown"], "the next page reports which call was refused");
   },
 
   async "a listener hears the history, then events, changes and fleeting events of its name"(world) {

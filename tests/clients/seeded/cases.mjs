@@ -190,6 +190,26 @@ const CASES = {
     assert.deepEqual(world.handled(), ["ana: ana renew", "ana: ana reload"]);
   },
 
+  async "a push after a renewal on a dead line outlives a reload, unless it was another user's"(world) {
+    for (const writer of ["ana", "bob"]) {
+      let user = "ana";
+      const options = { persist: writer, parameters: () => ({ user }) };
+      const page = await world.open(options);
+      world.line.set("dead");
+      user = writer;
+      page.client.renew();
+      page.client.push(writer);
+      // The attempt to connect has not timed out by then.
+      await world.clock.pass(10_000);
+      page.unload();
+      world.line.set(null);
+      user = "ana";
+      await world.open(options, page.tab);
+      await world.clock.pass(1000);
+    }
+    assert.deepEqual(world.handled(), ["ana: ana"]);
+  },
+
   async "after a sign-in without a connection, a reload does not presume the user before"(world) {
     const page = await world.open({ persist: "chat" });
     world.line.set("down");

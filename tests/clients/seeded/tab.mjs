@@ -143,7 +143,9 @@ export class Tab {
   #fail(error, text) {
     this.#story.say(`  onError: ${error.message}`);
     if (error instanceof TypeError || error instanceof ReferenceError) this.#story.broken("recovery", error.stack);
-    if (text !== undefined) this.#story.told.add(text);
+    if (text === undefined) return;
+    // A call is named as it was sent.
+    this.#story.told.add(text.startsWith?.('["say",') ? JSON.parse(text)[1] : text);
   }
 
   /** Begins a new turn of each reader, because the page has another user. */

@@ -82,7 +82,7 @@ export class Client {
     if (all.length === 0) throw new TypeError("there is no URL to connect to");
     this.#options = options;
     this.#dialing = new Dialing(all, chooseTransports(options.transports), options.discover !== false);
-    this.#race = new Race(this.#dialing, (url, blamesTransport) => this.#overtake(url, blamesTransport));
+    this.#race = new Race(this.#dialing, (url, blamesTransport) => this.#overtake(url, blamesTransport), () => postman.handleOffline());
     this.#recognition = new Recognition(this.#dialing, postman.owner, this.#outage);
     this.#keeper = new Keeper(postman, () => this.#restore());
     this.#pulse = new Pulse({
@@ -531,8 +531,8 @@ export class Client {
       this.#settleRenewals();
       this.#tell("unauthorized", refusal ?? new ConnectionError(loss.why, { status }));
     } else if (name === "open" || loss.isLate || dialing.hasTriedAll) {
-      if (name !== "open") postman.owner.handleOffline();
-      postman.outbox.updateStore();
+      if (name === "open") postman.outbox.updateStore();
+      else postman.handleOffline();
       this.#settleRenewals();
       if (this.#state === "connected") this.#tell(globalThis.navigator?.onLine === false ? "offline" : "reconnecting");
     }

@@ -169,6 +169,11 @@ export class Outbox {
     return isNamed(key) && !this.pushes.some((push) => push.key === key);
   }
 
+  /** @type {(push: any) => any} Returns a push's message for a callback, but only if it is known to be the current user's. */
+  messageOf({ message, writer }) {
+    return writer === this.writer || message === SILENT ? message : undefined;
+  }
+
   /** Removes the pushes whose keys match, without settling their promises. */
   forget(isMeant) {
     this.#take(({ key }) => key !== undefined && isMeant(key));
@@ -349,10 +354,10 @@ export class Outbox {
     this.#report(push, { error });
   }
 
-  /** Calls `onAckFailed`. The message is left out unless it is known to be the current user's. */
-  #report({ key, message, attempts, writer }, more) {
-    const isOwn = writer === this.writer || message === SILENT;
-    this.#hooks.tell("onAckFailed", { key, message: isOwn ? message : undefined, attempts, ...more });
+  /** Calls `onAckFailed`. */
+  #report(push, more) {
+    const { key, attempts } = push;
+    this.#hooks.tell("onAckFailed", { key, message: this.messageOf(push), attempts, ...more });
   }
 
   #setTimer() {

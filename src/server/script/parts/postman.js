@@ -226,6 +226,12 @@ export class Postman {
     this.#owesConfirmation = false;
   }
 
+  /** No node can be reached, so nobody else can have signed in. */
+  handleOffline() {
+    this.owner.handleOffline();
+    this.outbox.updateStore();
+  }
+
   /** Another connection has taken the session over, or it has ended. */
   forgetSession() {
     this.session = this.position = null;
@@ -336,7 +342,7 @@ export class Postman {
       const isDoubtful = push.sentIn !== undefined;
       this.questions.resume(push).catch((error) => {
         const isUnanswered = error instanceof TimeoutError || error.message === SESSION_ENDED;
-        if (error !== this.#closed && !(isDoubtful && isUnanswered)) this.fail(error);
+        if (error !== this.#closed && !(isDoubtful && isUnanswered)) this.fail(error, this.outbox.messageOf(push));
       });
     }
     if (!this.isOpen) return;

@@ -46,14 +46,17 @@ export class Race {
   #tookMs = 0;
   #dialing;
   #win;
+  #onSilence;
 
   /**
    * @param {import("../dialing.js").Dialing} dialing
    * @param {(url: string, blamesTransport: boolean) => void} win
+   * @param {() => void} onSilence Called if a probe of one of the application's URLs times out, and no node has answered.
    */
-  constructor(dialing, win) {
+  constructor(dialing, win, onSilence) {
     this.#dialing = dialing;
     this.#win = win;
+    this.#onSilence = onSilence;
   }
 
   /** @param {string} url Handles the start of an attempt. */
@@ -128,6 +131,7 @@ export class Race {
     const ending = new AbortController();
     const timer = setTimeout(() => {
       this.#dialing.handleSilence(url);
+      if (nodes.isOwn(url) && this.#winner === null) this.#onSilence();
       ending.abort();
     }, PROBE_LIFE_MS);
     // The application's query may have a token.
