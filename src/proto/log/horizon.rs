@@ -20,10 +20,10 @@ pub(crate) struct Horizons {
 }
 
 impl Horizons {
-    /// Adds those that another node has [encoded](Self::encode). An earlier version has only the first.
-    pub(crate) fn merge(&mut self, mut encoded: &[u8]) {
+    /// Reads and adds those that another node has [encoded](Self::encode). An earlier version has only the first.
+    pub(crate) fn merge(&mut self, encoded: &mut &[u8]) {
         for own in [&mut self.histories, &mut self.others] {
-            let Ok(other) = rmp_serde::from_read(&mut encoded) else { return };
+            let Ok(other) = rmp_serde::from_read(&mut *encoded) else { return };
             own.merge(&other);
         }
     }
@@ -33,11 +33,12 @@ impl Horizons {
         self.others.renew(applied, own);
     }
 
-    /// Appends both to `bytes`, unless both are empty.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.histories.is_empty() && self.others.is_empty()
+    }
+
+    /// Appends both to `bytes`.
     pub(crate) fn encode(&self, bytes: &mut Vec<u8>) {
-        if self.histories.is_empty() && self.others.is_empty() {
-            return;
-        }
         for horizon in [&self.histories, &self.others] {
             rmp_serde::encode::write(bytes, horizon).expect("writing to memory does not fail");
         }

@@ -41,6 +41,15 @@ pub(in crate::proto) struct Origins {
     elsewhere: Position,
 }
 
+/// What a snapshot says about retirements.
+#[derive(Debug)]
+pub(super) struct Retirements {
+    /// The origins that are retired here because the sender has retired them.
+    pub(super) done: BTreeSet<NodeId>,
+    /// The origins that the sender is yet to retire because another node has, and where their journals end.
+    pub(super) pending: Position,
+}
+
 impl Origins {
     pub(super) fn new(own: NodeId) -> Self {
         Self {
@@ -238,24 +247,29 @@ impl Replica {
         self.origins.active.iter().copied().filter(|&origin| !self.is_alive(origin)).collect()
     }
 
-    /// Encodes the retired and the active origins for a snapshot, and then the horizons.
+    /// Encodes the retired and the active origins for a snapshot, then the horizons, and then the origins that are
+    /// retired elsewhere. What is empty at the end is left out.
     pub(in crate::proto) fn encode_origins(&self) -> Bytes {
         let origins = (&self.origins.order, &self.origins.active);
         let mut bytes = rmp_serde::to_vec(&origins).expect("writing to memory does not fail");
-        self.topics.horizons().encode(&mut bytes);
+        let has_pending = self.origins.elsewhere != Position::new();
+        if has_pending || !self.topics.horizons().is_empty() {
+            self.topics.horizons().encode(&mut bytes);
+        }
+        if has_pending {
+            rmp_serde::encode::write(&mut bytes, &self.origins.elsewhere)
+                .expect("writing to memory does not fail");
+        }
         bytes.into()
     }
 
     /// Takes over the origins of a snapshot that brings the operations `news`. Those that its sender has retired are
-    /// retired here, too, unless this node has anything of them. They are removed from `news`, and returned.
-    pub(super) fn merge_origins(
-        &mut self,
-        mut encoded: &[u8],
-        news: &mut Position,
-    ) -> BTreeSet<NodeId> {
+    /// retired here, too, unless this node has anything of them. They are removed from `news`.
+    pub(super) fn merge_origins(&mut self, mut encoded: &[u8], news: &mut Position) -> Retirements {
         let (retired, active): (Vec<NodeId>, Vec<NodeId>) =
             rmp_serde::from_read(&mut encoded).unwrap_or_default();
-        self.topics.horizons_mut().merge(encoded);
+        self.topics.horizons_mut().merge(&mut encoded);
+        let pending = rmp_serde::from_read(encoded).unwrap_or_default();
         let mut new = BTreeSet::new();
         // The oldest may be missing here because they have given way, and must not push out the latest.
         let taken =
@@ -279,7 +293,7 @@ impl Replica {
                 self.note_active(origin);
             }
         }
-        new
+        Retirements { done: new, pending }
     }
 
     fn note_retired(&mut self, origin: NodeId) {

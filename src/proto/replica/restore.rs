@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Change, Replica};
+use super::{Change, Replica, origins::Retirements};
 use crate::{
     id::{NodeId, SessionId, TopicName},
     proto::{
@@ -27,8 +27,7 @@ pub(in crate::proto) struct Restoring {
     view: Position,
     /// `view` without the origins that were retired here when the merge began.
     news: Position,
-    /// The origins that are retired here because the sender has retired them.
-    retired: BTreeSet<NodeId>,
+    retired: Retirements,
     parts: Peekable<btree_map::IntoValues<u32, SnapshotPart>>,
     /// The sessions in the parts that were merged so far.
     named: Vec<SessionId>,
@@ -190,7 +189,7 @@ impl Replica {
         // Skip the messages of an origin that was retired when the merge began. If it has come back since, they
         // arrive from its journal.
         let is_news = match entry.is_past {
-            true => restoring.retired.contains(&origin) || !self.is_retired(origin),
+            true => restoring.retired.done.contains(&origin) || !self.is_retired(origin),
             false => restoring.news.covers(entry.id),
         };
         let is_kept =
@@ -219,12 +218,14 @@ impl Replica {
         self.applied.merge(&restoring.news);
         for (origin, next) in restoring.view.iter() {
             // Of an origin that was retired here before, nothing was merged.
-            let is_new = restoring.retired.contains(&origin) && self.is_recently_retired(origin);
+            let is_new =
+                restoring.retired.done.contains(&origin) && self.is_recently_retired(origin);
             if is_new || restoring.news.get(origin) >= next {
                 self.known.advance(origin, next);
             }
         }
         self.limit_known();
+        self.note_retired_elsewhere(&restoring.retired.pending);
         self.changes.extend(std::mem::take(&mut restoring.missed));
         self.check();
     }
