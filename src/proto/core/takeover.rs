@@ -101,10 +101,13 @@ impl<'a> Takeover<'a> {
     /// Raises the fence for this node's new `claim` of a session that `last_owner` had.
     pub(super) fn begin(&mut self, claim: Stamp, last_owner: NodeId, now: Instant) {
         let Self { core, session } = self;
+        let has_promised = core.waits.has_promised(*session, claim);
+        if has_promised && let Some(attachment) = core.attachments.of_mut(*session) {
+            attachment.evidence.note_rival();
+        }
         if last_owner != core.id {
             let peer = core.peers.get(last_owner).filter(|peer| peer.linked && !peer.unreachable);
             let can_answer = core.peers.liveness.is_live(last_owner) && peer.is_some();
-            let has_promised = core.waits.has_promised(*session, claim);
             let fence = core.waits.raise(*session, &core.peers, now);
             fence.last_owner = Some(last_owner);
             fence.holds_reading = can_answer;

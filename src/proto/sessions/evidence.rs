@@ -52,6 +52,11 @@ impl Evidence {
         state.attributes.merge(&Attributes::of(WEAK.into(), mark));
     }
 
+    /// Notes that this node had heard of a higher claim before it made its own. That one is no successor.
+    pub(crate) fn note_rival(&mut self) {
+        self.has_rival = true;
+    }
+
     /// Notes the claim in an operation of another node than `own`. Its memberships name the claim that it succeeds: they
     /// were carried by that claim, or began under it. A join that this node has applied, as `known` shows, is ignored. Any
     /// node may have made it, and the claim of a rival would have arrived before it.
