@@ -173,3 +173,16 @@ fn a_node_that_starts_just_after_a_crash_repeats_nothing_that_was_read() {
     let key = nodes.attach(3);
     assert_eq!(nodes.receive(3, key), 1);
 }
+
+#[test]
+fn a_snapshot_passes_on_a_retirement_that_its_sender_has_yet_to_follow() {
+    let mut nodes = Nodes::new([1, 2]);
+    nodes.publish(2);
+    nodes.kill(2);
+    let (now, core, dead) = (nodes.now, nodes.get(1), NodeId::from_bits(2));
+    let ends = Position::from_iter([(dead, core.replica().applied().get(dead))]);
+    let id = MessageId::new(NodeId::from_bits(3), Seq::FIRST);
+    assert!(core.replica.apply(id, Op::Retired { ends }, now));
+    assert!(!core.replica().is_retired(dead));
+    assert_eq!(copy_of(core, now).retired_elsewhere().collect::<Vec<_>>(), [dead]);
+}
