@@ -3,6 +3,9 @@
 //! A question, and an answer to one, is a push with a key of its own. It is sent again on each new connection, until a
 //! node has stored it. Unlike other pushes, it can be cancelled. A question of the application keeps its place among
 //! the pushes. Answers and requests about channels reach no handler, so they need none.
+//!
+//! A handler's answer may arrive before the acknowledgement. The question is still resent in that session, because
+//! its node may die with the only copy of the handler's events.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -130,11 +133,12 @@ impl ClientQuestions {
         key
     }
 
-    /// Cancels a question, so that it is not sent any more.
+    /// Cancels a question that has no answer yet, so that it is not sent any more.
     pub(super) fn forget(&mut self, key: &PushKey) {
-        self.open.remove(key);
-        self.changes.remove(key);
-        self.unstored.retain(|unstored| unstored.key != *key);
+        if self.open.remove(key).is_some() {
+            self.changes.remove(key);
+            self.unstored.retain(|unstored| unstored.key != *key);
+        }
     }
 
     /// Queues the client's answer to the question `id` from the node's application, or its reason to refuse.
@@ -169,9 +173,11 @@ impl ClientQuestions {
     }
 
     /// Handles a new session. Questions that were stored in the old session fail, because nobody will answer them.
-    /// The others are sent again.
+    /// The others are sent again, unless they were answered.
     pub(super) fn handle_new_session(&mut self, earlier: SessionId) {
         self.give_up(|is_stored| is_stored, &Unanswered::SessionOver);
+        self.unstored
+            .retain(|unstored| unstored.after.is_none() || self.open.contains_key(&unstored.key));
         for unstored in &mut self.unstored {
             if unstored.first_sent == FirstSent::InThisSession {
                 unstored.first_sent = FirstSent::In(earlier);
@@ -223,10 +229,12 @@ impl ClientQuestions {
 
     /// Handles the answer to a question, or the refusal of a question or of an answer.
     pub(super) fn handle_answer(&mut self, key: &PushKey, answer: Answer) {
-        if self.open.contains_key(key) {
+        let is_handled = |unstored: &Unstored| unstored.after.is_some() && answer.is_ok();
+        self.unstored.retain(|unstored| unstored.key != *key || is_handled(unstored));
+        self.changes.remove(key);
+        if self.open.remove(key).is_some() {
             self.answered.push_back((key.clone(), answer));
         }
-        self.forget(key);
     }
 
     /// Handles a question from the application on the node.
@@ -362,6 +370,24 @@ mod tests {
         questions.handle_new_session(SessionId::from_bits(1));
         assert_eq!(questions.poll_answered(), Some((first, Err(Unanswered::SessionOver))));
         assert_eq!((sent(&mut questions).len(), questions.poll_answered()), (0, None));
+    }
+
+    #[test]
+    fn an_answered_call_is_resent_in_its_session_until_it_is_acknowledged() {
+        let is_resent = |end: fn(&mut ClientQuestions, &PushKey)| {
+            let mut questions = ClientQuestions::new(&mut Dice::new(7));
+            let key = questions.ask_after(0, "a".into());
+            assert!(questions.poll_before(1).is_some());
+            questions.handle_answer(&key, Ok(None));
+            questions.forget(&key); // As its caller does in the end.
+            end(&mut questions, &key);
+            questions.handle_connected();
+            questions.poll_before(1).is_some()
+        };
+        assert!(is_resent(|_, _| ()));
+        assert!(!is_resent(ClientQuestions::handle_acknowledged));
+        assert!(!is_resent(|questions, _| questions.handle_new_session(SessionId::from_bits(1))));
+        assert!(!is_resent(|questions, key| questions.handle_answer(key, Err(Unanswered::Had))));
     }
 
     #[test]

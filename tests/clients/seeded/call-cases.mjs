@@ -51,6 +51,28 @@ export const CALL_CASES = {
     assert.deepEqual(refused.map((call) => JSON.parse(call)[0]), ["unknown"], "the next page reports which call was refused");
   },
 
+  async "an answered call is resent until it is acknowledged, but only by its page and in its session"(world) {
+    const ends = {
+      crash: () => world.cluster.sendAway(1006),
+      expiry: () => world.cluster.forgetSessions(),
+      reload: (page) => (page.unload(), world.open({ persist: "chat" }, page.tab)),
+    };
+    for (const [name, end] of Object.entries(ends)) {
+      const page = await openApp(world, { persist: "chat" });
+      const room = page.client.subscribe(ROOM);
+      await world.clock.pass(1000);
+      world.cluster.isUnreplicated = true;
+      const said = watch(world, room.call("say", name));
+      await world.clock.pass(1000);
+      assert.deepEqual([said.answer, page.client.pending], [name.length, 0]);
+      world.cluster.isUnreplicated = false;
+      await end(page);
+      await world.clock.pass(30_000);
+      assert.deepEqual(page.errors, []);
+    }
+    assert.deepEqual(world.handled(), ["ana: crash", "ana: crash", "ana: expiry", "ana: reload"]);
+  },
+
   async "a listener hears the history, then events, changes and fleeting events of its name"(world) {
     for (const json of [false, true]) {
       const topic = `/project/${json}`;

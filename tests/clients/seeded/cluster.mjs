@@ -21,6 +21,8 @@ export class Cluster {
   /** The node that greets clients, and what its acknowledgements say. */
   node = "a1";
   stored = { level: "local", nodes: 1 };
+  /** Whether the node's peers are silent, so that it acknowledges no new push. */
+  isUnreplicated = false;
   /** Whether `hello` says that a cookie binds the session. */
   bindsSessions = false;
   /** The session of each push that the guard has refused, by its text. */
@@ -332,6 +334,7 @@ export class Cluster {
     if (frame.fleeting) return this.#passOn(session, frame);
     if (this.id !== undefined && frame.was?.split(" ").some((id) => this.#sessions.get(id)?.keys.has(frame.id))) return [{ ack: frame.id, level: "local", nodes: 1, had: true }];
     if (!session.keys.has(frame.id)) this.#accept(session, frame);
+    if (this.isUnreplicated) return [];
     session.keys.add(frame.id);
     return [{ ack: frame.id, ...this.stored }];
   }

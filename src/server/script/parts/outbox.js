@@ -179,6 +179,18 @@ export class Outbox {
     this.#take(({ key }) => key !== undefined && isMeant(key));
   }
 
+  /**
+   * Keeps resending an answered question until it is acknowledged: its node may die with the only copy of its events.
+   * Callbacks and later pages do not see it any more.
+   * @param {string} key
+   */
+  keepAnswered(key) {
+    const push = this.pushes.find((other) => other.key === key);
+    if (push === undefined) return;
+    if (push.order !== undefined) this.#store?.drop([push.order]);
+    Object.assign(push, { isAnswered: true, message: SILENT, outlivesPage: false, order: undefined });
+  }
+
   /** @type {(isMeant: (push: any) => boolean, error: Error) => void} */
   reject(isMeant, error) {
     for (const push of this.#take(isMeant)) this.#fail(push, error);
@@ -491,7 +503,8 @@ export class Questions {
     if (question === undefined) return;
     this.#open.delete(key);
     clearTimeout(question.timer);
-    this.#outbox.forget((other) => other === key);
+    if (error === null && question.shown !== SILENT) this.#outbox.keepAnswered(key);
+    else this.#outbox.forget((other) => other === key);
     if (error === null) question.resolve(answer);
     else question.reject(error);
   }

@@ -389,6 +389,7 @@ export class Postman {
     if (isOther) this.tell("onUser", user);
     if (!resumed) {
       this.questions.fail(new Error(SESSION_ENDED), ({ isStored }) => isStored);
+      this.outbox.reject(({ isAnswered }) => isAnswered, new Error(SESSION_ENDED));
       this.channels.handleNewSession();
     }
     if (hasChanged) this.channels.revive();
