@@ -17,7 +17,7 @@ from crowds import SECONDS, WARM_SECONDS, Crowd
 from systems import CHAT, INSTALLED, ROOMS, Server, System, systems
 
 # Callgrind is too slow for 8,000 messages a second in 500 rooms. So only some rooms speak, each at that rate.
-ALL_ROOMS, BUSY_ROOMS, RATE = 500, 25, 400
+ALL_ROOMS, ROOM_RATE = 500, 16
 ALLOCATORS = ("malloc", "calloc", "realloc", "posix_memalign")
 # Every use of the core's lock goes through this function.
 LOCKED = "Hub>::hold"
@@ -57,22 +57,23 @@ def control(pid: int, command: str) -> None:
     subprocess.run(["callgrind_control", command, str(pid)], check=True, capture_output=True)
 
 
-def send(crowd: Crowd, silent_nodes: int, seconds: float, rate: int = RATE) -> float:
+def send(crowd: Crowd, silent_nodes: int, seconds: float, rate: int) -> float:
     """Returns how many messages were sent."""
     crowd.begin_sending(silent_nodes, (rate, seconds))
     return crowd.end()[0]["messages"]
 
 
-def profile(system: System, roles: tuple[str, ...], folder: pathlib.Path) -> Iterator[tuple[str, float]]:
+def profile(system: System, roles: tuple[str, ...], folder: pathlib.Path, busy_rooms: int) -> Iterator[tuple[str, float]]:
     """Writes a profile of each node into `folder`. Yields its role, and how many messages it covers."""
     callgrind = ["valgrind", "--tool=callgrind", "--instr-atstart=no", "--compress-strings=no", "--fair-sched=yes"]
     callgrind += [f"--separate-callers60={name}" for name in ALLOCATORS]
+    rate = busy_rooms * ROOM_RATE
     with contextlib.ExitStack() as stack:
         server = Server(dataclasses.replace(system, command=callgrind + system.command), len(roles), False, "")
         stack.callback(server.stop)
         del server.ports[2:]  # The third node has no clients.
-        busy = Crowd(server, 2 * BUSY_ROOMS, "", members=2)
-        quiet = Crowd(server, 2 * (ALL_ROOMS - BUSY_ROOMS), "", members=2, first_room=BUSY_ROOMS)
+        busy = Crowd(server, 2 * busy_rooms, "", members=2)
+        quiet = Crowd(server, 2 * (ALL_ROOMS - busy_rooms), "", members=2, first_room=busy_rooms)
         for crowd in (busy, quiet):
             stack.callback(crowd.stop)
             crowd.do("join")
@@ -82,14 +83,14 @@ def profile(system: System, roles: tuple[str, ...], folder: pathlib.Path) -> Ite
         for role, pid in zip(roles, server.pids):
             control(pid, "--instr=on")
             # Callgrind now translates all code again. Under the full load, the nodes would take each other for dead.
-            send(busy, silent_nodes, WARM_SECONDS, RATE // 10)
-            send(busy, silent_nodes, WARM_SECONDS)
+            send(busy, silent_nodes, WARM_SECONDS, rate // 10)
+            send(busy, silent_nodes, WARM_SECONDS, rate)
             control(pid, "--zero")
-            messages = send(busy, silent_nodes, SECONDS)
+            messages = send(busy, silent_nodes, SECONDS, rate)
             control(pid, "--dump")
             control(pid, "--instr=off")
-            if messages < 0.99 * RATE * SECONDS:
-                sys.exit(f"the nodes have fallen behind while `{role}` was counted: try again when the machine is idle")
+            if messages < 0.99 * rate * SECONDS:
+                sys.exit(f"the nodes have fallen behind while `{role}` was counted: try fewer --busy-rooms")
             shutil.copy(f"{server.folder.name}/callgrind.out.{pid}.1", folder / role)
             yield role, messages
 
@@ -100,6 +101,7 @@ def main() -> None:
     parser.add_argument("--system", choices=kinds, default="exosphere", help="as for compare.py")
     parser.add_argument("--plain", dest="system", action="store_const", const="exosphere-plain", help="the last of these")
     parser.add_argument("--alone", action="store_true", help="only the node that is alone")
+    parser.add_argument("--busy-rooms", type=int, default=25, help=f"how many rooms get {ROOM_RATE} messages a second")
     parser.add_argument("--rooms", type=pathlib.Path, default=ROOMS, help="the example `rooms`")
     parser.add_argument("--chat", type=pathlib.Path, default=CHAT, help="the example `chat`")
     parser.add_argument("--profiles", type=pathlib.Path, default=INSTALLED / "profiles", help="where the profiles are kept")
@@ -110,7 +112,7 @@ def main() -> None:
     print("| node | instructions | under the lock | allocations | under the lock |\n|---|---|---|---|---|")
     system = systems(options.rooms.resolve(), options.chat.resolve())[options.system]
     for roles in CLUSTERS[:1] if options.alone else CLUSTERS:
-        for role, messages in profile(system, roles, options.profiles):
+        for role, messages in profile(system, roles, options.profiles, options.busy_rooms):
             each = (count / messages for count in dataclasses.astuple(Counts.read(options.profiles / role)))
             print("| {} | {:,.0f} | {:,.0f} | {:.1f} | {:.1f} |".format(role, *each), flush=True)
 
