@@ -20,18 +20,18 @@ pub(crate) mod logging;
 mod on_drop;
 #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "a client reads certificates only"))]
 pub(crate) mod pem;
-#[cfg_attr(not(feature = "node"), allow(dead_code, reason = "a client reads certificates only"))]
-pub(crate) mod saved_text;
 #[cfg(feature = "node")]
 pub(crate) mod system;
 #[cfg(feature = "node")]
 mod tasks;
+#[cfg_attr(not(feature = "node"), allow(dead_code, reason = "a client reads certificates only"))]
+pub(crate) mod text_encoding;
 #[cfg(feature = "node")]
 mod warning_limiter;
 
 #[cfg(feature = "node")]
 pub(crate) use self::{
-    pem::Stamps,
+    pem::FileHashes,
     tasks::{Failure, Tasks, message_of},
     warning_limiter::WarningLimiter,
 };

@@ -8,33 +8,33 @@
 //!
 //! The key of a bridged message marks it as such. No bridge forwards a marked message, which prevents loops.
 
+mod config;
+mod deduplication_key;
 #[cfg(all(feature = "redis", feature = "socketio"))]
 mod emitter;
-mod intake;
+mod inbound;
+#[cfg(any(feature = "nats", all(feature = "redis", feature = "socketio")))]
+mod inbound_queue;
 #[cfg(feature = "nats")]
 mod jetstream;
-mod label;
 #[cfg(feature = "nats")]
 mod nats;
 mod outbox;
-mod plan;
-mod reads;
+mod read_size;
 #[cfg(feature = "redis")]
 mod redis;
 mod task;
-#[cfg(any(feature = "nats", all(feature = "redis", feature = "socketio")))]
-mod waiting;
 
 use std::fmt;
 
 use crate::cluster::backplane::{Backplane, Failure};
 
-pub(crate) use plan::{InvalidBridge, Plan};
+pub(crate) use config::{BridgeConfig, InvalidBridge};
 pub(crate) use task::BridgeTask;
 
 /// The handles through which a bridge reaches Socket.IO clients.
 #[derive(Clone)]
-pub(crate) struct Clients {
+pub(crate) struct SocketIoHandles {
     #[cfg(all(feature = "redis", feature = "socketio"))]
     pub(crate) cluster: crate::app::session::ClusterHandle,
     #[cfg(all(feature = "redis", feature = "socketio"))]
@@ -104,7 +104,7 @@ pub struct Bridge {
     /// The source or target at the broker: a JetStream stream, a Redis key or channel prefix, or a NATS subject.
     stream: String,
     name: Option<String>,
-    topics: Topics,
+    topics: BridgedTopics,
     starts_at_oldest: bool,
     #[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "entries of Redis have fields"))]
     field: String,
@@ -131,7 +131,7 @@ enum Broker {
 
 /// The topics of a bridge, and its direction.
 #[derive(Clone)]
-enum Topics {
+enum BridgedTopics {
     Unset,
     Into(String),
     From(String),
@@ -144,7 +144,7 @@ impl Bridge {
             url,
             stream,
             name: None,
-            topics: Topics::Unset,
+            topics: BridgedTopics::Unset,
             starts_at_oldest: false,
             field: "message".to_owned(),
             max_length: None,
@@ -215,13 +215,13 @@ impl Bridge {
     /// `{topic}` stands for the topic that a message comes from: that of another cluster's bridge, or the
     /// subject of NATS with slashes. So `/eu{topic}` is `/eu/orders/17` for the subject `orders.17`.
     pub fn into_topic(self, topic: impl Into<String>) -> Self {
-        Self { topics: Topics::Into(topic.into()), ..self }
+        Self { topics: BridgedTopics::Into(topic.into()), ..self }
     }
 
     /// Sends the broker what is published to a topic, or to all topics that match a pattern: see
     /// [`Node::topics`](crate::Node::topics).
     pub fn from_topics(self, pattern: impl Into<String>) -> Self {
-        Self { topics: Topics::From(pattern.into()), ..self }
+        Self { topics: BridgedTopics::From(pattern.into()), ..self }
     }
 
     /// Sets the name under which the broker and operators know the bridge: 1 to 48 letters, digits, `-` or

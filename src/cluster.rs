@@ -6,12 +6,12 @@
 //! - Credentials: [`secret`] reads the secret, and [`keys`] derives every key from the secret and the name.
 //!   [`identity`] has the certificates by which nodes recognize each other, and the [`NodeKey`] with which
 //!   a node proves which one it is.
-//! - Discovery: [`beacon`] and [`seeds`] find addresses worth dialing, and report them as [`Sighting`]s.
+//! - Discovery: [`beacon`] and [`seeds`] find addresses worth dialing, and report them as [`DiscoveredAddress`]s.
 //!   `address` finds the address that a node advertises.
 //! - Links: [`endpoint`] opens the node's one UDP port. [`mesh`] decides which links there are, `link` runs
 //!   each of them, and `lanes` reads and writes their streams. `questions` carries requests between nodes.
 //!   All of this runs on a `thread` of its own.
-//! - Members: [`gossip`] knows which ones are alive. `warden` enforces the licensed node limit.
+//! - Members: [`gossip`] knows which ones are alive. `enforcer` enforces the licensed node limit.
 //! - Below: [`network`] is what carries datagrams if the system's sockets do not: a [`backplane`], the
 //!   application or a test.
 
@@ -24,24 +24,24 @@ mod discovery;
 pub(crate) mod endpoint;
 pub(crate) mod gossip;
 mod lanes;
+mod license_enforcer;
 mod link;
 pub(crate) mod mesh;
 #[cfg_attr(not(feature = "sim"), allow(unreachable_pub, reason = "only simulations can use it"))]
 pub(crate) mod network;
-mod questions;
+mod peer_requests;
 pub(crate) mod seeds;
 mod thread;
-mod warden;
 
 pub use backplane::{Backplane, Carrier, Datagram, Datagrams};
 pub use credentials::security::Security;
 pub(crate) use credentials::{identity::NodeKey, security::SecurityError};
-pub(crate) use discovery::Sighting;
+pub(crate) use discovery::DiscoveredAddress;
 pub use discovery::{Discover, Discovery};
+#[cfg(feature = "control")]
+pub(crate) use license_enforcer::WARNING_KINDS as LICENSE_WARNINGS;
+pub(crate) use license_enforcer::{SeatDenial, SeatStatus};
 pub(crate) use mesh::{Mesh, MeshConfig, MeshError};
 pub use network::Socket as DatagramSocket;
-pub use questions::AskError;
-pub(crate) use questions::TIMEOUT as ASK_TIMEOUT;
-#[cfg(feature = "control")]
-pub(crate) use warden::WARNING_KINDS as LICENSE_WARNINGS;
-pub(crate) use warden::{Denied, Permit};
+pub use peer_requests::AskError;
+pub(crate) use peer_requests::TIMEOUT as ASK_TIMEOUT;

@@ -2,7 +2,6 @@
 //! thread and statistics.
 
 mod application;
-mod arrival;
 mod catching_up;
 pub(crate) mod connection;
 #[cfg(feature = "socketio")]
@@ -11,41 +10,45 @@ mod fan_out;
 mod filters;
 mod gate;
 mod incidents;
+mod joining;
 mod load;
 mod locked;
 mod mailbox;
 mod push_scope;
-mod reach;
-mod scribe;
+mod reachability;
+pub(crate) mod shared_state;
 mod socket_queue;
-pub(crate) mod states;
 mod statistics;
+mod store_writer;
 pub(crate) mod traces;
 mod watched_files;
 
 pub(crate) use self::{
-    application::{Application, Bare},
-    arrival::Arrival,
+    application::{Application, BareSocketParts},
     fan_out::FanOutTarget,
     filters::{Filters, Named},
     gate::{
-        Allowed, Applicant, Cause as RefusalCause, Denial, Gate, GatedMailbox, Granted,
-        GuardedRoute, HeldPage, Intent, Pass, REUSED_FOR, RouteGuards, Share, Subject, Trial,
-        UserKeys, Visit, counting_topics,
+        AccessPermit, Allowed, BucketOwner, Cause as RefusalCause, Denial, DryRun, Gate,
+        GatedMailbox, Granted, GuardedRoute, HeldPage, Intent, REUSED_FOR, RefusedClient,
+        Requester, RouteGuards, UserKeys, Visit, counting_topics,
     },
     incidents::{Incident, Incidents},
+    joining::JoinStatus,
     load::{Load, LoadFigures},
     locked::{
-        CountedSocket, EXPIRED, Following, Gathering, HEARTBEAT, Hub, LISTED, LastLoan, Presence,
-        PresenceSharing, Turn, WantedMark, Watching, tell, tell_failure,
+        AttachmentStep, CountedSocket, EXPIRED, HEARTBEAT, Hub, LISTED, LastLoan, OnlineFeed,
+        Presence, PresenceFeed, PresenceSharing, PushCork, WantedMark, tell, tell_failure,
     },
-    mailbox::{AccessNews, Call, Callee, Callees, Fault, Full, HandlerCall, Handlers, Mailbox},
+    mailbox::{
+        AccessNews, BoundHandler, Call, EventReceivers, HandlerCall, HandlerFault, Handlers,
+        Mailbox, MailboxFull,
+    },
     push_scope::{
         AnswerSlot, PushScope, because, current_push, current_question, next_cause, set_answered,
     },
-    reach::{FailedLookup, Links, Reach},
-    scribe::Scribe,
+    reachability::{FailedLookup, Links, Reachability},
     socket_queue::{QueueClosed, SocketCall, SocketQueue, SocketWrite, Subprotocol},
+    store_writer::StoreWriter,
     watched_files::{FileKind, WatchedFiles},
 };
 pub use self::{
@@ -58,7 +61,7 @@ pub use self::{
 pub use crate::proto::{InvalidPattern, wire::rows::Rows};
 pub(crate) use crate::{message::Refusal, proto::Pattern};
 #[cfg(feature = "socketio")]
-pub(crate) use event::{Acknowledge, Emitted, EventForm, Outline, Payload, Rejection, split};
+pub(crate) use event::{Acknowledge, DecodedEvent, Emitted, EventForm, Payload, Rejection, split};
 #[cfg(feature = "socketio")]
 pub(crate) use gate::CATCH_UP_TIMEOUT;
 #[cfg(feature = "live")]

@@ -18,18 +18,18 @@ use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use ed25519_dalek::Signature;
 use thiserror::Error;
 
-pub(crate) use decisions::Verdict;
-pub(crate) use grant::{DAY, IfFull, Terms};
-pub(crate) use licenses::{Licenses, Shown};
+pub(crate) use decisions::OperatorAction;
+pub(crate) use grant::{DAY, IfFull, LicenseSettings};
+pub(crate) use licenses::{AnnouncedLicenses, Licenses};
 pub(crate) use peaks::{Peak, Peaks};
 pub(crate) use saved::SavedLicenses;
 
 use crate::{
     base::{
         day::Day,
-        saved_text::{Contents, compact, decode_or_latin_1},
+        text_encoding::{Contents, compact, decode_or_latin_1},
     },
-    proto::licensing::Papers,
+    proto::licensing::LicenseAnnouncement,
 };
 
 pub use grant::{Grant, Validity};
@@ -58,7 +58,7 @@ pub struct License {
 
 impl License {
     /// The longest token, in bytes. Nodes send it to each other again and again.
-    pub const MAX_BYTES: usize = Papers::MAX_TOKEN_BYTES;
+    pub const MAX_BYTES: usize = LicenseAnnouncement::MAX_TOKEN_BYTES;
 
     /// Reads a token, and checks that one of `vendors` has signed it. Nodes that have the licence
     /// trust all of these keys.

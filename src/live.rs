@@ -61,7 +61,7 @@ mod simulated;
 pub use axum::extract::{Path, Query, State};
 
 #[cfg(feature = "live")]
-pub(crate) use self::mount::{Blueprint, Target};
+pub(crate) use self::mount::{MountedApps, Target};
 #[cfg(feature = "live")]
 pub use self::{
     allow::{Allow, anyone, signed_in},

@@ -15,13 +15,13 @@ mod limits;
 mod listen;
 #[cfg(feature = "control")]
 mod metrics;
-mod opening;
-mod question;
+mod operations;
+mod operator_requests;
 #[cfg(feature = "socketio")]
 mod socketio;
 mod start_error;
+mod startup;
 mod statistics;
-mod steering;
 mod urls;
 
 use std::{
@@ -43,20 +43,21 @@ use crate::{
         topic::{Receipt, Topic, Topics},
     },
     base::{Failure, Tasks, clock, logging},
-    cluster::{Denied, Mesh},
-    hub::{Hub, InvalidPattern, Scribe},
+    cluster::{Mesh, SeatDenial},
+    hub::{Hub, InvalidPattern, StoreWriter},
     id::{InvalidTopicName, MessageId, NodeId},
-    proto::{Accounting, Close, CloseCode, Turns},
-    server::{Server, Slots, service::NodeService},
+    proto::{Accounting, Close, CloseCode, PushScheduler},
+    server::{ConnectionLimit, Server, service::NodeService},
     store::{Recovered, StoreState},
 };
 
 #[cfg(feature = "control")]
 pub(crate) use {
-    crate::cluster::AskError, inspect::now_ms, question::Question, steering::NodeChange,
+    crate::cluster::AskError, inspect::now_ms, operations::NodeChange,
+    operator_requests::OperatorRequest,
 };
 
-use self::{audit::AuditLog, inspect::throttle::InspectionThrottle, steering::Hooks};
+use self::{audit::AuditLog, inspect::throttle::InspectionThrottle, operations::Hooks};
 pub use builder::{Builder, IntoAddress};
 pub use events::{MemberEvents, NodeEvents};
 pub use inspect::InvalidSessionFilter;
@@ -90,7 +91,7 @@ struct Inner {
     routes: Arc<Routes>,
     #[cfg(feature = "grpc")]
     grpc: Arc<crate::server::Grpc>,
-    slots: Slots,
+    slots: ConnectionLimit,
     /// What operators did.
     audit: AuditLog,
     inspections: InspectionThrottle,
@@ -105,7 +106,7 @@ struct Inner {
     /// Cancelled once the node has been shut down.
     ended: CancellationToken,
     /// Why the node ended, if the licence did not allow it to run.
-    denied: OnceLock<Denied>,
+    denied: OnceLock<SeatDenial>,
     /// Saves the cluster's licences, if the node has a limit and a store.
     license_store: Option<Arc<licensing::LicenseStore>>,
     /// How many messages the shutdown has lost, if any.
@@ -159,13 +160,13 @@ impl Node {
 
     /// Returns the state of this node's [store](Builder::store), or `None` if the node has none.
     pub fn store_state(&self) -> Option<StoreState> {
-        self.inner.hub.scribe().map(Scribe::state)
+        self.inner.hub.store_writer().map(StoreWriter::state)
     }
 
     /// Returns what this node found in its [store](Builder::store) when it started, or `None` if the node
     /// has none.
     pub fn recovered(&self) -> Option<Recovered> {
-        self.inner.hub.scribe().map(|scribe| scribe.recovered().clone())
+        self.inner.hub.store_writer().map(|store_writer| store_writer.recovered().clone())
     }
 
     /// Returns a handle to the cluster, the same that [handlers](crate::Handler) have.
@@ -288,7 +289,9 @@ impl Node {
             return Err(ServeError::Failed { task: (*task).to_owned(), reason: reason.clone() });
         }
         match (self.inner.denied.get(), self.inner.lost.get()) {
-            (Some(&Denied { max, active, .. }), _) => Err(ServeError::MaxLicenses { max, active }),
+            (Some(&SeatDenial { max, active, .. }), _) => {
+                Err(ServeError::MaxLicenses { max, active })
+            }
             (None, Some(&messages)) => Err(ServeError::NotHandedOver { messages }),
             (None, None) => Ok(()),
         }
@@ -318,7 +321,7 @@ impl Node {
             // A push that begins late would still run when its next owner begins it.
             let stopping = async {
                 tokio::time::sleep(SHUTDOWN_STEP / 2).await;
-                hub.with(|core, _| Turns::stop(core));
+                hub.with(|core, _| PushScheduler::stop(core));
                 std::future::pending().await
             };
             tokio::select! {
@@ -397,7 +400,7 @@ impl Node {
     }
 
     /// Returns the slots that limit the number of client connections.
-    pub(crate) fn slots(&self) -> &Slots {
+    pub(crate) fn slots(&self) -> &ConnectionLimit {
         &self.inner.slots
     }
 }

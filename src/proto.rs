@@ -52,21 +52,23 @@ pub mod wire;
 pub use core::{Attached, Core, CoreEvent, Ended, Outputs, Push};
 #[cfg(feature = "node")]
 pub(crate) use core::{
-    Memberships, Patience, SendOff, SessionEnd, Turns, advance_startup, ask_peers, have_answered,
-    is_cut_off, is_returning, is_unconfirmed, linked_peers, may_lack_sessions, note_gone, unshared,
-    vanished,
+    DelayedConfirmation, GracefulDisconnect, Memberships, PushScheduler, SessionEnd,
+    advance_startup, ask_peers, have_answered, is_cut_off, is_returning, is_unconfirmed,
+    linked_peers, may_lack_sessions, note_gone, unshared, vanished,
 };
 pub use duties::{
     exclusives::{ExclusiveReader, LeaseState},
     schedules::Scheduled,
 };
 #[doc(hidden)] // The released name.
-pub use explain::testimony::InTopic as Seat;
+pub use explain::facts::DeliveryFacts as Testimony;
+#[doc(hidden)] // The released name.
+pub use explain::facts::InTopic as Seat;
 pub use explain::{
     accounting::{Accounting, DropCause, Dropped, Ending, Tally},
     explanation::{Explanation, Outcome},
-    flight::{Deliveries, FlightLimits},
-    testimony::{InTopic, Kept, Step, Testimony, What},
+    facts::{DeliveryFacts, InTopic, Kept, Step, What},
+    flight_recorder::{Deliveries, FlightLimits},
     view::{Fate, Lag, LimitKind, NearLimit, Pending, Usage, View},
 };
 pub use limits::{CoreLimits, Refused};
@@ -83,10 +85,10 @@ pub use log::{
     topics::{TopicKey, TopicState, Topics},
 };
 #[cfg(feature = "node")]
-pub(crate) use membership::public_urls::{PublicUrls, Vantage};
+pub(crate) use membership::public_urls::{ClientLocation, PublicUrls};
 pub use membership::{
     announcement::{Announcement, InvalidAnnouncement, MemberState},
-    news::NodeEvent,
+    events::NodeEvent,
     roster::{Departure, Member, MemberEvent, Roster},
 };
 pub use op::Op;
@@ -95,6 +97,8 @@ pub(crate) use position::PAST;
 pub use position::{InvalidToken, Position};
 #[cfg(any(feature = "grpc", feature = "socketio"))]
 pub(crate) use pushing::outcomes::PushOutcome;
+#[cfg(feature = "node")]
+pub(crate) use pushing::{confirmation_batching::ConfirmationBatching, fence::Missing};
 pub use pushing::{
     durability::{Durability, Level, SlowConsumers, StoredPush},
     facts::PushFacts,
@@ -103,8 +107,6 @@ pub use pushing::{
     post::{Post, PostKey, Posted},
     watches::{Verdict, WatchKey},
 };
-#[cfg(feature = "node")]
-pub(crate) use pushing::{fence::Missing, sharing::Sharing};
 #[cfg(feature = "node")]
 pub(crate) use readers::bookmark::Bookmark;
 pub use readers::{

@@ -5,6 +5,7 @@
 //! `Socket`. `frame` encodes a message once for all of its readers. The meaning of topics and
 //! positions is decided in `proto`, not here.
 
+mod attaching;
 mod dispatch;
 mod encoding;
 pub(crate) mod feed;
@@ -14,8 +15,7 @@ pub(crate) mod history;
 pub(crate) mod http;
 #[cfg(any(feature = "grpc", feature = "socketio"))]
 mod keyed;
-mod marking;
-mod opening;
+mod mark_timer;
 mod poll;
 pub(crate) mod presence;
 mod request;
@@ -42,22 +42,23 @@ pub use http::tls::{TlsError, TlsFiles};
 pub(crate) use http::{
     BoxBody, HttpLimits, Responder,
     body::Body,
-    boxed, let_wait, listen, serve,
-    slots::{IDLE_CONNECTION, Room, Slot, Slots},
+    boxed,
+    connection_limit::{AdjustableLimit, ConnectionLimit, ConnectionPermit, IDLE_CONNECTION},
+    let_wait, listen, serve,
     tls::Tls,
 };
 pub(crate) use request::{
     allowed_origin::AllowedOrigin,
     client_version::ClientVersion,
     cluster_id::ClusterId,
+    connect_policy::{BrowserCookies, ConnectPolicy, lasting},
     cookies::{CookieDomain, Cookies},
     host::Hosts,
     negotiation::{Negotiation, NegotiationError, Purpose, TrackingId},
     origin::Origin,
     parameters::Parameters,
-    pool::{NoRoom, Pool, Reservation},
     received::{Posted, ReceiveError, receive},
-    reception::{Admission, Reception, lasting},
+    upload_pool::{NoRoom, Reservation, UploadPool},
 };
 pub(crate) use websocket::{
     FrameReader, Incoming, Socket, SocketError, subprotocols::Subprotocols,

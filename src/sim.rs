@@ -77,9 +77,9 @@ mod client_state;
 mod clients;
 mod cluster;
 mod connection;
-mod entrance;
-mod machine;
+mod http;
 mod network;
+mod node;
 #[cfg(feature = "socketio")]
 mod socketio;
 mod store;
@@ -87,6 +87,6 @@ mod store;
 pub use client::Client;
 pub use cluster::{Builder, Cluster};
 #[doc(hidden)]
-pub use entrance::Entrance;
+pub use http::Entrance;
 #[cfg(feature = "socketio")]
 pub use socketio::SocketIoClient;

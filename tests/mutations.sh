@@ -111,7 +111,7 @@ mutate 'a log drops at once, without the floor' log/topic_log.rs \
   only_settled_and_replicated_messages_are_trimmed_after_the_minimum_age
 mutate 'what a full log loses is not noted' log/topic_log.rs \
   's/self\.gone\.lost\.advance\(id\.origin, id\.seq\.next\(\)\);/let _ = id;/'
-mutate 'what is taken back before it is heard of is forgotten' replica/fold.rs \
+mutate 'what is taken back before it is heard of is forgotten' replica/apply.rs \
   's/self\.withdraw\(topic, id, &from\);/let _ = from;/'
 mutate 'a snapshot does not say what was taken back' replication/snapshot.rs \
   's/replica\.withdrawn\(\)\.map/replica.withdrawn().take(0).map/'
@@ -155,9 +155,9 @@ mutate 'a session and its pushes are taken over apart' replica/restore.rs \
   's/ \|\| restoring\.is_within_session\(\)//'
 mutate 'a claim ends no older attachment elsewhere' core/takeover.rs \
   's/core\.end_attachment\(\*session, why\);/let _ = why;/'
-mutate 'a closed session may be claimed' replica/fold.rs \
+mutate 'a closed session may be claimed' replica/apply.rs \
   's/if !self\.tombstones\.contains_key\(&id\) \{\n(\s+self\.upsert)/if true {\n$1/'
-mutate 'a departed session may be told to be a member' replica/fold.rs \
+mutate 'a departed session may be told to be a member' replica/apply.rs \
   's/known\.depart\(topic, left\);/let _ = (known, topic, left);/' \
   a_join_that_arrives_after_its_departure_has_no_effect
 mutate 'a session that left departs nowhere' core/sweep.rs \
@@ -203,7 +203,7 @@ mutate 'a takeover says nothing of what it follows' replication/dependencies.rs 
   's/if \*followed >= next/if true || *followed >= next/'
 mutate 'a fence waits for no operation' pushing/fence.rs \
   's/replica\.missing\(&self\.awaited\)/replica.missing(&Position::new())/'
-mutate 'every node tells the handler' core/pushes/turns.rs \
+mutate 'every node tells the handler' core/pushes/scheduler.rs \
   's/if core\.replica\.owner\(\*session\) != Some\(core\.id\) \|\|/if/; s/\n\s+&& known\.claim\.node == core\.id\n\s+&& !core\.is_taking_over\(\*session\)//'
 mutate 'a handover names no running push' core/takeover.rs \
   's/released\.running = wait\.running;/released.running = Running::default();/'
@@ -219,7 +219,7 @@ mutate 'a promise is forgotten' core/takeover.rs \
 mutate 'the push of a lost runner is repeated at once' pushing/runner.rs \
   's/liveness\.is_lost\(runner\.0\.origin\)/$& && false/' \
   the_owner_asks_all_peers_before_it_repeats_the_push_of_a_lost_runner
-mutate 'a weak claim ends a connection for good' sessions/evidence.rs \
+mutate 'a weak claim ends a connection for good' sessions/connection_claim.rs \
   's/is_away \|\| !is_weak &&/is_away ||/' \
   a_request_that_waited_for_a_frozen_node_does_not_end_the_newer_connection
 mutate 'a request that has waited counts as new' core/reading.rs \
@@ -230,7 +230,7 @@ mutate 'the handler is told again after each takeover' pushing/inbox.rs \
   a_node_that_has_a_session_again_continues_with_the_first_open_push
 mutate 'a push is accepted as often as it comes' pushing/inbox.rs \
   's/if self\.has\(key, now\) \{\n\s+return false;/if self.has(key, now) \&\& false {\n            return false;/; s/self\.runs\.get\(epoch\)\.is_some_and\(\|run\| run\.has\(\*number\)\)/{ let _ = number; self.runs.get(epoch).is_none() \&\& false }/'
-mutate 'a message with a known key is published again' replica/fold.rs \
+mutate 'a message with a known key is published again' replica/apply.rs \
   's/Some\(key\) => self\.keys\.get\(topic, key, now\),/Some(key) => self.keys.get(topic, key, now).filter(|_| false),/'
 mutate 'both messages with one key are delivered' replica.rs \
   's/Arc::new\(entry\.emptied\(is_history\)\)/{ let _ = is_history; Arc::clone(&entry) }/'
@@ -264,7 +264,7 @@ mutate 'a node that catches up is not in doubt' replication/sync_state.rs \
 mutate 'a session expires on a node that catches up' core/sweep.rs \
   's/Turns::of\(self, session\)\.ask_if_in_doubt\(now\);//' \
   a_node_that_catches_up_asks_its_peers_before_a_session_expires
-mutate 'a push of another node raises no fence' core/pushes/turns.rs \
+mutate 'a push of another node raises no fence' core/pushes/scheduler.rs \
   's/\.is_some_and\(is_foreign\)/$& && false/' \
   a_push_just_after_a_partition_runs_once
 mutate 'a skipped number raises no fence' core/pushes.rs \
@@ -278,7 +278,7 @@ mutate 'a push that is handled before it is accepted opens' pushing/inbox.rs \
 mutate 'what follows the forgotten waits for ever' core/sweep.rs \
   's/self\.give_up_waiting\(now\);//' \
   an_operation_with_an_unknown_dependency_is_applied_after_a_timeout
-mutate 'what a push led to does not follow the push' core/pushes/turns.rs \
+mutate 'what a push led to does not follow the push' core/pushes/scheduler.rs \
   's/if !core\.replica\.is_retired\(id\.origin\) \{/if false {/' \
   the_acceptance_of_a_push_comes_before_its_effects_on_all_nodes
 mutate 'what a live node has is given up' replication/dependencies.rs \
@@ -309,9 +309,9 @@ mutate 'a loan ignores whom a message is for' readers/live_topic.rs \
 search polls soon 'the right to run pushes depends on one frame' pushing/fence.rs \
   's/self\.unanswered\.iter\(\)\.map\(\|&\(node, _\)\| node\)\.collect\(\)/Vec::new()/; s/since \+ LONGEST_WAIT/since + Duration::from_secs(3)/'
 
-whole channels::rights rights 'a returning client is not checked again' app/route/rights.rs \
+whole channels::rights rights 'a returning client is not checked again' app/route/reauthorization.rs \
   's/if topic\.starts_with\(USERS\) \{\n(\s+Ok)/if true {\n$1/'
-whole channels::rights rights 'a consent never ends' app/route/consents.rs \
+whole channels::rights rights 'a consent never ends' app/route/permission_cache.rs \
   's/self\.is_fresh\(now\)\n\s+&& removals == self\.removals/(true || self.is_fresh(now) && removals == self.removals)/'
 whole channels::rights once 'a channel resumes at the end' app/route/channels.rs \
   's/from = Some\(position\);//'
@@ -341,11 +341,11 @@ whole pushes:: told 'a failure looks like a refusal' hub/gate/codes.rs \
   's/matches!\(self\.code, CloseCode::Internal \| CloseCode::TryAgainLater\)/false/'
 whole keys:: 'one lifetime' 'the key of an old message starts its life again' proto/log/published_keys.rs \
   's/entry\.age, entry\.keyed_at\(\)/Duration::ZERO, None/'
-whole keys:: 'one lifetime' 'a client keeps a key for ever' client/seen.rs \
+whole keys:: 'one lifetime' 'a client keeps a key for ever' client/duplicates.rs \
   's/match first\.1\.zip\(cause\.keyed_at\)/$&.filter(|_| false)/'
-whole silence::nodes_that 'no silence' 'a node does not wait for its least size' hub/arrival.rs \
+whole silence::nodes_that 'no silence' 'a node does not wait for its least size' hub/joining.rs \
   's/nodes\.saturating_sub\(1\)/0/'
-whole keys:: gap 'a second restart is not noticed' proto/replica/returns.rs \
+whole keys:: gap 'a second restart is not noticed' proto/replica/resuming.rs \
   's/let is_missed = is_adrift/let is_missed = false/'
 
 script once 'a message that comes again is new' inbox.js \

@@ -61,7 +61,7 @@ impl Session {
 
     /// Returns the principal with the claims of the client's last connection.
     pub(super) fn latest_principal(&self) -> Option<Principal> {
-        let latest = self.hub().look(|core| {
+        let latest = self.hub().read(|core| {
             let session = core.replica().session_or_closed(self.id())?;
             // The handler of a channel has the principal that the gate has just seen.
             session.holder.principal.clone().filter(|_| *session.path == **self.path())

@@ -14,7 +14,7 @@ use super::session::Session;
 #[cfg(feature = "socketio")]
 use crate::hub::{Emitted, Payload};
 use crate::{
-    hub::{Applicant, Call, Denial},
+    hub::{Call, Denial, Requester},
     id::TopicName,
     message::Message,
     proto::{Close, CloseReason, Detachment, Gap},
@@ -22,7 +22,7 @@ use crate::{
 
 pub use errors::HandlerError;
 #[cfg(feature = "live")]
-pub(crate) use errors::{NOT_HANDLED, Origin};
+pub(crate) use errors::{ErrorOrigin, NOT_HANDLED};
 pub(super) use retry::Retries;
 pub use retry::Retry;
 pub use state::{WithState, with_state};
@@ -255,7 +255,7 @@ pub(crate) trait AnyHandler: Send + Sync {
     /// Asks that guard.
     fn ask_guard<'a>(
         &'a self,
-        _: &'a Applicant,
+        _: &'a Requester,
         _: &'a TopicName,
         _: super::session::ClusterHandle,
     ) -> BoxFuture<'a, Result<crate::hub::Granted, Denial>> {

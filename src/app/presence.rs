@@ -12,7 +12,7 @@ use futures_util::{StreamExt, stream};
 
 use crate::{
     app::{session::ClusterHandle, topic::Topic},
-    hub::{self, Following, OnlineChange, PresenceChange},
+    hub::{self, OnlineChange, PresenceChange, PresenceFeed},
     id::Principal,
     proto::Person,
 };
@@ -76,19 +76,19 @@ impl Presence {
 
     /// Returns how many people are present.
     pub fn count(&self) -> usize {
-        self.inner.look(|audience| audience.len())
+        self.inner.read(|audience| audience.len())
     }
 
     /// Returns who is present: first the principals by name, then the sessions without a principal. Returns
     /// `None` if there are more than the [limit](Self::limit).
     pub fn people(&self) -> Option<Vec<Person>> {
         let is_listed = |people| people <= self.limit;
-        self.inner.look(|audience| is_listed(audience.len()).then(|| audience.people().collect()))
+        self.inner.read(|audience| is_listed(audience.len()).then(|| audience.people().collect()))
     }
 
     /// Returns whether a principal is present.
     pub fn has(&self, principal: &Principal) -> bool {
-        self.inner.look(|audience| audience.has(principal))
+        self.inner.read(|audience| audience.has(principal))
     }
 
     /// Returns a stream of the changes, which begins with who is present now.
@@ -96,7 +96,7 @@ impl Presence {
     /// Changes are gathered for 200 ms and reported together. If people are only counted, they are gathered
     /// for a second.
     pub fn changes(&self) -> PresenceChanges {
-        let following = Following::new(Arc::clone(&self.inner), self.limit);
+        let following = PresenceFeed::new(Arc::clone(&self.inner), self.limit);
         let changes = stream::unfold(following, async |mut following| {
             following.next().await.map(|change| (change, following))
         });

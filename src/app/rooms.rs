@@ -215,7 +215,7 @@ impl Handler for Rooms {
 
     async fn detached(&self, session: &Session, _: Detachment) {
         let (hub, absent) = (Arc::clone(session.hub()), session.clone());
-        let grace = hub.look(|core| core.limits().presence_grace);
+        let grace = hub.read(|core| core.limits().presence_grace);
         hub.tasks().clone().spawn(Span::current(), async move {
             let waited = hub.tasks().until_cancelled(tokio::time::sleep(grace)).await;
             if waited.is_some() && hub.absence(absent.id()).is_some() {
@@ -315,7 +315,7 @@ impl<'a> Room<'a> {
         // A substring search avoids parsing the attributes of all other sessions.
         let wanted = named.map(|id| serde_json::Value::from(id).to_string()).unwrap_or_default();
         let at_most = if named.is_some() { usize::MAX } else { MAX_SCANNED };
-        let members: Vec<_> = self.session.hub().look(|core| {
+        let members: Vec<_> = self.session.hub().read(|core| {
             let replica = core.replica();
             let names = RoomsDialect::ALL.map(|dialect| self.topic(dialect, EVENTS).name());
             let topics = names.into_iter().filter_map(|name| replica.topics().find(name));
@@ -374,7 +374,7 @@ impl<'a> Room<'a> {
     /// Refuses a join that would fail at the limit of a session's topics, before the client is told that it has joined.
     fn check_limit(&self, dialect: RoomsDialect) -> Result<(), Close> {
         let session = self.session.id();
-        let topics = self.session.hub().look(|core| {
+        let topics = self.session.hub().read(|core| {
             let replica = core.replica();
             let is_new = |topic: &TopicName| replica.membership(session, topic).is_none();
             let own = [MESSAGES, EVENTS].map(|part| self.topic(dialect, part).name().clone());
@@ -420,7 +420,7 @@ impl<'a> Room<'a> {
 
     /// Returns the highest number among the room's last messages on this node.
     fn last_number(&self) -> u64 {
-        self.topic(RoomsDialect::Members, MESSAGES).look(|topic| {
+        self.topic(RoomsDialect::Members, MESSAGES).read(|topic| {
             let last = topic.log.iter().rev().take(REPLAYED);
             last.filter_map(|entry| protocol::number_of(entry.message())).max().unwrap_or_default()
         })

@@ -3,13 +3,13 @@
 mod bound;
 mod calls;
 mod channels;
-mod consents;
 mod envelopes;
 mod guards;
 #[cfg(any(feature = "grpc", feature = "socketio"))]
 mod inbox;
+mod permission_cache;
 mod pushes;
-mod rights;
+mod reauthorization;
 mod sockets;
 mod table;
 mod versions;
@@ -30,9 +30,9 @@ use crate::{
     app::{members::Members, session::Session, users::topic_of, websocket::WebSocket},
     base::Tasks,
     hub::{
-        AccessNews, Applicant, Application, Bare, Call, Callees, CountedSocket, Denial,
-        GatedMailbox, Hub, Intent, Mailbox, Pass, PresenceSharing, RefusalCause, RouteGuards,
-        SocketQueue, Subject,
+        AccessNews, AccessPermit, Application, BareSocketParts, Call, CountedSocket, Denial,
+        EventReceivers, GatedMailbox, Hub, Intent, Mailbox, PresenceSharing, RefusalCause,
+        RefusedClient, Requester, RouteGuards, SocketQueue,
     },
     id::{Principal, SessionId, TopicName},
     proto::{Attached, Memberships, SessionRecord, wire::channels::OWN_USER},
@@ -43,16 +43,16 @@ use crate::{
     message::Message,
 };
 
-pub(crate) use table::{CallCount, Route, Table};
+pub(crate) use table::{CallCount, Route, RouteTable};
 pub use table::{InvalidRoute, RouteInfo, SwapError};
 
 use bound::BoundSession;
-use rights::Applicants;
+use reauthorization::LatestRequests;
 use sockets::{BareSockets, BoundSocket};
 
 /// The routes of a node, and the mailboxes of the sessions that are in use.
 pub(crate) struct Routes {
-    directory: Arc<Directory>,
+    directory: Arc<ClusterLookup>,
     /// The queue of handler calls for each session. It lives as long as a task fills it or runs it.
     mailboxes: Mutex<Mailboxes>,
     /// True if the gate or any route has a guard.
@@ -61,14 +61,14 @@ pub(crate) struct Routes {
 
 #[derive(Default)]
 struct Mailboxes {
-    by_session: FxHashMap<(SessionId, Queue), Weak<Mailbox>>,
+    by_session: FxHashMap<(SessionId, MailboxKind), Weak<Mailbox>>,
     /// The map size that triggers a sweep of the entries of dropped mailboxes.
     sweep_at: usize,
 }
 
 /// Which of a session's mailboxes is meant.
 #[derive(Clone, Copy, Eq, Hash, PartialEq)]
-enum Queue {
+enum MailboxKind {
     Handler,
     Requests,
 }
@@ -77,30 +77,30 @@ impl Routes {
     /// Creates the routes, whose handlers `hub` calls from now on. They run as tasks of `clients`, which
     /// shutdown waits for. `span` is that of the node.
     pub(crate) fn new(
-        table: Table,
+        table: RouteTable,
         hub: Arc<Hub>,
         clients: Tasks,
         members: Members,
         span: Span,
     ) -> Arc<Self> {
         let has_guards = hub.gate().has_guards() || table.has_guards();
-        let applicants = Applicants::default();
+        let requesters = LatestRequests::default();
         let bare_sockets = BareSockets::default();
         let directory =
-            Arc::new(Directory { table, hub, members, clients, applicants, bare_sockets });
+            Arc::new(ClusterLookup { table, hub, members, clients, requesters, bare_sockets });
         let routes = Arc::new(Self { directory, mailboxes: Mutex::default(), has_guards });
-        let callees: Weak<Self> = Arc::downgrade(&routes);
-        routes.directory.hub.set_handlers(callees, span);
+        let receivers: Weak<Self> = Arc::downgrade(&routes);
+        routes.directory.hub.set_handlers(receivers, span);
         routes
     }
 
     /// Returns the handlers, by path template and by name.
-    pub(crate) fn table(&self) -> &Table {
+    pub(crate) fn table(&self) -> &RouteTable {
         &self.directory.table
     }
 
     /// Returns the directory of the cluster's sessions and nodes.
-    pub(crate) fn directory(&self) -> Arc<Directory> {
+    pub(crate) fn directory(&self) -> Arc<ClusterLookup> {
         Arc::clone(&self.directory)
     }
 
@@ -112,7 +112,7 @@ impl Routes {
     fn session_mailbox(
         &self,
         session: SessionId,
-        queue: Queue,
+        queue: MailboxKind,
         path: &str,
         principal: Option<&Principal>,
     ) -> Option<Arc<Mailbox>> {
@@ -135,19 +135,19 @@ impl Routes {
 }
 
 /// Finds the sessions and the nodes of the cluster.
-pub(crate) struct Directory {
-    table: Table,
+pub(crate) struct ClusterLookup {
+    table: RouteTable,
     pub(super) hub: Arc<Hub>,
     pub(super) members: Members,
     clients: Tasks,
-    applicants: Applicants,
+    requesters: LatestRequests,
     bare_sockets: BareSockets,
 }
 
-impl Directory {
+impl ClusterLookup {
     /// Returns the session `id`, on whichever node its client is, if this node knows the session.
     pub(super) fn session(self: &Arc<Self>, id: SessionId) -> Option<Session> {
-        let (path, principal) = self.hub.look(|core| {
+        let (path, principal) = self.hub.read(|core| {
             let known = core.replica().session(id).filter(|_| !core.replica().is_ended(id))?;
             Some((Arc::clone(&known.path), known.holder.principal.clone()))
         })?;
@@ -157,9 +157,13 @@ impl Directory {
     }
 }
 
-impl Callees for Routes {
+impl EventReceivers for Routes {
     fn mailbox_for(&self, session: &SessionRecord, call: &Call) -> Option<Arc<Mailbox>> {
-        let queue = if matches!(call, Call::Request) { Queue::Requests } else { Queue::Handler };
+        let queue = if matches!(call, Call::Request) {
+            MailboxKind::Requests
+        } else {
+            MailboxKind::Handler
+        };
         self.session_mailbox(session.id, queue, &session.path, session.holder.principal.as_ref())
     }
 
@@ -190,65 +194,66 @@ impl Application for Routes {
 
     fn identify<'a>(
         &'a self,
-        mut applicant: Applicant,
+        mut requester: Requester,
         topic: Option<&'a TopicName>,
         added: &'a mut HeaderMap,
-    ) -> BoxFuture<'a, Result<Applicant, Denial>> {
-        applicant.begin_sign_in(&self.directory.hub);
-        Box::pin(self.directory.hub.gate().identify(&self.directory, applicant, topic, added))
+    ) -> BoxFuture<'a, Result<Requester, Denial>> {
+        requester.begin_sign_in(&self.directory.hub);
+        Box::pin(self.directory.hub.gate().identify(&self.directory, requester, topic, added))
     }
 
     fn admit<'a>(
         &'a self,
-        applicant: &'a Applicant,
+        requester: &'a Requester,
         topic: &'a TopicName,
         intent: Intent,
-    ) -> BoxFuture<'a, Result<Pass, Denial>> {
+    ) -> BoxFuture<'a, Result<AccessPermit, Denial>> {
         let hub = &self.directory.hub;
-        Box::pin(hub.gate().admit(hub, &self.directory, applicant, topic, intent))
+        Box::pin(hub.gate().admit(hub, &self.directory, requester, topic, intent))
     }
 
     fn admit_again<'a>(
         &'a self,
-        applicant: &'a Applicant,
+        requester: &'a Requester,
         asked: (SessionId, &'a TopicName, Intent),
-    ) -> BoxFuture<'a, Result<Pass, Denial>> {
+    ) -> BoxFuture<'a, Result<AccessPermit, Denial>> {
         let hub = &self.directory.hub;
-        Box::pin(hub.gate().admit_again(hub, &self.directory, applicant, asked))
+        Box::pin(hub.gate().admit_again(hub, &self.directory, requester, asked))
     }
 
-    fn refuse(&self, applicant: &Applicant, topic: Option<&TopicName>, denial: Denial) -> Denial {
-        let subject = Subject {
+    fn refuse(&self, requester: &Requester, topic: Option<&TopicName>, denial: Denial) -> Denial {
+        let subject = RefusedClient {
             route: topic
                 .and_then(|topic| self.directory.route_of(topic))
                 .map(|route| route.template),
             topic: topic.cloned(),
-            principal: applicant.holder().principal.clone(),
+            principal: requester.holder().principal.clone(),
             session: None,
         };
         self.directory.hub.gate().refusals().refuse(&subject, denial)
     }
 
-    fn mailbox(&self, pass: &Pass, session: Option<SessionId>) -> Option<GatedMailbox> {
+    fn mailbox(&self, permit: &AccessPermit, session: Option<SessionId>) -> Option<GatedMailbox> {
         let (id, mailbox) = match session {
-            Some(id) => {
-                (id, self.session_mailbox(id, Queue::Handler, pass.topic(), pass.principal())?)
-            }
+            Some(id) => (
+                id,
+                self.session_mailbox(id, MailboxKind::Handler, permit.topic(), permit.principal())?,
+            ),
             None => {
-                let bound = BoundSession::of_visitor(&self.directory, pass)?;
+                let bound = BoundSession::of_visitor(&self.directory, permit)?;
                 (bound.id(), Arc::new(Mailbox::new(bound, self.directory.clients.clone())))
             }
         };
         let (directory, hub) = (&self.directory, &self.directory.hub);
-        let route = || self.table().sessions_at(pass.topic());
+        let route = || self.table().sessions_at(permit.topic());
         let names_topics = hub.gate().covers_any()
             || self.has_guards && route().is_some_and(|route| route.handler().names_topics());
-        if names_topics && directory.applicants.insert(id, &mailbox, pass.applicant()) {
+        if names_topics && directory.requesters.insert(id, &mailbox, permit.requester()) {
             for topic in hub.with(|core, _| Memberships::of(core, id).hold_all()) {
                 directory.check_later(id, topic, None);
             }
         }
-        Some(GatedMailbox::new(mailbox, pass, session, hub))
+        Some(GatedMailbox::new(mailbox, permit, session, hub))
     }
 
     fn resume_channels(&self, attached: &Attached) -> Option<BoxFuture<'static, ()>> {
@@ -257,54 +262,54 @@ impl Application for Routes {
 
     fn admit_reader<'a>(
         &'a self,
-        pass: &'a Pass,
+        permit: &'a AccessPermit,
         name: &'a str,
-    ) -> BoxFuture<'a, Result<Pass, Denial>> {
+    ) -> BoxFuture<'a, Result<AccessPermit, Denial>> {
         Box::pin(async move {
-            if let Some(user) = pass.principal().filter(|_| name == OWN_USER) {
-                return Ok(pass.for_own_user(topic_of(user)));
+            if let Some(user) = permit.principal().filter(|_| name == OWN_USER) {
+                return Ok(permit.for_own_user(topic_of(user)));
             }
             let topic = TopicName::parse(name)
                 .map_err(|error| Denial::new(RefusalCause::Guard, error.to_string()))?;
             let intent = Intent::Further { is_write: false };
-            self.directory.admit_to_channel(pass.applicant(), &topic, intent).await
+            self.directory.admit_to_channel(permit.requester(), &topic, intent).await
         })
     }
 
     #[cfg(any(feature = "grpc", feature = "socketio"))]
     fn admit_to_inbox<'a>(
         &'a self,
-        applicant: &'a Applicant,
-    ) -> BoxFuture<'a, Result<Option<Pass>, Denial>> {
-        Box::pin(self.directory.admit_to_inbox(applicant))
+        requester: &'a Requester,
+    ) -> BoxFuture<'a, Result<Option<AccessPermit>, Denial>> {
+        Box::pin(self.directory.admit_to_inbox(requester))
     }
 
     fn request<'a>(
         &'a self,
-        pass: &'a Pass,
+        permit: &'a AccessPermit,
         session: Option<SessionId>,
         request: Request<Bytes>,
     ) -> BoxFuture<'a, Option<Response<Bytes>>> {
         let bound = match session {
-            Some(id) => BoundSession::new(&self.directory, id, pass.topic(), pass.principal()),
-            None => BoundSession::of_visitor(&self.directory, pass),
+            Some(id) => BoundSession::new(&self.directory, id, permit.topic(), permit.principal()),
+            None => BoundSession::of_visitor(&self.directory, permit),
         };
         Box::pin(async move { bound?.request(request).await })
     }
 
     fn admit_to_presence<'a>(
         &'a self,
-        pass: &'a Pass,
+        permit: &'a AccessPermit,
         session: SessionId,
     ) -> BoxFuture<'a, Result<Option<Arc<PresenceSharing>>, Denial>> {
         Box::pin(async move {
-            let (hub, topic) = (&self.directory.hub, pass.topic());
-            if let Some(asking) = hub.gate().channels.ask_online(hub, pass.applicant(), topic) {
+            let (hub, topic) = (&self.directory.hub, permit.topic());
+            if let Some(asking) = hub.gate().channels.ask_online(hub, permit.requester(), topic) {
                 let allowed = asking.await.map_err(|denial| {
                     if denial.is_final() {
                         denial
                     } else {
-                        self.refuse(pass.applicant(), Some(topic), denial)
+                        self.refuse(permit.requester(), Some(topic), denial)
                     }
                 })?;
                 allowed.show(hub, session, topic);
@@ -313,25 +318,25 @@ impl Application for Routes {
         })
     }
 
-    fn bare(&self, pass: &Pass) -> Option<Bare> {
-        let found = self.table().at(pass.topic())?;
+    fn bare(&self, permit: &AccessPermit) -> Option<BareSocketParts> {
+        let found = self.table().at(permit.topic())?;
         let Route::WebSockets(_, handler) = found.value else { return None };
         let hub = &self.directory.hub;
         let queue = Arc::new(SocketQueue::new());
         let params = Params::new(&found.params);
-        let path = pass.topic().clone();
+        let path = permit.topic().clone();
         let socket = WebSocket::new(
             path,
             params,
-            pass.principal().cloned(),
+            permit.principal().cloned(),
             Arc::clone(&queue),
             Arc::clone(hub),
         );
-        let bound = BoundSocket::new(&self.directory, socket, handler, &queue, pass);
+        let bound = BoundSocket::new(&self.directory, socket, handler, &queue, permit);
         let mailbox = Arc::new(Mailbox::new(bound, self.directory.clients.clone()));
-        let mailbox = GatedMailbox::new(mailbox, pass, None, hub);
+        let mailbox = GatedMailbox::new(mailbox, permit, None, hub);
         let counted = CountedSocket::new(Arc::clone(hub));
-        Some(Bare { mailbox, queue, whole_bytes: handler.whole_bytes(), counted })
+        Some(BareSocketParts { mailbox, queue, whole_bytes: handler.whole_bytes(), counted })
     }
 
     #[cfg(feature = "socketio")]

@@ -14,12 +14,12 @@ use thiserror::Error;
 use crate::{
     app::{
         members::Members,
-        route::{Directory, Params},
+        route::{ClusterLookup, Params},
         topic::{JoinError, PublishError, Receipt, ResumeError, Topic, Topics},
     },
     base::logging::warn,
     hub::{
-        Allowed, Hub, InvalidPattern, Pattern, Trial,
+        Allowed, DryRun, Hub, InvalidPattern, Pattern,
         connection::{ClientRequest, Connection, Evidence, Transport},
         current_push, next_cause,
         traces::traced,
@@ -45,7 +45,7 @@ struct Inner {
     principal: Option<Principal>,
     /// What the guard has allowed the client, if the path is a channel of an `App` and this handle is for a call.
     allowed: Option<Arc<Allowed>>,
-    directory: Arc<Directory>,
+    directory: Arc<ClusterLookup>,
 }
 
 impl Session {
@@ -55,7 +55,7 @@ impl Session {
         params: Params,
         principal: Option<Principal>,
         allowed: Option<Arc<Allowed>>,
-        directory: Arc<Directory>,
+        directory: Arc<ClusterLookup>,
     ) -> Self {
         Self { inner: Arc::new(Inner { id, path, params, principal, allowed, directory }) }
     }
@@ -82,7 +82,7 @@ impl Session {
         &self.inner.directory.hub
     }
 
-    pub(super) fn directory(&self) -> &Arc<Directory> {
+    pub(super) fn directory(&self) -> &Arc<ClusterLookup> {
         &self.inner.directory
     }
 
@@ -120,7 +120,7 @@ impl Session {
     /// Returns the client's connection to this node. `None` if the client is connected to another node, or
     /// away. A polling client counts as connected between two polls.
     pub fn connection(&self) -> Option<Connection> {
-        if Trial::of(self.id()).is_some() {
+        if DryRun::of(self.id()).is_some() {
             return Some(Connection::new(Transport::LongPolling, Evidence::NextRequest));
         }
         self.hub().connection_of(self.inner.id)
@@ -129,8 +129,8 @@ impl Session {
     /// Returns the request with which the client connected to this node. `None` if the client is connected
     /// to another node, or away.
     pub fn request(&self) -> Option<ClientRequest> {
-        match Trial::of(self.id()) {
-            Some(trial) => Some(trial.request.clone()),
+        match DryRun::of(self.id()) {
+            Some(dry_run) => Some(dry_run.request.clone()),
             None => self.hub().request_of(self.inner.id),
         }
     }
@@ -192,8 +192,8 @@ impl Session {
         cause: impl FnOnce() -> Option<Cause>,
     ) -> Result<Receipt, PublishError> {
         let hub = self.hub();
-        if Trial::is_running() {
-            return Ok(Receipt::of_trial(Arc::clone(hub)));
+        if DryRun::is_running() {
+            return Ok(Receipt::of_dry_run(Arc::clone(hub)));
         }
         let session = self.inner.id;
         let id = traced(&TopicName::private(session), message, |message| {
@@ -275,14 +275,14 @@ impl Session {
     /// Returns the topics that the session has joined besides that of its path, also after its end.
     #[cfg(feature = "socketio")]
     pub(crate) fn further_topics(&self) -> Vec<TopicName> {
-        self.hub().look(|core| core.replica().further_topics(self.inner.id))
+        self.hub().read(|core| core.replica().further_topics(self.inner.id))
     }
 
     /// Returns whether the client is connected to any node, as far as this one knows.
     #[cfg(feature = "socketio")]
     pub(crate) fn is_connected(&self) -> bool {
         let presence =
-            self.hub().look(|core| Some(core.replica().session(self.inner.id)?.presence));
+            self.hub().read(|core| Some(core.replica().session(self.inner.id)?.presence));
         presence == Some(crate::proto::Presence::Attached)
     }
 
@@ -294,7 +294,7 @@ impl Session {
             let topic = core.replica().topics().by_name(&topic);
             topic.is_some_and(|topic| topic.log.is_backlogged(crate::base::clock::now()))
         };
-        while self.hub().look(is_backlogged) && self.is_connected() {
+        while self.hub().read(is_backlogged) && self.is_connected() {
             tokio::time::sleep(std::time::Duration::from_millis(10)).await;
         }
     }
@@ -338,9 +338,9 @@ impl Session {
     /// Ends the session. Its client gets what was sent before, and then the code and the reason, on whichever node
     /// it is connected. Harmless if the session has ended already.
     pub fn close(&self, close: Close) {
-        if let Some(trial) = Trial::of(self.id()) {
-            trial.closed.lock().get_or_insert(close);
-        } else if !Trial::is_running() {
+        if let Some(dry_run) = DryRun::of(self.id()) {
+            dry_run.closed.lock().get_or_insert(close);
+        } else if !DryRun::is_running() {
             self.hub().end(self.inner.id, close);
         }
     }
@@ -398,8 +398,8 @@ impl Session {
     ///
     /// [`JsonError::Read`]: the attribute has another type.
     pub fn attribute<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, JsonError> {
-        if let Some(trial) = Trial::of(self.id()) {
-            return read(trial.attributes.lock().get(name).map(|value| &**value));
+        if let Some(dry_run) = DryRun::of(self.id()) {
+            return read(dry_run.attributes.lock().get(name).map(|value| &**value));
         }
         let find = |core: &Core| core.replica().attributes(self.id())?.get(name).cloned();
         read(self.hub().with(|core, _| find(core)).as_deref())
@@ -409,14 +409,14 @@ impl Session {
         if !(1..=MAX_NAME_BYTES).contains(&name.len()) {
             return Err(AttributeError::InvalidName { bytes: name.len() });
         }
-        if let Some(trial) = Trial::of(self.id()) {
-            let mut attributes = trial.attributes.lock();
+        if let Some(dry_run) = DryRun::of(self.id()) {
+            let mut attributes = dry_run.attributes.lock();
             match value {
                 Some(value) => attributes.insert(name.to_owned(), value.into()),
                 None => attributes.remove(name),
             };
         }
-        if Trial::is_running() {
+        if DryRun::is_running() {
             return Ok(());
         }
         self.hub().with(|core, now| {
@@ -445,11 +445,11 @@ impl fmt::Debug for Session {
 /// Handlers that use this handle can be simulated, because [`sim`](crate::sim) provides the same one.
 #[derive(Clone)]
 pub struct ClusterHandle {
-    pub(super) directory: Arc<Directory>,
+    pub(super) directory: Arc<ClusterLookup>,
 }
 
 impl ClusterHandle {
-    pub(crate) fn new(directory: Arc<Directory>) -> Self {
+    pub(crate) fn new(directory: Arc<ClusterLookup>) -> Self {
         Self { directory }
     }
 

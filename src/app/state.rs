@@ -15,7 +15,7 @@ use super::{
 use crate::{
     hub::{
         Access, Rows, current_question,
-        states::{Loaded, Loader},
+        shared_state::{Loaded, Loader},
     },
     message::{JsonError, Message, event::Change},
     proto::Close,

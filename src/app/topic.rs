@@ -2,8 +2,8 @@
 //!
 //! A message is published at once or later, and once or repeatedly.
 
+mod management;
 mod receipt;
-mod steering;
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -11,14 +11,14 @@ use thiserror::Error;
 
 use crate::{
     app::streams::STREAMS,
-    hub::{Hub, Incident, Pattern, Refusal, Trial, next_cause, traces::traced},
+    hub::{DryRun, Hub, Incident, Pattern, Refusal, next_cause, traces::traced},
     id::{Cause, InvalidPushKey, InvalidTopicName, PushKey, SessionId, TopicName},
     message::{JsonError, Message},
     proto::{self, Accounting, Recipients, Refused, wire::channels::USERS},
 };
 
+pub use management::{ClosureError, JoinError, ResumeError, WithdrawError};
 pub use receipt::{MessageReport, NoDisk, Receipt, Stored};
-pub use steering::{ClosureError, JoinError, ResumeError, WithdrawError};
 
 /// A handle to a topic. Cheap to clone: a clone is the same topic.
 ///
@@ -158,24 +158,24 @@ impl Topic {
     /// Returns whether a session is in this topic, as far as this node knows.
     #[cfg(feature = "control")]
     pub(crate) fn is_read_by(&self, session: SessionId) -> bool {
-        self.look(|topic| topic.members.get(&session).is_some_and(|member| member.until.is_none()))
+        self.read(|topic| topic.members.get(&session).is_some_and(|member| member.until.is_none()))
     }
 
     /// Returns whether any session is in this topic, as far as this node knows.
     #[cfg(feature = "control")]
     pub(crate) fn is_read(&self) -> bool {
-        self.look(|topic| topic.members.values().any(|member| member.until.is_none()))
+        self.read(|topic| topic.members.values().any(|member| member.until.is_none()))
     }
 
     /// Returns the sessions in this topic, on all nodes, as far as this node knows.
     pub fn members(&self) -> Vec<SessionId> {
-        self.look(|topic| topic.members.keys().copied().collect())
+        self.read(|topic| topic.members.keys().copied().collect())
     }
 
     /// Returns the sessions within a range of ids that are in this topic and have not left it.
     #[cfg(feature = "socketio")]
     pub(crate) fn readers(&self, among: impl std::ops::RangeBounds<SessionId>) -> Vec<SessionId> {
-        self.look(|topic| {
+        self.read(|topic| {
             let readers = topic.members.range(among).filter(|(_, member)| member.until.is_none());
             readers.map(|(&session, _)| session).collect()
         })
@@ -186,7 +186,7 @@ impl Topic {
     /// The node removes a topic that has neither sessions nor messages, and counts from zero when the topic
     /// exists again. [`Node::accounting`](crate::Node::accounting) goes on counting.
     pub fn accounting(&self) -> Accounting {
-        self.look(|topic| topic.log.accounting())
+        self.read(|topic| topic.log.accounting())
     }
 
     /// Publishes a message after a delay, even if this node has died by then.
@@ -285,8 +285,8 @@ impl Topic {
         period: Option<Duration>,
     ) -> Result<Stored, PublishError> {
         let _valid: PushKey = name.parse()?;
-        if Trial::is_running() {
-            return Ok(Receipt::of_trial(Arc::clone(&self.hub)).stored(0).await);
+        if DryRun::is_running() {
+            return Ok(Receipt::of_dry_run(Arc::clone(&self.hub)).stored(0).await);
         }
         let message = self.filter(message)?;
         let key = (self.name(), name);
@@ -297,8 +297,8 @@ impl Topic {
     }
 
     /// Reads this node's state of the topic. Returns the default if the node does not have the topic.
-    pub(super) fn look<T: Default>(&self, read: impl FnOnce(&proto::TopicState) -> T) -> T {
-        self.hub.look(|core| {
+    pub(super) fn read<T: Default>(&self, read: impl FnOnce(&proto::TopicState) -> T) -> T {
+        self.hub.read(|core| {
             let topics = core.replica().topics();
             topics.find(&self.name).map(|key| read(topics.get(key))).unwrap_or_default()
         })
@@ -348,8 +348,8 @@ impl Topic {
         message: Message,
         cause: impl FnOnce() -> Option<Cause>,
     ) -> Result<Receipt, PublishError> {
-        if Trial::is_running() {
-            return Ok(Receipt::of_trial(Arc::clone(&self.hub)));
+        if DryRun::is_running() {
+            return Ok(Receipt::of_dry_run(Arc::clone(&self.hub)));
         }
         let id = traced(&self.name, self.filter_as(filtered_as, message)?, |message| {
             let cause = cause();

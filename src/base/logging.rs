@@ -1,7 +1,7 @@
 //! Protects the tasks of a node from panics in the application's log subscriber.
 //!
 //! A subscriber of `tracing` is application code, and may panic: that of `tracing-subscriber` does
-//! once standard error is closed. So a node logs through a [`Guard`], which catches the panic. The
+//! once standard error is closed. So a node logs through a [`PanicGuard`], which catches the panic. The
 //! log line is lost, and the task continues.
 //!
 //! The tasks of clients have no guard. It would cost memory for each client and time for each poll, and it
@@ -24,16 +24,16 @@ use tracing::{
 use tracing_core::span::Current;
 
 /// A subscriber that passes everything on to the application's subscriber, and catches its panics.
-struct Guard(Dispatch);
+struct PanicGuard(Dispatch);
 
-/// Returns the current subscriber behind a [`Guard`], so that it cannot end a task. `None` if there
+/// Returns the current subscriber behind a [`PanicGuard`], so that it cannot end a task. `None` if there
 /// is no subscriber.
 pub(crate) fn guarded() -> Option<Dispatch> {
     let current = get_default(Dispatch::clone);
     if current.is::<NoSubscriber>() {
         return None;
     }
-    Some(if current.is::<Guard>() { current } else { Dispatch::new(Guard(current)) })
+    Some(if current.is::<PanicGuard>() { current } else { Dispatch::new(PanicGuard(current)) })
 }
 
 /// Runs `task` with its logging guarded, so that the application's subscriber cannot end it.
@@ -53,10 +53,11 @@ pub(crate) fn guard_thread<T>(work: impl FnOnce() -> T) -> impl FnOnce() -> T {
     }
 }
 
-/// Records spans with the application's own subscriber, whose layers a [`Guard`] hides. Catches its panics.
+/// Records spans with the application's own subscriber, whose layers a [`PanicGuard`] hides. Catches its panics.
 #[cfg(feature = "otel")]
 pub(crate) fn without_guard(record: impl FnOnce()) {
-    let own = get_default(|current| current.downcast_ref::<Guard>().map(|guard| guard.0.clone()));
+    let own =
+        get_default(|current| current.downcast_ref::<PanicGuard>().map(|guard| guard.0.clone()));
     let _own = own.as_ref().map(set_default);
     quietly(record);
 }
@@ -96,13 +97,13 @@ macro_rules! quiet_trace {
 }
 pub(crate) use quiet_trace as trace;
 
-impl Guard {
+impl PanicGuard {
     fn ask<T>(&self, otherwise: T, ask: impl FnOnce(&Dispatch) -> T) -> T {
         catch_unwind(AssertUnwindSafe(|| ask(&self.0))).unwrap_or(otherwise)
     }
 }
 
-impl Subscriber for Guard {
+impl Subscriber for PanicGuard {
     fn register_callsite(&self, metadata: &'static Metadata<'static>) -> Interest {
         self.ask(Interest::sometimes(), |inner| inner.register_callsite(metadata))
     }
@@ -155,10 +156,10 @@ impl Subscriber for Guard {
 /// A log for tests that keeps each line, and then panics.
 #[cfg(test)]
 #[derive(Clone, Default)]
-pub(crate) struct BrokenLog(tokio::sync::watch::Sender<String>);
+pub(crate) struct PanickingLog(tokio::sync::watch::Sender<String>);
 
 #[cfg(test)]
-impl BrokenLog {
+impl PanickingLog {
     /// Makes this the log of the current thread.
     pub(crate) fn install(&self) -> tracing::dispatcher::DefaultGuard {
         let log = self.clone();
@@ -177,7 +178,7 @@ impl BrokenLog {
 }
 
 #[cfg(test)]
-impl std::io::Write for BrokenLog {
+impl std::io::Write for PanickingLog {
     fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
         self.0.send_modify(|log| log.push_str(&String::from_utf8_lossy(line)));
         panic!("standard error is closed")
@@ -244,7 +245,7 @@ mod tests {
             let guard = guarded().expect("there is a subscriber");
             with_default(&guard, || {
                 info_span!("a span").in_scope(|| info!("in a span"));
-                assert!(guarded().is_some_and(|again| again.is::<Guard>()));
+                assert!(guarded().is_some_and(|again| again.is::<PanicGuard>()));
             });
             super::info!("without a guard");
         });

@@ -14,7 +14,7 @@ use std::{
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem, pem::PemObject};
 use thiserror::Error;
 
-use super::saved_text::{Contents, decoded, repair_pem};
+use super::text_encoding::{Contents, decoded, repair_pem};
 
 /// Reads the certificates in a file, of which there must be at least one.
 pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, PemError> {
@@ -130,9 +130,9 @@ impl PemKind {
 
 /// The hashes of the contents of some files.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct Stamps(Vec<Option<u64>>);
+pub(crate) struct FileHashes(Vec<Option<u64>>);
 
-impl Stamps {
+impl FileHashes {
     /// Reads the stamps of the files at `paths`, in this order. An unreadable file has no stamp.
     /// Neither has a pipe, which can be read only once.
     pub(crate) fn of<'a>(paths: impl IntoIterator<Item = &'a Path>) -> Self {

@@ -17,8 +17,8 @@ use tracing::Span;
 
 use self::packed::{Packed, PackedArguments};
 use super::{
-    BridgeTask, Clients, Failure,
-    waiting::{Arrived, Waiting},
+    BridgeTask, Failure, SocketIoHandles,
+    inbound_queue::{InboundQueue, QueuedMessage},
 };
 use crate::{
     app::topic::Topic,
@@ -114,7 +114,7 @@ pub(super) async fn read(task: &BridgeTask, redis: &Redis) -> Result<Infallible,
     let (mut sink, mut messages) = subscriber.split();
     in_time(async { Ok(sink.psubscribe(&patterns[..]).await?) }).await?;
     task.handle_connected();
-    let waiting = Waiting::new(|lost, why| task.handle_gap(lost, why));
+    let waiting = InboundQueue::new(|lost, why| task.handle_gap(lost, why));
     let receiving = async {
         while let Some(message) = messages.next().await {
             let bytes = message.get_payload_bytes().len();
@@ -128,9 +128,12 @@ pub(super) async fn read(task: &BridgeTask, redis: &Redis) -> Result<Infallible,
     }
 }
 
-async fn emit_all(task: &BridgeTask, waiting: &Waiting<'_, Msg>) -> Result<Infallible, Failure> {
+async fn emit_all(
+    task: &BridgeTask,
+    waiting: &InboundQueue<'_, Msg>,
+) -> Result<Infallible, Failure> {
     loop {
-        for Arrived { message, .. } in waiting.next(MAX_READ).await {
+        for QueuedMessage { message, .. } in waiting.next(MAX_READ).await {
             match task.handle_emitted(&message).await {
                 Ok(()) => task.handle_carried(1),
                 Err(error) => task.handle_refused(message.get_channel_name(), &*error),
@@ -207,7 +210,7 @@ impl BridgeTask {
     }
 
     fn clients(&self, namespace: &str, chosen: BroadcastOptions) -> Result<Broadcast, Failure> {
-        let Clients { cluster, started } = &self.clients;
+        let SocketIoHandles { cluster, started } = &self.clients;
         let topic = Topic::new(path_of(namespace)?, self.hub.clone());
         let all = Broadcast::new(topic, cluster.clone(), Started::clone(started));
         let some = chosen.rooms.iter().fold(all, |clients, room| clients.to(room));

@@ -32,11 +32,11 @@ use uuid::Uuid;
 
 use super::{
     BridgeTask, Failure,
-    intake::Incoming,
+    config::Direction,
+    inbound::Incoming,
     nats::{FORBIDDEN, consumer, has_subject, headers, incoming, subject_of},
     outbox::{BrokerBatch, Outgoing},
-    plan::Direction,
-    reads::{MAX_READ_BYTES, next_count},
+    read_size::{MAX_READ_BYTES, next_count},
 };
 use crate::{
     base::clock,
@@ -58,27 +58,27 @@ pub(super) async fn run(task: &BridgeTask, nats: &Nats) -> Result<Infallible, Fa
 }
 
 /// The subjects for which the server has refused a message.
-type Forbidden = watch::Sender<BTreeSet<String>>;
+type RefusedSubjects = watch::Sender<BTreeSet<String>>;
 
 /// How far a bridge has read a stream.
 #[derive(Deserialize, Serialize)]
 struct Cursor {
     /// When the stream was created. A recreated stream restarts its sequence numbers.
     stream: SystemTime,
-    consumer: Identity,
+    consumer: ConsumerIdentity,
     /// The number of the last message that was read.
     last: u64,
 }
 
 /// Distinguishes a consumer from an earlier one of the same name.
 #[derive(Deserialize, Serialize)]
-struct Identity {
+struct ConsumerIdentity {
     /// It has a random part, if a bridge has made the consumer.
     description: Option<String>,
     created: SystemTime,
 }
 
-impl Identity {
+impl ConsumerIdentity {
     fn of(info: &Info) -> Self {
         Self { description: info.config.description.clone(), created: info.created.into() }
     }
@@ -94,7 +94,7 @@ impl Identity {
 /// The server numbers both messages and deliveries. Skipped messages are not lost if as many deliveries went
 /// to the node that ran the bridge before: that node has stored them, or the server redelivers them.
 #[derive(Debug, Default)]
-struct Losses {
+struct LossDetector {
     /// The highest stream sequence number that was delivered.
     message: u64,
     /// The consumer sequence number of the last delivery.
@@ -105,7 +105,7 @@ struct Losses {
     before: u64,
 }
 
-impl Losses {
+impl LossDetector {
     /// Returns how many messages were lost before a delivery with these numbers.
     fn count(&mut self, message: u64, delivery: u64) -> u64 {
         self.elsewhere += delivery.saturating_sub(self.delivery + 1);
@@ -123,7 +123,7 @@ impl Losses {
 async fn consumer_of(
     task: &BridgeTask,
     client: &Client,
-) -> Result<(Consumer<pull::Config>, Cursor, Losses), Failure> {
+) -> Result<(Consumer<pull::Config>, Cursor, LossDetector), Failure> {
     let stream = context(task, client).get_stream(task.stream()).await?;
     let made = SystemTime::from(stream.cached_info().created);
     // If the consumer was deleted, resume from the cursor that this node remembers.
@@ -148,7 +148,7 @@ async fn consumer_of(
     };
     let consumer = stream.get_or_create_consumer(&name, settings).await?;
     let info = consumer.cached_info();
-    let identity = Identity::of(info);
+    let identity = ConsumerIdentity::of(info);
     let is_replaced = known.is_some_and(|known| known.consumer.is_replaced_by(&identity));
     let last = match read.filter(|_| is_replaced) {
         Some(read) => read,
@@ -169,8 +169,11 @@ async fn consumer_of(
     }
     let cursor = Cursor { stream: made, consumer: identity, last };
     task.remember(&cursor);
-    let mut losses =
-        Losses { message: last, delivery: info.delivered.consumer_sequence, ..Losses::default() };
+    let mut losses = LossDetector {
+        message: last,
+        delivery: info.delivered.consumer_sequence,
+        ..LossDetector::default()
+    };
     if info.num_ack_pending > 0 {
         let first = stream.cached_info().state.first_sequence;
         let removed = first.min(info.delivered.stream_sequence + 1).saturating_sub(last + 1);
@@ -299,7 +302,7 @@ async fn pull(
 async fn write(
     task: &BridgeTask,
     client: &Client,
-    forbidden: &Forbidden,
+    forbidden: &RefusedSubjects,
     topics: &Selection,
 ) -> Result<Infallible, Failure> {
     let context = context(task, client);
@@ -321,7 +324,7 @@ async fn write(
 async fn send(
     task: &BridgeTask,
     context: &Context,
-    forbidden: &Forbidden,
+    forbidden: &RefusedSubjects,
     batch: &BrokerBatch,
 ) -> Result<(), Failure> {
     let mut answers = FuturesUnordered::new();
@@ -450,7 +453,7 @@ mod tests {
 
     #[test]
     fn messages_delivered_to_another_node_do_not_count_as_lost() {
-        let mut losses = Losses { message: 10, delivery: 3, ..Losses::default() };
+        let mut losses = LossDetector { message: 10, delivery: 3, ..LossDetector::default() };
         assert_eq!(losses.count(13, 6), 0, "11 and 12 went to the last node");
         assert_eq!(losses.count(11, 7), 0, "it comes again");
         assert_eq!(losses.count(20, 8), 6);

@@ -14,12 +14,12 @@ use uuid::Uuid;
 
 use super::{
     BridgeTask, Failure,
-    intake::{Incoming, Origin, message_from},
-    label::Label,
+    config::{Direction, TOPIC},
+    deduplication_key::DeduplicationKey,
+    inbound::{Incoming, Origin, message_from},
+    inbound_queue::{InboundQueue, QueuedMessage},
     outbox::{BrokerBatch, Outgoing},
-    plan::{Direction, TOPIC},
-    reads::MAX_READ,
-    waiting::{Arrived, Waiting},
+    read_size::MAX_READ,
 };
 use crate::{
     cluster::backplane::nats::{Connection, Nats},
@@ -38,7 +38,7 @@ pub(super) async fn run(task: &BridgeTask, nats: &Nats) -> Result<Infallible, Fa
 /// Subscribes to a subject, and publishes its messages to topics.
 async fn read(task: &BridgeTask, nats: &Nats) -> Result<Infallible, Failure> {
     let Connection { client, mut ended, dropped, .. } = nats.connect(|options| options).await?;
-    let waiting = Waiting::new(|lost, why| task.handle_gap(lost, why));
+    let waiting = InboundQueue::new(|lost, why| task.handle_gap(lost, why));
     let reading = async {
         // NATS delivers each message to one member of a queue group, so two nodes may briefly overlap.
         let group = consumer(task);
@@ -61,12 +61,12 @@ async fn read(task: &BridgeTask, nats: &Nats) -> Result<Infallible, Failure> {
 
 async fn publish_all(
     task: &BridgeTask,
-    waiting: &Waiting<'_, async_nats::Message>,
+    waiting: &InboundQueue<'_, async_nats::Message>,
 ) -> Result<Infallible, Failure> {
     loop {
         let read = waiting.next(MAX_READ).await;
         // NATS sends each message once, and gives it no id.
-        let of = |Arrived { message: received, lost }: Arrived<async_nats::Message>| {
+        let of = |QueuedMessage { message: received, lost }: QueuedMessage<async_nats::Message>| {
             let id = Uuid::new_v4().to_string();
             Incoming {
                 lost,
@@ -176,7 +176,7 @@ fn names_subject(topic: &str, subject: &str) -> bool {
 /// Returns the headers of a message. JetStream deduplicates messages by their id header.
 pub(super) fn headers(task: &BridgeTask, message: &Outgoing) -> HeaderMap {
     let mut headers = HeaderMap::new();
-    let once = message.label.as_ref().and_then(Label::with_period);
+    let once = message.label.as_ref().and_then(DeduplicationKey::with_period);
     let once = once.unwrap_or_else(|| message.id.to_string());
     // Two bridges may send one message to the same stream, under different subjects.
     headers.insert(ONCE, format!("{} {once}", task.name()));

@@ -5,7 +5,7 @@ use std::{future::poll_fn, sync::Arc, task::Poll, time::Duration};
 use futures_util::FutureExt;
 use tokio::time::timeout;
 
-use super::{BridgeTask, intake, label::Label};
+use super::{BridgeTask, deduplication_key::DeduplicationKey, inbound};
 use crate::{
     hub::Hub,
     id::{MessageId, TopicName},
@@ -67,7 +67,7 @@ pub(super) struct Outgoing {
     pub(super) id: MessageId,
     /// Its place in positions.
     pub(super) place: MessageId,
-    pub(super) label: Option<Label>,
+    pub(super) label: Option<DeduplicationKey>,
     pub(super) topic: TopicName,
     pub(super) message: Message,
 }
@@ -93,7 +93,7 @@ impl BrokerBatch {
                         let message = entry.message().clone();
                         self.bytes += message.len();
                         let place = entry.place();
-                        let label = Label::of(&entry, &task.cluster);
+                        let label = DeduplicationKey::of(&entry, &task.cluster);
                         self.messages.push(Outgoing { id, place, label, topic, message });
                     }
                 }
@@ -116,7 +116,7 @@ impl BrokerBatch {
 
 fn came_through_a_bridge(entry: &Entry) -> bool {
     let key = entry.cause().and_then(|cause| cause.published_key());
-    key.is_some_and(|key| key.to_string().starts_with(intake::MARK))
+    key.is_some_and(|key| key.to_string().starts_with(inbound::MARK))
 }
 
 /// How many messages a batch may have before the bridge sends it, although its position does not cover all of

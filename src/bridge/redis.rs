@@ -22,10 +22,10 @@ use tracing::warn;
 use self::sent_keys::SentKeys;
 use super::{
     BridgeTask, Failure,
-    intake::{Incoming, Origin, message_from},
+    config::Direction,
+    inbound::{Incoming, Origin, message_from},
     outbox::{BrokerBatch, Outgoing},
-    plan::Direction,
-    reads::{MAX_READ_BYTES, next_count},
+    read_size::{MAX_READ_BYTES, next_count},
 };
 use crate::{
     base::clock,

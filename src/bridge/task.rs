@@ -15,10 +15,10 @@ use tokio::{sync::watch, time::sleep};
 use tracing::{debug, info, warn};
 
 use super::{
-    Clients, Failure,
-    intake::Recent,
+    Failure, SocketIoHandles,
+    config::{BridgeConfig, BrokerServers, Direction},
+    inbound::RecentMessages,
     outbox::Outbox,
-    plan::{Direction, Plan, Server},
 };
 use crate::{
     base::{clock, message_of},
@@ -31,7 +31,7 @@ use crate::{
 
 /// A bridge on one node.
 pub(crate) struct BridgeTask {
-    pub(super) plan: Plan,
+    pub(super) plan: BridgeConfig,
     /// The name of this cluster.
     pub(super) cluster: String,
     pub(super) hub: Arc<Hub>,
@@ -39,11 +39,11 @@ pub(crate) struct BridgeTask {
         not(all(feature = "redis", feature = "socketio")),
         allow(dead_code, reason = "only a bridge from Redis emits to them")
     )]
-    pub(super) clients: Clients,
+    pub(super) clients: SocketIoHandles,
     /// The position from which topics are sent if no node has run the bridge before.
     begin: Position,
     status: Mutex<Status>,
-    pub(super) recent: Mutex<Recent>,
+    pub(super) recent: Mutex<RecentMessages>,
     /// Whether this node is to run the bridge.
     is_chosen: watch::Sender<bool>,
 }
@@ -74,8 +74,13 @@ struct Status {
 impl BridgeTask {
     /// Creates a bridge without starting it. An outbound bridge starts with the messages published from now on,
     /// unless another node has run it before: then it resumes from that node's position.
-    pub(crate) fn new(plan: Plan, cluster: &str, hub: &Arc<Hub>, clients: Clients) -> Self {
-        let begin = hub.look(|core| match &plan.direction {
+    pub(crate) fn new(
+        plan: BridgeConfig,
+        cluster: &str,
+        hub: &Arc<Hub>,
+        clients: SocketIoHandles,
+    ) -> Self {
+        let begin = hub.read(|core| match &plan.direction {
             Direction::From(topics) => {
                 core.replica().topics().end_of_all(topics, core.replica().applied())
             }
@@ -220,15 +225,15 @@ impl BridgeTask {
     async fn connect(&self) -> Result<Infallible, Failure> {
         match &self.plan.server {
             #[cfg(feature = "nats")]
-            Server::JetStream(nats) => super::jetstream::run(self, nats).await,
+            BrokerServers::JetStream(nats) => super::jetstream::run(self, nats).await,
             #[cfg(feature = "nats")]
-            Server::Nats(nats) => super::nats::run(self, nats).await,
+            BrokerServers::Nats(nats) => super::nats::run(self, nats).await,
             #[cfg(all(feature = "redis", feature = "socketio"))]
-            Server::Redis(redis) if matches!(self.plan.direction, Direction::Clients) => {
+            BrokerServers::Redis(redis) if matches!(self.plan.direction, Direction::Clients) => {
                 super::emitter::read(self, redis).await
             }
             #[cfg(feature = "redis")]
-            Server::Redis(redis) => super::redis::run(self, redis).await,
+            BrokerServers::Redis(redis) => super::redis::run(self, redis).await,
         }
     }
 

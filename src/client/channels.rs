@@ -29,14 +29,14 @@ use std::{
 pub(super) use self::holds::{Hold, Holder};
 use self::{
     holds::Holds,
-    moves::Unsure,
-    stall::{Failing, refusal_of},
+    moves::UnreplicatedRequest,
+    stall::{GuardFailures, refusal_of},
 };
 use super::{
+    duplicates::DuplicateFilter,
     errors::SubscribeError,
     inbox::{Event, ReceiveQueue},
     questions::ClientQuestions,
-    seen::Seen,
 };
 use crate::{
     id::{MessageId, PushKey, SessionId, TopicName},
@@ -63,7 +63,7 @@ pub(super) struct Channels {
     /// The request that has no answer yet, and the channels that it leaves.
     asked: Option<(PushKey, Vec<String>)>,
     /// The last request, while only one node may have it.
-    unsure: Option<Unsure>,
+    unsure: Option<UnreplicatedRequest>,
     asked_at: Option<Instant>,
     answered_at: Option<Instant>,
     /// False if nothing has changed since the last look.
@@ -91,7 +91,7 @@ struct Channel {
     has_renewed: bool,
     /// True if the node's last answer was to ask again.
     is_put_off: bool,
-    failing: Option<Failing>,
+    failing: Option<GuardFailures>,
 }
 
 #[derive(Debug)]
@@ -447,7 +447,7 @@ impl Channel {
     }
 
     /// Returns what the node is asked for, or `None` if it should leave the topic.
-    fn wanted(&self, name: &str, seen: &Seen) -> Option<Wanted> {
+    fn wanted(&self, name: &str, seen: &DuplicateFilter) -> Option<Wanted> {
         let presence = self.wants_presence;
         let wanted = Wanted { topic: name.to_owned(), presence, ..Wanted::default() };
         match &self.state {
@@ -568,7 +568,7 @@ impl Channel {
     }
 
     /// Returns the channel's topic. A node of `784da0be` does not name that of `@me`, so it may be that of any user.
-    fn topics(&self, seen: &Seen) -> Vec<TopicName> {
+    fn topics(&self, seen: &DuplicateFilter) -> Vec<TopicName> {
         match &self.topic {
             Some(topic) => vec![topic.clone()],
             None => seen.topics_below(USERS),

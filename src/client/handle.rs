@@ -24,11 +24,11 @@ use super::{
     connector::{Address, Connector, Dialer, Header, Value},
     errors::{ConnectError, PushError},
     inbox::Event,
-    machine::{Config, Machine},
+    machine::{ClientMachine, Config},
     outbox::Acknowledgement,
-    questions::Answering,
+    questions::AnswerCallback,
     shared::{Pushed, Shared, check_length},
-    task::Task,
+    task::ClientTask,
 };
 use crate::{
     base::clock,
@@ -186,12 +186,12 @@ impl Client {
 
     /// Returns the id of the session. Keep it secret: anybody who knows it can take over the session.
     pub fn session(&self) -> SessionId {
-        self.shared.look(|machine| session_and_node(machine).0)
+        self.shared.read(|machine| session_and_node(machine).0)
     }
 
     /// Returns the node that the client is connected to, or was connected to last.
     pub fn node(&self) -> NodeId {
-        self.shared.look(|machine| session_and_node(machine).1)
+        self.shared.read(|machine| session_and_node(machine).1)
     }
 
     /// Ends the session, and waits until the node has been notified, for 2 s at most.
@@ -235,7 +235,7 @@ impl fmt::Debug for Client {
     }
 }
 
-fn session_and_node(machine: &Machine) -> (SessionId, NodeId) {
+fn session_and_node(machine: &ClientMachine) -> (SessionId, NodeId) {
     machine.session().expect("a client has been connected before it is handed out")
 }
 
@@ -293,7 +293,7 @@ pub struct ClientBuilder {
     dialer: Option<Dialer>,
     headers: Vec<Header>,
     ca_file: Option<PathBuf>,
-    answering: Option<Answering>,
+    answering: Option<AnswerCallback>,
 }
 
 // A builder only stores its settings. It does not call the function that renews a credential.
@@ -456,7 +456,7 @@ impl ClientBuilder {
             is_push_only: self.is_push_only,
             seed: seed(),
         };
-        let mut machine = Machine::new(&config, clock::now());
+        let mut machine = ClientMachine::new(&config, clock::now());
         machine.nodes.discovers = self.discovers;
         machine.takes_questions = self.answering.is_some();
         machine.reports_failures = self.reports_failures;
@@ -464,8 +464,8 @@ impl ClientBuilder {
         let (task, ended) = oneshot::channel();
         let client = Client { shared: Arc::clone(&shared), ended };
         let connector = Arc::new(connector);
-        Task { shared: Arc::clone(&shared), connector }.spawn(self.answering, task);
-        let reached = |machine: &Machine| match machine.session() {
+        ClientTask { shared: Arc::clone(&shared), connector }.spawn(self.answering, task);
+        let reached = |machine: &ClientMachine| match machine.session() {
             Some(_) => Some(Ok(())),
             None => machine.outcome(),
         };

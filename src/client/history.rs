@@ -14,7 +14,7 @@ use super::{
     connector::POSITION,
     handle::Client,
     inbox::Received,
-    requests::{HttpResponse, Reading},
+    requests::{HttpReader, HttpResponse},
     shared::Shared,
     subscribing::Channel,
 };
@@ -100,8 +100,8 @@ impl Client {
         before: Option<&str>,
         at_most: usize,
     ) -> Result<OlderMessages, HistoryError> {
-        let live = self.shared.look(|machine| machine.inbox.live_since().map(str::to_owned));
-        Pages { shared: &self.shared, channel: None, at_most }
+        let live = self.shared.read(|machine| machine.inbox.live_since().map(str::to_owned));
+        PageReader { shared: &self.shared, channel: None, at_most }
             .read(before.map(str::to_owned).or(live))
             .await
     }
@@ -126,23 +126,25 @@ impl Channel {
         // It begins again for another user.
         self.shared.wait_for_channels(|machine| !machine.channels.is_opening(&self.name)).await;
         let start =
-            self.shared.look(|machine| machine.channels.start(&self.name).map(str::to_owned));
+            self.shared.read(|machine| machine.channels.start(&self.name).map(str::to_owned));
         let start = start
             .filter(|_| !self.hold.is_released())
             .ok_or_else(|| HistoryError::Refused { reason: ENDED.to_owned() })?;
         let end = before.map_or(start, str::to_owned);
-        Pages { shared: &self.shared, channel: Some(&self.name), at_most }.read(Some(end)).await
+        PageReader { shared: &self.shared, channel: Some(&self.name), at_most }
+            .read(Some(end))
+            .await
     }
 }
 
 /// Reads the pages of a channel, or else of the connection's path.
-struct Pages<'a> {
+struct PageReader<'a> {
     shared: &'a Shared,
     channel: Option<&'a str>,
     at_most: usize,
 }
 
-impl Pages<'_> {
+impl PageReader<'_> {
     async fn read(&self, mut end: Option<String>) -> PageResult {
         loop {
             let page = self.read_page(end).await?;
@@ -162,11 +164,11 @@ impl Pages<'_> {
                 self.channel.map(|name| utf8_percent_encode(name, NON_ALPHANUMERIC).to_string()),
             ),
         ];
-        let writer = self.shared.look(|machine| machine.owner.writer());
+        let writer = self.shared.read(|machine| machine.owner.writer());
         let mut attempt = 0;
         loop {
-            let answer = Reading::new(self.shared).get(&own, ANSWER_WITHIN).await;
-            if self.shared.look(|machine| machine.owner.is_still(writer)) == Some(false) {
+            let answer = HttpReader::new(self.shared).get(&own, ANSWER_WITHIN).await;
+            if self.shared.read(|machine| machine.owner.is_still(writer)) == Some(false) {
                 return Err(unreachable("the client is another user now"));
             }
             let mut pause = FIRST_PAUSE * (1 << attempt);

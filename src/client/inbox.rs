@@ -18,9 +18,9 @@ use std::{collections::VecDeque, mem};
 use tokio::sync::mpsc;
 
 use self::listeners::Listeners;
-pub(super) use self::listeners::{Arrival, ListenerId, Next, Subject};
+pub(super) use self::listeners::{EventSelector, ListenerId, Next, QueuedEvent};
 pub use self::person::Person;
-use super::seen::Seen;
+use super::duplicates::DuplicateFilter;
 use crate::{
     id::{MessageId, NodeId, SessionId, SortKey, TopicName},
     message::Message,
@@ -47,9 +47,9 @@ pub(super) struct ReceiveQueue {
     /// The latest presence event, until the application receives it. A newer one replaces it.
     presence: VecDeque<Event>,
     /// Fleeting messages that the application has not received.
-    fleeting: VecDeque<Arrival>,
+    fleeting: VecDeque<QueuedEvent>,
     listeners: Listeners,
-    pub(super) seen: Seen,
+    pub(super) seen: DuplicateFilter,
     /// The shared states, which get the changes and gaps of their topics.
     pub(super) followers: Vec<(String, mpsc::Sender<Event>)>,
     /// True if the application wants no messages.
@@ -146,7 +146,7 @@ impl ReceiveQueue {
 
     /// Passes a change or a gap that is not for `next` to its listeners, now or later.
     fn offer_of_state(&mut self, event: Event) {
-        let arrival = Arrival::from(event);
+        let arrival = QueuedEvent::from(event);
         let is_gap = matches!(arrival.event, Event::Gap { .. });
         if (!self.listeners.offer(&arrival, false) || is_gap) && self.listeners.keeps() {
             self.listeners.keep(arrival.event);
@@ -166,7 +166,7 @@ impl ReceiveQueue {
             }
             FromNode::Fleeting { topic, message, sender } => {
                 let event = Event::Fleeting { topic, message };
-                self.queue_fleeting(Arrival { event, sender: sender.map(Into::into) });
+                self.queue_fleeting(QueuedEvent { event, sender: sender.map(Into::into) });
             }
             FromNode::Presence { topic, present } => {
                 self.handle_event(Event::of_presence(topic, present))
@@ -208,13 +208,13 @@ impl ReceiveQueue {
     /// Queues a message that is known to be new, for its listeners or else for `next`.
     pub(super) fn queue(&mut self, received: Received, is_history: bool) {
         let bytes = received.message.len();
-        let arrival = Arrival::from(Event::Message(received));
+        let arrival = QueuedEvent::from(Event::Message(received));
         if !self.listeners.offer(&arrival, is_history) && !self.is_push_only {
             self.add(arrival.event, bytes);
         }
     }
 
-    fn queue_fleeting(&mut self, arrival: Arrival) {
+    fn queue_fleeting(&mut self, arrival: QueuedEvent) {
         if !self.listeners.offer(&arrival, false) && !self.is_push_only {
             self.fleeting.push_back(arrival);
             if self.fleeting.len() > Self::MAX_FLEETING {

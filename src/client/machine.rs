@@ -18,9 +18,9 @@
 //!
 //! A second hello may arrive if the connection continues on another node.
 
+mod disconnects;
 mod frames;
 mod liveness;
-mod losses;
 mod sending;
 
 use std::{
@@ -29,17 +29,17 @@ use std::{
     time::{Duration, Instant},
 };
 
-use self::liveness::{Liveness, Slack};
+use self::liveness::{ExtraTimeout, Liveness};
 use super::{
     backoff::Renewal,
     channels::Channels,
     connector::Address,
+    current_user::{CurrentUser, SentCounts},
     errors::ConnectError,
     handle::ConnectionState,
     inbox::{ConnectionNumber, Event, ReceiveQueue},
     nodes::{Nodes, Rejection},
-    outbox::{Outbox, Ticket},
-    owner::{Owner, Written},
+    outbox::{Outbox, PushSerial},
     progress::WaitClock,
     questions::{ClientQuestions, Unanswered},
 };
@@ -55,13 +55,13 @@ use crate::{
 
 /// The client's side of a session.
 #[derive(Debug)]
-pub(super) struct Machine {
+pub(super) struct ClientMachine {
     state: State,
     pub(super) connection: ConnectionNumber,
     session: Option<(SessionId, NodeId)>,
     /// True if the application has given that session up.
     is_forgotten: bool,
-    pub(super) owner: Owner,
+    pub(super) owner: CurrentUser,
     pub(super) outbox: Outbox,
     pub(super) questions: ClientQuestions,
     /// True if the application answers questions. Otherwise it gets them as messages.
@@ -77,7 +77,7 @@ pub(super) struct Machine {
     pub(super) nodes: Nodes,
     pub(super) wait_clock: WaitClock,
     pub(super) heartbeat: Duration,
-    slack: Slack,
+    extra_timeout: ExtraTimeout,
     /// The reason why the last connection was lost.
     lost: String,
     /// How many connections and attempts have failed.
@@ -144,7 +144,7 @@ pub(super) enum Transmit {
     Ping,
 }
 
-impl Machine {
+impl ClientMachine {
     /// How long a connection must last to count as a success.
     pub(super) const STABLE_AFTER: Duration = Duration::from_secs(1);
 
@@ -164,7 +164,7 @@ impl Machine {
             connection: 0,
             session: None,
             is_forgotten: false,
-            owner: Owner::default(),
+            owner: CurrentUser::default(),
             outbox: Outbox::new(config.ack_interval, &mut dice),
             questions: ClientQuestions::new(&mut dice),
             takes_questions: false,
@@ -176,7 +176,7 @@ impl Machine {
             nodes: Nodes::new(config.nodes.clone(), now),
             wait_clock: WaitClock::new(now),
             heartbeat: config.heartbeat,
-            slack: Slack::default(),
+            extra_timeout: ExtraTimeout::default(),
             lost: String::new(),
             losses: 0,
             refusal: None,
@@ -202,7 +202,7 @@ impl Machine {
     /// Handles the beginning of an attempt on the network, once the application has given its credentials.
     pub(super) fn handle_dialing(&mut self, now: Instant) {
         if matches!(self.state, State::Dialing { .. }) {
-            self.nodes.allowance.handle_dialing(now);
+            self.nodes.connect_timeout.handle_dialing(now);
             self.nodes.race.handle_progress(now);
         }
     }
@@ -295,9 +295,9 @@ impl Machine {
             // While the client does not read, it cannot know that the node is silent.
             State::Live { .. } if !has_room => self.handle_heard(now),
             State::Live { liveness, .. }
-                if liveness.dead_at(self.heartbeat, &self.slack) <= now =>
+                if liveness.dead_at(self.heartbeat, &self.extra_timeout) <= now =>
             {
-                self.slack.handle_silence();
+                self.extra_timeout.handle_silence();
                 self.handle_rejected(Rejection::SILENCE, &"the node is silent", now);
                 self.gave_up = Some(now); // A frozen node may still read the last poll.
             }
@@ -362,12 +362,12 @@ impl Machine {
         }
     }
 
-    fn written(&self) -> Written {
-        Written { pushes: self.outbox.tickets(), questions: self.questions.asked() }
+    fn written(&self) -> SentCounts {
+        SentCounts { pushes: self.outbox.serials(), questions: self.questions.asked() }
     }
 
     /// Gives up what the user before has written.
-    fn drop_user(&mut self, end: Written, now: Instant) {
+    fn drop_user(&mut self, end: SentCounts, now: Instant) {
         self.channels.handle_new_user(&mut self.questions);
         for writes in self.owner.named_before(end) {
             self.disown(writes, now);
@@ -375,7 +375,7 @@ impl Machine {
         self.fleeting.clear();
     }
 
-    pub(super) fn disown(&mut self, Range { start, end }: Range<Written>, now: Instant) {
+    pub(super) fn disown(&mut self, Range { start, end }: Range<SentCounts>, now: Instant) {
         self.outbox.disown(start.pushes..end.pushes, self.wait_clock.read(now));
         self.questions.disown(start.questions..end.questions);
     }
@@ -387,7 +387,7 @@ impl Machine {
     }
 
     /// Queues `message`, unless the session has ended.
-    pub(super) fn push(&mut self, message: Message) -> Option<Ticket> {
+    pub(super) fn push(&mut self, message: Message) -> Option<PushSerial> {
         (!self.is_ended()).then(|| self.outbox.push(message))
     }
 
@@ -396,7 +396,7 @@ impl Machine {
         match (self.is_ended(), self.is_old_node) {
             (true, _) => Err(Unanswered::SessionOver),
             (false, true) => Err(Unanswered::OldNode),
-            (false, false) => Ok(self.questions.ask_after(self.outbox.tickets(), message)),
+            (false, false) => Ok(self.questions.ask_after(self.outbox.serials(), message)),
         }
     }
 
@@ -446,7 +446,7 @@ impl Machine {
                 Some(self.nodes.gives_up_at(since))
             }
             State::Live { ref liveness, .. } => {
-                let silent = liveness.poll_timeout(self.heartbeat, &self.slack);
+                let silent = liveness.poll_timeout(self.heartbeat, &self.extra_timeout);
                 let resend = self.outbox.poll_timeout().and_then(|due| self.wait_clock.when(due));
                 let others = resend.into_iter().chain(self.renewal.due());
                 let retry = self.channels.poll_timeout().filter(|_| !self.lacks_channels);

@@ -2,9 +2,9 @@
 //!
 //! The client makes one attempt at a time, in *rounds*, with a [`Backoff`] between them. The first round has the node
 //! of the last connection, the own URLs and the learned ones. Later rounds have only the own URLs, and the learned ones
-//! are probed. An address that a drain names or that the [`Race`] finds is dialed out of turn.
+//! are probed. An address that a drain names or that the [`ProbeRace`] finds is dialed out of turn.
 
-mod allowance;
+mod connect_timeout;
 mod race;
 
 use std::{
@@ -12,12 +12,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use self::race::Defence;
 #[cfg(test)]
-pub(super) use self::race::Load;
+pub(super) use self::race::NodeLoad;
+use self::race::SignsOfLife;
 pub(super) use self::{
-    allowance::Allowance,
-    race::{Probed, Race},
+    connect_timeout::ConnectTimeout,
+    race::{ProbeRace, ProbeResult},
 };
 use super::{backoff::Backoff, connector::Address};
 use crate::proto::{dice::Dice, wire::postman::ClusterView};
@@ -38,8 +38,8 @@ pub(super) struct Nodes {
     accepted: Option<Address>,
     backoff: Backoff,
     search: Search,
-    pub(super) race: Race,
-    pub(super) allowance: Allowance,
+    pub(super) race: ProbeRace,
+    pub(super) connect_timeout: ConnectTimeout,
 }
 
 /// What has happened since the last connection.
@@ -109,8 +109,8 @@ impl Nodes {
             accepted: None,
             backoff: Backoff::new(own.len()),
             search: Search::new(own.iter().cloned().collect(), now),
-            race: Race::new(),
-            allowance: Allowance::default(),
+            race: ProbeRace::new(),
+            connect_timeout: ConnectTimeout::default(),
             own,
         }
     }
@@ -121,9 +121,9 @@ impl Nodes {
         dice: &mut Dice,
         now: Instant,
     ) {
-        self.allowance.handle_hello(now);
+        self.connect_timeout.handle_hello(now);
         self.accepted = Some(self.current.clone());
-        self.race = Race::new();
+        self.race = ProbeRace::new();
         self.size = None;
         if let Some(view) = view {
             self.handle_view(view, dice);
@@ -194,7 +194,7 @@ impl Nodes {
             self.search.round.from = now + self.backoff.wait(longest, dice);
             self.search.round.is_unwelcome = true;
             self.search.found = None;
-            self.race = Race::new();
+            self.race = ProbeRace::new();
         }
         // After a silence, the learned nodes have been probed.
         if longest_wait.is_some() || rejection.is_silent {
@@ -208,7 +208,7 @@ impl Nodes {
     pub(super) fn give_up(&mut self, since: Instant, now: Instant) -> bool {
         if let Some(winner) = self.race.overtake(now) {
             if winner.has_origin_of(&self.current) {
-                self.allowance.count(&winner, |misses| misses.overtaken += 1);
+                self.connect_timeout.count(&winner, |misses| misses.overtaken += 1);
             }
             self.search.found = Some(winner);
             return true;
@@ -216,8 +216,8 @@ impl Nodes {
         let is_over = self.times_out_at(since) <= now;
         if is_over {
             let is_alive = self.race.defence().is_some();
-            self.search.round.was_hasty |= is_alive && self.limit() < Allowance::FIRST;
-            self.allowance.count(&self.current, |misses| misses.timeouts += 1);
+            self.search.round.was_hasty |= is_alive && self.limit() < ConnectTimeout::FIRST;
+            self.connect_timeout.count(&self.current, |misses| misses.timeouts += 1);
         }
         is_over
     }
@@ -231,18 +231,24 @@ impl Nodes {
     fn times_out_at(&self, since: Instant) -> Instant {
         let end = since + self.limit();
         match self.race.defence() {
-            Some(Defence::BusyAt(answered)) => end.max(Allowance::busy_until(since, answered)),
-            Some(Defence::Alive) | None => end,
+            Some(SignsOfLife::BusyAt(answered)) => {
+                end.max(ConnectTimeout::busy_until(since, answered))
+            }
+            Some(SignsOfLife::Alive) | None => end,
         }
     }
 
     /// Returns how long the current node may be silent before its hello.
     pub(super) fn limit(&self) -> Duration {
-        self.allowance.limit(&self.current, self.race.defence() == Some(Defence::Alive))
+        self.connect_timeout.limit(&self.current, self.race.defence() == Some(SignsOfLife::Alive))
     }
 
     /// Handles a probe that has found a node while there is no attempt. Returns whether to dial at once.
-    pub(super) fn handle_probed_while_waiting(&mut self, probed: Probed, now: Instant) -> bool {
+    pub(super) fn handle_probed_while_waiting(
+        &mut self,
+        probed: ProbeResult,
+        now: Instant,
+    ) -> bool {
         self.race.handle_probed(probed, None, now);
         if self.race.has_winner() && self.search.found.is_none() {
             self.search.found = self.race.finish_attempt();
@@ -250,7 +256,7 @@ impl Nodes {
         self.search.found.is_some()
     }
 
-    pub(super) fn handle_probed_while_dialing(&mut self, probed: Probed, now: Instant) {
+    pub(super) fn handle_probed_while_dialing(&mut self, probed: ProbeResult, now: Instant) {
         self.race.handle_probed(probed, Some(&self.current), now);
     }
 
@@ -276,7 +282,7 @@ impl Nodes {
         let next = found.take().or_else(|| round.untried.pop_front());
         let next = next.unwrap_or_else(|| self.current.clone());
         round.untried.retain(|address| !address.has_origin_of(&next));
-        self.race.begin_attempt(self.allowance.misses(&next));
+        self.race.begin_attempt(self.connect_timeout.misses(&next));
         self.current = self.named(&next);
         self.current.clone()
     }
@@ -362,7 +368,7 @@ impl Nodes {
             order[self.own.len()..].sort_by_key(is_last);
         }
         self.search = Search::new(order.into(), from);
-        self.race = Race::new();
+        self.race = ProbeRace::new();
     }
 
     /// Returns when to dial next. Plans the next round if this one is over.
@@ -390,7 +396,7 @@ impl Nodes {
         self.search.skip_resting(now);
         self.search.has_tried_all |= !was_hasty;
         if !is_unwelcome {
-            self.race.sweep_from(if covers_learned { now + Race::SWEEP_EVERY } else { now });
+            self.race.sweep_from(if covers_learned { now + ProbeRace::SWEEP_EVERY } else { now });
         }
     }
 }

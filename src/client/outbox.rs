@@ -25,24 +25,24 @@ use crate::{
 };
 
 /// A number that names a push within this client, and never changes.
-pub(super) type Ticket = u64;
+pub(super) type PushSerial = u64;
 
 /// The result of a push.
-pub(super) type Settled = (Ticket, Result<Acknowledgement, PushError>);
+pub(super) type PushResult = (PushSerial, Result<Acknowledgement, PushError>);
 
 /// The queue of pushes that are not acknowledged yet.
 #[derive(Debug)]
 pub(super) struct Outbox {
-    epoch: u64,
+    run_id: u64,
     /// The unacknowledged pushes. `None` is one that was refused while earlier ones were still in flight.
-    queue: VecDeque<Option<(Ticket, Message)>>,
+    queue: VecDeque<Option<(PushSerial, Message)>>,
     /// The number of the first push in `queue`.
     oldest: u64,
     /// The number of the next push to send on this connection.
     cursor: u64,
     /// The number of the first push that was never sent on any connection.
     sent: u64,
-    tickets: Ticket,
+    serials: PushSerial,
     /// How long to wait for an acknowledgement.
     ack_interval: Duration,
     /// `ack_interval`, doubled for each retry since the last acknowledgement.
@@ -51,7 +51,7 @@ pub(super) struct Outbox {
     retry_after: Duration,
     /// When the pushes in flight are sent again, unless they are acknowledged first.
     due: Option<Instant>,
-    settled: VecDeque<Settled>,
+    settled: VecDeque<PushResult>,
 }
 
 impl Outbox {
@@ -63,12 +63,12 @@ impl Outbox {
 
     pub(super) fn new(ack_interval: Duration, dice: &mut Dice) -> Self {
         Self {
-            epoch: dice.roll(),
+            run_id: dice.roll(),
             queue: VecDeque::new(),
             oldest: 1,
             cursor: 1,
             sent: 1,
-            tickets: 0,
+            serials: 0,
             ack_interval,
             backoff: ack_interval,
             retry_after: ack_interval,
@@ -78,11 +78,11 @@ impl Outbox {
     }
 
     /// Queues `message`.
-    pub(super) fn push(&mut self, message: Message) -> Ticket {
-        self.tickets += 1;
-        self.queue.push_back(Some((self.tickets, message)));
+    pub(super) fn push(&mut self, message: Message) -> PushSerial {
+        self.serials += 1;
+        self.queue.push_back(Some((self.serials, message)));
         self.check();
-        self.tickets
+        self.serials
     }
 
     /// Handles a new connection to the same session, or the end of a post: all pushes are sent again.
@@ -96,7 +96,7 @@ impl Outbox {
     /// may have handled a push that is sent again.
     pub(super) fn handle_new_session(&mut self, dice: &mut Dice) {
         if self.sent == self.oldest {
-            self.epoch = dice.roll();
+            self.run_id = dice.roll();
             self.queue.retain(Option::is_some);
             self.oldest = 1;
             self.sent = 1;
@@ -107,11 +107,11 @@ impl Outbox {
     }
 
     /// Gives up the pushes of another user. The range counts all pushes from 0.
-    pub(super) fn disown(&mut self, tickets: Range<Ticket>, now: Instant) {
+    pub(super) fn disown(&mut self, serials: Range<PushSerial>, now: Instant) {
         for push in &mut self.queue {
-            if let Some((ticket, _)) = push.take_if(|(ticket, _)| tickets.contains(&(*ticket - 1)))
+            if let Some((serial, _)) = push.take_if(|(serial, _)| serials.contains(&(*serial - 1)))
             {
-                self.settled.push_back((ticket, Err(PushError::UserChanged)));
+                self.settled.push_back((serial, Err(PushError::UserChanged)));
             }
         }
         self.drop_refused(now);
@@ -120,8 +120,8 @@ impl Outbox {
     }
 
     /// Returns how many pushes were made.
-    pub(super) const fn tickets(&self) -> Ticket {
-        self.tickets
+    pub(super) const fn serials(&self) -> PushSerial {
+        self.serials
     }
 
     /// Returns the pushes that are not acknowledged.
@@ -130,10 +130,10 @@ impl Outbox {
     }
 
     /// Returns the ticket of the first push that is not sent on this connection. That push may not be made yet.
-    pub(super) fn first_unsent(&self) -> Ticket {
+    pub(super) fn first_unsent(&self) -> PushSerial {
         let sent = self.at(self.cursor).expect("the cursor is not before the oldest push");
         let first = self.queue.range(sent..).flatten().next();
-        first.map_or(self.tickets + 1, |(ticket, _)| *ticket)
+        first.map_or(self.serials + 1, |(serial, _)| *serial)
     }
 
     /// Handles an acknowledgement: a node has stored this push and all before it.
@@ -145,8 +145,8 @@ impl Outbox {
     ) {
         let Some(number) = self.number(key).filter(|&number| number < self.sent) else { return };
         while self.oldest <= number {
-            if let Some((ticket, _)) = self.queue.pop_front().flatten() {
-                self.settled.push_back((ticket, Ok(acknowledgement)));
+            if let Some((serial, _)) = self.queue.pop_front().flatten() {
+                self.settled.push_back((serial, Ok(acknowledgement)));
             }
             self.handle_first_settled(now);
         }
@@ -183,7 +183,7 @@ impl Outbox {
             self.due = self.due.or_else(|| Some(self.next_due(now)));
             self.check();
             if let Some((_, message)) = push {
-                let key = PushKey::Counted { epoch: self.epoch, number };
+                let key = PushKey::Counted { epoch: self.run_id, number };
                 return Some(FromClient::Push { key, message, was: Vec::new() });
             }
         }
@@ -191,7 +191,7 @@ impl Outbox {
     }
 
     /// Returns the result of the next push that has one.
-    pub(super) fn poll_settled(&mut self) -> Option<Settled> {
+    pub(super) fn poll_settled(&mut self) -> Option<PushResult> {
         self.settled.pop_front()
     }
 
@@ -203,7 +203,7 @@ impl Outbox {
     /// Returns the number of the push with this key, if the key is of this epoch.
     fn number(&self, key: &PushKey) -> Option<u64> {
         match *key {
-            PushKey::Counted { epoch, number } if epoch == self.epoch => Some(number),
+            PushKey::Counted { epoch: run_id, number } if run_id == self.run_id => Some(number),
             PushKey::Counted { .. } | PushKey::Named(_) => None,
         }
     }
@@ -294,8 +294,8 @@ mod tests {
             let mut sent = Vec::new();
             while let Some(said) = self.outbox.poll_transmit(self.now) {
                 let FromClient::Push { key, message, .. } = said else { panic!("{said:?}") };
-                let PushKey::Counted { epoch, number } = key else { panic!("{key:?}") };
-                assert_eq!(epoch, self.outbox.epoch);
+                let PushKey::Counted { epoch: run_id, number } = key else { panic!("{key:?}") };
+                assert_eq!(run_id, self.outbox.run_id);
                 sent.push((number, message.as_text().unwrap().to_owned()));
             }
             sent
@@ -306,7 +306,7 @@ mod tests {
         }
 
         fn key(&self, number: u64) -> PushKey {
-            PushKey::Counted { epoch: self.outbox.epoch, number }
+            PushKey::Counted { epoch: self.outbox.run_id, number }
         }
 
         fn acknowledge(&mut self, number: u64) {
@@ -317,9 +317,9 @@ mod tests {
             self.outbox.handle_refused(&self.key(number), "no".to_owned(), self.now);
         }
 
-        fn settled(&mut self) -> Vec<(Ticket, bool)> {
+        fn settled(&mut self) -> Vec<(PushSerial, bool)> {
             let settled = std::iter::from_fn(|| self.outbox.poll_settled());
-            settled.map(|(ticket, result)| (ticket, result.is_ok())).collect()
+            settled.map(|(serial, result)| (serial, result.is_ok())).collect()
         }
 
         /// Lets time pass until pushes are to be sent again. Returns how long that is.

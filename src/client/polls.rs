@@ -21,11 +21,11 @@ use tokio_tungstenite::tungstenite::http::StatusCode;
 
 use super::{
     connector::{OwnHeader, POSITION, TRACKING_ID},
-    machine::{Machine, Transmit},
-    nodes::Allowance,
+    machine::{ClientMachine, Transmit},
+    nodes::ConnectTimeout,
     requests::{Endpoint, HttpResponse, Purpose, Requests},
     shared::Shared,
-    task::Lost,
+    task::ConnectionLoss,
 };
 use crate::{
     base::clock,
@@ -163,31 +163,31 @@ impl<'a> Polls<'a> {
     }
 
     /// Polls, and passes the received frames to the machine. Pauses while the inbox is full.
-    pub(super) async fn read(&self) -> Lost {
+    pub(super) async fn read(&self) -> ConnectionLoss {
         let mut requests = Requests::new(self.shared, self.endpoint, Purpose::Poll);
         // A bit less than the heartbeat, so that an idle connection needs no pings.
-        let heartbeat = self.shared.look(|machine| machine.heartbeat).as_secs();
+        let heartbeat = self.shared.read(|machine| machine.heartbeat).as_secs();
         let seconds = heartbeat.saturating_sub(1).clamp(1, LONGEST_POLL_SECONDS);
         let within = Duration::from_secs(seconds) + ANSWER_WITHIN;
         let mut restarts = Restarts::default();
         loop {
-            let session = self.shared.look(|machine| machine.session_to_continue());
+            let session = self.shared.read(|machine| machine.session_to_continue());
             if let Some(pause) = restarts.pause_before_poll(session, clock::now()) {
                 sleep(pause).await;
             }
             self.shared.wait_for_room().await;
             let own = [
                 self.session(),
-                (POSITION, self.shared.look(|machine| machine.position())),
+                (POSITION, self.shared.read(|machine| machine.position())),
                 (TRANSPORT, Some("long-polling".to_owned())),
                 (HEARTBEAT, Some(seconds.to_string())),
                 (SERIES, self.series()),
                 self.endpoint.address.cluster_header(),
             ];
-            let within = within + self.shared.look(Machine::slack_of_polls);
+            let within = within + self.shared.read(ClientMachine::extra_timeout_of_polls);
             let answer = match requests.send(&own, None, within).await {
                 Ok(answer) => answer,
-                Err(err) => return Lost::Failed(err.into()),
+                Err(err) => return ConnectionLoss::Failed(err.into()),
             };
             let mut confirmed = pin!(self.confirmed.notified());
             confirmed.as_mut().enable();
@@ -201,7 +201,7 @@ impl<'a> Polls<'a> {
     }
 
     /// Posts all that the machine has to send, whenever there is something.
-    pub(super) async fn write(&self) -> Lost {
+    pub(super) async fn write(&self) -> ConnectionLoss {
         let mut requests = Requests::new(self.shared, self.endpoint, Purpose::Post);
         let mut unconfirmed = None;
         let mut pause = FIRST_PAUSE;
@@ -214,7 +214,7 @@ impl<'a> Polls<'a> {
             let began = clock::now();
             let answer = self.send(&mut requests, &post, within).await;
             // A post that has used up its time gets more when it is sent again.
-            within = ((clock::now() - began) * 2).clamp(ANSWER_WITHIN, Allowance::LONGEST);
+            within = ((clock::now() - began) * 2).clamp(ANSWER_WITHIN, ConnectTimeout::LONGEST);
             let Post { body, pushes, series, .. } = post;
             match answer {
                 Ok(answer) if answer.status == StatusCode::OK => {
@@ -244,7 +244,7 @@ impl<'a> Polls<'a> {
                     if !answer.status.is_server_error()
                         && answer.status != StatusCode::PAYLOAD_TOO_LARGE =>
                 {
-                    return Lost::Refused(answer);
+                    return ConnectionLoss::Refused(answer);
                 }
                 Ok(_) | Err(_) => {
                     self.handle_posted([""; 0]);
@@ -297,12 +297,12 @@ impl<'a> Polls<'a> {
     }
 
     fn session(&self) -> OwnHeader {
-        let session = self.shared.look(|machine| machine.session_to_continue());
+        let session = self.shared.read(|machine| machine.session_to_continue());
         (TRACKING_ID, session.map(|session| session.to_string()))
     }
 
     /// Handles a poll response. Returns true if it has messages and also switches to a new series.
-    fn handle_answer(&self, answer: HttpResponse) -> Result<bool, Lost> {
+    fn handle_answer(&self, answer: HttpResponse) -> Result<bool, ConnectionLoss> {
         let frames: Vec<_> =
             answer.body.lines().filter_map(|line| line.strip_prefix("data:")).collect();
         match answer.status {
@@ -313,9 +313,9 @@ impl<'a> Polls<'a> {
                 let code = CloseCode::Normal.get();
                 self.shared
                     .handle(|machine, now| machine.handle_closed(code, answer.reason(), now));
-                return Err(Lost::Refused(answer));
+                return Err(ConnectionLoss::Refused(answer));
             }
-            _ => return Err(Lost::Refused(answer)),
+            _ => return Err(ConnectionLoss::Refused(answer)),
         }
         let is_next_series = frames.first().is_some_and(|first| self.count(first));
         let is_connected = self.shared.handle(|machine, now| {
@@ -326,7 +326,7 @@ impl<'a> Polls<'a> {
         match is_connected {
             true => Ok(is_next_series && frames.len() > 1),
             // Stop polling: if another connection has taken the session over, a poll would take it back.
-            false => Err(Lost::Closed),
+            false => Err(ConnectionLoss::Closed),
         }
     }
 

@@ -13,7 +13,7 @@ use std::{
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::{connector::Stream, machine::Machine, shared::Shared};
+use super::{connector::Stream, machine::ClientMachine, shared::Shared};
 
 /// Returns how long so many bytes may take to reach a node. Buffers hide how far they have come.
 pub(super) const fn time_to_send(bytes: usize) -> Duration {
@@ -121,7 +121,7 @@ impl AsyncRead for Metered {
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(cx, buffer);
         if buffer.filled().len() > before {
-            self.shared.with_quietly(Machine::handle_bytes);
+            self.shared.with_quietly(ClientMachine::handle_bytes);
             self.shared.transmit.notify_one(); // The node may need a sign of life.
         }
         read
@@ -138,7 +138,7 @@ impl AsyncWrite for Metered {
         // The system takes bytes for a dead line too. Only new room in a full buffer proves that some have arrived.
         let was_blocked = mem::replace(&mut self.is_blocked, written.is_pending());
         if was_blocked && matches!(written, Poll::Ready(Ok(_))) {
-            self.shared.with_quietly(Machine::handle_heard);
+            self.shared.with_quietly(ClientMachine::handle_heard);
         }
         written
     }

@@ -18,7 +18,7 @@ use futures_util::future::BoxFuture;
 
 use super::{
     errors::{CallError, SubscribeError},
-    outbox::Ticket,
+    outbox::PushSerial,
 };
 use crate::{
     id::{PushKey, SessionId},
@@ -78,25 +78,25 @@ impl From<Unanswered> for CallError {
 /// A client's outgoing and incoming questions.
 #[derive(Debug, Default)]
 pub(super) struct ClientQuestions {
-    epoch: u64,
+    run_id: u64,
     asked: u64,
     /// The questions that wait for an answer. The value is true once a node has stored the question.
     open: BTreeMap<PushKey, bool>,
     /// The calls and the changes of shared states that were never sent.
     pub(super) changes: BTreeSet<PushKey>,
     /// The questions and answers that no node is known to have stored.
-    unstored: VecDeque<Unstored>,
+    unstored: VecDeque<UnacknowledgedQuestion>,
     answered: VecDeque<(PushKey, Answer)>,
     /// The questions to the client that its application has not received, by their ids.
     incoming: VecDeque<(String, Message)>,
 }
 
 #[derive(Debug)]
-struct Unstored {
+struct UnacknowledgedQuestion {
     key: PushKey,
     message: Message,
     /// For a question of the application, the last push before it.
-    after: Option<Ticket>,
+    after: Option<PushSerial>,
     /// True once it is sent on this connection.
     is_sent: bool,
     first_sent: FirstSent,
@@ -116,7 +116,7 @@ impl ClientQuestions {
     const MAX_INCOMING: usize = 64;
 
     pub(super) fn new(dice: &mut Dice) -> Self {
-        Self { epoch: dice.roll(), ..Self::default() }
+        Self { run_id: dice.roll(), ..Self::default() }
     }
 
     /// Queues a question that may overtake pushes.
@@ -127,7 +127,7 @@ impl ClientQuestions {
     }
 
     /// Queues a question to the handler, between the push with this ticket and the next one.
-    pub(super) fn ask_after(&mut self, push: Ticket, message: Message) -> PushKey {
+    pub(super) fn ask_after(&mut self, push: PushSerial, message: Message) -> PushKey {
         let key = self.open_next();
         self.queue(key.clone(), message, Some(push));
         key
@@ -188,15 +188,15 @@ impl ClientQuestions {
 
     /// Fails the questions of another user, and drops that user's answers. The range counts all questions from 0.
     pub(super) fn disown(&mut self, numbers: Range<u64>) {
-        let (epoch, others) = (self.epoch, numbers.end..self.asked);
+        let (run_id, others) = (self.run_id, numbers.end..self.asked);
         let later: BTreeSet<_> =
-            others.map(|number| PushKey::question(epoch, number + 1)).collect();
+            others.map(|number| PushKey::question(run_id, number + 1)).collect();
         let meant: Vec<_> = if numbers.start == 0 {
             self.incoming.clear();
             self.unstored.retain(|unstored| later.contains(&unstored.key));
             self.open.keys().filter(|key| !later.contains(key)).cloned().collect()
         } else {
-            numbers.map(|number| PushKey::question(epoch, number + 1)).collect()
+            numbers.map(|number| PushKey::question(run_id, number + 1)).collect()
         };
         for key in meant {
             self.handle_answer(&key, Err(Unanswered::SessionOver));
@@ -206,7 +206,7 @@ impl ClientQuestions {
     /// Fails the questions that wait for a channel for which `refusal_of` has a refusal.
     pub(super) fn refuse_waiting<'a>(&mut self, refusal_of: impl Fn(&str) -> Option<&'a Refusal>) {
         let waiting = self.unstored.iter().filter(|unstored| !unstored.is_sent);
-        let refused = waiting.filter_map(|Unstored { key, message, .. }| {
+        let refused = waiting.filter_map(|UnacknowledgedQuestion { key, message, .. }| {
             Some((key.clone(), refusal_of(Envelope::topic_of(message)?)?.clone()))
         });
         for (key, refusal) in refused.collect::<Vec<_>>() {
@@ -229,7 +229,8 @@ impl ClientQuestions {
 
     /// Handles the answer to a question, or the refusal of a question or of an answer.
     pub(super) fn handle_answer(&mut self, key: &PushKey, answer: Answer) {
-        let is_handled = |unstored: &Unstored| unstored.after.is_some() && answer.is_ok();
+        let is_handled =
+            |unstored: &UnacknowledgedQuestion| unstored.after.is_some() && answer.is_ok();
         self.unstored.retain(|unstored| unstored.key != *key || is_handled(unstored));
         self.changes.remove(key);
         if self.open.remove(key).is_some() {
@@ -247,7 +248,7 @@ impl ClientQuestions {
     }
 
     /// Returns the next question to send that the application has asked before the push with this ticket.
-    pub(super) fn poll_before(&mut self, push: Ticket) -> Option<FromClient> {
+    pub(super) fn poll_before(&mut self, push: PushSerial) -> Option<FromClient> {
         self.poll_first(|unstored| unstored.after.is_some_and(|after| after < push))
     }
 
@@ -295,13 +296,13 @@ impl ClientQuestions {
 
     fn open_next(&mut self) -> PushKey {
         self.asked += 1;
-        let key = PushKey::question(self.epoch, self.asked);
+        let key = PushKey::question(self.run_id, self.asked);
         self.open.insert(key.clone(), false);
         key
     }
 
-    fn queue(&mut self, key: PushKey, message: Message, after: Option<Ticket>) {
-        self.unstored.push_back(Unstored {
+    fn queue(&mut self, key: PushKey, message: Message, after: Option<PushSerial>) {
+        self.unstored.push_back(UnacknowledgedQuestion {
             key,
             message,
             after,
@@ -310,8 +311,11 @@ impl ClientQuestions {
         });
     }
 
-    fn poll_first(&mut self, is_due: impl Fn(&Unstored) -> bool) -> Option<FromClient> {
-        let Unstored { key, message, is_sent, first_sent, .. } =
+    fn poll_first(
+        &mut self,
+        is_due: impl Fn(&UnacknowledgedQuestion) -> bool,
+    ) -> Option<FromClient> {
+        let UnacknowledgedQuestion { key, message, is_sent, first_sent, .. } =
             self.unstored.iter_mut().find(|unstored| !unstored.is_sent && is_due(unstored))?;
         *is_sent = true;
         if self.changes.remove(key) {
@@ -334,11 +338,11 @@ impl ClientQuestions {
 
 /// The application's function that answers questions.
 #[derive(Clone)]
-pub(super) struct Answering(pub(super) Arc<dyn Fn(Message) -> AnswerFuture + Send + Sync>);
+pub(super) struct AnswerCallback(pub(super) Arc<dyn Fn(Message) -> AnswerFuture + Send + Sync>);
 
 type AnswerFuture = BoxFuture<'static, Result<Message, String>>;
 
-impl fmt::Debug for Answering {
+impl fmt::Debug for AnswerCallback {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Answering")
     }

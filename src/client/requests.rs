@@ -28,7 +28,7 @@ use tokio_tungstenite::tungstenite::http::{
 
 use super::{
     connector::{Address, Connector, MAX_FRAME_BYTES, OwnHeader, Stream, TRACKING_ID},
-    machine::Machine,
+    machine::ClientMachine,
     progress::time_to_send,
     shared::Shared,
 };
@@ -67,13 +67,13 @@ pub(super) enum Purpose {
 }
 
 /// Reads a page or a state, from whichever node the client is connected to.
-pub(super) struct Reading<'a> {
+pub(super) struct HttpReader<'a> {
     shared: &'a Shared,
     /// When this began, or when an answer that was on its way broke off.
     pub(super) progressed: Instant,
 }
 
-impl<'a> Reading<'a> {
+impl<'a> HttpReader<'a> {
     pub(super) fn new(shared: &'a Shared) -> Self {
         Self { shared, progressed: clock::now() }
     }
@@ -100,11 +100,11 @@ impl<'a> Reading<'a> {
         let answer = requests.send(&own, None, within).await;
         let answer = answer
             .inspect_err(|_| self.progressed = requests.progressed.unwrap_or(self.progressed))?;
-        if shared.look(Machine::session_to_continue) != Some(session) {
+        if shared.read(ClientMachine::session_to_continue) != Some(session) {
             return Err(io::Error::other("the session has changed"));
         }
         if matches!(answer.status, StatusCode::UNAUTHORIZED | StatusCode::GONE) {
-            shared.handle(Machine::handle_stale);
+            shared.handle(ClientMachine::handle_stale);
         }
         Ok(answer)
     }
@@ -130,7 +130,7 @@ struct Connection {
 
 impl<'a> Requests<'a> {
     pub(super) fn new(shared: &'a Shared, endpoint: &'a Endpoint, purpose: Purpose) -> Self {
-        let losses = shared.look(|machine| machine.losses);
+        let losses = shared.read(|machine| machine.losses);
         Self { shared, endpoint, purpose, losses, progressed: None, idle: None }
     }
 
@@ -167,7 +167,7 @@ impl<'a> Requests<'a> {
             } else if let Some(target) = answer.drain_target(&address)
                 && !matches!(self.purpose, Purpose::Poll | Purpose::Probe)
             {
-                address = self.shared.look(|machine| machine.nodes.named(&target));
+                address = self.shared.read(|machine| machine.nodes.named(&target));
             } else {
                 if answer.status.is_success() {
                     *accepted.lock() = credentials;
@@ -219,10 +219,10 @@ impl<'a> Requests<'a> {
         while let Some(frame) = self.unless_silent(within, body.frame()).await? {
             let Ok(bytes) = frame.map_err(io::Error::other)?.into_data() else { continue };
             if self.purpose == Purpose::Poll {
-                self.shared.with_quietly(Machine::handle_bytes);
+                self.shared.with_quietly(ClientMachine::handle_bytes);
             } else if status.is_success() && !whole.is_empty() {
                 // A long answer fills the line, so the connection's own signs of life come late.
-                self.shared.with_quietly(Machine::handle_heard);
+                self.shared.with_quietly(ClientMachine::handle_heard);
                 self.progressed = Some(clock::now());
             }
             whole.extend_from_slice(&bytes);

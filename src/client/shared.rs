@@ -21,8 +21,8 @@ use tokio::{
 use super::{
     channels::{Hold, Holder},
     errors::{PushError, SubscribeError},
-    machine::Machine,
-    outbox::{Acknowledgement, Ticket},
+    machine::ClientMachine,
+    outbox::{Acknowledgement, PushSerial},
     questions::{Answer, Unanswered},
     requests::Endpoint,
 };
@@ -37,7 +37,7 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct Shared {
     state: Mutex<State>,
-    /// Serves the calls that push or ask in the order of their arrival: see [`Turn`].
+    /// Serves the calls that push or ask in the order of their arrival: see [`QueuePermit`].
     turn: sync::Mutex<()>,
     /// The free capacity of the push queue, in bytes.
     room: Arc<Semaphore>,
@@ -61,8 +61,8 @@ pub(super) struct Shared {
 
 #[derive(Debug)]
 struct State {
-    machine: Machine,
-    waiting: BTreeMap<Ticket, Waiting>,
+    machine: ClientMachine,
+    waiting: BTreeMap<PushSerial, PendingPush>,
     /// The callers that wait for answers.
     asking: BTreeMap<PushKey, oneshot::Sender<Answer>>,
     /// The callers that wait for channels, by name.
@@ -71,14 +71,14 @@ struct State {
 
 /// A push that has no result yet.
 #[derive(Debug)]
-struct Waiting {
+struct PendingPush {
     result: oneshot::Sender<Result<Acknowledgement, PushError>>,
     /// The push's share of the queue's capacity, released on drop.
     _room: OwnedSemaphorePermit,
 }
 
 /// The right to queue the next push or question. While its holder waits for anything, all later calls wait too.
-pub(super) struct Turn<'a> {
+pub(super) struct QueuePermit<'a> {
     _guard: sync::MutexGuard<'a, ()>,
 }
 
@@ -92,7 +92,7 @@ impl Shared {
     /// The minimum size charged for a push, so that [`MAX_PUSHES`](Self::MAX_PUSHES) of them fill the queue.
     const LEAST_ROOM: usize = Self::MAX_PUSHED_BYTES / Self::MAX_PUSHES;
 
-    pub(super) fn new(machine: Machine) -> Self {
+    pub(super) fn new(machine: ClientMachine) -> Self {
         Self {
             state: Mutex::new(State {
                 machine,
@@ -114,7 +114,7 @@ impl Shared {
     }
 
     /// Runs `act` on the state machine, and wakes every task that waits for a change.
-    pub(super) fn handle<T>(&self, act: impl FnOnce(&mut Machine, Instant) -> T) -> T {
+    pub(super) fn handle<T>(&self, act: impl FnOnce(&mut ClientMachine, Instant) -> T) -> T {
         let done = self.update(act);
         self.news.wake();
         self.changed.notify_waiters();
@@ -125,7 +125,7 @@ impl Shared {
 
     /// Runs `act` on the state machine for a call by the application, and wakes only the connection task.
     /// Each poll for an event calls this, so waking the application would never end.
-    pub(super) fn command<T>(&self, act: impl FnOnce(&mut Machine) -> T) -> T {
+    pub(super) fn command<T>(&self, act: impl FnOnce(&mut ClientMachine) -> T) -> T {
         let done = self.update(|machine, _| act(machine));
         self.wake_connection();
         self.timer.notify_one();
@@ -142,17 +142,17 @@ impl Shared {
     pub(super) fn poll_news<T>(
         &self,
         cx: &Context<'_>,
-        look: impl FnOnce(&Self) -> Option<T>,
+        read: impl FnOnce(&Self) -> Option<T>,
     ) -> Poll<T> {
         self.news.register(cx.waker()); // Register before checking, so that no wakeup is lost.
-        look(self).map_or(Poll::Pending, Poll::Ready)
+        read(self).map_or(Poll::Pending, Poll::Ready)
     }
 
     /// Waits until `look` returns something.
-    pub(super) async fn until<T>(&self, look: impl Fn(&Machine) -> Option<T>) -> T {
+    pub(super) async fn until<T>(&self, read: impl Fn(&ClientMachine) -> Option<T>) -> T {
         loop {
             let changed = self.changed.notified();
-            if let Some(found) = self.look(&look) {
+            if let Some(found) = self.read(&read) {
                 return found;
             }
             changed.await;
@@ -160,7 +160,7 @@ impl Shared {
     }
 
     /// Waits until `take` returns something. It may make room in the inbox.
-    pub(super) async fn take<T>(&self, take: impl Fn(&mut Machine) -> Option<T>) -> T {
+    pub(super) async fn take<T>(&self, take: impl Fn(&mut ClientMachine) -> Option<T>) -> T {
         loop {
             let changed = self.changed.notified();
             if let Some(found) = self.with_quietly(|machine, _| take(machine)) {
@@ -194,34 +194,34 @@ impl Shared {
 
     /// Waits until `is_done` holds or the client ends, for as long as a node may take to accept a channel. Returns
     /// false if that time is over.
-    pub(super) async fn wait_for_channels(&self, is_done: impl Fn(&Machine) -> bool) -> bool {
+    pub(super) async fn wait_for_channels(&self, is_done: impl Fn(&ClientMachine) -> bool) -> bool {
         let done = self.until(|machine| (machine.is_ended() || is_done(machine)).then_some(()));
         self.within(SUBSCRIBE_TIMEOUT, done).await.is_some()
     }
 
     /// Waits until the client should read from the node.
     pub(super) async fn wait_for_room(&self) {
-        while !self.look(|machine| machine.has_room()) {
+        while !self.read(|machine| machine.has_room()) {
             self.reading.notified().await;
         }
     }
 
     /// Runs `act` on the machine, and wakes nobody. This is for changes that only the caller waits for.
-    pub(super) fn with_quietly<T>(&self, act: impl FnOnce(&mut Machine, Instant) -> T) -> T {
+    pub(super) fn with_quietly<T>(&self, act: impl FnOnce(&mut ClientMachine, Instant) -> T) -> T {
         act(&mut self.state.lock().machine, clock::now())
     }
 
     /// Reads something from the machine.
-    pub(super) fn look<T>(&self, at: impl FnOnce(&Machine) -> T) -> T {
+    pub(super) fn read<T>(&self, at: impl FnOnce(&ClientMachine) -> T) -> T {
         at(&self.state.lock().machine)
     }
 
     /// Runs `act` on the machine, and passes the results of pushes and questions to their callers.
-    fn update<T>(&self, act: impl FnOnce(&mut Machine, Instant) -> T) -> T {
+    fn update<T>(&self, act: impl FnOnce(&mut ClientMachine, Instant) -> T) -> T {
         let mut state = self.state.lock();
         let done = act(&mut state.machine, clock::now());
-        while let Some((ticket, result)) = state.machine.outbox.poll_settled() {
-            if let Some(waiting) = state.waiting.remove(&ticket) {
+        while let Some((serial, result)) = state.machine.outbox.poll_settled() {
+            if let Some(waiting) = state.waiting.remove(&serial) {
                 let _ = waiting.result.send(result); // The caller may have stopped waiting.
             }
         }
@@ -249,10 +249,10 @@ impl Shared {
     }
 
     /// Waits until all earlier calls have queued their pushes and questions.
-    pub(super) async fn take_turn(&self) -> Result<Turn<'_>, PushError> {
+    pub(super) async fn take_turn(&self) -> Result<QueuePermit<'_>, PushError> {
         // A task that has used up its budget would yield before it has its place in the line.
         let guard = self.as_one_user(unconstrained(self.turn.lock())).await?;
-        Ok(Turn { _guard: guard })
+        Ok(QueuePermit { _guard: guard })
     }
 
     /// Queues `message` behind those of earlier calls, once there is room.
@@ -263,7 +263,7 @@ impl Shared {
     /// Queues `message` once there is room, and ends the turn.
     pub(super) async fn push_in(
         &self,
-        _turn: Turn<'_>,
+        _turn: QueuePermit<'_>,
         message: Message,
     ) -> Result<Pushed, PushError> {
         check_length(&message)?;
@@ -271,8 +271,8 @@ impl Shared {
         let (result, settled) = oneshot::channel();
         {
             let mut state = self.state.lock();
-            let ticket = state.machine.push(message).ok_or(PushError::Ended)?;
-            state.waiting.insert(ticket, Waiting { result, _room: room });
+            let serial = state.machine.push(message).ok_or(PushError::Ended)?;
+            state.waiting.insert(serial, PendingPush { result, _room: room });
         }
         self.wake_connection();
         Ok(Pushed(settled))
@@ -283,9 +283,9 @@ impl Shared {
         &self,
         work: impl Future<Output = T>,
     ) -> Result<T, PushError> {
-        let writer = self.look(|machine| machine.owner.writer());
+        let writer = self.read(|machine| machine.owner.writer());
         let done = work.await;
-        let is_same = |machine: &Machine| {
+        let is_same = |machine: &ClientMachine| {
             machine.owner.is_still(writer).or_else(|| machine.is_ended().then_some(true))
         };
         if self.until(is_same).await { Ok(done) } else { Err(PushError::UserChanged) }
@@ -307,16 +307,21 @@ impl Shared {
     /// Does the same without a time limit.
     pub(super) async fn ask_raw(
         &self,
-        turn: Turn<'_>,
+        turn: QueuePermit<'_>,
         message: Message,
         is_change: bool,
     ) -> Result<Option<Message>, AnswerError> {
         let answer = self.ask(turn, message, is_change).await;
-        answer.or_else(|why| why.of_ask(self.look(|machine| machine.reports_failures)))
+        answer.or_else(|why| why.of_ask(self.read(|machine| machine.reports_failures)))
     }
 
     /// Queues a question, and waits for its answer. With `is_change`, no later session handles it again that an earlier one had.
-    pub(super) async fn ask(&self, turn: Turn<'_>, message: Message, is_change: bool) -> Answer {
+    pub(super) async fn ask(
+        &self,
+        turn: QueuePermit<'_>,
+        message: Message,
+        is_change: bool,
+    ) -> Answer {
         let too_large = |error| match error {
             PushError::TooLarge { bytes, limit } => Unanswered::TooLarge { bytes, limit },
             _ => Unanswered::SessionOver,
@@ -355,7 +360,7 @@ impl Shared {
             state.subscribing.entry(name.to_owned()).or_default().push(caller);
             state.machine.channels.subscribe(name, holder)
         };
-        self.handle(Machine::sync_channels);
+        self.handle(ClientMachine::sync_channels);
         let cancel = OnDrop::new(|| {
             self.state.lock().subscribing.retain(|_, callers| {
                 callers.retain(|caller| !caller.is_closed());
@@ -364,7 +369,7 @@ impl Shared {
             self.handle(|machine, _| machine.channels.release(name, &hold));
         });
         let result = self.within(SUBSCRIBE_TIMEOUT, result).await.ok_or_else(|| {
-            let failure = self.look(|machine| machine.channels.failure(name).cloned());
+            let failure = self.read(|machine| machine.channels.failure(name).cloned());
             failure.map_or(SubscribeError::TimedOut, SubscribeError::Denied)
         })?;
         result.unwrap_or(Err(SubscribeError::Ended))?;
@@ -426,7 +431,7 @@ impl Shared {
             is_push_only: false,
             seed: 3,
         };
-        let mut machine = Machine::new(&config, clock::now());
+        let mut machine = ClientMachine::new(&config, clock::now());
         machine.poll_dial(clock::now()).expect("a new client dials at once");
         Self::new(machine)
     }

@@ -1,9 +1,9 @@
 //! [`SharedState`]: a topic's state, which a task loads by HTTP requests and keeps up to date.
 
 mod follower;
-mod lineage;
 mod loading;
 mod named;
+mod version_reuse;
 mod window;
 
 use std::{
@@ -25,12 +25,12 @@ use tokio::{
 
 pub use self::named::{Committed, Follow, LiveState};
 use self::{
-    follower::{Apply, Arrival, Follower, Loaded, Request},
+    follower::{Apply, Follower, Loaded, ReceivedChange, Request},
     loading::{load, spread},
     window::Window,
 };
 use super::{
-    channels::Holder, errors::SubscribeError, handle::Client, inbox::Event, machine::Machine,
+    channels::Holder, errors::SubscribeError, handle::Client, inbox::Event, machine::ClientMachine,
     shared::Shared, subscribing::Channel,
 };
 use crate::{
@@ -66,7 +66,7 @@ struct Inner<S, C> {
     follower: Mutex<Follower<S, C>>,
     /// Returns a state without data, if the type has one.
     empty: fn() -> Option<S>,
-    read: Read<C>,
+    read: ChangeParser<C>,
     has_codes: bool,
     touched: Notify,
     /// Why the last older page was not loaded.
@@ -74,17 +74,17 @@ struct Inner<S, C> {
 }
 
 /// What a state does with its changes.
-struct Rules<S, C> {
-    read: Read<C>,
+struct Reducers<S, C> {
+    read: ChangeParser<C>,
     apply: Apply<S, C>,
     /// True if the end of the channel is reported with its code.
     has_codes: bool,
 }
 
 /// Reads a change, unless it is of an unknown kind.
-type Read<C> = Box<dyn Fn(&Value) -> Option<C> + Send + Sync>;
+type ChangeParser<C> = Box<dyn Fn(&Value) -> Option<C> + Send + Sync>;
 
-impl<S, C: DeserializeOwned + 'static> Rules<S, C> {
+impl<S, C: DeserializeOwned + 'static> Reducers<S, C> {
     fn raw(apply: Apply<S, C>) -> Self {
         Self { read: Box::new(|change| C::deserialize(change).ok()), apply, has_codes: false }
     }
@@ -128,7 +128,7 @@ impl Client {
         C: DeserializeOwned + Send + 'static,
         F: Fn(&mut S, &C) + Send + 'static,
     {
-        let rules = Rules::raw(Box::new(move |state, change, _| apply(state, change)));
+        let rules = Reducers::raw(Box::new(move |state, change, _| apply(state, change)));
         follow(Arc::clone(&self.shared), topic.to_owned(), Window::whole(), rules)
     }
 
@@ -159,7 +159,7 @@ impl Client {
         F: Fn(&mut Vec<R>, &C, bool) + Send + 'static,
     {
         let window = Window::of_list(rows, cursor);
-        follow(Arc::clone(&self.shared), topic.to_owned(), window, Rules::raw(Box::new(apply)))
+        follow(Arc::clone(&self.shared), topic.to_owned(), window, Reducers::raw(Box::new(apply)))
     }
 }
 
@@ -169,14 +169,14 @@ async fn follow<S, C>(
     shared: Arc<Shared>,
     topic: String,
     mut window: Window<S>,
-    rules: Rules<S, C>,
+    rules: Reducers<S, C>,
 ) -> Result<SharedState<S, C>, SubscribeError>
 where
     S: Clone + DeserializeOwned + Send + 'static,
     C: Send + 'static,
 {
     let first = Request { known: None, rows: Rows::newest(window.first_rows) };
-    let (mut tap, loaded) = Tap::with_first_load(&shared, &topic, first).await?;
+    let (mut tap, loaded) = ChannelSubscription::with_first_load(&shared, &topic, first).await?;
     let Loaded { version, state: Some(state), start } = loaded else {
         return Err(SubscribeError::TimedOut);
     };
@@ -391,13 +391,17 @@ impl<S, C> fmt::Debug for SharedState<S, C> {
 
 impl<S, C> Inner<S, C> {
     fn is_of_another_user(&self) -> bool {
-        self.channel.shared.look(|machine| machine.owner.changes()) != self.user
+        self.channel.shared.read(|machine| machine.owner.changes()) != self.user
     }
 }
 
 impl<S: Clone + DeserializeOwned, C> Inner<S, C> {
     /// Follows the state, and returns why that has ended.
-    async fn run(&self, tap: &mut Tap, tell: impl Fn((u64, u64, usize))) -> SubscribeError {
+    async fn run(
+        &self,
+        tap: &mut ChannelSubscription,
+        tell: impl Fn((u64, u64, usize)),
+    ) -> SubscribeError {
         let mut loading = pin!(Fuse::terminated());
         loop {
             let due = {
@@ -414,7 +418,7 @@ impl<S: Clone + DeserializeOwned, C> Inner<S, C> {
                 event = tap.events.recv() => match event {
                     Some(Event::Message(got)) => read_change(&got.message, &self.read),
                     Some(Event::ChannelEnded { reason, .. }) => return self.why_ended(reason),
-                    Some(_) => Arrival::Gap,
+                    Some(_) => ReceivedChange::Gap,
                     None => return SubscribeError::Ended,
                 },
                 loaded = &mut loading => match loaded {
@@ -434,13 +438,13 @@ impl<S: Clone + DeserializeOwned, C> Inner<S, C> {
     }
 
     /// Loads the state or an older page. The error ends the state.
-    async fn fetch(&self, request: Request) -> Result<Arrival<S, C>, SubscribeError> {
+    async fn fetch(&self, request: Request) -> Result<ReceivedChange<S, C>, SubscribeError> {
         if !request.rows.is_page() {
-            return load(&self.channel, request, Duration::MAX).await.map(Arrival::Loaded);
+            return load(&self.channel, request, Duration::MAX).await.map(ReceivedChange::Loaded);
         }
         let page = load(&self.channel, request, PAGE_WITHIN).await;
         *self.page_error.lock() = page.as_ref().err().cloned();
-        Ok(page.map_or(Arrival::NoPage, Arrival::Loaded))
+        Ok(page.map_or(ReceivedChange::NoPage, ReceivedChange::Loaded))
     }
 }
 
@@ -460,25 +464,25 @@ fn empty<S: DeserializeOwned>() -> Option<S> {
 }
 
 /// Reads a change. One of another type counts as missing.
-fn read_change<S, C>(message: &Message, read: &Read<C>) -> Arrival<S, C> {
+fn read_change<S, C>(message: &Message, read: &ChangeParser<C>) -> ReceivedChange<S, C> {
     let json: Value = message.parse_json().unwrap_or_default();
     if json["reset"] == true {
-        return Arrival::Reset;
+        return ReceivedChange::Reset;
     }
     let hash = |change: &Value| BuildHasherDefault::<DefaultHasher>::new().hash_one(change);
     let change = json.get("change").and_then(|change| Some((read(change)?, hash(change))));
-    Arrival::Change(json["version"].as_u64().unwrap_or(0), change)
+    ReceivedChange::Change(json["version"].as_u64().unwrap_or(0), change)
 }
 
 /// A state's hold on its channel, and the events of that channel.
-struct Tap {
+struct ChannelSubscription {
     channel: Channel,
     events: mpsc::Receiver<Event>,
     /// How often the client's user had changed at the beginning.
     user: u64,
 }
 
-impl Tap {
+impl ChannelSubscription {
     /// Opens the channel and loads its state, both for the same user.
     async fn with_first_load<S: DeserializeOwned>(
         shared: &Arc<Shared>,
@@ -487,12 +491,12 @@ impl Tap {
     ) -> Result<(Self, Loaded<S>), SubscribeError> {
         loop {
             // During a renewal, nobody knows yet whose state this is.
-            if !shared.wait_for_channels(Machine::is_live).await {
+            if !shared.wait_for_channels(ClientMachine::is_live).await {
                 return Err(SubscribeError::TimedOut);
             }
             let tap = Self::open(shared, topic).await?;
             let loaded = load(&tap.channel, request, 2 * ANSWER_WITHIN).await;
-            if shared.look(|machine| machine.owner.changes()) == tap.user {
+            if shared.read(|machine| machine.owner.changes()) == tap.user {
                 return Ok((tap, loaded?));
             }
         }
@@ -516,7 +520,7 @@ impl Tap {
     }
 }
 
-impl Drop for Tap {
+impl Drop for ChannelSubscription {
     fn drop(&mut self) {
         self.channel.unsubscribe();
         self.events.close();

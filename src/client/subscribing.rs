@@ -11,7 +11,7 @@ use super::{
     errors::{PushError, SubscribeError},
     handle::Client,
     outbox::Acknowledgement,
-    shared::{Pushed, Shared, Turn, check_length},
+    shared::{Pushed, QueuePermit, Shared, check_length},
 };
 use crate::{
     id::TopicName,
@@ -185,14 +185,14 @@ impl Channel {
     pub(super) async fn question(
         &self,
         message: Message,
-    ) -> Result<(Turn<'_>, Message), AnswerError> {
+    ) -> Result<(QueuePermit<'_>, Message), AnswerError> {
         let turn = self.take_turn().await.or(Err(AnswerError::SessionOver))?;
         let envelope = self.envelope(message).map_err(|reason| AnswerError::Refused { reason })?;
         Ok((turn, envelope))
     }
 
     /// Waits for earlier calls, and then while the node decides whether a read-only channel has become writable.
-    async fn take_turn(&self) -> Result<Turn<'_>, PushError> {
+    async fn take_turn(&self) -> Result<QueuePermit<'_>, PushError> {
         let shared = &self.shared;
         let turn = shared.take_turn().await?;
         let decided =
@@ -205,7 +205,7 @@ impl Channel {
         if self.hold.is_released() {
             return Err(ENDED.to_owned());
         }
-        match self.shared.look(|machine| machine.channels.refusal(&self.name)) {
+        match self.shared.read(|machine| machine.channels.refusal(&self.name)) {
             Some(reason) => Err(reason),
             None => Ok(Envelope::Push { topic: self.name.clone(), message }.encode()),
         }

@@ -20,10 +20,10 @@ use tracing::{Instrument, debug, debug_span};
 
 use super::{
     connector::{Address, Connector, PROBE, Socket, TRACKING_ID},
-    machine::{Dial, Machine, Transmit},
-    nodes::{Probed, Race, Rejection},
+    machine::{ClientMachine, Dial, Transmit},
+    nodes::{ProbeRace, ProbeResult, Rejection},
     polls::{Polls, TRANSPORT},
-    questions::Answering,
+    questions::AnswerCallback,
     requests::{Endpoint, HttpResponse, Purpose, Requests},
     shared::Shared,
 };
@@ -49,15 +49,15 @@ const MAX_ANSWERED: usize = 16;
 
 /// The task of a client.
 #[derive(Debug)]
-pub(super) struct Task {
+pub(super) struct ClientTask {
     pub(super) shared: Arc<Shared>,
     pub(super) connector: Arc<Connector>,
 }
 
-impl Task {
+impl ClientTask {
     /// Starts the task. `ended` is dropped when the task ends.
     #[expect(clippy::disallowed_methods, reason = "a client is no node: its one task ends with it")]
-    pub(super) fn spawn(self, answering: Option<Answering>, ended: oneshot::Sender<()>) {
+    pub(super) fn spawn(self, answering: Option<AnswerCallback>, ended: oneshot::Sender<()>) {
         let task = async move {
             match &answering {
                 None => self.run().await,
@@ -88,7 +88,7 @@ impl Task {
             {
                 probes.push(self.probe(address));
             }
-            let due = self.shared.look(|machine| machine.nodes.race.poll_timeout());
+            let due = self.shared.read(|machine| machine.nodes.race.poll_timeout());
             tokio::select! {
                 biased;
                 Some(probed) = probes.next() => {
@@ -102,13 +102,14 @@ impl Task {
         }
     }
 
-    async fn probe(&self, address: Address) -> Option<Probed> {
+    async fn probe(&self, address: Address) -> Option<ProbeResult> {
         let began = clock::now();
         let endpoint = self.endpoint(&address.of_probe(), HeaderMap::new());
         let mut requests = Requests::new(&self.shared, &endpoint, Purpose::Probe);
         let own = [(postman::HEADER, Some(PROBE.to_owned()))];
-        let answer = timeout(Race::PROBE_WITHIN, requests.send(&own, None, Race::PROBE_WITHIN));
-        Probed::read(address, &answer.await.ok()?.ok()?, began)
+        let answer =
+            timeout(ProbeRace::PROBE_WITHIN, requests.send(&own, None, ProbeRace::PROBE_WITHIN));
+        ProbeResult::read(address, &answer.await.ok()?.ok()?, began)
     }
 
     async fn connect_until_ended(&self) {
@@ -116,7 +117,7 @@ impl Task {
         let mut home: Option<Arc<Endpoint>> = None;
         loop {
             let (given_up, is_ended) =
-                self.shared.look(|machine| (machine.session_to_end(), machine.is_ended()));
+                self.shared.read(|machine| (machine.session_to_end(), machine.is_ended()));
             if let Some(session) = given_up
                 && let Some(home) = home.take()
             {
@@ -125,14 +126,19 @@ impl Task {
             if is_ended {
                 return;
             }
-            let Some(dial) = self.shared.with_quietly(Machine::poll_dial) else {
+            let Some(dial) = self.shared.with_quietly(ClientMachine::poll_dial) else {
                 self.wait().await;
                 continue;
             };
-            let hellos = self.shared.look(|machine| machine.connection);
+            let hellos = self.shared.read(|machine| machine.connection);
             let lost = self.attach(&dial).await;
-            if self.shared.look(|machine| machine.connection) != hellos {
-                home = self.shared.endpoint.lock().clone().filter(|_| !matches!(lost, Lost::Ended));
+            if self.shared.read(|machine| machine.connection) != hellos {
+                home = self
+                    .shared
+                    .endpoint
+                    .lock()
+                    .clone()
+                    .filter(|_| !matches!(lost, ConnectionLoss::Ended));
             }
             self.handle_lost(&dial, &lost);
         }
@@ -141,7 +147,7 @@ impl Task {
     /// Ends a session by a request, at the first node that answers.
     async fn end_session(&self, session: SessionId, home: &Endpoint) {
         let own = [(TRACKING_ID, Some(session.to_string())), (TRANSPORT, Some("close".to_owned()))];
-        let mut others = self.shared.look(|machine| machine.nodes.all());
+        let mut others = self.shared.read(|machine| machine.nodes.all());
         others.retain(|other| !other.has_origin_of(&home.address));
         let within = if others.is_empty() { CLOSE_WITHIN } else { CLOSE_WITHIN / 2 };
         for address in [home.address.clone()].into_iter().chain(others) {
@@ -155,7 +161,7 @@ impl Task {
     }
 
     /// Lets the application answer questions, several at the same time.
-    async fn answer(&self, answering: &Answering) {
+    async fn answer(&self, answering: &AnswerCallback) {
         let mut answers = FuturesUnordered::new();
         loop {
             tokio::select! {
@@ -172,23 +178,23 @@ impl Task {
     }
 
     /// Connects to a node, and uses the connection until it ends.
-    async fn attach(&self, dial: &Dial) -> Lost {
+    async fn attach(&self, dial: &Dial) -> ConnectionLoss {
         let opened = tokio::select! {
             biased;
             opened = self.open(dial) => opened,
-            () = self.run_timers() => return Lost::GivenUp,
+            () = self.run_timers() => return ConnectionLoss::GivenUp,
         };
         let (endpoint, socket) = match opened {
             Ok(opened) => opened,
             Err(tungstenite::Error::Http(response)) => {
                 let body = response.body().as_deref().unwrap_or_default();
-                return Lost::Refused(HttpResponse::new(
+                return ConnectionLoss::Refused(HttpResponse::new(
                     response.status(),
                     response.headers(),
                     body,
                 ));
             }
-            Err(err) => return Lost::Failed(err),
+            Err(err) => return ConnectionLoss::Failed(err),
         };
         debug!(node = %dial.address, polls = socket.is_none(), "connected");
         *self.shared.endpoint.lock() = Some(Arc::clone(&endpoint));
@@ -209,9 +215,10 @@ impl Task {
     /// Lets the unnamed writes of the session's user go on, and gives the others up.
     async fn name_writers(&self, endpoint: &Endpoint) -> Infallible {
         self.shared.until(|machine| machine.is_live().then_some(())).await;
-        let next =
-            |machine: &Machine| machine.owner.unnamed().filter(|_| machine.is_live()).cloned();
-        while let Some(credentials) = self.shared.look(next) {
+        let next = |machine: &ClientMachine| {
+            machine.owner.unnamed().filter(|_| machine.is_live()).cloned()
+        };
+        while let Some(credentials) = self.shared.read(next) {
             let is_same = credentials == *endpoint.credentials.lock();
             let is_users = is_same || self.may_use_session(&endpoint.address, credentials).await;
             self.shared.handle(|machine, now| {
@@ -230,9 +237,9 @@ impl Task {
     async fn may_use_session(&self, address: &Address, credentials: HeaderMap) -> bool {
         let endpoint = self.endpoint(address, credentials);
         let mut requests = Requests::new(&self.shared, &endpoint, Purpose::Check);
-        let within = self.shared.look(|machine| machine.nodes.limit());
+        let within = self.shared.read(|machine| machine.nodes.limit());
         for _ in 0..CHECKS {
-            let session = self.shared.look(Machine::session_to_continue);
+            let session = self.shared.read(ClientMachine::session_to_continue);
             let own = [(TRACKING_ID, session.map(|session| session.to_string()))];
             let answer = requests.send(&own, Some(Bytes::new()), within).await;
             if answer.is_ok_and(|answer| answer.status.is_success()) {
@@ -263,18 +270,20 @@ impl Task {
         });
         self.shared.probing.notify_one();
         let found = dial.address.look_up().await?;
-        self.shared.with_quietly(Machine::count_silence_from);
+        self.shared.with_quietly(ClientMachine::count_silence_from);
         self.shared.timer.notify_one();
         let socket = self.connector.connect(dial, &found, &credentials, &self.shared).await?;
-        self.shared.with_quietly(Machine::handle_complete);
+        self.shared.with_quietly(ClientMachine::handle_complete);
         Ok((Arc::new(self.endpoint(&dial.address, credentials)), socket))
     }
 
-    fn handle_lost(&self, dial: &Dial, lost: &Lost) {
+    fn handle_lost(&self, dial: &Dial, lost: &ConnectionLoss) {
         debug!(node = %dial.address, reason = %lost, "connection ended or could not be opened");
         self.shared.handle(|machine, now| {
             machine.wait_clock.handle_lost(now);
-            let Lost::Refused(answer) = lost else { return machine.handle_lost(lost, now) };
+            let ConnectionLoss::Refused(answer) = lost else {
+                return machine.handle_lost(lost, now);
+            };
             let target = answer.drain_target(&dial.address);
             if let Some(denial) = answer.refusal.clone() {
                 machine.handle_denied(*denial);
@@ -293,46 +302,46 @@ impl Task {
     }
 
     /// Uses polls and posts until the connection is lost or given up.
-    async fn poll(&self, endpoint: &Endpoint) -> Lost {
+    async fn poll(&self, endpoint: &Endpoint) -> ConnectionLoss {
         let polls = Polls::new(&self.shared, endpoint);
         tokio::select! {
             biased;
-            () = self.run_timers() => Lost::GivenUp,
+            () = self.run_timers() => ConnectionLoss::GivenUp,
             lost = polls.read() => lost,
             lost = polls.write() => lost,
         }
     }
 
     /// Reads, writes and handles timeouts until the connection is lost or given up.
-    async fn exchange(&self, socket: Socket) -> Lost {
+    async fn exchange(&self, socket: Socket) -> ConnectionLoss {
         let (mut sink, stream) = socket.split();
         let lost = tokio::select! {
             biased;
-            () = self.run_timers() => Lost::GivenUp,
+            () = self.run_timers() => ConnectionLoss::GivenUp,
             lost = self.read(stream) => lost,
             lost = self.write(&mut sink) => lost,
         };
-        if self.shared.look(|machine| machine.is_ended() || machine.session_to_end().is_some()) {
+        if self.shared.read(|machine| machine.is_ended() || machine.session_to_end().is_some()) {
             let frame = CloseFrame { code: CloseCode::Normal, reason: "".into() };
             let farewell = async {
                 sink.send(Message::Close(Some(frame))).await?;
                 sink.close().await
             };
             if matches!(timeout(CLOSE_WITHIN, farewell).await, Ok(Ok(()))) {
-                return Lost::Ended;
+                return ConnectionLoss::Ended;
             }
         }
         lost
     }
 
     /// Passes received frames to the machine. Pauses while the inbox is full.
-    async fn read(&self, mut stream: SplitStream<Socket>) -> Lost {
+    async fn read(&self, mut stream: SplitStream<Socket>) -> ConnectionLoss {
         loop {
             self.shared.wait_for_room().await;
             let message = match stream.next().await {
                 Some(Ok(message)) => message,
-                Some(Err(err)) => return Lost::Failed(err),
-                None => return Lost::Closed,
+                Some(Err(err)) => return ConnectionLoss::Failed(err),
+                None => return ConnectionLoss::Closed,
             };
             self.shared.handle(|machine, now| {
                 machine.handle_complete(now);
@@ -341,7 +350,7 @@ impl Task {
                     Message::Close(Some(frame)) => {
                         machine.handle_closed(frame.code.into(), &frame.reason, now);
                     }
-                    Message::Close(None) => machine.handle_lost(&Lost::Closed, now),
+                    Message::Close(None) => machine.handle_lost(&ConnectionLoss::Closed, now),
                     Message::Pong(payload) if payload != PING => {
                         machine.wait_clock.handle_arriving(now)
                     }
@@ -352,14 +361,14 @@ impl Task {
     }
 
     /// Writes all that the machine has to send, whenever there is something.
-    async fn write(&self, sink: &mut SplitSink<Socket, Message>) -> Lost {
+    async fn write(&self, sink: &mut SplitSink<Socket, Message>) -> ConnectionLoss {
         let mut written_at = clock::now();
         loop {
             let mut has_written = false;
             let is_overdue = written_at + SPEAK_WITHIN <= clock::now();
             let mut ping = is_overdue.then_some(Transmit::Ping);
             while let Some(transmit) =
-                self.shared.with_quietly(Machine::poll_transmit).or_else(|| ping.take())
+                self.shared.with_quietly(ClientMachine::poll_transmit).or_else(|| ping.take())
             {
                 ping = None;
                 let message = match transmit {
@@ -367,7 +376,7 @@ impl Task {
                     Transmit::Ping => Message::Ping(PING),
                 };
                 if let Err(err) = sink.feed(message).await {
-                    return Lost::Failed(err);
+                    return ConnectionLoss::Failed(err);
                 }
                 has_written = true;
             }
@@ -376,7 +385,7 @@ impl Task {
                 // Sending may have started the machine's acknowledgement timer.
                 self.shared.timer.notify_one();
                 if let Err(err) = sink.flush().await {
-                    return Lost::Failed(err);
+                    return ConnectionLoss::Failed(err);
                 }
             }
             self.shared.transmit.notified().await;
@@ -385,7 +394,7 @@ impl Task {
 
     /// Handles the machine's timeouts until it gives up the connection.
     async fn run_timers(&self) {
-        while self.shared.look(|machine| machine.is_connected()) {
+        while self.shared.read(|machine| machine.is_connected()) {
             self.wait().await;
             self.shared.with_quietly(|machine, now| machine.handle_timeout(now));
             self.shared.transmit.notify_one();
@@ -394,7 +403,7 @@ impl Task {
 
     /// Waits for the machine's next timeout, or until that has changed.
     async fn wait(&self) {
-        let due = self.shared.look(|machine| machine.poll_timeout()).unwrap_or_else(clock::far_off);
+        let due = self.shared.read(|machine| machine.poll_timeout()).unwrap_or_else(clock::far_off);
         tokio::select! {
             () = sleep_until(due.into()) => {}
             () = self.shared.timer.notified() => {}
@@ -404,7 +413,7 @@ impl Task {
 
 /// The reason why a connection ended, or was not made.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Lost {
+pub(super) enum ConnectionLoss {
     /// The node ended it without a reason.
     #[error("the connection was closed")]
     Closed,
@@ -432,7 +441,7 @@ mod tests {
     async fn waiting_for_an_event_does_not_busy_loop() {
         let shared = Arc::new(Shared::dialing());
         let connector = Arc::new(Connector::new(&[], Vec::new(), None).unwrap());
-        let task = Task { shared: Arc::clone(&shared), connector };
+        let task = ClientTask { shared: Arc::clone(&shared), connector };
         let (_ended, ended) = oneshot::channel();
         let mut client = Client { shared, ended };
         let connected = client.connected();

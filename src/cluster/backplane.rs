@@ -10,20 +10,20 @@
 //!
 //! [`line`] is a node's end of the backplane. [`nats`] and [`redis`] speak to the brokers.
 
-mod line;
 #[cfg(feature = "nats")]
 pub(crate) mod nats;
 mod outage;
 #[cfg(feature = "redis")]
 pub(crate) mod redis;
+mod socket;
 
 use std::{error::Error, fmt, future::Future, net::IpAddr, pin::Pin, sync::Arc};
 
 use thiserror::Error;
 
-pub(super) use line::Plane;
-pub use line::{Datagram, Datagrams};
 pub(crate) use outage::{Outage, OutageStage};
+pub(super) use socket::UnstartedBackplane;
+pub use socket::{Datagram, Datagrams};
 
 /// The error of a [`Carrier`] or of a broker's client, of any type.
 pub(crate) type Failure = Box<dyn Error + Send + Sync>;
@@ -241,15 +241,15 @@ pub trait Carrier: Send + Sync + 'static {
     ) -> impl Future<Output = Result<(), Box<dyn Error + Send + Sync>>> + Send;
 }
 
-type Carrying<'a> = Pin<Box<dyn Future<Output = Result<(), Failure>> + Send + 'a>>;
+type CarrierFuture<'a> = Pin<Box<dyn Future<Output = Result<(), Failure>> + Send + 'a>>;
 
 /// A type-erased [`Carrier`].
 trait DynCarrier: Send + Sync {
-    fn carry<'a>(&'a self, line: &'a mut Datagrams) -> Carrying<'a>;
+    fn carry<'a>(&'a self, line: &'a mut Datagrams) -> CarrierFuture<'a>;
 }
 
 impl<C: Carrier> DynCarrier for C {
-    fn carry<'a>(&'a self, line: &'a mut Datagrams) -> Carrying<'a> {
+    fn carry<'a>(&'a self, line: &'a mut Datagrams) -> CarrierFuture<'a> {
         Box::pin(Carrier::carry(self, line))
     }
 }

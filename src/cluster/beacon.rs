@@ -25,25 +25,25 @@ use thiserror::Error;
 use super::{
     address::{Interfaces, is_dialable, read_ip},
     credentials::keys::{Keys, TAG_BYTES, random_bytes},
-    discovery::Scout,
+    discovery::DiscoveryHandle,
 };
 use crate::id::NodeId;
 
-pub(crate) use neighbors::Tap;
+pub(crate) use neighbors::BeaconTap;
 
 /// Starts to send and receive the beacons of `node` on each choice of interfaces, until the node ends.
 pub(super) fn start(
     node: NodeId,
     keys: &[Keys],
     interfaces: Vec<Interfaces>,
-    tap: &Tap,
-    scout: &Scout,
+    tap: &BeaconTap,
+    discovery: &DiscoveryHandle,
 ) {
     if interfaces.contains(&Interfaces::Loopback) {
-        tap.start(node, keys.to_vec(), scout.clone());
+        tap.start(node, keys.to_vec(), discovery.clone());
     }
     for on in interfaces {
-        task::start(node, scout.addr, keys.to_vec(), on, scout.clone());
+        task::start(node, discovery.addr, keys.to_vec(), on, discovery.clone());
     }
 }
 

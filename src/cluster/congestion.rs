@@ -29,36 +29,40 @@ const RECENT_BYTES: u64 = 512 << 10;
 pub(super) fn configure(config: &mut TransportConfig) {
     let mut acks = AckFrequencyConfig::default();
     acks.ack_eliciting_threshold(UNACKNOWLEDGED.into());
-    config.ack_frequency_config(Some(acks)).congestion_controller_factory(Arc::new(Factory));
+    config.ack_frequency_config(Some(acks)).congestion_controller_factory(Arc::new(CubicFactory));
 }
 
-struct Factory;
+struct CubicFactory;
 
-impl ControllerFactory for Factory {
+impl ControllerFactory for CubicFactory {
     fn build(self: Arc<Self>, now: Instant, mtu: u16) -> Box<dyn Controller> {
         let mut cubic = CubicConfig::default();
         cubic.initial_window(MIN_WINDOW * u64::from(mtu));
-        Box::new(WithFloor { cubic: Arc::new(cubic).build(now, mtu), mtu, signs: Signs::default() })
+        Box::new(CubicWithFloor {
+            cubic: Arc::new(cubic).build(now, mtu),
+            mtu,
+            signs: CongestionSignals::default(),
+        })
     }
 }
 
 /// CUBIC, with a window of at least [`MIN_WINDOW`] packets.
-struct WithFloor {
+struct CubicWithFloor {
     cubic: Box<dyn Controller>,
     mtu: u16,
-    signs: Signs,
+    signs: CongestionSignals,
 }
 
 /// The signs of congestion on a link.
 #[derive(Clone, Copy, Default)]
-struct Signs {
+struct CongestionSignals {
     /// True if round trips take half as long again as the shortest.
     has_queue: bool,
     arrived_bytes: u64,
     lost_bytes: u64,
 }
 
-impl Signs {
+impl CongestionSignals {
     fn handle_arrived(&mut self, bytes: u64, has_queue: bool) {
         self.has_queue = has_queue;
         self.arrived_bytes += bytes;
@@ -77,7 +81,7 @@ impl Signs {
     }
 }
 
-impl Controller for WithFloor {
+impl Controller for CubicWithFloor {
     fn on_sent(&mut self, now: Instant, bytes: u64, last_packet: u64) {
         self.cubic.on_sent(now, bytes, last_packet);
     }
@@ -131,7 +135,7 @@ mod tests {
         for (packets, has_queue, expected) in
             [(100, false, false), (100, true, true), (10, false, true)]
         {
-            let mut signs = Signs::default();
+            let mut signs = CongestionSignals::default();
             let is_congested = (0..100).any(|_| {
                 signs.handle_arrived(packets * 1_200, has_queue);
                 signs.handle_lost(1_200)
@@ -143,7 +147,7 @@ mod tests {
     #[test]
     fn after_any_losses_the_window_holds_enough_packets_for_an_acknowledgement() {
         let start = clock::now();
-        let mut controller = Arc::new(Factory).build(start, 1_200);
+        let mut controller = Arc::new(CubicFactory).build(start, 1_200);
         controller.on_mtu_update(9_000);
         for second in 1..20 {
             let now = start + Duration::from_secs(second);

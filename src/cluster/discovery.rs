@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, watch};
 use super::{address::Interfaces, network::Network};
 use crate::{
     base::{Tasks, message_of},
-    hub::{Arrival, Incidents},
+    hub::{Incidents, JoinStatus},
     id::NodeId,
 };
 
@@ -133,16 +133,16 @@ pub trait Discover: Send + Sync + 'static {
 }
 
 /// The future that a [`Discover`] returns.
-pub(crate) type Found =
+pub(crate) type DiscoveryFuture =
     Pin<Box<dyn Future<Output = Result<Vec<SocketAddr>, Box<dyn Error + Send + Sync>>> + Send>>;
 
 /// A type-erased [`Discover`]. A panic in it becomes an error.
 pub(crate) trait DynDiscover: Send + Sync {
-    fn addresses(self: Arc<Self>) -> Found;
+    fn addresses(self: Arc<Self>) -> DiscoveryFuture;
 }
 
 impl<D: Discover> DynDiscover for D {
-    fn addresses(self: Arc<Self>) -> Found {
+    fn addresses(self: Arc<Self>) -> DiscoveryFuture {
         Box::pin(async move {
             let found = AssertUnwindSafe(async { Discover::addresses(&*self).await });
             found.catch_unwind().await.unwrap_or_else(|panic| {
@@ -162,7 +162,7 @@ impl fmt::Debug for dyn DynDiscover {
 ///
 /// It is a hint, and may be wrong, old, repeated or the node's own: the handshake shows who is there.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct Sighting {
+pub(crate) struct DiscoveredAddress {
     /// The node that is said to be there, if that is known.
     pub(crate) node: Option<NodeId>,
     /// The address of the node's QUIC endpoint.
@@ -173,12 +173,12 @@ pub(crate) struct Sighting {
 
 /// The handle through which a discovery task reports possible peers and sees the current members. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct Scout {
-    pub(super) sightings: mpsc::Sender<Sighting>,
+pub(crate) struct DiscoveryHandle {
+    pub(super) discoveries: mpsc::Sender<DiscoveredAddress>,
     /// The live members, including this node.
     pub(super) members: watch::Receiver<BTreeMap<NodeId, SocketAddr>>,
     pub(super) incidents: Incidents,
-    pub(super) arrival: Arc<Arrival>,
+    pub(super) join_status: Arc<JoinStatus>,
     /// The address at which peers reach this node.
     pub(super) addr: SocketAddr,
     pub(super) tasks: Tasks,
@@ -186,37 +186,42 @@ pub(crate) struct Scout {
     pub(super) network: Option<Arc<dyn Network>>,
 }
 
-impl Scout {
+impl DiscoveryHandle {
     /// Reports a possible peer at `addr`. If the channel is full, the report is dropped and repeated later.
     pub(super) fn tell(&self, addr: SocketAddr) {
-        let _ = self.sightings.try_send(Sighting { node: None, addr, is_announced: false });
+        let _ =
+            self.discoveries.try_send(DiscoveredAddress { node: None, addr, is_announced: false });
     }
 
     /// Reports that a node has just announced itself.
     pub(super) fn hear(&self, node: NodeId, addr: SocketAddr) {
-        let _ = self.sightings.try_send(Sighting { node: Some(node), addr, is_announced: true });
+        let _ = self.discoveries.try_send(DiscoveredAddress {
+            node: Some(node),
+            addr,
+            is_announced: true,
+        });
     }
 }
 
 #[cfg(test)]
-impl Scout {
+impl DiscoveryHandle {
     /// Returns a scout that knows no members, with the other ends of its channels.
     pub(super) fn for_tests()
-    -> (Self, mpsc::Receiver<Sighting>, watch::Sender<BTreeMap<NodeId, SocketAddr>>) {
-        let (sightings, heard) = mpsc::channel(64);
+    -> (Self, mpsc::Receiver<DiscoveredAddress>, watch::Sender<BTreeMap<NodeId, SocketAddr>>) {
+        let (discoveries, heard) = mpsc::channel(64);
         let members = watch::Sender::default();
         let tasks = Tasks::default();
         let members_seen = members.subscribe();
-        let (arrival, addr) = (Arc::default(), ([127, 0, 0, 1], 0).into());
-        let scout = Self {
-            sightings,
+        let (join_status, addr) = (Arc::default(), ([127, 0, 0, 1], 0).into());
+        let discovery = Self {
+            discoveries,
             members: members_seen,
             incidents: Incidents::default(),
-            arrival,
+            join_status,
             addr,
             tasks,
             network: None,
         };
-        (scout, heard, members)
+        (discovery, heard, members)
     }
 }

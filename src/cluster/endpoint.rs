@@ -23,14 +23,14 @@ use socket2::{Domain, Protocol, Socket, Type};
 use tracing::{Dispatch, debug, instrument::WithSubscriber};
 
 use super::credentials::{
-    identity::{Identity, IdentityError},
+    identity::{IdentityError, TlsIdentity},
     keys::Keys,
 };
 use crate::{
     base::{logging, system::udp},
     cluster::{
         address::Address,
-        beacon::Tap,
+        beacon::BeaconTap,
         congestion,
         network::{Network, OwnSocket, QuicSocket},
         thread::PeerRuntime,
@@ -39,7 +39,7 @@ use crate::{
 
 /// The configuration with which a node opens its endpoint.
 #[derive(Debug)]
-pub(crate) struct Binder {
+pub(crate) struct EndpointSettings {
     server: ServerConfig,
     client: ClientConfig,
     keys: Keys,
@@ -52,7 +52,7 @@ pub(crate) struct Binder {
     /// The runtime that drives the endpoint.
     pub(super) runtime: PeerRuntime,
     /// Copies the beacons that neighbors send to the endpoint.
-    pub(super) tap: Tap,
+    pub(super) tap: BeaconTap,
     /// After how much silence a connection ends, unless its other side allows less.
     idle: Duration,
 }
@@ -86,10 +86,10 @@ impl Runtime for GuardedRuntime {
     }
 }
 
-impl Binder {
+impl EndpointSettings {
     /// Returns a binder for the node with this identity, on `network` or on that of the system.
     pub(crate) fn new(
-        identity: &Identity,
+        identity: &TlsIdentity,
         keys: &Keys,
         network: Option<Arc<dyn Network>>,
         idle: Option<Duration>,
@@ -106,7 +106,7 @@ impl Binder {
             network,
             socket: None,
             runtime,
-            tap: Tap::new(),
+            tap: BeaconTap::new(),
             idle,
         })
     }
@@ -115,7 +115,7 @@ impl Binder {
     pub(crate) fn renew(
         &mut self,
         endpoint: &Endpoint,
-        identity: &Identity,
+        identity: &TlsIdentity,
     ) -> Result<(), IdentityError> {
         (self.server, self.client) = configs(identity, self.network.as_deref(), self.idle)?;
         endpoint.set_server_config(Some(self.server.clone()));
@@ -193,7 +193,7 @@ const TLS_ALERTS: Range<u64> = 0x100..0x200;
 
 /// The decision on an incoming handshake.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Admission {
+pub(crate) enum HandshakeDecision {
     /// Accept the handshake.
     Accept,
     /// Make the other node prove first that its address is real. [`Incoming::retry`] costs it a round trip,
@@ -203,7 +203,7 @@ pub(crate) enum Admission {
     Ignore,
 }
 
-impl Admission {
+impl HandshakeDecision {
     /// Returns what to do while `in_flight` other handshakes are under way.
     pub(crate) fn of(incoming: &Incoming, in_flight: usize) -> Self {
         let is_validated = incoming.remote_address_validated() || !incoming.may_retry();
@@ -246,7 +246,7 @@ fn open(addr: SocketAddr) -> io::Result<UdpSocket> {
 
 /// Returns the QUIC configurations for incoming and outgoing connections.
 fn configs(
-    identity: &Identity,
+    identity: &TlsIdentity,
     network: Option<&dyn Network>,
     idle: Duration,
 ) -> Result<(ServerConfig, ClientConfig), IdentityError> {
@@ -362,7 +362,7 @@ mod tests {
 
     use super::*;
     use crate::cluster::credentials::{
-        identity::{Binding, NodeKey, SERVER_NAME, check_peer, verify_node},
+        identity::{ChannelBinding, NodeKey, SERVER_NAME, check_peer, verify_node},
         secret::Secret,
     };
 
@@ -375,10 +375,10 @@ mod tests {
         Keys::derive(&Secret::from_bytes(vec![secret; 32]).unwrap(), cluster)
     }
 
-    fn binder(secret: u8, cluster: &str) -> Binder {
+    fn binder(secret: u8, cluster: &str) -> EndpointSettings {
         let keys = keys(secret, cluster);
-        let identity = Identity::derive(std::slice::from_ref(&keys), &[]).unwrap();
-        Binder::new(&identity, &keys, None, Some(PATIENT)).unwrap()
+        let identity = TlsIdentity::derive(std::slice::from_ref(&keys), &[]).unwrap();
+        EndpointSettings::new(&identity, &keys, None, Some(PATIENT)).unwrap()
     }
 
     async fn connect(from: &Endpoint, to: &Endpoint) -> Result<Connection, ConnectionError> {
@@ -400,9 +400,9 @@ mod tests {
             assert!(check_peer(end, "chat").is_err());
         }
         let key = NodeKey::generate();
-        let proof = key.prove(&Binding::of(&dialed, true));
-        assert_eq!(verify_node(&proof, &Binding::of(&accepted, true)), Some(key.id()));
-        let echoed = verify_node(&proof, &Binding::of(&dialed, false));
+        let proof = key.prove(&ChannelBinding::of(&dialed, true));
+        assert_eq!(verify_node(&proof, &ChannelBinding::of(&accepted, true)), Some(key.id()));
+        let echoed = verify_node(&proof, &ChannelBinding::of(&dialed, false));
         assert_eq!(echoed, None, "one end cannot use the proof of the other");
     }
 
@@ -412,8 +412,8 @@ mod tests {
     async fn a_secret_can_be_changed_while_nodes_run() {
         let binder = |secrets: &[u8]| {
             let keys: Vec<_> = secrets.iter().map(|&secret| keys(secret, "chat")).collect();
-            let identity = Identity::derive(&keys[..1], &keys[1..]).unwrap();
-            Binder::new(&identity, &keys[0], None, None).unwrap().bind(LOCAL).unwrap()
+            let identity = TlsIdentity::derive(&keys[..1], &keys[1..]).unwrap();
+            EndpointSettings::new(&identity, &keys[0], None, None).unwrap().bind(LOCAL).unwrap()
         };
         let (old, both, new) = (binder(&[1]), binder(&[1, 2]), binder(&[2, 1]));
         for (from, to, is_one) in [
@@ -454,7 +454,9 @@ mod tests {
         ];
         for (at, change) in changes.into_iter().enumerate() {
             let (keys, good) = (keys(1, "chat"), binder(1, "chat").bind(LOCAL).unwrap());
-            let bad = Binder::new(&Identity::for_tests(&keys, change), &keys, None, None).unwrap();
+            let bad =
+                EndpointSettings::new(&TlsIdentity::for_tests(&keys, change), &keys, None, None)
+                    .unwrap();
             let bad = bad.bind(LOCAL).unwrap();
             let (dialed, accepted) = tokio::join!(connect(&good, &bad), accept(&bad));
             assert!(dialed.as_ref().is_err_and(is_unacceptable) && accepted.is_err(), "{at}");
@@ -471,7 +473,7 @@ mod tests {
         let b = binder(1, "chat").bind(LOCAL).unwrap();
         let a = binder(2, "chat").bind(LOCAL).unwrap();
         let mut roots = rustls::RootCertStore::empty();
-        let identity = Identity::derive(&[keys(1, "chat")], &[]).unwrap();
+        let identity = TlsIdentity::derive(&[keys(1, "chat")], &[]).unwrap();
         roots.add(identity.authority_for_tests()).unwrap();
         let provider = crate::base::crypto::provider();
         let mut tls = rustls::ClientConfig::builder_with_provider(provider)
@@ -489,12 +491,16 @@ mod tests {
 
     #[test]
     fn the_handshakes_under_way_are_limited() {
-        let decide = Admission::decide;
-        assert_eq!(decide(false, UNVALIDATED_HANDSHAKES - 1), Admission::Accept);
-        assert_eq!(decide(false, UNVALIDATED_HANDSHAKES), Admission::Retry);
-        assert_eq!(decide(true, MAX_HANDSHAKES - 1), Admission::Accept);
-        assert_eq!(decide(true, MAX_HANDSHAKES), Admission::Ignore);
-        assert_eq!(decide(false, MAX_HANDSHAKES), Admission::Retry, "it is not under way yet");
+        let decide = HandshakeDecision::decide;
+        assert_eq!(decide(false, UNVALIDATED_HANDSHAKES - 1), HandshakeDecision::Accept);
+        assert_eq!(decide(false, UNVALIDATED_HANDSHAKES), HandshakeDecision::Retry);
+        assert_eq!(decide(true, MAX_HANDSHAKES - 1), HandshakeDecision::Accept);
+        assert_eq!(decide(true, MAX_HANDSHAKES), HandshakeDecision::Ignore);
+        assert_eq!(
+            decide(false, MAX_HANDSHAKES),
+            HandshakeDecision::Retry,
+            "it is not under way yet"
+        );
     }
 
     #[tokio::test]

@@ -41,12 +41,12 @@ use tracing::{debug, debug_span};
 use self::{
     carrier::{Activity, GossipTransport, Incoming},
     precheck::{GENERATION, Member, Precheck},
-    roster::{Known, Roster},
+    roster::{KnownMembers, MemberTable},
 };
 use crate::{
     base::{Tasks, clock},
     id::NodeId,
-    proto::{Announcement, licensing::Papers},
+    proto::{Announcement, licensing::LicenseAnnouncement},
 };
 
 pub(crate) use carrier::GossipTraffic;
@@ -62,10 +62,10 @@ pub(crate) struct Gossip {
     incoming: mpsc::Sender<Incoming>,
     link_timeouts: mpsc::Sender<NodeId>,
     precheck: Precheck,
-    known: Arc<Mutex<Known>>,
+    known: Arc<Mutex<KnownMembers>>,
     activity: Arc<Activity>,
     members: watch::Receiver<BTreeMap<NodeId, SocketAddr>>,
-    news: watch::Receiver<News>,
+    news: watch::Receiver<Announcements>,
 }
 
 impl Gossip {
@@ -92,8 +92,8 @@ impl Gossip {
         let chitchat = started.expect("a carrier always opens, and there are no seeds to resolve");
         let chitchat = Arc::new(chitchat);
         let (shown, members) = watch::channel(BTreeMap::from([own]));
-        let (news_out, news) = watch::channel(News::default());
-        let known = Arc::<Mutex<Known>>::default();
+        let (news_out, news) = watch::channel(Announcements::default());
+        let known = Arc::<Mutex<KnownMembers>>::default();
         let (link_timeouts, timed_out) = mpsc::channel(MAX_WAITING);
         let watcher = Watcher {
             own,
@@ -162,7 +162,7 @@ impl Gossip {
     }
 
     /// Returns what members announce about themselves. It is at least as new as [`members`](Self::members).
-    pub(crate) fn news(&self) -> watch::Receiver<News> {
+    pub(crate) fn news(&self) -> watch::Receiver<Announcements> {
         self.news.clone()
     }
 
@@ -180,8 +180,8 @@ impl Gossip {
     /// # Cancel safety
     ///
     /// If the future is dropped, part of the announcement may not be sent.
-    pub(crate) async fn present(&self, papers: &Papers) {
-        self.set_entries(&papers.all_entries()).await;
+    pub(crate) async fn present(&self, license_announcement: &LicenseAnnouncement) {
+        self.set_entries(&license_announcement.all_entries()).await;
     }
 
     /// Announces that this node is leaving, and waits briefly until the other members are notified.
@@ -222,11 +222,11 @@ impl Gossip {
 
 /// The announcements of the members, including this node.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(crate) struct News {
+pub(crate) struct Announcements {
     /// The announcements of the live members.
     pub(crate) told: BTreeMap<NodeId, Arc<Announcement>>,
     /// The licence claims and tokens of the members that have a node limit, also of those that leave.
-    pub(crate) papers: BTreeMap<NodeId, Papers>,
+    pub(crate) license_announcement: BTreeMap<NodeId, LicenseAnnouncement>,
     /// The members that have announced that they leave.
     pub(crate) left: BTreeSet<NodeId>,
     /// The addresses whose nodes have left. For some minutes, nodes that start later learn these too.
@@ -237,16 +237,16 @@ pub(crate) struct News {
 struct Watcher {
     own: Member,
     chitchat: Arc<ChitchatHandle>,
-    known: Arc<Mutex<Known>>,
+    known: Arc<Mutex<KnownMembers>>,
     /// The members whose last link has timed out.
     timed_out: mpsc::Receiver<NodeId>,
     shown: watch::Sender<BTreeMap<NodeId, SocketAddr>>,
-    news: watch::Sender<News>,
+    news: watch::Sender<Announcements>,
 }
 
 impl Watcher {
     async fn run(mut self, activity: Arc<Activity>, tasks: Tasks) {
-        let mut roster = Roster::new(self.own, LONGEST_GAP, clock::now());
+        let mut roster = MemberTable::new(self.own, LONGEST_GAP, clock::now());
         let mut refresh_at = clock::now();
         let mut live = self.chitchat.chitchat().lock().await.live_nodes_watcher();
         let mut ended = std::pin::pin!(self.chitchat.termination_watcher());
@@ -282,7 +282,7 @@ impl Watcher {
                 let members = chitchat.node_states().keys().filter_map(read_member).collect();
                 self.known.lock().refresh(members);
                 let vacated = read_vacated(chitchat.node_states());
-                let news = News { vacated, ..self.news.borrow().clone() };
+                let news = Announcements { vacated, ..self.news.borrow().clone() };
                 send_if_changed(&self.news, &news);
             }
         }
@@ -299,9 +299,11 @@ fn send_if_changed<T: Clone + PartialEq>(sender: &watch::Sender<T>, value: &T) {
 }
 
 /// Returns the members that chitchat believes to be alive, and what they announce about themselves.
-fn read_live(live: &BTreeMap<ChitchatId, NodeState>) -> (BTreeMap<NodeId, SocketAddr>, News) {
+fn read_live(
+    live: &BTreeMap<ChitchatId, NodeState>,
+) -> (BTreeMap<NodeId, SocketAddr>, Announcements) {
     let mut alive = BTreeMap::new();
-    let mut news = News::default();
+    let mut news = Announcements::default();
     for (id, entries) in live {
         // chitchat knows only members that passed the check, so every id can be read.
         let Some((node, addr)) = read_member(id) else { continue };
@@ -311,8 +313,9 @@ fn read_live(live: &BTreeMap<ChitchatId, NodeState>) -> (BTreeMap<NodeId, Socket
         } else {
             news.told.insert(node, Arc::new(Announcement::read(|key| entries.get(key))));
         }
-        let papers = Papers::read(|key| entries.get(key));
-        news.papers.extend(papers.map(|papers| (node, papers)));
+        let license_announcement = LicenseAnnouncement::read(|key| entries.get(key));
+        news.license_announcement
+            .extend(license_announcement.map(|license_announcement| (node, license_announcement)));
     }
     (alive, news)
 }

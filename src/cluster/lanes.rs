@@ -18,7 +18,7 @@ use crate::{
     hub::Hub,
     id::NodeId,
     proto::{
-        Lane, ReportLane, Sharing,
+        ConfirmationBatching, Lane, ReportLane,
         wire::{Encoded, Frame, Hello, ProtocolRange, WireError, split_frame},
     },
 };
@@ -109,7 +109,7 @@ pub(super) async fn send(
             let frames = core.poll_transmit(peer, lane, BATCH_BYTES, now);
             let later = match lane {
                 Lane::Progress => core.poll_reports(peer),
-                Lane::Journal if !frames.is_empty() => Sharing::of(core).pause(now),
+                Lane::Journal if !frames.is_empty() => ConfirmationBatching::of(core).pause(now),
                 _ => None,
             };
             (frames, later, may_compress)

@@ -14,14 +14,14 @@ use tokio::{
 use tracing::{debug, instrument::WithSubscriber};
 
 use super::{
-    credentials::identity::{Binding, NodeKey, PeerIdentityError, check_peer, verify_node},
-    endpoint::Binder,
+    credentials::identity::{ChannelBinding, NodeKey, PeerIdentityError, check_peer, verify_node},
+    endpoint::EndpointSettings,
     gossip,
     gossip::{Gossip, MAX_MESSAGE_BYTES},
     lanes,
     lanes::{Frames, LinkError},
-    questions::{PeerQuestions, read_to_end},
-    warden::Warden,
+    license_enforcer::LicenseEnforcer,
+    peer_requests::{PeerRequests, read_to_end},
 };
 use crate::{
     base::{Tasks, clock},
@@ -62,30 +62,30 @@ pub(super) struct LocalNode {
     pub(super) application: Handle,
     pub(super) endpoint: Endpoint,
     /// The configuration of the endpoint, which changes with the node's certificate.
-    pub(super) binder: Mutex<Binder>,
+    pub(super) binder: Mutex<EndpointSettings>,
     pub(super) cluster: String,
     pub(super) key: NodeKey,
     pub(super) addr: SocketAddr,
     pub(super) protocol: ProtocolRange,
     pub(super) gossip: Gossip,
-    pub(super) questions: PeerQuestions,
+    pub(super) questions: PeerRequests,
     /// `None` if the node does not limit the number of nodes.
-    pub(super) warden: Option<Arc<Mutex<Warden>>>,
+    pub(super) enforcer: Option<Arc<Mutex<LicenseEnforcer>>>,
 }
 
 impl LocalNode {
-    /// Tells the warden if the peer at `addr` has closed a connection because this node is one too many.
+    /// Tells the enforcer if the peer at `addr` has closed a connection because this node is one too many.
     pub(super) fn note_exclusion(&self, connection: &Connection, addr: SocketAddr) {
-        if let Some(warden) =
-            self.warden.as_ref().filter(|_| is_closed_with(connection, ONE_TOO_MANY))
+        if let Some(enforcer) =
+            self.enforcer.as_ref().filter(|_| is_closed_with(connection, ONE_TOO_MANY))
         {
-            warden.lock().exclusions.note(addr, clock::now());
+            enforcer.lock().exclusions.note(addr, clock::now());
         }
     }
 }
 
 /// A connection on which both nodes have said hello.
-pub(super) struct Greeted {
+pub(super) struct GreetedConnection {
     pub(super) connection: Connection,
     /// The greeting of the peer.
     pub(super) hello: Hello,
@@ -100,11 +100,11 @@ pub(super) async fn greet(
     local: &LocalNode,
     connection: Connection,
     dialed: bool,
-) -> Result<Greeted, GreetError> {
+) -> Result<GreetedConnection, GreetError> {
     check_peer(&connection, &local.cluster).inspect_err(|_| {
         connection.close(NO_IDENTITY.into(), b"no node");
     })?;
-    let proof = local.key.prove(&Binding::of(&connection, dialed));
+    let proof = local.key.prove(&ChannelBinding::of(&connection, dialed));
     let have = local.hub.with_when_free(|core, _| core.replica().applied().clone()).await;
     let own = Hello::new(&local.cluster, local.key.id(), local.addr, have, proof);
     let own = own.speaking(local.protocol);
@@ -115,12 +115,12 @@ pub(super) async fn greet(
             connection.close(MALFORMED.into(), b"no hello");
         }
     })?;
-    let proven = verify_node(&hello.proof, &Binding::of(&connection, !dialed));
+    let proven = verify_node(&hello.proof, &ChannelBinding::of(&connection, !dialed));
     if let Err(refusal) = own.meet(&hello, proven) {
         connection.close(refusal.code().into(), refusal.to_string().as_bytes());
         return Err(refusal.into());
     }
-    Ok(Greeted { connection, hello, dialed, control_out, control_in })
+    Ok(GreetedConnection { connection, hello, dialed, control_out, control_in })
 }
 
 async fn exchange(
@@ -144,12 +144,12 @@ async fn exchange(
 /// Sends `accept` when the peer opens its first stream after the greeting.
 pub(super) async fn run(
     local: Arc<LocalNode>,
-    greeted: Greeted,
+    greeted: GreetedConnection,
     mut sending: watch::Receiver<usize>,
     accept: oneshot::Sender<()>,
 ) -> Option<Departure> {
     let LocalNode { hub, protocol, .. } = &*local;
-    let Greeted { connection, hello, control_out, control_in, .. } = greeted;
+    let GreetedConnection { connection, hello, control_out, control_in, .. } = greeted;
     let peer = hello.node;
     let mut readers = JoinSet::new();
     let mut writers = JoinSet::new();

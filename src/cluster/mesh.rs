@@ -5,13 +5,13 @@
 //! on the one that the lower node id opened. The node that opened the other one closes it after a moment.
 //! Operations are numbered, so the change loses and repeats nothing.
 
+mod certificates;
 mod connect;
+mod dead_connections;
 mod dials;
 mod hand_over;
 mod peers;
-mod renewal;
 mod run;
-mod silences;
 
 use std::{
     error::Error,
@@ -37,30 +37,30 @@ use tracing::{Span, debug, info, info_span};
 use super::{
     Discovery, NodeKey, Security,
     address::{Address, Interfaces},
-    backplane::{Backplane, BackplaneError, Plane},
+    backplane::{Backplane, BackplaneError, UnstartedBackplane},
     beacon,
     credentials::{
-        identity::Identity,
+        identity::TlsIdentity,
         keys::Keys,
         security::{Credentials, SecurityError},
     },
-    discovery::{Method, Scout, Sighting},
-    endpoint::{Binder, PORTS, first_free},
+    discovery::{DiscoveredAddress, DiscoveryHandle, Method},
+    endpoint::{EndpointSettings, PORTS, first_free},
     gossip::{Gossip, GossipTraffic},
+    license_enforcer::LicenseEnforcer,
     link,
     link::{FAILED, LEFT, LocalNode},
     network::{Network, OwnSocket},
-    questions::PeerQuestions,
+    peer_requests::PeerRequests,
     seeds,
     seeds::{FIRST_PORT, InvalidSeed, Seed, Source},
     thread::PeerRuntime,
-    warden::Warden,
 };
 use crate::{
     base::{Tasks, clock, logging, system::udp},
     hub::Hub,
     id::NodeId,
-    license::Terms,
+    license::LicenseSettings,
     proto::{Announcement, Core, InvalidAnnouncement, Member, MemberEvent, MemberState, Roster},
     report::LinkReport,
 };
@@ -99,7 +99,7 @@ pub(crate) struct MeshConfig {
     pub(crate) min_nodes: usize,
     pub(crate) security: Security,
     pub(crate) announcement: Announcement,
-    pub(crate) licensing: Terms,
+    pub(crate) licensing: LicenseSettings,
     /// The simulated network that replaces the system's, if there is one.
     pub(crate) network: Option<Arc<dyn Network>>,
     pub(crate) link_timeout: Option<Duration>,
@@ -135,7 +135,7 @@ impl MeshConfig {
     }
 
     /// Returns the backplane of `node`, if it has one. Settings that only a socket can have are an error.
-    fn plane(&self, node: NodeId) -> Result<Option<Plane>, MeshError> {
+    fn plane(&self, node: NodeId) -> Result<Option<UnstartedBackplane>, MeshError> {
         let Some(backplane) = &self.backplane else { return Ok(None) };
         let settings = [
             ("socket", self.socket.is_some()),
@@ -147,7 +147,8 @@ impl MeshConfig {
         if let Some((setting, _)) = settings.into_iter().find(|(_, is_set)| *is_set) {
             return Err(BackplaneError::Setting { setting }.into());
         }
-        let plane = Plane::new(backplane, node, &self.cluster, self.security.is_shared());
+        let plane =
+            UnstartedBackplane::new(backplane, node, &self.cluster, self.security.is_shared());
         Ok(Some(plane?))
     }
 
@@ -173,14 +174,14 @@ impl MeshConfig {
     /// address at which peers reach it.
     fn open(
         &self,
-        (identity, keys): (&Identity, &Keys),
+        (identity, keys): (&TlsIdentity, &Keys),
         address: Address,
-        plane: Option<&Plane>,
+        plane: Option<&UnstartedBackplane>,
         runtime: &PeerRuntime,
-    ) -> Result<(Binder, Endpoint, SocketAddr), MeshError> {
-        let network = plane.map(Plane::network).or_else(|| self.network.clone());
+    ) -> Result<(EndpointSettings, Endpoint, SocketAddr), MeshError> {
+        let network = plane.map(UnstartedBackplane::network).or_else(|| self.network.clone());
         let mut binder =
-            Binder::new(identity, keys, network, self.link_timeout).map_err(transport)?;
+            EndpointSettings::new(identity, keys, network, self.link_timeout).map_err(transport)?;
         binder.address = address;
         binder.runtime = runtime.clone();
         binder.socket = self.socket.clone();
@@ -294,24 +295,24 @@ impl Mesh {
         let interfaces = config.check_beacons(interfaces, addr, !keys.is_empty())?;
 
         let tasks = hub.tasks().on(&runtime.handle);
-        let (sightings, sighted) = mpsc::channel(MAX_WAITING);
+        let (discoveries, sighted) = mpsc::channel(MAX_WAITING);
         let (outgoing, gossip_out) = mpsc::channel(MAX_WAITING);
         let terms = config.licensing;
-        let warden = terms.limits().then(|| Warden::new(id, terms, &config.cluster));
+        let enforcer = terms.limits().then(|| LicenseEnforcer::new(id, terms, &config.cluster));
         let mut announcement = config.announcement;
-        if warden.is_some() {
+        if enforcer.is_some() {
             announcement.state = MemberState::Joining;
         }
         let gossip =
             start_gossip((id, addr), &config.cluster, &announcement, outgoing, &tasks).await?;
-        let scout = scout(&hub, addr, sightings, &gossip, config.network);
-        beacon::start(id, &keys, interfaces, &binder.tap, &scout);
+        let discovery = discovery(&hub, addr, discoveries, &gossip, config.network);
+        beacon::start(id, &keys, interfaces, &binder.tap, &discovery);
         if plane.is_some() || !sources.is_empty() {
-            hub.arrival().begin(plane.is_some());
+            hub.join_status().begin(plane.is_some());
         }
-        hub.arrival().set_min_nodes(config.min_nodes, clock::now());
-        seeds::start(seeds::system, sources, &scout);
-        let plane = Mutex::new(plane.map(|plane| plane.start(scout.clone(), &runtime.handle)));
+        hub.join_status().set_min_nodes(config.min_nodes, clock::now());
+        seeds::start(seeds::system, sources, &discovery);
+        let plane = Mutex::new(plane.map(|plane| plane.start(discovery.clone(), &runtime.handle)));
         let local = Arc::new(LocalNode {
             hub: Arc::clone(&hub),
             tasks: tasks.clone(),
@@ -323,13 +324,13 @@ impl Mesh {
             addr,
             protocol: announcement.protocol,
             gossip,
-            questions: PeerQuestions::new(),
-            warden: warden.map(|warden| Arc::new(Mutex::new(warden))),
+            questions: PeerRequests::new(),
+            enforcer: enforcer.map(|enforcer| Arc::new(Mutex::new(enforcer))),
         });
         if let Some(files) = files {
-            renewal::start_renewal(Arc::clone(&local), files);
+            certificates::start_renewal(Arc::clone(&local), files);
         }
-        if scout.network.is_none() && config.backplane.is_none() {
+        if discovery.network.is_none() && config.backplane.is_none() {
             hub.tasks().spawn(Span::current(), probe_awaited_peers(Arc::clone(&local)));
         }
         let first = Roster::new(Member::new(id, addr, Some(Arc::new(announcement.clone()))), []);
@@ -375,7 +376,7 @@ impl Mesh {
     }
 
     /// Returns the handle for requests to and from peers.
-    pub(crate) fn questions(&self) -> &PeerQuestions {
+    pub(crate) fn questions(&self) -> &PeerRequests {
         &self.local.questions
     }
 
@@ -397,8 +398,8 @@ impl Mesh {
     }
 
     /// Returns what enforces the node limit, if there is one.
-    pub(crate) fn warden(&self) -> Option<&Mutex<Warden>> {
-        self.local.warden.as_deref()
+    pub(crate) fn enforcer(&self) -> Option<&Mutex<LicenseEnforcer>> {
+        self.local.enforcer.as_deref()
     }
 
     /// Changes what this node announces to all others.
@@ -468,18 +469,18 @@ async fn start_gossip(
 }
 
 /// Returns what the ways of discovery need to report their sightings.
-fn scout(
+fn discovery(
     hub: &Hub,
     addr: SocketAddr,
-    sightings: mpsc::Sender<Sighting>,
+    discoveries: mpsc::Sender<DiscoveredAddress>,
     gossip: &Gossip,
     network: Option<Arc<dyn Network>>,
-) -> Scout {
-    Scout {
-        sightings,
+) -> DiscoveryHandle {
+    DiscoveryHandle {
+        discoveries,
         members: gossip.members(),
         incidents: hub.incidents().clone(),
-        arrival: Arc::clone(hub.arrival()),
+        join_status: Arc::clone(hub.join_status()),
         addr,
         tasks: hub.tasks().essential("discovery"),
         network,
@@ -508,7 +509,7 @@ async fn probe_awaited_peers(local: Arc<LocalNode>) {
     let LocalNode { hub, questions, .. } = &*local;
     while hub.tasks().until_cancelled(hub.asked()).await.is_some() {
         time::sleep(ANSWERS_WITHIN).await;
-        let asked = hub.look(Core::asked);
+        let asked = hub.read(Core::asked);
         for (peer, connection) in questions.links() {
             if asked.contains(&peer) && is_refused(connection.remote_address()).await {
                 debug!(peer = %peer.short(), "peer port closed; taking over its clients");

@@ -22,10 +22,10 @@ use tokio::{
 };
 use tracing::{debug_span, info};
 
-use super::discovery::{DynDiscover, Scout};
+use super::discovery::{DiscoveryHandle, DynDiscover};
 
 use crate::{
-    base::{clock, saved_text::is_blank},
+    base::{clock, text_encoding::is_blank},
     hub::{FailedLookup, Incident},
 };
 
@@ -47,11 +47,11 @@ pub(super) type Resolver = fn(String) -> Addresses;
 /// Starts to look up each of the sources, until the node ends.
 ///
 /// A node that is alone or misses a peer looks often. Any other looks now and then, in case the cluster is split.
-pub(super) fn start(resolver: Resolver, sources: Vec<Source>, scout: &Scout) {
+pub(super) fn start(resolver: Resolver, sources: Vec<Source>, discovery: &DiscoveryHandle) {
     for (number, source) in sources.into_iter().enumerate() {
-        scout
+        discovery
             .tasks
-            .spawn(debug_span!("seed", %source), run(number, source, resolver, scout.clone()));
+            .spawn(debug_span!("seed", %source), run(number, source, resolver, discovery.clone()));
     }
 }
 
@@ -60,10 +60,10 @@ pub(super) fn system(host: String) -> Addresses {
     Box::pin(async move { Ok(lookup_host((&*host, 0)).await?.collect()) })
 }
 
-async fn run(number: usize, source: Source, resolver: Resolver, scout: Scout) {
-    let tasks = scout.tasks.clone();
-    let mut members = scout.members.clone();
-    let mut pace = Pace::new(clock::now());
+async fn run(number: usize, source: Source, resolver: Resolver, discovery: DiscoveryHandle) {
+    let tasks = discovery.tasks.clone();
+    let mut members = discovery.members.clone();
+    let mut pace = LookupSchedule::new(clock::now());
     let mut nodes = 1;
     loop {
         tokio::select! {
@@ -77,8 +77,8 @@ async fn run(number: usize, source: Source, resolver: Resolver, scout: Scout) {
                 Err(_) => return,
             },
             () = sleep_until(pace.due.into()) => {
-                let found = tasks.until_cancelled(look_up(number, &source, resolver, &scout)).await;
-                let has_all = found == Some(true) && nodes > 1 && !scout.arrival.reach().lacks_nodes();
+                let found = tasks.until_cancelled(look_up(number, &source, resolver, &discovery)).await;
+                let has_all = found == Some(true) && nodes > 1 && !discovery.join_status.reachability().lacks_nodes();
                 pace.handle_peers(has_all, clock::now());
                 pace.handle_looked_up(clock::now());
             }
@@ -87,50 +87,56 @@ async fn run(number: usize, source: Source, resolver: Resolver, scout: Scout) {
 }
 
 /// Looks a source up, and reports its addresses. Returns false if that fails.
-async fn look_up(number: usize, source: &Source, resolver: Resolver, scout: &Scout) -> bool {
-    let mut peers = match source.peers(resolver, scout).await {
+async fn look_up(
+    number: usize,
+    source: &Source,
+    resolver: Resolver,
+    discovery: &DiscoveryHandle,
+) -> bool {
+    let mut peers = match source.peers(resolver, discovery).await {
         Ok(peers) => peers,
         Err(error) => {
-            let failure = scout.arrival.reach().handle_lookup_failed(number, clock::now());
+            let failure =
+                discovery.join_status.reachability().handle_lookup_failed(number, clock::now());
             match failure {
                 FailedLookup::First => {
                     info!(%source, %error, "cannot look up other nodes; trying again")
                 }
                 FailedLookup::Expected => {}
-                FailedLookup::Lasting => scout.incidents.note(Incident::Lookup, source, error),
+                FailedLookup::Lasting => discovery.incidents.note(Incident::Lookup, source, error),
             }
             return false;
         }
     };
     let now = clock::now();
     let addrs = peers.concat();
-    scout.arrival.handle_looked_up(now);
+    discovery.join_status.handle_looked_up(now);
     for addr in &addrs {
-        if !is_own(*addr, scout) {
-            scout.arrival.handle_named(now);
+        if !is_own(*addr, discovery) {
+            discovery.join_status.handle_named(now);
             continue;
         }
         peers.retain(|peer| !peer.contains(addr));
         if let Source::Seed(_) = source {
-            scout.arrival.handle_own_seed(now);
+            discovery.join_status.handle_own_seed(now);
         }
     }
     // A name may list each node twice, with IPv4 and with IPv6.
-    let is_usable = |addr: &SocketAddr| addr.is_ipv4() == scout.addr.is_ipv4();
+    let is_usable = |addr: &SocketAddr| addr.is_ipv4() == discovery.addr.is_ipv4();
     if addrs.iter().any(is_usable) {
         peers.retain(|peer| peer.iter().any(is_usable));
     }
-    scout.arrival.reach().handle_named(number, peers, now);
+    discovery.join_status.reachability().handle_named(number, peers, now);
     for addr in addrs {
-        scout.tell(addr);
+        discovery.tell(addr);
     }
     true
 }
 
 /// Returns whether an address is this node's. Its host may have several, such as one of IPv4 and one of IPv6.
-fn is_own(addr: SocketAddr, scout: &Scout) -> bool {
-    let is_of_this_host = || scout.network.is_none() && UdpSocket::bind((addr.ip(), 0)).is_ok();
-    addr == scout.addr || addr.port() == scout.addr.port() && is_of_this_host()
+fn is_own(addr: SocketAddr, discovery: &DiscoveryHandle) -> bool {
+    let is_of_this_host = || discovery.network.is_none() && UdpSocket::bind((addr.ip(), 0)).is_ok();
+    addr == discovery.addr || addr.port() == discovery.addr.port() && is_of_this_host()
 }
 
 impl Source {
@@ -138,7 +144,7 @@ impl Source {
     async fn peers(
         &self,
         resolver: Resolver,
-        scout: &Scout,
+        discovery: &DiscoveryHandle,
     ) -> Result<Vec<Vec<SocketAddr>>, Box<dyn Error + Send + Sync>> {
         let (seed, ports) = match self {
             Self::Seed(seed) => (seed, seed.ports()),
@@ -150,7 +156,7 @@ impl Source {
         };
         let hosts = timeout(RESOLVER_TIMEOUT, resolver(seed.host().to_owned())).await??;
         // Nodes with the same settings listen on the same port.
-        let own_port = Some(scout.addr.port())
+        let own_port = Some(discovery.addr.port())
             .filter(|port| *port != 0 && seed.port.is_none() && !ports.contains(port));
         let peers = hosts.into_iter().take(MAX_ADDRS).map(|host| {
             let at = |port| {
@@ -181,13 +187,13 @@ impl fmt::Display for Source {
 
 /// Decides how often a source is looked up.
 #[derive(Debug)]
-struct Pace {
+struct LookupSchedule {
     due: Instant,
     /// Since when the node has been alone, or has missed a peer.
     alone_since: Option<Instant>,
 }
 
-impl Pace {
+impl LookupSchedule {
     fn new(now: Instant) -> Self {
         Self { due: now, alone_since: Some(now) }
     }
@@ -338,15 +344,15 @@ mod tests {
     use tokio::sync::mpsc;
 
     use super::*;
-    use crate::cluster::{Discover, Sighting};
+    use crate::cluster::{Discover, DiscoveredAddress};
 
     fn seed(text: &str) -> Source {
         Source::Seed(text.parse().unwrap())
     }
 
-    async fn next(heard: &mut mpsc::Receiver<Sighting>) -> String {
-        let sighting = timeout(Duration::from_secs(10), heard.recv()).await;
-        sighting.expect("a sighting within ten seconds").expect("the task runs").addr.to_string()
+    async fn next(heard: &mut mpsc::Receiver<DiscoveredAddress>) -> String {
+        let discovered = timeout(Duration::from_secs(10), heard.recv()).await;
+        discovered.expect("a sighting within ten seconds").expect("the task runs").addr.to_string()
     }
 
     /// A fake resolver. Only the last name server knows `slow`, and answers at the second attempt.
@@ -368,13 +374,13 @@ mod tests {
     /// Goal: a name is found even if only a resolver's last attempt succeeds, and no other seed waits for it.
     #[tokio::test(start_paused = true)]
     async fn a_name_server_that_is_down_delays_only_its_seed() {
-        let (scout, mut heard, _members) = Scout::for_tests();
+        let (discovery, mut heard, _members) = DiscoveryHandle::for_tests();
         let began = clock::now();
-        start(names, vec![seed("slow:7"), seed("127.0.0.9:7")], &scout);
-        let mut sighting = async || heard.recv().await.expect("the tasks run").addr.to_string();
-        assert_eq!(sighting().await, "127.0.0.9:7");
+        start(names, vec![seed("slow:7"), seed("127.0.0.9:7")], &discovery);
+        let mut discovered = async || heard.recv().await.expect("the tasks run").addr.to_string();
+        assert_eq!(discovered().await, "127.0.0.9:7");
         assert_eq!(clock::now(), began, "the other seed does not wait");
-        while sighting().await != "127.0.0.7:7" {}
+        while discovered().await != "127.0.0.7:7" {}
         assert!(clock::now() - began < RESOLVER_TIMEOUT);
     }
 
@@ -392,12 +398,12 @@ mod tests {
             ("[::1]:8", &["[::1]:8"]),
             ("127.0.0.8", &["127.0.0.8:5701", "127.0.0.8:5702", "127.0.0.8:5703"]),
         ] {
-            let (scout, mut heard, _members) = Scout::for_tests();
-            start(names, vec![seed("no-such-host"), seed(text)], &scout);
+            let (discovery, mut heard, _members) = DiscoveryHandle::for_tests();
+            start(names, vec![seed("no-such-host"), seed(text)], &discovery);
             for addr in addrs.repeat(2) {
                 assert_eq!(next(&mut heard).await, addr);
             }
-            scout.tasks.shutdown(Duration::from_secs(1)).await;
+            discovery.tasks.shutdown(Duration::from_secs(1)).await;
         }
     }
 
@@ -413,8 +419,8 @@ mod tests {
                 }
             }
         }
-        let (scout, mut heard, _members) = Scout::for_tests();
-        start(names, vec![Source::Own(Arc::new(Own(0.into())))], &scout);
+        let (discovery, mut heard, _members) = DiscoveryHandle::for_tests();
+        start(names, vec![Source::Own(Arc::new(Own(0.into())))], &discovery);
         for addr in ["127.0.0.1:1", "127.0.0.1:1", "127.0.0.1:3", "127.0.0.1:3"] {
             assert_eq!(next(&mut heard).await, addr);
         }
@@ -423,7 +429,7 @@ mod tests {
     #[test]
     fn lookups_slow_down_while_a_node_stays_alone() {
         let start = clock::now();
-        let mut pace = Pace::new(start);
+        let mut pace = LookupSchedule::new(start);
         let mut at = Vec::new();
         for _ in 0..13 {
             let due = pace.due;
@@ -436,7 +442,7 @@ mod tests {
     #[test]
     fn lookups_are_rare_until_a_node_loses_its_peers() {
         let start = clock::now();
-        let mut pace = Pace::new(start);
+        let mut pace = LookupSchedule::new(start);
         pace.handle_peers(true, start);
         pace.handle_looked_up(start);
         assert_eq!(pace.due, start + WITH_PEERS);

@@ -25,7 +25,7 @@ use crate::{
     app::session::Session,
     control::operator::Operator,
     id::SessionId,
-    node::{Node, Question},
+    node::{Node, OperatorRequest},
     proto::{Close, CloseCode},
     report::{
         AccountingReport, AuditEntry, NodeReport, SessionFilter, SessionReport, TimesReport,
@@ -329,7 +329,7 @@ impl Figures {
         let usage = node.report().usage;
         let mut figures =
             Self { broadcasters: usage.topics, kept: usage.messages, ..Self::default() };
-        let (reports, _) = node.gather(&Question::Node).await;
+        let (reports, _) = node.gather(&OperatorRequest::Node).await;
         reports.iter().for_each(|report| figures.add(report));
         figures
     }

@@ -16,7 +16,7 @@ use super::{
 use crate::{
     app::{
         handler::{AnyHandler, Handler},
-        route::{Route, Routes, Table},
+        route::{Route, RouteTable, Routes},
         session::Session,
         topic::Topic,
     },
@@ -27,7 +27,7 @@ use crate::{
     node::Node,
     proto::{Close, CloseCode, CoreLimits, LogLimits, MemberEvent, NodeEvent},
     report::{AuditEntry, EventReport, detachment_name, end_of},
-    server::{Admission, Hosts, Reception, Server, service::NodeService},
+    server::{BrowserCookies, ConnectPolicy, Hosts, Server, service::NodeService},
 };
 
 /// Maximum number of events kept for disconnected operators.
@@ -71,7 +71,7 @@ impl Events {
         let feed = Arc::new(Feed::new(node.clone()));
         let routes: [(_, Arc<dyn AnyHandler>); 2] =
             [(PATH, Arc::new(Followers)), (ATMOSPHERE_PATH, feed.clone())];
-        let mut table = Table::default();
+        let mut table = RouteTable::default();
         for (path, handler) in routes {
             let route = Route::sessions(path, handler);
             table.insert(path, route).expect("the template is a plain path");
@@ -90,15 +90,18 @@ impl Events {
         let routes = Routes::new(table, Arc::clone(&hub), clients, members, span.clone());
         let swept = Arc::clone(&hub);
         tasks.spawn(span, async move { swept.sweep().await });
-        let admission =
-            Admission { hosts, gone_give_way: true, ..Admission::new(0, 1 << 20, MAX_FOLLOWERS) };
-        let reception = Reception::default();
+        let connect_policy = ConnectPolicy {
+            hosts,
+            gone_give_way: true,
+            ..ConnectPolicy::new(0, 1 << 20, MAX_FOLLOWERS)
+        };
+        let browser_cookies = BrowserCookies::default();
         let server = Server::new(
             Arc::clone(&hub),
             routes,
             tasks.clone(),
-            admission,
-            Arc::new(reception),
+            connect_policy,
+            Arc::new(browser_cookies),
             Span::current(),
         );
         let topic = |path| {

@@ -19,7 +19,7 @@ use super::{
 use crate::{
     base::clock,
     hub::Incident,
-    server::{Origin, Slot},
+    server::{ConnectionPermit, Origin},
 };
 
 /// The header in which tools for Atmosphere send a token.
@@ -85,7 +85,7 @@ async fn follow(state: &SharedState, request: Request, next: Next) -> Response {
 
 fn check(state: &SharedState, request: &mut Request) -> Result<(), Problem> {
     let forbidden = |why: &str| Problem::new(StatusCode::FORBIDDEN, why);
-    let slot = request.extensions().get::<Slot>();
+    let slot = request.extensions().get::<ConnectionPermit>();
     let local = slot.and_then(|slot| slot.local);
     let caller = || slot.map_or_else(|| "a caller".to_owned(), |slot| slot.remote.to_string());
     let hosts = state.hosts.check(request.uri(), request.headers(), local);

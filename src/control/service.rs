@@ -16,7 +16,7 @@ use super::{
 use crate::{
     node::Node,
     server::{
-        Slot,
+        ConnectionPermit,
         service::{Answer, Body, implement_service},
     },
 };
@@ -47,7 +47,7 @@ impl ControlService {
         parts.uri = self.base.below(parts.uri);
         // Drop the outer router's extensions, so that our router does not mistake them for its own.
         let mut kept = Extensions::new();
-        if let Some(slot) = parts.extensions.remove::<Slot>() {
+        if let Some(slot) = parts.extensions.remove::<ConnectionPermit>() {
             kept.insert(slot);
         }
         if let Some(upgrade) = parts.extensions.remove::<OnUpgrade>() {

@@ -13,7 +13,7 @@ use super::{
 use crate::{
     base::with_causes,
     cluster::{Discovery, MeshConfig, Security, backplane::BackplaneError, seeds::Seed},
-    license::{IfFull, License, Terms},
+    license::{IfFull, License, LicenseSettings},
     node::{Builder, Node, StartError},
     proto::InvalidAnnouncement,
     server::{AllowedOrigin, Hosts},
@@ -64,16 +64,16 @@ impl Builder {
         self.http = variables.address("HTTP")?;
         let hosts = variables.hosts("HOSTS")?;
         if !hosts.is_empty() {
-            self.admission.hosts = Hosts::default();
+            self.connect_policy.hosts = Hosts::default();
         }
         for host in hosts {
-            self.admission.hosts.allow(host).expect("the host was checked");
+            self.connect_policy.hosts.allow(host).expect("the host was checked");
         }
         let expected = "`*` or an origin without a path, such as https://chat.example or https://*.chat.example";
         let is_origin = |origin: &str| origin == "*" || AllowedOrigin::parse(origin).is_some();
         let origins = variables.list("ORIGINS", expected, is_origin)?;
         if !origins.is_empty() {
-            self.admission.origins = origins;
+            self.connect_policy.origins = origins;
         }
         if let Some(path) = variables.text("STORE") {
             self.store = Some(path.into());
@@ -167,7 +167,7 @@ fn secret(variables: &Variables, name: &str) -> Result<Option<Security>, StartEr
 }
 
 /// The keys of vendors come from the program alone. Otherwise anybody could sign a licence.
-fn apply_license(variables: &Variables, terms: &mut Terms) -> Result<(), StartError> {
+fn apply_license(variables: &Variables, terms: &mut LicenseSettings) -> Result<(), StartError> {
     let licenses = variables.token("LICENSE", |token| {
         if terms.vendors.is_empty() {
             return Err("the program trusts no vendor: call `Builder::max_unlicensed_nodes` \

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, ffi::OsString, fmt::Display, fs, net::SocketAdd
 
 use super::{keys, mistakes};
 use crate::{
-    base::saved_text::{decode, is_blank},
+    base::text_encoding::{decode, is_blank},
     node::StartError,
     server::Hosts,
 };

@@ -1,4 +1,4 @@
-//! [`Application`]: how transports reach the application. Whatever concerns a topic takes a [`Pass`] of the gate.
+//! [`Application`]: how transports reach the application. Whatever concerns a topic takes a [`AccessPermit`] of the gate.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use http::{HeaderMap, Request, Response};
 
 use super::{
-    Applicant, CountedSocket, Denial, GatedMailbox, Intent, Pass, SocketCall, SocketQueue,
+    AccessPermit, CountedSocket, Denial, GatedMailbox, Intent, Requester, SocketCall, SocketQueue,
 };
 use crate::{
     id::{SessionId, TopicName},
@@ -29,57 +29,57 @@ pub(crate) trait Application: Send + Sync {
     /// See [`Gate::identify`](super::Gate::identify).
     fn identify<'a>(
         &'a self,
-        applicant: Applicant,
+        requester: Requester,
         topic: Option<&'a TopicName>,
         added: &'a mut HeaderMap,
-    ) -> BoxFuture<'a, Result<Applicant, Denial>>;
+    ) -> BoxFuture<'a, Result<Requester, Denial>>;
 
     /// See [`Gate::admit`](super::Gate::admit).
     fn admit<'a>(
         &'a self,
-        applicant: &'a Applicant,
+        requester: &'a Requester,
         topic: &'a TopicName,
         intent: Intent,
-    ) -> BoxFuture<'a, Result<Pass, Denial>>;
+    ) -> BoxFuture<'a, Result<AccessPermit, Denial>>;
 
     /// See [`Gate::admit_again`](super::Gate::admit_again).
     fn admit_again<'a>(
         &'a self,
-        applicant: &'a Applicant,
+        requester: &'a Requester,
         asked: (SessionId, &'a TopicName, Intent),
-    ) -> BoxFuture<'a, Result<Pass, Denial>>;
+    ) -> BoxFuture<'a, Result<AccessPermit, Denial>>;
 
     /// Records that a limit of the node has refused a client, and returns the refusal.
-    fn refuse(&self, applicant: &Applicant, topic: Option<&TopicName>, denial: Denial) -> Denial;
+    fn refuse(&self, requester: &Requester, topic: Option<&TopicName>, denial: Denial) -> Denial;
 
     /// Returns the mailbox of a session, which is the same while the session is known here. Without a session,
     /// returns one for a single message. Returns `None` if the path has no handler of sessions.
     ///
-    /// The guards of further topics see the request of `pass` from now on.
-    fn mailbox(&self, pass: &Pass, session: Option<SessionId>) -> Option<GatedMailbox>;
+    /// The guards of further topics see the request of `permit` from now on.
+    fn mailbox(&self, permit: &AccessPermit, session: Option<SessionId>) -> Option<GatedMailbox>;
 
     /// Begins to ask the gate about the topics that a returning client has chosen. Call it while the session has a
     /// mailbox. The future waits for the first answers, but not for long.
     fn resume_channels(&self, attached: &Attached) -> Option<BoxFuture<'static, ()>>;
 
-    /// Admits the client of `pass` to read a channel. The channel `@me` is its user's topic.
+    /// Admits the client of `permit` to read a channel. The channel `@me` is its user's topic.
     fn admit_reader<'a>(
         &'a self,
-        pass: &'a Pass,
+        permit: &'a AccessPermit,
         name: &'a str,
-    ) -> BoxFuture<'a, Result<Pass, Denial>>;
+    ) -> BoxFuture<'a, Result<AccessPermit, Denial>>;
 
     /// Admits a client to a session that reads the inbox of its own user. `None` if the client has not signed in.
     #[cfg(any(feature = "grpc", feature = "socketio"))]
     fn admit_to_inbox<'a>(
         &'a self,
-        applicant: &'a Applicant,
-    ) -> BoxFuture<'a, Result<Option<Pass>, Denial>>;
+        requester: &'a Requester,
+    ) -> BoxFuture<'a, Result<Option<AccessPermit>, Denial>>;
 
     /// Returns the handler's answer to a request that does not connect a client. `None` if it does not answer.
     fn request<'a>(
         &'a self,
-        pass: &'a Pass,
+        permit: &'a AccessPermit,
         session: Option<SessionId>,
         request: Request<Bytes>,
     ) -> BoxFuture<'a, Option<Response<Bytes>>>;
@@ -88,12 +88,12 @@ pub(crate) trait Application: Send + Sync {
     /// the path shares no presence.
     fn admit_to_presence<'a>(
         &'a self,
-        pass: &'a Pass,
+        permit: &'a AccessPermit,
         session: SessionId,
     ) -> BoxFuture<'a, Result<Option<Arc<super::PresenceSharing>>, Denial>>;
 
     /// Returns the parts of a bare WebSocket. `None` if the path has no handler of bare WebSockets.
-    fn bare(&self, pass: &Pass) -> Option<Bare>;
+    fn bare(&self, permit: &AccessPermit) -> Option<BareSocketParts>;
 
     /// Returns how the handler of `path` exchanges Socket.IO events.
     #[cfg(feature = "socketio")]
@@ -111,7 +111,7 @@ pub(crate) trait Application: Send + Sync {
 
 /// The parts of a bare WebSocket: the mailbox for what comes in, and the queue for what goes out.
 #[derive(Debug)]
-pub(crate) struct Bare {
+pub(crate) struct BareSocketParts {
     pub(crate) mailbox: GatedMailbox<SocketCall>,
     pub(crate) queue: Arc<SocketQueue>,
     /// The longest message, in bytes, that the handler receives as a whole.

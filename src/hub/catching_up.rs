@@ -12,7 +12,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::timeout};
 
-use super::{Arrival, Hub, Incident};
+use super::{Hub, Incident, JoinStatus};
 use crate::{
     base::{Tasks, clock},
     proto::{Search, Stage, advance_startup, is_returning, linked_peers},
@@ -23,7 +23,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(25);
 
 /// Those who wait for a starting node.
 #[derive(Debug)]
-pub(super) struct Progress {
+pub(super) struct StartupWaiters {
     /// True once the core has reached [`Stage::Done`], so that requests need not lock it to ask.
     is_done: AtomicBool,
     phase: Mutex<Phase>,
@@ -31,7 +31,7 @@ pub(super) struct Progress {
     changed: Notify,
 }
 
-impl Default for Progress {
+impl Default for StartupWaiters {
     fn default() -> Self {
         Self { is_done: false.into(), phase: Mutex::new(Phase::Ready), changed: Notify::new() }
     }
@@ -53,7 +53,7 @@ impl Hub {
         if self.is_leaving(clients) {
             return Some("this node accepts no new clients".to_owned());
         }
-        let is_returning = self.look(|core| is_returning(core, clock::now()));
+        let is_returning = self.read(|core| is_returning(core, clock::now()));
         let why = "this node stood still, and is catching up with the cluster";
         self.why_unable().or_else(|| is_returning.then(|| why.to_owned()))
     }
@@ -67,9 +67,9 @@ impl Hub {
     pub(crate) fn why_unable(&self) -> Option<String> {
         let why = if let Some(why) = self.why_starting() {
             return Some(why);
-        } else if self.look(|core| core.lacks_peers()) {
+        } else if self.read(|core| core.lacks_peers()) {
             "this node has too few peers for its durability"
-        } else if self.look(|core| core.is_ignored()) {
+        } else if self.read(|core| core.is_ignored()) {
             "the other nodes ignore this one: see their warning `origins`"
         } else {
             return None;
@@ -79,14 +79,14 @@ impl Hub {
 
     /// Returns what this node waits for before it is first ready, or since it has lost its licensed seat.
     pub(crate) fn why_starting(&self) -> Option<String> {
-        let obstacle = self.arrival().obstacle(clock::now());
+        let obstacle = self.join_status().obstacle(clock::now());
         let why = obstacle.map(str::to_owned).or_else(|| self.why_behind());
-        why.or_else(|| self.arrival().lacking_seat())
+        why.or_else(|| self.join_status().lacking_seat())
     }
 
     /// Returns whether this node has found its cluster.
-    pub(crate) fn arrival(&self) -> &Arc<Arrival> {
-        &self.arrival
+    pub(crate) fn join_status(&self) -> &Arc<JoinStatus> {
+        &self.join_status
     }
 
     /// Returns how far this node is behind, while it catches up after its start.
@@ -94,7 +94,7 @@ impl Hub {
         let Stage::Behind(operations) = self.stage() else { return None };
         let why =
             format!("this node is catching up with the cluster: it lacks {operations} operations");
-        Some(match self.look(|core| linked_peers(core).max().unwrap_or(0)) >> 10 {
+        Some(match self.read(|core| linked_peers(core).max().unwrap_or(0)) >> 10 {
             0 => why,
             kib => format!("{why}, and has received {kib} KiB of a snapshot"),
         })
@@ -106,8 +106,8 @@ impl Hub {
             return Stage::Done;
         }
         let search = Search {
-            is_going_on: self.arrival().obstacle(clock::now()).is_some(),
-            is_too_small: self.arrival().is_too_small(),
+            is_going_on: self.join_status().obstacle(clock::now()).is_some(),
+            is_too_small: self.join_status().is_too_small(),
         };
         let stage = self.with(|core, now| advance_startup(core, search, now));
         match stage {
@@ -128,13 +128,13 @@ impl Hub {
     /// Dropping the future changes nothing.
     pub(crate) async fn until_ready(&self, patience: Duration) -> Option<String> {
         if self.has_caught_up() {
-            return self.arrival().lacking_seat();
+            return self.join_status().lacking_seat();
         }
         // Boxed, because each request has this future.
         Box::pin(async {
             self.until_phase(|phase| phase != Phase::Searching).await;
             let ready = timeout(patience, self.until_phase(|phase| phase == Phase::Ready)).await;
-            if ready.is_ok() { self.arrival().lacking_seat() } else { self.why_starting() }
+            if ready.is_ok() { self.join_status().lacking_seat() } else { self.why_starting() }
         })
         .await
     }
@@ -177,7 +177,7 @@ impl Hub {
     fn phase(&self) -> Phase {
         let now = clock::now();
         // First, because the peer that ends the search may have more than this node.
-        let has_arrived = self.arrival().obstacle(now).is_none();
+        let has_arrived = self.join_status().obstacle(now).is_none();
         let phase = match self.stage() {
             Stage::Behind(_) => Phase::Behind,
             _ if has_arrived => Phase::Ready,
@@ -206,12 +206,12 @@ mod tests {
     async fn a_waiting_client_is_woken_only_when_the_phase_changes() {
         let hub = Hub::new(NodeId::from_bits(1), Default::default(), Tasks::guarded());
         let hub = Arc::new(hub);
-        hub.arrival().set_min_nodes(2, clock::now());
+        hub.join_status().set_min_nodes(2, clock::now());
         let watched = Arc::clone(&hub);
         hub.tasks().spawn(tracing::Span::none(), async move {
             let _ = timeout(Duration::from_secs(60), watched.watch_catching_up()).await;
             let links = crate::hub::Links { count: 1, ..Default::default() };
-            watched.arrival().handle_links(links, clock::now());
+            watched.join_status().handle_links(links, clock::now());
             watched.watch_catching_up().await;
         });
         let mut waiting = std::pin::pin!(hub.until_ready(Duration::MAX));

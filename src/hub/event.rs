@@ -76,7 +76,7 @@ impl Payload {
             serde_json::from_str::<Vec<&RawValue>>(json).ok()?;
             Some(Self { json: json.to_owned(), attachments })
         };
-        let only = || Some(Outline::read(message, false).into_event()?.payload);
+        let only = || Some(DecodedEvent::read(message, false).into_event()?.payload);
         is_event.then(arguments).flatten().or_else(only).unwrap_or_default()
     }
 
@@ -120,13 +120,13 @@ impl Default for Payload {
 
 /// A Socket.IO event, decoded from a topic message and ready to be sent to a client.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct Outline<'a> {
+pub(crate) struct DecodedEvent<'a> {
     /// The array with the name and the arguments, without its last bracket.
     pub(crate) json: Cow<'a, str>,
     pub(crate) attachments: Vec<Bytes>,
 }
 
-impl<'a> Outline<'a> {
+impl<'a> DecodedEvent<'a> {
     /// Reads a message of a topic. With `is_event`, a text may be an event. Any other message becomes the
     /// only argument of the event [`MESSAGE`].
     pub(crate) fn read(message: &'a Message, is_event: bool) -> Self {
@@ -307,7 +307,7 @@ mod tests {
             ("file", payload(&format!("[{PLACEHOLDER}]"), &[b"\x00\n\xff"])),
         ] {
             let message = payload.to_message(event);
-            let read = Outline::read(&message, true).into_event().unwrap();
+            let read = DecodedEvent::read(&message, true).into_event().unwrap();
             assert_eq!((&*read.name, read.payload), (event, payload));
         }
     }
@@ -341,15 +341,15 @@ mod tests {
     fn a_plain_message_becomes_the_argument_of_a_message_event() {
         for text in ["hi", "[1]", "[\"a\"", "[\"connect\"]", "[\"a\"]\n~", "[\"a\"]x", ""] {
             let message = Message::text(text);
-            let read = Outline::read(&message, true).into_event().unwrap();
+            let read = DecodedEvent::read(&message, true).into_event().unwrap();
             assert_eq!(read.name, MESSAGE, "{text}");
             assert_eq!(read.into_message().unwrap().0, message);
         }
         let event = Message::text("[\"news\"]");
-        let read = Outline::read(&event, false).into_event().unwrap();
+        let read = DecodedEvent::read(&event, false).into_event().unwrap();
         assert_eq!(read.into_message().unwrap().0, event, "the topic's handler knows no events");
         let bytes = Message::binary(vec![1, 2]);
-        let read = Outline::read(&bytes, true).into_event().unwrap();
+        let read = DecodedEvent::read(&bytes, true).into_event().unwrap();
         assert_eq!(read.into_message().unwrap().0, bytes);
     }
 

@@ -7,7 +7,7 @@
 //!                +-------> Denial <------+
 //! ```
 //!
-//! Everything that attaches a client or hands its message to a handler takes a [`Pass`], and only
+//! Everything that attaches a client or hands its message to a handler takes a [`AccessPermit`], and only
 //! [`Gate::admit`] makes one. So a transport cannot skip the gate. It asks these guards, in this order:
 //!
 //! 1. `authenticate`, again, if the transport has named the topic after its request. Its latest answer counts. The
@@ -15,28 +15,28 @@
 //! 2. The route's own guard, `Namespace::authorize`.
 //! 3. Each `Builder::authorize` whose pattern matches.
 //! 4. The guard of an `App`'s channel.
-//! 5. The handler's `ready`, in a [`Trial`], for a client without a session at that path. Only a guard with
+//! 5. The handler's `ready`, in a [`DryRun`], for a client without a session at that path. Only a guard with
 //!    the route's own pattern replaces the trial.
 //!
 //! A guard that panics or takes too long refuses. If the person is removed meanwhile, all are asked again.
 //!
-//! If the application allows it, the pass of one push also covers later pushes: see `app/route/consents.rs`.
+//! If the application allows it, the pass of one push also covers later pushes: see `app/route/permission_cache.rs`.
 
 mod access;
-mod answers;
-mod applicant;
 mod channels;
 mod codes;
+mod decision_cache;
 mod denial;
+mod dry_run;
 mod mailbox;
-mod pass;
+mod page_memory;
+mod permit;
+mod presence_attributes;
 mod rates;
-mod reads;
 mod refusals;
 mod removals;
-mod shown;
+mod requester;
 mod template;
-mod trial;
 mod user_keys;
 
 use std::{
@@ -56,31 +56,31 @@ pub use self::{
     access::Access,
     rates::{Rate, Rates},
 };
-pub(crate) use self::{
-    answers::REUSED_FOR,
-    applicant::Applicant,
-    channels::{Allowed, ChannelGuards},
-    denial::{Cause, Denial},
-    mailbox::GatedMailbox,
-    pass::Pass,
-    rates::{Share, counting_topics, note_opened},
-    reads::{HeldPage, Reads},
-    refusals::{Refusals, Subject},
-    trial::Trial,
-    user_keys::UserKeys,
-};
-use self::{
-    answers::{Agreed, Asker, RecentAnswers},
-    pass::Writing,
-    rates::RateLimiter,
-};
 #[cfg(feature = "live")]
 pub(crate) use self::{
     channels::ChannelGuard,
-    shown::{ShowError, show},
+    presence_attributes::{ShowError, show},
+};
+pub(crate) use self::{
+    channels::{Allowed, ChannelGuards},
+    decision_cache::REUSED_FOR,
+    denial::{Cause, Denial},
+    dry_run::DryRun,
+    mailbox::GatedMailbox,
+    page_memory::{HeldPage, PageMemory},
+    permit::AccessPermit,
+    rates::{BucketOwner, counting_topics, note_opened},
+    refusals::{Refusals, RefusedClient},
+    requester::Requester,
+    user_keys::UserKeys,
+};
+use self::{
+    decision_cache::{CacheKey, CachedGrant, DecisionCache},
+    permit::WriteAccess,
+    rates::RateLimiter,
 };
 pub(super) use self::{removals::Removals, template::Template};
-use super::{EXPIRED, Hub, Refusal, states::States};
+use super::{EXPIRED, Hub, Refusal, shared_state::SharedStateLoader};
 use crate::{
     base::{clock, message_of},
     id::{Principal, SessionId, TopicName, path},
@@ -110,9 +110,9 @@ pub(crate) struct Gate {
     guards: Vec<(Template, Guard)>,
     pub(crate) channels: ChannelGuards,
     pub(crate) limiter: RateLimiter,
-    pub(crate) states: States,
-    reads: Reads,
-    recent: RecentAnswers,
+    pub(crate) states: SharedStateLoader,
+    reads: PageMemory,
+    recent: DecisionCache,
     /// How long a pass for pushes to a channel may be used again, if the application says so.
     pub(crate) remembers_for: Option<Duration>,
     refusals: Refusals,
@@ -167,14 +167,14 @@ pub(crate) trait RouteGuards: Sync {
     /// Asks the route's own guard.
     fn ask_guard<'a>(
         &'a self,
-        applicant: &'a Applicant,
+        requester: &'a Requester,
         topic: &'a TopicName,
     ) -> BoxFuture<'a, Result<Granted, Denial>>;
 
     /// Calls the handler's `ready` in a trial. The handler's `disconnect` follows when the result is dropped.
     fn try_ready<'a>(
         &'a self,
-        applicant: &'a Applicant,
+        requester: &'a Requester,
         topic: &'a TopicName,
         session: SessionId,
     ) -> BoxFuture<'a, Result<Option<Visit>, Close>>;
@@ -237,8 +237,8 @@ impl Gate {
     }
 
     /// Returns how long a pass for pushes may be used again.
-    pub(crate) fn remembers(&self, pass: &Pass) -> Duration {
-        let default = if pass.allowed.is_some() { REMEMBERED_FOR } else { Duration::ZERO };
+    pub(crate) fn remembers(&self, permit: &AccessPermit) -> Duration {
+        let default = if permit.allowed.is_some() { REMEMBERED_FOR } else { Duration::ZERO };
         self.remembers_for.unwrap_or(default)
     }
 
@@ -259,7 +259,7 @@ impl Gate {
         &self.limiter
     }
 
-    pub(crate) fn reads(&self) -> &Reads {
+    pub(crate) fn reads(&self) -> &PageMemory {
         &self.reads
     }
 
@@ -276,30 +276,31 @@ impl Gate {
     pub(crate) async fn identify(
         &self,
         routes: &dyn RouteGuards,
-        mut applicant: Applicant,
+        mut requester: Requester,
         topic: Option<&TopicName>,
         added: &mut HeaderMap,
-    ) -> Result<Applicant, Denial> {
-        match self.authenticate(&applicant, topic).await {
+    ) -> Result<Requester, Denial> {
+        match self.authenticate(&requester, topic).await {
             Ok((principal, headers)) => {
                 *added = headers;
-                let asked = topic.cloned().or_else(|| path::read(applicant.head().uri.path()).ok());
-                let asked = asked.filter(|_| !applicant.signs_in_later());
-                applicant.set_identity(principal, asked);
-                applicant.is_signed_in = self.signs_in_once && !applicant.signs_in_later();
-                Ok(applicant)
+                let asked = topic.cloned().or_else(|| path::read(requester.head().uri.path()).ok());
+                let asked = asked.filter(|_| !requester.signs_in_later());
+                requester.set_identity(principal, asked);
+                requester.is_signed_in = self.signs_in_once && !requester.signs_in_later();
+                Ok(requester)
             }
             Err(denial)
-                if applicant.signs_in_later()
+                if requester.signs_in_later()
                     && denial.is_final()
                     && self.authenticate.is_some() =>
             {
-                Ok(applicant)
+                Ok(requester)
             }
             Err(denial) => {
                 let route = topic.and_then(|topic| routes.route_of(topic));
                 let route = route.map(|route| route.template);
-                let subject = Subject { route, topic: topic.cloned(), ..Subject::default() };
+                let subject =
+                    RefusedClient { route, topic: topic.cloned(), ..RefusedClient::default() };
                 Err(self.refusals.refuse(&subject, denial))
             }
         }
@@ -314,37 +315,37 @@ impl Gate {
         &self,
         hub: &Hub,
         routes: &dyn RouteGuards,
-        applicant: &Applicant,
+        requester: &Requester,
         topic: &TopicName,
         intent: Intent,
-    ) -> Result<Pass, Denial> {
+    ) -> Result<AccessPermit, Denial> {
         hub.load().turn().await;
         if let Some(why) = hub.until_ready(CATCH_UP_TIMEOUT).await {
             return Err(Denial::of_catching_up(why)); // No refusal of this client.
         }
         let route = routes.route_of(topic);
         let has_guard = route.as_ref().is_some_and(|route| route.has_guard);
-        let mut pass = Pass::new(applicant, topic, route);
+        let mut permit = AccessPermit::new(requester, topic, route);
         let is_guarded = has_guard || self.has_guards();
         let (mut denial, mut was_signed_out) = (None, false);
         for asked in 0..MAX_ASKINGS {
             if asked > 0 {
-                pass.applicant = applicant.clone();
+                permit.requester = requester.clone();
             }
             if was_signed_out {
-                pass.applicant.begin_sign_in(hub);
+                permit.requester.begin_sign_in(hub);
             }
-            pass.removals =
-                pass.principal().filter(|_| is_guarded).map(|user| hub.removals_of(user));
-            match self.ask_guards(hub, routes, &mut pass, has_guard, intent).await {
+            permit.removals =
+                permit.principal().filter(|_| is_guarded).map(|user| hub.removals_of(user));
+            match self.ask_guards(hub, routes, &mut permit, has_guard, intent).await {
                 // A sign-out ends a session by itself. It does not find a client that has none yet.
-                Ok(()) if !intent.has_session() && pass.applicant.is_signed_out(hub) => {
+                Ok(()) if !intent.has_session() && permit.requester.is_signed_out(hub) => {
                     was_signed_out = true;
                 }
-                Ok(()) if pass.is_outdated(hub) => {}
+                Ok(()) if permit.is_outdated(hub) => {}
                 Ok(()) => {
-                    pass.applicant.is_signed_in = applicant.is_signed_in;
-                    return Ok(pass);
+                    permit.requester.is_signed_in = requester.is_signed_in;
+                    return Ok(permit);
                 }
                 Err(refusal) => {
                     denial = Some(refusal);
@@ -354,7 +355,7 @@ impl Gate {
         }
         let denial = denial.unwrap_or_else(Denial::of_changing_access);
         let denial = self.coded(topic, denial);
-        Err(self.refusals.refuse(&pass.subject(None), denial))
+        Err(self.refusals.refuse(&permit.subject(None), denial))
     }
 
     /// Does the same as [`admit`](Self::admit) for a message that is not stored, with a recent answer if there is one.
@@ -362,25 +363,28 @@ impl Gate {
         &self,
         hub: &Hub,
         routes: &dyn RouteGuards,
-        applicant: &Applicant,
+        requester: &Requester,
         (session, topic, intent): (SessionId, &TopicName, Intent),
-    ) -> Result<Pass, Denial> {
+    ) -> Result<AccessPermit, Denial> {
         let key = (session, topic.clone());
-        let asker = Asker::now(hub, applicant.holder().principal.as_ref());
+        let asker = CacheKey::now(hub, requester.holder().principal.as_ref());
         if let Some(answer) = self.recent.get(&key, &asker, clock::now()) {
-            let Agreed { principal, writing, allowed } =
+            let CachedGrant { principal, writing, allowed } =
                 answer.map_err(|(cause, close)| Denial::of_close(cause, close))?;
-            let mut pass =
-                Pass { writing, allowed, ..Pass::new(applicant, topic, routes.route_of(topic)) };
-            pass.applicant.set_identity(principal, Some(topic.clone()));
-            return Ok(pass);
+            let mut permit = AccessPermit {
+                writing,
+                allowed,
+                ..AccessPermit::new(requester, topic, routes.route_of(topic))
+            };
+            permit.requester.set_identity(principal, Some(topic.clone()));
+            return Ok(permit);
         }
-        let admitted = self.admit(hub, routes, applicant, topic, intent).await;
+        let admitted = self.admit(hub, routes, requester, topic, intent).await;
         let answer = match &admitted {
-            Ok(pass) => Ok(Agreed {
-                principal: pass.principal().cloned(),
-                writing: pass.writing.clone(),
-                allowed: pass.allowed.clone(),
+            Ok(permit) => Ok(CachedGrant {
+                principal: permit.principal().cloned(),
+                writing: permit.writing.clone(),
+                allowed: permit.allowed.clone(),
             }),
             Err(denial) => Err((denial.cause(), denial.close().clone())),
         };
@@ -395,16 +399,17 @@ impl Gate {
     /// It is not. That is counted and logged.
     pub(crate) async fn confirm_user(
         &self,
-        applicant: &Applicant,
+        requester: &Requester,
         path: &TopicName,
     ) -> Result<(), Denial> {
-        let principal = applicant.holder().principal.clone();
-        let denial = match self.authenticate(applicant, Some(path)).await {
+        let principal = requester.holder().principal.clone();
+        let denial = match self.authenticate(requester, Some(path)).await {
             Ok((latest, _)) if latest == principal || self.authenticate.is_none() => return Ok(()),
             Ok(_) => Denial::new(Cause::Authentication, OTHER_USER),
             Err(denial) => denial,
         };
-        let subject = Subject { topic: Some(path.clone()), principal, ..Subject::default() };
+        let subject =
+            RefusedClient { topic: Some(path.clone()), principal, ..RefusedClient::default() };
         Err(self.refusals.refuse(&subject, denial))
     }
 
@@ -421,45 +426,45 @@ impl Gate {
         &self,
         hub: &Hub,
         routes: &dyn RouteGuards,
-        pass: &mut Pass,
+        permit: &mut AccessPermit,
         has_guard: bool,
         intent: Intent,
     ) -> Result<(), Denial> {
-        let topic = pass.topic.clone();
+        let topic = permit.topic.clone();
         if routes.is_internal(&topic) {
             return Err(Denial::new(Cause::Guard, "this topic belongs to a room: join the room"));
         }
         // The credential for a route's own guard comes later than the request, where `authenticate` may not see it.
-        let is_asked = !has_guard || pass.applicant.signs_in_later();
-        if self.authenticate.is_some() && is_asked && !pass.applicant.is_identified_for(&topic) {
-            let (principal, _) = self.authenticate(&pass.applicant, Some(&topic)).await?;
-            pass.set_identity(hub, principal, intent)?;
+        let is_asked = !has_guard || permit.requester.signs_in_later();
+        if self.authenticate.is_some() && is_asked && !permit.requester.is_identified_for(&topic) {
+            let (principal, _) = self.authenticate(&permit.requester, Some(&topic)).await?;
+            permit.set_identity(hub, principal, intent)?;
         }
         if has_guard && intent.asks_route() {
-            pass.granted = in_time(|| routes.ask_guard(&pass.applicant, &topic)).await??;
+            permit.granted = in_time(|| routes.ask_guard(&permit.requester, &topic)).await??;
         }
         if intent.reads() {
-            self.authorize(&pass.applicant, &topic, false).await?;
+            self.authorize(&permit.requester, &topic, false).await?;
         }
         if intent.writes() {
-            pass.writing = match self.authorize(&pass.applicant, &topic, true).await {
-                Ok(()) => Writing::Allowed,
+            permit.writing = match self.authorize(&permit.requester, &topic, true).await {
+                Ok(()) => WriteAccess::Allowed,
                 Err(denial) if intent.reads() && denial.is_final() => {
-                    Writing::Refused(denial.reason())
+                    WriteAccess::Refused(denial.reason())
                 }
                 Err(denial) => return Err(denial),
             };
         }
         if intent != Intent::Write && !intent.has_session() {
-            self.limiter.check_request(hub, pass, intent)?;
+            self.limiter.check_request(hub, permit, intent)?;
         }
-        pass.allowed = self.channels.ask(hub, &pass.applicant, &topic).await?.map(Arc::new);
+        permit.allowed = self.channels.ask(hub, &permit.requester, &topic).await?.map(Arc::new);
         if matches!(intent, Intent::Post | Intent::Further { .. } | Intent::Subscribe)
-            && pass.route.as_ref().is_some_and(|route| !self.guards_route(route))
+            && permit.route.as_ref().is_some_and(|route| !self.guards_route(route))
         {
             let session = SessionId::random();
-            let tried = in_time(|| routes.try_ready(&pass.applicant, &topic, session)).await?;
-            pass.visitor = tried.map_err(Denial::of_trial)?.map(|visit| (session, visit));
+            let tried = in_time(|| routes.try_ready(&permit.requester, &topic, session)).await?;
+            permit.visitor = tried.map_err(Denial::of_dry_run)?.map(|visit| (session, visit));
         }
         Ok(())
     }
@@ -467,16 +472,16 @@ impl Gate {
     /// Asks `authenticate`, with the canonical path of `topic` in place of the request's own.
     async fn authenticate(
         &self,
-        applicant: &Applicant,
+        requester: &Requester,
         topic: Option<&TopicName>,
     ) -> Result<(Option<Principal>, HeaderMap), Denial> {
         let (principal, headers) = match &self.authenticate {
-            Some(_) if applicant.is_signed_in => {
-                (applicant.holder().principal.clone(), HeaderMap::new())
+            Some(_) if requester.is_signed_in => {
+                (requester.holder().principal.clone(), HeaderMap::new())
             }
             Some(authenticate) => {
                 let ask = || {
-                    let mut request = applicant.head().clone();
+                    let mut request = requester.head().clone();
                     if let Some(topic) = topic {
                         path::replace(&mut request.uri, topic);
                     }
@@ -485,7 +490,7 @@ impl Gate {
                 in_time(ask).await?.map_err(Denial::of_response)?
             }
             // The server that the node is mounted in may have authenticated the request.
-            None => (applicant.head().extensions.get::<Principal>().cloned(), HeaderMap::new()),
+            None => (requester.head().extensions.get::<Principal>().cloned(), HeaderMap::new()),
         };
         let left = principal.as_ref().and_then(|principal| principal.time_left(clock::calendar()));
         if left.is_some_and(|left| left.is_zero()) {
@@ -497,13 +502,13 @@ impl Gate {
     /// Asks every guard whose pattern matches.
     async fn authorize(
         &self,
-        applicant: &Applicant,
+        requester: &Requester,
         topic: &TopicName,
         is_write: bool,
     ) -> Result<(), Denial> {
         for (template, guard) in &self.guards {
             let Some(params) = template.params(topic) else { continue };
-            let access = || Access::new(applicant.clone(), topic.clone(), params, is_write);
+            let access = || Access::new(requester.clone(), topic.clone(), params, is_write);
             in_time(|| guard(access())).await?.map_err(Denial::from)?;
         }
         Ok(())

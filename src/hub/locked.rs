@@ -8,23 +8,23 @@
 //! The clients of a busy topic read under that topic's own lock instead: see [`lending`].
 
 mod access;
+mod attachment_steps;
 #[cfg(feature = "control")]
 mod awaited;
+mod channel_news;
 mod cluster_view;
-mod due;
+mod cork;
+mod counters;
+mod deferred_work;
+mod disconnects;
 mod failing;
-mod farewell;
-mod figures;
-mod gathering;
 mod lending;
 mod missed_ends;
-mod news;
 mod presence;
 mod questions;
 mod sweeper;
 #[cfg(test)]
 mod tests;
-mod turns;
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -44,8 +44,9 @@ use tokio::sync::{Notify, broadcast, oneshot};
 use tracing::Span;
 
 use super::{
-    Arrival, Call, Callees, FanOutTarget, Filters, Gate, Handlers, Load, Pass, Scribe,
-    catching_up::Progress,
+    AccessPermit, Call, EventReceivers, FanOutTarget, Filters, Gate, Handlers, JoinStatus, Load,
+    StoreWriter,
+    catching_up::StartupWaiters,
     connection::{ClientRequest, Connection},
     fan_out::DirectWrites,
     gate::note_opened,
@@ -55,24 +56,24 @@ use crate::{
     base::{Tasks, clock},
     id::{NodeId, SessionId, TopicName},
     proto::{
-        Attached, AttachmentKey, AudienceKey, Batch, Close, Core, CoreLimits, Detachment,
-        NodeEvent, Post, PostKey, Posted, PublicUrls, SessionRecord, SubscriptionKey, Vantage,
+        Attached, AttachmentKey, AudienceKey, Batch, ClientLocation, Close, Core, CoreLimits,
+        Detachment, NodeEvent, Post, PostKey, Posted, PublicUrls, SessionRecord, SubscriptionKey,
         Verdict, WatchKey,
     },
 };
-use due::Writer;
-use figures::Samples;
+use counters::Samples;
+use deferred_work::Writer;
 use lending::{LiveTopics, SharedLoan};
 use presence::{PresenceBoard, PresenceView};
 
+pub(crate) use attachment_steps::WantedMark;
+pub(crate) use channel_news::{tell, tell_failure};
+pub(crate) use cork::PushCork;
+pub(crate) use counters::CountedSocket;
 use failing::OnDrop;
-pub(crate) use figures::CountedSocket;
-pub(crate) use gathering::Gathering;
 pub(crate) use lending::LastLoan;
-pub(crate) use news::{tell, tell_failure};
-pub(crate) use presence::{Following, LISTED, Presence, PresenceSharing, Watching};
+pub(crate) use presence::{LISTED, OnlineFeed, Presence, PresenceFeed, PresenceSharing};
 pub use presence::{OnlineChange, PresenceChange};
-pub(crate) use turns::WantedMark;
 
 /// How many node events are buffered. A receiver that lags further behind misses some.
 const MAX_FOLLOWED: usize = 4_096;
@@ -88,7 +89,7 @@ pub(crate) const EXPIRED: &str = "the credential has expired; connect again with
 
 /// The next step of an attachment.
 #[derive(Debug)]
-pub(crate) enum Turn {
+pub(crate) enum AttachmentStep {
     /// Write the batch. `now` saves reading the clock again.
     Write { now: Instant },
     /// Close the connection, and send this close to the client.
@@ -105,7 +106,7 @@ pub(crate) struct Hub {
     /// Broadcasts node events to the receivers from `follow`.
     followers: broadcast::Sender<NodeEvent>,
     state: Mutex<State>,
-    lanes: due::AllLanes,
+    lanes: deferred_work::AllLanes,
     direct_writes: DirectWrites,
     timeout: Notify,
     news: Notify,
@@ -117,8 +118,8 @@ pub(crate) struct Hub {
     gate: Gate,
     /// Changed under the lock, and read without it.
     removals: Arc<super::gate::Removals>,
-    pub(super) arrival: Arc<Arrival>,
-    pub(super) catching_up: Progress,
+    pub(super) join_status: Arc<JoinStatus>,
+    pub(super) catching_up: StartupWaiters,
     incidents: super::Incidents,
     watched_files: super::WatchedFiles,
     public_urls: RwLock<PublicUrls>,
@@ -129,7 +130,7 @@ pub(crate) struct Hub {
     #[cfg(feature = "control")]
     awaited: awaited::LastCount,
     /// The thread that writes the store, if there is one.
-    scribe: OnceLock<Scribe>,
+    store_writer: OnceLock<StoreWriter>,
 }
 
 #[derive(Debug)]
@@ -140,7 +141,7 @@ struct State {
     /// A slot outlives the core's attachment, to tell the task why that ended. The core may reuse the key's
     /// index in the meantime, so this cannot be a `Vec` with that index.
     /// The hasher needs no defence against chosen keys, because this node assigns them by counting.
-    slots: FxHashMap<AttachmentKey, Slot>,
+    slots: FxHashMap<AttachmentKey, AttachmentSlot>,
     live: LiveTopics,
     /// The tasks that wait for messages, at most one for each subscription.
     subscribers: BTreeMap<SubscriptionKey, Waker>,
@@ -171,7 +172,7 @@ struct State {
 
 /// The runtime's part of an attachment.
 #[derive(Debug)]
-struct Slot {
+struct AttachmentSlot {
     session: SessionId,
     waker: Option<Waker>,
     /// The connection, if messages can be written to it without its task.
@@ -180,7 +181,7 @@ struct Slot {
     loan: Option<Arc<SharedLoan>>,
     ended: Option<Close>,
     /// The messages to write before `ended`. Once they are taken, it stays empty until the close is taken, too.
-    last_words: Option<Box<Batch>>,
+    final_messages: Option<Box<Batch>>,
     connection: Connection,
     request: Option<ClientRequest>,
     /// When the client attached.
@@ -190,7 +191,7 @@ struct Slot {
     /// The client's presence updates, if it has requested them.
     view: Option<Box<PresenceView>>,
     /// Where the client is, if it wants to know the nodes.
-    vantage: Option<Vantage>,
+    location: Option<ClientLocation>,
 }
 
 impl Hub {
@@ -235,15 +236,15 @@ impl Hub {
             filters: Filters::default(),
             gate: Gate::default(),
             removals,
-            arrival: Arc::default(),
-            catching_up: Progress::default(),
+            join_status: Arc::default(),
+            catching_up: StartupWaiters::default(),
             incidents: Default::default(),
             public_urls: RwLock::default(),
             writers: Arc::default(),
             runs: Arc::default(),
             #[cfg(feature = "control")]
             awaited: awaited::LastCount::default(),
-            scribe: OnceLock::new(),
+            store_writer: OnceLock::new(),
         }
     }
 
@@ -315,7 +316,7 @@ impl Hub {
     }
 
     /// Changes the slot of an attachment, if there is one, and wakes its task.
-    fn change_slot(&self, key: AttachmentKey, act: impl FnOnce(&mut Slot)) {
+    fn change_slot(&self, key: AttachmentKey, act: impl FnOnce(&mut AttachmentSlot)) {
         let waker = self.locked(|state| {
             let slot = state.slots.get_mut(&key)?;
             act(slot);
@@ -332,8 +333,8 @@ impl Hub {
     }
 
     /// Reads the core. This is cheaper than [`with`](Self::with), because no outputs are collected.
-    pub(crate) fn look<T>(&self, look: impl FnOnce(&Core) -> T) -> T {
-        self.locked(|state| look(&state.core))
+    pub(crate) fn read<T>(&self, read: impl FnOnce(&Core) -> T) -> T {
+        self.locked(|state| read(&state.core))
     }
 
     /// Attaches a client whose request has not waited.
@@ -342,11 +343,11 @@ impl Hub {
         &self,
         asked: Option<SessionId>,
         fresh: SessionId,
-        pass: &Pass,
+        permit: &AccessPermit,
         connection: Connection,
         request: Option<ClientRequest>,
     ) -> Attached {
-        self.attach_after(Duration::ZERO, asked, fresh, pass, connection, request)
+        self.attach_after(Duration::ZERO, asked, fresh, permit, connection, request)
     }
 
     /// Attaches a client that has passed the gate, and has `waited` for this node to catch up: see [`Core::attach`].
@@ -355,29 +356,29 @@ impl Hub {
         waited: Duration,
         asked: Option<SessionId>,
         fresh: SessionId,
-        pass: &Pass,
+        permit: &AccessPermit,
         connection: Connection,
         request: Option<ClientRequest>,
     ) -> Attached {
         self.change(|state, now| {
-            let (path, holder) = (pass.topic(), pass.holder());
+            let (path, holder) = (permit.topic(), permit.holder());
             let attached = state.core.attach_after(waited, asked, fresh, path, holder, now);
-            let slot = Slot {
+            let slot = AttachmentSlot {
                 session: attached.session,
                 waker: None,
                 writable: None,
                 loan: None,
                 ended: state.closing.clone(),
-                last_words: None,
+                final_messages: None,
                 connection,
                 request,
                 since: now,
                 expires: None,
                 view: None,
-                vantage: None,
+                location: None,
             };
             state.slots.insert(attached.key, slot);
-            pass.grant(&mut state.core, attached.session, now);
+            permit.grant(&mut state.core, attached.session, now);
             self.counters.opened(Some(connection.transport));
             if !attached.resumed {
                 self.counters.begun();
@@ -491,7 +492,7 @@ impl Hub {
     /// # Cancel safety
     ///
     /// Dropping the future does not withdraw the post: it may still be carried out.
-    pub(crate) async fn post(&self, _: &Pass, post: Post) -> Posted {
+    pub(crate) async fn post(&self, _: &AccessPermit, post: Post) -> Posted {
         let (sender, posted) = oneshot::channel();
         let key = self.change(|state, now| {
             let key = state.core.post(post, now);
@@ -515,8 +516,8 @@ impl Hub {
     }
 
     /// Sets the handlers, which run in `span`, and passes them the calls that were buffered so far.
-    pub(crate) fn set_handlers(&self, callees: Weak<dyn Callees>, span: Span) {
-        self.handlers.set(callees, span);
+    pub(crate) fn set_handlers(&self, receivers: Weak<dyn EventReceivers>, span: Span) {
+        self.handlers.set(receivers, span);
         let early = self.locked(|state| state.early.take());
         self.call(early.unwrap_or_default());
     }
@@ -534,37 +535,37 @@ impl Hub {
     }
 
     /// Sets the thread that writes the store from now on. Only the first call has an effect.
-    pub(crate) fn set_scribe(&self, scribe: Scribe) {
-        if self.scribe.set(scribe).is_ok() {
+    pub(crate) fn set_store_writer(&self, store_writer: StoreWriter) {
+        if self.store_writer.set(store_writer).is_ok() {
             self.with(|core, _| core.handle_disk());
         }
     }
 
     /// Returns the thread that writes the store, if there is one.
-    pub(crate) fn scribe(&self) -> Option<&Scribe> {
-        self.scribe.get()
+    pub(crate) fn store_writer(&self) -> Option<&StoreWriter> {
+        self.store_writer.get()
     }
 
     /// Flushes and closes the store. Waits for `timeout` at most.
     pub(crate) async fn close_store(&self, timeout: Duration) {
-        if let Some(scribe) = self.scribe.get() {
+        if let Some(store_writer) = self.store_writer.get() {
             self.with(|core, now| core.flush_progress(now));
-            scribe.close(timeout).await;
+            store_writer.close(timeout).await;
         }
     }
 }
 
 impl Drop for Hub {
     fn drop(&mut self) {
-        if let Some(scribe) = self.scribe.get() {
-            scribe.wake(); // So that its thread ends.
+        if let Some(store_writer) = self.store_writer.get() {
+            store_writer.wake(); // So that its thread ends.
         }
     }
 }
 
 impl State {
     /// Returns the slot of a session whose client is attached here.
-    fn slot_of(&mut self, session: SessionId) -> Option<&mut Slot> {
+    fn slot_of(&mut self, session: SessionId) -> Option<&mut AttachmentSlot> {
         self.slots.get_mut(&self.core.attachment_of(session)?)
     }
 }

@@ -152,7 +152,7 @@ impl HandlerCall for Call {
 /// A handler, bound to one session or to one bare WebSocket.
 ///
 /// A panic of the handler ends that session or WebSocket, and nothing else.
-pub(crate) trait Callee<C = Call>: Send + Sync {
+pub(crate) trait BoundHandler<C = Call>: Send + Sync {
     /// Calls the handler.
     fn call(&self, call: C) -> Pin<Box<dyn Future<Output = Result<(), Close>> + Send + '_>>;
 
@@ -160,14 +160,14 @@ pub(crate) trait Callee<C = Call>: Send + Sync {
     fn end(&self, close: Close);
 
     /// Logs a failure of the handler.
-    fn log(&self, fault: Fault<'_>) {
+    fn log(&self, fault: HandlerFault<'_>) {
         let _ = fault;
     }
 }
 
 /// A failure of a handler.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Fault<'a> {
+pub(crate) enum HandlerFault<'a> {
     /// It returned this error, which ends the session or the WebSocket.
     Error(&'a Close),
     /// It could not handle one message, for this reason.
@@ -181,11 +181,11 @@ pub(crate) enum Fault<'a> {
 /// The error of a full mailbox, with the call that was not queued. Wait for [`Mailbox::poll_room`],
 /// and try again.
 #[derive(Debug)]
-pub(crate) struct Full<C = Call>(pub(crate) C);
+pub(crate) struct MailboxFull<C = Call>(pub(crate) C);
 
 /// The queue of calls to the handler of a session, or of a bare WebSocket.
 pub(crate) struct Mailbox<C = Call> {
-    callee: Box<dyn Callee<C>>,
+    handler: Box<dyn BoundHandler<C>>,
     tasks: Tasks,
     queue: Mutex<Queue<C>>,
 }
@@ -206,8 +206,8 @@ struct QueuedCall<C> {
 }
 
 impl<C: HandlerCall> Mailbox<C> {
-    pub(crate) fn new(callee: impl Callee<C> + 'static, tasks: Tasks) -> Self {
-        Self { callee: Box::new(callee), tasks, queue: Mutex::default() }
+    pub(crate) fn new(handler: impl BoundHandler<C> + 'static, tasks: Tasks) -> Self {
+        Self { handler: Box::new(handler), tasks, queue: Mutex::default() }
     }
 
     /// Queues a call even if there is no room. This is for calls that cannot be refused.
@@ -227,10 +227,10 @@ impl<C: HandlerCall> Mailbox<C> {
     }
 
     /// Queues a call, if there is room.
-    pub(crate) fn try_post(self: &Arc<Self>, call: C) -> Result<(), Full<C>> {
+    pub(crate) fn try_post(self: &Arc<Self>, call: C) -> Result<(), MailboxFull<C>> {
         let has_room = self.queue.lock().has_room();
         if !has_room {
-            return Err(Full(call));
+            return Err(MailboxFull(call));
         }
         self.post(call);
         Ok(())
@@ -312,7 +312,7 @@ impl<C: HandlerCall> Mailbox<C> {
     /// only the last call.
     async fn tell(&self, call: C) -> Result<(), Close> {
         let is_last = call.is_last();
-        let said = AssertUnwindSafe(async { self.callee.call(call).await }).catch_unwind().await;
+        let said = AssertUnwindSafe(async { self.handler.call(call).await }).catch_unwind().await;
         // Handlers run under the application's own subscriber, which may panic.
         if let Ok(Err(close)) = &said {
             if let Some(failure) = &close.failure {
@@ -320,16 +320,16 @@ impl<C: HandlerCall> Mailbox<C> {
                     CloseCode::Forbidden
                     | CloseCode::Normal
                     | CloseCode::Policy
-                    | CloseCode::TryAgainLater => Fault::Refusal(failure),
-                    _ => Fault::Message(failure),
+                    | CloseCode::TryAgainLater => HandlerFault::Refusal(failure),
+                    _ => HandlerFault::Message(failure),
                 };
-                quietly(|| self.callee.log(fault));
+                quietly(|| self.handler.log(fault));
                 return Err(close.clone());
             }
-            quietly(|| self.callee.log(Fault::Error(close)));
+            quietly(|| self.handler.log(HandlerFault::Error(close)));
         }
         let said = said.unwrap_or_else(|panic| {
-            quietly(|| self.callee.log(Fault::Panic(&message_of(&*panic))));
+            quietly(|| self.handler.log(HandlerFault::Panic(&message_of(&*panic))));
             Err(Close::new(CloseCode::Internal, "the handler failed"))
         });
         let over = || Close::new(CloseCode::Normal, "the session is over");
@@ -337,7 +337,7 @@ impl<C: HandlerCall> Mailbox<C> {
             self.queue.lock().ended.get_or_insert_with(|| Box::new(close));
         }
         if let Err(close) = &said {
-            self.callee.end(close.clone());
+            self.handler.end(close.clone());
         }
         said
     }
@@ -382,7 +382,7 @@ impl<C> fmt::Debug for Mailbox<C> {
 }
 
 /// The receivers of the core's events.
-pub(crate) trait Callees: Send + Sync {
+pub(crate) trait EventReceivers: Send + Sync {
     /// Returns the mailbox for a call, if the session's path has a handler.
     fn mailbox_for(&self, session: &SessionRecord, call: &Call) -> Option<Arc<Mailbox>>;
 
@@ -402,27 +402,27 @@ pub(crate) enum AccessNews {
 
 /// Routes the core's events to handlers, for events that do not come from a client's connection.
 #[derive(Debug, Default)]
-pub(crate) struct Handlers(OnceLock<(Weak<dyn Callees>, Span)>);
+pub(crate) struct Handlers(OnceLock<(Weak<dyn EventReceivers>, Span)>);
 
 impl Handlers {
     /// Sets where handlers are found, and the span in which they run. Only the first call has an effect.
-    pub(crate) fn set(&self, callees: Weak<dyn Callees>, span: Span) {
-        let _ = self.0.set((callees, span));
+    pub(crate) fn set(&self, receivers: Weak<dyn EventReceivers>, span: Span) {
+        let _ = self.0.set((receivers, span));
     }
 
     /// Queues a call to the handler of `session`, if its path has one.
     pub(crate) fn call(&self, session: &SessionRecord, call: Call) {
-        let Some((callees, span)) = self.0.get() else { return };
+        let Some((receivers, span)) = self.0.get() else { return };
         if let Some(mailbox) =
-            callees.upgrade().and_then(|callees| callees.mailbox_for(session, &call))
+            receivers.upgrade().and_then(|receivers| receivers.mailbox_for(session, &call))
         {
             mailbox.put(QueuedCall { call, answer: None }, span);
         }
     }
 
     pub(crate) fn tell(&self, news: AccessNews) {
-        if let Some(callees) = self.0.get().and_then(|(callees, _)| callees.upgrade()) {
-            callees.handle_access(news);
+        if let Some(receivers) = self.0.get().and_then(|(receivers, _)| receivers.upgrade()) {
+            receivers.handle_access(news);
         }
     }
 }
@@ -445,7 +445,7 @@ mod tests {
         may_answer: Arc<Notify>,
     }
 
-    impl Callee for Strict {
+    impl BoundHandler for Strict {
         fn call(&self, call: Call) -> Pin<Box<dyn Future<Output = Result<(), Close>> + Send + '_>> {
             Box::pin(async move {
                 let (name, is_message) = match call {

@@ -23,9 +23,9 @@ const ANSWER: &str = "answer:";
 const REFUSAL: &str = "refusal:";
 
 impl PushKey {
-    /// Returns the key of a client's question. `epoch` and `number` must name no other question of its session.
-    pub(crate) fn question(epoch: u64, number: u64) -> Self {
-        Self::Named(format!("{ASK}{epoch:016x}.{number}").into())
+    /// Returns the key of a client's question. `run_id` and `number` must name no other question of its session.
+    pub(crate) fn question(run_id: u64, number: u64) -> Self {
+        Self::Named(format!("{ASK}{run_id:016x}.{number}").into())
     }
 
     /// Returns whether this is the key of a node's news for its client: the answer to a question of epoch 0, which no
@@ -53,7 +53,7 @@ impl PushKey {
             Self::Counted { .. } => Some(self.clone()),
             Self::Named(name) => name.strip_prefix(ASK).and_then(counted),
         };
-        matches!(counted, Some(Self::Counted { epoch, .. }) if epoch > u64::from(u32::MAX))
+        matches!(counted, Some(Self::Counted { epoch: run_id, .. }) if run_id > u64::from(u32::MAX))
     }
 
     /// Returns the key of an event that a client of Socket.IO may send again. `id` names the event within the session, and

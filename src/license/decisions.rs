@@ -26,21 +26,21 @@ pub(crate) struct Decisions(Vec<Decision>);
 struct Decision {
     /// One more than the highest number that the deciding node knew.
     number: u64,
-    verdict: Verdict,
+    verdict: OperatorAction,
     /// The first bytes of the token's digest. An id would not do, because vendors may repeat ids.
     fingerprint: u64,
 }
 
 /// What an operator has done with a licence.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(crate) enum Verdict {
+pub(crate) enum OperatorAction {
     Installed,
     Removed,
 }
 
 impl Decisions {
     /// Records a decision, which outranks all known ones.
-    pub(super) fn decide(&mut self, license: &License, verdict: Verdict) {
+    pub(super) fn decide(&mut self, license: &License, verdict: OperatorAction) {
         let number = self.0.last().map_or(1, |last| MAX_NUMBER.min(last.number + 1));
         self.add(Decision { number, verdict, fingerprint: fingerprint(license) });
     }
@@ -53,7 +53,7 @@ impl Decisions {
     }
 
     /// Returns the latest decision about a licence, if there is one.
-    pub(crate) fn about(&self, license: &License) -> Option<Verdict> {
+    pub(crate) fn about(&self, license: &License) -> Option<OperatorAction> {
         if self.0.is_empty() {
             return None;
         }
@@ -79,7 +79,7 @@ impl fmt::Display for Decisions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, Decision { number, verdict, fingerprint }) in self.0.iter().enumerate() {
             let comma = if index == 0 { "" } else { "," };
-            let sign = if *verdict == Verdict::Installed { '+' } else { '-' };
+            let sign = if *verdict == OperatorAction::Installed { '+' } else { '-' };
             write!(f, "{comma}{sign}{fingerprint:016x}@{number}")?;
         }
         Ok(())
@@ -89,8 +89,8 @@ impl fmt::Display for Decisions {
 impl Decision {
     fn read(text: &str) -> Option<Self> {
         let (verdict, rest) = match text.split_at_checked(1)? {
-            ("+", rest) => (Verdict::Installed, rest),
-            ("-", rest) => (Verdict::Removed, rest),
+            ("+", rest) => (OperatorAction::Installed, rest),
+            ("-", rest) => (OperatorAction::Removed, rest),
             _ => return None,
         };
         let (fingerprint, number) = rest.split_once('@')?;
@@ -118,16 +118,16 @@ mod tests {
     fn the_later_decision_counts_in_whatever_order_a_node_hears_of_them() {
         let license = license();
         let mut decisions = Decisions::default();
-        decisions.decide(&license, Verdict::Removed);
+        decisions.decide(&license, OperatorAction::Removed);
         let earlier = decisions.to_string();
-        decisions.decide(&license, Verdict::Installed);
+        decisions.decide(&license, OperatorAction::Installed);
         let later = decisions.to_string();
         for texts in [[&earlier, &later], [&later, &earlier]] {
             let mut peer = Decisions::default();
             for text in texts {
                 peer.merge(text);
             }
-            assert_eq!(peer.about(&license), Some(Verdict::Installed));
+            assert_eq!(peer.about(&license), Some(OperatorAction::Installed));
         }
     }
 
@@ -136,7 +136,7 @@ mod tests {
         let mut decisions = Decisions::default();
         decisions.merge(&format!("+1@{},\u{e9},-@,-1@{}", MAX_NUMBER - 99, u64::MAX));
         for _ in 0..200 {
-            decisions.decide(&license(), Verdict::Removed);
+            decisions.decide(&license(), OperatorAction::Removed);
         }
         assert!(decisions.to_string().len() <= License::MAX_BYTES);
     }

@@ -224,7 +224,7 @@ pub(super) fn seconds(time: SystemTime) -> u64 {
 
 /// The licence settings of a node.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Terms {
+pub(crate) struct LicenseSettings {
     /// Its own licences.
     pub(crate) licenses: Vec<License>,
     /// The file that has those licences, if the node is to read it again.
@@ -249,7 +249,7 @@ pub(crate) enum IfFull {
     Block,
 }
 
-impl Terms {
+impl LicenseSettings {
     /// Returns whether these settings limit the number of active nodes.
     pub(crate) fn limits(&self) -> bool {
         !self.licenses.is_empty() || self.unlicensed.is_some()

@@ -13,12 +13,12 @@ use std::{
 use thiserror::Error;
 
 use super::{
-    InvalidLicense, License, NotInForce, PublicKey, Terms, Validity,
-    decisions::{Decisions, Verdict},
+    InvalidLicense, License, LicenseSettings, NotInForce, PublicKey, Validity,
+    decisions::{Decisions, OperatorAction},
     grant::DAY,
     schedule::{Schedule, applying},
 };
-use crate::{base::day::Day, proto::licensing::Papers};
+use crate::{base::day::Day, proto::licensing::LicenseAnnouncement};
 
 /// How many licences are kept that no longer apply. One is needed again after a removal, or when a clock is set back.
 const MAX_REPLACED: usize = 4;
@@ -47,7 +47,7 @@ pub(crate) struct Licenses {
 
 /// What other nodes send about licences.
 #[derive(Debug, Default)]
-pub(crate) struct Shown<'a> {
+pub(crate) struct AnnouncedLicenses<'a> {
     /// The tokens of the cluster's licences.
     pub(crate) kept: BTreeSet<Arc<str>>,
     /// The tokens of nodes that start together with this one. They count only if they give it more seats.
@@ -66,8 +66,8 @@ impl Licenses {
     pub(crate) const WARNING_DAYS: u32 = 30;
 
     /// Returns what a node of `cluster` knows when it starts.
-    pub(crate) fn new(terms: Terms, cluster: String, now: SystemTime) -> Self {
-        let Terms { licenses: own, mut vendors, unlicensed, stored, .. } = terms;
+    pub(crate) fn new(terms: LicenseSettings, cluster: String, now: SystemTime) -> Self {
+        let LicenseSettings { licenses: own, mut vendors, unlicensed, stored, .. } = terms;
         for vendor in own.iter().flat_map(|license| &*license.vendors) {
             if !vendors.contains(vendor) {
                 vendors.push(*vendor);
@@ -96,7 +96,7 @@ impl Licenses {
 
     /// Handles what other nodes send now. Invalid tokens are ignored, and so are those
     /// of vendors that this node does not trust.
-    pub(crate) fn handle_shown(&mut self, shown: &Shown<'_>, now: SystemTime) {
+    pub(crate) fn handle_shown(&mut self, shown: &AnnouncedLicenses<'_>, now: SystemTime) {
         for text in &shown.decisions {
             self.decisions.merge(text);
         }
@@ -141,12 +141,13 @@ impl Licenses {
             Err(reason) => return Err(reason.into()),
         }
         let mut after = self.clone();
-        after.decisions.decide(&license, Verdict::Installed);
+        after.decisions.decide(&license, OperatorAction::Installed);
         after.keep(vec![license.clone()]);
         after.plan(now);
         // Further ones would stay on this node, and end with it.
         let (_, later) = after.schedule.tokens(&self.cluster, now);
-        if after.later().len() > self.later().len() && later.len() > Papers::MAX_LATER {
+        if after.later().len() > self.later().len() && later.len() > LicenseAnnouncement::MAX_LATER
+        {
             return Err(InstallError::TooManyLater);
         }
         if !after.schedule.licenses.contains(&license) {
@@ -168,7 +169,7 @@ impl Licenses {
         let has_id = |license: &&License| license.id() == id;
         let license = self.schedule.licenses.iter().chain(self.certain()).find(has_id).cloned();
         let license = license.ok_or_else(|| RemoveError::Unknown { id: id.to_owned() })?;
-        self.decisions.decide(&license, Verdict::Removed);
+        self.decisions.decide(&license, OperatorAction::Removed);
         self.plan(now);
         Ok(license)
     }
@@ -176,7 +177,8 @@ impl Licenses {
     /// Makes the schedule from all known licences, and forgets the oldest of those that will never apply.
     pub(crate) fn plan(&mut self, now: SystemTime) {
         let decisions = &self.decisions;
-        let is_wanted = |license: &License| decisions.about(license) != Some(Verdict::Removed);
+        let is_wanted =
+            |license: &License| decisions.about(license) != Some(OperatorAction::Removed);
         for licenses in [&mut self.stored, &mut self.kept, &mut self.offered] {
             licenses.retain(is_wanted);
         }
@@ -349,7 +351,7 @@ impl Licenses {
     /// Returns the licences that count whichever other nodes start.
     fn certain(&self) -> impl Iterator<Item = &License> {
         let is_wanted =
-            |license: &&License| self.decisions.about(license) != Some(Verdict::Removed);
+            |license: &&License| self.decisions.about(license) != Some(OperatorAction::Removed);
         self.own.iter().filter(is_wanted).chain(&self.stored).chain(&self.kept)
     }
 

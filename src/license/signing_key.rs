@@ -8,7 +8,7 @@ use ring::rand::{Random, SystemRandom, generate};
 use thiserror::Error;
 
 use super::{Grant, InvalidLicense, License, VERSION};
-use crate::base::saved_text::{Contents, compact};
+use crate::base::text_encoding::{Contents, compact};
 
 /// The start of a secret key as text.
 const PREFIX: &str = "exosphere-vendor-secret:";

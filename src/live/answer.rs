@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::{
     app::{
-        handler::{HandlerError, NOT_HANDLED, Origin},
+        handler::{ErrorOrigin, HandlerError, NOT_HANDLED},
         state::checked_version,
     },
     message::{JsonError, Message, Refusal, event::Event, refusal::code},
@@ -128,8 +128,10 @@ impl HandlerError {
     /// is the application's, because [`Data`](super::Data) refuses the client's.
     pub(super) fn into_close(self) -> Close {
         match self.origin {
-            Origin::Json => Close::of_message(CloseCode::Internal, NOT_HANDLED, &self.to_string()),
-            Origin::Principal | Origin::Other => self.close,
+            ErrorOrigin::Json => {
+                Close::of_message(CloseCode::Internal, NOT_HANDLED, &self.to_string())
+            }
+            ErrorOrigin::Principal | ErrorOrigin::Other => self.close,
         }
     }
 

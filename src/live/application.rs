@@ -5,7 +5,7 @@ use std::fmt;
 use axum::extract::FromRequestParts;
 
 use super::{
-    Allow, Blueprint, Result,
+    Allow, MountedApps, Result,
     functions::{Arguments, ChannelFor, Function, Guard, Unbound},
     sign_in,
 };
@@ -19,7 +19,7 @@ use crate::{id::Principal, proto::History};
 #[must_use = "pass it to `Builder::mount`"]
 pub struct App<S = ()> {
     state: S,
-    pub(crate) blueprint: Blueprint,
+    pub(crate) apps: MountedApps,
 }
 
 impl App {
@@ -33,7 +33,7 @@ impl<S: Clone + Send + Sync + 'static> App<S> {
     /// Creates an application with a state, such as a pool of connections. Its functions take it as
     /// [`State<S>`](super::State), or a part of it through axum's `FromRef`.
     pub fn with_state(state: S) -> Self {
-        Self { state, blueprint: Blueprint::default() }
+        Self { state, apps: MountedApps::default() }
     }
 
     /// Sets the function that says who a client is. It may take any axum extractor that reads no body. It returns a
@@ -75,7 +75,7 @@ impl<S: Clone + Send + Sync + 'static> App<S> {
         F: Function<A, Output = Result<T>, Future: Send + 'static>,
         T: Into<Option<Principal>>,
     {
-        self.blueprint.sign_ins.push(sign_in::bind(sign_in, self.state.clone()));
+        self.apps.sign_ins.push(sign_in::bind(sign_in, self.state.clone()));
         self
     }
 
@@ -84,14 +84,14 @@ impl<S: Clone + Send + Sync + 'static> App<S> {
     /// In a pattern, `{name}` stands for any one segment, and `{*name}` at the end for all that follow. No path may match
     /// the patterns of two channels.
     pub fn channel(mut self, pattern: &str, channel: impl ChannelFor<S>) -> Self {
-        self.blueprint.channels.push(channel.into_channel().bind(pattern, &self.state));
+        self.apps.channels.push(channel.into_channel().bind(pattern, &self.state));
         self
     }
 
     /// Gives each [user](crate::User) an inbox of this size and age, which keeps events while the user is away. A page reads
     /// it as the history of the channel `@me`. Without it, only users with a session get their events.
     pub fn inbox(mut self, history: History) -> Self {
-        self.blueprint.inbox = Some(history);
+        self.apps.inbox = Some(history);
         self
     }
 
@@ -102,19 +102,19 @@ impl<S: Clone + Send + Sync + 'static> App<S> {
         A: Arguments<S, Guard>,
         F: Function<A, Output = Result<Allow>, Future: Send + 'static>,
     {
-        self.blueprint.online = Some(Unbound::new(guard, Allow::into_allowed).bind(&self.state));
+        self.apps.online = Some(Unbound::new(guard, Allow::into_allowed).bind(&self.state));
         self
     }
 
     /// Adds all of another application, whose functions keep their own state. Only one of the two may have a sign-in.
     pub fn merge<T>(mut self, other: App<T>) -> Self {
-        self.blueprint.merge(other.blueprint);
+        self.apps.merge(other.apps);
         self
     }
 
     /// Sets the path at which pages connect. Defaults to `/live`.
     pub fn at(mut self, path: &str) -> Self {
-        self.blueprint.path = Some(path.to_owned());
+        self.apps.path = Some(path.to_owned());
         self
     }
 }
@@ -127,8 +127,7 @@ impl Default for App {
 
 impl<S> fmt::Debug for App<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let patterns: Vec<_> =
-            self.blueprint.channels.iter().map(|channel| &channel.pattern).collect();
+        let patterns: Vec<_> = self.apps.channels.iter().map(|channel| &channel.pattern).collect();
         f.debug_struct("App").field("channels", &patterns).finish_non_exhaustive()
     }
 }

@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 
 use super::{
     Caller, Result,
-    functions::{Argument, CallHandler, Context, Load, Occasion},
+    functions::{Argument, CallHandler, CallReason, Context, Load},
     path, refuse,
 };
 use crate::{
@@ -82,8 +82,8 @@ impl<S, T: Clone + 'static> Argument<S, Load> for Granted<T> {
 impl<S> Argument<S, Load> for Rows {
     fn extract(context: &Context<'_>, _: &S) -> Result<Self> {
         match context.0 {
-            Occasion::Access(access) => Ok(access.rows()),
-            Occasion::Call(..) => unreachable!("a load is no handler"),
+            CallReason::Access(access) => Ok(access.rows()),
+            CallReason::Call(..) => unreachable!("a load is no handler"),
         }
     }
 }
@@ -96,7 +96,7 @@ impl<S, T: Clone + 'static> Argument<S, CallHandler> for Granted<T> {
 
 impl<S, T: DeserializeOwned> Argument<S, CallHandler> for Data<T> {
     fn extract(context: &Context<'_>, _: &S) -> Result<Self> {
-        let Occasion::Call(_, data) = context.0 else { unreachable!("a handler has a call") };
+        let CallReason::Call(_, data) = context.0 else { unreachable!("a handler has a call") };
         serde_json::from_str(data.get()).map(Self).or_else(|error| {
             let mut why = format!("invalid data: {error}");
             why.truncate(why.floor_char_boundary(MAX_EXPLANATION_BYTES));
@@ -129,6 +129,6 @@ fn granted<T: Clone + 'static>(context: &Context<'_>) -> Result<Granted<T>> {
 }
 
 fn calling_session<'a>(context: &Context<'a>) -> &'a Session {
-    let Occasion::Call(session, _) = context.0 else { unreachable!("a handler has a call") };
+    let CallReason::Call(session, _) = context.0 else { unreachable!("a handler has a call") };
     session
 }

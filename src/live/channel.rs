@@ -42,7 +42,7 @@ use crate::{
 #[must_use = "pass it to `App::channel`"]
 pub struct Channel<S = ()> {
     guard: Unbound<S, Allowed>,
-    handlers: Vec<(Offer, Unbound<S, Outcome>)>,
+    handlers: Vec<(HandlerInfo, Unbound<S, Outcome>)>,
     load: Option<Unbound<S, Versioned>>,
     version: Option<(Duration, Unbound<S, u64>)>,
     settings: Settings,
@@ -50,7 +50,7 @@ pub struct Channel<S = ()> {
 
 /// The name of a handler, and who may call it.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Offer {
+pub(super) struct HandlerInfo {
     pub(super) name: &'static str,
     pub(super) is_for_readers: bool,
 }
@@ -71,7 +71,7 @@ pub(super) struct Settings {
 pub(super) struct BoundChannel {
     pub(super) pattern: String,
     pub(super) guard: Bound<Allowed>,
-    pub(super) handlers: Vec<(Offer, Bound<Outcome>)>,
+    pub(super) handlers: Vec<(HandlerInfo, Bound<Outcome>)>,
     pub(super) load: Option<Bound<Versioned>>,
     pub(super) version: Option<(Duration, Bound<u64>)>,
     pub(super) settings: Settings,
@@ -115,7 +115,10 @@ impl<S: Clone + Send + Sync + 'static> Channel<S> {
         F: Function<A, Output = Result<T>, Future: Send + 'static>,
         T: Answer,
     {
-        self.add(Offer { name, is_for_readers: false }, Unbound::new(handler, T::into_outcome))
+        self.add(
+            HandlerInfo { name, is_for_readers: false },
+            Unbound::new(handler, T::into_outcome),
+        )
     }
 
     /// Does the same as [`on`](Self::on) for a call that clients may also make if they may only [read](Allow::read).
@@ -125,7 +128,7 @@ impl<S: Clone + Send + Sync + 'static> Channel<S> {
         F: Function<A, Output = Result<T>, Future: Send + 'static>,
         T: Answer,
     {
-        self.add(Offer { name, is_for_readers: true }, Unbound::new(handler, T::into_outcome))
+        self.add(HandlerInfo { name, is_for_readers: true }, Unbound::new(handler, T::into_outcome))
     }
 
     /// Gives each topic a shared state, which pages load and then follow. Your database numbers the changes of a topic
@@ -200,7 +203,7 @@ impl<S: Clone + Send + Sync + 'static> Channel<S> {
         self
     }
 
-    fn add(mut self, offer: Offer, handler: Unbound<S, Outcome>) -> Self {
+    fn add(mut self, offer: HandlerInfo, handler: Unbound<S, Outcome>) -> Self {
         self.handlers.push((offer, handler));
         self
     }

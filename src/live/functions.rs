@@ -131,11 +131,11 @@ pub struct CallHandler;
 
 /// What the arguments of a function are taken from.
 #[doc(hidden)]
-pub struct Context<'a>(pub(super) Occasion<'a>);
+pub struct Context<'a>(pub(super) CallReason<'a>);
 
 /// Why a function is called.
 #[derive(Clone, Copy)]
-pub(super) enum Occasion<'a> {
+pub(super) enum CallReason<'a> {
     /// A guard or a load is asked.
     Access(&'a Access),
     /// A client has called a handler with this data.
@@ -145,22 +145,22 @@ pub(super) enum Occasion<'a> {
 impl Context<'_> {
     pub(super) fn principal(&self) -> Option<&Principal> {
         match self.0 {
-            Occasion::Access(access) => access.principal(),
-            Occasion::Call(session, _) => session.principal(),
+            CallReason::Access(access) => access.principal(),
+            CallReason::Call(session, _) => session.principal(),
         }
     }
 
     pub(super) fn params(&self) -> Vec<(&str, &str)> {
         match self.0 {
-            Occasion::Access(access) => access.params().collect(),
-            Occasion::Call(session, _) => session.params().collect(),
+            CallReason::Access(access) => access.params().collect(),
+            CallReason::Call(session, _) => session.params().collect(),
         }
     }
 
     pub(super) fn allowed(&self) -> Option<&Allowed> {
         match self.0 {
-            Occasion::Access(access) => access.allowed.as_deref(),
-            Occasion::Call(session, _) => session.allowed(),
+            CallReason::Access(access) => access.allowed.as_deref(),
+            CallReason::Call(session, _) => session.allowed(),
         }
     }
 }
@@ -223,8 +223,8 @@ pub(super) struct Bound<T> {
 }
 
 impl<T> Bound<T> {
-    pub(super) async fn call(&self, occasion: Occasion<'_>) -> Result<T> {
-        let running = (self.call)(&Context(occasion))?;
+    pub(super) async fn call(&self, reason: CallReason<'_>) -> Result<T> {
+        let running = (self.call)(&Context(reason))?;
         running.await
     }
 }

@@ -22,8 +22,8 @@ use tracing::{Instrument, info_span};
 use super::{
     Result,
     answer::Outcome,
-    channel::{BoundChannel, Offer},
-    functions::{Bound, Occasion},
+    channel::{BoundChannel, HandlerInfo},
+    functions::{Bound, CallReason},
     refuse,
 };
 use crate::{
@@ -52,7 +52,7 @@ pub(super) struct Handlers {
 }
 
 struct NamedHandler {
-    offer: Offer,
+    offer: HandlerInfo,
     function: Bound<Outcome>,
     counts: Counts,
     delay_warnings: WarningLimiter,
@@ -163,7 +163,7 @@ impl Run<'_> {
             return refuse(code::FORBIDDEN, "you may only read this channel");
         }
         let Outcome { change, answer } =
-            handler.function.call(Occasion::Call(session, data)).await?;
+            handler.function.call(CallReason::Call(session, data)).await?;
         if let Some(change) = change {
             session.topic().publish(change).await?;
         }

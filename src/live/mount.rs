@@ -1,4 +1,4 @@
-//! [`Blueprint`]: the parts of the mounted applications, and how they become the routes and guards of a node.
+//! [`MountedApps`]: the parts of the mounted applications, and how they become the routes and guards of a node.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -8,7 +8,7 @@ use http::HeaderMap;
 use super::{
     Result,
     channel::BoundChannel,
-    functions::{Bound, Occasion},
+    functions::{Bound, CallReason},
     handlers::Handlers,
     sign_in::SignIn,
 };
@@ -16,7 +16,7 @@ use crate::{
     app::{
         handler::{AnyHandler, HandlerError},
         history::Retention,
-        route::{InvalidRoute, Route, Table},
+        route::{InvalidRoute, Route, RouteTable},
         session::Session,
         state::{state_loader, version_loader},
     },
@@ -41,7 +41,7 @@ const MAX_LISTED: usize = 10_000;
 
 /// All that applications consist of, without the types of their states.
 #[derive(Clone, Default)]
-pub(crate) struct Blueprint {
+pub(crate) struct MountedApps {
     pub(super) path: Option<String>,
     /// More than one is a mistake.
     pub(super) sign_ins: Vec<SignIn>,
@@ -52,14 +52,14 @@ pub(crate) struct Blueprint {
 
 /// The parts of a node that is about to start. They have the program's raw routes and guards already.
 pub(crate) struct Target<'a> {
-    pub(crate) table: &'a mut Table,
+    pub(crate) table: &'a mut RouteTable,
     pub(crate) gate: &'a mut Gate,
     pub(crate) retention: &'a mut Retention,
     /// Lets a simulated node stop its handlers when it crashes.
     pub(crate) wrap: &'a dyn Fn(Arc<dyn AnyHandler>) -> Arc<dyn AnyHandler>,
 }
 
-impl Blueprint {
+impl MountedApps {
     /// Adds another application. Where both have a setting, the other's counts.
     pub(crate) fn merge(&mut self, other: Self) {
         self.path = other.path.or_else(|| self.path.take());
@@ -216,9 +216,9 @@ impl BoundChannel {
             let (guard, load) = (guard.clone(), load.clone());
             let loading = async move {
                 if load.needs_guard && access.allowed.is_none() {
-                    access.allowed = Some(Arc::new(guard.call(Occasion::Access(&access)).await?));
+                    access.allowed = Some(Arc::new(guard.call(CallReason::Access(&access)).await?));
                 }
-                load.call(Occasion::Access(&access)).await
+                load.call(CallReason::Access(&access)).await
             };
             Box::pin(loading.map_err(|error: HandlerError| error.into_close().into()))
         }
@@ -257,7 +257,7 @@ fn gate_guard(guard: &Bound<Allowed>, has_presence: bool) -> ChannelGuard {
         let guard = guard.clone();
         Box::pin(async move {
             let allowed =
-                guard.call(Occasion::Access(&access)).await.map_err(HandlerError::into_close)?;
+                guard.call(CallReason::Access(&access)).await.map_err(HandlerError::into_close)?;
             Ok(Allowed { shown: allowed.shown.filter(|_| has_presence), ..allowed })
         })
     })

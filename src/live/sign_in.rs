@@ -13,7 +13,7 @@ use http::{HeaderValue, Response, StatusCode, header, request::Parts};
 
 use super::{Result, functions::Function};
 use crate::{
-    app::handler::{HandlerError, Origin},
+    app::handler::{ErrorOrigin, HandlerError},
     base::{WarningLimiter, clock, logging::warn},
     hub::Denial,
     id::Principal,
@@ -53,7 +53,7 @@ where
 }
 
 fn of_error(error: HandlerError) -> Refusal {
-    if error.origin == Origin::Principal {
+    if error.origin == ErrorOrigin::Principal {
         return Refusal::new(error.to_string()).with_code(code::UNAUTHORIZED);
     }
     let denial = Denial::of_error(error.into_close());

@@ -8,12 +8,12 @@ use std::{
 
 use futures_util::future::BoxFuture;
 
-use super::{Blueprint, functions::Bound};
+use super::{MountedApps, functions::Bound};
 
 /// Returns `Ready` while the code of a node may run.
 type IsRunning = Arc<dyn Fn(&Context<'_>) -> Poll<()> + Send + Sync>;
 
-impl Blueprint {
+impl MountedApps {
     /// Returns a copy whose functions make progress only while the node runs. `Target::wrap` stops the handlers.
     pub(crate) fn only_while(&self, is_running: IsRunning) -> Self {
         let mut apps = self.clone();

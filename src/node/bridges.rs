@@ -18,14 +18,14 @@ use tokio::time::{sleep, timeout};
 use super::{
     Builder, Node, StartError,
     jobs::Job,
-    question::{Answered, value},
+    operator_requests::{OperatorResponse, value},
 };
 use crate::{
     base::clock,
-    bridge::{Bridge, BridgeTask, Clients, InvalidBridge, Plan},
+    bridge::{Bridge, BridgeConfig, BridgeTask, InvalidBridge, SocketIoHandles},
     cluster::AskError,
     id::NodeId,
-    node::question::Question,
+    node::operator_requests::OperatorRequest,
     proto::{LeaseState, MemberState},
     report::BridgeReport,
 };
@@ -33,7 +33,7 @@ use crate::{
 /// The bridges of a node, before and after its start.
 #[derive(Default)]
 pub(super) struct Bridges {
-    plans: parking_lot::Mutex<Vec<Plan>>,
+    plans: parking_lot::Mutex<Vec<BridgeConfig>>,
     tasks: OnceLock<Vec<Arc<BridgeTask>>>,
 }
 
@@ -46,7 +46,7 @@ impl Builder {
         let broker = bridge.broker();
         self.shown.add("bridge", &broker);
         let plans = self.hooks.bridges.plans.get_mut();
-        let planned = Plan::new(bridge).and_then(|plan| {
+        let planned = BridgeConfig::new(bridge).and_then(|plan| {
             let is_double = plans.iter().any(|other| other.name == plan.name);
             if is_double { Err(InvalidBridge::Double) } else { Ok(plan) }
         });
@@ -71,7 +71,7 @@ impl Node {
 
     /// Returns the bridge reports for a peer. Fails until the bridges have started, because a peer that gets
     /// an empty list never asks again.
-    pub(super) fn answer_bridges(&self) -> Answered {
+    pub(super) fn answer_bridges(&self) -> OperatorResponse {
         if self.inner.hooks.bridges.tasks.get().is_none() {
             return Err("the node is starting".to_owned());
         }
@@ -85,7 +85,7 @@ impl Node {
         let bridges = &self.inner.hooks.bridges;
         let hub = &self.inner.hub;
         let plans = std::mem::take(&mut *bridges.plans.lock()).into_iter();
-        let clients = Clients {
+        let clients = SocketIoHandles {
             #[cfg(all(feature = "redis", feature = "socketio"))]
             cluster: self.cluster(),
             #[cfg(all(feature = "redis", feature = "socketio"))]
@@ -108,9 +108,9 @@ impl Node {
                 }
             };
             let _ = timeout(PEER_TIMEOUT, informed).await; // A peer may just have died.
-            let mut duties: Vec<_> = tasks.iter().cloned().map(Duty::new).collect();
-            for duty in &mut duties {
-                duty.decide(self, &reports);
+            let mut duties: Vec<_> = tasks.iter().cloned().map(BridgeRunner::new).collect();
+            for runner in &mut duties {
+                runner.decide(self, &reports);
             }
             let node = self.clone();
             hub.tasks().essential("bridges").spawn(tracing::Span::current(), async move {
@@ -121,17 +121,17 @@ impl Node {
 }
 
 /// Starts and stops the bridges whenever leases, members or reports change.
-async fn follow(node: &Node, mut duties: Vec<Duty>, mut reports: Reports) {
+async fn follow(node: &Node, mut duties: Vec<BridgeRunner>, mut reports: Reports) {
     let mut members = node.members();
     loop {
-        let is_moving = duties.iter().any(|duty| clock::now() < duty.changed_at + PEER_TIMEOUT);
-        let asks_all = duties.iter().any(|duty| reports.runner(&duty.task).is_none());
+        let is_moving = duties.iter().any(|runner| clock::now() < runner.changed_at + PEER_TIMEOUT);
+        let asks_all = duties.iter().any(|runner| reports.runner(&runner.task).is_none());
         let asking = async {
             sleep(if is_moving { RETRY_EVERY } else { ASK_EVERY }).await;
             reports.refresh(node, asks_all).await;
         };
         let leases = poll_fn(|cx| {
-            let has_changed = duties.iter_mut().any(|duty| duty.poll_lease(cx).is_ready());
+            let has_changed = duties.iter_mut().any(|runner| runner.poll_lease(cx).is_ready());
             if has_changed { Poll::Ready(()) } else { Poll::Pending }
         });
         tokio::select! {
@@ -142,14 +142,14 @@ async fn follow(node: &Node, mut duties: Vec<Duty>, mut reports: Reports) {
         }
         let roster = members.current();
         reports.0.retain(|peer, _| roster.get(*peer).is_some());
-        for duty in &mut duties {
-            duty.decide(node, &reports);
+        for runner in &mut duties {
+            runner.decide(node, &reports);
         }
     }
 }
 
 /// This node's part in running one bridge.
-struct Duty {
+struct BridgeRunner {
     task: Arc<BridgeTask>,
     /// `None` while this node leaves the bridge to others.
     job: Option<Job>,
@@ -158,7 +158,7 @@ struct Duty {
     changed_at: Instant,
 }
 
-impl Duty {
+impl BridgeRunner {
     fn new(task: Arc<BridgeTask>) -> Self {
         Self { task, job: None, has_lease: false, changed_at: clock::now() }
     }
@@ -190,7 +190,7 @@ impl Duty {
         }
         // A broker may drop what nobody reads, so the last holder goes on until there is a next one.
         let goes_on = self.task.is_chosen()
-            && hub.look(|core| core.view().node_of_job(&name)).is_none_or(|id| id == node.id());
+            && hub.read(|core| core.view().node_of_job(&name)).is_none_or(|id| id == node.id());
         let runs = (self.has_lease || goes_on) && reports.runner(&self.task).is_none();
         if runs != self.task.is_chosen() {
             self.changed_at = clock::now();
@@ -212,7 +212,7 @@ impl Reports {
         let peers = roster.members().iter().map(|member| member.id);
         let mut answers = FuturesUnordered::new();
         for peer in peers.filter(|peer| *peer != node.id() && self.0.get(peer).is_none_or(is_due)) {
-            answers.push(async move { (peer, node.ask(peer, &Question::Bridges).await) });
+            answers.push(async move { (peer, node.ask(peer, &OperatorRequest::Bridges).await) });
         }
         let mut are_reached = true;
         while let Some((peer, answer)) = answers.next().await {

@@ -30,14 +30,14 @@ use super::{
     Hooks, Inner, Limits, Node, StartError,
     drain::watch_for_failure,
     licensing::{LicenseStore, read_license_file},
-    opening::{LoadedStore, begin, cancel_on_drop},
+    startup::{LoadedStore, begin, cancel_on_drop},
 };
 use crate::{
     app::{
         handler::Handler,
         history::Retention,
         members::Members,
-        route::{Route, Routes, Table},
+        route::{Route, RouteTable, Routes},
         websocket::WebSocketHandler,
     },
     base::{Tasks, clock, logging},
@@ -46,7 +46,7 @@ use crate::{
     license::SavedLicenses,
     proto,
     proto::{Durability, FlightLimits, PublicUrls, SlowConsumers},
-    server::{Admission, Server, Slots},
+    server::{ConnectPolicy, ConnectionLimit, Server},
 };
 
 /// The longest name of a cluster, in bytes.
@@ -58,12 +58,12 @@ const MAX_CLUSTER_BYTES: usize = 64;
 #[must_use = "a builder does nothing until `start`"]
 pub struct Builder {
     pub(crate) mesh: MeshConfig,
-    pub(crate) admission: Admission,
+    pub(crate) connect_policy: ConnectPolicy,
     gate: Gate,
     cookies: cookies::CookieSettings,
-    routes: Table,
+    routes: RouteTable,
     #[cfg(feature = "live")]
-    apps: Option<crate::live::Blueprint>,
+    apps: Option<crate::live::MountedApps>,
     pub(super) limits: Limits,
     core: proto::CoreLimits,
     filters: Vec<Named>,
@@ -84,13 +84,13 @@ type Starter =
 impl Builder {
     pub(super) fn new(cluster: String) -> Self {
         let mesh = MeshConfig::new(cluster);
-        let routes = Table::default();
+        let routes = RouteTable::default();
         let limits = Limits::default();
-        let admission =
-            Admission::new(limits.posted_bytes, limits.partial_bytes, limits.parked_polls);
+        let connect_policy =
+            ConnectPolicy::new(limits.posted_bytes, limits.partial_bytes, limits.parked_polls);
         Self {
             mesh,
-            admission,
+            connect_policy,
             gate: Gate::default(),
             cookies: cookies::CookieSettings::default(),
             routes,
@@ -202,7 +202,7 @@ impl Builder {
     /// origins, but ignores their cookies. Use no wildcard for a shared domain such as `github.io`: anybody can have
     /// a name there.
     pub fn allow_origin(mut self, origin: impl Into<String>) -> Self {
-        self.admission.origins.push(origin.into());
+        self.connect_policy.origins.push(origin.into());
         self
     }
 
@@ -217,7 +217,7 @@ impl Builder {
     /// through a name that resolves to 127.0.0.1. A proxy on the same machine may pass on the host that
     /// clients requested. In this case, name that host here.
     pub fn allow_host(mut self, host: impl Into<String>) -> Self {
-        if let Err(host) = self.admission.hosts.allow(host.into()) {
+        if let Err(host) = self.connect_policy.hosts.allow(host.into()) {
             self.mistake.get_or_insert(StartError::InvalidHost { host });
         }
         self
@@ -235,7 +235,7 @@ impl Builder {
     pub fn subprotocol(mut self, name: impl Into<String>) -> Self {
         let name = name.into();
         self.shown.add("subprotocol", &name);
-        self.admission.subprotocols.add(name);
+        self.connect_policy.subprotocols.add(name);
         self
     }
 
@@ -254,9 +254,9 @@ impl Builder {
     /// with more than four tabs over HTTP/1.1. If `SocketIoPolling` is off, Socket.IO clients need the option
     /// `tryAllTransports: true`.
     pub fn transport(mut self, transport: Transport, is_allowed: bool) -> Self {
-        self.admission.switched_off.retain(|other| *other != transport);
+        self.connect_policy.switched_off.retain(|other| *other != transport);
         if !is_allowed {
-            self.admission.switched_off.push(transport);
+            self.connect_policy.switched_off.push(transport);
         }
         self
     }
@@ -434,19 +434,26 @@ impl Builder {
         }
         let members = Members::new(mesh.roster());
         let routes = Routes::new(self.routes, hub.clone(), clients.clone(), members, span.clone());
-        let reception = self.cookies.into_reception(&mesh, &self.admission)?;
+        let browser_cookies = self.cookies.into_browser_cookies(&mesh, &self.connect_policy)?;
         *hub.public_urls().write() =
-            PublicUrls::of_cluster(reception.cluster_id.as_str().into(), is_one_machine);
+            PublicUrls::of_cluster(browser_cookies.cluster_id.as_str().into(), is_one_machine);
         start_upkeep(&hub, &tasks, &span);
         let app = Arc::clone(&routes) as Arc<dyn Application>;
-        let admission = self.admission;
+        let connect_policy = self.connect_policy;
         #[cfg(feature = "grpc")]
-        let grpc = crate::server::Grpc::new(hub.clone(), app.clone(), clients.clone(), &admission);
-        let server =
-            Server::new(hub.clone(), app, clients.clone(), admission, reception, span.clone());
+        let grpc =
+            crate::server::Grpc::new(hub.clone(), app.clone(), clients.clone(), &connect_policy);
+        let server = Server::new(
+            hub.clone(),
+            app,
+            clients.clone(),
+            connect_policy,
+            browser_cookies,
+            span.clone(),
+        );
         let inner = Inner {
             license_store: LicenseStore::of(self.store, &mesh),
-            slots: Slots::new(self.limits.connections, hub.incidents().clone()),
+            slots: ConnectionLimit::new(self.limits.connections, hub.incidents().clone()),
             hub,
             mesh,
             server: Arc::new(server),

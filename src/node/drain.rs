@@ -15,7 +15,7 @@ use super::{Inner, Node, SHUTDOWN_STEP};
 use crate::{
     base::{Failure, OnDrop, Tasks, clock, logging, system::process::StopSignals},
     proto::{
-        Close, CloseCode, Core, MemberState, Pace, Roster, Turns, is_cut_off, unshared,
+        Close, CloseCode, Core, MemberState, Pace, PushScheduler, Roster, is_cut_off, unshared,
         wire::channels::Envelope,
     },
 };
@@ -132,7 +132,7 @@ impl Node {
         self.await_successor(time_for_streams(pace)).await;
         // A peer that has just gone silent may be running, and the warning `alone` is about that.
         let is_only = roster.borrow().members().len() == 1
-            && !hub.look(|core| is_cut_off(core, clock::now()));
+            && !hub.read(|core| is_cut_off(core, clock::now()));
         if is_only && hub.attachment_count() > 0 {
             warn!(
                 "this is the cluster's only node: its clients have nowhere to go after the drain"
@@ -190,18 +190,18 @@ impl Node {
     async fn finish_pushes(&self, end: Instant) {
         let hub = &self.inner.hub;
         let until_idle = async |end: Instant| {
-            while (hub.runs() > 0 || hub.look(Turns::any_waits)) && clock::now() < end {
+            while (hub.runs() > 0 || hub.read(PushScheduler::any_waits)) && clock::now() < end {
                 sleep(LOOK_EVERY).await;
             }
         };
         until_idle(end - LEAST_PATIENCE).await;
-        hub.with(|core, _| Turns::stop(core));
+        hub.with(|core, _| PushScheduler::stop(core));
         until_idle(end).await;
     }
 
     /// Waits until the exclusive subscriptions have handled their last messages, but only until `end`.
     pub(super) async fn finish_exclusives(&self, end: Instant) {
-        while self.inner.hub.look(Core::is_handling_exclusively) {
+        while self.inner.hub.read(Core::is_handling_exclusively) {
             if clock::now() >= end {
                 return warn!(
                     "shutdown: an exclusive subscription is still handling a message, so another node will get it again"
@@ -222,7 +222,7 @@ impl Node {
         if !self.is_last() {
             return 0;
         }
-        let by_topic = self.inner.hub.look(waiting_pushes);
+        let by_topic = self.inner.hub.read(waiting_pushes);
         for (topic, pushes) in by_topic.iter().take(MAX_LOGGED_TOPICS) {
             warn!(
                 topic,
@@ -236,7 +236,7 @@ impl Node {
     /// Returns how many messages and pushes no peer is known to keep after this node has stopped.
     pub(super) fn kept_by_no_peer(&self) -> usize {
         let is_last = self.is_last();
-        self.inner.hub.look(|core| {
+        self.inner.hub.read(|core| {
             let all = if is_last { core.replica().topics().messages() } else { 0 };
             unshared(core).max(all)
         })
@@ -365,7 +365,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_drain_that_times_out_logs_the_client_count_and_ends_despite_a_broken_log() {
-        let log = logging::BrokenLog::default();
+        let log = logging::PanickingLog::default();
         let _log = log.install();
         let security = Security::secret((0..32).collect::<Vec<u8>>());
         let builder = Node::builder(format!("drain-{}", std::process::id())).security(security);
@@ -376,7 +376,7 @@ mod tests {
             let _ = node.inner.hub.attach(
                 None,
                 id,
-                &crate::hub::Pass::unchecked("/a"),
+                &crate::hub::AccessPermit::unchecked("/a"),
                 connection,
                 None,
             );

@@ -3,11 +3,11 @@
 use super::{
     Node,
     inspect::{MAX_REFUSALS, calendar},
-    question::{Question, split},
+    operator_requests::{OperatorRequest, split},
 };
 use crate::{
     id::{MessageId, Principal, SessionId, TopicName},
-    proto::{Core, Explanation, Fate, Testimony},
+    proto::{Core, DeliveryFacts, Explanation, Fate},
     report::{ExplanationReport, FateReport, MessageDetails, RefusalReport, StepReport, end_of},
 };
 
@@ -20,8 +20,8 @@ impl Node {
     pub fn explain(&self, message: MessageId, session: SessionId) -> Explanation {
         let calendar = calendar();
         let testify = |core: &Core| core.view().testify(message, session, None, calendar);
-        let testimony = self.inner.hub.look_after_loan(Some(session), testify);
-        Explanation::of(message, session, &[testimony], Vec::new())
+        let facts = self.inner.hub.read_after_loan(Some(session), testify);
+        Explanation::of(message, session, &[facts], Vec::new())
     }
 
     /// Explains why a session got a message or did not, from what all nodes know and answer within a
@@ -49,16 +49,16 @@ impl Node {
         message: MessageId,
         session: SessionId,
     ) -> ExplanationReport {
-        let ask = |topic| Question::Testify { message, session, topic };
+        let ask = |topic| OperatorRequest::Testify { message, session, topic };
         let own = self.testify(message, session, None).await;
-        let (mut testimonies, mut unanswered) = split(self.ask_all(&ask(own.topic.clone())).await);
+        let (mut all_facts, mut unanswered) = split(self.ask_all(&ask(own.topic.clone())).await);
         // Some nodes do not know the message. Ask again with its topic, which another node has named.
-        let topic = testimonies.iter().find_map(|testimony: &Testimony| testimony.topic.clone());
-        if topic.is_some() && testimonies.iter().any(|testimony| testimony.topic.is_none()) {
-            (testimonies, unanswered) = split(self.ask_all(&ask(topic)).await);
+        let topic = all_facts.iter().find_map(|facts: &DeliveryFacts| facts.topic.clone());
+        if topic.is_some() && all_facts.iter().any(|facts| facts.topic.is_none()) {
+            (all_facts, unanswered) = split(self.ask_all(&ask(topic)).await);
         }
-        let explanation = Explanation::of(message, session, &testimonies, unanswered);
-        let mut report = ExplanationReport::of(&explanation, &testimonies);
+        let explanation = Explanation::of(message, session, &all_facts, unanswered);
+        let mut report = ExplanationReport::of(&explanation, &all_facts);
         let principal =
             |core: &Core| core.replica().session_or_closed(session)?.holder.principal.clone();
         let principal = self.inspect(principal).await;
@@ -81,8 +81,9 @@ impl Node {
         principal: Option<Principal>,
     ) -> Vec<RefusalReport> {
         // Nodes of earlier versions do not know this question, and have nothing to say.
-        let (answers, _) =
-            self.gather::<Vec<RefusalReport>>(&Question::Refusals { session, principal }).await;
+        let (answers, _) = self
+            .gather::<Vec<RefusalReport>>(&OperatorRequest::Refusals { session, principal })
+            .await;
         let mut refusals = answers.concat();
         refusals.reverse(); // Nodes list the latest first, and sorting keeps the order within a millisecond.
         refusals.sort_by_key(|refusal| refusal.at_ms);
@@ -108,7 +109,7 @@ impl Node {
     ///
     /// Dropping the future changes nothing.
     pub async fn message_details(&self, message: MessageId) -> Option<MessageDetails> {
-        let (nodes, unanswered) = self.gather(&Question::Fate(message)).await;
+        let (nodes, unanswered) = self.gather(&OperatorRequest::Fate(message)).await;
         let mut details = MessageDetails {
             id: message.to_string(),
             origin: message.origin.to_string(),
@@ -135,7 +136,7 @@ impl Node {
         message: MessageId,
         session: SessionId,
         topic: Option<&TopicName>,
-    ) -> Testimony {
+    ) -> DeliveryFacts {
         let calendar = calendar();
         let testify = |core: &Core| core.view().testify(message, session, topic, calendar);
         self.inspect_session(Some(session), testify).await

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use super::{Limits, Node, limits::warnings, question::Question};
+use super::{Limits, Node, limits::warnings, operator_requests::OperatorRequest};
 use crate::{
     app::route::RouteInfo,
     base::{clock, system::process},
@@ -93,7 +93,7 @@ impl Node {
     ///
     /// Dropping the future changes nothing.
     pub async fn report_of(&self, node: NodeId) -> Result<NodeReport, crate::AskError> {
-        let mut report: NodeReport = self.ask(node, &Question::Node).await?;
+        let mut report: NodeReport = self.ask(node, &OperatorRequest::Node).await?;
         report.member.this = node == self.id();
         Ok(report)
     }
@@ -120,7 +120,7 @@ impl Node {
             cluster.topics = core.replica().topics().named();
         });
         let roster = self.members().current();
-        for (node, answer) in self.ask_all::<NodeReport>(&Question::Node).await {
+        for (node, answer) in self.ask_all::<NodeReport>(&OperatorRequest::Node).await {
             match answer {
                 Ok(report) => {
                     cluster.accounting.add(&report.published);
@@ -136,7 +136,7 @@ impl Node {
             }
         }
         cluster.vanished =
-            self.inner.hub.look(|core| vanished(core).map(|node| node.to_string()).collect());
+            self.inner.hub.read(|core| vanished(core).map(|node| node.to_string()).collect());
         let nodes = cluster.nodes.into_iter();
         cluster.nodes = nodes.map(|member| with_standby(member, licensing.as_ref())).collect();
         ClusterReport { licensing, ..cluster }
@@ -144,7 +144,7 @@ impl Node {
 
     fn warnings(&self) -> Vec<WarningReport> {
         let mut warnings = warnings::current(&self.inner.hub);
-        let of_license = self.inner.mesh.warden().map(|warden| warden.lock().warnings());
+        let of_license = self.inner.mesh.enforcer().map(|enforcer| enforcer.lock().warnings());
         for (kind, message) in of_license.unwrap_or_default() {
             warnings.push(WarningReport {
                 kind: kind.to_owned(),
@@ -172,7 +172,7 @@ impl Node {
 
     fn server_report(&self) -> ServerReport {
         let protocol = self.inner.mesh.announcement().protocol;
-        let transports = self.inner.server.admission().transports();
+        let transports = self.inner.server.connect_policy().transports();
         ServerReport {
             name: env!("CARGO_PKG_NAME").to_owned(),
             version: VERSION.to_owned(),
@@ -300,16 +300,16 @@ impl Node {
     ///
     /// Dropping the future gives the turn to the next caller, which still waits as long as the inspections
     /// before require.
-    pub(super) async fn inspect<T>(&self, look: impl FnOnce(&Core) -> T) -> T {
-        self.inspect_session(None, look).await
+    pub(super) async fn inspect<T>(&self, read: impl FnOnce(&Core) -> T) -> T {
+        self.inspect_session(None, read).await
     }
 
     /// Does the same as [`inspect`](Self::inspect), for a look at what the client of `session` was given.
     pub(super) async fn inspect_session<T>(
         &self,
         session: Option<SessionId>,
-        look: impl FnOnce(&Core) -> T,
+        read: impl FnOnce(&Core) -> T,
     ) -> T {
-        self.inner.inspections.look(&self.inner.hub, session, look).await
+        self.inner.inspections.read(&self.inner.hub, session, read).await
     }
 }

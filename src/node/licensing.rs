@@ -23,7 +23,7 @@ pub(super) use self::files::{LicenseStore, read_license_file};
 use super::{Node, StartError};
 use crate::{
     base::Tasks,
-    cluster::{Denied, Permit},
+    cluster::{SeatDenial, SeatStatus},
     license::{IfFull, License},
     proto::{Close, CloseCode, MemberState, Pace, Roster, licensing::MARGIN},
     report::LicensingReport,
@@ -65,12 +65,12 @@ impl Node {
     /// Returns the licence with its state, and the use of its seats. `None` if the node does not limit the size of
     /// the cluster.
     pub fn licensing(&self) -> Option<LicensingReport> {
-        Some(self.inner.mesh.warden()?.lock().report())
+        Some(self.inner.mesh.enforcer()?.lock().report())
     }
 
     /// Returns the licence in force, now and after each change. `None` if the node has no limit.
     pub(crate) fn licenses(&self) -> Option<watch::Receiver<Option<License>>> {
-        Some(self.inner.mesh.warden()?.lock().license())
+        Some(self.inner.mesh.enforcer()?.lock().license())
     }
 
     /// Starts the tasks that save and audit the cluster's licences, and that watch the node's licence file.
@@ -84,19 +84,19 @@ impl Node {
 
     /// Waits until the node knows whether it has a seat, unless its cluster is slow to appear. Shuts a refused node down.
     pub(super) async fn take_seat(&self) -> Result<(), StartError> {
-        let Some(warden) = self.inner.mesh.warden() else { return Ok(()) };
-        let mut permits = warden.lock().permits();
-        let blocks = warden.lock().if_full() == IfFull::Block;
-        let ends_start = |permit: &Permit, has_searched: bool| match permit {
-            Permit::Pending => false,
-            Permit::Searching => has_searched && !blocks,
-            Permit::Standby(_) => !blocks,
-            Permit::Granted | Permit::Excluded | Permit::Denied(_) => true,
+        let Some(enforcer) = self.inner.mesh.enforcer() else { return Ok(()) };
+        let mut permits = enforcer.lock().permits();
+        let blocks = enforcer.lock().if_full() == IfFull::Block;
+        let ends_start = |permit: &SeatStatus, has_searched: bool| match permit {
+            SeatStatus::Pending => false,
+            SeatStatus::Searching => has_searched && !blocks,
+            SeatStatus::Standby(_) => !blocks,
+            SeatStatus::Granted | SeatStatus::Excluded | SeatStatus::Denied(_) => true,
         };
         let _ = timeout(SEARCH_TIMEOUT, permits.wait_for(|permit| ends_start(permit, false))).await;
         let permit = permits.wait_for(|permit| ends_start(permit, true)).await;
-        let permit = permit.expect("the node holds its warden").clone();
-        if let Permit::Denied(Denied { max, active, reason }) = permit {
+        let permit = permit.expect("the node holds its licence enforcer").clone();
+        if let SeatStatus::Denied(SeatDenial { max, active, reason }) = permit {
             self.shutdown().await;
             return Err(match reason {
                 Some(reason) => StartError::LicenseNotInForce { active, reason },
@@ -110,10 +110,10 @@ impl Node {
     }
 
     /// Obeys each change of the permit. Drains the node once it is denied.
-    async fn follow_permits(self, mut permits: watch::Receiver<Permit>) {
+    async fn follow_permits(self, mut permits: watch::Receiver<SeatStatus>) {
         let mut permit = permits.borrow().clone();
         let denied = loop {
-            if let Permit::Denied(denied) = permit {
+            if let SeatStatus::Denied(denied) = permit {
                 break denied;
             }
             self.obey(&permit).await;
@@ -121,7 +121,7 @@ impl Node {
                 biased;
                 () = self.inner.hub.tasks().cancelled() => return,
                 _ = permits.changed() => permit = permits.borrow_and_update().clone(),
-                () = sleep(SWEEP_EVERY), if permit != Permit::Granted => {}
+                () = sleep(SWEEP_EVERY), if permit != SeatStatus::Granted => {}
             }
         };
         let reason = denied.reason.as_ref().map(|reason| format!("; {reason}")).unwrap_or_default();
@@ -131,14 +131,14 @@ impl Node {
     }
 
     /// Takes clients or sends them away, as the permit says, and announces that. A drain overrules the permit.
-    async fn obey(&self, permit: &Permit) {
+    async fn obey(&self, permit: &SeatStatus) {
         let hub = &self.inner.hub;
         let obstacle = permit.obstacle();
         let state = if obstacle.is_some() { MemberState::Joining } else { MemberState::Active };
         if self.inner.mesh.announcement().state == MemberState::Draining {
             return;
         }
-        hub.arrival().set_lacking_seat(obstacle);
+        hub.join_status().set_lacking_seat(obstacle);
         if state == MemberState::Joining {
             let close = Close::new(CloseCode::GoingAway, "this node has no licensed seat");
             for client in hub.attachments() {
@@ -152,15 +152,15 @@ impl Node {
         });
         announcing.await;
         #[cfg(feature = "grpc")]
-        super::opening::hold_grpc_health(self).await;
+        super::startup::hold_grpc_health(self).await;
     }
 
     /// Waits until another node serves, if one is about to take the seat of this draining node, but at most for `patience`.
     pub(super) async fn await_successor(&self, patience: Duration) {
-        let Some(warden) = self.inner.mesh.warden() else { return };
-        let had_seat = *warden.lock().permits().borrow() == Permit::Granted;
+        let Some(enforcer) = self.inner.mesh.enforcer() else { return };
+        let had_seat = *enforcer.lock().permits().borrow() == SeatStatus::Granted;
         // In a rollout without surge, the successor starts only now. Without it, all data would end with this node.
-        let is_expected = warden.lock().if_full() == IfFull::Wait && self.store_state().is_none();
+        let is_expected = enforcer.lock().if_full() == IfFull::Wait && self.store_state().is_none();
         let is_over = |roster: &Roster| {
             let others = roster.members().iter().filter(|member| !member.this && member.has_told());
             let any_is = |state| others.clone().any(|member| member.state() == state);

@@ -26,12 +26,13 @@ const PARKED_POLLS: usize = 50_000;
 const MIN_MEMORY_BYTES: usize = 64 << 20;
 
 /// The allowed values of a duration, and the error that describes them.
-type Allowed = (RangeInclusive<Duration>, &'static str);
+type DurationRange = (RangeInclusive<Duration>, &'static str);
 
 const SECOND: Duration = Duration::from_secs(1);
-const HEARTBEATS: Allowed = (SECOND..=Duration::from_hours(1), "it must be between 1 s and 1 h");
-const GRACE: Allowed = (Duration::ZERO..=Duration::from_hours(1), "it must be at most 1 h");
-const KEPT: Allowed = (SECOND..=Duration::from_hours(24), "it must be between 1 s and 1 day");
+const HEARTBEATS: DurationRange =
+    (SECOND..=Duration::from_hours(1), "it must be between 1 s and 1 h");
+const GRACE: DurationRange = (Duration::ZERO..=Duration::from_hours(1), "it must be at most 1 h");
+const KEPT: DurationRange = (SECOND..=Duration::from_hours(24), "it must be between 1 s and 1 day");
 
 /// The limits of a node: how much it accepts and keeps, and for how long. See
 /// [`Builder::limits`](crate::Builder::limits) and [`Node::set_limits`](crate::Node::set_limits).

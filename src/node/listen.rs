@@ -22,7 +22,7 @@ use crate::{
     base::{logging, logging::info},
     proto::Pace,
     server::{
-        HttpLimits, Responder, Slots, Tls, TlsError, TlsFiles, let_wait, listen,
+        ConnectionLimit, HttpLimits, Responder, Tls, TlsError, TlsFiles, let_wait, listen,
         service::{self, RequestBody},
     },
 };
@@ -220,7 +220,7 @@ impl Node {
         listener: TcpListener,
         service: Responder,
         tls: Option<&Tls>,
-        slots: &Slots,
+        slots: &ConnectionLimit,
         limits: HttpLimits,
     ) -> Result<(), ServeError> {
         listener.set_nonblocking(true).map_err(ServeError::Bind)?;

@@ -76,7 +76,7 @@ impl Node {
             .with(|core, _| (core.accounting(), core.view().usage(), core.scheduled()));
         write_tally(page, "messages", "published on this node", &accounting.published);
         let stored = "stored on this node, whichever node published them";
-        let counts = self.inner.hub.look(|core| core.replica().topics().sure_counts());
+        let counts = self.inner.hub.read(|core| core.replica().topics().sure_counts());
         write_tally(page, "stored_messages", stored, &counts);
         if let Some(awaited) = self.awaited() {
             let help =
@@ -89,11 +89,11 @@ impl Node {
         page.gauge("messages_scheduled", help).value(scheduled);
         let help = "Messages of histories that gave way to a limit of topics or of memory.";
         page.counter("history_evicted_total", help)
-            .value(self.inner.hub.look(|core| core.replica().topics().evicted()));
+            .value(self.inner.hub.read(|core| core.replica().topics().evicted()));
         let help =
             "Keys of published messages that gave way to the limit of keys before their time.";
         page.counter("keys_evicted_total", help)
-            .value(self.inner.hub.look(|core| core.replica().evicted_keys()));
+            .value(self.inner.hub.read(|core| core.replica().evicted_keys()));
         let rings = [("sessions", usage.remembered), ("deliveries", usage.remembered_deliveries)];
         let help = "Records in the flight recorder, of sessions and of deliveries.";
         page.gauge("flight_records", help).by("ring", rings);
@@ -118,7 +118,7 @@ impl Node {
     fn write_sessions(&self, page: &mut MetricsPage) {
         let hub = &self.inner.hub;
         // The node keeps counting for a while after this handle is dropped, so the next scrape finds the count ready.
-        let people = hub.presence(None).look(Audience::len);
+        let people = hub.presence(None).read(Audience::len);
         let detached = hub.with(|core, _| core.view().detached());
         let help = "Sessions of this node, by whether their clients are connected, and by transport; detached sessions have none.";
         let mut sessions = page.gauge("sessions", help);

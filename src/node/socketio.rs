@@ -4,12 +4,14 @@ use std::sync::{Arc, Weak};
 
 use super::{
     Builder, Inner, Node,
-    question::{Answered, Question, value},
+    operator_requests::{OperatorRequest, OperatorResponse, value},
 };
 use crate::{
     app::{route::Route, topic::Topic},
     id::{InvalidTopicName, NodeId},
-    server::socketio::{Asking, Endpoint, PeerAnswer, PeerQuestion, Peers, Started, path_of},
+    server::socketio::{
+        Endpoint, PeerRequest, PeerResponse, Peers, ResponseFuture, Started, path_of,
+    },
     socketio::{Broadcast, SocketIo},
 };
 
@@ -24,7 +26,7 @@ impl Builder {
             self.insert(&path, Route::sessions(&path, Arc::new(namespace)));
         }
         self.shown.set("socket_io", settings.describe());
-        self.admission.socket_io.settings = Some(settings);
+        self.connect_policy.socket_io.settings = Some(settings);
         self
     }
 }
@@ -55,7 +57,7 @@ impl Node {
     }
 
     pub(super) fn socket_io(&self) -> Option<&Arc<Endpoint>> {
-        self.inner.server.admission().socket_io.endpoint()
+        self.inner.server.connect_policy().socket_io.endpoint()
     }
 
     /// Lets the Socket.IO server ask the other nodes.
@@ -65,7 +67,7 @@ impl Node {
         }
     }
 
-    pub(super) async fn answer_for_client(&self, question: PeerQuestion) -> Answered {
+    pub(super) async fn answer_for_client(&self, question: PeerRequest) -> OperatorResponse {
         match self.socket_io() {
             Some(endpoint) => value(&endpoint.answer_peer(question).await),
             None => Err("this node does not serve Socket.IO".to_owned()),
@@ -77,10 +79,10 @@ impl Node {
 struct NodePeers(Weak<Inner>);
 
 impl Peers for NodePeers {
-    fn ask(&self, node: NodeId, question: PeerQuestion) -> Asking<'_> {
+    fn ask(&self, node: NodeId, question: PeerRequest) -> ResponseFuture<'_> {
         Box::pin(async move {
             let this = Node { inner: self.0.upgrade()? };
-            this.ask::<PeerAnswer>(node, &Question::SocketIo(question)).await.ok()
+            this.ask::<PeerResponse>(node, &OperatorRequest::SocketIo(question)).await.ok()
         })
     }
 }

@@ -18,7 +18,9 @@ mod exclusive;
 mod fleeting;
 mod limits;
 mod links;
+mod management;
 mod outputs;
+mod pauses;
 mod presence;
 mod pushes;
 mod reading;
@@ -27,8 +29,6 @@ mod released;
 mod reports;
 mod retirement;
 mod schedules;
-mod standstill;
-mod steering;
 mod subscribing;
 mod sweep;
 mod takeover;
@@ -46,7 +46,7 @@ use super::{
     Accounting, AttachmentKey, Change, Choice, CloseReason, Detachment, Dismissal, Op, Recipients,
     Replica, SessionRecord, Time, TopicKey, View, What,
     duties::{exclusives::Exclusives, schedules::Schedules, sweep_timer::SweepTimer},
-    explain::flight::{Flight, Happened},
+    explain::flight_recorder::{FlightRecorder, SessionEvent},
     limits::check_message,
     log::entry::GAP_KEY,
     pushing::{posts::Posts, pushes::Pushes, waits::Waits, watches::Watches},
@@ -71,18 +71,18 @@ use crate::{
 };
 use disk::restoration::Restoration;
 use outputs::Queues;
-pub(crate) use pushes::{session_end::SessionEnd, turns::Turns};
 #[cfg(feature = "node")]
-pub(crate) use reading::is_unconfirmed;
-pub(crate) use reading::memberships::Memberships;
-pub(crate) use reading::patience::Patience;
-#[cfg(feature = "node")]
-pub(crate) use reading::send_off::SendOff;
-#[cfg(feature = "node")]
-pub(crate) use standstill::{
+pub(crate) use pauses::{
     advance_startup, ask_peers, have_answered, is_cut_off, is_returning, linked_peers,
     may_lack_sessions, note_gone, unshared, vanished,
 };
+pub(crate) use pushes::{scheduler::PushScheduler, session_end::SessionEnd};
+pub(crate) use reading::delayed_confirmation::DelayedConfirmation;
+#[cfg(feature = "node")]
+pub(crate) use reading::graceful_disconnect::GracefulDisconnect;
+#[cfg(feature = "node")]
+pub(crate) use reading::is_unconfirmed;
+pub(crate) use reading::memberships::Memberships;
 use takeover::Takeover;
 
 use super::limits::{CoreLimits, Refused};
@@ -135,7 +135,7 @@ pub struct Core {
     /// The presence indexes that callers have requested.
     audiences: Audiences,
     /// The flight recorder: recent events, used to explain what became of a message.
-    flight: Flight,
+    flight_recorder: FlightRecorder,
     calendar: Calendar,
     sweeps: SweepTimer,
     queues: Queues,
@@ -169,7 +169,7 @@ impl Core {
             sync: SyncState::default(),
             watches: Watches::default(),
             audiences: Audiences::default(),
-            flight: Flight::new(limits.flight),
+            flight_recorder: FlightRecorder::new(limits.flight),
             calendar: Calendar::default(),
             sweeps: SweepTimer::default(),
             queues: Queues::default(),
@@ -291,8 +291,8 @@ impl Core {
             return;
         };
         self.attachments.remove(key);
-        self.flight.set_now(now);
-        self.flight.record(session, Happened::Step(What::Detached(why)));
+        self.flight_recorder.set_now(now);
+        self.flight_recorder.record(session, SessionEvent::Step(What::Detached(why)));
         if let Some(epoch) = self.replica.session(session).map(|session| session.claim.epoch) {
             self.commit(Op::SessionDetached { session, epoch, why }, now);
             self.deadlines.set(session, now + kept);
@@ -346,7 +346,7 @@ impl Core {
     /// Sets the flight recorder's timestamp for the next events. The methods that read and
     /// acknowledge have no `now` argument.
     pub fn set_now(&mut self, now: Instant) {
-        self.flight.set_now(now);
+        self.flight_recorder.set_now(now);
     }
 
     /// Sets the wall-clock time, as the time since 1970. Without it, the node's downtime does not count towards
@@ -374,7 +374,15 @@ impl Core {
     /// Returns what operators can see of this node.
     pub fn view(&self) -> View<'_> {
         let Self {
-            id, limits, replica, peers, attachments, deadlines, subscriptions, flight, ..
+            id,
+            limits,
+            replica,
+            peers,
+            attachments,
+            deadlines,
+            subscriptions,
+            flight_recorder,
+            ..
         } = self;
         View {
             id: *id,
@@ -384,7 +392,7 @@ impl Core {
             attachments,
             deadlines,
             subscriptions,
-            flight,
+            flight_recorder,
             sync: &self.sync,
         }
     }
@@ -401,13 +409,13 @@ impl Core {
 
     /// Appends an operation to this node's journal and applies it.
     fn commit(&mut self, op: Op, now: Instant) -> MessageId {
-        self.take_last_words(&op);
+        self.take_final_messages(&op);
         let id = MessageId::new(self.id, self.replica.applied().get(self.id));
         if matches!(op, Op::Published { .. }) {
             self.queues.note_published(id);
         }
         let encoded = Encoded::op(id, &op);
-        self.flight.set_now(now);
+        self.flight_recorder.set_now(now);
         self.note_op(self.id, &op, now);
         self.disk.record_time(PRECISION, &self.calendar, now);
         self.disk.record(&encoded);
@@ -449,7 +457,7 @@ impl Core {
                 }
                 Change::AttributesChanged(session) => SessionEnd::of(self, session).check(now),
                 Change::CloseDeferred(session) => SessionEnd::of(self, session).finish_pushes(now),
-                Change::DecisionsMissed => steering::reconnect_all(self, now),
+                Change::DecisionsMissed => management::reconnect_all(self, now),
                 Change::Detached(_) => {}
                 Change::Dismissed { dismissal, by } => self.handle_dismissal(dismissal, by, now),
                 Change::Grew(topic) => {
@@ -460,9 +468,9 @@ impl Core {
                     self.subscriptions.handle_missing(&topic, &before);
                 }
                 Change::Pushed { session, key } => {
-                    Turns::of(self, session).handle_accepted(&key, now)
+                    PushScheduler::of(self, session).handle_accepted(&key, now)
                 }
-                Change::RunEnded(session) => Turns::of(self, session).look(now),
+                Change::RunEnded(session) => PushScheduler::of(self, session).advance(now),
                 Change::RecordSet(name) => self.handle_record(&name, now),
                 Change::Resumed(topic) => self.handle_resumed(&topic, now),
                 Change::RetiredElsewhere => self.retire_dead(now),
@@ -499,7 +507,7 @@ impl Core {
             self.index_session(session.id, topic);
         }
         self.note_closed(&session, reason);
-        steering::report_dismissal(self, &session, reason);
+        management::report_dismissal(self, &session, reason);
         self.end_attachment(session.id, Ended::Closed(reason));
         self.deadlines.clear(&session.id);
         self.pushes.forget_giving_up(session.id);

@@ -2,7 +2,7 @@
 
 pub(super) mod accounting;
 pub(super) mod explanation;
-pub(super) mod flight;
+pub(super) mod facts;
+pub(super) mod flight_recorder;
 pub(super) mod ledger;
-pub(super) mod testimony;
 pub(super) mod view;

@@ -31,8 +31,8 @@
 //! Nodes trust each other's claims. A node that has the cluster's secret and lies about its place
 //! keeps others out. The rule only ensures that there are no more honest nodes than were paid for.
 
-mod claim;
-mod papers;
+mod announcement;
+mod seat_request;
 mod usage;
 
 use std::{
@@ -41,11 +41,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-use self::claim::Seniority;
+use self::seat_request::Seniority;
 use crate::id::NodeId;
-pub use claim::{Claim, InvalidClaim};
-pub use papers::{Activity, Papers, Status};
+pub use announcement::{Activity, LicenseAnnouncement, Status};
+pub use seat_request::{InvalidSeatRequest, SeatRequest};
 pub use usage::Usage;
+#[doc(hidden)] // The released names.
+pub use {
+    InvalidSeatRequest as InvalidClaim, LicenseAnnouncement as Papers, SeatLimit as Allowance,
+    SeatRequest as Claim, SeatState as Standing,
+};
 
 /// How long a node looks for others before it chooses its place: at least two rounds of gossip.
 pub const LOOK: Duration = Duration::from_secs(1);
@@ -88,7 +93,7 @@ const LOST_FOR: Duration = Duration::from_secs(60);
 /// How many nodes may be active. Neither limit is zero, so the first node may always be active.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
-pub struct Allowance {
+pub struct SeatLimit {
     /// The limit for nodes that want to become active.
     pub joining: NonZeroU32,
     /// The limit for nodes that are active already. The expiry of a licence does not lower it.
@@ -97,7 +102,7 @@ pub struct Allowance {
     pub spare: u32,
 }
 
-impl Allowance {
+impl SeatLimit {
     /// Creates an allowance from the two limits.
     pub fn new(joining: NonZeroU32, staying: NonZeroU32) -> Self {
         Self { joining, staying, spare: 0 }
@@ -113,7 +118,7 @@ impl Allowance {
 /// A node's state under the licence.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
-pub enum Standing {
+pub enum SeatState {
     /// The node looks for others.
     Discovering,
     /// The node has a place, and waits to hear whether other nodes rank before it.
@@ -143,11 +148,11 @@ pub enum Standing {
 #[derive(Debug)]
 pub struct Licensing {
     own: NodeId,
-    allowance: Allowance,
+    allowance: SeatLimit,
     /// True if the node goes to standby, instead of being refused, when the licence has no free place.
     waits: bool,
-    claim: Claim,
-    standing: Standing,
+    claim: SeatRequest,
+    standing: SeatState,
     /// When the node began to look for others, or to join.
     since: Instant,
     /// True while the node has not found its cluster.
@@ -194,13 +199,13 @@ impl OtherNode {
 impl Licensing {
     /// Creates the state of node `own`, which starts at `now`. `started` is the same moment by the
     /// node's clock, in milliseconds since 1970.
-    pub fn new(own: NodeId, allowance: Allowance, waits: bool, started: u64, now: Instant) -> Self {
+    pub fn new(own: NodeId, allowance: SeatLimit, waits: bool, started: u64, now: Instant) -> Self {
         Self {
             own,
             allowance,
             waits,
-            claim: Claim::new(started),
-            standing: Standing::Discovering,
+            claim: SeatRequest::new(started),
+            standing: SeatState::Discovering,
             since: now,
             is_searching: false,
             is_expecting: false,
@@ -212,7 +217,7 @@ impl Licensing {
     }
 
     /// Replaces the limits from now on.
-    pub fn set_allowance(&mut self, allowance: Allowance) {
+    pub fn set_allowance(&mut self, allowance: SeatLimit) {
         self.allowance = allowance;
     }
 
@@ -234,9 +239,9 @@ impl Licensing {
 
     /// Gives up this node's place, and its wish for one.
     pub fn release(&mut self) {
-        if !matches!(self.standing, Standing::Refused { .. } | Standing::Exceeded { .. }) {
+        if !matches!(self.standing, SeatState::Refused { .. } | SeatState::Exceeded { .. }) {
             self.claim.seq = 0;
-            self.standing = Standing::Released;
+            self.standing = SeatState::Released;
         }
     }
 
@@ -251,7 +256,7 @@ impl Licensing {
     /// it certainly left.
     pub fn handle_members(
         &mut self,
-        live: &BTreeMap<NodeId, Claim>,
+        live: &BTreeMap<NodeId, SeatRequest>,
         has_left: impl Fn(NodeId) -> bool,
         now: Instant,
     ) {
@@ -283,20 +288,20 @@ impl Licensing {
         let is_patient = self.is_expecting && now < self.found_at + TIMEOUT;
         let probation = if self.has_rival { CONTESTED_PROBATION } else { PROBATION };
         match self.standing {
-            Standing::Discovering | Standing::Joining if self.is_searching => self.found_at = now,
-            Standing::Discovering | Standing::Joining if is_patient => {}
-            Standing::Discovering if now >= self.since + LOOK => self.join(now),
+            SeatState::Discovering | SeatState::Joining if self.is_searching => self.found_at = now,
+            SeatState::Discovering | SeatState::Joining if is_patient => {}
+            SeatState::Discovering if now >= self.since + LOOK => self.join(now),
             // Decide only after the probation: a node that ranked before this one may give up until then.
-            Standing::Joining if now >= self.since + probation => {
+            SeatState::Joining if now >= self.since + probation => {
                 if may_join {
-                    self.standing = Standing::Active
+                    self.standing = SeatState::Active
                 } else {
-                    self.give_up(Standing::Refused { active }, active)
+                    self.give_up(SeatState::Refused { active }, active)
                 }
             }
-            Standing::Standby { .. } if may_join => self.join(now),
-            Standing::Standby { .. } => self.standing = Standing::Standby { active },
-            Standing::Active => self.stay(active, now),
+            SeatState::Standby { .. } if may_join => self.join(now),
+            SeatState::Standby { .. } => self.standing = SeatState::Standby { active },
+            SeatState::Active => self.stay(active, now),
             _ => {}
         }
     }
@@ -307,18 +312,18 @@ impl Licensing {
     }
 
     /// Returns what this node announces to all others. Only the `handle_*` methods change it.
-    pub fn claim(&self) -> &Claim {
+    pub fn claim(&self) -> &SeatRequest {
         &self.claim
     }
 
     /// Returns this node's state.
-    pub fn standing(&self) -> Standing {
+    pub fn standing(&self) -> SeatState {
         self.standing
     }
 
     /// Returns whether this node is active over the limit, and so will give up its place.
     pub fn is_over(&self) -> bool {
-        self.standing == Standing::Active && self.over.is_some()
+        self.standing == SeatState::Active && self.over.is_some()
     }
 
     /// Returns when this node must give up its place, if it has a spare seat.
@@ -339,10 +344,10 @@ impl Licensing {
     }
 
     fn is_decided(&self) -> bool {
-        !matches!(self.standing, Standing::Discovering | Standing::Joining)
+        !matches!(self.standing, SeatState::Discovering | SeatState::Joining)
     }
 
-    fn hear(&mut self, node: NodeId, claim: &Claim) {
+    fn hear(&mut self, node: NodeId, claim: &SeatRequest) {
         self.claim.highest = self.claim.highest.max(claim.highest);
         if self.claim.seq == 0 {
             self.claim.lineage = self.claim.lineage.min(claim.lineage);
@@ -360,15 +365,15 @@ impl Licensing {
         if let Some((_, last)) = placed.max() {
             self.claim.lineage = last.lineage;
         }
-        let seq = (self.claim.highest + 1).min(Claim::MAX_NUMBER);
+        let seq = (self.claim.highest + 1).min(SeatRequest::MAX_NUMBER);
         (self.claim.seq, self.claim.highest) = (seq, seq);
-        (self.standing, self.since) = (Standing::Joining, now);
+        (self.standing, self.since) = (SeatState::Joining, now);
     }
 
     /// Drops the node's claim, because no place is free. A node that does not wait then has the standing `end`.
-    fn give_up(&mut self, end: Standing, active: u32) {
+    fn give_up(&mut self, end: SeatState, active: u32) {
         self.claim.seq = 0;
-        self.standing = if self.waits { Standing::Standby { active } } else { end };
+        self.standing = if self.waits { SeatState::Standby { active } } else { end };
     }
 
     fn stay(&mut self, active: u32, now: Instant) {
@@ -382,7 +387,7 @@ impl Licensing {
         if now >= over.since + SPARE_FOR || over.uncovered_since.is_some_and(|at| now >= at + GRACE)
         {
             self.over = None;
-            self.give_up(Standing::Exceeded { active }, active);
+            self.give_up(SeatState::Exceeded { active }, active);
         }
     }
 
@@ -399,7 +404,7 @@ impl Licensing {
     /// Records which nodes are over the limit. Only an active node does so: it has waited long
     /// enough to hear of all others.
     fn judge(&mut self, now: Instant) {
-        if self.standing != Standing::Active {
+        if self.standing != SeatState::Active {
             for other in self.others.values_mut() {
                 other.over_since = None;
             }

@@ -6,7 +6,7 @@ use thiserror::Error;
 
 use super::{
     Closures, Durability, LogLimits, Recipients, SessionState, SlowConsumers, TailLimits,
-    explain::flight::FlightLimits, log::published_keys, wire::MAX_MESSAGE_BYTES,
+    explain::flight_recorder::FlightLimits, log::published_keys, wire::MAX_MESSAGE_BYTES,
 };
 use crate::message::Message;
 

@@ -1,5 +1,6 @@
 //! What clients send: pushes and posts, and how safely they must be stored before they are acknowledged.
 
+pub(super) mod confirmation_batching;
 pub(super) mod durability;
 pub(super) mod facts;
 pub(super) mod fence;
@@ -10,6 +11,5 @@ pub(super) mod post;
 pub(super) mod posts;
 pub(super) mod pushes;
 pub(super) mod runner;
-pub(super) mod sharing;
 pub(super) mod waits;
 pub(super) mod watches;

@@ -29,19 +29,19 @@
 //! overtakes the claim it closes leaves a tombstone, and so does a membership that ended.
 
 mod answers;
+mod apply;
 mod change;
 mod closes;
-mod fold;
 mod origins;
 pub(super) mod people;
-mod questions;
+mod queries;
 mod readers;
 mod restore;
-mod returns;
+mod resuming;
 
 pub use change::Change;
 pub(super) use origins::Origins;
-pub(super) use restore::Restoring;
+pub(super) use restore::SnapshotMerge;
 
 use std::{
     borrow::Cow,

@@ -3,8 +3,8 @@
 pub(super) mod attributes;
 pub(super) mod audience;
 pub(super) mod choice;
+pub(super) mod connection_claim;
 pub(super) mod dismissal;
-pub(super) mod evidence;
 #[cfg(feature = "socketio")]
 pub(super) mod offsets;
 pub(super) mod orphans;

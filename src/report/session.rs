@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::proto::{DropCause, Ending, Explanation, Kept, Outcome, Step, Testimony, What};
+use crate::proto::{DeliveryFacts, DropCause, Ending, Explanation, Kept, Outcome, Step, What};
 
 /// A session, as every node knows it.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
@@ -232,7 +232,7 @@ pub struct KeptReport {
 }
 
 impl ExplanationReport {
-    pub(crate) fn of(explanation: &Explanation, testimonies: &[Testimony]) -> Self {
+    pub(crate) fn of(explanation: &Explanation, all_facts: &[DeliveryFacts]) -> Self {
         Self {
             message: explanation.message.to_string(),
             session: explanation.session.to_string(),
@@ -244,25 +244,25 @@ impl ExplanationReport {
             },
             sentence: explanation.sentence.clone(),
             steps: explanation.steps.iter().map(StepReport::of).collect(),
-            nodes: testimonies.iter().map(KeptReport::of).collect(),
+            nodes: all_facts.iter().map(KeptReport::of).collect(),
             unanswered: explanation.unanswered.iter().map(ToString::to_string).collect(),
         }
     }
 }
 
 impl KeptReport {
-    fn of(testimony: &Testimony) -> Self {
-        let (fate, cause) = match testimony.kept {
+    fn of(facts: &DeliveryFacts) -> Self {
+        let (fate, cause) = match facts.kept {
             Kept::Still => ("kept", None),
             Kept::Unheard => ("unheard", None),
             Kept::Forgotten => ("forgotten", None),
             Kept::Ended(ending) => end_of(ending),
         };
         Self {
-            node: testimony.node.to_string(),
+            node: facts.node.to_string(),
             fate: fate.to_owned(),
             cause,
-            stored_ms: testimony.stored_ms,
+            stored_ms: facts.stored_ms,
         }
     }
 }

@@ -1,9 +1,9 @@
 //! Reads each request, and decides which transport, handler or error answers it.
 
 mod probes;
+mod replacement_session;
 #[cfg(feature = "socketio")]
 mod socketio;
-mod successor;
 mod without_connection;
 
 use std::{error::Error as StdError, fmt, sync::Arc, time::Duration};
@@ -15,33 +15,34 @@ use hyper::upgrade::OnUpgrade;
 use tracing::{Span, debug_span};
 
 use super::{
-    Admission, Body, ClientVersion, Feed, Negotiation, Purpose, Slot,
+    Body, ClientVersion, ConnectPolicy, ConnectionPermit, Feed, Negotiation, Purpose, attaching,
     encoding::dialect::Dialect,
     http::responses,
-    opening,
     poll::{
         long_poll::LongPoll,
-        poller::{Begun, Connection, Lost, Poller, Polls},
+        poller::{AcceptedPoll, Connection, MissedAnswer, Poller, Polls},
     },
     request::{
+        connect_policy::BrowserCookies,
         failover::FailoverCheck,
-        local::{PageOfPeer, vantage_of},
+        local::{PageOfPeer, location_of},
         negotiation::{is_probe, is_upgrade},
+        pending_connects::{PendingConnect, PendingConnects},
         preflight::answer_preflight,
-        reception::Reception,
-        waiting::{Waiter, Waiting},
     },
     script, stock,
     stream::Stream,
     websocket,
     websocket::{
         upgraded,
-        upgraded::{Attach, Converse},
+        upgraded::{BareUpgrade, SessionUpgrade},
     },
 };
 use crate::{
     base::{Tasks, clock},
-    hub::{Applicant, Application, Denial, Hub, Incident, Intent, Pass, connection::Transport},
+    hub::{
+        AccessPermit, Application, Denial, Hub, Incident, Intent, Requester, connection::Transport,
+    },
     id::{SessionId, TopicName, path, path::InvalidPath},
     proto::Parting,
     server::{Greeting, request::local::is_kept_by_client},
@@ -58,10 +59,10 @@ pub(crate) struct Server {
     hub: Arc<Hub>,
     application: Arc<dyn Application>,
     tasks: Tasks,
-    admission: Admission,
-    reception: Arc<Reception>,
+    connect_policy: ConnectPolicy,
+    browser_cookies: Arc<BrowserCookies>,
     polls: Arc<Polls>,
-    waiting: Waiting,
+    waiting: PendingConnects,
     failover: FailoverCheck,
     span: Span,
 }
@@ -71,8 +72,8 @@ impl Server {
         hub: Arc<Hub>,
         application: Arc<dyn Application>,
         tasks: Tasks,
-        admission: Admission,
-        reception: Arc<Reception>,
+        connect_policy: ConnectPolicy,
+        browser_cookies: Arc<BrowserCookies>,
         span: Span,
     ) -> Self {
         let polls = Arc::<Polls>::default();
@@ -82,31 +83,31 @@ impl Server {
         essential.spawn(span.clone(), async move { swept.sweep(&ending).await });
         #[cfg(feature = "socketio")]
         {
-            let upgrades = admission.offers(Transport::SocketIoWebSocket);
-            admission.socket_io.start(upgrades, &hub, &application, &tasks, &span);
+            let upgrades = connect_policy.offers(Transport::SocketIoWebSocket);
+            connect_policy.socket_io.start(upgrades, &hub, &application, &tasks, &span);
         }
         Self {
             hub,
             application,
             tasks,
-            admission,
-            reception,
+            connect_policy,
+            browser_cookies,
             polls,
-            waiting: Waiting::default(),
+            waiting: PendingConnects::default(),
             failover: FailoverCheck::default(),
             span,
         }
     }
 
     /// Returns the rules for which clients may connect.
-    pub(crate) fn admission(&self) -> &Admission {
-        &self.admission
+    pub(crate) fn connect_policy(&self) -> &ConnectPolicy {
+        &self.connect_policy
     }
 
     /// Warns if the cookies that this node gives cannot reach all public URLs.
     pub(crate) fn check_cookie_hosts(&self) {
-        if let Some(cookies) = &self.reception.cookies
-            && self.reception.gives_cookies
+        if let Some(cookies) = &self.browser_cookies.cookies
+            && self.browser_cookies.gives_cookies
         {
             self.failover.check_cookies(cookies, &self.hub);
         }
@@ -121,7 +122,7 @@ impl Server {
         let upgrade = request.extensions_mut().remove::<OnUpgrade>();
         let (mut parts, body) = request.into_parts();
         PageOfPeer::mark(&mut parts, &self.hub);
-        self.admission.withhold_cookies(&mut parts);
+        self.connect_policy.withhold_cookies(&mut parts);
         let parts = Arc::new(parts);
         let mut added = HeaderMap::new();
         let mut response = match self.try_answer(&parts, upgrade, body, &mut added).await {
@@ -135,7 +136,7 @@ impl Server {
             response = responses::events_later(&response);
         }
         responses::add(&mut response, &added);
-        responses::allow_origin(&mut response, &request, &self.admission.origins);
+        responses::allow_origin(&mut response, &request, &self.connect_policy.origins);
         if request.version() < Version::HTTP_2 && self.hub.turned_away().is_some() {
             responses::end_connection(&mut response);
         }
@@ -164,17 +165,18 @@ impl Server {
         if self.tasks.is_cancelled() && parts.method != Method::POST {
             return Err(responses::elsewhere("this node is shutting down; try another node"));
         }
-        self.admission.check(parts, self.hub.incidents())?;
+        self.connect_policy.check(parts, self.hub.incidents())?;
         // A page could not read the refusal of a preflight.
-        if parts.method != Method::OPTIONS && self.reception.cluster_id.is_misdirected(parts) {
+        if parts.method != Method::OPTIONS && self.browser_cookies.cluster_id.is_misdirected(parts)
+        {
             return Err(responses::other_cluster());
         }
         #[cfg(feature = "socketio")]
-        if let Some(endpoint) = self.admission.socket_io.serving(parts) {
+        if let Some(endpoint) = self.connect_policy.socket_io.serving(parts) {
             return self.answer_socket_io(endpoint, parts, upgrade, body, added).await;
         }
         #[cfg(feature = "socketio")]
-        if let Some(settings) = self.admission.socket_io.of_script(parts.uri.path())
+        if let Some(settings) = self.connect_policy.socket_io.of_script(parts.uri.path())
             && !self.application.has_route(parts.uri.path())
         {
             return Ok(socketio::client_script(settings));
@@ -185,13 +187,13 @@ impl Server {
             let script = script::answer(&parts.method, path.as_str(), &parts.headers);
             return Err(script.unwrap_or_else(responses::not_found));
         }
-        if !self.admission.allows_origin(parts) {
+        if !self.connect_policy.allows_origin(parts) {
             return Err(responses::foreign_origin());
         }
         if parts.method == Method::OPTIONS {
             return Ok(answer_preflight(&parts.headers));
         }
-        if !self.admission.offers(Transport::WebSocket) && is_upgrade(&parts.headers) {
+        if !self.connect_policy.offers(Transport::WebSocket) && is_upgrade(&parts.headers) {
             return Err(responses::switched_off(Transport::WebSocket));
         }
         let is_probe = is_probe(&parts.uri, &parts.headers);
@@ -199,8 +201,8 @@ impl Server {
             return Ok(self.answer_probe(parts));
         }
         if is_bare {
-            let applicant = self.identify(parts, Some(&path), added).await?;
-            return self.converse(&applicant, &path, upgrade).await;
+            let requester = self.identify(parts, Some(&path), added).await?;
+            return self.converse(&requester, &path, upgrade).await;
         }
         if is_probe && is_upgrade(&parts.headers) {
             return self.answer_socket_probe(parts, upgrade);
@@ -223,33 +225,35 @@ impl Server {
         let mut negotiation = Negotiation::read(&parts.uri, &parts.headers)?;
         let is_connecting = parts.method == Method::GET && negotiation.is_connecting();
         let waiter = is_connecting.then(|| self.waiting.enter(clock::now()));
-        let applicant = self.identify(parts, Some(path), added).await?;
-        negotiation.holder = applicant.holder().clone();
+        let requester = self.identify(parts, Some(path), added).await?;
+        negotiation.holder = requester.holder().clone();
         if let Some(asked) = negotiation.asked.session()
-            && !opening::can_tell_of(&self.hub, &self.tasks, asked).await
+            && !attaching::can_tell_of(&self.hub, &self.tasks, asked).await
         {
             return Err(responses::elsewhere("this node is catching up; try another node"));
         }
-        if let Some(kept) = successor::kept_id(&negotiation) {
-            self.hub.look(|core| successor::follow(&mut negotiation, kept, path, core.replica()));
+        if let Some(kept) = replacement_session::kept_id(&negotiation) {
+            self.hub.read(|core| {
+                replacement_session::follow(&mut negotiation, kept, path, core.replica())
+            });
         }
-        negotiation.vantage = vantage_of(parts, &self.hub);
-        if is_connecting && negotiation.vantage.is_some() {
-            self.failover.check_page(parts, &self.admission.origins, &self.hub);
+        negotiation.location = location_of(parts, &self.hub);
+        if is_connecting && negotiation.location.is_some() {
+            self.failover.check_page(parts, &self.connect_policy.origins, &self.hub);
         }
         if negotiation.purpose == Purpose::Close {
-            return self.close(&negotiation, &applicant, path).await;
+            return self.close(&negotiation, &requester, path).await;
         }
         match parts.method {
             Method::GET if is_upgrade(&parts.headers) => {
-                let pass = self.application.admit(&applicant, path, Intent::Connect).await?;
-                self.attach(upgrade, negotiation, &pass).await
+                let permit = self.application.admit(&requester, path, Intent::Connect).await?;
+                self.attach(upgrade, negotiation, &permit).await
             }
             Method::GET if negotiation.purpose != Purpose::Undefined => {
-                let pass = self.application.admit(&applicant, path, Intent::Read).await?;
-                self.suspend(&negotiation, &pass, waiter).await
+                let permit = self.application.admit(&requester, path, Intent::Read).await?;
+                self.suspend(&negotiation, &permit, waiter).await
             }
-            _ => self.take(&negotiation, &applicant, path, body).await,
+            _ => self.take(&negotiation, &requester, path, body).await,
         }
     }
 
@@ -259,16 +263,16 @@ impl Server {
         parts: &Arc<Parts>,
         path: Option<&TopicName>,
         added: &mut HeaderMap,
-    ) -> Result<Applicant, Denial> {
-        self.application.identify(self.reception.receive(parts), path, added).await
+    ) -> Result<Requester, Denial> {
+        self.application.identify(self.browser_cookies.receive(parts), path, added).await
     }
 
     /// Returns the [session](Self::session_of) that a request names. Waits briefly for replication,
     /// because the session may just have begun on another node.
     async fn find_session(&self, negotiation: &Negotiation, path: &TopicName) -> Option<SessionId> {
         let asked = negotiation.asked.session()?;
-        if self.hub.look(|core| core.replica().session(asked).is_none()) {
-            opening::catch_up(&self.hub, &self.tasks, asked).await;
+        if self.hub.read(|core| core.replica().session(asked).is_none()) {
+            attaching::catch_up(&self.hub, &self.tasks, asked).await;
         }
         self.session_of(negotiation, path)
     }
@@ -278,7 +282,7 @@ impl Server {
         let path = path.as_str();
         let holder = &negotiation.holder;
         negotiation.asked.session().filter(|&session| {
-            self.hub.look(|core| core.replica().session_of(session, path, holder).is_some())
+            self.hub.read(|core| core.replica().session_of(session, path, holder).is_some())
         })
     }
 
@@ -290,33 +294,37 @@ impl Server {
 
     /// Refuses a client if the node takes no more, or if a limit of sessions is reached.
     #[expect(clippy::result_large_err, reason = "it is the response, one for each request")]
-    fn check_room(&self, negotiation: &Negotiation, pass: &Pass) -> Result<(), Response<Body>> {
+    fn check_room(
+        &self,
+        negotiation: &Negotiation,
+        permit: &AccessPermit,
+    ) -> Result<(), Response<Body>> {
         let is_stock_socket =
             stock::is_plain(negotiation) && negotiation.uses(Transport::WebSocket);
         if let Some(close) = self.hub.turned_away().filter(|_| !is_stock_socket) {
             return Err(responses::elsewhere(&close.reason));
         }
-        let evicts = self.admission.gone_give_way;
-        Ok(self.hub.check_session(pass, negotiation.asked.session(), evicts)?)
+        let evicts = self.connect_policy.gone_give_way;
+        Ok(self.hub.check_session(permit, negotiation.asked.session(), evicts)?)
     }
 
     /// Answers a client that waits for messages.
     async fn suspend(
         &self,
         negotiation: &Negotiation,
-        pass: &Pass,
-        waiter: Option<Waiter<'_>>,
+        permit: &AccessPermit,
+        waiter: Option<PendingConnect<'_>>,
     ) -> Answer {
         let transport = negotiation.connection().transport;
-        if !self.admission.offers(transport) {
+        if !self.connect_policy.offers(transport) {
             return Err(responses::switched_off(transport));
         }
         match negotiation.purpose {
             Purpose::Connect(Transport::EventStream | Transport::Streaming) => {
-                self.stream(negotiation, pass).await
+                self.stream(negotiation, permit).await
             }
             Purpose::Connect(Transport::Jsonp | Transport::LongPolling) | Purpose::Polling => {
-                self.poll(negotiation, pass, waiter).await
+                self.poll(negotiation, permit, waiter).await
             }
             Purpose::Connect(Transport::WebSocket) => Err(responses::not_a_websocket()),
             _ => Ok(responses::done()),
@@ -324,19 +332,24 @@ impl Server {
     }
 
     /// Attaches the requested session, unless the session limit is reached or the handler rejects it.
-    async fn open(&self, negotiation: &Negotiation, pass: &Pass) -> Result<Feed, Response<Body>> {
-        self.check_room(negotiation, pass)?;
-        let feed = Feed::open(&self.hub, &*self.application, &self.tasks, negotiation, pass).await;
+    async fn open(
+        &self,
+        negotiation: &Negotiation,
+        permit: &AccessPermit,
+    ) -> Result<Feed, Response<Body>> {
+        self.check_room(negotiation, permit)?;
+        let feed =
+            Feed::open(&self.hub, &*self.application, &self.tasks, negotiation, permit).await;
         match feed.ended() {
             Some(close) => Err(responses::ended(close)),
             None => Ok(feed),
         }
     }
 
-    async fn stream(&self, negotiation: &Negotiation, pass: &Pass) -> Answer {
-        let path = pass.topic();
-        let parts = pass.applicant().head();
-        let feed = self.open(negotiation, pass).await?;
+    async fn stream(&self, negotiation: &Negotiation, permit: &AccessPermit) -> Answer {
+        let path = permit.topic();
+        let parts = permit.requester().head();
+        let feed = self.open(negotiation, permit).await?;
         self.count_client(parts);
         let session = feed.session();
         let kind = match negotiation.purpose {
@@ -346,7 +359,7 @@ impl Server {
         let body = Body::from(Stream::new(feed, negotiation, path));
         let mut response = responses::going_on(kind, body);
         responses::name_session(&mut response, session);
-        self.reception.offer_cookie(&mut response, parts, &negotiation.holder);
+        self.browser_cookies.offer_cookie(&mut response, parts, &negotiation.holder);
         Ok(response)
     }
 
@@ -359,22 +372,24 @@ impl Server {
         &self,
         upgrade: Option<OnUpgrade>,
         negotiation: Negotiation,
-        pass: &Pass,
+        permit: &AccessPermit,
     ) -> Answer {
-        let parts = pass.applicant().head();
+        let parts = permit.requester().head();
         let mut response = websocket::accept(parts)?;
-        self.admission.subprotocols.answer(&mut response, &parts.headers);
+        self.connect_policy.subprotocols.answer(&mut response, &parts.headers);
         let upgrade = upgrade.ok_or_else(responses::not_a_websocket)?;
-        self.check_room(&negotiation, pass)?;
-        self.reception.offer_cookie(&mut response, parts, &negotiation.holder);
+        self.check_room(&negotiation, permit)?;
+        self.browser_cookies.offer_cookie(&mut response, parts, &negotiation.holder);
         self.count_client(parts);
         let slot = parts.extensions.get().cloned();
-        let feed = Feed::open(&self.hub, &*self.application, &self.tasks, &negotiation, pass).await;
+        let feed =
+            Feed::open(&self.hub, &*self.application, &self.tasks, &negotiation, permit).await;
         responses::name_session(&mut response, feed.session());
         let span =
             debug_span!(parent: &self.span, "session", id = &feed.session().to_string()[..8]);
-        let memory = self.admission.partial.reservation();
-        let attach = Attach { feed, negotiation, path: pass.topic().clone(), slot, memory };
+        let memory = self.connect_policy.partial.reservation();
+        let attach =
+            SessionUpgrade { feed, negotiation, path: permit.topic().clone(), slot, memory };
         upgraded::upgrade(upgrade, attach, &self.tasks, span.clone(), span);
         Ok(response)
     }
@@ -382,21 +397,21 @@ impl Server {
     /// Passes the connection of a request to a handler of bare WebSockets.
     async fn converse(
         &self,
-        applicant: &Applicant,
+        requester: &Requester,
         path: &TopicName,
         upgrade: Option<OnUpgrade>,
     ) -> Answer {
-        let pass = self.application.admit(applicant, path, Intent::Connect).await?;
-        let parts = applicant.head();
+        let permit = self.application.admit(requester, path, Intent::Connect).await?;
+        let parts = requester.head();
         let mut response = websocket::accept(parts)?;
-        let selected = self.admission.subprotocols.answer(&mut response, &parts.headers);
+        let selected = self.connect_policy.subprotocols.answer(&mut response, &parts.headers);
         let upgrade = upgrade.ok_or_else(responses::not_a_websocket)?;
         let gate = self.hub.gate();
-        let begun = gate.limiter().take_session(&pass, clock::now());
-        begun.map_err(|denial| gate.refusals().refuse(&pass.subject(None), denial))?;
+        let begun = gate.limiter().take_session(&permit, clock::now());
+        begun.map_err(|denial| gate.refusals().refuse(&permit.subject(None), denial))?;
         let time_left =
-            pass.principal().and_then(|principal| principal.time_left(clock::calendar()));
-        let bare = self.application.bare(&pass).expect("a handler serves the path");
+            permit.principal().and_then(|principal| principal.time_left(clock::calendar()));
+        let bare = self.application.bare(&permit).expect("a handler serves the path");
         let mut request = Request::from_parts(parts.clone(), ());
         request.extensions_mut().clear();
         if let Some(subprotocol) = selected {
@@ -406,8 +421,8 @@ impl Server {
         let slot = parts.extensions.get().cloned();
         let span = debug_span!(parent: &self.span, "websocket", path = parts.uri.path());
         let heartbeat = self.hub.heartbeat();
-        let memory = self.admission.partial.reservation();
-        let converse = Converse { bare, request, tasks, slot, heartbeat, time_left, memory };
+        let memory = self.connect_policy.partial.reservation();
+        let converse = BareUpgrade { bare, request, tasks, slot, heartbeat, time_left, memory };
         upgraded::upgrade(upgrade, converse, &self.tasks, self.span.clone(), span);
         Ok(response)
     }
@@ -415,31 +430,31 @@ impl Server {
     async fn poll(
         &self,
         negotiation: &Negotiation,
-        pass: &Pass,
-        waiter: Option<Waiter<'_>>,
+        permit: &AccessPermit,
+        waiter: Option<PendingConnect<'_>>,
     ) -> Answer {
-        let path = pass.topic();
-        let parts = pass.applicant().head();
+        let path = permit.topic();
+        let parts = permit.requester().head();
         let found = self.poller_of(negotiation, path);
         if let Some(poller) = &found {
-            poller.feed().renew(&*self.application, pass);
+            poller.feed().renew(&*self.application, permit);
         }
         let begun = found
             .as_ref()
             .map(|poller| poller.begin(negotiation.position.as_ref(), negotiation.series));
         let waits = negotiation.protocol && negotiation.client == ClientVersion::Modern;
         let mut is_certain = !waits || matches!(begun, Some(Ok(_)));
-        let (poller, Begun { ticket, is_back }) = match (found, begun) {
+        let (poller, AcceptedPoll { number, is_back }) = match (found, begun) {
             (Some(poller), Some(Ok(begun))) => (poller, begun),
             (_, lost) => {
                 let lost = lost.and_then(Result::err);
-                if matches!(lost, Some(Lost::Series)) {
+                if matches!(lost, Some(MissedAnswer::Series)) {
                     return Err(responses::out_of_turn());
                 }
                 if let Some(answer) = self.tell_missed_end(negotiation, path).await {
                     return Ok(answer);
                 }
-                let feed = self.open(negotiation, pass).await?;
+                let feed = self.open(negotiation, permit).await?;
                 self.count_client(parts);
                 if negotiation.series.is_some() || !negotiation.postman {
                     feed.finish_move().await;
@@ -447,7 +462,7 @@ impl Server {
                 let parting = if waits && lost.is_none() { feed.parting().await } else { None };
                 is_certain |= parting == Some(Parting::Whole);
                 let session = feed.session();
-                let watches = !matches!(lost, Some(Lost::Attachment { watches: false }));
+                let watches = !matches!(lost, Some(MissedAnswer::Attachment { watches: false }));
                 let poller = Arc::new(Poller::new(
                     feed,
                     path.clone(),
@@ -458,14 +473,14 @@ impl Server {
                 let begun = poller.start();
                 let was_gone = poller.feed().attached().was_gone || parting == Some(Parting::Lost);
                 let is_back = lost.is_some() || was_gone;
-                (poller, Begun { is_back, ..begun })
+                (poller, AcceptedPoll { is_back, ..begun })
             }
         };
         drop(waiter); // From here on, the poll waits only for messages.
         let greeting = Greeting::of_poll(negotiation, is_back);
         let connection = connection_of(negotiation, parts);
         let session = poller.feed().session();
-        let poll = LongPoll::new(poller, ticket, connection, negotiation, greeting, is_certain);
+        let poll = LongPoll::new(poller, number, connection, negotiation, greeting, is_certain);
         let mut response = match negotiation.purpose {
             Purpose::Connect(Transport::Jsonp) => {
                 responses::going_on(responses::SCRIPT, Body::from(poll))
@@ -478,7 +493,7 @@ impl Server {
         };
         responses::name_session(&mut response, session);
         if negotiation.series.is_none() {
-            self.reception.offer_cookie(&mut response, parts, &negotiation.holder);
+            self.browser_cookies.offer_cookie(&mut response, parts, &negotiation.holder);
         }
         Ok(response)
     }
@@ -490,7 +505,7 @@ impl Server {
         path: &TopicName,
     ) -> Option<Response<Body>> {
         let session = negotiation.asked.session().filter(|_| negotiation.series.is_some())?;
-        opening::catch_up_with_peers(&self.hub, &self.tasks).await;
+        attaching::catch_up_with_peers(&self.hub, &self.tasks).await;
         let end = self.hub.missed_end(session, &negotiation.holder)?;
         let dialect = Dialect::new(negotiation, path);
         let mut answer = Vec::new();
@@ -503,7 +518,7 @@ impl Server {
     fn poller_of(&self, negotiation: &Negotiation, path: &TopicName) -> Option<Arc<Poller>> {
         // The session may have ended, with messages that its client is yet to fetch.
         let asked = negotiation.asked.session().filter(|&session| {
-            self.hub.look(|core| {
+            self.hub.read(|core| {
                 let known = core.replica().session_or_closed(session);
                 known.is_some_and(|known| known.holder.admits(&negotiation.holder))
             })
@@ -513,7 +528,7 @@ impl Server {
 
     /// Answers a plain poll, and adds the position that its client has reached with the answer.
     async fn answer_whole(&self, mut poll: LongPoll, negotiation: &Negotiation) -> Answer {
-        let place = self.admission.parking.take(1);
+        let place = self.connect_policy.parking.take(1);
         if place.is_none() {
             self.hub.incidents().note(Incident::Polls, "a plain poll", "answered at once");
             poll.hurry();
@@ -571,6 +586,7 @@ async fn answer_series(mut poll: LongPoll) -> Answer {
 /// Returns the request's connection, if the client is expected to reuse it.
 fn connection_of(negotiation: &Negotiation, parts: &Parts) -> Option<Connection> {
     let is_own = is_kept_by_client(parts);
-    let slot = parts.extensions.get::<Slot>().filter(|_| is_own && negotiation.is_stock());
-    slot.map(Slot::connection)
+    let slot =
+        parts.extensions.get::<ConnectionPermit>().filter(|_| is_own && negotiation.is_stock());
+    slot.map(ConnectionPermit::connection)
 }

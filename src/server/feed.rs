@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use super::{history::fill_pages, stock::detach_after_return};
 use crate::{
     base::clock,
-    hub::{Call, GatedMailbox, HeldPage, Hub, LastLoan, Turn, WantedMark},
+    hub::{AttachmentStep, Call, GatedMailbox, HeldPage, Hub, LastLoan, WantedMark},
     id::{PushKey, SessionId, TopicName},
     message::Message,
     proto::{
@@ -103,8 +103,8 @@ impl Feed {
             pages.lock().clear();
         }
         let reader = (self.key(), &self.loan);
-        let turn = ready!(self.hub.poll_turn(reader, budget, mark, &mut batch, cx));
-        if let (Some(bookmark), Turn::Write { now }) = (&self.bookmark, &turn) {
+        let turn = ready!(self.hub.poll_step(reader, budget, mark, &mut batch, cx));
+        if let (Some(bookmark), AttachmentStep::Write { now }) = (&self.bookmark, &turn) {
             bookmark.lock().send(&mut batch.entries, self.attached.resumed, *now);
         }
         for entry in batch.entries.iter_mut().filter(|entry| entry.has_pages()) {
@@ -117,8 +117,8 @@ impl Feed {
             self.mailbox.post(Call::Gap(gap.clone()));
         }
         Poll::Ready(match turn {
-            Turn::Write { now } => Ok((batch, now)),
-            Turn::End(close) => Err(close),
+            AttachmentStep::Write { now } => Ok((batch, now)),
+            AttachmentStep::End(close) => Err(close),
         })
     }
 
@@ -162,7 +162,7 @@ impl Feed {
     /// Returns true if a client with this token has all messages up to the unacknowledged mark, or if there is no
     /// such mark. `topic` is that of its path.
     pub(super) fn has_reached_mark(&self, topic: &TopicName, token: &Position) -> bool {
-        let has_path = self.hub.look(|core| {
+        let has_path = self.hub.read(|core| {
             core.marked(self.key(), topic).is_none_or(|marked| token.includes(marked))
         });
         has_path
@@ -194,7 +194,7 @@ impl Feed {
 
     /// Returns the client's token as a position. `None` once the attachment has ended.
     fn position(&self, topic: &TopicName) -> Option<Position> {
-        let given = self.hub.look(|core| {
+        let given = self.hub.read(|core| {
             core.session_of(self.key())?;
             Some(core.given(self.key(), topic).cloned())
         })?;
@@ -207,12 +207,12 @@ impl Feed {
     /// Returns whether the client's session `earlier` has accepted a push that is new to this one.
     pub(super) fn had_push(&self, earlier: SessionId, key: &PushKey) -> bool {
         let now = clock::now();
-        self.hub.look(|core| core.replica().had_push(self.session(), earlier, key, now))
+        self.hub.read(|core| core.replica().had_push(self.session(), earlier, key, now))
     }
 
     /// Returns whether the session is bound to a browser's cookie.
     pub(super) fn is_bound(&self) -> bool {
-        self.hub.look(|core| {
+        self.hub.read(|core| {
             let session = core.replica().session(self.session());
             session.is_some_and(|session| session.holder.browser.is_some())
         })
@@ -221,7 +221,7 @@ impl Feed {
     /// Returns the session's channels.
     pub(super) fn subscribed(&self) -> Subscribed {
         let session = self.session();
-        self.hub.look(|core| {
+        self.hub.read(|core| {
             let with_choice = |topic| {
                 let choice = core.replica().choice(session, &topic);
                 (topic, choice.is_some_and(|choice| choice.has(Choice::APPLICATION)))
@@ -365,7 +365,7 @@ pub(super) mod tests {
     use super::*;
     use crate::{
         base::Tasks,
-        hub::{Callee, Mailbox, Pass},
+        hub::{AccessPermit, BoundHandler, Mailbox},
         id::NodeId,
         proto::CoreLimits,
         server::Negotiation,
@@ -375,7 +375,7 @@ pub(super) mod tests {
 
     struct Nobody;
 
-    impl Callee for Nobody {
+    impl BoundHandler for Nobody {
         fn call(&self, _: Call) -> Pin<Box<dyn Future<Output = Result<(), Close>> + Send + '_>> {
             Box::pin(async { Ok(()) })
         }
@@ -394,7 +394,7 @@ pub(super) mod tests {
         let uri = format!("/chat?{query}").parse().unwrap();
         let asked = Negotiation::read(&uri, &http::HeaderMap::new()).unwrap();
         let attached =
-            hub.attach(None, SESSION, &Pass::unchecked("/chat"), asked.connection(), None);
+            hub.attach(None, SESSION, &AccessPermit::unchecked("/chat"), asked.connection(), None);
         (
             Feed::new(
                 Arc::new(hub),

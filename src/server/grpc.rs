@@ -17,11 +17,11 @@
 
 mod codec;
 mod descriptor;
-mod dialogue;
 mod dispatcher;
 mod message;
 mod metered;
 mod outcomes;
+mod stream_call;
 mod subscription;
 
 use std::{
@@ -48,16 +48,16 @@ pub(super) use codec::Answer;
 
 use self::{
     codec::Codec,
-    dialogue::Dialogue,
     dispatcher::Dispatcher,
     message::{AtmosphereMessage, MessageType},
     metered::MeteredBody,
+    stream_call::StreamCall,
     subscription::SubscribeCall,
 };
-use super::{Admission, Body, Pool, Slot, http::responses, lasting};
+use super::{Body, ConnectPolicy, ConnectionPermit, UploadPool, http::responses, lasting};
 use crate::{
     base::Tasks,
-    hub::{Applicant, Application, Denial, Hub, Intent, connection::Transport},
+    hub::{Application, Denial, Hub, Intent, Requester, connection::Transport},
     proto::wire::MAX_MESSAGE_BYTES,
 };
 
@@ -65,7 +65,7 @@ use crate::{
 pub(crate) struct Grpc {
     dispatcher: Arc<Dispatcher>,
     /// The memory limit for incomplete messages.
-    partial: Pool,
+    partial: UploadPool,
     is_switched_off: bool,
     health: HealthReporter,
     /// The other gRPC services (health and reflection), by name.
@@ -82,7 +82,7 @@ impl Grpc {
         hub: Arc<Hub>,
         application: Arc<dyn Application>,
         tasks: Tasks,
-        admission: &Admission,
+        connect_policy: &ConnectPolicy,
     ) -> Self {
         let health = HealthReporter::new();
         let set = health.set_service_status(SERVICE, ServingStatus::Serving).now_or_never();
@@ -96,8 +96,8 @@ impl Grpc {
         ];
         Self {
             dispatcher: Arc::new(Dispatcher { hub, application, tasks }),
-            partial: admission.partial.clone(),
-            is_switched_off: !admission.offers(Transport::Grpc),
+            partial: connect_policy.partial.clone(),
+            is_switched_off: !connect_policy.offers(Transport::Grpc),
             health,
             others,
         }
@@ -157,9 +157,9 @@ impl Grpc {
         }
         let (parts, body) = request.into_parts();
         let mut added = HeaderMap::new();
-        let address = parts.extensions.get::<Slot>().map(|slot| slot.remote);
+        let address = parts.extensions.get::<ConnectionPermit>().map(|slot| slot.remote);
         let application = &self.dispatcher.application;
-        let caller = Applicant::new(Arc::new(parts.clone()), address, None);
+        let caller = Requester::new(Arc::new(parts.clone()), address, None);
         let caller = lasting(
             &application.identify(caller, None, &mut added).await?,
             application.has_guards(),
@@ -246,7 +246,7 @@ const MAX_REQUEST_BYTES: usize = MAX_MESSAGE_BYTES + 16 * 1024;
 /// The methods of the service, called by `caller`.
 struct Calls {
     dispatcher: Arc<Dispatcher>,
-    caller: Applicant,
+    caller: Requester,
 }
 
 type Answered<T> = Pin<Box<dyn Future<Output = Result<tonic::Response<T>, Status>> + Send>>;
@@ -289,16 +289,19 @@ impl ServerStreamingService<AtmosphereMessage> for Calls {
 
 impl StreamingService<AtmosphereMessage> for Calls {
     type Response = Bytes;
-    type ResponseStream = Dialogue;
-    type Future = Answered<Dialogue>;
+    type ResponseStream = StreamCall;
+    type Future = Answered<StreamCall>;
 
     /// Answers a call of `Stream`.
     fn call(
         &mut self,
         request: tonic::Request<Streaming<AtmosphereMessage>>,
-    ) -> Answered<Dialogue> {
-        let dialogue =
-            Dialogue::new(Arc::clone(&self.dispatcher), self.caller.clone(), request.into_inner());
-        Box::pin(async move { Ok(tonic::Response::new(dialogue)) })
+    ) -> Answered<StreamCall> {
+        let call = StreamCall::new(
+            Arc::clone(&self.dispatcher),
+            self.caller.clone(),
+            request.into_inner(),
+        );
+        Box::pin(async move { Ok(tonic::Response::new(call)) })
     }
 }

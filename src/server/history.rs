@@ -8,15 +8,14 @@ use http::{Response, StatusCode, request::Parts};
 use percent_encoding::percent_decode_str;
 
 use super::{
-    Body, Parameters,
+    Body, Parameters, attaching,
     encoding::dialect::postman_frame,
     http::responses,
-    opening,
     request::{history_terms::at_most, negotiation::name},
 };
 use crate::{
     base::{Tasks, clock},
-    hub::{Denial, HeldPage, Hub, Pass, RefusalCause, Share, Subject},
+    hub::{AccessPermit, BucketOwner, Denial, HeldPage, Hub, RefusalCause, RefusedClient},
     id::{Principal, SessionId, TopicName},
     proto::{Core, HistoryReader, Page, Position, wire::channels::HEADER},
 };
@@ -52,7 +51,7 @@ pub(super) async fn answer(
     hub: &Hub,
     tasks: &Tasks,
     session: Option<SessionId>,
-    (pass, topic): (&Pass, &TopicName),
+    (permit, topic): (&AccessPermit, &TopicName),
     before: Option<&Position>,
     at_most: usize,
 ) -> Response<Body> {
@@ -61,11 +60,11 @@ pub(super) async fn answer(
         let has = hub.with(|core, _| acknowledged_by(core, session, topic).cloned())?;
         // Catch up with the client's position first, or messages between the page and that position
         // could be missing.
-        opening::catch_up_with(hub, tasks, &has).await;
+        attaching::catch_up_with(hub, tasks, &has).await;
         if let Some(before) = before {
-            opening::catch_up_with(hub, tasks, before).await;
+            attaching::catch_up_with(hub, tasks, before).await;
         }
-        let reader = Reader { session, path: pass.topic(), topic, user: pass.principal() };
+        let reader = Reader { session, path: permit.topic(), topic, user: permit.principal() };
         if let Err(denial) = reader.check(hub) {
             return Some(denial.into());
         }
@@ -106,7 +105,8 @@ impl Reader<'_> {
         };
         checked.map_err(|denial| {
             let (topic, principal) = (Some(self.topic.clone()), self.user.cloned());
-            let subject = Subject { route: None, topic, principal, session: Some(self.session) };
+            let subject =
+                RefusedClient { route: None, topic, principal, session: Some(self.session) };
             gate.refusals().refuse(&subject, denial)
         })
     }
@@ -116,7 +116,7 @@ impl Reader<'_> {
         hub.gate().reads().hold(self.user, bytes)
     }
 
-    fn share(&self, hub: &Hub) -> Share {
+    fn share(&self, hub: &Hub) -> BucketOwner {
         hub.gate().limiter().share_for_reading(self.path, self.topic, self.session)
     }
 }

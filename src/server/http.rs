@@ -6,10 +6,10 @@
 
 pub(crate) mod body;
 mod chunks;
+pub(super) mod connection_limit;
 mod handover;
 mod responder;
 pub(crate) mod responses;
-pub(super) mod slots;
 pub(super) mod tls;
 mod version1;
 mod watched;
@@ -37,11 +37,11 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tracing::{Span, debug_span};
 
-pub(super) use handover::GoesOn;
+pub(super) use handover::LongRunning;
 pub(crate) use responder::{BoxBody, BoxError, Responder, boxed};
 pub(super) use watched::Watched;
 
-use super::{Slots, Tls};
+use super::{ConnectionLimit, Tls};
 use crate::{
     base::{Tasks, logging::debug, system::tcp},
     hub::{Incident, Incidents},
@@ -111,7 +111,7 @@ pub(crate) async fn serve(
     listener: TcpListener,
     service: Responder,
     tls: Option<&Tls>,
-    slots: &Slots,
+    slots: &ConnectionLimit,
     tasks: &Tasks,
     limits: HttpLimits,
 ) {
@@ -156,7 +156,7 @@ pub(crate) fn serve_in_memory(stream: tokio::io::DuplexStream, service: Responde
     let context = Context {
         tasks: tasks.clone(),
         limits,
-        idle: slots::IDLE_CONNECTION,
+        idle: connection_limit::IDLE_CONNECTION,
         leaving,
         kept: None,
         incidents: Incidents::default(),
@@ -186,7 +186,7 @@ fn admit(
     (stream, peer): (TcpStream, SocketAddr),
     service: &Responder,
     tls: Option<&Tls>,
-    slots: &Slots,
+    slots: &ConnectionLimit,
     tasks: &Tasks,
     limits: HttpLimits,
 ) {
@@ -239,7 +239,7 @@ struct Context {
     idle: Duration,
     /// Cancelled when the node leaves: each connection then closes after its next response.
     leaving: CancellationToken,
-    kept: Option<Arc<slots::Kept>>,
+    kept: Option<Arc<connection_limit::KeepAliveLimit>>,
     incidents: Incidents,
 }
 
@@ -318,14 +318,18 @@ async fn serve_connection(stream: impl Io, is_http2: bool, service: Responder, c
 }
 
 /// How serving a connection ended.
-type Served = Result<(), BoxError>;
+type ConnectionEnd = Result<(), BoxError>;
 
 /// Serves an HTTP/2 connection to its end. Returns `None` if that took too long after the node shut
 /// down, or if the client never sent a request.
 ///
 /// When the node leaves, a client that has sent a request receives a `GOAWAY`: it must send new
 /// requests on another connection. Its open requests are still answered.
-async fn serve_http2(stream: impl Io, service: Responder, context: &Context) -> Option<Served> {
+async fn serve_http2(
+    stream: impl Io,
+    service: Responder,
+    context: &Context,
+) -> Option<ConnectionEnd> {
     let asked = CancellationToken::new();
     let noted = asked.clone();
     let noting = service_fn(move |request| {

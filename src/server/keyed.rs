@@ -65,7 +65,7 @@ fn is_unique(core: &Core, session: SessionId, text: &str) -> bool {
 
 /// The keyed pushes for whose outcomes one connection waits. A tag `T` says where each outcome goes.
 #[derive(Debug)]
-pub(super) struct Awaited<T>(VecDeque<AwaitedPush<T>>);
+pub(super) struct AwaitedPushes<T>(VecDeque<AwaitedPush<T>>);
 
 #[derive(Debug)]
 struct AwaitedPush<T> {
@@ -75,13 +75,13 @@ struct AwaitedPush<T> {
     outcome: PushOutcome,
 }
 
-impl<T> Default for Awaited<T> {
+impl<T> Default for AwaitedPushes<T> {
     fn default() -> Self {
         Self(VecDeque::new())
     }
 }
 
-impl<T: PartialEq> Awaited<T> {
+impl<T: PartialEq> AwaitedPushes<T> {
     /// How many pushes are awaited at most. At the limit, the oldest one gets no outcome.
     const MAX: usize = 1_024;
 
@@ -173,7 +173,7 @@ mod tests {
 
     #[test]
     fn an_outcome_is_due_once_its_push_is_stored() {
-        let mut awaited = Awaited::default();
+        let mut awaited = AwaitedPushes::default();
         let key = PushKey::event(7, 1);
         awaited.expect(&key, 3, false);
         awaited.expect(&key, 4, false);
@@ -186,11 +186,11 @@ mod tests {
 
     #[test]
     fn the_number_of_awaited_pushes_is_bounded() {
-        let mut awaited = Awaited::default();
+        let mut awaited = AwaitedPushes::default();
         for id in 0..2_000 {
             awaited.expect(&PushKey::event(id, 1), id, false);
         }
-        assert_eq!(awaited.0.len(), Awaited::<u64>::MAX);
+        assert_eq!(awaited.0.len(), AwaitedPushes::<u64>::MAX);
     }
 
     #[test]

@@ -11,11 +11,11 @@ use ring::digest;
 use tokio::time::{sleep, timeout};
 use tracing::Span;
 
-use super::{Feed, Negotiation, Purpose, request::viewed::Viewed};
+use super::{Feed, Negotiation, Purpose, request::presence_selection::PresenceSelection};
 use crate::{
     hub::{
-        Application, Following, Hub, LISTED, Pass, PresenceChange, PresenceSharing, Watching,
-        connection::Transport,
+        AccessPermit, Application, Hub, LISTED, OnlineFeed, PresenceChange, PresenceFeed,
+        PresenceSharing, connection::Transport,
     },
     id::{SessionId, TopicName},
     proto::{
@@ -46,7 +46,7 @@ pub(super) struct View {
     hub: Arc<Hub>,
     key: AttachmentKey,
     topic: TopicName,
-    viewed: Viewed,
+    selection: PresenceSelection,
     /// What the client may see, or why it may not see who is present.
     sharing: Result<Arc<PresenceSharing>, String>,
 }
@@ -56,15 +56,15 @@ impl View {
         feed: &Feed,
         application: &dyn Application,
         asked: &Negotiation,
-        pass: &Pass,
+        permit: &AccessPermit,
     ) -> Self {
         let can_read = match asked.purpose {
             Purpose::Connect(Transport::EventStream | Transport::Grpc) => true,
             _ => asked.postman,
         };
-        let viewed = if can_read { asked.presence.clone() } else { Viewed::Nobody };
+        let selection = if can_read { asked.presence.clone() } else { PresenceSelection::Nobody };
         // The guard is also asked about a client that looks at nobody, because it says what the others see of that one.
-        let sharing = match application.admit_to_presence(pass, feed.session()).await {
+        let sharing = match application.admit_to_presence(permit, feed.session()).await {
             Ok(Some(sharing)) => Ok(sharing),
             Ok(None) => Err(NOT_SHARED.to_owned()),
             Err(denial) => Err(denial.reason().to_string()),
@@ -72,30 +72,30 @@ impl View {
         Self {
             hub: Arc::clone(feed.hub()),
             key: feed.key(),
-            topic: pass.topic().clone(),
-            viewed,
+            topic: permit.topic().clone(),
+            selection,
             sharing,
         }
     }
 
     /// Starts sending presence updates, if the client has asked for them and can read them.
     pub(super) fn show(self) {
-        let Self { hub, key, topic, viewed, sharing } = self;
-        match (viewed, sharing) {
-            (Viewed::Nobody, _) => {}
+        let Self { hub, key, topic, selection, sharing } = self;
+        match (selection, sharing) {
+            (PresenceSelection::Nobody, _) => {}
             (_, Err(why)) => hub.show_alone(key, encode(&topic, Err(why))),
-            (Viewed::Everybody, Ok(sharing)) => {
+            (PresenceSelection::Everybody, Ok(sharing)) => {
                 if hub.show_presence(key, &topic, false) {
                     let task = show_to_all(Arc::clone(&hub), topic, sharing);
                     hub.tasks().spawn(Span::current(), task);
                 }
             }
-            (Viewed::Some(people), Ok(sharing)) => {
+            (PresenceSelection::Some(people), Ok(sharing)) => {
                 let watching = hub.watch_people(Some(&topic), people);
                 let task = show_to_one(Arc::clone(&hub), key, topic, sharing, watching);
                 hub.tasks().spawn(Span::current(), task);
             }
-            (Viewed::Invalid, Ok(_)) => {
+            (PresenceSelection::Invalid, Ok(_)) => {
                 hub.show_alone(key, encode(&topic, Err(INVALID.to_owned())))
             }
         }
@@ -125,7 +125,7 @@ async fn show_to_one(
     key: AttachmentKey,
     topic: TopicName,
     sharing: Arc<PresenceSharing>,
-    mut watching: Watching,
+    mut watching: OnlineFeed,
 ) {
     let mut gone = hub.until_gone(key);
     let mut last = None;
@@ -149,7 +149,7 @@ async fn show_to_one(
 
 /// Sends presence updates to the clients of a topic, until none of them is connected to this node.
 async fn show_to_all(hub: Arc<Hub>, topic: TopicName, sharing: Arc<PresenceSharing>) {
-    let mut following = Following::new(Arc::new(hub.presence(Some(&topic))), sharing.listed);
+    let mut following = PresenceFeed::new(Arc::new(hub.presence(Some(&topic))), sharing.listed);
     loop {
         let change = match timeout(LOOK_EVERY, following.next()).await {
             Ok(Some(change)) => Some(change),
@@ -213,28 +213,29 @@ mod tests {
 
     #[test]
     fn the_presence_parameter_is_parsed_as_everybody_nobody_or_a_list() {
-        let some =
-            |names: &[&str]| Viewed::Some(names.iter().map(|name| name.parse().unwrap()).collect());
-        for (text, viewed) in [
-            ("1", Viewed::Everybody),
-            ("", Viewed::Everybody),
-            ("false", Viewed::Nobody),
+        let some = |names: &[&str]| {
+            PresenceSelection::Some(names.iter().map(|name| name.parse().unwrap()).collect())
+        };
+        for (text, selection) in [
+            ("1", PresenceSelection::Everybody),
+            ("", PresenceSelection::Everybody),
+            ("false", PresenceSelection::Nobody),
             ("[]", some(&[])),
             (r#"["bob","an\u00e4"]"#, some(&["an\u{e4}", "bob"])),
-            (r#"["bob""#, Viewed::Invalid),
-            (r#"[""]"#, Viewed::Invalid),
-            ("[1]", Viewed::Invalid),
+            (r#"["bob""#, PresenceSelection::Invalid),
+            (r#"[""]"#, PresenceSelection::Invalid),
+            ("[1]", PresenceSelection::Invalid),
         ] {
-            assert_eq!(Viewed::read(text), viewed, "{text}");
+            assert_eq!(PresenceSelection::read(text), selection, "{text}");
         }
         let of = |people: usize| {
             serde_json::to_string(&(0..people).map(|person| person.to_string()).collect::<Vec<_>>())
         };
-        assert!(matches!(Viewed::read(&of(100).unwrap()), Viewed::Some(_)));
-        assert_eq!(Viewed::read(&of(101).unwrap()), Viewed::Invalid);
+        assert!(matches!(PresenceSelection::read(&of(100).unwrap()), PresenceSelection::Some(_)));
+        assert_eq!(PresenceSelection::read(&of(101).unwrap()), PresenceSelection::Invalid);
         assert_eq!(
-            Viewed::read(&format!("[\"{}\"]", "a".repeat(Viewed::MAX_BYTES))),
-            Viewed::Invalid
+            PresenceSelection::read(&format!("[\"{}\"]", "a".repeat(PresenceSelection::MAX_BYTES))),
+            PresenceSelection::Invalid
         );
     }
 

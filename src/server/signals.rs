@@ -1,4 +1,4 @@
-//! Records why a task was woken, so that the task does only what is due. Also [`Alarm`], the timer of such a
+//! Records why a task was woken, so that the task does only what is due. Also [`ResettableTimer`], the timer of such a
 //! task.
 //!
 //! A task that serves a client is usually woken to write. Reading costs a system call even if
@@ -140,13 +140,13 @@ impl Wake for Signal {
 
 /// A timer that can be set again and again.
 #[derive(Debug)]
-pub(super) struct Alarm {
+pub(super) struct ResettableTimer {
     /// A copy of the deadline, because the runtime keeps its own elsewhere in memory.
     due: Instant,
     sleep: Pin<Box<Sleep>>,
 }
 
-impl Alarm {
+impl ResettableTimer {
     pub(super) fn new(due: Instant) -> Self {
         Self { due, sleep: Box::pin(tokio::time::sleep_until(due.into())) }
     }

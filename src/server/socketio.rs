@@ -10,8 +10,8 @@
 //! share a topic. A reconnecting client sends its session id and offset, and can resume on any node.
 
 mod channel;
-mod conn;
 mod connect;
+mod connection;
 pub(crate) mod packet;
 mod parts;
 mod peers;
@@ -38,23 +38,23 @@ use tracing::Span;
 use uuid::Uuid;
 
 use self::{
-    conn::{Conn, ConnTransport, End},
+    connection::{End, EngineConnection, EngineTransport},
     peers::PeerPacket,
     polling::Refused,
 };
 use crate::{
     base::{Tasks, clock},
-    hub::{Applicant, Application, Hub, Payload},
+    hub::{Application, Hub, Payload, Requester},
     id::{MessageId, NodeId, Seq, SessionId},
     proto::{Core, wire::MAX_MESSAGE_BYTES},
 };
 
-pub(crate) use conn::FROM_ALL_NAMESPACES;
 pub(crate) use connect::{ROOT, path_of, public_id, sessions_like};
+pub(crate) use connection::FROM_ALL_NAMESPACES;
 #[cfg(fuzzing)]
 pub(crate) use packet::fuzz;
-pub(in crate::server) use peers::ConnRequest;
-pub(crate) use peers::{Asking, PeerAnswer, PeerQuestion, Peers};
+pub(in crate::server) use peers::ConnectionRequest;
+pub(crate) use peers::{PeerRequest, PeerResponse, Peers, ResponseFuture};
 pub(in crate::server) use polling::PostError;
 pub(in crate::server) use websocket::Opening;
 
@@ -211,9 +211,9 @@ pub(crate) struct Endpoint {
     tasks: Tasks,
     peers: OnceLock<Arc<dyn Peers>>,
     /// The connections that later requests can look up, keyed by their secret `sid`.
-    conns: Mutex<HashMap<String, Arc<Conn>>>,
+    conns: Mutex<HashMap<String, Arc<EngineConnection>>>,
     /// The connection of each session, including WebSocket-only connections.
-    by_session: Mutex<HashMap<SessionId, Weak<Conn>>>,
+    by_session: Mutex<HashMap<SessionId, Weak<EngineConnection>>>,
     /// Requests that wait for the answer of another node.
     tickets: Mutex<HashMap<u64, oneshot::Sender<Option<PeerPacket>>>>,
     parts: Mutex<parts::Joiner>,
@@ -286,20 +286,20 @@ impl Endpoint {
 
     /// Opens a polling connection and returns the response to its first poll. Returns `None` if the node
     /// is at its limit of polling connections.
-    pub(in crate::server) fn begin(self: &Arc<Self>, client: Applicant) -> Option<String> {
+    pub(in crate::server) fn begin(self: &Arc<Self>, client: Requester) -> Option<String> {
         if self.conns.lock().len() >= MAX_POLLED {
             return None;
         }
         let sid = self.fresh_sid();
         let greeting = self.settings.greeting(&sid, true);
-        self.insert(&Conn::new(sid, ConnTransport::Polled, client, Arc::clone(self)));
+        self.insert(&EngineConnection::new(sid, EngineTransport::Polled, client, Arc::clone(self)));
         Some(greeting)
     }
 
     /// Answers a poll, on whichever node its connection is.
     pub(in crate::server) async fn poll(
         self: &Arc<Self>,
-        request: ConnRequest,
+        request: ConnectionRequest,
     ) -> Result<String, Refused> {
         match self.remote_owner(&request) {
             None => self.find(&request)?.poll(request.poll_id(self.hub.id())).await,
@@ -310,18 +310,18 @@ impl Endpoint {
     /// Handles a post, on whichever node its connection is.
     pub(in crate::server) async fn post(
         &self,
-        request: ConnRequest,
+        request: ConnectionRequest,
         body: String,
     ) -> Result<(), PostError> {
         if let Some(owner) = self.remote_owner(&request) {
-            return match self.ask_peer(owner, PeerQuestion::Post { request, body }).await? {
-                PeerAnswer::Malformed => Err(PostError::Malformed),
+            return match self.ask_peer(owner, PeerRequest::Post { request, body }).await? {
+                PeerResponse::Malformed => Err(PostError::Malformed),
                 _ => Ok(()),
             };
         }
-        let conn = self.find(&request)?;
-        let may_wait = conn.has_room_for_posts();
-        let handled = self.spawn_post(conn, body);
+        let connection = self.find(&request)?;
+        let may_wait = connection.has_room_for_posts();
+        let handled = self.spawn_post(connection, body);
         if !may_wait {
             return handled.await;
         }
@@ -329,13 +329,17 @@ impl Endpoint {
     }
 
     /// Handles a post in a task of its own, so that all packets are handled even if the caller stops waiting.
-    async fn spawn_post(&self, conn: Arc<Conn>, body: String) -> Result<(), PostError> {
+    async fn spawn_post(
+        &self,
+        connection: Arc<EngineConnection>,
+        body: String,
+    ) -> Result<(), PostError> {
         let (sender, handled) = oneshot::channel();
         let bytes = body.len() + POST_OVERHEAD_BYTES;
-        conn.state.lock().posted_bytes += bytes;
+        connection.state.lock().posted_bytes += bytes;
         self.tasks.spawn(Span::current(), async move {
-            let result = conn.post(&body).await;
-            conn.state.lock().posted_bytes -= bytes;
+            let result = connection.post(&body).await;
+            connection.state.lock().posted_bytes -= bytes;
             let _ = sender.send(result);
         });
         handled.await.unwrap_or(Err(PostError::Unknown))
@@ -345,9 +349,9 @@ impl Endpoint {
     /// to upgrade should be on this node, but is unknown.
     pub(in crate::server) fn open(
         self: &Arc<Self>,
-        upgraded: Option<ConnRequest>,
-        client: Applicant,
-        slot: Option<super::Slot>,
+        upgraded: Option<ConnectionRequest>,
+        client: Requester,
+        slot: Option<super::ConnectionPermit>,
         memory: super::Reservation,
     ) -> Option<Opening> {
         let is_known = upgraded.as_ref().is_none_or(|request| {
@@ -371,7 +375,7 @@ impl Endpoint {
         let owner = self.hub.with(|core, _| owner(core)).filter(|owner| *owner != self.hub.id())?;
         let ask = |from, ticket| {
             let payload = payload.into();
-            PeerQuestion::Ask { session, payload, from, ticket, patience: Some(timeout) }
+            PeerRequest::Ask { session, payload, from, ticket, patience: Some(timeout) }
         };
         self.ask_for_answer(owner, ask).await.ok().map(Payload::from)
     }
@@ -381,37 +385,39 @@ impl Endpoint {
         session: SessionId,
         payload: Payload,
     ) -> Result<oneshot::Receiver<Payload>, Refused> {
-        let conn = self.by_session.lock().get(&session).and_then(Weak::upgrade);
-        conn.and_then(|conn| conn.ask(session, payload)).ok_or(Refused)
+        let connection = self.by_session.lock().get(&session).and_then(Weak::upgrade);
+        connection.and_then(|connection| connection.ask(session, payload)).ok_or(Refused)
     }
 
     /// Returns the node whose id is the prefix of the request's `sid`, unless that is this node.
-    fn remote_owner(&self, request: &ConnRequest) -> Option<NodeId> {
+    fn remote_owner(&self, request: &ConnectionRequest) -> Option<NodeId> {
         request.sid.get(..16)?.parse().ok().filter(|owner| *owner != self.hub.id())
     }
 
     /// Looks up a request's connection. Fails if it is unknown or belongs to another principal.
-    fn find(&self, request: &ConnRequest) -> Result<Arc<Conn>, Refused> {
-        let conn = self.conns.lock().get(&request.sid).cloned().ok_or(Refused)?;
-        (conn.client.holder().principal == request.principal).then_some(conn).ok_or(Refused)
+    fn find(&self, request: &ConnectionRequest) -> Result<Arc<EngineConnection>, Refused> {
+        let connection = self.conns.lock().get(&request.sid).cloned().ok_or(Refused)?;
+        (connection.client.holder().principal == request.principal)
+            .then_some(connection)
+            .ok_or(Refused)
     }
 
-    fn insert(&self, conn: &Arc<Conn>) {
-        self.conns.lock().insert(conn.sid.clone(), Arc::clone(conn));
+    fn insert(&self, connection: &Arc<EngineConnection>) {
+        self.conns.lock().insert(connection.sid.clone(), Arc::clone(connection));
         self.begun.notify_one();
     }
 
-    fn remove(&self, conn: &Conn) {
-        self.conns.lock().remove(&conn.sid);
+    fn remove(&self, connection: &EngineConnection) {
+        self.conns.lock().remove(&connection.sid);
     }
 
     /// Records which connection a session has.
-    fn register(&self, session: SessionId, conn: &Arc<Conn>) {
+    fn register(&self, session: SessionId, connection: &Arc<EngineConnection>) {
         let mut by_session = self.by_session.lock();
         if by_session.len() == by_session.capacity() {
-            by_session.retain(|_, conn| conn.strong_count() > 0);
+            by_session.retain(|_, connection| connection.strong_count() > 0);
         }
-        by_session.insert(session, Arc::downgrade(conn));
+        by_session.insert(session, Arc::downgrade(connection));
     }
 
     /// Returns a new secret `sid`, prefixed with this node's id.
@@ -474,29 +480,34 @@ impl Endpoint {
             }
         }
         let left = std::mem::take(&mut *self.conns.lock());
-        left.into_values().for_each(|conn| conn.end(End::SentAway, None));
+        left.into_values().for_each(|connection| connection.end(End::SentAway, None));
     }
 
     /// Ends polled connections that have timed out, and forgets those that ended or moved a while ago.
     fn expire(&self) {
         let now = clock::now();
         let conns: Vec<_> = self.conns.lock().values().cloned().collect();
-        for conn in conns {
-            let carrier = conn.state.lock().carrier;
+        for connection in conns {
+            let carrier = connection.state.lock().carrier;
             match carrier {
-                ConnTransport::Ended { since, .. } if now >= since + ENDED_FOR => {
-                    self.remove(&conn)
+                EngineTransport::Ended { since, .. } if now >= since + ENDED_FOR => {
+                    self.remove(&connection)
                 }
-                ConnTransport::Moved { since, .. }
-                    if now >= since + MOVED_FOR && !conn.state.lock().awaits_acknowledgement() =>
+                EngineTransport::Moved { since, .. }
+                    if now >= since + MOVED_FOR
+                        && !connection.state.lock().awaits_acknowledgement() =>
                 {
-                    self.remove(&conn)
+                    self.remove(&connection)
                 }
-                ConnTransport::Moved { .. } => {
-                    conn.state.lock().channels.retain(|channel| channel.feed.ended().is_none())
+                EngineTransport::Moved { .. } => connection
+                    .state
+                    .lock()
+                    .channels
+                    .retain(|channel| channel.feed.ended().is_none()),
+                EngineTransport::Polled | EngineTransport::Probed { .. } => {
+                    _ = connection.check_alive(now)
                 }
-                ConnTransport::Polled | ConnTransport::Probed { .. } => _ = conn.check_alive(now),
-                ConnTransport::Ended { .. } | ConnTransport::Socket => {}
+                EngineTransport::Ended { .. } | EngineTransport::Socket => {}
             }
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! Such a client reports no position, and some versions give up after one refusal. So the node
 //!
-//! - finds out what the client has received before it detaches the session: see [`SendOff`];
+//! - finds out what the client has received before it detaches the session: see [`GracefulDisconnect`];
 //! - refuses no such client while it drains. It redirects a request to its own URL, so that the balancer chooses
 //!   again. It accepts a WebSocket, and then closes it.
 
@@ -15,7 +15,7 @@ use tracing::Span;
 use super::{Body, ClientVersion, Feed, Negotiation, Purpose, http::responses};
 use crate::{
     hub::{Hub, connection::Transport},
-    proto::{Close, CloseCode, Core, Detachment, SendOff},
+    proto::{Close, CloseCode, Core, Detachment, GracefulDisconnect},
 };
 
 /// How soon a client is back whose connection has ended cleanly, if it comes back. Atmosphere's own samples wait for 5 s.
@@ -36,7 +36,7 @@ pub(super) fn is_plain(negotiation: &Negotiation) -> bool {
 }
 
 /// Returns whether a close asks its client to come back, although nothing is wrong with its connection.
-pub(super) fn is_send_off(close: &Close) -> bool {
+pub(super) fn is_graceful_disconnect(close: &Close) -> bool {
     close.code == CloseCode::GoingAway
 }
 
@@ -52,9 +52,11 @@ pub(super) fn is_parting_code(code: u16) -> bool {
 /// Returns false if there is no such return to wait for.
 pub(super) fn detach_after_return(feed: &Feed) -> bool {
     let (hub, key) = (feed.hub(), feed.key());
-    let is_awaited = move |core: &Core| SendOff::is_awaited(core, key);
+    let is_awaited = move |core: &Core| GracefulDisconnect::is_awaited(core, key);
     let can_wait = !hub.tasks().is_cancelled() && Handle::try_current().is_ok();
-    if !can_wait || !feed.ended().is_some_and(|close| is_send_off(&close)) || !hub.look(is_awaited)
+    if !can_wait
+        || !feed.ended().is_some_and(|close| is_graceful_disconnect(&close))
+        || !hub.read(is_awaited)
     {
         return false;
     }

@@ -21,9 +21,9 @@ use super::{
     ClientVersion, Feed, Greeting, Negotiation,
     encoding::dialect::Dialect,
     feed::{BUDGET, TimedMark},
-    marking::Reminder,
+    mark_timer::Reminder,
     request::negotiation::AskedHeartbeat,
-    signals::Alarm,
+    signals::ResettableTimer,
 };
 use crate::{
     base::{clock, logging::debug},
@@ -68,7 +68,7 @@ pub(super) struct Stream {
     reminder: Reminder,
     /// True if a piece was returned that may not be written yet.
     is_given: bool,
-    alarm: Alarm,
+    alarm: ResettableTimer,
     is_over: bool,
 }
 
@@ -126,7 +126,7 @@ impl Stream {
             mark: TimedMark::new(TimedMark::SOUND_FOR),
             reminder: Reminder::default(),
             is_given: false,
-            alarm: Alarm::new(beat_at),
+            alarm: ResettableTimer::new(beat_at),
             is_over: false,
         }
     }

@@ -23,7 +23,7 @@ const KEY_LIVES_FOR: Duration = Duration::from_secs(600);
 pub(super) struct ClientState {
     pub(super) session: Option<SessionId>,
     /// The epoch of the client's pushes: see [`PushKey::Counted`].
-    epoch: u64,
+    run_id: u64,
     /// The pushes that are not acknowledged yet, by number.
     outbox: BTreeMap<u64, Message>,
     next_number: u64,
@@ -48,12 +48,12 @@ pub(super) struct ClientState {
 }
 
 impl ClientState {
-    pub(super) fn new(epoch: u64) -> Self {
-        Self { epoch, next_number: 1, next_to_push: 1, ..Self::default() }
+    pub(super) fn new(run_id: u64) -> Self {
+        Self { run_id, next_number: 1, next_to_push: 1, ..Self::default() }
     }
 
     /// Notes a new connection, which belongs to `session`.
-    pub(super) fn handle_attached(&mut self, session: SessionId, epoch: u64) {
+    pub(super) fn handle_attached(&mut self, session: SessionId, run_id: u64) {
         let before = self.session.replace(session);
         let is_new = before.is_some_and(|before| before != session);
         self.questions.handle_attached(is_new);
@@ -61,7 +61,7 @@ impl ClientState {
         self.expired += usize::from(is_new);
         // A push keeps its key, and so its id. Without one, the numbers begin again.
         if is_new && self.outbox.is_empty() {
-            self.epoch = epoch;
+            self.run_id = run_id;
             self.next_number = 1;
         }
         // Pushes that are not acknowledged are sent again.
@@ -78,7 +78,7 @@ impl ClientState {
         let Some((&number, message)) = self.outbox.range(self.next_to_push..).next() else {
             return self.questions.to_push();
         };
-        Some((PushKey::Counted { epoch: self.epoch, number }, message.clone()))
+        Some((PushKey::Counted { epoch: self.run_id, number }, message.clone()))
     }
 
     /// Notes that this connection has sent a push.
@@ -102,7 +102,7 @@ impl ClientState {
 
     fn remove(&mut self, key: &PushKey) -> bool {
         match *key {
-            PushKey::Counted { epoch, number } if epoch == self.epoch => {
+            PushKey::Counted { epoch: run_id, number } if run_id == self.run_id => {
                 self.outbox.remove(&number).is_some()
             }
             _ => false,

@@ -15,8 +15,8 @@ use tracing::Span;
 use super::{
     Client,
     connection::{self, Dialer},
-    machine::{Machine, NodeSettings, Process},
     network::Network,
+    node::{NodeSettings, Process, SimulatedNode},
     store::Store,
 };
 use crate::{
@@ -209,7 +209,7 @@ impl Cluster {
         let id = NodeId::from_bits(self.network.roll());
         let today = TODAY + (clock::now() - self.began);
         let machine =
-            Machine::start(id, addr, &self.settings, self.stores.get(node).cloned(), today);
+            SimulatedNode::start(id, addr, &self.settings, self.stores.get(node).cloned(), today);
         #[cfg(feature = "socketio")]
         super::socketio::connect_to_network(&machine, &self.network);
         self.network.put(node, Some(machine));
@@ -235,7 +235,7 @@ impl Cluster {
     /// Returns what became of the messages that the running nodes stored, added up.
     pub fn accounting(&self) -> Accounting {
         let _guard = self.runtime.enter();
-        let of = |machine: Arc<Machine>| machine.hub.with(|core, _| core.accounting());
+        let of = |machine: Arc<SimulatedNode>| machine.hub.with(|core, _| core.accounting());
         self.network.machines().into_iter().map(of).sum()
     }
 }
@@ -265,7 +265,7 @@ impl Builder {
     /// state, as they would share a database.
     #[cfg(feature = "live")]
     pub fn mount<S>(mut self, app: crate::live::App<S>) -> Self {
-        self.settings.apps.get_or_insert_default().merge(app.blueprint);
+        self.settings.apps.get_or_insert_default().merge(app.apps);
         self.settings.time_limit.get_or_insert(TIME_LIMIT);
         self
     }

@@ -10,12 +10,12 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{Client, client_state::ClientState, machine::Machine, network::Network};
+use super::{Client, client_state::ClientState, network::Network, node::SimulatedNode};
 use crate::{
     base::clock,
     hub,
     hub::{
-        Applicant, Application, Call, Hub, connection,
+        Application, Call, Hub, Requester, connection,
         connection::{Evidence, Transport},
     },
     id::{SessionId, TopicName},
@@ -78,7 +78,7 @@ impl Dialer {
     }
 
     /// Waits until the client reaches a node. Returns `None` once the test has closed the client.
-    pub(super) async fn dial(&mut self) -> Option<Arc<Machine>> {
+    pub(super) async fn dial(&mut self) -> Option<Arc<SimulatedNode>> {
         loop {
             if self
                 .tried
@@ -105,7 +105,7 @@ impl Dialer {
     /// Runs a connection. Returns `None` if its node crashes or the test ends it first.
     pub(super) async fn hold<T>(
         &mut self,
-        machine: &Machine,
+        machine: &SimulatedNode,
         connection: impl Future<Output = T>,
     ) -> Option<T> {
         tokio::select! {
@@ -135,7 +135,7 @@ pub(super) async fn run(mut dialer: Dialer, path: TopicName, holder: Holder, cli
 /// Runs one connection. Returns the close if the client must not reconnect.
 async fn connect(
     dialer: &mut Dialer,
-    machine: &Machine,
+    machine: &SimulatedNode,
     path: &TopicName,
     holder: &Holder,
     state: &Mutex<ClientState>,
@@ -147,17 +147,17 @@ async fn connect(
         catch_up(&machine.hub, asked, network.len()).await;
     }
     let waited = clock::now() - arrived;
-    let applicant = Applicant::without_request(holder.principal.clone());
-    let admitted = machine.routes.admit(&applicant, path, hub::Intent::Connect).await;
-    let admitted =
-        admitted.and_then(|pass| machine.hub.check_session(&pass, asked, false).map(|()| pass));
-    let pass = match admitted {
-        Ok(pass) => pass,
+    let requester = Requester::without_request(holder.principal.clone());
+    let admitted = machine.routes.admit(&requester, path, hub::Intent::Connect).await;
+    let admitted = admitted
+        .and_then(|permit| machine.hub.check_session(&permit, asked, false).map(|()| permit));
+    let permit = match admitted {
+        Ok(permit) => permit,
         Err(denial) => return Some(denial.close().clone()).filter(|_| denial.is_final()),
     };
     let attached =
-        machine.hub.attach_after(waited, asked, network.fresh_session(), &pass, CONNECTED, None);
-    let mailbox = machine.routes.mailbox(&pass, Some(attached.session));
+        machine.hub.attach_after(waited, asked, network.fresh_session(), &permit, CONNECTED, None);
+    let mailbox = machine.routes.mailbox(&permit, Some(attached.session));
     let mailbox = mailbox.expect("there is a route for the path");
     if attached.ready_due {
         mailbox.post(Call::Ready);

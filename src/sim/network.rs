@@ -17,7 +17,7 @@ use tokio::{
 };
 use tracing::Span;
 
-use super::machine::Machine;
+use super::node::SimulatedNode;
 use crate::{
     base::{Tasks, clock},
     hub::Hub,
@@ -51,7 +51,7 @@ pub(super) struct Network {
 
 struct State {
     dice: Dice,
-    machines: Vec<Option<Arc<Machine>>>,
+    machines: Vec<Option<Arc<SimulatedNode>>>,
     /// The blocked directions, as (from, to) places. A place is a node's index, and survives restarts.
     cuts: BTreeSet<(usize, usize)>,
     /// The narrow directions, with the time that each of their lanes takes for a byte.
@@ -109,23 +109,27 @@ impl Network {
     }
 
     /// Returns the node with the index `place`, unless it has crashed.
-    pub(super) fn machine(&self, place: usize) -> Option<Arc<Machine>> {
+    pub(super) fn machine(&self, place: usize) -> Option<Arc<SimulatedNode>> {
         self.state.lock().machines[place].clone()
     }
 
     /// Returns the node with the index `place` or, if it has crashed, the next running one.
-    pub(super) fn machine_from(&self, place: usize) -> Option<Arc<Machine>> {
+    pub(super) fn machine_from(&self, place: usize) -> Option<Arc<SimulatedNode>> {
         let state = self.state.lock();
         let (before, after) = state.machines.split_at(place);
         after.iter().chain(before).flatten().next().cloned()
     }
 
-    pub(super) fn machines(&self) -> Vec<Arc<Machine>> {
+    pub(super) fn machines(&self) -> Vec<Arc<SimulatedNode>> {
         self.state.lock().machines.iter().flatten().cloned().collect()
     }
 
     /// Replaces or removes the node with the index `place`. Returns the node that was there before.
-    pub(super) fn put(&self, place: usize, machine: Option<Machine>) -> Option<Arc<Machine>> {
+    pub(super) fn put(
+        &self,
+        place: usize,
+        machine: Option<SimulatedNode>,
+    ) -> Option<Arc<SimulatedNode>> {
         let before =
             std::mem::replace(&mut self.state.lock().machines[place], machine.map(Arc::new));
         self.changed.notify_waiters();
@@ -221,7 +225,7 @@ impl Network {
     }
 
     /// Returns the node with this id, unless it has crashed.
-    pub(super) fn find(&self, id: NodeId) -> Option<Arc<Machine>> {
+    pub(super) fn find(&self, id: NodeId) -> Option<Arc<SimulatedNode>> {
         self.state.lock().machines.iter().flatten().find(|machine| machine.id() == id).cloned()
     }
 
@@ -371,7 +375,7 @@ const BATCH_BYTES: usize = 64 << 10;
 const UNDER_WAY: usize = 256;
 
 /// When a frame arrives, and its bytes.
-type Parcel = (Instant, Bytes);
+type FrameInFlight = (Instant, Bytes);
 
 /// One direction of one lane of a link. A lane is an ordered stream of frames.
 #[derive(Clone)]
@@ -387,7 +391,7 @@ fn make_links(
     network: &Arc<Network>,
     (a, b): (usize, usize),
     generation: u64,
-    [one, other]: [&Machine; 2],
+    [one, other]: [&SimulatedNode; 2],
 ) {
     let [have, other_have] =
         [one, other].map(|machine| machine.hub.with(|core, _| core.replica().applied().clone()));
@@ -407,7 +411,7 @@ fn make_links(
 }
 
 /// Sends the frames that a node has for another.
-async fn send(wire: Wire, hub: Arc<Hub>, to: NodeId, out: mpsc::Sender<Parcel>) {
+async fn send(wire: Wire, hub: Arc<Hub>, to: NodeId, out: mpsc::Sender<FrameInFlight>) {
     let Wire { network, way, generation, lane } = wire;
     let lanes = hub.lanes(to);
     let mut arrives = clock::now();
@@ -438,7 +442,12 @@ async fn send(wire: Wire, hub: Arc<Hub>, to: NodeId, out: mpsc::Sender<Parcel>) 
 }
 
 /// Passes frames from one node to another, in order. Frames that are under way when the link ends are lost.
-async fn deliver(wire: Wire, hub: Arc<Hub>, from: NodeId, mut parcels: mpsc::Receiver<Parcel>) {
+async fn deliver(
+    wire: Wire,
+    hub: Arc<Hub>,
+    from: NodeId,
+    mut parcels: mpsc::Receiver<FrameInFlight>,
+) {
     let Wire { network, way, generation, .. } = wire;
     while let Some((arrives, bytes)) = parcels.recv().await {
         sleep_until(arrives.into()).await;

@@ -28,16 +28,16 @@ use tokio_tungstenite::{
 use super::{
     Builder, Cluster,
     connection::{Controls, Dialer, Intent},
-    machine::Machine,
     network::Network,
+    node::SimulatedNode,
 };
 use crate::{
     base::clock,
-    hub::{Applicant, Emitted, Payload},
+    hub::{Emitted, Payload, Requester},
     id::{InvalidTopicName, NodeId, Principal, SessionId},
     proto::Holder,
     server::socketio::{
-        Asking, PeerQuestion, Peers, packet,
+        PeerRequest, Peers, ResponseFuture, packet,
         packet::{EnginePacket, Malformed, Sink},
         path_of,
     },
@@ -173,12 +173,12 @@ impl SocketIoClient {
         self.controls.set(Intent::Over);
     }
 
-    /// Returns the names and the arguments of all events, in the order of their arrival. Offsets are left out.
+    /// Returns the names and the arguments of all events, in the order of their join_status. Offsets are left out.
     pub fn received(&self) -> Vec<(String, Arguments)> {
         self.state.lock().received.clone()
     }
 
-    /// Returns the acknowledgements of the client's events, in the order of their arrival.
+    /// Returns the acknowledgements of the client's events, in the order of their join_status.
     pub fn acknowledgements(&self) -> Vec<Arguments> {
         self.state.lock().acknowledgements.clone()
     }
@@ -208,7 +208,7 @@ impl SocketIoClient {
         let network = Arc::clone(&dialer.network);
         let request = Request::get("/socket.io/?EIO=4&transport=websocket").body(());
         let (head, ()) = request.expect("the request is valid").into_parts();
-        let client = Applicant::simulated(head, holder.principal);
+        let client = Requester::simulated(head, holder.principal);
         while !self.state.lock().is_dismissed
             && let Some(machine) = dialer.dial().await
         {
@@ -442,7 +442,7 @@ impl Sink for Vec<Frame> {
 }
 
 /// Connects a node's Socket.IO server to the simulated network, so that it can reach the other nodes.
-pub(super) fn connect_to_network(machine: &Machine, network: &Arc<Network>) {
+pub(super) fn connect_to_network(machine: &SimulatedNode, network: &Arc<Network>) {
     if let Some(endpoint) = &machine.socket_io {
         endpoint.set_peers(Arc::new(SimulatedPeers {
             from: machine.id(),
@@ -462,7 +462,7 @@ impl Peers for SimulatedPeers {
         Some(self.network.upgrade()?.fresh_session())
     }
 
-    fn ask(&self, node: NodeId, question: PeerQuestion) -> Asking<'_> {
+    fn ask(&self, node: NodeId, question: PeerRequest) -> ResponseFuture<'_> {
         Box::pin(async move {
             let network = self.network.upgrade()?;
             sleep(network.latency()).await;

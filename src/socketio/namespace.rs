@@ -25,8 +25,8 @@ use crate::{
     },
     base::{WarningLimiter, clock, logging::warn},
     hub::{
-        Acknowledge, Applicant, Call, Denial, Emitted, Granted, Outline, RefusalCause, Rejection,
-        connection::ClientRequest,
+        Acknowledge, Call, DecodedEvent, Denial, Emitted, Granted, RefusalCause, Rejection,
+        Requester, connection::ClientRequest,
     },
     id::{Principal, TopicName},
     message::{JsonError, Message},
@@ -200,7 +200,7 @@ impl AnyHandler for Namespace {
 
     fn ask_guard<'a>(
         &'a self,
-        applicant: &'a Applicant,
+        requester: &'a Requester,
         topic: &'a TopicName,
         cluster: ClusterHandle,
     ) -> Pin<Box<dyn Future<Output = Result<Granted, Denial>> + Send + 'a>> {
@@ -208,9 +208,9 @@ impl AnyHandler for Namespace {
             let Some(authorize) = &self.authorize else { return Ok(Granted::new()) };
             let granted = Arc::<Mutex<Granted>>::default();
             let visitor = Visitor {
-                applicant: applicant.clone(),
+                requester: requester.clone(),
                 path: topic.clone(),
-                request: applicant.redacted(),
+                request: requester.redacted(),
                 cluster,
                 granted: Arc::clone(&granted),
             };
@@ -253,7 +253,7 @@ impl AnyHandler for Namespace {
                 }
                 Call::Event(event) => self.handle(socket, event).await?,
                 Call::Message(message) | Call::Asked(message, _) => {
-                    if let Some(mut event) = Outline::read(&message, true).into_event() {
+                    if let Some(mut event) = DecodedEvent::read(&message, true).into_event() {
                         event.acknowledge = session.answering();
                         self.handle(socket, event).await?;
                     }
@@ -368,7 +368,7 @@ impl Connected {
 /// A client that wants to connect to a namespace.
 #[derive(Clone, Debug)]
 pub struct Visitor {
-    applicant: Applicant,
+    requester: Requester,
     path: TopicName,
     request: ClientRequest,
     cluster: ClusterHandle,
@@ -382,7 +382,7 @@ impl Visitor {
     ///
     /// [`JsonError::Read`]: the object is not of this type.
     pub fn auth<T: DeserializeOwned>(&self) -> Result<T, JsonError> {
-        read(self.applicant.auth())
+        read(self.requester.auth())
     }
 
     /// Sets an attribute of the client's session, if the client is let in. Handlers read it with
@@ -424,7 +424,7 @@ impl Visitor {
 
     /// Returns who the client is, if the application has authenticated it.
     pub fn principal(&self) -> Option<&Principal> {
-        self.applicant.holder().principal.as_ref()
+        self.requester.holder().principal.as_ref()
     }
 
     /// Returns the request with which the client connected to this node, without its credentials. See
@@ -435,7 +435,7 @@ impl Visitor {
 
     /// Returns that request as it arrived, with all headers and its whole query.
     pub fn http_request(&self) -> &Parts {
-        self.applicant.head()
+        self.requester.head()
     }
 }
 

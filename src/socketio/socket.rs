@@ -17,7 +17,7 @@ use crate::{
         session::Session,
         topic::{JoinError, PublishError, Receipt},
     },
-    hub::Trial,
+    hub::DryRun,
     id::{InvalidTopicName, TopicName},
     message::event::is_reserved,
     message::{JsonError, Message},
@@ -210,7 +210,7 @@ impl Socket {
 /// Waits until a change of rooms holds on all nodes, each of which chooses clients by what it knows.
 pub(super) async fn until_replicated(started: &Started) {
     if let Some(endpoint) = started.get().and_then(Weak::upgrade)
-        && !Trial::is_running()
+        && !DryRun::is_running()
     {
         endpoint.until_replicated().await;
     }

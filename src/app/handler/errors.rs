@@ -86,12 +86,12 @@ impl From<PublishError> for Close {
 pub struct HandlerError {
     pub(crate) close: Close,
     #[cfg_attr(not(feature = "live"), expect(dead_code, reason = "only an `App` asks"))]
-    pub(crate) origin: Origin,
+    pub(crate) origin: ErrorOrigin,
 }
 
 /// The errors that an `App` treats differently from a raw route.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Origin {
+pub(crate) enum ErrorOrigin {
     /// A text that is not the expected JSON. In a raw route, that text is the client's.
     Json,
     /// An invalid name of a user.
@@ -114,7 +114,7 @@ impl From<HandlerError> for Close {
 
 impl From<Close> for HandlerError {
     fn from(close: Close) -> Self {
-        Self { close, origin: Origin::Other }
+        Self { close, origin: ErrorOrigin::Other }
     }
 }
 
@@ -130,10 +130,14 @@ impl<E: Into<Box<dyn StdError + Send + Sync>>> From<E> for HandlerError {
             return Close::from(*refused).into();
         }
         if let Some(invalid) = error.downcast_ref::<JsonError>() {
-            return Self { close: invalid.clone().into(), origin: Origin::Json };
+            return Self { close: invalid.clone().into(), origin: ErrorOrigin::Json };
         }
         let close = Close::of_message(CloseCode::Internal, NOT_HANDLED, &with_causes(&*error));
-        let origin = if error.is::<InvalidPrincipal>() { Origin::Principal } else { Origin::Other };
+        let origin = if error.is::<InvalidPrincipal>() {
+            ErrorOrigin::Principal
+        } else {
+            ErrorOrigin::Other
+        };
         Self { close, origin }
     }
 }

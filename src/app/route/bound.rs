@@ -18,7 +18,10 @@ use futures_util::{FutureExt, future::BoxFuture};
 use http::{Request, Response};
 use parking_lot::Mutex;
 
-use super::{Directory, Params, Route, consents::Consents, internal_error, table::SessionRoute};
+use super::{
+    ClusterLookup, Params, Route, internal_error, permission_cache::CachedPermissions,
+    table::SessionRoute,
+};
 use crate::{
     app::{handler::Retries, session::Session},
     base::{
@@ -27,8 +30,8 @@ use crate::{
         message_of,
     },
     hub::{
-        Allowed, Call, Callee, Denial, Fault, HandlerCall, Pass, RefusalCause, Share, Subject,
-        Visit, counting_topics,
+        AccessPermit, Allowed, BoundHandler, BucketOwner, Call, Denial, HandlerCall, HandlerFault,
+        RefusalCause, RefusedClient, Visit, counting_topics,
     },
     id::{Principal, PushKey, SessionId, TopicName},
     message::refusal::code,
@@ -42,8 +45,8 @@ const READY_ELSEWHERE_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) struct BoundSession {
     pub(super) session: Session,
     pub(super) route: Arc<SessionRoute>,
-    pub(super) share: Share,
-    pub(super) consents: Consents,
+    pub(super) share: BucketOwner,
+    pub(super) permissions: CachedPermissions,
     /// True if the session's own path is a channel of an `App`. Its messages then pass the gate as those to any channel do.
     pub(super) is_channel: bool,
     /// The route of the channel whose handler runs, or has just failed.
@@ -59,7 +62,7 @@ pub(super) struct BoundSession {
 
 impl BoundSession {
     pub(super) fn new(
-        directory: &Arc<Directory>,
+        directory: &Arc<ClusterLookup>,
         id: SessionId,
         path: &str,
         principal: Option<&Principal>,
@@ -68,12 +71,22 @@ impl BoundSession {
     }
 
     /// Binds the handler of a topic to a client that has just passed its gate.
-    pub(super) fn admitted(directory: &Arc<Directory>, id: SessionId, pass: &Pass) -> Option<Self> {
-        Self::with_access(directory, id, pass.topic(), pass.principal(), pass.allowed().cloned())
+    pub(super) fn admitted(
+        directory: &Arc<ClusterLookup>,
+        id: SessionId,
+        permit: &AccessPermit,
+    ) -> Option<Self> {
+        Self::with_access(
+            directory,
+            id,
+            permit.topic(),
+            permit.principal(),
+            permit.allowed().cloned(),
+        )
     }
 
     fn with_access(
-        directory: &Arc<Directory>,
+        directory: &Arc<ClusterLookup>,
         id: SessionId,
         path: &str,
         principal: Option<&Principal>,
@@ -95,7 +108,7 @@ impl BoundSession {
             session,
             is_channel: route.handler().is_channel(),
             route,
-            consents: Consents::default(),
+            permissions: CachedPermissions::default(),
             channel_route: Mutex::default(),
             was_ready: false.into(),
             has_left_push: false.into(),
@@ -104,12 +117,15 @@ impl BoundSession {
     }
 
     /// Binds the handler to a client without a session, for one request.
-    pub(super) fn of_visitor(directory: &Arc<Directory>, pass: &Pass) -> Option<Self> {
-        let id = pass.visitor().map_or_else(SessionId::random, |(id, _)| *id);
-        let mut bound = Self::admitted(directory, id, pass)?;
-        bound.share = directory.hub.gate().limiter().share_of_visitor(pass);
+    pub(super) fn of_visitor(
+        directory: &Arc<ClusterLookup>,
+        permit: &AccessPermit,
+    ) -> Option<Self> {
+        let id = permit.visitor().map_or_else(SessionId::random, |(id, _)| *id);
+        let mut bound = Self::admitted(directory, id, permit)?;
+        bound.share = directory.hub.gate().limiter().share_of_visitor(permit);
         bound.was_ready = true.into(); // The gate has called `ready`, or a guard has decided instead.
-        bound._visit = pass.visitor().map(|(_, visit)| Arc::clone(visit));
+        bound._visit = permit.visitor().map(|(_, visit)| Arc::clone(visit));
         Some(bound)
     }
 
@@ -209,7 +225,7 @@ impl BoundSession {
             // The client may have reconnected or left since this was queued. Report its current state.
             Call::Detached(_) => match hub.absence(self.id()) {
                 Some(why) => {
-                    if hub.look(|core| core.is_taking_over(self.id())) {
+                    if hub.read(|core| core.is_taking_over(self.id())) {
                         self.keep_request();
                     }
                     self.route.handler().call(&self.session, Call::Detached(why)).await
@@ -219,7 +235,7 @@ impl BoundSession {
             Call::Resumed if hub.absence(self.id()).is_some() => Ok(()),
             Call::Subscribed(_) | Call::Unsubscribed(_) => Box::pin(self.tell_channel(call)).await,
             Call::Disconnect(_) if hub.gate().covers_any() => {
-                for topic in hub.look(|core| core.replica().channels_of(self.id())) {
+                for topic in hub.read(|core| core.replica().channels_of(self.id())) {
                     let _ = Box::pin(self.tell_channel(Call::Unsubscribed(topic))).await; // The session is over.
                 }
                 self.route.handler().call(&self.session, call).await
@@ -282,12 +298,12 @@ impl BoundSession {
     async fn ready(&self) -> Result<(), Close> {
         let id = self.id();
         let hub = self.session.hub();
-        if hub.look(|core| may_be_ready_elsewhere(core, id)) {
+        if hub.read(|core| may_be_ready_elsewhere(core, id)) {
             // Boxed, because this is rare, and the timer would enlarge every call's future.
             let news = hub.until(|core| !may_be_ready_elsewhere(core, id));
             let _ = Box::pin(tokio::time::timeout(READY_ELSEWHERE_TIMEOUT, news)).await;
         }
-        let (is_open, known) = hub.look(|core| {
+        let (is_open, known) = hub.read(|core| {
             let replica = core.replica();
             (replica.session(id).is_some(), replica.session_or_closed(id).map(|known| known.ready))
         });
@@ -349,7 +365,7 @@ impl BoundSession {
             return true;
         }
         let is_dismissed = || {
-            let closed = directory.hub.look(|core| core.replica().closed(self.id()));
+            let closed = directory.hub.read(|core| core.replica().closed(self.id()));
             closed.is_some_and(|closed| closed.reason == CloseReason::Application)
         };
         if !is_dismissed() {
@@ -366,8 +382,8 @@ impl BoundSession {
         self.session.directory().metered(self.share, call)
     }
 
-    pub(super) fn subject(&self) -> Subject {
-        Subject {
+    pub(super) fn subject(&self) -> RefusedClient {
+        RefusedClient {
             route: Some(Arc::clone(&self.route.template)),
             topic: Some(self.session.path().clone()),
             principal: self.session.principal().cloned(),
@@ -376,10 +392,10 @@ impl BoundSession {
     }
 
     /// Returns the subject of what concerns one of the session's channels.
-    pub(super) fn subject_in(&self, topic: &TopicName) -> Subject {
+    pub(super) fn subject_in(&self, topic: &TopicName) -> RefusedClient {
         let route = self.session.directory().table.sessions_at(topic);
         let route = route.map(|route| Arc::clone(&route.template));
-        Subject { route, topic: Some(topic.clone()), ..self.subject() }
+        RefusedClient { route, topic: Some(topic.clone()), ..self.subject() }
     }
 }
 
@@ -395,11 +411,11 @@ impl Panicked {
 
 impl Drop for BoundSession {
     fn drop(&mut self) {
-        self.session.directory().applicants.release(self.id());
+        self.session.directory().requesters.release(self.id());
     }
 }
 
-impl Callee for BoundSession {
+impl BoundHandler for BoundSession {
     /// Each kind of call has a future of its own, so that the frequent ones allocate no room for the others.
     fn call(&self, call: Call) -> BoxFuture<'_, Result<(), Close>> {
         match call {
@@ -413,33 +429,33 @@ impl Callee for BoundSession {
         self.abort(close, None);
     }
 
-    fn log(&self, fault: Fault<'_>) {
+    fn log(&self, fault: HandlerFault<'_>) {
         let failed = self.channel_route.lock().take().unwrap_or_else(|| Arc::clone(&self.route));
         let route = &*failed.template;
         let session = self.session.id().to_string();
         let session = &session[..8];
         match fault {
-            Fault::Error(Close { code, reason, .. }) => {
+            HandlerFault::Error(Close { code, reason, .. }) => {
                 if let Some(sessions) = failed.ended.count(clock::now()) {
                     warn!(route, session, ?code, %reason, sessions, "handler ended the session");
                 }
             }
-            Fault::Message(cause) => {
+            HandlerFault::Message(cause) => {
                 if let Some(messages) = failed.failed.count(clock::now()) {
                     warn!(route, session, cause, messages, "handler failed, session goes on");
                 }
             }
-            Fault::Refusal(cause) => debug!(route, session, cause, "message refused"),
-            Fault::Panic(panic) => {
+            HandlerFault::Refusal(cause) => debug!(route, session, cause, "message refused"),
+            HandlerFault::Panic(panic) => {
                 error!(route, session, panic, "handler panicked, session closed (1011)");
             }
         }
     }
 }
 
-impl Directory {
+impl ClusterLookup {
     /// Waits until a client's rate limits allow its next message, or the node shuts down.
-    pub(super) async fn slow_down(&self, share: Share, subject: &Subject) {
+    pub(super) async fn slow_down(&self, share: BucketOwner, subject: &RefusedClient) {
         let gate = self.hub.gate();
         while let Some((wait, cause)) = gate.limiter().wait(share, clock::now()) {
             gate.refusals().slow(subject, cause);
@@ -450,7 +466,7 @@ impl Directory {
     }
 
     /// Runs a handler, and charges the topics that it opens to its client.
-    pub(super) async fn metered<T>(&self, share: Share, call: impl Future<Output = T>) -> T {
+    pub(super) async fn metered<T>(&self, share: BucketOwner, call: impl Future<Output = T>) -> T {
         let (result, topics) = counting_topics(call).await;
         if topics > 0 {
             self.hub.gate().limiter().charge_topics(share, topics, clock::now());

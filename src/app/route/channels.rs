@@ -14,17 +14,21 @@ use tracing::Span;
 
 use super::{
     bound::BoundSession,
-    rights::{adopt_unrecorded, pauses},
+    reauthorization::{adopt_unrecorded, pauses},
 };
 use crate::{
     app::{topic::JoinError, users::topic_of},
     base::clock,
-    hub::{Denial, Intent, Pass, REUSED_FOR, Refusal, Share, current_question, set_answered},
+    hub::{
+        AccessPermit, BucketOwner, Denial, Intent, REUSED_FOR, Refusal, current_question,
+        set_answered,
+    },
     id::{Answer, Cause, MessageId, PushKey, SessionId, TopicName},
     message::Message,
     message::refusal::code,
     proto::{
-        AttachmentKey, Choice, Close, Core, Memberships, Position, Recipients, SessionState, Turns,
+        AttachmentKey, Choice, Close, Core, Memberships, Position, PushScheduler, Recipients,
+        SessionState,
         wire::channels::{
             ATTRIBUTE, OWN_USER, Outcome, PLAIN, PlannedPage, Request, USERS, WITH_PRESENCE, Wanted,
         },
@@ -46,7 +50,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(10);
 const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
 
 /// What a client is told if its session has not joined a topic.
-type Refused = Box<Outcome>;
+type JoinRefusal = Box<Outcome>;
 
 impl BoundSession {
     pub(super) async fn change_channels(&self, request: Request) -> Result<(), Close> {
@@ -66,7 +70,7 @@ impl BoundSession {
         });
         left?;
         let is_ready = self.wait_for_ready().await;
-        let earlier = hub.look(|core| Turns::last_before(core, id, &question));
+        let earlier = hub.read(|core| PushScheduler::last_before(core, id, &question));
         let deciding =
             subscribe.iter().map(|wanted| self.outcome_of(wanted, is_ready, earlier.as_ref()));
         let outcomes: Vec<_> =
@@ -104,7 +108,7 @@ impl BoundSession {
                 inbox.is_some_and(|inbox| inbox.open().any(|push| push.is_request()))
             };
             let end = clock::now() + ANSWERED_WITHIN;
-            while clock::now() < end && hub.look(is_answering) {
+            while clock::now() < end && hub.read(is_answering) {
                 tokio::time::sleep(LOOK_EVERY).await;
             }
             let reason = refusal.encode();
@@ -133,7 +137,7 @@ impl BoundSession {
             _ => core.attachment_of(self.id()).is_none().then_some(false),
         };
         for pause in pauses() {
-            match self.session.hub().look(is_ready) {
+            match self.session.hub().read(is_ready) {
                 Some(is_ready) => return is_ready,
                 None => tokio::time::sleep(pause).await,
             }
@@ -142,18 +146,18 @@ impl BoundSession {
     }
 
     fn is_open(&self, key: &PushKey) -> bool {
-        self.session.hub().look(|core| core.replica().is_open_push(self.id(), key))
+        self.session.hub().read(|core| core.replica().is_open_push(self.id(), key))
     }
 
     /// Returns whether the session reads a topic whatever its client wants.
     fn is_joined_anyway(&self, name: &str) -> bool {
         let Ok(topic) = TopicName::parse(name) else { return false };
-        let choice = self.session.hub().look(|core| core.replica().choice(self.id(), &topic));
+        let choice = self.session.hub().read(|core| core.replica().choice(self.id(), &topic));
         choice.is_some_and(|choice| !choice.is_gated() || choice.has(Choice::APPLICATION))
     }
 
     /// Returns the topic that a client means by a channel's name.
-    fn channel_topic(&self, name: &str) -> Result<TopicName, Refused> {
+    fn channel_topic(&self, name: &str) -> Result<TopicName, JoinRefusal> {
         if name == OWN_USER {
             let anonymous = || {
                 let why = Refusal::new("only a client that has signed in has a user");
@@ -175,15 +179,15 @@ impl BoundSession {
         &self,
         wanted: &Wanted,
         earlier: Option<&PushKey>,
-    ) -> Result<Outcome, Refused> {
+    ) -> Result<Outcome, JoinRefusal> {
         let topic = self.channel_topic(&wanted.topic)?;
-        let applicants = &self.session.directory().applicants;
+        let requesters = &self.session.directory().requesters;
         let put_off = |key| {
-            applicants.doubt(self.id(), &topic, key);
+            requesters.doubt(self.id(), &topic, key);
             undecided(wanted)
         };
         // A client that keeps pushing must get its refusal, so only the pushes before its first request count.
-        let earlier = match applicants.take_doubt(self.id(), &topic) {
+        let earlier = match requesters.take_doubt(self.id(), &topic) {
             Some(key) if self.is_open(&key) => return Err(put_off(key)),
             Some(_) => None,
             None => earlier,
@@ -192,17 +196,17 @@ impl BoundSession {
         let limiter = hub.gate().limiter();
         let reading = limiter.share_for_reading(self.session.path(), &topic, self.id());
         let opening = limiter.share_of(&topic, self.id(), principal);
-        let (key, exists, was_member) = hub.look(|core| {
+        let (key, exists, was_member) = hub.read(|core| {
             let exists = core.replica().topics().find(&topic).is_some();
             (core.attachment_of(self.id()), exists, core.replica().is_member(self.id(), &topic))
         });
         self.check_rates(&topic, reading, Some(opening).filter(|_| !exists))?;
         let outcome = async {
-            let pass = self.admit(&topic).await.map_err(|refused| match earlier {
+            let permit = self.admit(&topic).await.map_err(|refused| match earlier {
                 Some(key) if !refused.again && !refused.renew => put_off(key.clone()),
                 _ => refused,
             })?;
-            self.begin_channel(key, &topic, wanted, pass)
+            self.begin_channel(key, &topic, wanted, permit)
         };
         let outcome = outcome.await;
         if was_member
@@ -225,9 +229,9 @@ impl BoundSession {
     fn check_rates(
         &self,
         topic: &TopicName,
-        reading: Share,
-        opening: Option<Share>,
-    ) -> Result<(), Refused> {
+        reading: BucketOwner,
+        opening: Option<BucketOwner>,
+    ) -> Result<(), JoinRefusal> {
         let gate = self.session.hub().gate();
         let checked = gate.limiter().check(reading, clock::now()).and_then(|()| {
             opening.map_or(Ok(()), |opening| gate.limiter().check_topics(opening, clock::now()))
@@ -238,26 +242,26 @@ impl BoundSession {
     }
 
     /// Asks the gate whether this session may subscribe. The topic of its own user needs no pass.
-    async fn admit(&self, topic: &TopicName) -> Result<Option<Pass>, Refused> {
+    async fn admit(&self, topic: &TopicName) -> Result<Option<AccessPermit>, JoinRefusal> {
         let directory = self.session.directory();
         let gate = directory.hub.gate();
-        let latest = directory.applicants.latest(self.id());
+        let latest = directory.requesters.latest(self.id());
         if topic.starts_with(USERS) {
-            if let Some((applicant, _)) = latest.filter(|(_, at)| *at + REUSED_FOR <= clock::now())
+            if let Some((requester, _)) = latest.filter(|(_, at)| *at + REUSED_FOR <= clock::now())
             {
-                let confirmed = gate.confirm_user(&applicant, self.session.path()).await;
+                let confirmed = gate.confirm_user(&requester, self.session.path()).await;
                 confirmed.map_err(|denial| of_denial(&denial))?;
             }
             return Ok(None);
         }
         // A node that has adopted the session lacks the request that guards read.
-        let is_away = || directory.hub.look(|core| core.attachment_of(self.id())).is_none();
+        let is_away = || directory.hub.read(|core| core.attachment_of(self.id())).is_none();
         if latest.is_none() && gate.covers(topic) && is_away() {
             return Err(moving());
         }
-        let applicant = latest.map_or_else(|| self.session.applicant(), |(applicant, _)| applicant);
-        let pass = directory.admit_to_channel(&applicant, topic, Intent::Subscribe).await;
-        pass.map(Some).map_err(|denial| of_denial(&denial))
+        let requester = latest.map_or_else(|| self.session.requester(), |(requester, _)| requester);
+        let permit = directory.admit_to_channel(&requester, topic, Intent::Subscribe).await;
+        permit.map(Some).map_err(|denial| of_denial(&denial))
     }
 
     /// Does what the client wants, now that the gate has agreed for the connection `key`. A client that polls may be on
@@ -267,11 +271,12 @@ impl BoundSession {
         key: Option<AttachmentKey>,
         topic: &TopicName,
         wanted: &Wanted,
-        pass: Option<Pass>,
-    ) -> Result<Outcome, Refused> {
+        permit: Option<AccessPermit>,
+    ) -> Result<Outcome, JoinRefusal> {
         let (directory, hub, id) = (self.session.directory(), self.session.hub(), self.id());
-        let readonly =
-            pass.as_ref().map_or(Some("only the application sends to a user"), Pass::read_only);
+        let readonly = permit
+            .as_ref()
+            .map_or(Some("only the application sends to a user"), AccessPermit::read_only);
         let mut outcome = Outcome { readonly: readonly.map(str::to_owned), ..Outcome::default() };
         if let Some(before) = &wanted.before {
             Position::parse_token(before).map_err(|error| refusal(&error.to_string()))?;
@@ -283,8 +288,8 @@ impl BoundSession {
         }
         let choice = if shown.is_some() { Choice::CHANNEL_WITH_PRESENCE } else { Choice::CHANNEL };
         let choice = if readonly.is_some() { choice.read_only() } else { choice };
-        if let Some(pass) = &pass {
-            pass.show(hub, id);
+        if let Some(permit) = &permit {
+            permit.show(hub, id);
         }
         let question = current_question(id);
         let here = hub.with(|core, now| {
@@ -298,7 +303,7 @@ impl BoundSession {
             }
             Ok(key.filter(|&key| core.attachment_of(id) == Some(key)))
         })?;
-        if pass.is_some_and(|pass| pass.is_outdated(hub)) {
+        if permit.is_some_and(|permit| permit.is_outdated(hub)) {
             let _ = hub.with(|core, now| Memberships::of(core, id).withdraw(topic, None, now));
             return Err(Box::new(Outcome { again: true, ..Outcome::default() }));
         }
@@ -318,7 +323,7 @@ fn join(
     wanted: &Wanted,
     outcome: &mut Outcome,
     now: Instant,
-) -> Result<(), Refused> {
+) -> Result<(), JoinRefusal> {
     let mut kept = core.replica().topics().history_of(topic).messages > 0;
     let mut from = None;
     let mut gap = None;
@@ -379,17 +384,17 @@ fn with_page(outcome: Outcome, topic: &TopicName, wanted: &Wanted) -> Outcome {
     Outcome { error, again: true, page: Some(Box::new(page)), ..Outcome::default() }
 }
 
-fn refusal(error: &str) -> Refused {
+fn refusal(error: &str) -> JoinRefusal {
     Box::new(Outcome { error: Some(error.to_owned()), ..Outcome::default() })
 }
 
-fn of_denial(denial: &Denial) -> Refused {
+fn of_denial(denial: &Denial) -> JoinRefusal {
     let (again, renew) = (!denial.is_decision(), denial.is_about_credential());
     Box::new(Outcome { again, renew, ..Outcome::of_refusal(&denial.to_refusal()) })
 }
 
 /// Returns the outcome that makes a client ask again. For a page it pauses first, and has a reason to give up with.
-fn undecided(wanted: &Wanted) -> Refused {
+fn undecided(wanted: &Wanted) -> JoinRefusal {
     let error =
         wanted.before.is_some().then(|| "earlier pushes are still being handled".to_owned());
     Box::new(Outcome { error, again: true, ..Outcome::default() })
@@ -399,6 +404,6 @@ fn is_undecided(outcome: &Outcome) -> bool {
     outcome.again && outcome.error.is_none() && outcome.page.is_none()
 }
 
-fn moving() -> Refused {
+fn moving() -> JoinRefusal {
     Box::new(Outcome { again: true, ..*refusal("the client is moving to another node") })
 }

@@ -11,12 +11,15 @@ use std::time::{Duration, Instant};
 
 use super::{
     bound::BoundSession,
-    consents::{Asked, Consent},
-    rights::pauses,
+    permission_cache::{CachedPermission, PermissionCheck},
+    reauthorization::pauses,
 };
 use crate::{
     base::clock,
-    hub::{Call, Denial, Intent, Pass, Refusal, RefusalCause, Subject, tell, tell_failure},
+    hub::{
+        AccessPermit, Call, Denial, Intent, Refusal, RefusalCause, RefusedClient, tell,
+        tell_failure,
+    },
     id::{PushKey, TopicName},
     message::Message,
     proto::{
@@ -31,7 +34,7 @@ const RENEWAL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How a session stands while one of its pushes waits.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Standing {
+enum SessionPhase {
     /// Its client is connected here.
     Connected,
     /// Its client may come back, here or elsewhere, with a newer request.
@@ -46,8 +49,8 @@ enum Standing {
 
 /// What decides how the gate is asked about a stored push.
 #[derive(Clone, Copy, Debug)]
-struct Case {
-    standing: Standing,
+struct CheckContext {
+    phase: SessionPhase,
     intent: Intent,
     /// True if the gate had let the session write to the channel when the push was accepted, or has done so since.
     is_from_writer: bool,
@@ -87,22 +90,22 @@ impl BoundSession {
         key: Option<&PushKey>,
     ) -> Option<Result<(), Close>> {
         let is_fleeting = key.is_none() && matches!(call, Call::Message(_));
-        let pass = match key {
+        let permit = match key {
             Some(key) => self.admit_stored(topic, key).await?,
             None => self.admit_unstored(topic).await,
         };
-        let pass = match pass {
-            Ok(pass) => pass,
+        let permit = match permit {
+            Ok(permit) => permit,
             Err(denial) => {
                 // A call whose guard cannot decide is not dropped: it runs again, or its client learns why not.
-                let is_ending = || self.session.hub().look(|core| core.is_ending(self.id()));
+                let is_ending = || self.session.hub().read(|core| core.is_ending(self.id()));
                 if !denial.is_undecided() || is_ending() {
                     self.report_denial(topic, key, &denial);
                 }
                 return Some(Err(denial.to_refusal().into()));
             }
         };
-        match Self::admitted(self.session.directory(), self.id(), &pass) {
+        match Self::admitted(self.session.directory(), self.id(), &permit) {
             // A fleeting call that waited for its rate would be stale, and would delay all calls behind it.
             Some(channel) if is_fleeting && channel.exceeds_own_rate(self) => Some(Ok(())),
             Some(channel) => Some(channel.handle_from(self, call).await),
@@ -113,40 +116,44 @@ impl BoundSession {
         }
     }
 
-    async fn admit_unstored(&self, topic: &TopicName) -> Result<Pass, Denial> {
-        let (directory, applicant) = (self.session.directory(), self.session.applicant());
+    async fn admit_unstored(&self, topic: &TopicName) -> Result<AccessPermit, Denial> {
+        let (directory, requester) = (self.session.directory(), self.session.requester());
         let hub = &directory.hub;
-        directory.check_open(&applicant, topic)?;
-        let asked = (self.id(), topic, hub.look(|core| self.intent_for(core, topic)));
-        hub.gate().admit_again(hub, directory, &applicant, asked).await
+        directory.check_open(&requester, topic)?;
+        let asked = (self.id(), topic, hub.read(|core| self.intent_for(core, topic)));
+        hub.gate().admit_again(hub, directory, &requester, asked).await
     }
 
     /// Waits for the gate's decision about a stored push. Returns `None` if the push is left to another node.
-    async fn admit_stored(&self, topic: &TopicName, key: &PushKey) -> Option<Result<Pass, Denial>> {
-        use Standing::{Away, Connected, Elsewhere, Ended, Ending};
+    async fn admit_stored(
+        &self,
+        topic: &TopicName,
+        key: &PushKey,
+    ) -> Option<Result<AccessPermit, Denial>> {
+        use SessionPhase::{Away, Connected, Elsewhere, Ended, Ending};
         let (directory, hub) = (self.session.directory(), self.session.hub());
         if !hub.gate().covers(topic)
-            && let Err(denial) = directory.check_open(&self.session.applicant(), topic)
+            && let Err(denial) = directory.check_open(&self.session.requester(), topic)
         {
             return Some(Err(denial));
         }
         let mut give_up_at: Option<Instant> = None;
         let mut renewed_by: Option<Instant> = None;
         for pause in pauses() {
-            let case = hub.look(|core| self.case(core, topic, key))?;
+            let case = hub.read(|core| self.case(core, topic, key))?;
             let answer = self.ask_gate(topic, case).await;
-            let (standing, kept) =
-                hub.look(|core| Some((self.standing(core, key)?, core.limits().session_kept)))?;
+            let (phase, kept) =
+                hub.read(|core| Some((self.phase(core, key)?, core.limits().session_kept)))?;
             let Err(denial) = &answer else { return Some(answer) };
             // The client may have a newer request, or its credential has ended with its session. But a client that
             // polls is elsewhere after each slow answer, and must still get its refusal.
-            if standing != case.standing && (case.standing, standing) != (Connected, Elsewhere) {
+            if phase != case.phase && (case.phase, phase) != (Connected, Elsewhere) {
                 continue;
             }
             let now = clock::now();
-            let is_decided = match case.standing {
+            let is_decided = match case.phase {
                 Connected if denial.is_about_credential() => {
-                    standing == Connected
+                    phase == Connected
                         && *renewed_by.get_or_insert_with(|| self.ask_for_renewal(topic)) <= now
                 }
                 Connected => {
@@ -159,7 +166,7 @@ impl BoundSession {
             if is_decided {
                 return Some(answer);
             }
-            if standing == Elsewhere {
+            if phase == Elsewhere {
                 return None; // The owner has the client's latest request.
             }
             directory.clients.until_cancelled(tokio::time::sleep(pause)).await?;
@@ -168,19 +175,23 @@ impl BoundSession {
     }
 
     /// Asks the gate about a stored push.
-    async fn ask_gate(&self, topic: &TopicName, case: Case) -> Result<Pass, Denial> {
+    async fn ask_gate(
+        &self,
+        topic: &TopicName,
+        case: CheckContext,
+    ) -> Result<AccessPermit, Denial> {
         let directory = self.session.directory();
-        let mut applicant = self.session.applicant();
+        let mut requester = self.session.requester();
         // The request may be on a node that has died.
-        let lacks_request = !applicant.has_request() && directory.hub.gate().authenticate.is_some();
-        let user = applicant.holder().principal.as_ref();
+        let lacks_request = !requester.has_request() && directory.hub.gate().authenticate.is_some();
+        let user = requester.holder().principal.as_ref();
         let has_expired =
             user.and_then(|user| user.time_left(clock::calendar())) == Some(Duration::ZERO);
         // A sign-out revokes the credential. The push is still that of its sender.
         if case.is_from_writer
-            && (lacks_request && !has_expired || case.standing == Standing::Ended)
+            && (lacks_request && !has_expired || case.phase == SessionPhase::Ended)
         {
-            applicant.vouch_for(topic);
+            requester.vouch_for(topic);
         } else if lacks_request && has_expired {
             let reason = "the client's credential has expired, and the client is gone";
             return Err(Denial::new(RefusalCause::Authentication, reason));
@@ -189,17 +200,17 @@ impl BoundSession {
             return Err(Denial::new(RefusalCause::Authentication, reason));
         }
         let is_remembered = directory.hub.gate().remembers_any()
-            && (case.standing, case.intent) == (Standing::Connected, Intent::Member)
+            && (case.phase, case.intent) == (SessionPhase::Connected, Intent::Member)
             && !lacks_request;
-        let asked = is_remembered.then(|| Asked::now(&applicant));
-        let pass = directory.admit_to_channel(&applicant, topic, case.intent).await?;
+        let asked = is_remembered.then(|| PermissionCheck::now(&requester));
+        let permit = directory.admit_to_channel(&requester, topic, case.intent).await?;
         if let Some(asked) = asked
-            && !directory.hub.gate().remembers(&pass).is_zero()
-            && let Some(channel) = Self::admitted(directory, self.id(), &pass)
+            && !directory.hub.gate().remembers(&permit).is_zero()
+            && let Some(channel) = Self::admitted(directory, self.id(), &permit)
         {
-            self.consents.keep(Consent::new(channel, &pass, asked), clock::now());
+            self.permissions.keep(CachedPermission::new(channel, &permit, asked), clock::now());
         }
-        Ok(pass)
+        Ok(permit)
     }
 
     /// Asks the client to connect again, with its latest credential. Returns until when it has time for that.
@@ -218,10 +229,10 @@ impl BoundSession {
     }
 
     /// Returns `None` if a push no longer waits.
-    fn case(&self, core: &Core, topic: &TopicName, key: &PushKey) -> Option<Case> {
+    fn case(&self, core: &Core, topic: &TopicName, key: &PushKey) -> Option<CheckContext> {
         let facts = core.replica().open_push(self.id(), key)?.facts;
-        Some(Case {
-            standing: self.standing(core, key)?,
+        Some(CheckContext {
+            phase: self.phase(core, key)?,
             intent: self.intent_for(core, topic),
             is_from_writer: facts.is_from_writer
                 || topic == self.session.path() && self.is_channel
@@ -230,21 +241,21 @@ impl BoundSession {
     }
 
     /// Returns `None` if a push no longer waits, because another node has handled it or the session has ended.
-    fn standing(&self, core: &Core, key: &PushKey) -> Option<Standing> {
+    fn phase(&self, core: &Core, key: &PushKey) -> Option<SessionPhase> {
         let id = self.id();
         if !core.replica().is_open_push(id, key) {
             return None;
         }
         Some(if core.replica().is_ended(id) {
-            Standing::Ended
+            SessionPhase::Ended
         } else if core.replica().owner(id) != Some(core.id()) {
-            Standing::Elsewhere
+            SessionPhase::Elsewhere
         } else if core.is_ending(id) {
-            Standing::Ending
+            SessionPhase::Ending
         } else if core.attachment_of(id).is_some() {
-            Standing::Connected
+            SessionPhase::Connected
         } else {
-            Standing::Away
+            SessionPhase::Away
         })
     }
 
@@ -276,7 +287,7 @@ impl BoundSession {
     /// Refuses a message that no route can take. `key` is that of its push, if it is stored.
     fn refuse_stray(
         &self,
-        subject: &Subject,
+        subject: &RefusedClient,
         key: Option<&PushKey>,
         reason: String,
     ) -> Option<Result<(), Close>> {
@@ -287,9 +298,9 @@ impl BoundSession {
     }
 
     /// Records that no handler gets an acknowledged push.
-    fn count_drop(&self, subject: &Subject, denial: &Denial) {
+    fn count_drop(&self, subject: &RefusedClient, denial: &Denial) {
         let hub = self.session.hub();
-        let is_told = !hub.look(|core| core.is_ending(self.id()));
+        let is_told = !hub.read(|core| core.is_ending(self.id()));
         hub.gate().refusals().drop_push(subject, denial, is_told);
     }
 }

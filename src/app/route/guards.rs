@@ -5,7 +5,7 @@ use std::{panic::AssertUnwindSafe, sync::Arc};
 use futures_util::{FutureExt, future::BoxFuture};
 use tracing::Span;
 
-use super::{Directory, Route, bound::BoundSession};
+use super::{ClusterLookup, Route, bound::BoundSession};
 use crate::{
     app::{
         handler::AnyHandler,
@@ -13,12 +13,12 @@ use crate::{
         session::{ClusterHandle, Session},
     },
     base::{logging::error, message_of},
-    hub::{Applicant, Call, Denial, Granted, GuardedRoute, Intent, RouteGuards, Trial, Visit},
+    hub::{Call, Denial, DryRun, Granted, GuardedRoute, Intent, Requester, RouteGuards, Visit},
     id::{SessionId, TopicName},
     proto::{Close, CloseReason},
 };
 
-impl RouteGuards for Arc<Directory> {
+impl RouteGuards for Arc<ClusterLookup> {
     fn route_of(&self, topic: &TopicName) -> Option<GuardedRoute> {
         Some(match self.table.at(topic)?.value {
             Route::Sessions(route) => GuardedRoute {
@@ -37,7 +37,7 @@ impl RouteGuards for Arc<Directory> {
 
     fn ask_guard<'a>(
         &'a self,
-        applicant: &'a Applicant,
+        requester: &'a Requester,
         topic: &'a TopicName,
     ) -> BoxFuture<'a, Result<Granted, Denial>> {
         Box::pin(async move {
@@ -45,7 +45,7 @@ impl RouteGuards for Arc<Directory> {
                 Some(route) => {
                     route
                         .handler()
-                        .ask_guard(applicant, topic, ClusterHandle::new(Self::clone(self)))
+                        .ask_guard(requester, topic, ClusterHandle::new(Self::clone(self)))
                         .await
                 }
                 None => Ok(Granted::new()),
@@ -55,12 +55,12 @@ impl RouteGuards for Arc<Directory> {
 
     fn try_ready<'a>(
         &'a self,
-        applicant: &'a Applicant,
+        requester: &'a Requester,
         topic: &'a TopicName,
         session: SessionId,
     ) -> BoxFuture<'a, Result<Option<Visit>, Close>> {
         Box::pin(async move {
-            let principal = applicant.holder().principal.as_ref();
+            let principal = requester.holder().principal.as_ref();
             let Some(bound) = BoundSession::new(self, session, topic, principal) else {
                 return Ok(None);
             };
@@ -68,13 +68,13 @@ impl RouteGuards for Arc<Directory> {
             if !handler.has_ready() {
                 return Ok(None);
             }
-            let trial = Trial::new(session, applicant.redacted());
+            let dry_run = DryRun::new(session, requester.redacted());
             let session = bound.session.clone();
             let mut visit =
-                TrialVisit { session, handler, trial, reason: CloseReason::Application };
-            let TrialVisit { session, handler, trial, .. } = &visit;
-            trial.run(handler.call(session, Call::Ready)).await?;
-            if let Some(close) = trial.closed.lock().take() {
+                DryRunVisit { session, handler, dry_run, reason: CloseReason::Application };
+            let DryRunVisit { session, handler, dry_run, .. } = &visit;
+            dry_run.run(handler.call(session, Call::Ready)).await?;
+            if let Some(close) = dry_run.closed.lock().take() {
                 return Err(close);
             }
             visit.reason = CloseReason::Client;
@@ -84,21 +84,21 @@ impl RouteGuards for Arc<Directory> {
 }
 
 /// A client without a session, for whom `ready` was called. Dropping this calls `disconnect`.
-struct TrialVisit {
+struct DryRunVisit {
     session: Session,
     handler: Arc<dyn AnyHandler>,
-    trial: Arc<Trial>,
+    dry_run: Arc<DryRun>,
     reason: CloseReason,
 }
 
-impl Drop for TrialVisit {
+impl Drop for DryRunVisit {
     fn drop(&mut self) {
         let session = self.session.clone();
         let handler = Arc::clone(&self.handler);
-        let trial = Arc::clone(&self.trial);
+        let dry_run = Arc::clone(&self.dry_run);
         let call = Call::Disconnect(self.reason);
         self.session.spawn(Span::current(), async move {
-            let parting = trial.run(async { handler.call(&session, call).await });
+            let parting = dry_run.run(async { handler.call(&session, call).await });
             if let Err(panic) = AssertUnwindSafe(parting).catch_unwind().await {
                 let path = session.path().as_str();
                 let panic = message_of(&*panic);
@@ -115,10 +115,10 @@ impl Session {
     /// and an empty request.
     pub(crate) async fn pass_gate(&self, topic: &TopicName, is_write: bool) -> Result<(), Denial> {
         let directory = self.directory();
-        let applicant = self.applicant();
+        let requester = self.requester();
         let hub = &directory.hub;
         let intent = Intent::Further { is_write };
-        hub.gate().admit(hub, directory, &applicant, topic, intent).await.map(drop)
+        hub.gate().admit(hub, directory, &requester, topic, intent).await.map(drop)
     }
 
     /// Joins a topic whose name may come from this session's client, if the gate agrees. It is asked again at each
@@ -131,10 +131,10 @@ impl Session {
         use crate::proto::{Choice, Memberships};
         let (directory, hub, id) = (self.directory(), self.hub(), self.id());
         loop {
-            let key = hub.look(|core| core.attachment_of(id));
+            let key = hub.read(|core| core.attachment_of(id));
             let intent = Intent::Further { is_write: false };
-            let pass =
-                hub.gate().admit(hub, directory, &self.applicant(), topic, intent).await.ok()?;
+            let permit =
+                hub.gate().admit(hub, directory, &self.requester(), topic, intent).await.ok()?;
             let joined = hub.effect(|core, now| {
                 let mut memberships = Memberships::of(core, id);
                 memberships.join(topic, Choice::ROOM, None, now)?;
@@ -143,7 +143,7 @@ impl Session {
                 }
                 Ok(())
             });
-            if !pass.is_outdated(hub) {
+            if !permit.is_outdated(hub) {
                 return Some(joined.map_err(Into::into));
             }
             let _ = hub.effect(|core, now| Memberships::of(core, id).withdraw(topic, None, now));
@@ -151,10 +151,10 @@ impl Session {
     }
 
     /// Returns the client as guards see it.
-    pub(super) fn applicant(&self) -> Applicant {
-        let applicant =
-            self.directory().applicants.latest(self.id()).map(|(applicant, _)| applicant);
-        applicant.unwrap_or_else(|| Applicant::without_request(self.latest_principal()))
+    pub(super) fn requester(&self) -> Requester {
+        let requester =
+            self.directory().requesters.latest(self.id()).map(|(requester, _)| requester);
+        requester.unwrap_or_else(|| Requester::without_request(self.latest_principal()))
     }
 
     /// Runs a task for this session's client. The node's shutdown waits for it.

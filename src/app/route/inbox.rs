@@ -6,16 +6,16 @@
 
 use std::sync::Arc;
 
-use super::{Directory, Params, bound::BoundSession, table::SessionRoute};
+use super::{ClusterLookup, Params, bound::BoundSession, table::SessionRoute};
 use crate::{
     app::{session::Session, users::topic_of},
-    hub::{Applicant, Denial, Intent, Pass, Refusal},
+    hub::{AccessPermit, Denial, Intent, Refusal, Requester},
     id::{Principal, SessionId, path},
     message::Message,
     proto::{Close, wire::channels::OWN_USER},
 };
 
-impl Directory {
+impl ClusterLookup {
     /// Admits a client to read the inbox of its own user. Returns `None` if it has not signed in.
     ///
     /// # Errors
@@ -23,34 +23,34 @@ impl Directory {
     /// The client is no longer that user, or a limit refuses it.
     pub(super) async fn admit_to_inbox(
         self: &Arc<Self>,
-        applicant: &Applicant,
-    ) -> Result<Option<Pass>, Denial> {
-        let Some(topic) = applicant.holder().principal.as_ref().map(topic_of) else {
+        requester: &Requester,
+    ) -> Result<Option<AccessPermit>, Denial> {
+        let Some(topic) = requester.holder().principal.as_ref().map(topic_of) else {
             return Ok(None);
         };
         let gate = self.hub.gate();
         // The topic is no path, so `authenticate` gets the client's own request again.
-        let mut vouched = applicant.clone();
+        let mut vouched = requester.clone();
         vouched.vouch_for(&topic);
-        let pass = gate.admit(&self.hub, self, &vouched, &topic, Intent::Read).await?;
-        if let Ok(path) = path::read(applicant.head().uri.path()) {
-            let mut applicant = applicant.clone();
-            if applicant.is_signed_out(&self.hub) {
-                applicant.begin_sign_in(&self.hub);
+        let permit = gate.admit(&self.hub, self, &vouched, &topic, Intent::Read).await?;
+        if let Ok(path) = path::read(requester.head().uri.path()) {
+            let mut requester = requester.clone();
+            if requester.is_signed_out(&self.hub) {
+                requester.begin_sign_in(&self.hub);
             }
-            gate.confirm_user(&applicant, &path).await?;
+            gate.confirm_user(&requester, &path).await?;
         }
-        if pass.is_outdated(&self.hub) {
+        if permit.is_outdated(&self.hub) {
             return Err(Denial::of_changing_access());
         }
-        Ok(Some(pass))
+        Ok(Some(permit))
     }
 }
 
 impl BoundSession {
     /// Binds the built-in handler to a session, if its path is the topic of its own user.
     pub(super) fn of_inbox(
-        directory: &Arc<Directory>,
+        directory: &Arc<ClusterLookup>,
         id: SessionId,
         path: &str,
         principal: Option<&Principal>,

@@ -7,21 +7,21 @@ use std::{
 
 use tracing::Span;
 
-use super::{bound::BoundSession, consents::Consent};
+use super::{bound::BoundSession, permission_cache::CachedPermission};
 use crate::{
     app::handler::Retries,
     base::logging::debug,
     hub::{Call, PushScope, because},
     id::PushKey,
     message::Message,
-    proto::{Close, Core, Memberships, PushFacts, Turns, wire::channels::Envelope},
+    proto::{Close, Core, Memberships, PushFacts, PushScheduler, wire::channels::Envelope},
 };
 
 /// How often a node looks whether the pushes of a session still wait, so that it still needs the client's request.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// A push that this node has begun.
-struct Begun {
+struct StartedPush {
     key: PushKey,
     message: Message,
     facts: PushFacts,
@@ -53,8 +53,14 @@ impl BoundSession {
     /// Answers the client's next request about its channels, if there is one for this node.
     pub(super) async fn answer_request(&self) -> Result<(), Close> {
         let begun = self.session.hub().with(|core, now| {
-            let (key, message) = Turns::of(core, self.id()).begin_request(now)?;
-            Some(Begun { key, message, facts: PushFacts::default(), at: now, may_skip_gate: false })
+            let (key, message) = PushScheduler::of(core, self.id()).begin_request(now)?;
+            Some(StartedPush {
+                key,
+                message,
+                facts: PushFacts::default(),
+                at: now,
+                may_skip_gate: false,
+            })
         });
         match &begun {
             Some(request) => self.run(request).await,
@@ -63,21 +69,22 @@ impl BoundSession {
     }
 
     /// Begins the next push. Without one, the error says whether the pushes have just begun to wait for another node.
-    fn begin(&self, core: &mut Core, now: Instant) -> Result<Begun, bool> {
+    fn begin(&self, core: &mut Core, now: Instant) -> Result<StartedPush, bool> {
         let id = self.id();
-        let was_held = Turns::are_held(core, id);
-        let (key, message) =
-            core.begin_push(id, now).ok_or_else(|| !was_held && Turns::are_held(core, id))?;
+        let was_held = PushScheduler::are_held(core, id);
+        let (key, message) = core
+            .begin_push(id, now)
+            .ok_or_else(|| !was_held && PushScheduler::are_held(core, id))?;
         let facts = core.replica().open_push(id, &key).map(|push| push.facts).unwrap_or_default();
         let may_skip_gate = self.session.hub().gate().remembers_any()
             && Envelope::topic_of(&message)
                 .or_else(|| self.own_channel())
                 .is_some_and(|topic| Memberships::is_connected_writer(core, id, topic));
-        Ok(Begun { key, message, facts, at: now, may_skip_gate })
+        Ok(StartedPush { key, message, facts, at: now, may_skip_gate })
     }
 
     /// Handles a push that this node has begun, or leaves it to the session's next owner.
-    async fn run(&self, push: &Begun) -> Result<(), Close> {
+    async fn run(&self, push: &StartedPush) -> Result<(), Close> {
         let (id, hub, key) = (self.id(), self.session.hub(), &push.key);
         self.charge(push.message.len(), push.at);
         if key.answered().is_some() {
@@ -101,12 +108,12 @@ impl BoundSession {
             };
             // Another node has handled the push if it has taken this one for dead.
             if !self.pause(&result, pause).await
-                || !hub.look(|core| core.replica().is_open_push(id, key))
+                || !hub.read(|core| core.replica().is_open_push(id, key))
             {
                 break;
             }
         }
-        hub.with(|core, now| Turns::of(core, id).resign(key, now));
+        hub.with(|core, now| PushScheduler::of(core, id).resign(key, now));
         // A node that shuts down would begin the same push again, without any pause.
         self.has_left_push
             .store(self.session.directory().clients.is_cancelled(), Ordering::Relaxed);
@@ -128,12 +135,12 @@ impl BoundSession {
     /// to another node.
     async fn run_once(
         &self,
-        push: &Begun,
+        push: &StartedPush,
         retries: &mut Retries,
     ) -> Option<(Result<(), Close>, Option<Duration>)> {
-        let Begun { key, message, .. } = push;
-        let result = if let Some((consent, pushed)) = self.consented(push, retries) {
-            consent.channel.handle_from(self, Call::Message(pushed)).await
+        let StartedPush { key, message, .. } = push;
+        let result = if let Some((permission, pushed)) = self.consented(push, retries) {
+            permission.channel.handle_from(self, Call::Message(pushed)).await
         } else if Envelope::is_one(message) {
             Box::pin(self.open(message, Some(key))).await?
         } else if self.is_channel {
@@ -154,7 +161,11 @@ impl BoundSession {
 
     /// Returns the gate's consent to the channel of a push, if it holds, and the message in the envelope. A further run
     /// comes after a pause, so it asks the gate.
-    fn consented(&self, push: &Begun, retries: &Retries) -> Option<(Arc<Consent>, Message)> {
+    fn consented(
+        &self,
+        push: &StartedPush,
+        retries: &Retries,
+    ) -> Option<(Arc<CachedPermission>, Message)> {
         if !push.may_skip_gate || retries.has_begun() {
             return None;
         }
@@ -163,7 +174,7 @@ impl BoundSession {
         } else {
             (self.own_channel()?, push.message.clone())
         };
-        Some((self.consents.find(topic, push.at)?, message))
+        Some((self.permissions.find(topic, push.at)?, message))
     }
 
     /// Returns the session's path, if that is a channel of an `App`.
@@ -183,11 +194,11 @@ impl BoundSession {
     /// Keeps the client's request while its pushes wait. The client may leave meanwhile, and guards need that request.
     pub(super) fn keep_request(&self) {
         let (id, directory) = (self.id(), Arc::clone(self.session.directory()));
-        let Some(mailbox) = directory.applicants.mailbox(id) else { return };
+        let Some(mailbox) = directory.requesters.mailbox(id) else { return };
         self.session.spawn(Span::current(), async move {
-            let waits = |core: &Core| Turns::are_held(core, id) || core.is_taking_over(id);
+            let waits = |core: &Core| PushScheduler::are_held(core, id) || core.is_taking_over(id);
             let waiting = async {
-                while directory.hub.look(waits) {
+                while directory.hub.read(waits) {
                     tokio::time::sleep(LOOK_EVERY).await;
                 }
             };

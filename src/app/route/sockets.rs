@@ -5,11 +5,14 @@ use std::{collections::BTreeMap, sync::Arc, time::Instant};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
-use super::Directory;
+use super::ClusterLookup;
 use crate::{
     app::websocket::{AnyWebSocketHandler, BroadcastReader, WebSocket},
     base::{clock, logging::error},
-    hub::{Callee, Fault, HandlerCall, Pass, Share, SocketCall, SocketQueue, Subject},
+    hub::{
+        AccessPermit, BoundHandler, BucketOwner, HandlerCall, HandlerFault, RefusedClient,
+        SocketCall, SocketQueue,
+    },
     id::{Principal, SessionId, TopicName},
     proto::{Close, Dismissal, Dismissed},
 };
@@ -20,24 +23,24 @@ pub(super) struct BoundSocket {
     socket: WebSocket,
     handler: Arc<dyn AnyWebSocketHandler>,
     queue: Arc<SocketQueue>,
-    directory: Arc<Directory>,
+    directory: Arc<ClusterLookup>,
     /// Stands for the session that a bare WebSocket does not have.
     id: SessionId,
-    share: Share,
-    subject: Subject,
+    share: BucketOwner,
+    subject: RefusedClient,
 }
 
 impl BoundSocket {
     pub(super) fn new(
-        directory: &Arc<Directory>,
+        directory: &Arc<ClusterLookup>,
         socket: WebSocket,
         handler: &Arc<dyn AnyWebSocketHandler>,
         queue: &Arc<SocketQueue>,
-        pass: &Pass,
+        permit: &AccessPermit,
     ) -> Self {
         let id = SessionId::random();
-        if let Some(principal) = pass.principal() {
-            let socket = (pass.topic().clone(), clock::now(), Arc::clone(queue));
+        if let Some(principal) = permit.principal() {
+            let socket = (permit.topic().clone(), clock::now(), Arc::clone(queue));
             directory.bare_sockets.0.lock().insert((principal.clone(), id), socket);
         }
         Self {
@@ -47,8 +50,8 @@ impl BoundSocket {
             queue: Arc::clone(queue),
             directory: Arc::clone(directory),
             id,
-            share: directory.hub.gate().limiter().share_of(pass.topic(), id, pass.principal()),
-            subject: pass.subject(None),
+            share: directory.hub.gate().limiter().share_of(permit.topic(), id, permit.principal()),
+            subject: permit.subject(None),
         }
     }
 }
@@ -61,7 +64,7 @@ impl Drop for BoundSocket {
     }
 }
 
-impl Callee<SocketCall> for BoundSocket {
+impl BoundHandler<SocketCall> for BoundSocket {
     fn call(&self, call: SocketCall) -> BoxFuture<'_, Result<(), Close>> {
         Box::pin(async move {
             if call.is_message() {
@@ -83,8 +86,8 @@ impl Callee<SocketCall> for BoundSocket {
         self.queue.close(close.code.get(), close.reason);
     }
 
-    fn log(&self, fault: Fault<'_>) {
-        if let Fault::Panic(panic) = fault {
+    fn log(&self, fault: HandlerFault<'_>) {
+        if let HandlerFault::Panic(panic) = fault {
             let path = self.socket.path().as_str();
             error!(path, panic, "handler panicked, WebSocket closed (1011)");
         }

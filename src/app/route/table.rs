@@ -16,7 +16,7 @@ use crate::{
 
 /// The handlers of a node, by path template and by name.
 #[derive(Default)]
-pub(crate) struct Table {
+pub(crate) struct RouteTable {
     routes: matchit::Router<Route>,
     templates: BTreeMap<String, Route>,
     /// The handlers that a route can be switched to, by name.
@@ -84,7 +84,7 @@ impl SessionRoute {
     }
 }
 
-impl Table {
+impl RouteTable {
     /// Adds the route for the paths of `template`.
     pub(crate) fn insert(&mut self, template: &str, route: Route) -> Result<(), InvalidRoute> {
         let invalid = |why: String| InvalidRoute { template: template.to_owned(), why };

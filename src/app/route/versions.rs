@@ -6,10 +6,10 @@ use std::{mem::take, sync::Arc, time::Duration};
 
 use tracing::Span;
 
-use super::Directory;
+use super::ClusterLookup;
 use crate::{
     app::session::ClusterHandle,
-    hub::states::Loading,
+    hub::shared_state::ClientLoader,
     id::{SessionId, TopicName},
     proto::{Core, Memberships},
 };
@@ -19,13 +19,13 @@ const MAX_REFUSED: usize = 32;
 
 /// The result of a check.
 #[derive(Clone, Copy, Eq, PartialEq)]
-enum Checked {
+enum VersionCheck {
     Version(u64),
     /// The application has refused every reader, perhaps because the state is deleted.
     Refused,
 }
 
-impl Directory {
+impl ClusterLookup {
     /// Notes that the gate has admitted a client to a channel.
     pub(super) fn watch_version(self: &Arc<Self>, topic: &TopicName) {
         let Some(every) = self.hub.gate().states.interval(topic) else { return };
@@ -48,7 +48,7 @@ impl Directory {
         let mut failed_for = None;
         loop {
             tokio::time::sleep(every).await;
-            let is_read = self.hub.look(|core| next_reader(core, name, None)).is_some();
+            let is_read = self.hub.read(|core| next_reader(core, name, None)).is_some();
             {
                 let mut watched = self.hub.gate().states.watched.lock();
                 let watch = watched.entry(name.clone()).or_default();
@@ -61,21 +61,23 @@ impl Directory {
                 }
                 served = take(&mut watch.served).max(served);
             }
-            let published = || self.hub.look(|core| published_version(core, name));
+            let published = || self.hub.read(|core| published_version(core, name));
             let had = served.max(published());
             let Some(checked) = self.version_of(name, every, &mut failed_for).await else {
                 continue;
             };
             let told = match checked {
-                Checked::Version(version) if version < had => topic.publish_reset(version).await,
+                VersionCheck::Version(version) if version < had => {
+                    topic.publish_reset(version).await
+                }
                 _ if Some(checked) == announced => continue,
-                Checked::Refused => topic.invalidate().await,
+                VersionCheck::Refused => topic.invalidate().await,
                 // The later change shows clients what they lack.
-                Checked::Version(version) if version < published() => {
+                VersionCheck::Version(version) if version < published() => {
                     announced = None;
                     continue;
                 }
-                Checked::Version(version) => topic.publish_version(version).await,
+                VersionCheck::Version(version) => topic.publish_version(version).await,
             };
             if told.is_ok() {
                 announced = Some(checked);
@@ -90,23 +92,24 @@ impl Directory {
         topic: &TopicName,
         every: Duration,
         failed_for: &mut Option<SessionId>,
-    ) -> Option<Checked> {
+    ) -> Option<VersionCheck> {
         let mut tried = Vec::new();
         let mut checked = None;
         while tried.len() < MAX_REFUSED
-            && let Some(reader) = self.hub.look(|core| next_reader(core, topic, *failed_for))
+            && let Some(reader) = self.hub.read(|core| next_reader(core, topic, *failed_for))
             && !tried.contains(&reader)
         {
             tried.push(reader);
             let before = failed_for.replace(reader);
-            let Some((applicant, _)) = self.applicants.latest(reader) else { continue };
-            let loading = Loading { hub: &self.hub, applicant: &applicant, topic, allowed: None };
+            let Some((requester, _)) = self.requesters.latest(reader) else { continue };
+            let loading =
+                ClientLoader { hub: &self.hub, requester: &requester, topic, allowed: None };
             match loading.version(every).await {
                 Ok(version) => {
                     *failed_for = before;
-                    return version.map(Checked::Version);
+                    return version.map(VersionCheck::Version);
                 }
-                Err(denial) if denial.is_final() => checked = Some(Checked::Refused),
+                Err(denial) if denial.is_final() => checked = Some(VersionCheck::Refused),
                 Err(_) => return None,
             }
         }

@@ -28,11 +28,11 @@ pub enum StreamEnd {
 
 /// One message of a stream.
 #[derive(Debug, Deserialize, Serialize)]
-pub(super) struct Entry {
+pub(super) struct StreamEntry {
     /// The run that it belongs to. A later run has a higher number.
     pub(super) run: u64,
     #[serde(flatten)]
-    pub(super) step: Step,
+    pub(super) step: EntryKind,
     /// The parts that are JSON, by their places in the step. It has an empty text for each, which older nodes show.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) json: Vec<(usize, Value)>,
@@ -43,19 +43,19 @@ pub(super) struct Entry {
 
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Step {
+pub(super) enum EntryKind {
     /// The run begins, and its writer is on this node.
     Start(String),
     /// The number of the first of some parts, and those parts.
     Parts(usize, Vec<String>),
     End(StreamEnd),
-    Notice(Notice),
+    Notice(WriterNotice),
 }
 
 /// What others tell the writer of a run. It is no part of the run.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Notice {
+pub(super) enum WriterNotice {
     /// The writer is to end the run as stopped.
     Stop,
     /// A reader has taken the writer's node for gone.
@@ -66,9 +66,9 @@ pub(super) fn writer_gone() -> StreamEnd {
     StreamEnd::Failed("the writer's node is gone".to_owned())
 }
 
-impl Entry {
-    pub(super) const fn new(run: u64, step: Step) -> Self {
-        Self { run, ends_itself: matches!(step, Step::Start(_)), step, json: Vec::new() }
+impl StreamEntry {
+    pub(super) const fn new(run: u64, step: EntryKind) -> Self {
+        Self { run, ends_itself: matches!(step, EntryKind::Start(_)), step, json: Vec::new() }
     }
 
     /// Returns `None` for a message that something else has published to the topic.
@@ -81,7 +81,7 @@ impl Entry {
         let fields = message.as_text()?.strip_prefix(r#"{"run":"#);
         match fields.and_then(|fields| fields.split_once(',')) {
             Some((run, rest)) if rest.starts_with(r#""parts":"#) => {
-                Some(Self::new(run.parse().ok()?, Step::Parts(0, Vec::new())))
+                Some(Self::new(run.parse().ok()?, EntryKind::Parts(0, Vec::new())))
             }
             _ => message.parse_json().ok(),
         }
@@ -100,11 +100,11 @@ impl Entry {
 
 /// What is kept of a run of a stream.
 #[derive(Debug, Default)]
-pub(super) struct Run {
+pub(super) struct StreamRun {
     pub(super) number: u64,
     /// The writer's node. `None` if the start is no longer kept.
     pub(super) writer: Option<NodeId>,
-    /// See [`Entry::ends_itself`].
+    /// See [`StreamEntry::ends_itself`].
     pub(super) ends_itself: bool,
     has_ended: bool,
     /// The ends of the pages that have its entries, the latest first.
@@ -116,7 +116,7 @@ pub(super) struct Run {
 /// How many entries a reader takes from the history at a time.
 const PAGE_ENTRIES: usize = 64;
 
-impl Run {
+impl StreamRun {
     pub(super) fn latest(topic: &Topic) -> Option<Self> {
         Self::up_to(u64::MAX, topic)
     }
@@ -127,10 +127,10 @@ impl Run {
         let end = page.end.clone();
         let mut run = Self { end, ..Self::default() };
         loop {
-            for Entry { run: number, step, ends_itself, .. } in
-                page.messages.iter().rev().filter_map(|kept| Entry::outline_of(&kept.message))
+            for StreamEntry { run: number, step, ends_itself, .. } in
+                page.messages.iter().rev().filter_map(|kept| StreamEntry::outline_of(&kept.message))
             {
-                if number > highest || matches!(step, Step::Notice(_)) {
+                if number > highest || matches!(step, EntryKind::Notice(_)) {
                     continue;
                 }
                 if number > run.number {
@@ -138,12 +138,12 @@ impl Run {
                 }
                 match step {
                     _ if number < run.number => {}
-                    Step::Start(node) => {
+                    EntryKind::Start(node) => {
                         run.writer = node.parse().ok();
                         run.ends_itself = ends_itself;
                     }
-                    Step::Parts(..) | Step::Notice(_) => {}
-                    Step::End(_) => run.has_ended = true,
+                    EntryKind::Parts(..) | EntryKind::Notice(_) => {}
+                    EntryKind::End(_) => run.has_ended = true,
                 }
             }
             run.page_ends.push(page.end);
@@ -174,11 +174,11 @@ pub(super) struct Backlog {
 }
 
 impl Iterator for Backlog {
-    type Item = Entry;
+    type Item = StreamEntry;
 
-    fn next(&mut self) -> Option<Entry> {
+    fn next(&mut self) -> Option<StreamEntry> {
         loop {
-            if let Some(entry) = self.page.find_map(|message| Entry::of(&message)) {
+            if let Some(entry) = self.page.find_map(|message| StreamEntry::of(&message)) {
                 return Some(entry);
             }
             let end = self.page_ends.pop()?;

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::{
     TextStream,
-    entry::{Backlog, Entry, Notice, Run, Step, StreamEnd, writer_gone},
+    entry::{Backlog, EntryKind, StreamEnd, StreamEntry, StreamRun, WriterNotice, writer_gone},
 };
 use crate::{
     app::{
@@ -52,7 +52,7 @@ pub(super) enum Piece {
 #[derive(Debug)]
 pub struct StreamReader {
     topic: Topic,
-    progress: Progress,
+    progress: RunDecoder,
     /// What comes before `entries`.
     backlog: Option<Backlog>,
     entries: Subscription,
@@ -61,15 +61,15 @@ pub struct StreamReader {
 
 /// Turns the entries of a stream into the events of one run.
 #[derive(Debug, Default)]
-struct Progress {
+struct RunDecoder {
     run: u64,
     /// How many parts the reader has, including those in `ready`.
     parts: usize,
     ready: VecDeque<Piece>,
     has_ended: bool,
-    /// See [`Entry::ends_itself`].
+    /// See [`StreamEntry::ends_itself`].
     ends_itself: bool,
-    /// True if some reader has published [`Notice::Gone`].
+    /// True if some reader has published [`WriterNotice::Gone`].
     is_given_up: bool,
 }
 
@@ -97,19 +97,19 @@ impl TextStream {
     /// Returns a reader that has the first `parts` of a run. It ends at once if only later runs are kept.
     pub(super) async fn continue_at(&self, run: u64, parts: usize) -> Option<StreamReader> {
         let latest = self.find(|latest| latest.number >= run).await?;
-        let earlier = if latest.number > run { Run::up_to(run, &self.topic) } else { None };
+        let earlier = if latest.number > run { StreamRun::up_to(run, &self.topic) } else { None };
         let kept = earlier.filter(|earlier| earlier.number == run).unwrap_or(latest);
         Some(self.reader(kept, Some((run, parts))))
     }
 
     /// Waits for the end of a run. Returns `None` if this node shuts down.
-    pub(super) async fn end_of(&self, run: Run) -> Option<StreamEvent> {
+    pub(super) async fn end_of(&self, run: StreamRun) -> Option<StreamEvent> {
         let behind_all_parts = (run.number, usize::MAX);
         self.reader(run, Some(behind_all_parts)).next().await
     }
 
     /// Returns whether the node of a run's writer is alive, or appears before readers would give it up.
-    pub(super) async fn has_writer(&self, run: &Run) -> bool {
+    pub(super) async fn has_writer(&self, run: &StreamRun) -> bool {
         let Some(writer) = run.writer else { return true }; // Its start is no longer kept.
         let mut members = self.cluster.members();
         let appears = async {
@@ -122,19 +122,19 @@ impl TextStream {
     }
 
     /// Returns the latest run, once this node knows one that is as expected.
-    pub(super) async fn find(&self, is_expected: impl Fn(&Run) -> bool) -> Option<Run> {
+    pub(super) async fn find(&self, is_expected: impl Fn(&StreamRun) -> bool) -> Option<StreamRun> {
         let hub = &self.topic.hub;
         hub.until_caught_up().await; // A node that has just started may know no run, or an earlier one.
         self.until_current().await;
-        if let Some(run) = Run::latest(&self.topic).filter(&is_expected) {
+        if let Some(run) = StreamRun::latest(&self.topic).filter(&is_expected) {
             return Some(run);
         }
         let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, hub.until(Core::is_caught_up)).await;
         let mut news = self.topic.subscribe(StartAt::Now);
         let now = clock::now();
-        let until = hub.look(|core| core.view().stale_until(now)).unwrap_or(now) + NEWS_TIMEOUT;
+        let until = hub.read(|core| core.view().stale_until(now)).unwrap_or(now) + NEWS_TIMEOUT;
         loop {
-            if let Some(run) = Run::latest(&self.topic).filter(&is_expected) {
+            if let Some(run) = StreamRun::latest(&self.topic).filter(&is_expected) {
                 return Some(run);
             }
             tokio::time::timeout_at(until.into(), news.next()).await.ok()??;
@@ -144,16 +144,16 @@ impl TextStream {
     /// Waits until a node that stood still knows the runs that have begun meanwhile.
     async fn until_current(&self) {
         let hub = &self.topic.hub;
-        let Some(until) = hub.look(|core| core.view().stale_until(clock::now())) else { return };
+        let Some(until) = hub.read(|core| core.view().stale_until(clock::now())) else { return };
         let asked = hub.with(ask_peers);
         let answered = hub.until(|core| have_answered(core, asked));
         let _ = tokio::time::timeout_at(until.into(), answered).await; // The peers may have died.
     }
 
-    fn reader(&self, latest: Run, from: Option<(u64, usize)>) -> StreamReader {
+    fn reader(&self, latest: StreamRun, from: Option<(u64, usize)>) -> StreamReader {
         let (run, parts) = from.unwrap_or((latest.number, 0));
         let mut progress =
-            Progress { run, parts, ends_itself: latest.ends_itself, ..Progress::default() };
+            RunDecoder { run, parts, ends_itself: latest.ends_itself, ..RunDecoder::default() };
         if latest.number > run {
             progress.end(StreamEnd::Stopped);
         }
@@ -193,7 +193,7 @@ impl StreamReader {
                 event = self.entries.next() => {
                     // After a gap, the numbers of the parts show whether one is missing.
                     if let SubscriptionEvent::Message(message) = event?
-                        && let Some(entry) = Entry::of(&message)
+                        && let Some(entry) = StreamEntry::of(&message)
                     {
                         self.progress.handle(entry);
                     }
@@ -201,7 +201,7 @@ impl StreamReader {
                 () = self.writer.until_gone() => {
                     self.progress.end(writer_gone());
                     if !self.progress.is_given_up {
-                        let notice = Entry::new(self.progress.run, Step::Notice(Notice::Gone));
+                        let notice = StreamEntry::new(self.progress.run, EntryKind::Notice(WriterNotice::Gone));
                         let _ = notice.publish(&self.topic); // This node may be shutting down.
                     }
                 }
@@ -238,16 +238,16 @@ impl StreamReader {
     }
 }
 
-impl Progress {
-    fn handle(&mut self, Entry { run, step, mut json, .. }: Entry) {
+impl RunDecoder {
+    fn handle(&mut self, StreamEntry { run, step, mut json, .. }: StreamEntry) {
         match step {
             _ if self.has_ended || run < self.run => {}
             _ if run > self.run && self.ends_itself => {}
             _ if run > self.run => self.end(StreamEnd::Stopped),
-            Step::Start(_) | Step::Notice(Notice::Stop) => {}
-            Step::Notice(Notice::Gone) => self.is_given_up = true,
-            Step::Parts(first, _) if first > self.parts => self.end(not_kept()),
-            Step::Parts(first, parts) => {
+            EntryKind::Start(_) | EntryKind::Notice(WriterNotice::Stop) => {}
+            EntryKind::Notice(WriterNotice::Gone) => self.is_given_up = true,
+            EntryKind::Parts(first, _) if first > self.parts => self.end(not_kept()),
+            EntryKind::Parts(first, parts) => {
                 for (at, part) in parts.into_iter().enumerate().skip(self.parts - first) {
                     self.ready.push_back(match json.iter_mut().find(|(place, _)| *place == at) {
                         Some((_, value)) => Piece::Json(value.take()),
@@ -256,7 +256,7 @@ impl Progress {
                     self.parts += 1;
                 }
             }
-            Step::End(end) => self.end(end),
+            EntryKind::End(end) => self.end(end),
         }
     }
 
@@ -299,22 +299,22 @@ impl WriterNode {
 mod tests {
     use super::*;
 
-    fn events(had: usize, entries: Vec<(u64, Step)>) -> Vec<StreamEvent> {
-        let mut progress = Progress { run: 5, parts: had, ..Progress::default() };
+    fn events(had: usize, entries: Vec<(u64, EntryKind)>) -> Vec<StreamEvent> {
+        let mut progress = RunDecoder { run: 5, parts: had, ..RunDecoder::default() };
         for (run, step) in entries {
-            progress.handle(Entry::new(run, step));
+            progress.handle(StreamEntry::new(run, step));
         }
         let event = |piece| if let Piece::Event(event) = piece { Some(event) } else { None };
         progress.ready.into_iter().filter_map(event).collect()
     }
 
-    fn parts(first: usize, letters: &str) -> Step {
-        Step::Parts(first, letters.chars().map(String::from).collect())
+    fn parts(first: usize, letters: &str) -> EntryKind {
+        EntryKind::Parts(first, letters.chars().map(String::from).collect())
     }
 
     #[test]
     fn a_reader_gets_each_part_of_its_run_once_and_nothing_after_the_end() {
-        let end = || Step::End(StreamEnd::Stopped);
+        let end = || EntryKind::End(StreamEnd::Stopped);
         let entries = vec![
             (5, parts(0, "ab")),
             (4, end()),

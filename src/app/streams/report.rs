@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{
     STREAMS, StreamEnd,
-    entry::{Entry, Step, writer_gone},
+    entry::{EntryKind, StreamEntry, writer_gone},
 };
 use crate::{app::reports::StreamReport, id::NodeId, proto};
 
@@ -26,8 +26,11 @@ impl KeptRun {
     pub(crate) fn latest(log: Vec<Arc<proto::Entry>>) -> Option<Self> {
         let mut latest = Self { number: 0, messages: Vec::new(), end: None };
         for kept in log {
-            let Some(Entry { run, step, .. }) = Entry::outline_of(kept.message()) else { continue };
-            if matches!(step, Step::Notice(_)) {
+            let Some(StreamEntry { run, step, .. }) = StreamEntry::outline_of(kept.message())
+            else {
+                continue;
+            };
+            if matches!(step, EntryKind::Notice(_)) {
                 continue;
             }
             if run > latest.number {
@@ -35,7 +38,7 @@ impl KeptRun {
             }
             if run == latest.number && latest.end.is_none() {
                 latest.messages.push(kept);
-                if let Step::End(end) = step {
+                if let EntryKind::End(end) = step {
                     latest.end = Some(end);
                 }
             }
@@ -78,8 +81,10 @@ impl KeptRun {
             }
             read_bytes += kept.message().len();
             match kept.message().parse_json() {
-                Ok(Entry { step: Step::Parts(_, parts), .. }) => pieces.push(parts.concat()),
-                Ok(Entry { step: Step::Start(_), .. }) => has_start = true,
+                Ok(StreamEntry { step: EntryKind::Parts(_, parts), .. }) => {
+                    pieces.push(parts.concat())
+                }
+                Ok(StreamEntry { step: EntryKind::Start(_), .. }) => has_start = true,
                 _ => {}
             }
         }

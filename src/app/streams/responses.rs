@@ -53,7 +53,7 @@ impl TextStream {
             _ => self.read().await,
         };
         let Some(reader) = reader else {
-            if self.topic.hub.look(|core| core.view().may_be_cut_off(clock::now())) {
+            if self.topic.hub.read(|core| core.view().may_be_cut_off(clock::now())) {
                 return event_stream(stream::iter([Ok("retry: 1000\n\n".into())]).boxed());
             }
             return no_content();
@@ -61,7 +61,7 @@ impl TextStream {
         let (run, mut parts) = (reader.id(), from.map_or(0, |(_, parts)| parts));
         respond(
             reader,
-            Texts {
+            ResponseTexts {
                 start: format!("retry: 500\nid: {run}.{parts}\n\n"),
                 alive: "event: alive\ndata: \"\"\n\n",
                 farewell: String::new(),
@@ -106,7 +106,7 @@ impl TextStream {
         // Behind a proxy that speaks HTTP/1.0, a body that breaks looks like one that ends.
         let farewell = chunk(&json!({ "type": "error", "errorText": SHUTTING_DOWN }));
         let mut message = AiMessage::default();
-        let texts = Texts { start, alive: ":\n\n", farewell };
+        let texts = ResponseTexts { start, alive: ":\n\n", farewell };
         let mut response =
             respond(reader, texts, move |piece, reader| message.encode(joined(piece, reader)));
         let version = HeaderName::from_static("x-vercel-ai-ui-message-stream");
@@ -171,7 +171,7 @@ fn chunk(json: &Value) -> String {
 }
 
 /// What a response has besides the pieces of its stream.
-struct Texts {
+struct ResponseTexts {
     start: String,
     /// Comes after each silence of [`KEEP_ALIVE`].
     alive: &'static str,
@@ -182,7 +182,7 @@ struct Texts {
 /// Returns an event stream of each piece as `encode` writes it.
 fn respond(
     reader: StreamReader,
-    Texts { start, alive, farewell }: Texts,
+    ResponseTexts { start, alive, farewell }: ResponseTexts,
     encode: impl FnMut(Piece, &mut StreamReader) -> String + Send + 'static,
 ) -> Response<StreamBody> {
     let writes = stream::unfold(Some((reader, encode, Some(farewell))), move |state| async move {

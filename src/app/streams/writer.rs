@@ -13,7 +13,7 @@ use tracing::Span;
 
 use super::{
     StreamEvent, TextStream,
-    entry::{Entry, Notice, Run, Step, StreamEnd, writer_gone},
+    entry::{EntryKind, StreamEnd, StreamEntry, StreamRun, WriterNotice, writer_gone},
 };
 use crate::{
     app::{
@@ -65,12 +65,12 @@ const WAITING_PARTS: usize = 256;
 #[must_use = "a writer that is dropped fails its stream"]
 pub struct StreamWriter {
     run: u64,
-    orders: mpsc::Sender<Order>,
+    orders: mpsc::Sender<WriterCommand>,
     ended: watch::Receiver<Option<StreamEnd>>,
 }
 
 #[derive(Debug)]
-enum Order {
+enum WriterCommand {
     Append(String),
     /// A value, and its length as text.
     AppendJson(Value, usize),
@@ -107,14 +107,15 @@ impl TextStream {
         if self.is_about_to_stop() {
             return Err(PublishError::ShuttingDown);
         }
-        let last = Run::latest(&self.topic).map_or(0, |run| run.number);
+        let last = StreamRun::latest(&self.topic).map_or(0, |run| run.number);
         let today = clock::calendar().duration_since(UNIX_EPOCH).unwrap_or_default();
         let run = run_after(last, hub.id(), today);
         let others = self.topic.subscribe(StartAt::Now);
-        let (id, _) = Entry::new(run, Step::Start(hub.id().to_string())).publish(&self.topic)?;
+        let (id, _) =
+            StreamEntry::new(run, EntryKind::Start(hub.id().to_string())).publish(&self.topic)?;
         let (orders, taken) = mpsc::channel(WAITING_PARTS);
         let (end, ended) = watch::channel(None);
-        let task = Task {
+        let task = WriterTask {
             topic: self.topic.clone(),
             members: self.cluster.members(),
             run,
@@ -183,18 +184,19 @@ impl TextStream {
             && hub.runs() == 0
     }
 
-    async fn stop_if(&self, is_meant: impl Fn(&Run) -> bool) -> Result<bool, PublishError> {
+    async fn stop_if(&self, is_meant: impl Fn(&StreamRun) -> bool) -> Result<bool, PublishError> {
         let Some(run) = self.find(is_meant).await.filter(|run| !run.has_ended()) else {
             return Ok(false);
         };
         if !run.ends_itself {
             let is_running = self.has_writer(&run).await;
             if is_running {
-                Entry::new(run.number, Step::End(StreamEnd::Stopped)).publish(&self.topic)?;
+                StreamEntry::new(run.number, EntryKind::End(StreamEnd::Stopped))
+                    .publish(&self.topic)?;
             }
             return Ok(is_running);
         }
-        Entry::new(run.number, Step::Notice(Notice::Stop)).publish(&self.topic)?;
+        StreamEntry::new(run.number, EntryKind::Notice(WriterNotice::Stop)).publish(&self.topic)?;
         let writer = run.writer;
         Ok(match tokio::time::timeout(ANSWER_TIMEOUT, self.end_of(run)).await.ok().flatten() {
             Some(end) => end == StreamEvent::End(StreamEnd::Stopped),
@@ -235,7 +237,7 @@ impl StreamWriter {
         let mut rest = part.as_ref();
         while !rest.is_empty() {
             let (piece, after) = rest.split_at(rest.floor_char_boundary(PART_BYTES));
-            if self.orders.send(Order::Append(piece.to_owned())).await.is_err() {
+            if self.orders.send(WriterCommand::Append(piece.to_owned())).await.is_err() {
                 return Err(self.stopped().await);
             }
             rest = after;
@@ -256,13 +258,13 @@ impl StreamWriter {
     ///
     /// Dropping the future may leave out the part.
     pub async fn append_json(&mut self, part: impl Serialize) -> Result<(), StreamError> {
-        let failure = |reason| Order::End(StreamEnd::Failed(reason));
+        let failure = |reason| WriterCommand::End(StreamEnd::Failed(reason));
         let order = match serde_json::to_value(part).map(|part| (part.to_string().len(), part)) {
-            Ok((bytes, part)) if bytes <= JSON_BYTES => Order::AppendJson(part, bytes),
+            Ok((bytes, part)) if bytes <= JSON_BYTES => WriterCommand::AppendJson(part, bytes),
             Ok(_) => failure("a part of JSON has more than 512 KiB".to_owned()),
             Err(error) => failure(format!("a part cannot be written as JSON: {error}")),
         };
-        let is_part = matches!(order, Order::AppendJson(..));
+        let is_part = matches!(order, WriterCommand::AppendJson(..));
         if self.orders.send(order).await.is_ok() && is_part {
             Ok(())
         } else {
@@ -280,7 +282,7 @@ impl StreamWriter {
     ///
     /// If the future is dropped, the stream ends as finished or as failed.
     pub async fn finish(mut self) -> Result<(), StreamError> {
-        let _ = self.orders.send(Order::End(StreamEnd::Finished)).await; // The end below says why not.
+        let _ = self.orders.send(WriterCommand::End(StreamEnd::Finished)).await; // The end below says why not.
         let end = self.end().await;
         if end == StreamEnd::Finished { Ok(()) } else { Err(error_of(end)) }
     }
@@ -293,7 +295,7 @@ impl StreamWriter {
     /// If the future is dropped, the stream fails with a general reason.
     pub async fn fail(mut self, reason: &str) {
         let reason = reason[..reason.floor_char_boundary(1_000)].to_owned();
-        let _ = self.orders.send(Order::End(StreamEnd::Failed(reason))).await; // It has ended before.
+        let _ = self.orders.send(WriterCommand::End(StreamEnd::Failed(reason))).await; // It has ended before.
         self.end().await;
     }
 
@@ -324,7 +326,7 @@ fn shutting_down() -> StreamEnd {
 }
 
 /// Publishes what a writer appends.
-struct Task {
+struct WriterTask {
     topic: Topic,
     members: Members,
     run: u64,
@@ -334,11 +336,11 @@ struct Task {
     bytes: usize,
 }
 
-impl Task {
+impl WriterTask {
     /// Returns how the run has ended. `others` has all entries of the stream.
     async fn run(
         mut self,
-        mut orders: mpsc::Receiver<Order>,
+        mut orders: mpsc::Receiver<WriterCommand>,
         mut others: Subscription,
     ) -> StreamEnd {
         let mut due = clock::now();
@@ -369,7 +371,7 @@ impl Task {
             }
             due = clock::now() + GATHER_FOR + SLOWER_EACH * self.messages;
         };
-        let entry = Entry::new(self.run, Step::End(end.clone()));
+        let entry = StreamEntry::new(self.run, EntryKind::End(end.clone()));
         let end = entry.publish(&self.topic).map_or_else(|_| shutting_down(), |_| end);
         let counters = self.topic.hub.counters();
         let counter = match end {
@@ -383,7 +385,7 @@ impl Task {
 
     /// Waits until so many peers have answered, and this node has what they have published meanwhile.
     async fn hear_from(&self, peers: usize) {
-        let nothing = Entry::new(self.run, Step::Parts(self.parts, Vec::new()));
+        let nothing = StreamEntry::new(self.run, EntryKind::Parts(self.parts, Vec::new()));
         let Ok((id, _)) = nothing.publish(&self.topic) else { return };
         let heard = self.topic.hub.until(|core| core.stored_on(id) >= peers && core.is_caught_up());
         let _ = tokio::time::timeout(ANSWER_TIMEOUT, heard).await; // A peer may have died.
@@ -392,8 +394,8 @@ impl Task {
     /// Publishes the parts that wait. Returns the end of the run, if it has come.
     fn publish(
         &mut self,
-        first: Option<Order>,
-        orders: &mut mpsc::Receiver<Order>,
+        first: Option<WriterCommand>,
+        orders: &mut mpsc::Receiver<WriterCommand>,
     ) -> Option<StreamEnd> {
         let (mut parts, mut bytes) = (Vec::new(), 0);
         let mut json = Vec::new();
@@ -401,12 +403,12 @@ impl Task {
         let end = loop {
             match order {
                 None => break Some(StreamEnd::Failed("the writer has given up".to_owned())),
-                Some(Order::End(end)) => break Some(end),
-                Some(Order::Append(part)) => {
+                Some(WriterCommand::End(end)) => break Some(end),
+                Some(WriterCommand::Append(part)) => {
                     bytes += part.len();
                     parts.push(part);
                 }
-                Some(Order::AppendJson(part, length)) => {
+                Some(WriterCommand::AppendJson(part, length)) => {
                     bytes += length;
                     json.push((parts.len(), part));
                     parts.push(String::new());
@@ -426,7 +428,7 @@ impl Task {
         }
         let first = self.parts;
         (self.parts, self.messages) = (first + parts.len(), self.messages + 1);
-        match (Entry { json, ..Entry::new(self.run, Step::Parts(first, parts)) })
+        match (StreamEntry { json, ..StreamEntry::new(self.run, EntryKind::Parts(first, parts)) })
             .publish(&self.topic)
         {
             Ok((_, bytes)) => self.bytes += bytes,
@@ -447,11 +449,13 @@ async fn ended_elsewhere(
 ) -> StreamEnd {
     while let Some(event) = entries.next().await {
         let SubscriptionEvent::Message(message) = event else { continue };
-        let Some(entry) = Entry::of(&message).filter(|entry| entry.run >= run) else { continue };
+        let Some(entry) = StreamEntry::of(&message).filter(|entry| entry.run >= run) else {
+            continue;
+        };
         match entry.step {
             _ if entry.run > run => return StreamEnd::Stopped,
-            Step::End(_) | Step::Notice(Notice::Stop) => return StreamEnd::Stopped,
-            Step::Notice(Notice::Gone) if stood_still() => return writer_gone(),
+            EntryKind::End(_) | EntryKind::Notice(WriterNotice::Stop) => return StreamEnd::Stopped,
+            EntryKind::Notice(WriterNotice::Gone) if stood_still() => return writer_gone(),
             _ => {}
         }
     }

@@ -7,7 +7,7 @@ use thiserror::Error;
 use crate::{
     hub::Hub,
     id::{MessageId, Seq},
-    proto::{Ending, Fate, Level, Patience, Verdict},
+    proto::{DelayedConfirmation, Ending, Fate, Level, Verdict},
 };
 
 /// A handle to a published message, which reports what becomes of it. Cheap to clone.
@@ -25,12 +25,12 @@ impl Receipt {
         Self { id, hub }
     }
 
-    /// Returns the receipt of a message that a [trial](crate::hub::Trial) has not published.
-    pub(crate) fn of_trial(hub: Arc<Hub>) -> Self {
+    /// Returns the receipt of a message that a [trial](crate::hub::DryRun) has not published.
+    pub(crate) fn of_dry_run(hub: Arc<Hub>) -> Self {
         Self { id: MessageId::new(hub.id(), NEVER), hub }
     }
 
-    fn is_of_trial(&self) -> bool {
+    fn is_of_dry_run(&self) -> bool {
         self.id.seq == NEVER
     }
 
@@ -48,7 +48,7 @@ impl Receipt {
     ///
     /// Dropping the future changes nothing.
     pub async fn stored(&self, nodes: usize) -> Stored {
-        if self.is_of_trial() {
+        if self.is_of_dry_run() {
             return Stored { nodes: 0, short: false, level: Level::Local };
         }
         let verdict = self.hub.watch(|core| core.watch_stored(self.id, nodes)).await;
@@ -73,7 +73,7 @@ impl Receipt {
     ///
     /// Dropping the future changes nothing.
     pub async fn durable(&self) -> Result<(), NoDisk> {
-        if self.is_of_trial() {
+        if self.is_of_dry_run() {
             return Ok(());
         }
         match self.hub.watch(|core| core.watch_durable(self.id)).await {
@@ -96,10 +96,10 @@ impl Receipt {
     ///
     /// Dropping the future changes nothing.
     pub async fn settled(&self) -> Option<Ending> {
-        if self.is_of_trial() {
+        if self.is_of_dry_run() {
             return Some(Ending::Acknowledged);
         }
-        match self.hub.watch(|core| Patience::await_settled(core, self.id)).await {
+        match self.hub.watch(|core| DelayedConfirmation::await_settled(core, self.id)).await {
             Some(Verdict::Settled(ending)) => ending,
             _ => None,
         }

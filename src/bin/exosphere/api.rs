@@ -11,8 +11,8 @@ use ureq::{
 
 use crate::{
     proxy::EnvProxy,
-    saved_text::{Contents, decoded, is_blank, repair_pem},
     show::plain,
+    text_encoding::{Contents, decoded, is_blank, repair_pem},
 };
 
 /// The response timeout. It is longer than the time that a node waits for its peers.

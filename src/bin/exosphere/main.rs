@@ -19,10 +19,10 @@ mod day;
 mod drain;
 mod license;
 mod proxy;
-#[allow(dead_code, reason = "the program reads certificates only")]
-#[path = "../../base/saved_text.rs"]
-mod saved_text;
 mod show;
+#[allow(dead_code, reason = "the program reads certificates only")]
+#[path = "../../base/text_encoding.rs"]
+mod text_encoding;
 mod top;
 
 use std::{

@@ -10,7 +10,7 @@ use ::redis::{Pipeline, RedisResult, cmd};
 use super::{BridgeTask, Connection, Failure, in_slot_of, key};
 use crate::{
     base::logging::info,
-    bridge::{label::Label, outbox::Outgoing},
+    bridge::{deduplication_key::DeduplicationKey, outbox::Outgoing},
 };
 
 /// For how many seconds Redis keeps a key: as long as the nodes do.
@@ -64,7 +64,7 @@ impl SentKeys {
 
     /// Adds the command that remembers the key of a message, if it has one.
     pub(super) fn remember(&self, message: &Outgoing, commands: &mut Pipeline) {
-        if let Some((name, Label { keyed_at: Some(at), .. })) = self.name(message) {
+        if let Some((name, DeduplicationKey { keyed_at: Some(at), .. })) = self.name(message) {
             let millis = at.as_millis().to_string();
             commands.cmd("SET").arg(name).arg(millis).arg("EX").arg(KEPT_SECONDS).ignore();
         }
@@ -75,7 +75,7 @@ impl SentKeys {
         messages.iter().filter_map(|message| Some(self.name(message)?.0)).collect()
     }
 
-    fn name<'a>(&self, message: &'a Outgoing) -> Option<(String, &'a Label)> {
+    fn name<'a>(&self, message: &'a Outgoing) -> Option<(String, &'a DeduplicationKey)> {
         let label = message.label.as_ref().filter(|label| label.keyed_at.is_some())?;
         Some((format!("{}{}", self.prefix.as_ref()?, label.text), label))
     }

@@ -2,9 +2,9 @@
 
 use std::{mem, time::Instant};
 
-use super::{Channel, Channels, moves::Unsure};
+use super::{Channel, Channels, moves::UnreplicatedRequest};
 use crate::{
-    client::{errors::SubscribeError, questions::ClientQuestions, seen::Seen},
+    client::{duplicates::DuplicateFilter, errors::SubscribeError, questions::ClientQuestions},
     proto::{
         SessionState,
         wire::channels::{Envelope, Request},
@@ -19,7 +19,7 @@ impl Channels {
     pub(in crate::client) fn sync(
         &mut self,
         questions: &mut ClientQuestions,
-        seen: &Seen,
+        seen: &DuplicateFilter,
         now: Instant,
     ) {
         self.retry_at.take_if(|at| *at <= now);
@@ -51,7 +51,7 @@ impl Channels {
             let joined = request.subscribe.iter().map(|wanted| &wanted.topic);
             let names = joined.chain(&left).cloned().collect();
             let key = questions.ask(Envelope::Request(request).encode());
-            self.unsure = Some(Unsure { key: key.clone(), since: now, names });
+            self.unsure = Some(UnreplicatedRequest { key: key.clone(), since: now, names });
             self.asked = Some((key, left));
             self.asked_at = Some(now);
         }

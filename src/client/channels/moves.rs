@@ -20,7 +20,7 @@ const SPREADS_WITHIN: Duration = Duration::from_secs(1);
 
 /// A request that no other node is known to have.
 #[derive(Debug)]
-pub(super) struct Unsure {
+pub(super) struct UnreplicatedRequest {
     pub(super) key: PushKey,
     pub(super) since: Instant,
     /// The channels that it names.
@@ -48,10 +48,10 @@ impl Channels {
             self.correct(subscribed);
         }
         // A stored request is not sent again, and no other would follow while it has no answer.
-        let is_lost = |unsure: &mut Unsure| {
+        let is_lost = |unsure: &mut UnreplicatedRequest| {
             (was_lost || unsure.since + SPREADS_WITHIN < now) && questions.is_stored(&unsure.key)
         };
-        if let Some(Unsure { key, names, .. }) = self.unsure.take_if(is_lost) {
+        if let Some(UnreplicatedRequest { key, names, .. }) = self.unsure.take_if(is_lost) {
             questions.forget(&key);
             self.asked = None;
             for (_, channel) in self.all.iter_mut().filter(|(name, _)| names.contains(name)) {

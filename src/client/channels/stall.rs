@@ -14,7 +14,7 @@ const STALL_AFTER: Duration = Duration::from_secs(3);
 
 /// The failures of the guard of an `App`, since it has last decided. Raw guards give no code, and never stall.
 #[derive(Debug)]
-pub(super) struct Failing {
+pub(super) struct GuardFailures {
     refusal: Refusal,
     /// When the client made the first request that failed.
     since: Instant,
@@ -41,7 +41,7 @@ impl Channel {
         let refusal = refusal_of(outcome).filter(|refusal| has_failed && refusal.code().is_some());
         let since = self.failing.as_ref().map_or(asked_at, |failing| failing.since);
         let is_overdue = since + STALL_AFTER <= now;
-        self.failing = refusal.map(|refusal| Failing { refusal, since, is_overdue });
+        self.failing = refusal.map(|refusal| GuardFailures { refusal, since, is_overdue });
     }
 
     pub(super) fn stall(&self) -> Option<&Refusal> {

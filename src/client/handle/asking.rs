@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use super::{Client, ClientBuilder, Pusher};
 use crate::{
-    client::questions::Answering,
+    client::questions::AnswerCallback,
     message::{AnswerError, Message},
 };
 
@@ -102,7 +102,7 @@ impl ClientBuilder {
         F: Fn(Message) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<Message, String>> + Send + 'static,
     {
-        self.answering = Some(Answering(Arc::new(move |message| Box::pin(answer(message)))));
+        self.answering = Some(AnswerCallback(Arc::new(move |message| Box::pin(answer(message)))));
         self
     }
 }

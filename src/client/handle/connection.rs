@@ -1,7 +1,7 @@
 //! The calls with which an application watches its connection, and changes its user.
 
 use super::Client;
-use crate::client::{errors::ConnectError, machine::Machine};
+use crate::client::{errors::ConnectError, machine::ClientMachine};
 
 impl Client {
     /// Connects again at once, with new values for the headers of [`header_with`](super::ClientBuilder::header_with).
@@ -18,13 +18,13 @@ impl Client {
     /// If [`Principal::until`](crate::Principal::until) says when the credential expires, the client does this
     /// before that time by itself.
     pub fn renew(&self) {
-        self.shared.handle(Machine::renew);
+        self.shared.handle(ClientMachine::renew);
     }
 
     /// Drops the user's session, pushes, states and unread events, also without a connection. Then it
     /// [renews](Self::renew), and the next session begins with `Event::UserChanged`. Call this after a sign-out.
     pub fn forget(&self) {
-        self.shared.handle(Machine::forget);
+        self.shared.handle(ClientMachine::forget);
     }
 
     /// Waits until the client is connected. After [`renew`](Self::renew), that is with the new credential, and with the
@@ -42,8 +42,9 @@ impl Client {
     pub fn connected(&self) -> impl Future<Output = Result<(), ConnectError>> + Send + use<> {
         let shared = self.shared.clone();
         async move {
-            shared.until(Machine::outcome).await?;
-            let is_done = |machine: &Machine| !machine.is_live() || machine.channels.knows_rights();
+            shared.until(ClientMachine::outcome).await?;
+            let is_done =
+                |machine: &ClientMachine| !machine.is_live() || machine.channels.knows_rights();
             shared.wait_for_channels(is_done).await;
             Ok(())
         }
@@ -51,18 +52,18 @@ impl Client {
 
     /// Returns the state of the connection.
     pub fn state(&self) -> ConnectionState {
-        self.shared.look(Machine::connection_state)
+        self.shared.read(ClientMachine::connection_state)
     }
 
     /// Returns how many nodes the cluster has, as the last node has said. `None` if that is of an earlier version.
     pub fn nodes(&self) -> Option<usize> {
-        self.shared.look(|machine| machine.nodes.size())
+        self.shared.read(|machine| machine.nodes.size())
     }
 
     /// Returns a key that stands for the user and shows no name. It is empty for a guest, and `None` if no node has
     /// named a user.
     pub fn user(&self) -> Option<String> {
-        self.shared.look(|machine| machine.owner.key().map(str::to_owned))
+        self.shared.read(|machine| machine.owner.key().map(str::to_owned))
     }
 }
 

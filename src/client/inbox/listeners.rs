@@ -38,7 +38,7 @@ pub(super) struct Listeners {
 
 /// What a listener hears.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::client) enum Subject {
+pub(in crate::client) enum EventSelector {
     Event(&'static str),
     Presence,
 }
@@ -50,14 +50,14 @@ pub(in crate::client) struct ListenerId(u64);
 struct Slot {
     /// `None` once the listener is dropped. The next one continues there.
     listener: Option<ListenerId>,
-    subject: Subject,
+    subject: EventSelector,
     hold: Hold,
     queue: Queue,
 }
 
 #[derive(Debug, Default)]
 struct Queue {
-    arrivals: VecDeque<Arrival>,
+    arrivals: VecDeque<QueuedEvent>,
     bytes: usize,
     /// True if events before these were dropped.
     has_lost: bool,
@@ -65,7 +65,7 @@ struct Queue {
 
 /// An event, and who has sent it if it is a fleeting one.
 #[derive(Clone, Debug)]
-pub(in crate::client) struct Arrival {
+pub(in crate::client) struct QueuedEvent {
     pub(in crate::client) event: Event,
     pub(in crate::client) sender: Option<Person>,
 }
@@ -73,7 +73,7 @@ pub(in crate::client) struct Arrival {
 /// What comes next for a listener.
 #[expect(clippy::large_enum_variant, reason = "it is only returned, and nearly always large")]
 pub(in crate::client) enum Next {
-    Arrival(Arrival),
+    Arrival(QueuedEvent),
     Lost,
 }
 
@@ -91,7 +91,7 @@ impl ReceiveQueue {
     pub(in crate::client) fn listen(
         &mut self,
         channel: &str,
-        subject: Subject,
+        subject: EventSelector,
         hold: &Hold,
     ) -> ListenerId {
         self.use_names();
@@ -172,7 +172,7 @@ impl ReceiveQueue {
             if let Some(topic) = topic.filter(|_| queue.has_lost).cloned() {
                 self.add(Event::Gap { topic, from: String::new(), to: String::new() }, 0);
             }
-            for Arrival { event, .. } in queue.arrivals {
+            for QueuedEvent { event, .. } in queue.arrivals {
                 let bytes = bytes_of(&event);
                 self.add(event, bytes);
             }
@@ -193,13 +193,13 @@ impl ReceiveQueue {
     }
 
     /// Takes the events that have come before their first listener. Gaps and presence stay for others too.
-    fn take_waiting(&mut self, channel: &str, subject: Subject) -> Queue {
+    fn take_waiting(&mut self, channel: &str, subject: EventSelector) -> Queue {
         let is_its = |event: &Event| {
             channel_of(event) == Some(channel) && subject.covers(event, named(event).as_ref())
         };
         let is_gap = |event: &Event| matches!(event, Event::Gap { .. });
         let kept = self.listeners.kept.get(channel);
-        let has_lost = subject != Subject::Presence && kept.is_some_and(|kept| kept.has_lost);
+        let has_lost = subject != EventSelector::Presence && kept.is_some_and(|kept| kept.has_lost);
         let mut queue = Queue { has_lost, ..Queue::default() };
         let waiting = self.waiting.iter().filter(|item| !item.is_stale).map(|item| &item.event);
         let kept = kept.iter().flat_map(|kept| &kept.arrivals).map(|arrival| &arrival.event);
@@ -244,7 +244,7 @@ impl ReceiveQueue {
 
 impl Listeners {
     /// Passes an event to the queues that want it, and returns whether there is one. Shared states want no history.
-    pub(super) fn offer(&mut self, arrival: &Arrival, is_history: bool) -> bool {
+    pub(super) fn offer(&mut self, arrival: &QueuedEvent, is_history: bool) -> bool {
         let event = &arrival.event;
         let slots = channel_of(event).and_then(|channel| self.slots.get_mut(channel));
         let Some(slots) = slots else { return false };
@@ -255,7 +255,7 @@ impl Listeners {
             if !is_wanted || is_history && hold.is_of_state() {
                 continue;
             }
-            if *subject == Subject::Presence {
+            if *subject == EventSelector::Presence {
                 *queue = Queue::default();
             }
             let factor = if listener.is_some() { ReceiveQueue::READ_AHEAD } else { KEPT };
@@ -275,7 +275,8 @@ impl Listeners {
     pub(super) fn clear(&mut self) {
         self.kept.clear();
         for slot in self.slots.values_mut().flatten() {
-            slot.queue = Queue { has_lost: slot.subject != Subject::Presence, ..Queue::default() };
+            slot.queue =
+                Queue { has_lost: slot.subject != EventSelector::Presence, ..Queue::default() };
         }
     }
 
@@ -301,7 +302,7 @@ impl Listeners {
     }
 }
 
-impl Subject {
+impl EventSelector {
     fn covers(self, event: &Event, named: Option<&Named<'_>>) -> bool {
         match (self, event) {
             (Self::Event(_), Event::Gap { .. })
@@ -314,8 +315,8 @@ impl Subject {
 
 impl Queue {
     /// Adds an event, and drops the oldest ones beyond `factor` times the limits of the inbox.
-    fn push(&mut self, arrival: Arrival, factor: usize) {
-        let is_fleeting = |arrival: &Arrival| matches!(arrival.event, Event::Fleeting { .. });
+    fn push(&mut self, arrival: QueuedEvent, factor: usize) {
+        let is_fleeting = |arrival: &QueuedEvent| matches!(arrival.event, Event::Fleeting { .. });
         if is_fleeting(&arrival)
             && self.arrivals.len() >= ReceiveQueue::MAX_FLEETING
             && let Some(oldest) = self.arrivals.iter().position(is_fleeting)
@@ -330,7 +331,7 @@ impl Queue {
         }
     }
 
-    fn pop(&mut self) -> Option<Arrival> {
+    fn pop(&mut self) -> Option<QueuedEvent> {
         let arrival = self.arrivals.pop_front()?;
         self.bytes -= bytes_of(&arrival.event);
         Some(arrival)
@@ -342,7 +343,7 @@ impl Queue {
     }
 }
 
-impl From<Event> for Arrival {
+impl From<Event> for QueuedEvent {
     fn from(event: Event) -> Self {
         Self { event, sender: None }
     }

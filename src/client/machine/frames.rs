@@ -8,7 +8,7 @@ use std::{
 
 use serde::de::IgnoredAny;
 
-use super::{Liveness, Machine, State};
+use super::{ClientMachine, Liveness, State};
 use crate::{
     client::{
         inbox::{Event, ReceivedMark},
@@ -23,7 +23,7 @@ use crate::{
     },
 };
 
-impl Machine {
+impl ClientMachine {
     /// Handles a node's hello. It arrives on a new connection, or when a connection resumes on the same or another
     /// node.
     fn handle_hello(
@@ -151,8 +151,8 @@ impl Machine {
     /// Gives a new connection by polls more time after a slow handshake, because each of its requests passes the guards.
     fn allow_for_handshake(&mut self, is_polling: bool) {
         if !self.is_live() {
-            let slow = self.nodes.allowance.slow_handshake();
-            self.slack.handle_connected(if is_polling { slow } else { Duration::ZERO });
+            let slow = self.nodes.connect_timeout.slow_handshake();
+            self.extra_timeout.handle_connected(if is_polling { slow } else { Duration::ZERO });
         }
     }
 

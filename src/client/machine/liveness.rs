@@ -1,11 +1,11 @@
 //! [`Liveness`]: when a connection is tested, and when it counts as dead.
 //!
 //! A node that is silent for a heartbeat is pinged, and given up after another one. After a push, the same happens
-//! within 10 s, however long the heartbeat is. Slow requests add their [`Slack`] to both.
+//! within 10 s, however long the heartbeat is. Slow requests add their [`ExtraTimeout`] to both.
 
 use std::time::{Duration, Instant};
 
-use crate::client::{nodes::Allowance, progress::time_to_send};
+use crate::client::{nodes::ConnectTimeout, progress::time_to_send};
 
 /// How long a node may be silent after a push. It is longer than a node holds a poll by default.
 const DOUBT_AFTER: Duration = Duration::from_millis(4_500);
@@ -15,7 +15,7 @@ const TEST_WITHIN: Duration = Duration::from_secs(5);
 
 /// How much longer a node may be silent, because polls or posts are slow.
 #[derive(Debug, Default)]
-pub(super) struct Slack {
+pub(super) struct ExtraTimeout {
     /// Each poll may take as long as the first one did.
     pub(super) polls: Duration,
     /// The test waits for the post before it, and is a post itself.
@@ -23,7 +23,7 @@ pub(super) struct Slack {
     posting_since: Option<Instant>,
 }
 
-impl Slack {
+impl ExtraTimeout {
     /// What posts get after a connection was given up during one.
     const AFTER_SILENCE: Duration = Duration::from_secs(10);
 
@@ -47,7 +47,7 @@ impl Slack {
     /// Handles a connection that is given up. Its post may only have been slow.
     pub(super) fn handle_silence(&mut self) {
         if self.posting_since.take().is_some() {
-            self.posts = (self.posts * 2).clamp(Self::AFTER_SILENCE, Allowance::LONGEST);
+            self.posts = (self.posts * 2).clamp(Self::AFTER_SILENCE, ConnectTimeout::LONGEST);
         }
     }
 }
@@ -94,15 +94,20 @@ impl Liveness {
         is_due
     }
 
-    pub(super) fn poll_timeout(&self, heartbeat: Duration, slack: &Slack) -> Instant {
+    pub(super) fn poll_timeout(
+        &self,
+        heartbeat: Duration,
+        extra_timeout: &ExtraTimeout,
+    ) -> Instant {
         match self.ping {
             Ping::NotNeeded => self.ping_at(heartbeat),
-            Ping::Due | Ping::Sent => self.dead_at(heartbeat, slack),
+            Ping::Due | Ping::Sent => self.dead_at(heartbeat, extra_timeout),
         }
     }
 
-    pub(super) fn dead_at(&self, heartbeat: Duration, slack: &Slack) -> Instant {
-        self.earlier_of(heartbeat * 2, DOUBT_AFTER + TEST_WITHIN + slack.posts) + slack.polls
+    pub(super) fn dead_at(&self, heartbeat: Duration, extra_timeout: &ExtraTimeout) -> Instant {
+        self.earlier_of(heartbeat * 2, DOUBT_AFTER + TEST_WITHIN + extra_timeout.posts)
+            + extra_timeout.polls
     }
 
     fn ping_at(&self, heartbeat: Duration) -> Instant {

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Machine, State, Transmit};
+use super::{ClientMachine, State, Transmit};
 use crate::{
-    client::{errors::SubscribeError, nodes::Allowance},
+    client::{errors::SubscribeError, nodes::ConnectTimeout},
     id::PushKey,
     proto::wire::{
         channels::{Envelope, Request},
@@ -12,7 +12,7 @@ use crate::{
     },
 };
 
-impl Machine {
+impl ClientMachine {
     /// Returns what to send next.
     pub(in crate::client) fn poll_transmit(&mut self, now: Instant) -> Option<Transmit> {
         let State::Live { liveness, .. } = &mut self.state else { return None };
@@ -54,18 +54,18 @@ impl Machine {
     }
 
     /// Returns how much longer than usual a poll may take. The machine itself limits the first one.
-    pub(in crate::client) const fn slack_of_polls(&self) -> Duration {
-        if self.is_live() { self.slack.polls } else { Allowance::LONGEST }
+    pub(in crate::client) const fn extra_timeout_of_polls(&self) -> Duration {
+        if self.is_live() { self.extra_timeout.polls } else { ConnectTimeout::LONGEST }
     }
 
     pub(in crate::client) const fn handle_posting(&mut self, now: Instant) {
-        self.slack.handle_posting(now);
+        self.extra_timeout.handle_posting(now);
     }
 
     /// Handles the answer to a post. The poll may hang on another node meanwhile, so this is a sign of life only if
     /// the post has kept the line busy, or if polls cannot be tested.
     pub(in crate::client) fn handle_post_answered(&mut self, has_filled_line: bool, now: Instant) {
-        self.slack.handle_posted(has_filled_line, now);
+        self.extra_timeout.handle_posted(has_filled_line, now);
         if has_filled_line || self.lacks_channels {
             self.handle_heard(now);
         }

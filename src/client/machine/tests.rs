@@ -16,7 +16,7 @@ const HEARTBEAT: Duration = Duration::from_secs(5);
 
 /// A client, and a network that the test controls.
 struct World {
-    machine: Machine,
+    machine: ClientMachine,
     now: Instant,
 }
 
@@ -32,7 +32,7 @@ impl World {
             is_push_only: false,
             seed: 3,
         };
-        Self { machine: Machine::new(&config, now), now }
+        Self { machine: ClientMachine::new(&config, now), now }
     }
 
     /// Returns a world in which the client is connected to node 1.
@@ -179,7 +179,7 @@ fn a_session_resumes_on_another_node_at_the_applications_position() {
 #[test]
 fn a_client_follows_a_redirect_to_another_node() {
     let mut world = World::connected(2);
-    world.now += Machine::STABLE_AFTER;
+    world.now += ClientMachine::STABLE_AFTER;
     let reason = Close::go_to("http://b.example:81").reason;
     world.machine.handle_closed(1001, &reason, world.now);
     let dial = world.machine.poll_dial(world.now).unwrap();

@@ -1,4 +1,4 @@
-//! [`Race`]: finds a ready node while an attempt is silent, or while the client waits.
+//! [`ProbeRace`]: finds a ready node while an attempt is silent, or while the client waits.
 //!
 //! Only one attempt may take the session, so what races are probes: cheap requests without credentials. A *sweep*
 //! starts them shortly after one another, until one finds a ready node. None waits for the timeout of another.
@@ -16,7 +16,7 @@ use std::{
 
 use tokio_tungstenite::tungstenite::http::StatusCode;
 
-use super::allowance::{Allowance, Misses};
+use super::connect_timeout::{ConnectTimeout, SilentAttempts};
 use crate::{
     client::{connector::Address, requests::HttpResponse},
     proto::wire::postman::ProbeAnswer,
@@ -24,30 +24,30 @@ use crate::{
 
 /// The probes of one search for a node.
 #[derive(Debug)]
-pub(in crate::client) struct Race {
+pub(in crate::client) struct ProbeRace {
     /// Since when the current attempt has been silent, if there is one.
     silent_since: Option<Instant>,
     /// How the attempt's own URL has shown that waiting may help.
-    defence: Option<Defence>,
+    defence: Option<SignsOfLife>,
     /// How the earlier attempts at that URL went.
-    misses: Misses,
+    misses: SilentAttempts,
     /// How long an attempt may be silent although a node is ready.
     patience: Duration,
     sweep_at: Option<Instant>,
-    sweep: Option<Sweep>,
+    sweep: Option<PendingProbes>,
     winner: Option<Winner>,
 }
 
 /// What speaks for a silent attempt.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Defence {
+pub(super) enum SignsOfLife {
     Alive,
     BusyAt(Instant),
 }
 
 /// The probes that have yet to start.
 #[derive(Debug)]
-struct Sweep {
+struct PendingProbes {
     addresses: VecDeque<Address>,
     next_at: Instant,
     stagger: Duration,
@@ -64,21 +64,21 @@ struct Winner {
 
 /// The result of a probe that has found something.
 #[derive(Clone, Debug)]
-pub(in crate::client) struct Probed {
+pub(in crate::client) struct ProbeResult {
     pub(in crate::client) address: Address,
-    pub(in crate::client) load: Load,
+    pub(in crate::client) load: NodeLoad,
     pub(in crate::client) began: Instant,
 }
 
 /// Whether requests to connect wait in a node.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::client) enum Load {
+pub(in crate::client) enum NodeLoad {
     Idle,
     Busy,
     Unknown,
 }
 
-impl Probed {
+impl ProbeResult {
     /// Reads the answer to a probe. Returns `None` if an attempt at that address would be in vain.
     pub(in crate::client) fn read(
         address: Address,
@@ -88,12 +88,12 @@ impl Probed {
         let load = match answer.status {
             StatusCode::OK => {
                 let ProbeAnswer { busy, .. } = serde_json::from_str(&answer.body).ok()?;
-                if busy { Load::Busy } else { Load::Idle }
+                if busy { NodeLoad::Busy } else { NodeLoad::Idle }
             }
-            StatusCode::NOT_IMPLEMENTED => Load::Unknown, // A node of an earlier version.
+            StatusCode::NOT_IMPLEMENTED => NodeLoad::Unknown, // A node of an earlier version.
             // A proxy wants the credentials that an attempt has.
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN if !answer.is_from_node => {
-                Load::Unknown
+                NodeLoad::Unknown
             }
             _ => return None,
         };
@@ -101,7 +101,7 @@ impl Probed {
     }
 }
 
-impl Race {
+impl ProbeRace {
     /// How long a probe may take.
     pub(in crate::client) const PROBE_WITHIN: Duration = Duration::from_secs(4);
 
@@ -122,7 +122,7 @@ impl Race {
         Self {
             silent_since: None,
             defence: None,
-            misses: Misses { timeouts: 0, overtaken: 0 },
+            misses: SilentAttempts { timeouts: 0, overtaken: 0 },
             patience: Self::PATIENCE,
             sweep_at: None,
             sweep: None,
@@ -131,7 +131,7 @@ impl Race {
     }
 
     /// Prepares for an attempt at a URL that has had these misses.
-    pub(super) fn begin_attempt(&mut self, misses: Misses) {
+    pub(super) fn begin_attempt(&mut self, misses: SilentAttempts) {
         self.finish_attempt();
         self.misses = misses;
     }
@@ -185,27 +185,27 @@ impl Race {
             }
         }
         let stagger = Self::STAGGER.min(Self::SWEEP_WITHIN / addresses.len().max(1) as u32);
-        self.sweep = Some(Sweep { addresses, next_at: now, stagger });
+        self.sweep = Some(PendingProbes { addresses, next_at: now, stagger });
         self.sweep_at = Some(now + Self::SWEEP_EVERY);
     }
 
     /// Handles a probe that has found a node. `dialed` is the address of the current attempt, if there is one.
     pub(in crate::client) fn handle_probed(
         &mut self,
-        probed: Probed,
+        probed: ProbeResult,
         dialed: Option<&Address>,
         now: Instant,
     ) {
         let Some(sweep) = &mut self.sweep else { return };
-        let Probed { address, load, began } = probed;
+        let ProbeResult { address, load, began } = probed;
         let is_own = dialed.is_some_and(|dialed| dialed.has_origin_of(&address));
         // An earlier probe says nothing about this attempt.
         if is_own && self.silent_since.is_none_or(|since| began < since + Self::SWEEP_AFTER) {
             return;
         }
         match load {
-            Load::Busy if is_own => self.defence = Some(Defence::BusyAt(now)),
-            Load::Unknown if is_own => _ = self.defence.get_or_insert(Defence::Alive),
+            NodeLoad::Busy if is_own => self.defence = Some(SignsOfLife::BusyAt(now)),
+            NodeLoad::Unknown if is_own => _ = self.defence.get_or_insert(SignsOfLife::Alive),
             _ => _ = self.winner.get_or_insert(Winner { address, round_trip: now - began, is_own }),
         }
         sweep.addresses.retain(|queued| dialed.is_some_and(|dialed| dialed.has_origin_of(queued)));
@@ -232,11 +232,11 @@ impl Race {
         let winner = self.winner.as_ref().filter(|_| self.defence.is_none())?;
         // Behind a balancer, a slow guard on one node looks like a frozen node. It must get its time in the end.
         let repeats = if winner.is_own { self.misses.overtaken } else { 0 };
-        let patience = self.patience.max(Allowance::doubled(Self::PATIENCE, repeats));
+        let patience = self.patience.max(ConnectTimeout::doubled(Self::PATIENCE, repeats));
         Some(self.silent_since? + patience + 4 * winner.round_trip)
     }
 
-    pub(super) const fn defence(&self) -> Option<Defence> {
+    pub(super) const fn defence(&self) -> Option<SignsOfLife> {
         self.defence
     }
 

@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{lineage::Lineage, window::Window};
+use super::{version_reuse::VersionReuseDetector, window::Window};
 use crate::proto::wire::rows::{Rows, WINDOW_ROWS};
 
 /// How long a change waits for answers. A load waits as long as they may take.
@@ -32,12 +32,12 @@ pub(super) struct Follower<S, C> {
     fill_to: usize,
     /// An older page, until the state has reached its version.
     page: Option<Loaded<S>>,
-    lineage: Lineage,
+    version_reuse: VersionReuseDetector,
     /// How often the state has changed by other means than a change.
     edits: u64,
     apply: Apply<S, C>,
     /// What has arrived, until when it waits, and how many changes the client had made by then.
-    arrivals: VecDeque<(Arrival<S, C>, Instant, u64)>,
+    arrivals: VecDeque<(ReceivedChange<S, C>, Instant, u64)>,
     ahead: BTreeMap<u64, C>,
     /// The highest version of which the client has heard.
     heard: u64,
@@ -51,7 +51,7 @@ pub(super) struct Follower<S, C> {
     patience: Duration,
 }
 
-pub(super) enum Arrival<S, C> {
+pub(super) enum ReceivedChange<S, C> {
     /// A version, with its change and the hash of that. Without them, it only says that this version exists.
     Change(u64, Option<(C, u64)>),
     Loaded(Loaded<S>),
@@ -88,12 +88,12 @@ enum Doubt {
 enum Load {
     Needless,
     Due(Instant),
-    Running(Begun),
+    Running(PendingLoad),
 }
 
 /// A load, with what the follower had when it began.
 #[derive(Clone, Copy)]
-struct Begun {
+struct PendingLoad {
     request: Request,
     version: u64,
     heard: u64,
@@ -108,8 +108,8 @@ impl<S: Clone, C> Follower<S, C> {
         apply: Apply<S, C>,
         patience: Duration,
     ) -> Self {
-        let mut lineage = Lineage::default();
-        lineage.handle_loaded(version);
+        let mut version_reuse = VersionReuseDetector::default();
+        version_reuse.handle_loaded(version);
         Self {
             version,
             confirmed,
@@ -117,7 +117,7 @@ impl<S: Clone, C> Follower<S, C> {
             window,
             wanted: 0,
             page: None,
-            lineage,
+            version_reuse,
             edits: 0,
             apply,
             arrivals: VecDeque::new(),
@@ -157,8 +157,8 @@ impl<S: Clone, C> Follower<S, C> {
         self.handle_timeout(now);
     }
 
-    pub(super) fn handle_arrival(&mut self, arrival: Arrival<S, C>, now: Instant) {
-        let wait = if matches!(arrival, Arrival::Loaded(..)) {
+    pub(super) fn handle_arrival(&mut self, arrival: ReceivedChange<S, C>, now: Instant) {
+        let wait = if matches!(arrival, ReceivedChange::Loaded(..)) {
             super::ANSWER_WITHIN
         } else {
             ANSWER_WITHIN
@@ -212,7 +212,7 @@ impl<S: Clone, C> Follower<S, C> {
         };
         self.doubt = Doubt::None;
         self.load =
-            Load::Running(Begun { request, version: self.version, heard: self.heard, start });
+            Load::Running(PendingLoad { request, version: self.version, heard: self.heard, start });
         Some(request)
     }
 
@@ -239,34 +239,34 @@ impl<S: Clone, C> Follower<S, C> {
         self.doubt != Doubt::None || self.heard > self.version
     }
 
-    fn accept(&mut self, arrival: Arrival<S, C>) {
+    fn accept(&mut self, arrival: ReceivedChange<S, C>) {
         match (arrival, self.load) {
             // A list may have been made again, up to the same version. Its window is small enough to load in any case.
-            (Arrival::Gap, _) if !self.window.is_list() => {
-                self.lineage = Lineage::default();
+            (ReceivedChange::Gap, _) if !self.window.is_list() => {
+                self.version_reuse = VersionReuseDetector::default();
                 self.doubt = self.doubt.max(Doubt::Gap);
             }
-            (Arrival::Gap | Arrival::Reset, _) => {
-                self.lineage = Lineage::default();
+            (ReceivedChange::Gap | ReceivedChange::Reset, _) => {
+                self.version_reuse = VersionReuseDetector::default();
                 self.reset();
             }
-            (Arrival::Change(version, None), _) => {
+            (ReceivedChange::Change(version, None), _) => {
                 self.heard = self.heard.max(version);
-                self.lineage.pass(version);
+                self.version_reuse.pass(version);
                 if version < self.version {
                     self.doubt = self.doubt.max(Doubt::Gap);
                 }
             }
-            (Arrival::Change(version, Some((change, hash))), _) => {
+            (ReceivedChange::Change(version, Some((change, hash))), _) => {
                 self.heard = self.heard.max(version);
-                if self.lineage.contradicts(version, hash, self.version) {
+                if self.version_reuse.contradicts(version, hash, self.version) {
                     self.reset();
                 }
                 if self.ahead.len() < MAX_AHEAD {
                     self.ahead.insert(version, change);
                 }
             }
-            (Arrival::Loaded(loaded), Load::Running(begun)) => {
+            (ReceivedChange::Loaded(loaded), Load::Running(begun)) => {
                 self.load = Load::Needless;
                 if !begun.request.rows.is_page() {
                     self.accept_state(loaded, begun);
@@ -277,11 +277,11 @@ impl<S: Clone, C> Follower<S, C> {
                     self.page = Some(loaded);
                 }
             }
-            (Arrival::NoPage, _) => {
+            (ReceivedChange::NoPage, _) => {
                 self.load = Load::Needless;
                 self.shrink(WINDOW_ROWS);
             }
-            (Arrival::Loaded(_), _) => {}
+            (ReceivedChange::Loaded(_), _) => {}
         }
     }
 
@@ -290,10 +290,10 @@ impl<S: Clone, C> Follower<S, C> {
         self.ahead.clear();
     }
 
-    fn accept_state(&mut self, Loaded { version, state, start }: Loaded<S>, begun: Begun) {
+    fn accept_state(&mut self, Loaded { version, state, start }: Loaded<S>, begun: PendingLoad) {
         let has_gone_back = version < begun.version;
         if has_gone_back {
-            self.lineage = Lineage::default();
+            self.version_reuse = VersionReuseDetector::default();
         }
         if let Some(state) = state
             .filter(|_| begun.request.known.is_none() || has_gone_back || version > self.version)
@@ -309,7 +309,7 @@ impl<S: Clone, C> Follower<S, C> {
             // The rows of the window may be gone.
             self.wanted = self.wanted.max(had.saturating_sub(self.window.count(&self.confirmed)));
         }
-        self.lineage.handle_loaded(self.version);
+        self.version_reuse.handle_loaded(self.version);
         self.apply_ahead();
         // The load has all that was committed before it, so a higher version from then was wrong.
         if self.heard == begun.heard {
@@ -366,12 +366,12 @@ mod tests {
         (Follower::new(0, String::new(), Window::whole(), append, ANSWER_WITHIN), clock::now())
     }
 
-    fn change(version: u64, letter: char) -> Arrival<String, char> {
-        Arrival::Change(version, Some((letter, letter.into())))
+    fn change(version: u64, letter: char) -> ReceivedChange<String, char> {
+        ReceivedChange::Change(version, Some((letter, letter.into())))
     }
 
-    fn loaded(version: u64, state: Option<&str>) -> Arrival<String, char> {
-        Arrival::Loaded(Loaded { version, state: state.map(str::to_owned), start: None })
+    fn loaded(version: u64, state: Option<&str>) -> ReceivedChange<String, char> {
+        ReceivedChange::Loaded(Loaded { version, state: state.map(str::to_owned), start: None })
     }
 
     #[test]
@@ -389,7 +389,7 @@ mod tests {
     #[test]
     fn after_a_reset_no_change_is_applied_to_the_old_state() {
         let (mut text, now) = text();
-        for arrival in [change(1, 'o'), Arrival::Reset, change(2, 'b')] {
+        for arrival in [change(1, 'o'), ReceivedChange::Reset, change(2, 'b')] {
             text.handle_arrival(arrival, now);
         }
         assert_eq!(
@@ -422,13 +422,13 @@ mod tests {
         let mut list = Follower::new(0, vec![7, 8, 9, 10], window, delete, ANSWER_WITHIN);
         let now = clock::now();
         for (version, gone) in (1..).zip([10, 9, 8, 7]) {
-            list.handle_arrival(Arrival::Change(version, Some((gone, version))), now);
+            list.handle_arrival(ReceivedChange::Change(version, Some((gone, version))), now);
             assert_eq!(list.poll_timeout().is_some(), version > 1, "one deletion costs no load");
         }
         let rows = list.poll_load(now).unwrap().rows;
         assert_eq!((rows.last, rows.count()), (6, 4));
         let page = Loaded { version: 4, state: Some(vec![3, 4, 5, 6]), start: Some(3) };
-        list.handle_arrival(Arrival::Loaded(page), now);
+        list.handle_arrival(ReceivedChange::Loaded(page), now);
         assert_eq!((list.shown(), list.poll_timeout()), (vec![3, 4, 5, 6], None));
     }
 

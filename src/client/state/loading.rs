@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     base::clock,
-    client::{errors::SubscribeError, requests::Reading, subscribing::Channel},
+    client::{errors::SubscribeError, requests::HttpReader, subscribing::Channel},
     proto::wire::{
         channels::{HEADER, STATE_HEADER},
         rows::ROWS_HEADER,
@@ -36,12 +36,12 @@ pub(super) async fn load<S: DeserializeOwned>(
         (HEADER, Some(utf8_percent_encode(&channel.name, NON_ALPHANUMERIC).to_string())),
         (STATE_HEADER, Some(known)),
     ];
-    let left = |reading: &Reading<'_>| within.saturating_sub(clock::now() - reading.progressed);
+    let left = |reading: &HttpReader<'_>| within.saturating_sub(clock::now() - reading.progressed);
     let refused = |reason: &str| SubscribeError::Refused { reason: reason.to_owned() };
-    let mut reading = Reading::new(&channel.shared);
+    let mut reading = HttpReader::new(&channel.shared);
     let mut pause = FIRST_PAUSE / 4;
     let mut failure = None;
-    while !channel.shared.look(|machine| machine.is_ended()) {
+    while !channel.shared.read(|machine| machine.is_ended()) {
         if left(&reading).is_zero() {
             return Err(failure.map_or(SubscribeError::TimedOut, SubscribeError::Denied));
         }

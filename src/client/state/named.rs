@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt, pin::Pin, sync::Arc, time::Duration};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
-use super::{Rules, SharedState, follow, window::Window};
+use super::{Reducers, SharedState, follow, window::Window};
 use crate::{
     base::{OnDrop, clock},
     client::{
@@ -114,7 +114,7 @@ impl<S: Clone + DeserializeOwned + Send + 'static> IntoFuture for Follow<S> {
                 (reducer.apply)(state, &change.data);
             }
         };
-        let rules = Rules { read: Box::new(read), apply: Box::new(apply), has_codes: true };
+        let rules = Reducers { read: Box::new(read), apply: Box::new(apply), has_codes: true };
         Box::pin(async { follow(shared, topic, window, rules).await.map(LiveState) })
     }
 }

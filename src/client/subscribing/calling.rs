@@ -9,7 +9,7 @@ use crate::{
     client::{
         channels::ENDED,
         errors::{CallError, PushError},
-        shared::{Turn, check_length},
+        shared::{QueuePermit, check_length},
     },
     message::{Message, Refusal},
 };
@@ -93,10 +93,10 @@ impl Channel {
     pub(in crate::client) async fn begin_call(
         &self,
         call: Message,
-    ) -> Result<(Turn<'_>, Message), CallError> {
+    ) -> Result<(QueuePermit<'_>, Message), CallError> {
         self.shared.command(|machine| machine.inbox.use_names());
         let turn = self.take_turn().await.or(Err(CallError::SessionOver))?;
-        let stall = self.shared.look(|machine| {
+        let stall = self.shared.read(|machine| {
             machine.channels.stall(&self.name).filter(|_| machine.is_live()).cloned()
         });
         let envelope = self.call_envelope(call)?;

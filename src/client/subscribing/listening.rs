@@ -8,7 +8,7 @@ use super::Channel;
 use crate::{
     client::{
         errors::ListenError,
-        inbox::{Arrival, Event, ListenerId, Next, Person, Subject},
+        inbox::{Event, EventSelector, ListenerId, Next, Person, QueuedEvent},
     },
     id::{MessageId, SortKey},
     message::{
@@ -39,13 +39,13 @@ impl Channel {
     /// # }
     /// ```
     pub fn on<T: DeserializeOwned>(&self, event: event::Event<T>) -> Listener<T> {
-        Listener::new(self, Subject::Event(event.name()), read_event)
+        Listener::new(self, EventSelector::Event(event.name()), read_event)
     }
 
     /// Asks who is in this channel, and returns a listener for the answer and for each change. A slow listener gets
     /// only the latest one. The channel must have `presence` on the server.
     pub fn on_presence(&self) -> Listener<Presence> {
-        let listener = Listener::new(self, Subject::Presence, read_presence);
+        let listener = Listener::new(self, EventSelector::Presence, read_presence);
         if self.hold.is_active() {
             self.shared.command(|machine| machine.channels.ask_for_presence(&self.name));
         }
@@ -61,14 +61,14 @@ impl Channel {
 pub struct Listener<T> {
     channel: Channel,
     id: ListenerId,
-    read: fn(Arrival) -> Result<Heard<T>, ListenError>,
+    read: fn(QueuedEvent) -> Result<Heard<T>, ListenError>,
 }
 
 impl<T> Listener<T> {
     fn new(
         channel: &Channel,
-        subject: Subject,
-        read: fn(Arrival) -> Result<Heard<T>, ListenError>,
+        subject: EventSelector,
+        read: fn(QueuedEvent) -> Result<Heard<T>, ListenError>,
     ) -> Self {
         let Channel { shared, name, hold } = channel;
         let id = shared.command(|machine| machine.inbox.listen(name, subject, hold));
@@ -135,7 +135,7 @@ pub struct Presence {
     pub people: Option<Vec<Person>>,
 }
 
-fn read_event<T: DeserializeOwned>(arrival: Arrival) -> Result<Heard<T>, ListenError> {
+fn read_event<T: DeserializeOwned>(arrival: QueuedEvent) -> Result<Heard<T>, ListenError> {
     let (id, order, message) = match arrival.event {
         Event::Message(received) => (Some(received.id), received.order, received.message),
         Event::Fleeting { message, .. } => (None, None, message),
@@ -147,7 +147,7 @@ fn read_event<T: DeserializeOwned>(arrival: Arrival) -> Result<Heard<T>, ListenE
     Ok(Heard { data, id, order, from: arrival.sender })
 }
 
-fn read_presence(arrival: Arrival) -> Result<Heard<Presence>, ListenError> {
+fn read_presence(arrival: QueuedEvent) -> Result<Heard<Presence>, ListenError> {
     match arrival.event {
         Event::Presence { count, people, .. } => {
             Ok(Heard { data: Presence { count, people }, id: None, order: None, from: None })

@@ -35,7 +35,7 @@ pub(crate) struct Nats {
 /// A connection to NATS.
 pub(crate) struct Connection {
     pub(crate) client: Client,
-    pub(crate) ended: Ending,
+    pub(crate) ended: DisconnectSignal,
     /// How many messages the client has dropped, because a subscription had too many waiting.
     pub(crate) dropped: Arc<AtomicU64>,
     /// The subjects for which the server has refused a message. That does not end the connection.
@@ -43,14 +43,14 @@ pub(crate) struct Connection {
 }
 
 /// Tells when a connection is to be given up. When this is dropped, it remembers the servers of its cluster.
-pub(crate) struct Ending {
+pub(crate) struct DisconnectSignal {
     events: mpsc::Receiver<Event>,
     client: Client,
     scheme: String,
     announced: Arc<Mutex<Vec<ServerAddr>>>,
 }
 
-impl Ending {
+impl DisconnectSignal {
     /// Waits until the connection is lost, or its server is about to stop while another one is there.
     ///
     /// # Cancel safety
@@ -71,7 +71,7 @@ impl Ending {
     }
 }
 
-impl Drop for Ending {
+impl Drop for DisconnectSignal {
     fn drop(&mut self) {
         let mut announced = self.announced.lock();
         for place in self.client.server_info().connect_urls {
@@ -159,7 +159,7 @@ impl Nats {
             explained(error)
         })?;
         let scheme = if has_tls { "tls" } else { "nats" }.to_owned();
-        let ended = Ending {
+        let ended = DisconnectSignal {
             events,
             client: client.clone(),
             scheme,

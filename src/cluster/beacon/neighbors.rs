@@ -1,6 +1,6 @@
 //! Beacons that need no multicast: a node on a default port of loopback sends them to the ports next to its own.
 //!
-//! They arrive at the socket for QUIC, where a [`Tap`] copies them. QUIC drops them without an answer, because they
+//! They arrive at the socket for QUIC, where a [`BeaconTap`] copies them. QUIC drops them without an answer, because they
 //! have no valid connection id. So a node of another cluster, or of a version without a tap, takes no notice. A dial
 //! would make it warn of a rejected peer.
 //!
@@ -23,12 +23,12 @@ use quinn::{
 use tokio::{sync::broadcast, time::sleep_until};
 use tracing::{debug, debug_span, trace};
 
-use super::{Beacon, Kind, MAGIC, schedule::Schedule};
+use super::{Beacon, Kind, MAGIC, schedule::BeaconSchedule};
 use crate::{
     base::clock,
     cluster::{
         credentials::keys::{Keys, random_bytes},
-        discovery::Scout,
+        discovery::DiscoveryHandle,
         endpoint::PORTS,
         seeds::FIRST_PORT,
     },
@@ -38,9 +38,9 @@ use crate::{
 
 /// Copies the beacons that arrive at a node's socket for QUIC.
 #[derive(Clone, Debug)]
-pub(crate) struct Tap(broadcast::Sender<Vec<u8>>);
+pub(crate) struct BeaconTap(broadcast::Sender<Vec<u8>>);
 
-impl Tap {
+impl BeaconTap {
     pub(crate) fn new() -> Self {
         Self(broadcast::Sender::new(MAX_WAITING))
     }
@@ -48,7 +48,7 @@ impl Tap {
     /// Returns the socket to use instead of `socket`. It is the same one, unless its address has neighbors.
     pub(crate) fn attach(&self, socket: Arc<dyn AsyncUdpSocket>) -> Arc<dyn AsyncUdpSocket> {
         if socket.local_addr().is_ok_and(has_neighbors) {
-            return Arc::new(Tapped { socket, tap: self.clone() });
+            return Arc::new(TappedSocket { socket, tap: self.clone() });
         }
         socket
     }
@@ -56,14 +56,14 @@ impl Tap {
     /// Starts to exchange beacons with the neighbors of `node`, if it has any, until the node ends.
     ///
     /// The first of `keys` encrypts outgoing beacons.
-    pub(super) fn start(&self, node: NodeId, keys: Vec<Keys>, scout: Scout) {
-        if keys.is_empty() || scout.network.is_some() || !has_neighbors(scout.addr) {
+    pub(super) fn start(&self, node: NodeId, keys: Vec<Keys>, discovery: DiscoveryHandle) {
+        if keys.is_empty() || discovery.network.is_some() || !has_neighbors(discovery.addr) {
             return;
         }
-        match open(scout.addr) {
+        match open(discovery.addr) {
             Ok(socket) => {
-                let tasks = scout.tasks.clone();
-                let neighbors = Neighbors { node, keys, scout, socket };
+                let tasks = discovery.tasks.clone();
+                let neighbors = Neighbors { node, keys, discovery, socket };
                 tasks.spawn(debug_span!("neighbors"), neighbors.run(self.0.subscribe()));
             }
             Err(error) => debug!(%error, "cannot send beacons to neighboring ports"),
@@ -75,17 +75,17 @@ impl Tap {
 struct Neighbors {
     node: NodeId,
     keys: Vec<Keys>,
-    scout: Scout,
+    discovery: DiscoveryHandle,
     socket: UdpSocket,
 }
 
 impl Neighbors {
     async fn run(self, mut tapped: broadcast::Receiver<Vec<u8>>) {
-        let mut schedule = Schedule::new(clock::now());
+        let mut schedule = BeaconSchedule::new(clock::now());
         loop {
             tokio::select! {
                 biased;
-                () = self.scout.tasks.cancelled() => return,
+                () = self.discovery.tasks.cancelled() => return,
                 () = sleep_until(schedule.poll_timeout().into()) => self.ask(&mut schedule),
                 received = tapped.recv() => match received {
                     Ok(datagram) => self.handle_datagram(&datagram),
@@ -97,9 +97,9 @@ impl Neighbors {
     }
 
     /// Sends a query to each neighboring port that no member has.
-    fn ask(&self, schedule: &mut Schedule) {
-        let members = self.scout.members.borrow().clone();
-        for to in neighbors_of(self.scout.addr) {
+    fn ask(&self, schedule: &mut BeaconSchedule) {
+        let members = self.discovery.members.borrow().clone();
+        for to in neighbors_of(self.discovery.addr) {
             if !members.values().any(|member| *member == to) {
                 self.send(Kind::Query, to);
             }
@@ -121,12 +121,13 @@ impl Neighbors {
         if beacon.kind == Kind::Query {
             self.send(Kind::Announce, beacon.addr);
         }
-        self.scout.hear(beacon.node, beacon.addr);
+        self.discovery.hear(beacon.node, beacon.addr);
     }
 
     fn send(&self, kind: Kind, to: SocketAddr) {
         let ProtocolRange { min: proto_min, max: proto_max, .. } = ProtocolRange::OURS;
-        let beacon = Beacon { kind, node: self.node, addr: self.scout.addr, proto_min, proto_max };
+        let beacon =
+            Beacon { kind, node: self.node, addr: self.discovery.addr, proto_min, proto_max };
         if let Err(error) = self.socket.send_to(&beacon.seal(&self.keys[0]), to) {
             trace!(%error, %to, "beacon not sent");
         }
@@ -135,12 +136,12 @@ impl Neighbors {
 
 /// A socket for QUIC that also hands its beacons to a tap.
 #[derive(Debug)]
-struct Tapped {
+struct TappedSocket {
     socket: Arc<dyn AsyncUdpSocket>,
-    tap: Tap,
+    tap: BeaconTap,
 }
 
-impl AsyncUdpSocket for Tapped {
+impl AsyncUdpSocket for TappedSocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
         Arc::clone(&self.socket).create_io_poller()
     }

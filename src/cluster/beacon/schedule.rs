@@ -13,12 +13,12 @@ use crate::id::NodeId;
 
 /// Counts the beacons of one node, and knows when the next one is due.
 #[derive(Debug)]
-pub(super) struct Schedule {
+pub(super) struct BeaconSchedule {
     sent: u32,
     due: Instant,
 }
 
-impl Schedule {
+impl BeaconSchedule {
     /// Returns a schedule whose first beacon is due at once.
     pub(super) fn new(now: Instant) -> Self {
         Self { sent: 0, due: now }
@@ -68,13 +68,13 @@ const SELDOM: Duration = Duration::from_secs(10);
 /// A pause before each answer keeps the nodes of a cluster from answering in the same instant. Every queue
 /// here is bounded. A query that finds it full is not answered, and its sender asks again.
 #[derive(Debug, Default)]
-pub(super) struct Answers {
+pub(super) struct PendingReplies {
     /// When each pending answer is due and where it goes, in the order of the queries.
     owed: VecDeque<(Instant, SocketAddr)>,
     lately: BTreeMap<NodeId, Instant>,
 }
 
-impl Answers {
+impl PendingReplies {
     /// The longest pause before an answer.
     pub(super) const LONGEST_PAUSE: Duration = Duration::from_millis(50);
 
@@ -124,7 +124,7 @@ mod tests {
     #[test]
     fn beacons_are_frequent_at_first_and_never_end() {
         let start = clock::now();
-        let (mut schedule, mut at) = (Schedule::new(start), Vec::new());
+        let (mut schedule, mut at) = (BeaconSchedule::new(start), Vec::new());
         for _ in 0..17 {
             let due = schedule.poll_timeout();
             at.push((due - start).as_millis());
@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn later_beacon_intervals_have_20_percent_jitter() {
-        let pause = |dice| Schedule::pause(1000, dice);
+        let pause = |dice| BeaconSchedule::pause(1000, dice);
         assert_eq!(pause(0), Duration::from_secs(8));
         assert_eq!(pause(999), Duration::from_secs(12));
     }
@@ -149,7 +149,7 @@ mod tests {
     #[test]
     fn a_node_counts_as_new_until_its_beacons_slow_down() {
         let now = clock::now();
-        let mut schedule = Schedule::new(now);
+        let mut schedule = BeaconSchedule::new(now);
         let young = (0..100).take_while(|_| {
             let young = schedule.is_young();
             schedule.handle_sent(0, now);
@@ -164,7 +164,7 @@ mod tests {
 
     #[test]
     fn a_query_is_answered_once_after_its_pause() {
-        let (mut answers, now) = (Answers::default(), clock::now());
+        let (mut answers, now) = (PendingReplies::default(), clock::now());
         let pause = Duration::from_millis(20);
         answers.handle_query(NodeId::from_bits(1), from(1), pause, now);
         answers.handle_query(NodeId::from_bits(1), from(1), pause, now);
@@ -177,7 +177,7 @@ mod tests {
 
     #[test]
     fn a_beacon_of_the_same_node_is_answered_again_after_a_pause() {
-        let (mut answers, now) = (Answers::default(), clock::now());
+        let (mut answers, now) = (PendingReplies::default(), clock::now());
         for ask in [now, now + AGAIN_AFTER] {
             answers.handle_query(NodeId::from_bits(1), from(1), Duration::ZERO, ask);
             assert_eq!(answers.poll_transmit(ask), Some(from(1)));
@@ -186,16 +186,16 @@ mod tests {
 
     #[test]
     fn the_answer_with_the_shortest_pause_is_sent_first() {
-        let (mut answers, now) = (Answers::default(), clock::now());
+        let (mut answers, now) = (PendingReplies::default(), clock::now());
         answers.handle_query(NodeId::from_bits(1), from(1), Duration::from_secs(9), now);
         answers.handle_query(NodeId::from_bits(2), from(2), Duration::ZERO, now);
         assert_eq!(answers.poll_transmit(now), Some(from(2)));
-        assert_eq!(answers.poll_timeout(), Some(now + Answers::LONGEST_PAUSE));
+        assert_eq!(answers.poll_timeout(), Some(now + PendingReplies::LONGEST_PAUSE));
     }
 
     #[test]
     fn the_answers_to_a_flood_of_queries_are_limited() {
-        let (mut answers, now) = (Answers::default(), clock::now());
+        let (mut answers, now) = (PendingReplies::default(), clock::now());
         for node in 0..10_000 {
             answers.handle_query(NodeId::from_bits(node), from(1), Duration::ZERO, now);
             assert!(answers.owed.len() <= MAX_OWED && answers.lately.len() <= MAX_LATELY);

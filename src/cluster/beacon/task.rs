@@ -11,7 +11,7 @@ use tracing::{debug, debug_span, info, trace, warn};
 
 use super::{
     Beacon, BeaconError, Kind,
-    schedule::{Answers, Schedule},
+    schedule::{BeaconSchedule, PendingReplies},
     sockets::Sockets,
 };
 use crate::{
@@ -19,7 +19,7 @@ use crate::{
     cluster::{
         address::Interfaces,
         credentials::keys::{Keys, random_below, random_bytes},
-        discovery::Scout,
+        discovery::DiscoveryHandle,
     },
     hub::Incident,
     id::NodeId,
@@ -35,13 +35,13 @@ pub(super) fn start(
     addr: SocketAddr,
     keys: Vec<Keys>,
     interfaces: Interfaces,
-    scout: Scout,
+    discovery: DiscoveryHandle,
 ) {
     if keys.is_empty() {
         debug!("beacons disabled: no secret to seal them with");
         return;
     }
-    let opened = Sockets::open(interfaces.clone(), scout.network.as_deref());
+    let opened = Sockets::open(interfaces.clone(), discovery.network.as_deref());
     match &opened {
         Ok(sockets) if !sockets.has_interface() => {
             warn!(every = ?RESCAN_EVERY, "no interface for beacons; checking again later");
@@ -52,22 +52,22 @@ pub(super) fn start(
             warn!(%error, every = ?REOPEN_EVERY, "beacons unavailable by multicast; other nodes may not find this one until a retry succeeds");
         }
     }
-    let tasks = scout.tasks.clone();
+    let tasks = discovery.tasks.clone();
     tasks.spawn(debug_span!("beacons"), async move {
         let sockets = match opened {
             Ok(sockets) => Some(sockets),
-            Err(_) => reopen(&interfaces, &scout).await,
+            Err(_) => reopen(&interfaces, &discovery).await,
         };
         if let Some(sockets) = sockets {
-            Beacons::new(node, addr, keys, scout, sockets).run().await;
+            BeaconTask::new(node, addr, keys, discovery, sockets).run().await;
         }
     });
 }
 
 /// Tries to open the sockets again and again. Returns `None` if the node ends first.
-async fn reopen(interfaces: &Interfaces, scout: &Scout) -> Option<Sockets> {
-    while tokio::time::timeout(REOPEN_EVERY, scout.tasks.cancelled()).await.is_err() {
-        match Sockets::open(interfaces.clone(), scout.network.as_deref()) {
+async fn reopen(interfaces: &Interfaces, discovery: &DiscoveryHandle) -> Option<Sockets> {
+    while tokio::time::timeout(REOPEN_EVERY, discovery.tasks.cancelled()).await.is_err() {
+        match Sockets::open(interfaces.clone(), discovery.network.as_deref()) {
             Ok(sockets) => {
                 info!("beacons available again; multicast discovery resumes");
                 return Some(sockets);
@@ -79,37 +79,47 @@ async fn reopen(interfaces: &Interfaces, scout: &Scout) -> Option<Sockets> {
 }
 
 /// The beacon task of one node.
-struct Beacons {
+struct BeaconTask {
     node: NodeId,
     addr: SocketAddr,
     keys: Vec<Keys>,
-    scout: Scout,
+    discovery: DiscoveryHandle,
     sockets: Sockets,
     rescan_at: Instant,
-    schedule: Schedule,
-    answers: Answers,
+    schedule: BeaconSchedule,
+    answers: PendingReplies,
     /// True once this node has warned that another node on this machine has a different cluster name or
     /// secret.
     has_warned: bool,
 }
 
-impl Beacons {
+impl BeaconTask {
     fn new(
         node: NodeId,
         addr: SocketAddr,
         keys: Vec<Keys>,
-        scout: Scout,
+        discovery: DiscoveryHandle,
         sockets: Sockets,
     ) -> Self {
         let now = clock::now();
-        let answers = Answers::default();
-        let schedule = Schedule::new(now);
+        let answers = PendingReplies::default();
+        let schedule = BeaconSchedule::new(now);
         let rescan_at = now + RESCAN_EVERY;
-        Self { node, addr, keys, scout, sockets, rescan_at, schedule, answers, has_warned: false }
+        Self {
+            node,
+            addr,
+            keys,
+            discovery,
+            sockets,
+            rescan_at,
+            schedule,
+            answers,
+            has_warned: false,
+        }
     }
 
     async fn run(mut self) {
-        let tasks = self.scout.tasks.clone();
+        let tasks = self.discovery.tasks.clone();
         let mut group_buffer = [0; BUFFER_BYTES];
         let mut own_buffer = [0; BUFFER_BYTES];
         loop {
@@ -141,18 +151,19 @@ impl Beacons {
                 trace!(%from, %reason, "ignored a beacon of another cluster or version");
                 return;
             }
-            Err(reason) => return self.scout.incidents.note(Incident::Beacon, from, reason),
+            Err(reason) => return self.discovery.incidents.note(Incident::Beacon, from, reason),
         };
         if beacon.node == self.node {
             return;
         }
         trace!(node = %beacon.node, addr = %beacon.addr, kind = ?beacon.kind, "beacon received");
-        if beacon.kind == Kind::Query && !self.scout.members.borrow().contains_key(&beacon.node) {
-            let pause = random_below(Answers::LONGEST_PAUSE);
+        if beacon.kind == Kind::Query && !self.discovery.members.borrow().contains_key(&beacon.node)
+        {
+            let pause = random_below(PendingReplies::LONGEST_PAUSE);
             self.answers.handle_query(beacon.node, from, pause, now);
         }
         if beacon.kind != Kind::Bye {
-            self.scout.hear(beacon.node, beacon.addr);
+            self.discovery.hear(beacon.node, beacon.addr);
         }
     }
 
@@ -163,7 +174,7 @@ impl Beacons {
         let is_lonely = !self.schedule.is_young() && self.is_alone();
         if is_lonely && from.ip().is_loopback() && !self.has_warned {
             self.has_warned = true;
-            self.scout.incidents.note(Incident::Neighbor, from, reason);
+            self.discovery.incidents.note(Incident::Neighbor, from, reason);
         }
     }
 
@@ -177,14 +188,14 @@ impl Beacons {
     /// Waits a little, so that a lasting error does not make the loop spin.
     async fn handle_error(&self, error: &io::Error) {
         debug!(%error, "cannot receive beacons");
-        let _ = tokio::time::timeout(AFTER_ERROR, self.scout.tasks.cancelled()).await;
+        let _ = tokio::time::timeout(AFTER_ERROR, self.discovery.tasks.cancelled()).await;
     }
 
     fn send_what_is_due(&mut self, now: Instant) {
         if self.rescan_at <= now {
             self.rescan_at = now + RESCAN_EVERY;
             if let Err(error) = self.sockets.rescan() {
-                self.scout.incidents.note(Incident::Multicast, "interfaces", error);
+                self.discovery.incidents.note(Incident::Multicast, "interfaces", error);
             }
         }
         while let Some(to) = self.answers.poll_transmit(now) {
@@ -203,12 +214,12 @@ impl Beacons {
 
     fn broadcast(&self, kind: Kind) {
         if let Err(error) = self.sockets.broadcast(&self.sealed(kind)) {
-            self.scout.incidents.note(Incident::Multicast, "beacon", error);
+            self.discovery.incidents.note(Incident::Multicast, "beacon", error);
         }
     }
 
     fn is_alone(&self) -> bool {
-        self.scout.members.borrow().keys().all(|node| *node == self.node)
+        self.discovery.members.borrow().keys().all(|node| *node == self.node)
     }
 
     fn sealed(&self, kind: Kind) -> Vec<u8> {
@@ -246,12 +257,12 @@ mod tests {
     use super::*;
     use crate::{
         base::Tasks,
-        cluster::{Sighting, credentials::secret::Secret},
+        cluster::{DiscoveredAddress, credentials::secret::Secret},
     };
 
     /// A node that sends and receives beacons, and knows no members.
     struct Heard {
-        sightings: mpsc::Receiver<Sighting>,
+        discoveries: mpsc::Receiver<DiscoveredAddress>,
         members: watch::Sender<BTreeMap<NodeId, SocketAddr>>,
         tasks: Tasks,
     }
@@ -261,26 +272,27 @@ mod tests {
     }
 
     fn node_with(id: u64, secrets: &[[u8; 32]]) -> Heard {
-        let (scout, sightings, members) = Scout::for_tests();
-        let tasks = scout.tasks.clone();
+        let (discovery, discoveries, members) = DiscoveryHandle::for_tests();
+        let tasks = discovery.tasks.clone();
         let addr = ([127, 0, 0, 1], id as u16).into();
         let keys = secrets.iter().map(keys).collect();
-        start(NodeId::from_bits(id), addr, keys, Interfaces::Loopback, scout);
-        Heard { sightings, members, tasks }
+        start(NodeId::from_bits(id), addr, keys, Interfaces::Loopback, discovery);
+        Heard { discoveries, members, tasks }
     }
 
     fn keys(secret: &[u8; 32]) -> Keys {
         Keys::derive(&Secret::from_bytes(secret.to_vec()).unwrap(), "chat")
     }
 
-    fn sighting(id: u64) -> Sighting {
+    fn discovered(id: u64) -> DiscoveredAddress {
         let (node, addr) = (Some(NodeId::from_bits(id)), ([127, 0, 0, 1], id as u16).into());
-        Sighting { node, addr, is_announced: true }
+        DiscoveredAddress { node, addr, is_announced: true }
     }
 
     async fn heard(node: &mut Heard, id: u64) {
-        let heard =
-            async { while node.sightings.recv().await.expect("the task runs") != sighting(id) {} };
+        let heard = async {
+            while node.discoveries.recv().await.expect("the task runs") != discovered(id) {}
+        };
         timeout(Duration::from_secs(10), heard).await.expect("a beacon within ten seconds");
     }
 
@@ -368,16 +380,16 @@ mod tests {
     /// another machine, and when it has been alone for a while.
     #[tokio::test]
     async fn a_node_that_stays_alone_warns_of_a_neighbor_with_another_secret() {
-        let (scout, _heard, members) = Scout::for_tests();
+        let (discovery, _heard, members) = DiscoveryHandle::for_tests();
         let sockets = Sockets::open(Interfaces::Loopback, None).unwrap();
         let [own, other] = [1, 2].map(NodeId::from_bits);
         let [here, there, far]: [SocketAddr; 3] =
             [([127, 0, 0, 1], 1), ([127, 0, 0, 1], 2), ([192, 0, 2, 1], 2)].map(Into::into);
-        let mut node = Beacons::new(own, here, vec![keys(&[1; 32])], scout, sockets);
+        let mut node = BeaconTask::new(own, here, vec![keys(&[1; 32])], discovery, sockets);
         let beacon =
             Beacon { kind: Kind::Announce, node: other, addr: there, proto_min: 1, proto_max: 1 };
         let now = clock::now();
-        let warns = |node: &mut Beacons, from| {
+        let warns = |node: &mut BeaconTask, from| {
             node.handle_datagram(&beacon.seal(&keys(&[2; 32])), from, now);
             node.has_warned
         };
@@ -394,9 +406,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_without_a_secret_sends_no_beacons() {
-        let (scout, mut heard, _members) = Scout::for_tests();
+        let (discovery, mut heard, _members) = DiscoveryHandle::for_tests();
         let addr = "127.0.0.1:5701".parse().unwrap();
-        start(NodeId::from_bits(1), addr, Vec::new(), Interfaces::Loopback, scout);
+        start(NodeId::from_bits(1), addr, Vec::new(), Interfaces::Loopback, discovery);
         assert_eq!(heard.recv().await, None, "no beacon task runs");
     }
 
@@ -407,12 +419,12 @@ mod tests {
     async fn nodes_of_one_network_hear_each_other() {
         let secret = random_bytes();
         let network = |id: u64, interface: &str| {
-            let (scout, sightings, members) = Scout::for_tests();
-            let tasks = scout.tasks.clone();
+            let (discovery, discoveries, members) = DiscoveryHandle::for_tests();
+            let tasks = discovery.tasks.clone();
             let named = Interfaces::Named(vec![interface.to_owned(), "no-such-one".to_owned()]);
             let addr = ([127, 0, 0, 1], id as u16).into();
-            start(NodeId::from_bits(id), addr, vec![keys(&secret)], named, scout);
-            Heard { sightings, members, tasks }
+            start(NodeId::from_bits(id), addr, vec![keys(&secret)], named, discovery);
+            Heard { discoveries, members, tasks }
         };
         let others = Interfaces::All.addrs().unwrap().into_iter().map(|addr| addr.to_string());
         for interface in others.chain(["127.0.0.1".to_owned()]) {

@@ -46,7 +46,7 @@ use super::{
 use crate::{base::crypto::provider, id::NodeId, proto::wire::Proof};
 
 /// A node's TLS identity: its certificate chain, its private key, and the authorities that it trusts.
-pub(crate) struct Identity {
+pub(crate) struct TlsIdentity {
     /// The authorities that issue the certificates of nodes.
     authorities: Vec<CertificateDer<'static>>,
     /// The node's own certificate, and those that are needed to check it.
@@ -56,7 +56,7 @@ pub(crate) struct Identity {
     clock: Arc<dyn TimeProvider>,
 }
 
-impl Identity {
+impl TlsIdentity {
     /// Makes an identity for a node whose secret has `forms`, each with its keys.
     ///
     /// The node presents a certificate of the first form. Every node that knows any of the forms accepts it.
@@ -161,7 +161,7 @@ impl Identity {
     }
 }
 
-impl fmt::Debug for Identity {
+impl fmt::Debug for TlsIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Identity(..)")
     }
@@ -342,7 +342,7 @@ impl NodeKey {
     }
 
     /// Returns the proof, for the other end of a connection, that this is the node with this key.
-    pub(in crate::cluster) fn prove(&self, binding: &Binding) -> Proof {
+    pub(in crate::cluster) fn prove(&self, binding: &ChannelBinding) -> Proof {
         let mut proof = [0; Proof::BYTES];
         let (key, signature) = proof.split_at_mut(32);
         key.copy_from_slice(self.0.public_key().as_ref());
@@ -352,16 +352,16 @@ impl NodeKey {
 }
 
 /// Returns the id of the node that signed a proof, or `None` if the proof is invalid.
-pub(in crate::cluster) fn verify_node(proof: &Proof, binding: &Binding) -> Option<NodeId> {
+pub(in crate::cluster) fn verify_node(proof: &Proof, binding: &ChannelBinding) -> Option<NodeId> {
     let key = UnparsedPublicKey::new(&ED25519, proof.key());
     key.verify(&binding.0, proof.signature()).ok()?;
     Some(fingerprint(proof.key()))
 }
 
 /// A TLS channel binding: a value that only the two ends of a connection know, and that one of them signs.
-pub(in crate::cluster) struct Binding([u8; 32]);
+pub(in crate::cluster) struct ChannelBinding([u8; 32]);
 
-impl Binding {
+impl ChannelBinding {
     /// Returns the value for the end of `connection` that dialed, or for the other end. The two values
     /// differ, so that no peer can answer a node with the node's own proof.
     pub(in crate::cluster) fn of(connection: &Connection, dialed: bool) -> Self {
@@ -395,8 +395,8 @@ mod tests {
         Keys::derive(&Secret::from_bytes(vec![secret; 32]).unwrap(), cluster)
     }
 
-    fn identity(secret: u8, cluster: &str) -> Identity {
-        Identity::derive(&[keys(secret, cluster)], &[]).unwrap()
+    fn identity(secret: u8, cluster: &str) -> TlsIdentity {
+        TlsIdentity::derive(&[keys(secret, cluster)], &[]).unwrap()
     }
 
     #[test]
@@ -410,7 +410,7 @@ mod tests {
 
     /// Returns whether a node of the first version accepts another one at this time. Such a node has one
     /// authority, and checks dates.
-    fn is_accepted_by_released(trusting: &Keys, other: &Identity, seconds: u64) -> bool {
+    fn is_accepted_by_released(trusting: &Keys, other: &TlsIdentity, seconds: u64) -> bool {
         let mut roots = RootCertStore::empty();
         roots.add(authority(trusting).unwrap().1).unwrap();
         let (roots, provider) = (Arc::new(roots), provider());
@@ -431,16 +431,16 @@ mod tests {
     fn a_node_is_accepted_by_nodes_with_any_form_of_its_secret() {
         let (plain, with_line_end, other) = (keys(1, "chat"), keys(2, "chat"), keys(3, "chat"));
         let forms = [plain.clone(), with_line_end.clone()];
-        let node = Identity::derive(&forms, std::slice::from_ref(&other)).unwrap();
+        let node = TlsIdentity::derive(&forms, std::slice::from_ref(&other)).unwrap();
         assert!(is_accepted_by_released(&plain, &node, TODAY));
         assert!(is_accepted_by_released(&with_line_end, &node, TODAY));
         assert!(!is_accepted_by_released(&other, &node, TODAY), "the node does not have `other`");
         assert!(!is_accepted_by_released(&keys(2, "game"), &node, TODAY));
         // The largest case: four secrets in four forms each, of which only the last one fits.
         let many: Vec<_> = (1..=16).map(|secret| keys(secret, "chat")).collect();
-        let most = Identity::derive(&many[..4], &many[4..]).unwrap();
+        let most = TlsIdentity::derive(&many[..4], &many[4..]).unwrap();
         assert!(is_accepted_by_released(&many[3], &most, TODAY));
-        let last = Identity::derive(
+        let last = TlsIdentity::derive(
             &[keys(20, "chat"), keys(21, "chat"), keys(22, "chat"), many[15].clone()],
             &[],
         );
@@ -460,12 +460,12 @@ mod tests {
     #[test]
     fn a_certificate_of_a_secret_is_valid_at_any_time_in_every_version() {
         let keys = keys(1, "chat");
-        let node = Identity::derive(&[keys.clone(), self::keys(2, "chat")], &[]).unwrap();
+        let node = TlsIdentity::derive(&[keys.clone(), self::keys(2, "chat")], &[]).unwrap();
         const YEAR_2500: u64 = 16_725_225_600;
         for seconds in [0, 1_000_000, TODAY, YEAR_2500] {
             assert!(is_accepted_by_released(&keys, &node, seconds), "{seconds}");
         }
-        let released = Identity::for_tests(&keys, |params| {
+        let released = TlsIdentity::for_tests(&keys, |params| {
             params.not_before = date_time_ymd(2020, 1, 1);
             params.not_after = date_time_ymd(2120, 1, 1);
         });
@@ -511,9 +511,9 @@ mod tests {
     #[test]
     fn a_node_refuses_to_load_a_certificate_that_peers_would_reject() {
         let (ours, theirs) = (identity(1, "chat"), identity(2, "chat"));
-        let check = |authorities: &Identity, cluster| {
-            let Identity { chain, key, .. } = &ours;
-            Identity::check(
+        let check = |authorities: &TlsIdentity, cluster| {
+            let TlsIdentity { chain, key, .. } = &ours;
+            TlsIdentity::check(
                 authorities.authorities.clone(),
                 chain.clone(),
                 key.clone_key(),
@@ -527,7 +527,7 @@ mod tests {
 
     #[test]
     fn an_identity_builds_tls_configs_for_server_and_client() {
-        let identity = Identity::derive(&[keys(1, "chat"), keys(2, "chat")], &[]).unwrap();
+        let identity = TlsIdentity::derive(&[keys(1, "chat"), keys(2, "chat")], &[]).unwrap();
         assert!(identity.server_config().is_ok());
         assert!(identity.client_config().is_ok());
     }
@@ -535,7 +535,7 @@ mod tests {
     #[test]
     fn a_proof_of_node_identity_is_valid_on_one_connection_only() {
         let key = NodeKey::from_seed([7; 32]);
-        let (here, elsewhere) = (Binding([1; 32]), Binding([2; 32]));
+        let (here, elsewhere) = (ChannelBinding([1; 32]), ChannelBinding([2; 32]));
         let proof = key.prove(&here);
         assert_eq!(verify_node(&proof, &here), Some(key.id()));
         assert_eq!(verify_node(&proof, &elsewhere), None);
@@ -544,7 +544,7 @@ mod tests {
 
     #[test]
     fn a_damaged_proof_of_node_identity_is_invalid() {
-        let (key, binding) = (NodeKey::from_seed([7; 32]), Binding([1; 32]));
+        let (key, binding) = (NodeKey::from_seed([7; 32]), ChannelBinding([1; 32]));
         let proof = key.prove(&binding);
         let whole = [proof.key(), proof.signature()].concat();
         for at in 0..Proof::BYTES {
@@ -558,7 +558,7 @@ mod tests {
     fn a_node_has_the_released_id_proof_and_names() {
         let key = NodeKey::from_seed([7; 32]);
         assert_eq!(derived::bytes("node id"), key.id().to_bits().to_be_bytes());
-        let proof = key.prove(&Binding([1; 32]));
+        let proof = key.prove(&ChannelBinding([1; 32]));
         assert_eq!(derived::bytes("node proof"), [proof.key(), proof.signature()].concat());
         assert_eq!(derived::text("certificate name"), SERVER_NAME);
         assert_eq!(derived::text("certificate uri"), role("chat"));

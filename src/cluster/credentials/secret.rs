@@ -25,8 +25,8 @@ use tracing::warn;
 
 use super::keys::random_bytes;
 use crate::base::{
-    saved_text::{decode, is_blank},
     system::files::{self, Access},
+    text_encoding::{decode, is_blank},
 };
 
 pub(in crate::cluster) use self::place::encode;
@@ -78,7 +78,7 @@ impl Secret {
     /// All bytes of a file are the secret, so `printf %s S` and `echo S` write two different ones. To people they
     /// are the same. So a node keeps the secret that it was given, and knows the others that the same text could
     /// have become. It accepts nodes that have one of those, and they accept it (see
-    /// [`Identity`](crate::cluster::credentials::identity::Identity)).
+    /// [`Identity`](crate::cluster::credentials::identity::TlsIdentity)).
     pub(crate) fn forms(self) -> Vec<Self> {
         let text = decode(&self.0).filter(|text| text.chars().all(is_written));
         let text = text.map(|text| text.trim_matches(is_blank).replace("\r\n", "\n"));

@@ -10,16 +10,16 @@ use rustls::pki_types::UnixTime;
 use thiserror::Error;
 
 use super::{
-    identity::{Identity, IdentityError},
+    identity::{IdentityError, TlsIdentity},
     keys::Keys,
     secret::{InvalidSecret, Secret, SecretError},
 };
 use crate::base::{
-    Stamps,
+    FileHashes,
     expiry::{Expiry, Lifetime},
     pem,
     pem::PemError,
-    saved_text::is_blank,
+    text_encoding::is_blank,
 };
 
 /// How the nodes of a cluster prove to each other that they belong to it.
@@ -55,7 +55,7 @@ enum Mode {
         files: PkiFiles,
         sealing: Vec<Source>,
     },
-    Mixed(Mixed),
+    Mixed(ConflictingModes),
 }
 
 /// Where a secret comes from.
@@ -162,7 +162,7 @@ impl Security {
                 own.extend(others);
                 Self(Mode::Secrets(own))
             }
-            _ => Self(Mode::Mixed(Mixed::Accepting)),
+            _ => Self(Mode::Mixed(ConflictingModes::Accepting)),
         }
     }
 
@@ -173,7 +173,7 @@ impl Security {
     pub fn sealing(self, secret: Self) -> Self {
         match (self.0, secret.0) {
             (Mode::Pki { files, .. }, Mode::Secrets(sealing)) => Self(Mode::Pki { files, sealing }),
-            _ => Self(Mode::Mixed(Mixed::Sealing)),
+            _ => Self(Mode::Mixed(ConflictingModes::Sealing)),
         }
     }
 
@@ -240,7 +240,7 @@ fn load_all(sources: &[Source], cluster: &str) -> Result<Vec<Vec<Secret>>, Secur
 
 /// Two kinds of security that cannot be combined.
 #[derive(Clone, Copy, Debug, Error)]
-pub(crate) enum Mixed {
+pub(crate) enum ConflictingModes {
     #[error("`Security::accepting` works only with secrets, not with certificates")]
     Accepting,
     #[error("`Security::sealing` must be called on `Security::pki`, with a secret as its argument")]
@@ -255,7 +255,7 @@ pub(crate) enum SecurityError {
     Given(#[from] InvalidSecret),
     /// Incompatible kinds of security were combined. Trying again does not help.
     #[error(transparent)]
-    Mixed(#[from] Mixed),
+    Mixed(#[from] ConflictingModes),
     /// The certificates cannot be used. Trying again helps once the files have changed.
     #[error(transparent)]
     Pki(#[from] PkiError),
@@ -273,7 +273,7 @@ const MAX_SECRETS: usize = 4;
 /// The certificates that a node shows to its peers, and the keys that seal what it sends to everybody.
 #[derive(Debug)]
 pub(crate) struct Credentials {
-    pub(crate) identity: Identity,
+    pub(crate) identity: TlsIdentity,
     /// The keys that all nodes have. The first key encrypts, and any of them decrypts. There are none if the
     /// node has certificates and no secret.
     pub(crate) shared: Vec<Keys>,
@@ -290,7 +290,7 @@ impl Credentials {
         let (first, others) = secrets.split_first().expect("a node has at least one secret");
         let forms = derive(first, cluster);
         let others = derive(others.iter().flatten(), cluster);
-        let identity = Identity::derive(&forms, &others).map_err(PkiError::Made)?;
+        let identity = TlsIdentity::derive(&forms, &others).map_err(PkiError::Made)?;
         let own = forms[0].clone();
         let shared = [forms, others].concat();
         Ok(Self { identity, shared, own, files: None })
@@ -325,7 +325,7 @@ pub(crate) struct PkiFiles {
 
 impl PkiFiles {
     /// Reads the files, and checks that a node of `cluster` can use them today.
-    pub(crate) fn load(&self, cluster: &str) -> Result<Identity, PkiError> {
+    pub(crate) fn load(&self, cluster: &str) -> Result<TlsIdentity, PkiError> {
         let unread = |path: &Path| {
             let path = path.to_owned();
             move |source| PkiError::Pem { path, source }
@@ -335,7 +335,7 @@ impl PkiFiles {
         let chain = pem::certificates(&self.certificate).map_err(unread(&self.certificate))?;
         let key = pem::private_key(&self.key).map_err(unread(&self.key))?;
         let unfit = |source| PkiError::Unfit { path: self.certificate.clone(), source };
-        let identity = Identity::check(authorities, chain, key, cluster).map_err(unfit)?;
+        let identity = TlsIdentity::check(authorities, chain, key, cluster).map_err(unfit)?;
         // This fails if the key does not belong to the certificate.
         identity.server_config().map_err(unfit)?;
         Ok(identity)
@@ -356,8 +356,8 @@ impl PkiFiles {
     }
 
     /// Returns when the files were last changed.
-    pub(crate) fn stamps(&self) -> Stamps {
-        Stamps::of([&*self.authorities, &*self.certificate, &*self.key])
+    pub(crate) fn stamps(&self) -> FileHashes {
+        FileHashes::of([&*self.authorities, &*self.certificate, &*self.key])
     }
 }
 

@@ -10,7 +10,7 @@ use ring::{
 use webpki::EndEntityCert;
 
 use super::{
-    identity::{Binding, Identity, NodeKey, SERVER_NAME},
+    identity::{ChannelBinding, NodeKey, SERVER_NAME, TlsIdentity},
     keys::Keys,
     secret::Secret,
 };
@@ -18,7 +18,7 @@ use crate::{
     cluster::{
         Security,
         beacon::{Beacon, Kind},
-        endpoint::Binder,
+        endpoint::EndpointSettings,
     },
     id::NodeId,
     proto::derived,
@@ -88,7 +88,7 @@ fn certificate_files_give_the_released_keys() {
 /// Method: a peer finds the authority of a certificate by its subject, and checks it with its public key.
 #[test]
 fn a_secret_gives_the_released_authority() {
-    let authority = Identity::derive(&[keys()], &[]).unwrap().authority_for_tests();
+    let authority = TlsIdentity::derive(&[keys()], &[]).unwrap().authority_for_tests();
     let authority = EndEntityCert::try_from(&authority).unwrap();
     // In DER, the subject is a set with one sequence: the id of a common name, and a UTF-8 string.
     let subject = derived::text("authority subject");
@@ -102,9 +102,9 @@ fn a_secret_gives_the_released_authority() {
 /// Method: a binding is new for each connection, so the test exports it with the released label and context.
 #[tokio::test]
 async fn a_node_signs_the_released_channel_binding() {
-    let identity = Identity::derive(&[keys()], &[]).unwrap();
+    let identity = TlsIdentity::derive(&[keys()], &[]).unwrap();
     let bind = || {
-        let binder = Binder::new(&identity, &keys(), None, None).unwrap();
+        let binder = EndpointSettings::new(&identity, &keys(), None, None).unwrap();
         binder.bind(([127, 0, 0, 1], 0).into()).unwrap()
     };
     let [from, to] = [bind(), bind()];
@@ -119,7 +119,7 @@ async fn a_node_signs_the_released_channel_binding() {
         connection
             .export_keying_material(&mut binding, label.as_bytes(), context.as_bytes())
             .unwrap();
-        let proof = NodeKey::generate().prove(&Binding::of(&connection, has_dialed));
+        let proof = NodeKey::generate().prove(&ChannelBinding::of(&connection, has_dialed));
         let key = ring::signature::UnparsedPublicKey::new(&ring::signature::ED25519, proof.key());
         assert!(key.verify(&binding, proof.signature()).is_ok(), "{end}");
     }

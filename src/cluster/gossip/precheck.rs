@@ -116,7 +116,7 @@ impl Precheck {
     ) -> Result<(), Refusal> {
         let operations = inflate(reader)?;
         let mut reader = Unparsed(&operations);
-        let mut last = Last::None;
+        let mut last = PreviousOperation::None;
         let mut seen = BTreeSet::new();
         while !reader.0.is_empty() {
             last = match (reader.u8()?, last) {
@@ -130,16 +130,18 @@ impl Precheck {
                     }
                     reader.counter()?;
                     reader.counter()?;
-                    Last::Member
+                    PreviousOperation::Member
                 }
-                (operation::ENTRY, Last::Member) => Last::Entry(read_entry(&mut reader, 0)?),
-                (operation::ENTRY, Last::Entry(version)) => {
-                    Last::Entry(read_entry(&mut reader, version)?)
+                (operation::ENTRY, PreviousOperation::Member) => {
+                    PreviousOperation::Entry(read_entry(&mut reader, 0)?)
                 }
-                (operation::BARE_VERSION, Last::Member) => {
+                (operation::ENTRY, PreviousOperation::Entry(version)) => {
+                    PreviousOperation::Entry(read_entry(&mut reader, version)?)
+                }
+                (operation::BARE_VERSION, PreviousOperation::Member) => {
                     reader.counter()?;
                     // After a bare version, the next operation must start another member's section.
-                    Last::None
+                    PreviousOperation::None
                 }
                 _ => return Err(Refusal::Malformed),
             };
@@ -151,7 +153,7 @@ impl Precheck {
 
 /// The previous operation of a delta, as far as it matters for the next one.
 #[derive(Clone, Copy, Debug)]
-enum Last {
+enum PreviousOperation {
     None,
     Member,
     Entry(u64),

@@ -26,7 +26,7 @@ use crate::id::NodeId;
 
 /// The members of the cluster, as one node sees them.
 #[derive(Debug)]
-pub(super) struct Roster {
+pub(super) struct MemberTable {
     own: NodeId,
     alive: BTreeMap<NodeId, SocketAddr>,
     left: BTreeSet<NodeId>,
@@ -48,7 +48,7 @@ struct LastHeartbeat {
     has_timed_out: bool,
 }
 
-impl Roster {
+impl MemberTable {
     /// Returns a roster with only `own`. Unless it [is alone](Self::is_alone), it must be updated at least every
     /// `longest_gap`, or it assumes that the process was paused.
     pub(super) fn new(own: (NodeId, SocketAddr), longest_gap: Duration, now: Instant) -> Self {
@@ -158,9 +158,9 @@ const UNHEARD_FOR: Duration = super::GOSSIP_INTERVAL.saturating_mul(4);
 /// message. A broken member can invent any number of them. So a message that would exceed the limit is
 /// refused.
 #[derive(Debug, Default)]
-pub(super) struct Known(BTreeSet<Member>);
+pub(super) struct KnownMembers(BTreeSet<Member>);
 
-impl Known {
+impl KnownMembers {
     /// The digest of twice as many members with the longest addresses has 48,300 bytes. That leaves chitchat
     /// the 16,384 bytes that it wants for a block. Only half as many may be known, because messages that were
     /// checked before the last [`refresh`](Self::refresh) may still wait.
@@ -199,7 +199,7 @@ mod tests {
     }
 
     /// Runs the roster for `time`, while the heartbeat of member 2 is what `heartbeat` returns.
-    fn beat(roster: &mut Roster, time: Duration, mut heartbeat: impl FnMut() -> u64) {
+    fn beat(roster: &mut MemberTable, time: Duration, mut heartbeat: impl FnMut() -> u64) {
         let end = roster.awake + time;
         while roster.awake < end {
             let heartbeats = BTreeMap::from([(member(2).0, heartbeat())]);
@@ -207,8 +207,8 @@ mod tests {
         }
     }
 
-    fn with_a_peer() -> Roster {
-        let mut roster = Roster::new(member(1), GAP, clock::now());
+    fn with_a_peer() -> MemberTable {
+        let mut roster = MemberTable::new(member(1), GAP, clock::now());
         roster.handle_alive(members(&[1, 2]), left(&[]), roster.awake);
         roster
     }
@@ -260,7 +260,7 @@ mod tests {
     #[test]
     fn a_dead_member_is_removed_from_the_roster_at_once() {
         let mut now = clock::now();
-        let mut roster = Roster::new(member(1), GAP, now);
+        let mut roster = MemberTable::new(member(1), GAP, now);
         assert_eq!(*roster.shown(), members(&[1]));
         now += TICK;
         roster.handle_alive(members(&[1, 2, 3]), left(&[]), now);
@@ -273,7 +273,7 @@ mod tests {
     #[test]
     fn a_node_ignores_deaths_for_a_while_after_its_process_was_paused() {
         let mut now = clock::now();
-        let mut roster = Roster::new(member(1), GAP, now);
+        let mut roster = MemberTable::new(member(1), GAP, now);
         roster.handle_alive(members(&[1, 2, 3]), left(&[]), now);
         now += GAP + TICK;
         roster.handle_alive(members(&[1]), left(&[]), now);
@@ -292,7 +292,7 @@ mod tests {
     #[test]
     fn a_member_that_left_is_removed_even_after_a_process_pause() {
         let mut now = clock::now();
-        let mut roster = Roster::new(member(1), GAP, now);
+        let mut roster = MemberTable::new(member(1), GAP, now);
         roster.handle_alive(members(&[1, 2, 3]), left(&[]), now);
         now += GAP * 9;
         roster.handle_alive(members(&[1, 2, 3]), left(&[3]), now);
@@ -307,8 +307,8 @@ mod tests {
 
     #[test]
     fn members_beyond_the_limit_are_refused_until_others_are_forgotten() {
-        let mut known = Known::default();
-        let most = Known::MAX_MEMBERS as u64;
+        let mut known = KnownMembers::default();
+        let most = KnownMembers::MAX_MEMBERS as u64;
         assert_eq!(known.admit(many(0..most)), Ok(()));
         assert_eq!(known.admit(many(5..most)), Ok(()), "these are known already");
         assert_eq!(known.admit(many(0..most + 1)), Err(Refusal::TooManyMembers));

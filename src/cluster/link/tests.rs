@@ -13,11 +13,11 @@ use crate::{
     cluster::{
         Mesh, MeshConfig, NodeKey, Security,
         credentials::{
-            identity::{Identity, SERVER_NAME},
+            identity::{SERVER_NAME, TlsIdentity},
             security::Credentials,
         },
-        endpoint::Binder,
-        questions::MAX_QUESTION_BYTES,
+        endpoint::EndpointSettings,
+        peer_requests::MAX_QUESTION_BYTES,
     },
     proto::{
         CoreLimits, Position,
@@ -64,12 +64,14 @@ impl Place {
     async fn certified(&self, to: &Mesh, change: impl FnOnce(&mut CertificateParams)) -> Peer {
         let security = Security::secret_file(self.secret());
         let Credentials { own, .. } = security.load(CLUSTER).unwrap();
-        let binder = Binder::new(&Identity::for_tests(&own, change), &own, None, PATIENT).unwrap();
+        let binder =
+            EndpointSettings::new(&TlsIdentity::for_tests(&own, change), &own, None, PATIENT)
+                .unwrap();
         let endpoint = binder.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let connection = endpoint.connect(to.addr(), SERVER_NAME).unwrap().await.unwrap();
         let addr = endpoint.local_addr().unwrap();
         let key = NodeKey::generate();
-        let proof = key.prove(&Binding::of(&connection, true));
+        let proof = key.prove(&ChannelBinding::of(&connection, true));
         let hello = Hello::new(CLUSTER, key.id(), addr, Position::new(), proof);
         Peer { _endpoint: endpoint, connection, key, hello, open: Vec::new(), control: None }
     }
@@ -183,8 +185,11 @@ async fn a_peer_with_an_invalid_greeting_is_rejected_with_the_reason() {
         (|hello, _, _| hello.cluster = "other".to_owned(), 0x21),
         (|hello, _, _| hello.node = NodeId::from_bits(0xc), 0x22),
         (|hello, _, _| hello.proof = Proof::from_bytes([0; Proof::BYTES]), 0x22),
-        (|hello, key, own| hello.proof = key.prove(&Binding::of(own, false)), 0x22),
-        (|hello, _, own| hello.proof = NodeKey::generate().prove(&Binding::of(own, true)), 0x22),
+        (|hello, key, own| hello.proof = key.prove(&ChannelBinding::of(own, false)), 0x22),
+        (
+            |hello, _, own| hello.proof = NodeKey::generate().prove(&ChannelBinding::of(own, true)),
+            0x22,
+        ),
         (|hello, _, _| hello.protocol = ProtocolRange::new(9, 9), 0x20),
         (|hello, _, _| hello.protocol = ProtocolRange::new(1, 0), 0x20),
     ];
@@ -348,7 +353,7 @@ async fn a_long_hold_of_the_lock_is_no_death() {
     sees(&mesh, 2).await;
     sees(&busy_mesh, 2).await;
     let mut events = [mesh.events(), busy_mesh.events()];
-    let holding = move || busy.look(|_| std::thread::sleep(Duration::from_secs(4)));
+    let holding = move || busy.read(|_| std::thread::sleep(Duration::from_secs(4)));
     let holding = tokio::task::spawn_blocking(holding);
     let topic = crate::id::TopicName::parse("/a").unwrap();
     while !holding.is_finished() {
@@ -356,7 +361,7 @@ async fn a_long_hold_of_the_lock_is_no_death() {
         hub.with(|core, now| core.publish(&topic, to, "m".into(), now)).unwrap();
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    let view = hub.look(|core| core.replica().applied().clone());
+    let view = hub.read(|core| core.replica().applied().clone());
     timeout(TIMEOUT, hub.until(|core| core.has_handed_over(&view))).await.unwrap();
     for events in &mut events {
         while let Ok(event) = events.try_recv() {

@@ -10,7 +10,7 @@ use crate::{
     cluster::{
         credentials::identity::{SERVER_NAME, explained},
         endpoint::is_unacceptable,
-        link::{Greeted, LocalNode, greet},
+        link::{GreetedConnection, LocalNode, greet},
     },
     hub::Incident,
 };
@@ -19,7 +19,7 @@ use crate::{
 /// dial is faster by then.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(super) async fn dial(local: &LocalNode, addr: SocketAddr) -> Option<Greeted> {
+pub(super) async fn dial(local: &LocalNode, addr: SocketAddr) -> Option<GreetedConnection> {
     let config = local.binder.lock().dialing();
     let connecting = local.endpoint.connect_with(config, addr, SERVER_NAME);
     let connecting =
@@ -33,11 +33,11 @@ pub(super) async fn establish(
     addr: SocketAddr,
     handshake: impl Future<Output = Result<Connection, ConnectionError>>,
     dialed: bool,
-) -> Option<Greeted> {
+) -> Option<GreetedConnection> {
     let hub = &local.hub;
     let refused = || {
-        hub.arrival().handle_refused(clock::now());
-        hub.arrival().reach().handle_rejected(addr, clock::now());
+        hub.join_status().handle_refused(clock::now());
+        hub.join_status().reachability().handle_rejected(addr, clock::now());
     };
     let unacceptable = |error: ConnectionError| {
         refused();
@@ -48,7 +48,7 @@ pub(super) async fn establish(
         Ok(connection) => match greet(local, connection.clone(), dialed).await {
             Ok(greeted) => return Some(greeted),
             Err(error) if error.is_oneself(&connection) => {
-                hub.arrival().reach().handle_own(addr, clock::now())
+                hub.join_status().reachability().handle_own(addr, clock::now())
             }
             Err(error) if error.is_offence() => {
                 if dialed && error.is_stranger() {

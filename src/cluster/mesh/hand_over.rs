@@ -32,7 +32,7 @@ impl Mesh {
         loop {
             let is_done = self.send_all(&view, step).await;
             let is_in_doubt = |core: &Core| !is_done || is_silent(core);
-            let messages = hub.look(|core| if is_in_doubt(core) { unshared(core) } else { 0 });
+            let messages = hub.read(|core| if is_in_doubt(core) { unshared(core) } else { 0 });
             if messages == 0 {
                 return 0;
             }
@@ -84,7 +84,7 @@ impl Mesh {
             }
         }
         let (elsewhere, kept_messages) =
-            hub.look(|core| (core.heard_of(), core.replica().topics().messages()));
+            hub.read(|core| (core.heard_of(), core.replica().topics().messages()));
         match view
             .iter()
             .filter_map(|(origin, next)| next.since(elsewhere.get(origin)))

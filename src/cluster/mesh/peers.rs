@@ -38,7 +38,7 @@ pub(super) struct Peers<C>(BTreeMap<NodeId, Peer<C>>);
 
 /// What the mesh must do after a peer's connections have changed.
 #[derive(Debug, Eq, PartialEq)]
-pub(super) enum Next {
+pub(super) enum PeerAction {
     /// Send on this connection from now on.
     SendOn(usize),
     /// Keep sending on the same connection.
@@ -67,7 +67,7 @@ impl<C> Peers<C> {
         addr: SocketAddr,
         established: Established<C>,
         own: NodeId,
-    ) -> Next {
+    ) -> PeerAction {
         let new = established.stable_id;
         let peer = self.0.entry(node).or_insert_with(|| Peer {
             addr,
@@ -86,7 +86,11 @@ impl<C> Peers<C> {
             peer.connections.push(established);
         }
         peer.connections.truncate(MAX_CONNECTIONS);
-        if peer.connections[0].stable_id == new { Next::SendOn(new) } else { Next::Same }
+        if peer.connections[0].stable_id == new {
+            PeerAction::SendOn(new)
+        } else {
+            PeerAction::Same
+        }
     }
 
     /// Notes the remote address of a connection to `node`.
@@ -116,19 +120,19 @@ impl<C> Peers<C> {
     }
 
     /// Removes a connection that is gone.
-    pub(super) fn remove(&mut self, node: NodeId, stable_id: usize) -> Next {
+    pub(super) fn remove(&mut self, node: NodeId, stable_id: usize) -> PeerAction {
         let Some(peer) = self.0.get_mut(&node) else {
-            return Next::Same;
+            return PeerAction::Same;
         };
         let first = peer.connections.first().map(|first| first.stable_id);
         peer.connections.retain(|established| established.stable_id != stable_id);
         match peer.connections.first().map(|first| first.stable_id) {
             None => {
                 self.0.remove(&node);
-                Next::Unlinked
+                PeerAction::Unlinked
             }
-            now if now == first => Next::Same,
-            Some(now) => Next::SendOn(now),
+            now if now == first => PeerAction::Same,
+            Some(now) => PeerAction::SendOn(now),
         }
     }
 
@@ -184,8 +188,8 @@ mod tests {
                     peers.add(peer, addr, established(id, (id / 10) as u64), own);
                 }
                 assert_eq!(peers.active(peer).map(|active| active.stable_id), Some(10));
-                assert_eq!(peers.remove(peer, 20), Next::Same);
-                assert_eq!(peers.remove(peer, 10), Next::Unlinked);
+                assert_eq!(peers.remove(peer, 20), PeerAction::Same);
+                assert_eq!(peers.remove(peer, 10), PeerAction::Unlinked);
             }
         }
     }
@@ -195,10 +199,10 @@ mod tests {
         let (own, peer) = (NodeId::from_bits(1), NodeId::from_bits(2));
         let addr = SocketAddr::from(([127, 0, 0, 1], 5701));
         let mut peers = Peers::default();
-        assert_eq!(peers.add(peer, addr, established(20, 2), own), Next::SendOn(20));
-        assert_eq!(peers.add(peer, addr, established(10, 1), own), Next::SendOn(10));
-        assert_eq!(peers.add(peer, addr, established(21, 2), own), Next::Same);
-        assert_eq!(peers.add(peer, addr, established(11, 1), own), Next::SendOn(11));
-        assert_eq!(peers.remove(peer, 11), Next::SendOn(10));
+        assert_eq!(peers.add(peer, addr, established(20, 2), own), PeerAction::SendOn(20));
+        assert_eq!(peers.add(peer, addr, established(10, 1), own), PeerAction::SendOn(10));
+        assert_eq!(peers.add(peer, addr, established(21, 2), own), PeerAction::Same);
+        assert_eq!(peers.add(peer, addr, established(11, 1), own), PeerAction::SendOn(11));
+        assert_eq!(peers.remove(peer, 11), PeerAction::SendOn(10));
     }
 }

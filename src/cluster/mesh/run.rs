@@ -20,18 +20,18 @@ use tracing::{Span, debug, info, info_span, warn};
 use super::{
     MAX_WAITING,
     connect::{dial, establish},
+    dead_connections::{Suspect, SuspectConnections},
     dials::Dials,
-    peers::{Established, Next, Peers},
-    silences::{Silences, Suspect},
+    peers::{Established, PeerAction, Peers},
 };
 use crate::{
     base::clock,
     cluster::{
-        Sighting,
-        endpoint::Admission,
-        gossip::News,
+        DiscoveredAddress,
+        endpoint::HandshakeDecision,
+        gossip::Announcements,
         lanes, link,
-        link::{Greeted, LocalNode, ONE_TOO_MANY},
+        link::{GreetedConnection, LocalNode, ONE_TOO_MANY},
     },
     hub::{Incident, Links},
     id::NodeId,
@@ -75,7 +75,7 @@ enum MeshEvent {
         addr: SocketAddr,
         succeeded: bool,
     },
-    Greeted(Box<Greeted>),
+    Greeted(Box<GreetedConnection>),
     /// The peer uses the link. Until then, it may reject this node.
     Accepted(NodeId),
     HandshakeEnded,
@@ -84,7 +84,7 @@ enum MeshEvent {
 /// Runs the mesh until the node ends.
 pub(super) async fn run(
     local: Arc<LocalNode>,
-    mut sighted: mpsc::Receiver<Sighting>,
+    mut sighted: mpsc::Receiver<DiscoveredAddress>,
     gossip_out: mpsc::Receiver<(SocketAddr, Bytes)>,
     shown: watch::Sender<Roster>,
     member_events: broadcast::Sender<MemberEvent>,
@@ -103,7 +103,7 @@ pub(super) async fn run(
         told: BTreeMap::new(),
         peers: Peers::default(),
         dials: Dials::default(),
-        silences: Silences::default(),
+        suspects: SuspectConnections::default(),
         live: BTreeMap::new(),
         departed: BTreeMap::new(),
         vacated: BTreeMap::new(),
@@ -134,7 +134,7 @@ pub(super) async fn run(
                 Some(incoming) => mesh.handle_incoming(incoming),
                 None => return, // The endpoint has failed, and the node with it.
             },
-            Some(sighting) = sighted.recv() => mesh.handle_sighting(sighting),
+            Some(discovered) = sighted.recv() => mesh.handle_discovered(discovered),
             () = sleep_until(next_tick.into()), if has_work => {
                 ticked = Some(clock::now());
                 mesh.handle_tick();
@@ -156,7 +156,7 @@ struct MeshTask {
     told: BTreeMap<NodeId, Arc<Announcement>>,
     peers: Peers<Connection>,
     dials: Dials,
-    silences: Silences,
+    suspects: SuspectConnections,
     /// The members that gossip believes to be alive.
     live: BTreeMap<NodeId, SocketAddr>,
     /// The nodes that are certainly gone, each with the time and the manner of its departure.
@@ -193,7 +193,7 @@ impl MeshTask {
     }
 
     /// Starts to serve a connection on which both nodes have said hello.
-    async fn handle_greeted(&mut self, greeted: Greeted) {
+    async fn handle_greeted(&mut self, greeted: GreetedConnection) {
         let peer = greeted.hello.node;
         let addr = greeted.hello.addr;
         let own = self.local.hub.id();
@@ -231,7 +231,7 @@ impl MeshTask {
             let (gone, ()) =
                 tokio::join!(link::run(Arc::clone(&local), greeted, is_sending, accept), reporting);
             if link::is_closed_with(&connection, ELSEWHERE) {
-                local.hub.arrival().handle_address_taken(clock::now());
+                local.hub.join_status().handle_address_taken(clock::now());
                 local.hub.incidents().note(Incident::SameAddress, "this node", local.addr);
             }
             local.note_exclusion(&connection, addr);
@@ -247,10 +247,10 @@ impl MeshTask {
     }
 
     /// Sets the connection that the core and the link tasks send on.
-    async fn follow(&mut self, peer: NodeId, next: Next) {
+    async fn follow(&mut self, peer: NodeId, next: PeerAction) {
         match next {
-            Next::Same => {}
-            Next::SendOn(stable_id) => {
+            PeerAction::Same => {}
+            PeerAction::SendOn(stable_id) => {
                 let active = self.peers.active(peer).expect("a linked peer has a connection");
                 let have = active.have.clone();
                 if let Some(sending) = self.sending.get(&peer) {
@@ -262,7 +262,7 @@ impl MeshTask {
                 self.local.questions.set_link(peer, Some(connection));
                 debug!(peer = %peer.short(), stable_id, "link up");
             }
-            Next::Unlinked => {
+            PeerAction::Unlinked => {
                 self.sending.remove(&peer);
                 self.local.questions.set_link(peer, None);
                 let is_dead = !self.live.contains_key(&peer);
@@ -281,7 +281,7 @@ impl MeshTask {
     /// Updates what members announce about themselves.
     ///
     /// A member that has announced that it leaves is given up once its link is gone.
-    fn handle_news(&mut self, news: News) {
+    fn handle_news(&mut self, news: Announcements) {
         let now = clock::now();
         for node in news.left {
             self.departed.entry(node).or_insert((now, Departure::Left));
@@ -294,8 +294,8 @@ impl MeshTask {
                 self.told.entry(node).or_insert(announcement);
             }
         }
-        if let Some(warden) = &self.local.warden {
-            warden.lock().hear(news.papers);
+        if let Some(enforcer) = &self.local.enforcer {
+            enforcer.lock().hear(news.license_announcement);
         }
         self.show();
     }
@@ -390,14 +390,18 @@ impl MeshTask {
                 self.local.tasks.spawn(Span::current(), send);
             }
             // Gossip repeats the message once there is a link.
-            None => self.handle_sighting(Sighting { node: None, addr: to, is_announced: false }),
+            None => self.handle_discovered(DiscoveredAddress {
+                node: None,
+                addr: to,
+                is_announced: false,
+            }),
         }
     }
 
     fn handle_incoming(&mut self, incoming: Incoming) {
-        match Admission::of(&incoming, self.handshakes) {
-            Admission::Accept => {}
-            Admission::Ignore => {
+        match HandshakeDecision::of(&incoming, self.handshakes) {
+            HandshakeDecision::Accept => {}
+            HandshakeDecision::Ignore => {
                 self.local.hub.incidents().note(
                     Incident::Handshakes,
                     incoming.remote_address(),
@@ -405,7 +409,7 @@ impl MeshTask {
                 );
                 return incoming.ignore();
             }
-            Admission::Retry => {
+            HandshakeDecision::Retry => {
                 let _ = incoming.retry(); // It fails only if it was retried already.
                 return;
             }
@@ -421,17 +425,17 @@ impl MeshTask {
         self.local.tasks.spawn(Span::current(), accept);
     }
 
-    fn handle_sighting(&mut self, sighting: Sighting) {
-        let is_linked = sighting.node.is_some_and(|node| self.peers.has(node))
-            || self.peers.at(sighting.addr).is_some()
-            || sighting.node.is_none() && self.peers.has_answer_from(sighting.addr);
+    fn handle_discovered(&mut self, discovered: DiscoveredAddress) {
+        let is_linked = discovered.node.is_some_and(|node| self.peers.has(node))
+            || self.peers.at(discovered.addr).is_some()
+            || discovered.node.is_none() && self.peers.has_answer_from(discovered.addr);
         if !is_linked {
-            self.dial(sighting);
+            self.dial(discovered);
         }
     }
 
     /// Dials an address, as far as its backoff allows.
-    fn dial(&mut self, Sighting { node, addr, is_announced }: Sighting) {
+    fn dial(&mut self, DiscoveredAddress { node, addr, is_announced }: DiscoveredAddress) {
         let own = self.local.hub.id();
         if node == Some(own) || addr == self.local.addr || !self.may_dial(node, addr) {
             return;
@@ -462,8 +466,8 @@ impl MeshTask {
     /// Returns whether there is nobody to dial or to suspect, and there is no licensed node limit to enforce.
     fn is_settled(&self) -> bool {
         let own = self.local.hub.id();
-        self.local.warden.is_none()
-            && self.local.hub.arrival().reach().to_dial().is_empty()
+        self.local.enforcer.is_none()
+            && self.local.hub.join_status().reachability().to_dial().is_empty()
             && self.live.keys().all(|&node| node == own || self.peers.has(node))
             && self.peers.iter().all(|(node, _)| !self.is_suspected(node))
     }
@@ -486,7 +490,7 @@ impl MeshTask {
             }
         }
         let limit = self.local.binder.lock().idle_timeout();
-        for dead in self.silences.observe(&suspects, limit, now) {
+        for dead in self.suspects.observe(&suspects, limit, now) {
             connections[&dead].close(SILENT.into(), b"silent");
         }
     }
@@ -501,12 +505,16 @@ impl MeshTask {
         });
         self.departed = departed;
         for (node, addr) in self.live.clone() {
-            self.handle_sighting(Sighting { node: Some(node), addr, is_announced: false });
+            self.handle_discovered(DiscoveredAddress {
+                node: Some(node),
+                addr,
+                is_announced: false,
+            });
         }
-        let silent = self.local.hub.arrival().reach().to_dial();
+        let silent = self.local.hub.join_status().reachability().to_dial();
         for addr in silent {
             if !self.peers.has_answer_from(addr) {
-                self.dial(Sighting { node: None, addr, is_announced: false });
+                self.dial(DiscoveredAddress { node: None, addr, is_announced: false });
             }
         }
     }
@@ -547,19 +555,20 @@ impl MeshTask {
         let count = members.keys().filter(|node| is_linked(node)).count();
         let answered = self.peers.answered().filter(|(_, node)| is_linked(node)).collect();
         let may_go = members.keys().filter(|node| is_linked(node) && self.may_go(**node)).count();
-        let explained = self.local.warden.as_ref().map(|warden| warden.lock().explained());
+        let explained = self.local.enforcer.as_ref().map(|enforcer| enforcer.lock().explained());
         let explained = explained.unwrap_or_default();
         let left = self.departed.iter().filter(|(_, (_, how))| *how == Departure::Left);
         let left = left.map(|(&node, _)| node).collect();
         let vacated = self.vacated.clone();
         let links = Links { count, may_go, members, answered, explained, left, vacated };
-        self.local.hub.arrival().handle_links(links, clock::now());
+        self.local.hub.join_status().handle_links(links, clock::now());
     }
 
     /// Logs what has happened to a peer, and how many members there are now.
     fn log_event(&self, event: &MemberEvent, members: usize) {
-        let arrival = self.local.hub.arrival();
-        let may_return = |node| arrival.reach().awaits_after_backplane(node, clock::now());
+        let join_status = self.local.hub.join_status();
+        let may_return =
+            |node| join_status.reachability().awaits_after_backplane(node, clock::now());
         match event {
             MemberEvent::Draining(member) if member.this => {} // The drain logs that itself.
             MemberEvent::Died(member) if may_return(member.id) => {
@@ -587,7 +596,7 @@ impl MeshTask {
 }
 
 /// Gives a new connection to the mesh. Returns whether there is one.
-async fn report(greeted: Option<Greeted>, events: &mpsc::Sender<MeshEvent>) -> bool {
+async fn report(greeted: Option<GreetedConnection>, events: &mpsc::Sender<MeshEvent>) -> bool {
     let Some(greeted) = greeted else { return false };
     events.send(MeshEvent::Greeted(Box::new(greeted))).await.is_ok() // It fails only if the mesh is gone.
 }

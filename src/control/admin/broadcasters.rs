@@ -8,7 +8,7 @@ use crate::{
     app::topic::Topic,
     control::problem::Problem,
     id::TopicName,
-    node::{Node, NodeChange, Question},
+    node::{Node, NodeChange, OperatorRequest},
     report::TopicReport,
 };
 
@@ -59,7 +59,7 @@ impl Broadcasters {
     /// connects to it creates the broadcaster again.
     pub(super) async fn destroy(&self, node: &Node, id: &str) -> Result<(), Problem> {
         let topic = self.find(node, id)?;
-        let question = Question::Change(NodeChange::EmptyTopic(topic.name().clone()));
+        let question = OperatorRequest::Change(NodeChange::EmptyTopic(topic.name().clone()));
         node.ask_all::<()>(&question).await;
         let is_left = async {
             while topic.is_read() {

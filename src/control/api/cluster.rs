@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     control::{Role, operator::Operator, problem::Problem, state::SharedState},
-    node::{Node, Question},
+    node::{Node, OperatorRequest},
     report::{AuditEntry, BridgeReport, ClusterReport, NodeReport, Page, StatisticsReport},
 };
 
@@ -54,7 +54,7 @@ struct Nodes {
 /// Returns the full report of every node.
 #[utoipa::path(get, path = "/api/v1/nodes", tag = "cluster", responses((status = 200, body = Nodes)))]
 async fn nodes(State(node): State<Node>) -> Json<Nodes> {
-    let (mut items, unanswered) = node.gather::<NodeReport>(&Question::Node).await;
+    let (mut items, unanswered) = node.gather::<NodeReport>(&OperatorRequest::Node).await;
     for NodeReport { member, .. } in &mut items {
         member.this = member.id == node.id().to_string();
     }
@@ -100,7 +100,7 @@ async fn drain(
         if per_second == Some(0) {
             return Err(Problem::invalid("`per_second` must be 1 or more"));
         }
-        let question = Question::Drain { per_second: per_second.and_then(NonZeroU32::new) };
+        let question = OperatorRequest::Drain { per_second: per_second.and_then(NonZeroU32::new) };
         Ok(operator.node().ask(member(operator.node(), &id)?, &question).await?)
     };
     operator.run("drain", &id, act).await?;
@@ -159,7 +159,7 @@ async fn statistics(
     State(node): State<Node>,
     Query(at): Query<NodesQuery>,
 ) -> Result<Json<Counted>, Problem> {
-    let answers = at.ask(&node, &Question::Node).await?;
+    let answers = at.ask(&node, &OperatorRequest::Node).await?;
     let mut counted = Counted { nodes: Vec::new(), unanswered: Vec::new() };
     for (id, answer) in answers {
         let id = id.to_string();
@@ -187,7 +187,7 @@ async fn set_statistics(
     Query(at): Query<NodesQuery>,
     Json(Counting { on }): Json<Counting>,
 ) -> Result<Json<Outcomes>, Problem> {
-    let question = Question::CountStatistics(on);
+    let question = OperatorRequest::CountStatistics(on);
     operator.apply("switch statistics", if on { "on" } else { "off" }, at, &question).await
 }
 
@@ -216,7 +216,7 @@ async fn audit(
 
 /// Returns the actions of operators on all nodes, oldest first, and the nodes that did not answer.
 pub(in crate::control) async fn audit_entries(node: &Node) -> (Vec<AuditEntry>, Vec<String>) {
-    let (logs, unanswered) = node.gather::<Vec<AuditEntry>>(&Question::Audit).await;
+    let (logs, unanswered) = node.gather::<Vec<AuditEntry>>(&OperatorRequest::Audit).await;
     let mut entries: Vec<_> = logs.into_iter().flatten().collect();
     entries.sort_by_cached_key(audit_position);
     (entries, unanswered)
@@ -249,7 +249,7 @@ struct Bridges {
 /// Lists the bridges to brokers.
 #[utoipa::path(get, path = "/api/v1/bridges", tag = "bridges", responses((status = 200, body = Bridges)))]
 async fn bridges(State(node): State<Node>) -> Json<Bridges> {
-    let (reports, unanswered) = node.gather::<Vec<BridgeReport>>(&Question::Bridges).await;
+    let (reports, unanswered) = node.gather::<Vec<BridgeReport>>(&OperatorRequest::Bridges).await;
     let mut all = BTreeMap::new();
     for report in reports.into_iter().flatten() {
         add_bridge(&mut all, report);

@@ -15,7 +15,7 @@ use crate::{
     control::{operator::Operator, problem::Problem, state::SharedState},
     hub::FileReport,
     id::NodeId,
-    node::{AskError, Node, NodeChange, Question},
+    node::{AskError, Node, NodeChange, OperatorRequest},
     report::{FilterReport, LimitsPatch, LimitsReport, NodeReport, RouteReport, SettingReport},
 };
 
@@ -56,7 +56,7 @@ async fn set_log_level(
     if filter.len() > MAX_FILTER_BYTES {
         return Err(Problem::invalid("the filter is too long"));
     }
-    let question = Question::LogFilter(filter.clone());
+    let question = OperatorRequest::LogFilter(filter.clone());
     operator.apply("set log level", &filter, at, &question).await
 }
 
@@ -70,8 +70,10 @@ async fn reload(
     Query(at): Query<NodesQuery>,
 ) -> Result<Json<Outcomes>, Problem> {
     let node = operator.node();
-    let (reloaded, files) =
-        tokio::join!(at.ask(node, &Question::Reload), at.ask(node, &Question::ReloadFiles));
+    let (reloaded, files) = tokio::join!(
+        at.ask(node, &OperatorRequest::Reload),
+        at.ask(node, &OperatorRequest::ReloadFiles)
+    );
     let result = reloaded.and_then(Outcomes::of).and_then(|all| Ok(all.with_files(files?)));
     operator.record_outcomes("reload", "configuration", result)
 }
@@ -129,7 +131,7 @@ async fn order_filters(
     Json(Order { order }): Json<Order>,
 ) -> Result<Json<Outcomes>, Problem> {
     let target = order.join(", ");
-    let change = Question::Change(NodeChange::OrderFilters(order));
+    let change = OperatorRequest::Change(NodeChange::OrderFilters(order));
     operator.apply("order filters", &target, at, &change).await
 }
 
@@ -141,7 +143,7 @@ async fn remove_filter(
     Path(name): Path<String>,
     Query(at): Query<NodesQuery>,
 ) -> Result<Json<Outcomes>, Problem> {
-    let removal = Question::Change(NodeChange::RemoveFilter(name.clone()));
+    let removal = OperatorRequest::Change(NodeChange::RemoveFilter(name.clone()));
     operator.apply("remove a filter", &name, at, &removal).await
 }
 
@@ -153,7 +155,7 @@ async fn restore_filter(
     Path(name): Path<String>,
     Query(at): Query<NodesQuery>,
 ) -> Result<Json<Outcomes>, Problem> {
-    let change = Question::Change(NodeChange::RestoreFilter(name.clone()));
+    let change = OperatorRequest::Change(NodeChange::RestoreFilter(name.clone()));
     operator.apply("put a filter back", &name, at, &change).await
 }
 
@@ -186,7 +188,7 @@ async fn change_limits(
     Json(patch): Json<LimitsPatch>,
 ) -> Result<Json<Outcomes>, Problem> {
     let target = serde_json::to_string(&patch).unwrap_or_default();
-    let change = Question::Change(NodeChange::Limits(patch));
+    let change = OperatorRequest::Change(NodeChange::Limits(patch));
     operator.apply("change limits", &target, at, &change).await
 }
 
@@ -199,7 +201,7 @@ async fn change_heartbeat(
     Json(Beat { ms }): Json<Beat>,
 ) -> Result<Json<Outcomes>, Problem> {
     let target = format!("{ms} ms");
-    let change = Question::Change(NodeChange::Heartbeat(ms));
+    let change = OperatorRequest::Change(NodeChange::Heartbeat(ms));
     operator.apply("change heartbeats", &target, at, &change).await
 }
 
@@ -223,7 +225,7 @@ async fn swap(
     Json(Swap { handler }): Json<Swap>,
 ) -> Result<Json<Outcomes>, Problem> {
     let target = format!("{template} {handler}");
-    let swap = Question::Change(NodeChange::Swap { template, handler });
+    let swap = OperatorRequest::Change(NodeChange::Swap { template, handler });
     operator.apply("swap a handler", &target, at, &swap).await
 }
 
@@ -270,7 +272,7 @@ impl NodesQuery {
     pub(super) async fn ask<T: DeserializeOwned>(
         &self,
         node: &Node,
-        question: &Question,
+        question: &OperatorRequest,
     ) -> Result<Vec<(NodeId, Result<T, AskError>)>, Problem> {
         let Some(id) = &self.node else { return Ok(node.ask_all(question).await) };
         let id = member(node, id)?;
@@ -345,7 +347,7 @@ impl Operator {
         what: &str,
         target: &str,
         at: NodesQuery,
-        question: &Question,
+        question: &OperatorRequest,
     ) -> Result<Json<Outcomes>, Problem> {
         let result = at.ask(self.node(), question).await.and_then(Outcomes::of);
         self.record_outcomes(what, target, result)

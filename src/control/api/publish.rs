@@ -37,7 +37,7 @@ use crate::{
     },
     node::Node,
     proto::{Durability, Level, linked_peers, wire::MAX_MESSAGE_BYTES},
-    server::{Pool, ReceiveError, receive},
+    server::{ReceiveError, UploadPool, receive},
 };
 
 /// Maximum number of messages in a call. A longer batch is refused as a whole.
@@ -95,7 +95,7 @@ async fn publish(
     let hub = Arc::clone(&batch.first().expect("an empty batch is refused").topic.hub);
 
     // While this node stood still, the backend may have repeated its call at another one.
-    let stale_until = hub.look(|core| core.view().stale_until(clock::now()));
+    let stale_until = hub.read(|core| core.view().stale_until(clock::now()));
     if let Some(until) = stale_until.filter(|_| batch.iter().any(|checked| checked.key.is_some())) {
         sleep_until(until.into()).await;
     }
@@ -131,7 +131,7 @@ pub(super) fn check_ready(node: &Node, hub: &Hub) -> Result<(), String> {
         return Err(why);
     }
     let has_peer =
-        || !hub.tasks().is_cancelled() && hub.look(|core| linked_peers(core).next().is_some());
+        || !hub.tasks().is_cancelled() && hub.read(|core| linked_peers(core).next().is_some());
     if hub.is_leaving(node.client_tasks()) && !has_peer() {
         return Err("this node is stopping, and cannot hand messages on".to_owned());
     }
@@ -240,13 +240,13 @@ struct BackendReceipt {
 }
 
 /// A valid message that the caller may publish.
-struct Checked {
+struct ValidMessage {
     topic: Topic,
     message: Message,
     key: Option<String>,
 }
 
-impl Checked {
+impl ValidMessage {
     fn parse(json: &RawValue, node: &Node, publisher: &Publisher) -> Result<Self, Problem> {
         // serde would also read the fields from an array.
         if !json.get().starts_with('{') {
@@ -285,7 +285,7 @@ fn trace_of(request: &Request) -> Option<TraceContext> {
 
 async fn read_body(request: Request) -> Result<Bytes, Problem> {
     // The number of a token's calls limits their memory.
-    let memory = Pool::new(MAX_BODY_BYTES);
+    let memory = UploadPool::new(MAX_BODY_BYTES);
     match receive(request.into_body(), MAX_BODY_BYTES, BODY_TIMEOUT, &memory).await {
         Ok(posted) => Ok(posted.body),
         Err(error @ ReceiveError::TooBig(_)) => {
@@ -301,7 +301,11 @@ pub(super) fn without_mark(body: &[u8]) -> &[u8] {
 }
 
 /// Returns the messages of a body, at least one, if all are valid and allowed.
-fn check_all(body: &[u8], node: &Node, publisher: &Publisher) -> Result<Vec<Checked>, Problem> {
+fn check_all(
+    body: &[u8],
+    node: &Node,
+    publisher: &Publisher,
+) -> Result<Vec<ValidMessage>, Problem> {
     let body = without_mark(body);
     let items = if body.trim_ascii_start().starts_with(b"[") {
         serde_json::from_slice::<Vec<&RawValue>>(body)
@@ -315,7 +319,8 @@ fn check_all(body: &[u8], node: &Node, publisher: &Publisher) -> Result<Vec<Chec
     }
     let mut batch = Vec::with_capacity(items.len());
     for (index, item) in items.into_iter().enumerate() {
-        batch.push(Checked::parse(item, node, publisher).map_err(|problem| problem.at(index))?);
+        batch
+            .push(ValidMessage::parse(item, node, publisher).map_err(|problem| problem.at(index))?);
     }
     Ok(batch)
 }
@@ -327,7 +332,7 @@ fn check_all(body: &[u8], node: &Node, publisher: &Publisher) -> Result<Vec<Chec
 /// then made this journal depend on that message.
 pub(super) async fn stored(node: &Node, hub: &Hub) -> Option<Level> {
     let (durability, end) =
-        hub.look(|core| (core.limits().durability, core.replica().applied().get(hub.id())));
+        hub.read(|core| (core.limits().durability, core.replica().applied().get(hub.id())));
     let Some(last) = end.get().checked_sub(1) else { return Some(Level::Local) };
     let receipt = node.receipt(MessageId::new(hub.id(), Seq::new(last)));
     let peers = match durability {

@@ -5,7 +5,7 @@ use std::{fmt, sync::Arc};
 use http::request::Parts;
 use serde::de::DeserializeOwned;
 
-use super::{Allowed, Applicant};
+use super::{Allowed, Requester};
 use crate::{
     hub::{Refusal, Rows},
     id::{Principal, TopicName},
@@ -14,7 +14,7 @@ use crate::{
 /// A client's wish to read or to write a topic: see [`Builder::authorize`](crate::Builder::authorize).
 #[derive(Clone)]
 pub struct Access {
-    applicant: Applicant,
+    requester: Requester,
     topic: TopicName,
     params: Vec<(String, String)>,
     is_write: bool,
@@ -26,12 +26,12 @@ pub struct Access {
 
 impl Access {
     pub(in crate::hub) fn new(
-        applicant: Applicant,
+        requester: Requester,
         topic: TopicName,
         params: Vec<(String, String)>,
         is_write: bool,
     ) -> Self {
-        Self { applicant, topic, params, is_write, rows: Rows::FIRST_PAGE, allowed: None }
+        Self { requester, topic, params, is_write, rows: Rows::FIRST_PAGE, allowed: None }
     }
 
     pub(in crate::hub) fn for_load(self, rows: Rows, allowed: Option<Arc<Allowed>>) -> Self {
@@ -67,7 +67,7 @@ impl Access {
 
     /// Returns who the client is, if the application has [authenticated](crate::Builder::authenticate) it.
     pub fn principal(&self) -> Option<&Principal> {
-        self.applicant.holder().principal.as_ref()
+        self.requester.holder().principal.as_ref()
     }
 
     /// Returns the [claims](Principal::with_claims) of the client's principal.
@@ -88,7 +88,7 @@ impl Access {
     /// A refusal for `?`, if the object is not of this type.
     pub fn auth<T: DeserializeOwned>(&self) -> Result<T, Refusal> {
         let invalid = |error| Refusal::new(format!("`auth` is invalid: {error}"));
-        serde_json::from_str(self.applicant.auth()).map_err(invalid)
+        serde_json::from_str(self.requester.auth()).map_err(invalid)
     }
 
     /// Returns the client's request as it arrived, with its credentials. Its path is the transport's own, so decide
@@ -97,7 +97,7 @@ impl Access {
     /// The request is empty when a node checks a Socket.IO socket that is connected to another node. The principal
     /// and its claims are still available.
     pub fn request(&self) -> &Parts {
-        self.applicant.head()
+        self.requester.head()
     }
 }
 

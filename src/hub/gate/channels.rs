@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::time::timeout;
 use tracing::Span;
 
-use super::{Access, Applicant, Asker, Denial, GUARD_TIMEOUT, Template, in_time};
+use super::{Access, CacheKey, Denial, GUARD_TIMEOUT, Requester, Template, in_time};
 use crate::{
     base::clock,
     hub::Hub,
@@ -55,14 +55,14 @@ pub(crate) struct ChannelGuards {
     guards: Vec<(Template, ChannelGuard)>,
     /// The path at which pages connect, and the guard of its presence.
     pub(crate) online: Option<(TopicName, ChannelGuard)>,
-    late: Arc<Mutex<HashMap<Question, Late>>>,
+    late: Arc<Mutex<HashMap<GuardCall, LateGuard>>>,
 }
 
-type Question = (Option<Principal>, TopicName);
+type GuardCall = (Option<Principal>, TopicName);
 
 /// A guard for which its client has stopped waiting.
-struct Late {
-    asker: Asker,
+struct LateGuard {
+    asker: CacheKey,
     /// `None` while the guard runs.
     answer: Option<Result<Allowed, Denial>>,
     until: Instant,
@@ -96,13 +96,13 @@ impl ChannelGuards {
     pub(crate) async fn ask(
         &self,
         hub: &Hub,
-        applicant: &Applicant,
+        requester: &Requester,
         topic: &TopicName,
     ) -> Result<Option<Allowed>, Denial> {
         let found =
             self.guards.iter().find_map(|(template, guard)| Some((template.params(topic)?, guard)));
         let Some((params, guard)) = found else { return Ok(None) };
-        let access = Access::new(applicant.clone(), topic.clone(), params, false);
+        let access = Access::new(requester.clone(), topic.clone(), params, false);
         Box::pin(self.decide(hub, guard, access)).await.map(Some)
     }
 
@@ -110,11 +110,11 @@ impl ChannelGuards {
     pub(crate) fn ask_online<'a>(
         &'a self,
         hub: &'a Hub,
-        applicant: &Applicant,
+        requester: &Requester,
         topic: &TopicName,
     ) -> Option<impl Future<Output = Result<Allowed, Denial>> + use<'a>> {
         let (_, guard) = self.online.as_ref().filter(|(path, _)| path == topic)?;
-        let access = Access::new(applicant.clone(), topic.clone(), Vec::new(), false);
+        let access = Access::new(requester.clone(), topic.clone(), Vec::new(), false);
         Some(self.decide(hub, guard, access))
     }
 
@@ -124,7 +124,7 @@ impl ChannelGuards {
         guard: &ChannelGuard,
         access: Access,
     ) -> Result<Allowed, Denial> {
-        let asker = Asker::now(hub, access.principal());
+        let asker = CacheKey::now(hub, access.principal());
         let question = (asker.principal.clone(), access.topic().clone());
         if let Some(answer) = self.take_late(&question, &asker) {
             return answer;
@@ -153,7 +153,7 @@ impl ChannelGuards {
     }
 
     /// Returns what a slow guard says to a client that asks again, unless the guard must be asked anew.
-    fn take_late(&self, question: &Question, asker: &Asker) -> Option<Result<Allowed, Denial>> {
+    fn take_late(&self, question: &GuardCall, asker: &CacheKey) -> Option<Result<Allowed, Denial>> {
         let mut all = self.late.lock();
         let late = all.get(question)?;
         if late.answer.is_none() {
@@ -164,12 +164,15 @@ impl ChannelGuards {
     }
 
     /// Notes that a guard runs on. Returns false if there is no room, or another run has the same question.
-    fn begin_late(&self, question: &Question, asker: Asker) -> bool {
+    fn begin_late(&self, question: &GuardCall, asker: CacheKey) -> bool {
         let (mut all, now) = (self.late.lock(), clock::now());
         all.retain(|_, late| late.answer.is_none() || now < late.until);
         let has_room = all.len() < MAX_LATE && !all.contains_key(question);
         if has_room {
-            all.insert(question.clone(), Late { asker, answer: None, until: now + GUARD_TIMEOUT });
+            all.insert(
+                question.clone(),
+                LateGuard { asker, answer: None, until: now + GUARD_TIMEOUT },
+            );
         }
         has_room
     }

@@ -105,7 +105,7 @@ impl Denial {
         denial
     }
 
-    pub(super) fn of_trial(close: Close) -> Self {
+    pub(super) fn of_dry_run(close: Close) -> Self {
         Self::of_close(Cause::ReadyWithoutSession, close)
     }
 

@@ -5,15 +5,15 @@ use std::{
     task::{Context, Poll},
 };
 
-use super::{Cause, Denial, Pass, Subject, Writing};
+use super::{AccessPermit, Cause, Denial, RefusedClient, WriteAccess};
 use crate::{
-    hub::{AnswerSlot, Call, Full, Hub, Mailbox, mailbox::HandlerCall},
+    hub::{AnswerSlot, Call, Hub, Mailbox, MailboxFull, mailbox::HandlerCall},
     id::SessionId,
     message::Message,
     proto::Close,
 };
 
-/// A mailbox for one client. It takes the client's messages only if its [`Pass`] allows writing, and drops the
+/// A mailbox for one client. It takes the client's messages only if its [`AccessPermit`] allows writing, and drops the
 /// others. A transport that can tell its client so asks [`check_write`](Self::check_write) first.
 #[derive(Debug)]
 pub(crate) struct GatedMailbox<C = Call> {
@@ -32,23 +32,23 @@ enum Permission {
 #[derive(Debug)]
 struct ReadOnly {
     hub: Arc<Hub>,
-    subject: Subject,
+    subject: RefusedClient,
     reason: Arc<str>,
 }
 
 impl<C: HandlerCall> GatedMailbox<C> {
     pub(crate) fn new(
         mailbox: Arc<Mailbox<C>>,
-        pass: &Pass,
+        permit: &AccessPermit,
         session: Option<SessionId>,
         hub: &Arc<Hub>,
     ) -> Self {
-        let permission = match &pass.writing {
-            Writing::Allowed => Permission::Write,
-            Writing::NotAsked => Permission::ReadByTransport,
-            Writing::Refused(reason) => Permission::ReadOnly(Arc::new(ReadOnly {
+        let permission = match &permit.writing {
+            WriteAccess::Allowed => Permission::Write,
+            WriteAccess::NotAsked => Permission::ReadByTransport,
+            WriteAccess::Refused(reason) => Permission::ReadOnly(Arc::new(ReadOnly {
                 hub: Arc::clone(hub),
-                subject: pass.subject(session),
+                subject: permit.subject(session),
                 reason: Arc::clone(reason),
             })),
         };
@@ -98,12 +98,12 @@ impl<C: HandlerCall> GatedMailbox<C> {
     }
 
     /// See [`Mailbox::try_post`].
-    pub(crate) fn try_post(&self, call: C) -> Result<(), Full<C>> {
+    pub(crate) fn try_post(&self, call: C) -> Result<(), MailboxFull<C>> {
         if self.check(&call).is_ok() { self.mailbox.try_post(call) } else { Ok(()) }
     }
 
     /// See [`Mailbox::try_call`].
-    pub(crate) fn try_call(&self, call: C) -> Result<(), Full<C>> {
+    pub(crate) fn try_call(&self, call: C) -> Result<(), MailboxFull<C>> {
         if self.check(&call).is_ok() { self.mailbox.try_call(call) } else { Ok(()) }
     }
 
@@ -135,14 +135,14 @@ impl<C: HandlerCall> GatedMailbox<C> {
 }
 
 impl GatedMailbox {
-    /// Does the same as [`ask`](Self::ask). If `pass` is for a channel of an `App`, returns its handler's answer to a
+    /// Does the same as [`ask`](Self::ask). If `permit` is for a channel of an `App`, returns its handler's answer to a
     /// message, as JSON.
     pub(crate) async fn ask_for_answer(
         &self,
-        pass: &Pass,
+        permit: &AccessPermit,
         call: Call,
     ) -> Result<Option<Message>, Close> {
-        if pass.allowed.is_none() || call.has_own_gate() {
+        if permit.allowed.is_none() || call.has_own_gate() {
             return self.ask(call).await.map(|()| None);
         }
         let Call::Message(message) = call else { return self.ask(call).await.map(|()| None) };

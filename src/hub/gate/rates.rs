@@ -16,7 +16,7 @@ use http::request::Parts;
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
-use super::{Cause, Denial, Intent, Pass, template::Template};
+use super::{AccessPermit, Cause, Denial, Intent, template::Template};
 use crate::{
     base::clock,
     hub::Hub,
@@ -142,7 +142,7 @@ impl Rate {
 
 /// Whose buckets a client draws from.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct Share {
+pub(crate) struct BucketOwner {
     /// The index of the pattern whose limits apply. It is beyond the patterns for the defaults.
     rule: usize,
     /// The keys of the buckets for messages and bytes, and for sessions and topics.
@@ -151,7 +151,7 @@ pub(crate) struct Share {
 }
 
 #[derive(Clone, Copy, Hash)]
-enum Who<'a> {
+enum ClientIdentity<'a> {
     Session(SessionId),
     Principal(&'a Principal),
     /// A connection. Its address alone identifies nobody behind a proxy.
@@ -211,47 +211,52 @@ impl RateLimiter {
         path: &str,
         session: SessionId,
         principal: Option<&Principal>,
-    ) -> Share {
-        let session = Who::Session(session);
-        self.share(path, session, principal.map_or(session, Who::Principal))
+    ) -> BucketOwner {
+        let session = ClientIdentity::Session(session);
+        self.share(path, session, principal.map_or(session, ClientIdentity::Principal))
     }
 
     /// Returns the share of a client without a session: that of its principal, of the application's key for it, or
     /// else of its connection.
-    pub(crate) fn share_of_visitor(&self, pass: &Pass) -> Share {
-        let key_of = self.visitor_key.as_ref().filter(|_| pass.principal().is_none());
+    pub(crate) fn share_of_visitor(&self, permit: &AccessPermit) -> BucketOwner {
+        let key_of = self.visitor_key.as_ref().filter(|_| permit.principal().is_none());
         let key = key_of.and_then(|key_of| {
-            catch_unwind(AssertUnwindSafe(|| key_of(pass.applicant().head()))).ok()?
+            catch_unwind(AssertUnwindSafe(|| key_of(permit.requester().head()))).ok()?
         });
-        let who = match (pass.principal(), &key, pass.applicant().address()) {
-            (Some(principal), ..) => Who::Principal(principal),
-            (None, Some(key), _) => Who::Named(key),
-            (None, None, Some(address)) => Who::Connection(address),
-            (None, None, None) => Who::Session(SessionId::random()),
+        let who = match (permit.principal(), &key, permit.requester().address()) {
+            (Some(principal), ..) => ClientIdentity::Principal(principal),
+            (None, Some(key), _) => ClientIdentity::Named(key),
+            (None, None, Some(address)) => ClientIdentity::Connection(address),
+            (None, None, None) => ClientIdentity::Session(SessionId::random()),
         };
-        self.share(pass.topic(), who, who)
+        self.share(permit.topic(), who, who)
     }
 
     /// Returns the share with which a session at `path` reads a topic: by the topic's limits, or else by the path's.
-    pub(crate) fn share_for_reading(&self, path: &str, topic: &str, session: SessionId) -> Share {
+    pub(crate) fn share_for_reading(
+        &self,
+        path: &str,
+        topic: &str,
+        session: SessionId,
+    ) -> BucketOwner {
         let has_rule = self.rules.iter().any(|(template, _)| template.matches(topic));
-        let who = Who::Reader(session);
+        let who = ClientIdentity::Reader(session);
         self.share(if has_rule { topic } else { path }, who, who)
     }
 
     /// Refuses a client that would have to [wait](Self::wait).
-    pub(crate) fn check(&self, share: Share, now: Instant) -> Result<(), Denial> {
+    pub(crate) fn check(&self, share: BucketOwner, now: Instant) -> Result<(), Denial> {
         self.wait(share, now).map_or(Ok(()), |(wait, cause)| Err(Denial::of_rate(cause, wait)))
     }
 
     /// Refuses a client that may open no further topic now.
-    pub(crate) fn check_topics(&self, share: Share, now: Instant) -> Result<(), Denial> {
+    pub(crate) fn check_topics(&self, share: BucketOwner, now: Instant) -> Result<(), Denial> {
         let wait = self.wait_for(&self.buckets.lock(), share, Cause::TopicRate, now);
         wait.map_or(Ok(()), |wait| Err(Denial::of_rate(Cause::TopicRate, wait)))
     }
 
     /// Returns how long a client must wait before its next message, and why. `None` if it need not wait.
-    pub(crate) fn wait(&self, share: Share, now: Instant) -> Option<(Duration, Cause)> {
+    pub(crate) fn wait(&self, share: BucketOwner, now: Instant) -> Option<(Duration, Cause)> {
         let buckets = self.buckets.lock();
         let causes = [Cause::MessageRate, Cause::ByteRate, Cause::TopicRate];
         causes
@@ -261,14 +266,14 @@ impl RateLimiter {
     }
 
     /// Charges a message.
-    pub(crate) fn charge_message(&self, share: Share, bytes: usize, now: Instant) {
+    pub(crate) fn charge_message(&self, share: BucketOwner, bytes: usize, now: Instant) {
         let mut buckets = self.buckets.lock();
         self.charge(&mut buckets, share, Cause::MessageRate, 1, now);
         self.charge(&mut buckets, share, Cause::ByteRate, bytes as u64, now);
     }
 
     /// Charges topics that were opened for a client.
-    pub(crate) fn charge_topics(&self, share: Share, topics: u64, now: Instant) {
+    pub(crate) fn charge_topics(&self, share: BucketOwner, topics: u64, now: Instant) {
         self.charge(&mut self.buckets.lock(), share, Cause::TopicRate, topics, now);
     }
 
@@ -277,11 +282,11 @@ impl RateLimiter {
     /// # Errors
     ///
     /// The client's principal has begun too many. Nothing is charged then.
-    pub(crate) fn take_session(&self, pass: &Pass, now: Instant) -> Result<(), Denial> {
-        if pass.principal().is_none() {
+    pub(crate) fn take_session(&self, permit: &AccessPermit, now: Instant) -> Result<(), Denial> {
+        if permit.principal().is_none() {
             return Ok(());
         }
-        let share = self.share_of_visitor(pass);
+        let share = self.share_of_visitor(permit);
         let mut buckets = self.buckets.lock();
         if let Some(wait) = self.wait_for(&buckets, share, Cause::SessionRate, now) {
             return Err(Denial::of_rate(Cause::SessionRate, wait));
@@ -294,14 +299,14 @@ impl RateLimiter {
     pub(super) fn check_request(
         &self,
         hub: &Hub,
-        pass: &Pass,
+        permit: &AccessPermit,
         intent: Intent,
     ) -> Result<(), Denial> {
         let is_message = !intent.reads();
-        if !is_message && pass.principal().is_none() {
+        if !is_message && permit.principal().is_none() {
             return Ok(()); // It will have a new session, or one whose messages are slowed.
         }
-        let share = self.share_of_visitor(pass);
+        let share = self.share_of_visitor(permit);
         let now = clock::now();
         let wait = |cause| self.wait_for(&self.buckets.lock(), share, cause, now);
         for cause in [Cause::MessageRate, Cause::ByteRate] {
@@ -310,22 +315,29 @@ impl RateLimiter {
             }
         }
         match wait(Cause::TopicRate) {
-            Some(wait) if hub.look(|core| core.replica().topics().find(pass.topic()).is_none()) => {
+            Some(wait)
+                if hub.read(|core| core.replica().topics().find(permit.topic()).is_none()) =>
+            {
                 Err(Denial::of_rate(Cause::TopicRate, wait))
             }
             _ => Ok(()),
         }
     }
 
-    fn share(&self, path: &str, sender: Who<'_>, owner: Who<'_>) -> Share {
+    fn share(
+        &self,
+        path: &str,
+        sender: ClientIdentity<'_>,
+        owner: ClientIdentity<'_>,
+    ) -> BucketOwner {
         let rule = self.rules.iter().position(|(template, _)| template.matches(path));
         let rule = rule.unwrap_or(self.rules.len());
-        let key = |who: Who<'_>| self.hasher.hash_one((rule, who));
-        Share { rule, sender: key(sender), owner: key(owner) }
+        let key = |who: ClientIdentity<'_>| self.hasher.hash_one((rule, who));
+        BucketOwner { rule, sender: key(sender), owner: key(owner) }
     }
 
     /// Returns the key and the rate of one bucket.
-    fn bucket(&self, share: Share, cause: Cause) -> ((u64, Cause), Rate) {
+    fn bucket(&self, share: BucketOwner, cause: Cause) -> ((u64, Cause), Rate) {
         let rates = self.rules.get(share.rule).map_or_else(Rates::default, |(_, rates)| *rates);
         let (key, rate) = match cause {
             Cause::ByteRate => (share.sender, rates.bytes),
@@ -339,7 +351,7 @@ impl RateLimiter {
     fn wait_for(
         &self,
         buckets: &Buckets,
-        share: Share,
+        share: BucketOwner,
         cause: Cause,
         now: Instant,
     ) -> Option<Duration> {
@@ -348,7 +360,14 @@ impl RateLimiter {
         (debt + rate.cost(1)).checked_sub(rate.period).filter(|wait| !wait.is_zero())
     }
 
-    fn charge(&self, buckets: &mut Buckets, share: Share, cause: Cause, amount: u64, now: Instant) {
+    fn charge(
+        &self,
+        buckets: &mut Buckets,
+        share: BucketOwner,
+        cause: Cause,
+        amount: u64,
+        now: Instant,
+    ) {
         if buckets.full_at.len() >= buckets.sweep_at {
             buckets.full_at.retain(|_, full_at| *full_at > now);
             buckets.sweep_at = 64 + 2 * buckets.full_at.len();
@@ -387,7 +406,7 @@ mod tests {
         limiter
     }
 
-    fn share(limiter: &RateLimiter, path: &str, session: u128) -> Share {
+    fn share(limiter: &RateLimiter, path: &str, session: u128) -> BucketOwner {
         let ana = Principal::new("ana").unwrap();
         limiter.share_of(path, SessionId::from_bits(session), Some(&ana))
     }

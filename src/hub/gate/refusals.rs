@@ -38,7 +38,7 @@ const NO_ROUTE: &str = "none";
 
 /// Who was refused or slowed, and where, as far as that is known.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(crate) struct Subject {
+pub(crate) struct RefusedClient {
     /// The template of the route.
     pub(crate) route: Option<Arc<str>>,
     pub(crate) topic: Option<TopicName>,
@@ -55,7 +55,7 @@ struct Record {
     /// Bounded, because the application has a fixed number of routes.
     counts: BTreeMap<(Option<Arc<str>>, Action, Cause), Count>,
     /// The latest last.
-    recent: VecDeque<Recent>,
+    recent: VecDeque<RecentRefusal>,
 }
 
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -78,8 +78,8 @@ struct Count {
 }
 
 #[derive(Debug)]
-struct Recent {
-    subject: Subject,
+struct RecentRefusal {
+    subject: RefusedClient,
     action: Action,
     cause: Cause,
     reason: String,
@@ -89,18 +89,18 @@ struct Recent {
 
 impl Refusals {
     /// Records a refusal, and returns it.
-    pub(crate) fn refuse(&self, subject: &Subject, denial: Denial) -> Denial {
+    pub(crate) fn refuse(&self, subject: &RefusedClient, denial: Denial) -> Denial {
         self.record(subject, Action::Refused, denial.cause(), denial.explanation());
         denial
     }
 
     /// Records that a rate limit delays a message.
-    pub(crate) fn slow(&self, subject: &Subject, cause: Cause) {
+    pub(crate) fn slow(&self, subject: &RefusedClient, cause: Cause) {
         self.record(subject, Action::Slowed, cause, cause.excess());
     }
 
     /// Records that an acknowledged push will not reach its handler. `is_told` is false if its client is gone.
-    pub(crate) fn drop_push(&self, subject: &Subject, denial: &Denial, is_told: bool) {
+    pub(crate) fn drop_push(&self, subject: &RefusedClient, denial: &Denial, is_told: bool) {
         let action = if is_told { Action::Dropped } else { Action::Lost };
         self.record(subject, action, denial.cause(), denial.explanation());
     }
@@ -122,7 +122,7 @@ impl Refusals {
         &self,
         node: NodeId,
         at_most: usize,
-        is_wanted: impl Fn(&Subject) -> bool,
+        is_wanted: impl Fn(&RefusedClient) -> bool,
     ) -> Vec<RefusalReport> {
         let record = self.0.lock();
         let wanted = record.recent.iter().rev().filter(|recent| is_wanted(&recent.subject));
@@ -140,7 +140,7 @@ impl Refusals {
         reports.collect()
     }
 
-    fn record(&self, subject: &Subject, action: Action, cause: Cause, reason: &str) {
+    fn record(&self, subject: &RefusedClient, action: Action, cause: Cause, reason: &str) {
         let reason = &reason[..reason.floor_char_boundary(MAX_REASON_BYTES)];
         let mut record = self.0.lock();
         record.remember(subject, action, cause, reason);
@@ -177,9 +177,9 @@ impl Refusals {
 }
 
 impl Record {
-    fn remember(&mut self, subject: &Subject, action: Action, cause: Cause, reason: &str) {
-        let is_same = |recent: &Recent| {
-            let Subject { route, principal, session, .. } = &recent.subject;
+    fn remember(&mut self, subject: &RefusedClient, action: Action, cause: Cause, reason: &str) {
+        let is_same = |recent: &RecentRefusal| {
+            let RefusedClient { route, principal, session, .. } = &recent.subject;
             (recent.action, recent.cause) == (action, cause)
                 && (route, principal, session)
                     == (&subject.route, &subject.principal, &subject.session)
@@ -190,7 +190,7 @@ impl Record {
             self.recent.pop_front();
         }
         let since = clock::calendar().duration_since(UNIX_EPOCH).unwrap_or_default();
-        self.recent.push_back(Recent {
+        self.recent.push_back(RecentRefusal {
             subject: subject.clone(),
             action,
             cause,
@@ -257,7 +257,10 @@ mod tests {
     #[test]
     fn a_flood_of_one_client_does_not_push_out_the_refusal_of_another() {
         let refusals = Refusals::default();
-        let of = |name| Subject { principal: Principal::new(name).ok(), ..Subject::default() };
+        let of = |name| RefusedClient {
+            principal: Principal::new(name).ok(),
+            ..RefusedClient::default()
+        };
         refusals.refuse(&of("ana"), Denial::new(Cause::Guard, "members only"));
         for _ in 0..2 * MAX_RECENT {
             refusals.slow(&of("mallory"), Cause::MessageRate);

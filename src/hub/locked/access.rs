@@ -5,7 +5,7 @@ use std::time::Instant;
 use super::{Hub, State, tell_failure};
 use crate::{
     base::clock,
-    hub::{Denial, Gate, Pass, RefusalCause, Trial, connection::Transport},
+    hub::{AccessPermit, Denial, DryRun, Gate, RefusalCause, connection::Transport},
     id::{PushKey, SessionId},
     proto::{
         Close, CloseReason, Core, Dismissal, Dismissed, OpenPush, Presence, Refused, SessionEnd,
@@ -32,23 +32,25 @@ impl Hub {
     /// The cluster has too many sessions, or the client's principal begins them too fast.
     pub(crate) fn check_session(
         &self,
-        pass: &Pass,
+        permit: &AccessPermit,
         asked: Option<SessionId>,
         evicts: bool,
     ) -> Result<(), Denial> {
-        let refuse = |denial| self.gate.refusals().refuse(&pass.subject(None), denial);
-        let is_known =
-            |core: &Core, id| core.replica().session_of(id, pass.topic(), pass.holder()).is_some();
-        let has_room = |core: &Core| core.has_room_for_session(None, pass.topic(), pass.holder());
+        let refuse = |denial| self.gate.refusals().refuse(&permit.subject(None), denial);
+        let is_known = |core: &Core, id| {
+            core.replica().session_of(id, permit.topic(), permit.holder()).is_some()
+        };
+        let has_room =
+            |core: &Core| core.has_room_for_session(None, permit.topic(), permit.holder());
         let (is_back, mut fits) =
-            self.look(|core| (asked.is_some_and(|id| is_known(core, id)), has_room(core)));
+            self.read(|core| (asked.is_some_and(|id| is_known(core, id)), has_room(core)));
         if is_back {
             return Ok(());
         }
-        self.gate.limiter().take_session(pass, clock::now()).map_err(refuse)?;
+        self.gate.limiter().take_session(permit, clock::now()).map_err(refuse)?;
         if !fits && evicts {
             self.with(|core, now| core.give_up_longest_gone(now));
-            fits = self.look(has_room);
+            fits = self.read(has_room);
         }
         if fits {
             return Ok(());
@@ -57,12 +59,12 @@ impl Hub {
         Err(refuse(Denial::for_now(RefusalCause::Sessions, reason)))
     }
 
-    /// Runs a change that the application asks for. In a [`Trial`] it does nothing, and succeeds.
+    /// Runs a change that the application asks for. In a [`DryRun`] it does nothing, and succeeds.
     pub(crate) fn effect<T: Default>(
         &self,
         act: impl FnOnce(&mut Core, Instant) -> Result<T, Refused>,
     ) -> Result<T, Refused> {
-        if Trial::is_running() { Ok(T::default()) } else { self.with(act) }
+        if DryRun::is_running() { Ok(T::default()) } else { self.with(act) }
     }
 
     /// Ends a session, and sends `close` to its client on whichever node that is. Its open pushes are still handled.

@@ -64,7 +64,7 @@ impl Hub {
 
     /// Counts one slice. Returns whether it was the last, and then records the result.
     fn continue_count(&self, count: &mut Count) -> bool {
-        let is_complete = self.look(|core| count.add_slice(core));
+        let is_complete = self.read(|core| count.add_slice(core));
         if is_complete {
             *self.awaited.messages.lock() = Some(count.messages);
         }

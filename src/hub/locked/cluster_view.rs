@@ -6,7 +6,7 @@ use parking_lot::RwLock;
 
 use super::Hub;
 use crate::proto::{
-    AttachmentKey, PublicUrls, Roster, Vantage,
+    AttachmentKey, ClientLocation, PublicUrls, Roster,
     wire::postman::{ClusterView, FromNode},
 };
 
@@ -20,23 +20,28 @@ impl Hub {
     }
 
     /// Returns the nodes as a client may know them, and tells it each later change.
-    pub(crate) fn show_cluster(&self, key: AttachmentKey, vantage: Vantage) -> Option<ClusterView> {
-        self.locked(|state| state.slots.get_mut(&key).map(|slot| slot.vantage = Some(vantage)));
-        self.public_urls.read().view(vantage)
+    pub(crate) fn show_cluster(
+        &self,
+        key: AttachmentKey,
+        location: ClientLocation,
+    ) -> Option<ClusterView> {
+        self.locked(|state| state.slots.get_mut(&key).map(|slot| slot.location = Some(location)));
+        self.public_urls.read().view(location)
     }
 
     /// Takes a new roster, and tells the clients for which it changes something.
     pub(crate) async fn tell_cluster(&self, roster: &Roster) {
         let before = self.public_urls.read().clone();
         self.public_urls.write().handle_roster(roster);
-        for vantage in Vantage::ALL {
-            let view = self.public_urls.read().view(vantage);
-            let Some(view) = view.filter(|view| before.view(vantage).as_ref() != Some(view)) else {
+        for location in ClientLocation::ALL {
+            let view = self.public_urls.read().view(location);
+            let Some(view) = view.filter(|view| before.view(location).as_ref() != Some(view))
+            else {
                 continue;
             };
             let frame: Arc<str> = FromNode::Cluster(view).encode().into();
             let keys: Vec<_> = self.locked(|state| {
-                let slots = state.slots.iter().filter(|(_, slot)| slot.vantage == Some(vantage));
+                let slots = state.slots.iter().filter(|(_, slot)| slot.location == Some(location));
                 slots.map(|(key, _)| *key).collect()
             });
             for keys in keys.chunks(CLIENTS_AT_ONCE) {

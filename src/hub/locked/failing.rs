@@ -132,7 +132,7 @@ mod tests {
             hub.attach(
                 None,
                 SessionId::from_bits(id),
-                &crate::hub::Pass::unchecked("/a"),
+                &crate::hub::AccessPermit::unchecked("/a"),
                 connection,
                 None,
             )

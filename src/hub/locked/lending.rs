@@ -13,7 +13,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use super::{Hub, Slot, State, Turn, WantedMark};
+use super::{AttachmentSlot, AttachmentStep, Hub, State, WantedMark};
 use crate::{
     base::clock,
     hub::{FanOutTarget, statistics::SAMPLE_EVERY},
@@ -51,7 +51,7 @@ impl LastLoan {
 }
 
 impl Hub {
-    /// Does the same as [`poll_turn`](Self::poll_turn) under the lock of a topic. Returns `None` if only the
+    /// Does the same as [`poll_step`](Self::poll_turn) under the lock of a topic. Returns `None` if only the
     /// core can decide.
     ///
     /// # Panics
@@ -64,7 +64,7 @@ impl Hub {
         mark: Option<WantedMark<'_>>,
         batch: &mut Batch,
         cx: &Context<'_>,
-    ) -> Option<Poll<Turn>> {
+    ) -> Option<Poll<AttachmentStep>> {
         let read = AssertUnwindSafe(|| self.read_lent(last, budget, mark, batch, cx));
         catch_unwind(read).unwrap_or_else(|panic| self.locked(|_| resume_unwind(panic)))
     }
@@ -76,7 +76,7 @@ impl Hub {
         mark: Option<WantedMark<'_>>,
         batch: &mut Batch,
         cx: &Context<'_>,
-    ) -> Option<Poll<Turn>> {
+    ) -> Option<Poll<AttachmentStep>> {
         let (last, batches) = &mut *last.0.lock();
         let shared = last.take()?;
         let now = clock::now();
@@ -95,21 +95,21 @@ impl Hub {
         if batches.is_multiple_of(SAMPLE_EVERY) && self.counters.is_on() {
             self.counters.delivery.record(now.saturating_duration_since(oldest));
         }
-        Some(Poll::Ready(Turn::Write { now: newest }))
+        Some(Poll::Ready(AttachmentStep::Write { now: newest }))
     }
 
     /// Reads the core, once it has recorded everything that the client of `session` was given.
-    pub(crate) fn look_after_loan<T>(
+    pub(crate) fn read_after_loan<T>(
         &self,
         session: Option<SessionId>,
-        look: impl FnOnce(&Core) -> T,
+        read: impl FnOnce(&Core) -> T,
     ) -> T {
         self.change(|state, _| {
             let key = session.and_then(|session| state.core.attachment_of(session));
             if let Some(key) = key {
                 state.take_back(key);
             }
-            look(&state.core)
+            read(&state.core)
         })
     }
 }
@@ -120,7 +120,7 @@ impl LiveTopics {
         &mut self,
         core: &mut Core,
         key: AttachmentKey,
-        slot: &mut Slot,
+        slot: &mut AttachmentSlot,
         cx: &Context<'_>,
     ) -> Option<Arc<SharedLoan>> {
         let writable = slot.writable.as_ref()?;
@@ -141,7 +141,7 @@ impl LiveTopics {
 
     /// Ends the loan of a slot, if it has one.
     #[inline]
-    pub(super) fn take_back(&mut self, core: &mut Core, slot: &mut Slot) {
+    pub(super) fn take_back(&mut self, core: &mut Core, slot: &mut AttachmentSlot) {
         let Some(shared) = &slot.loan else { return };
         let mut topic = shared.topic.lock();
         // An empty topic was removed already, and another may be listed under its `TopicKey` by now.
@@ -183,13 +183,13 @@ impl State {
     }
 }
 
-impl Slot {
+impl AttachmentSlot {
     /// Keeps the messages that the client gets before its connection is closed.
-    pub(super) fn set_last_words(&mut self, mut batch: Box<Batch>) {
+    pub(super) fn set_final_messages(&mut self, mut batch: Box<Batch>) {
         if let Some(shared) = &self.loan {
             shared.topic.lock().finish(shared.loan, &mut batch);
         }
-        self.last_words = Some(batch);
+        self.final_messages = Some(batch);
     }
 
     /// Returns the waker of a connection for which the slot has news. Its next turn reads the slot.
@@ -261,8 +261,8 @@ mod tests {
             let hub = Hub::new(NodeId::from_bits(1), CoreLimits::default(), Tasks::default());
             let connection = Connection::new(Transport::WebSocket, Evidence::Pong);
             let join = |session| {
-                let pass = crate::hub::Pass::unchecked("/a");
-                let key = hub.attach(None, session, &pass, connection, None).key;
+                let permit = crate::hub::AccessPermit::unchecked("/a");
+                let key = hub.attach(None, session, &permit, connection, None).key;
                 hub.with(|core, now| core.join(session, &TopicName::parse("/a").unwrap(), now))
                     .unwrap();
                 key
@@ -290,8 +290,8 @@ mod tests {
         fn read(&self) -> Result<Vec<MessageId>, Close> {
             let (budget, mut batch) = (Budget { messages: 9, bytes: 999 }, Batch::default());
             let cx = Context::from_waker(&self.waker);
-            match self.hub.poll_turn((self.key, &self.loan), budget, None, &mut batch, &cx) {
-                Poll::Ready(Turn::End(close)) => Err(close),
+            match self.hub.poll_step((self.key, &self.loan), budget, None, &mut batch, &cx) {
+                Poll::Ready(AttachmentStep::End(close)) => Err(close),
                 _ => Ok(batch.entries.iter().map(|entry| entry.id()).collect()),
             }
         }
@@ -302,7 +302,7 @@ mod tests {
         let (busy, runtime) = (Busy::new(), tokio::runtime::Handle::current());
         let (id, (sender, read)) = (busy.publish(), mpsc::channel());
         let read = thread::scope(|scope| {
-            busy.hub.look(|_| {
+            busy.hub.read(|_| {
                 scope.spawn(|| {
                     let _paused = runtime.enter();
                     sender.send(busy.read())
@@ -320,7 +320,7 @@ mod tests {
         assert_eq!(busy.read(), Ok(vec![id]));
         assert_eq!(busy.hub.statistics().unwrap().given, 11);
         let testify = |core: &Core| core.view().testify(id, SESSION, None, |_| 0);
-        assert!(busy.hub.look_after_loan(Some(SESSION), testify).is_given);
+        assert!(busy.hub.read_after_loan(Some(SESSION), testify).is_given);
 
         let busy = Busy::new();
         let (mark, _) = busy.hub.mark(busy.key, None).unwrap();

@@ -8,7 +8,7 @@ use std::{
 
 use tokio::sync::{Notify, oneshot};
 
-use super::{Hub, Slot, State};
+use super::{AttachmentSlot, Hub, State};
 use crate::{
     base::clock,
     id::{Principal, TopicName},
@@ -52,9 +52,9 @@ impl Hub {
         self: &Arc<Self>,
         topic: Option<&TopicName>,
         people: BTreeSet<Principal>,
-    ) -> Watching {
+    ) -> OnlineFeed {
         let presence = self.use_audience(|core, now| core.watch_people(topic, people, now));
-        Watching { presence, online: BTreeSet::new(), looked_at: None }
+        OnlineFeed { presence, online: BTreeSet::new(), looked_at: None }
     }
 
     fn use_audience(
@@ -71,8 +71,8 @@ impl Hub {
 
 impl Presence {
     /// Calls `look` with the audience. Returns the default if the node has failed.
-    pub(crate) fn look<T: Default>(&self, look: impl FnOnce(&Audience) -> T) -> T {
-        self.hub.locked(|state| state.core.audience(self.key).map(look)).unwrap_or_default()
+    pub(crate) fn read<T: Default>(&self, read: impl FnOnce(&Audience) -> T) -> T {
+        self.hub.locked(|state| state.core.audience(self.key).map(read)).unwrap_or_default()
     }
 
     /// Calls `look` until it returns a value, again after each change of the audience. The first call waits
@@ -81,7 +81,7 @@ impl Presence {
         &self,
         gather_for: Duration,
         looked_at: &mut Option<Instant>,
-        mut look: impl FnMut() -> Option<T>,
+        mut read: impl FnMut() -> Option<T>,
     ) -> Option<T> {
         let tasks = self.hub.tasks();
         if let Some(last) = *looked_at {
@@ -91,7 +91,7 @@ impl Presence {
             let mut changed = std::pin::pin!(self.changed.notified());
             changed.as_mut().enable();
             *looked_at = Some(clock::now());
-            if let Some(found) = look() {
+            if let Some(found) = read() {
                 return Some(found);
             }
             tokio::select! {
@@ -131,7 +131,7 @@ pub struct PresenceChange {
 
 /// Reports each change of an audience.
 #[derive(Debug)]
-pub(crate) struct Following {
+pub(crate) struct PresenceFeed {
     presence: Arc<Presence>,
     /// The most people that are listed.
     limit: usize,
@@ -142,7 +142,7 @@ pub(crate) struct Following {
     looked_at: Option<Instant>,
 }
 
-impl Following {
+impl PresenceFeed {
     pub(crate) fn new(presence: Arc<Presence>, limit: usize) -> Self {
         Self { presence, limit, count: None, people: Vec::new(), looked_at: None }
     }
@@ -158,7 +158,7 @@ impl Following {
         let is_large = count.is_some_and(|count| count > *limit);
         let gather_for = if is_large { COUNT_EVERY } else { GATHER_FOR };
         let change = presence.until(gather_for, looked_at, || {
-            let (now, listed) = presence.look(|audience| {
+            let (now, listed) = presence.read(|audience| {
                 let is_listed = audience.len() <= *limit;
                 (audience.len(), is_listed.then(|| audience.people().collect::<Vec<_>>()))
             });
@@ -209,14 +209,14 @@ pub struct OnlineChange {
 
 /// Reports when watched people come and go.
 #[derive(Debug)]
-pub(crate) struct Watching {
+pub(crate) struct OnlineFeed {
     presence: Presence,
     /// Who was online when it was last reported.
     online: BTreeSet<Principal>,
     looked_at: Option<Instant>,
 }
 
-impl Watching {
+impl OnlineFeed {
     /// Waits for the next change. The first one has everybody who is online now, perhaps nobody. Returns
     /// `None` once the node has ended.
     ///
@@ -352,7 +352,8 @@ impl Hub {
                     .is_some_and(|member| member.until.is_none())
             };
             board.viewers.retain(|key| {
-                let Some(Slot { view: Some(view), session, .. }) = slots.get_mut(key) else {
+                let Some(AttachmentSlot { view: Some(view), session, .. }) = slots.get_mut(key)
+                else {
                     return false;
                 };
                 let has_left = view.channels.contains_key(topic) && !is_member(*session);
@@ -390,7 +391,7 @@ impl Hub {
 
 impl State {
     /// Unsubscribes a disconnected client from presence updates.
-    pub(super) fn end_view(&mut self, key: AttachmentKey, slot: &Slot) {
+    pub(super) fn end_view(&mut self, key: AttachmentKey, slot: &AttachmentSlot) {
         let Some(view) = &slot.view else { return };
         for topic in view.topic.iter().chain(view.channels.keys()) {
             if let Some(board) = self.boards.get_mut(topic) {

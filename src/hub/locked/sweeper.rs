@@ -5,7 +5,7 @@ use std::{task::Waker, time::Instant};
 use super::{EXPIRED, Hub, State};
 use crate::{
     hub::Incident,
-    proto::{AttachmentKey, Close, CloseCode, Core, Detachment, Missing, Turns},
+    proto::{AttachmentKey, Close, CloseCode, Core, Detachment, Missing, PushScheduler},
 };
 
 /// How many slices of long work the sweeper does before it lets other tasks run.
@@ -58,7 +58,7 @@ impl Hub {
     }
 
     fn warn_of_waits(&self) {
-        let (node, why) = match self.locked(|state| Turns::take_overdue(&mut state.core)) {
+        let (node, why) = match self.locked(|state| PushScheduler::take_overdue(&mut state.core)) {
             Some(Missing::Answer(node)) => (node, "it has not answered"),
             Some(Missing::Operation(id)) => (id.origin, "its operations have not arrived"),
             None => return,

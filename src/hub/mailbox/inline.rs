@@ -12,13 +12,13 @@ use std::{
 
 use tracing::Span;
 
-use super::{Full, HandlerCall, Mailbox, QueuedCall};
+use super::{HandlerCall, Mailbox, MailboxFull, QueuedCall};
 
 impl<C: HandlerCall> Mailbox<C> {
     /// Does the same as [`try_post`](Self::try_post), but calls an idle handler before it returns.
     ///
     /// The caller must hold no lock that a handler can wait for, and must not be a handler itself.
-    pub(crate) fn try_call(self: &Arc<Self>, call: C) -> Result<(), Full<C>> {
+    pub(crate) fn try_call(self: &Arc<Self>, call: C) -> Result<(), MailboxFull<C>> {
         if !self.try_start() {
             return self.try_post(call);
         }
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
     use crate::{
         base::Tasks,
-        hub::{Call, Callee},
+        hub::{BoundHandler, Call},
         proto::{Close, CloseReason},
     };
 
@@ -102,7 +102,7 @@ mod tests {
         }
     }
 
-    impl Callee for Recorder {
+    impl BoundHandler for Recorder {
         fn call(&self, call: Call) -> Pin<Box<dyn Future<Output = Result<(), Close>> + Send + '_>> {
             Box::pin(async move {
                 let Call::Message(message) = call else { return Ok(()) };

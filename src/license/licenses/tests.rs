@@ -24,11 +24,11 @@ fn dated(nodes: u32, start: u32, issued_ms: u64) -> License {
     vendor().issue(&grant(nodes, start, Some(issued_ms))).unwrap()
 }
 
-fn terms(license: Option<&License>) -> Terms {
-    Terms {
+fn terms(license: Option<&License>) -> LicenseSettings {
+    LicenseSettings {
         licenses: Vec::from_iter(license.cloned()),
         vendors: vec![vendor().public_key()],
-        ..Terms::default()
+        ..LicenseSettings::default()
     }
 }
 
@@ -38,15 +38,15 @@ fn licenses(license: &License) -> Licenses {
     licenses
 }
 
-fn passed_on(tokens: impl IntoIterator<Item = Arc<str>>) -> Shown<'static> {
-    Shown { kept: tokens.into_iter().collect(), ..Shown::default() }
+fn passed_on(tokens: impl IntoIterator<Item = Arc<str>>) -> AnnouncedLicenses<'static> {
+    AnnouncedLicenses { kept: tokens.into_iter().collect(), ..AnnouncedLicenses::default() }
 }
 
 /// Returns a node that starts without a licence of its own, from the store of another one.
 fn restarted(before: &Licenses, at: u32) -> Licenses {
     let decisions = before.decisions().to_string();
     let stored = SavedLicenses { tokens: before.worth_saving(), decisions, ..Default::default() };
-    Licenses::new(Terms { stored, ..terms(None) }, "chat".to_owned(), day(at))
+    Licenses::new(LicenseSettings { stored, ..terms(None) }, "chat".to_owned(), day(at))
 }
 
 /// Shows these licences on a day, and returns how many nodes may be active then.
@@ -69,7 +69,7 @@ fn the_largest_of_undated_licences_applies_and_is_passed_on() {
     let mut ours = licenses(&undated(4));
     assert_eq!(seats(&mut ours, &[&undated(9), &undated(7)], 100), 9);
     assert_eq!(seats(&mut ours, &[], 100), 9);
-    let unlicensed = Terms { unlicensed: NonZeroU32::new(2), ..terms(None) };
+    let unlicensed = LicenseSettings { unlicensed: NonZeroU32::new(2), ..terms(None) };
     let mut others = Licenses::new(unlicensed, "chat".to_owned(), day(100));
     assert_eq!((seats(&mut others, &[], 100), others.tokens(day(100))), (2, (None, vec![])));
     others.handle_shown(&passed_on(ours.tokens(day(100)).0), day(100));
@@ -144,7 +144,10 @@ fn a_stored_licence_applies_unless_it_is_undated_and_the_node_has_its_own() {
         [(None, undated(9), 9), (Some(&own), undated(9), 3), (Some(&own), dated(2, 100, 1), 2)]
     {
         let tokens = vec!["damaged".to_owned(), stored.to_string()];
-        let terms = Terms { stored: SavedLicenses { tokens, ..Default::default() }, ..terms(own) };
+        let terms = LicenseSettings {
+            stored: SavedLicenses { tokens, ..Default::default() },
+            ..terms(own)
+        };
         let licenses = Licenses::new(terms, "chat".to_owned(), day(100));
         assert_eq!(licenses.seats(day(100)).0.get(), seats);
     }
@@ -229,7 +232,8 @@ fn the_licence_of_a_node_that_starts_counts_only_for_more_seats_and_while_it_is_
     let mut licenses = Licenses::new(terms(Some(&dated(3, 100, 1))), "chat".to_owned(), day(100));
     for (offer, seats) in [(Some(1), 3), (Some(5), 5), (None, 3)] {
         let offered = offer.map(|nodes| dated(nodes, 100, 2).token).into_iter().collect();
-        licenses.handle_shown(&Shown { offered, ..Shown::default() }, day(100));
+        licenses
+            .handle_shown(&AnnouncedLicenses { offered, ..AnnouncedLicenses::default() }, day(100));
         assert_eq!(licenses.seats(day(100)).0.get(), seats);
     }
 }

@@ -6,7 +6,7 @@ use super::Builder;
 use crate::{
     cluster::Mesh,
     node::StartError,
-    server::{Admission, ClusterId, CookieDomain, Cookies, Reception},
+    server::{BrowserCookies, ClusterId, ConnectPolicy, CookieDomain, Cookies},
 };
 
 impl Builder {
@@ -60,18 +60,18 @@ pub(super) struct CookieSettings {
 
 impl CookieSettings {
     /// Returns the part of the server that reads and gives cookies.
-    pub(super) fn into_reception(
+    pub(super) fn into_browser_cookies(
         self,
         mesh: &Mesh,
-        admission: &Admission,
-    ) -> Result<Arc<Reception>, StartError> {
-        let are_foreign = admission.origins.iter().any(|origin| origin != "*");
+        connect_policy: &ConnectPolicy,
+    ) -> Result<Arc<BrowserCookies>, StartError> {
+        let are_foreign = connect_policy.origins.iter().any(|origin| origin != "*");
         // Cookies are read even if this node gives none, because another node may have given them.
         let cookies = Cookies::new(mesh.cookie_keys(), are_foreign);
         if self.are_given && cookies.is_none() {
             return Err(StartError::NothingToSeal { what: "browser cookies" });
         }
-        Ok(Arc::new(Reception {
+        Ok(Arc::new(BrowserCookies {
             cookies: cookies.map(|cookies| cookies.with_domain(self.domain)),
             gives_cookies: self.are_given,
             cluster_id: ClusterId::new(mesh.cluster(), mesh.cookie_keys()),

@@ -21,7 +21,7 @@ impl Builder {
     /// # drop(builder);
     /// ```
     pub fn mount<S>(mut self, app: App<S>) -> Self {
-        self.apps.get_or_insert_default().merge(app.blueprint);
+        self.apps.get_or_insert_default().merge(app.apps);
         self
     }
 

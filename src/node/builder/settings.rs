@@ -120,7 +120,7 @@ impl ShownSettings {
 impl Builder {
     /// Adds the settings that the builder's fields hold. Methods with a pattern have added theirs already.
     pub(super) fn show_settings(&mut self) {
-        let Self { shown, gate, admission, .. } = self;
+        let Self { shown, gate, connect_policy, .. } = self;
         shown.set_mesh(&self.mesh);
         shown.set("authenticate", gate.authenticate.is_some().then_some("by the application"));
         for pattern in shown.0.get("authorize").cloned().unwrap_or_default() {
@@ -132,9 +132,9 @@ impl Builder {
         shown.add("rate_limit", format!("by default: {}", Rates::default().describe()));
         let has_key = gate.limiter.visitor_key.is_some();
         shown.set("anonymous_key", has_key.then_some("counted by the application's key"));
-        shown.set("transport", admission.transports().map(Transport::name));
-        shown.set("allow_origin", &admission.origins);
-        shown.set("allow_host", admission.hosts.allowed());
+        shown.set("transport", connect_policy.transports().map(Transport::name));
+        shown.set("allow_origin", &connect_policy.origins);
+        shown.set("allow_host", connect_policy.hosts.allowed());
         shown.set("browser_cookies", self.cookies.are_given.then_some("on"));
         shown.set("cookie_domain", &self.cookies.domain);
         let streams_for = self.retention.streams_for.unwrap_or(KEPT.kept_for);
@@ -156,7 +156,7 @@ impl Node {
         shown.set("memory_bytes", limits.memory_bytes.map(|bytes| format!("{bytes} bytes")));
         shown.set(
             "keys",
-            Some(format!("at most {}", self.inner.hub.look(|core| core.limits().keys))),
+            Some(format!("at most {}", self.inner.hub.read(|core| core.limits().keys))),
         );
         shown.set("raise_open_files", limits.raise_open_files.then_some("on"));
         shown.into_reports()

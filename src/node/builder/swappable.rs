@@ -9,7 +9,7 @@ use crate::{
     base::clock,
     cluster::MeshConfig,
     hub::{Filter, FilterInfo, Hub, InvalidPattern, Named, Pattern},
-    node::{StartError, steering::LogFilter},
+    node::{StartError, operations::LogFilter},
     proto::History,
 };
 

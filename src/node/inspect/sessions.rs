@@ -19,7 +19,7 @@ use crate::{
     id::{InvalidPrincipal, NodeId, Principal, SessionId, TopicName},
     node::{
         Node,
-        question::{MAX_ASKED_SESSIONS, Question, split},
+        operator_requests::{MAX_ASKED_SESSIONS, OperatorRequest, split},
     },
     proto::{Audience, Core, Holder, Identity, Person, Presence, SessionRecord},
     report::{
@@ -122,7 +122,7 @@ impl Node {
         let (mut reports, _) = self.with_connections(vec![(node, details.session)]).await;
         details.session = reports.pop()?;
         if details.session.connection.is_some() {
-            let asked = Question::Request(details.session.id.clone());
+            let asked = OperatorRequest::Request(details.session.id.clone());
             details.request = self.ask(node, &asked).await.ok().flatten();
         }
         Some(details)
@@ -140,7 +140,7 @@ impl Node {
             let people = audience.people_with(MAX_SESSIONS).take(limit.get());
             (audience.len(), people.collect::<Vec<_>>())
         };
-        let (total, people) = self.inner.hub.presence(topic).look(look);
+        let (total, people) = self.inner.hub.presence(topic).read(look);
         let items = people.into_iter().map(person_report).collect();
         Page { items, total: Some(total), ..Page::default() }
     }
@@ -172,7 +172,7 @@ impl Node {
             let listed = sessions.iter().take(MAX_SESSIONS).copied().collect::<Vec<_>>();
             Some((sessions.len(), listed, leaves_at))
         };
-        let stay = self.inner.hub.presence(topic).look(look);
+        let stay = self.inner.hub.presence(topic).read(look);
         let present = stay.is_some();
         let (count, sessions, leaves_at) = stay.unwrap_or_default();
         let (counted, mut unanswered) = self.reports_on(&sessions).await;
@@ -311,7 +311,7 @@ impl Node {
             by_node.entry(node).or_default().push(session);
         }
         let asked = by_node.into_iter().map(async |(node, sessions)| {
-            let question = Question::Connections(sessions);
+            let question = OperatorRequest::Connections(sessions);
             (node, self.ask::<Vec<(String, ConnectionReport)>>(node, &question).await)
         });
         let (answers, unanswered) = split(futures_util::future::join_all(asked).await);

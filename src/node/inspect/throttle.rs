@@ -20,11 +20,11 @@ pub(in crate::node) struct InspectionThrottle(tokio::sync::Mutex<Option<Instant>
 
 impl InspectionThrottle {
     /// Waits for its turn, and then calls `look` under the core's lock. The reader of `session` is not lent then.
-    pub(super) async fn look<T>(
+    pub(super) async fn read<T>(
         &self,
         hub: &Hub,
         session: Option<SessionId>,
-        look: impl FnOnce(&Core) -> T,
+        read: impl FnOnce(&Core) -> T,
     ) -> T {
         let mut next = self.0.lock().await;
         if let Some(next) = *next
@@ -32,9 +32,9 @@ impl InspectionThrottle {
         {
             tokio::time::sleep_until(next.into()).await;
         }
-        hub.look_after_loan(session, |core| {
+        hub.read_after_loan(session, |core| {
             let began = clock::now();
-            let seen = look(core);
+            let seen = read(core);
             let ended = clock::now();
             *next = Some(next_turn(*next, began, ended));
             seen

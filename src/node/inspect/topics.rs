@@ -115,7 +115,7 @@ impl Node {
         limit: NonZeroUsize,
     ) -> Page<SubscriptionReport> {
         let calendar = calendar();
-        self.inner.hub.look(|core| {
+        self.inner.hub.read(|core| {
             let readers = core.view().exclusive_readers_after(after.unwrap_or_default());
             let reports =
                 readers.map(|reader| (reader.key, subscription_report(&reader, &calendar)));

@@ -16,7 +16,7 @@ use crate::{
     base::logging,
     cluster::Mesh,
     hub::{FileKind, Incident},
-    license::{License, SavedLicenses, Terms},
+    license::{License, LicenseSettings, SavedLicenses},
     node::{Node, StartError},
     store,
 };
@@ -39,7 +39,7 @@ pub(in crate::node) struct LicenseStore {
 impl LicenseStore {
     /// Returns the keeper of the store at `path`, if there is a store and the node has a limit.
     pub(in crate::node) fn of(path: Option<PathBuf>, mesh: &Mesh) -> Option<Arc<Self>> {
-        let wanted = mesh.warden()?.lock().saved();
+        let wanted = mesh.enforcer()?.lock().saved();
         Some(Arc::new(Self { path: path?, wanted, written: Mutex::default() }))
     }
 
@@ -114,10 +114,10 @@ impl Node {
         accepted: &mut Option<Vec<u8>>,
     ) -> Result<(), String> {
         let contents = read(path)?;
-        if let Some(warden) = self.inner.mesh.warden()
+        if let Some(enforcer) = self.inner.mesh.enforcer()
             && accepted.as_ref() != Some(&contents)
         {
-            warden.lock().handle_file(&contents).map_err(|error| error.to_string())?;
+            enforcer.lock().handle_file(&contents).map_err(|error| error.to_string())?;
             *accepted = Some(contents);
         }
         Ok(())
@@ -125,7 +125,7 @@ impl Node {
 }
 
 /// Reads the licences in the file that `terms` name, if they name one. Forgets a pipe, which cannot be read again.
-pub(in crate::node) fn read_license_file(terms: &mut Terms) -> Result<(), StartError> {
+pub(in crate::node) fn read_license_file(terms: &mut LicenseSettings) -> Result<(), StartError> {
     let Some(path) = &terms.file else { return Ok(()) };
     let invalid = |why: String| StartError::LicenseFile { path: path.clone(), why };
     if terms.vendors.is_empty() {

@@ -52,18 +52,18 @@ impl Node {
     ///
     /// [`InstallError`] says why the licence cannot be installed.
     pub fn license_losses(&self, token: impl AsRef<[u8]>) -> Result<Vec<String>, InstallError> {
-        let warden = self.inner.mesh.warden().ok_or(InstallError::Unlimited)?;
-        warden.lock().losses(token.as_ref())
+        let enforcer = self.inner.mesh.enforcer().ok_or(InstallError::Unlimited)?;
+        enforcer.lock().losses(token.as_ref())
     }
 
     /// Installs a licence. The caller waits for the store, and writes the audit entry.
     pub(crate) fn install_unsaved(&self, token: &[u8]) -> Result<License, InstallError> {
-        self.inner.mesh.warden().ok_or(InstallError::Unlimited)?.lock().install(token)
+        self.inner.mesh.enforcer().ok_or(InstallError::Unlimited)?.lock().install(token)
     }
 
     /// Removes a licence. The caller waits for the store, and writes the audit entry.
     pub(crate) fn remove_unsaved(&self, id: &str) -> Result<License, RemoveError> {
-        self.inner.mesh.warden().ok_or(RemoveError::Unlimited)?.lock().remove(id)
+        self.inner.mesh.enforcer().ok_or(RemoveError::Unlimited)?.lock().remove(id)
     }
 
     /// Waits until the store has the licences that the node knows now.
@@ -74,13 +74,13 @@ impl Node {
 
     /// Starts the task that writes the changes of the licence in force to the audit log.
     pub(super) fn audit_licenses(&self, span: Span) {
-        let Some(warden) = self.inner.mesh.warden() else { return };
-        let mut licenses = warden.lock().license();
-        let mut saved = warden.lock().saved();
+        let Some(enforcer) = self.inner.mesh.enforcer() else { return };
+        let mut licenses = enforcer.lock().license();
+        let mut saved = enforcer.lock().saved();
         let node = self.clone();
         let auditing = async move {
-            while let Some(warden) = node.inner.mesh.warden() {
-                let entries = warden.lock().take_audit_entries();
+            while let Some(enforcer) = node.inner.mesh.enforcer() {
+                let entries = enforcer.lock().take_audit_entries();
                 for entry in entries {
                     node.inner.audit.write(AuditEntry { node: node.id().to_string(), ..entry });
                 }

@@ -32,13 +32,13 @@ const OVERLOAD: &str = "overload";
 /// Returns the kinds of all possible warnings.
 #[cfg(feature = "control")]
 pub(in crate::node) fn kinds() -> impl Iterator<Item = &'static str> {
-    use crate::hub::{Incident, Reach};
+    use crate::hub::{Incident, Reachability};
     let incidents = Incident::ALL.iter().map(|incident| incident.texts().0);
     LimitKind::ALL
         .iter()
         .map(|kind| kind.name())
         .chain([OVERLOAD, STORE])
-        .chain(Reach::KINDS)
+        .chain(Reachability::KINDS)
         .chain(crate::cluster::LICENSE_WARNINGS)
         .chain(incidents)
 }
@@ -61,18 +61,18 @@ pub(in crate::node) async fn watch(hub: Arc<Hub>) {
                 warn!(kind, "{message}");
             }
         }
-        let lost = hub.arrival().reach().take_not_returned(clock::now());
+        let lost = hub.join_status().reachability().take_not_returned(clock::now());
         for node in lost {
             warn!(peer = %node.short(), "a node has died or left while the backplane was away");
         }
-        let evicted = hub.look(|core| core.replica().topics().evicted());
+        let evicted = hub.read(|core| core.replica().topics().evicted());
         if let Some(messages) = evictions.take_due(evicted, clock::now()) {
             warn!(
                 messages,
                 "history was dropped to make room: raise `Limits::topics` or `Limits::logs_bytes`, or tighten `Builder::rate_limit`"
             );
         }
-        let evicted = hub.look(|core| core.replica().evicted_keys());
+        let evicted = hub.read(|core| core.replica().evicted_keys());
         if let Some(keys) = key_evictions.take_due(evicted, clock::now()) {
             warn!(
                 keys,
@@ -93,7 +93,9 @@ pub(in crate::node) fn current(hub: &Hub) -> Vec<WarningReport> {
         .chain(hub.incidents().warnings(clock::now()))
         .map(|(kind, message)| report(kind, message))
         .collect();
-    if let Some(StoreState::Failed { reason }) = hub.scribe().map(|scribe| scribe.state()) {
+    if let Some(StoreState::Failed { reason }) =
+        hub.store_writer().map(|store_writer| store_writer.state())
+    {
         let message = format!("the store has failed, and the node tries to use it again: {reason}");
         warnings.push(report(STORE, message));
     }
@@ -105,8 +107,8 @@ fn standing(hub: &Hub) -> impl Iterator<Item = (&'static str, String)> {
     let near = hub.with(|core, _| core.view().near_limits());
     let near = near.into_iter().map(|near| (near.kind.name(), sentence(&near)));
     let now = clock::now();
-    let is_cut_off = hub.look(|core| is_cut_off(core, now));
-    let of_peers = hub.arrival().reach().warnings(is_cut_off, now);
+    let is_cut_off = hub.read(|core| is_cut_off(core, now));
+    let of_peers = hub.join_status().reachability().warnings(is_cut_off, now);
     near.chain(of_peers).chain(overload(hub.load().figures()).map(|message| (OVERLOAD, message)))
 }
 
@@ -208,7 +210,7 @@ impl Logged {
 mod tests {
     use super::*;
     use crate::{
-        base::{Tasks, logging::BrokenLog},
+        base::{Tasks, logging::PanickingLog},
         id::{NodeId, TopicName},
         proto::{CoreLimits, Recipients},
     };
@@ -224,7 +226,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_nearly_reached_limit_has_the_same_warning_in_the_log_and_the_report() {
-        let log = BrokenLog::default();
+        let log = PanickingLog::default();
         let _log = log.install();
         let limits = CoreLimits { topics: 5, ..CoreLimits::default() };
         let hub = Arc::new(Hub::new(NodeId::from_bits(1), limits, Tasks::guarded()));
@@ -233,7 +235,7 @@ mod tests {
         hub.tasks().spawn(tracing::Span::none(), async move { swept.sweep().await });
         let session = crate::id::SessionId::from_bits(1);
         let connection = crate::Connection::new(crate::Transport::WebSocket, crate::Evidence::Pong);
-        hub.attach(None, session, &crate::hub::Pass::unchecked("/a"), connection, None);
+        hub.attach(None, session, &crate::hub::AccessPermit::unchecked("/a"), connection, None);
         let idle = TopicName::parse("/idle").unwrap();
         hub.with(|core, now| core.publish(&idle, Recipients::Everyone, "m".into(), now)).unwrap();
         for name in ["/a", "/b", "/c", "/d"] {

@@ -57,7 +57,7 @@ impl Core {
 
     /// Ends the loading, after the last record.
     pub fn finish_loading(&mut self, now: Instant) {
-        self.audiences.leavers.clear(); // They have left before this node began.
+        self.audiences.departures.clear(); // They have left before this node began.
         self.replica.keys.finish_loading(self.disk.uptime.downtime());
         let replay = self.disk.uptime.finish_loading(now);
         ages::add(self, now, |id| replay.age_of(id), now);
@@ -65,8 +65,8 @@ impl Core {
         if *self.replica.known() != Position::new() {
             self.sync.wait_for(Awaited::Peers, now);
         }
-        self.flight.set_now(now);
-        self.flight.handle_missed();
+        self.flight_recorder.set_now(now);
+        self.flight_recorder.handle_missed();
         if let Some(today) = self.calendar.at(now) {
             Schedules::date(&mut self.replica, |id| replay.stored_for(id), today, now);
         }
@@ -86,7 +86,7 @@ impl Core {
             return None; // This node's state is incomplete.
         }
         let journal = self.replica.applied().get(self.id);
-        self.disk.poll_work(&self.replica, journal, self.flight.now())
+        self.disk.poll_work(&self.replica, journal, self.flight_recorder.now())
     }
 
     /// Notes that the records of a `Work` batch, and all earlier ones, are on the disk.

@@ -5,14 +5,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Core, Refused, standstill::may_act};
+use super::{Core, Refused, pauses::may_act};
 use crate::{
     id::MessageId,
     proto::{
         LeaseState, Op, Position, Record, Selection, StartAt, SubscriptionKey,
         duties::{
             exclusives::Exclusives,
-            lease::{Claim, Holder, Lease, Step},
+            lease::{Lease, LeaseAction, LeaseHolder, LeaseRank},
             reader_record::ReaderRecord,
         },
         readers::durable_readers::DurableReaders,
@@ -95,7 +95,7 @@ impl Core {
     /// Returns whether an exclusive subscription is the one that reads, at the [last known time](Self::set_now).
     pub fn lease_state(&self, key: SubscriptionKey) -> LeaseState {
         match self.exclusives.held(key) {
-            Some(_) if self.flight.now().is_some_and(|now| !may_act(self, now)) => {
+            Some(_) if self.flight_recorder.now().is_some_and(|now| !may_act(self, now)) => {
                 LeaseState::InDoubt
             }
             Some(claim) => LeaseState::Holding { epoch: claim.epoch(self.id) },
@@ -160,19 +160,21 @@ impl Core {
         }
         let may_claim = !self.leaving && may_act(self, now);
         let is_ours = self.subscriptions.reading_from(key).is_some();
-        if matches!(step, Step::Wait | Step::Claim) && (is_ours || holder == Holder::Other) {
+        if matches!(step, LeaseAction::Wait | LeaseAction::Claim)
+            && (is_ours || holder == LeaseHolder::Other)
+        {
             self.subscriptions.wait(key);
         }
         match (step, known) {
-            (Step::Claim, known) if may_claim => {
+            (LeaseAction::Claim, known) if may_claim => {
                 self.claim_reader(key, name, known.map(|(_, value)| value), now)
             }
-            (Step::Begin, Some((_, value))) => {
+            (LeaseAction::Begin, Some((_, value))) => {
                 self.subscriptions.resume(key, value.furthest(), &self.replica)
             }
-            (Step::GoOn, Some(known)) => self.go_on_reading(key, name, known, now),
-            (Step::Wait, None)
-                if holder == Holder::Nobody && may_claim && self.make_room_for_reader(now) =>
+            (LeaseAction::GoOn, Some(known)) => self.go_on_reading(key, name, known, now),
+            (LeaseAction::Wait, None)
+                if holder == LeaseHolder::Nobody && may_claim && self.make_room_for_reader(now) =>
             {
                 // Record this subscription's start position, so that the first reader, on any node, does not begin
                 // after it.
@@ -200,7 +202,7 @@ impl Core {
         let handled =
             handled.or_else(|| self.subscriptions.handled(key).cloned()).unwrap_or_default();
         let claim =
-            Claim::new(self.replica.records().next_number(), highest, self.calendar.at(now));
+            LeaseRank::new(self.replica.records().next_number(), highest, self.calendar.at(now));
         let id = MessageId::new(self.id, self.replica.applied().get(self.id));
         if let Some(lease) = self.exclusives.lease(key) {
             lease.handle_claim(id, claim, now);

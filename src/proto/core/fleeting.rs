@@ -27,11 +27,11 @@ impl Core {
         for node in self.peers.readers_of(topic, MAX_LOOKED_AT, &self.replica) {
             if let Some(peer) = self.peers.get_mut(node).filter(|peer| peer.linked) {
                 let dropped = peer.fleeting.push(message.clone());
-                self.flight.count_fleeting(0, dropped);
+                self.flight_recorder.count_fleeting(0, dropped);
                 self.peers.wake(Lane::Journal, Some(node));
             }
         }
-        self.attachments.give_fleeting(message, self.replica.topics(), &mut self.flight);
+        self.attachments.give_fleeting(message, self.replica.topics(), &mut self.flight_recorder);
         Ok(())
     }
 }

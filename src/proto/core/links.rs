@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::{Core, Lane, Patience, Takeover, Turns, disk::ages, standstill};
+use super::{Core, DelayedConfirmation, Lane, PushScheduler, Takeover, disk::ages, pauses};
 use crate::{
     id::{MessageId, NodeId, Seq},
     proto::{
@@ -22,7 +22,7 @@ impl Core {
         self.recall_those_in(&have);
         self.recall_origin(peer);
         self.replica.strip(&mut have);
-        self.audiences.leavers.handle_link(&have, &self.replica);
+        self.audiences.departures.handle_link(&have, &self.replica);
         // The peer may know that the messages which it is about to send are handled.
         let has_read_alone = !self.exclusives.is_empty() && self.peers.linked().is_empty();
         if has_read_alone && !self.sync.is_waiting() && !self.replica.applied().includes(&have) {
@@ -36,14 +36,14 @@ impl Core {
         }
         self.peers.handle_link_up(peer, have, self.replica.topics().keys(), now);
         if let Some(peer) = self.peers.get_mut(peer) {
-            peer.is_elder =
+            peer.had_operations_first =
                 *self.replica.known() == Position::new() && peer.have != Position::new();
         }
         self.tell_needs();
         self.peers.push_control(peer, Encoded::answers_queries());
         self.waits.handle_new_peers(now);
         self.peers.push_control(peer, Encoded::tick(&self.disk.uptime.for_peer(now)));
-        Patience::handle_link_up(self, peer);
+        DelayedConfirmation::handle_link_up(self, peer);
         self.handle_live(peer, now);
         self.watches.handle_nodes(&self.peers);
     }
@@ -84,7 +84,7 @@ impl Core {
     /// Handles the loss of a node. `may_return` is true if the node may still be alive.
     fn lose(&mut self, node: NodeId, may_return: bool, now: Instant) {
         if self.sync.has_unnoticed_pause(now) {
-            self.check_standstill(now); // Without its last peer, this node would not notice a pause.
+            self.check_pause(now); // Without its last peer, this node would not notice a pause.
         }
         self.queues.note_news();
         // A node that this one has never met has stored nothing for it, so nothing waits for its return.
@@ -105,7 +105,7 @@ impl Core {
             self.peers.pull_missing(&self.replica, now);
             self.watches.handle_nodes(&self.peers);
             self.handle_reachable(is_missed, now);
-            Turns::look_at_due(self, now);
+            PushScheduler::advance_due(self, now);
             self.check_exclusives(now);
             self.sweeps.soon(now);
         }
@@ -114,9 +114,9 @@ impl Core {
     /// Handles a frame from `peer`.
     pub fn handle_frame(&mut self, peer: NodeId, frame: Frame, now: Instant) {
         if self.sync.has_unnoticed_pause(now) {
-            self.check_standstill(now);
+            self.check_pause(now);
         }
-        standstill::tell_ledger(self, now);
+        pauses::tell_ledger(self, now);
         let Some(state) = self.peers.get_mut(peer).filter(|peer| peer.linked) else {
             return; // It was still on its way when the link went down.
         };
@@ -125,7 +125,7 @@ impl Core {
         match frame {
             Frame::Operation { id, op, encoded } => self.handle_op(id, op, encoded, now),
             Frame::Awaits { topic, is_awaited } => {
-                Patience::handle_awaits(self, peer, topic, is_awaited)
+                DelayedConfirmation::handle_awaits(self, peer, topic, is_awaited)
             }
             Frame::Confirm => {
                 state.confirmation_due = true;
@@ -146,9 +146,11 @@ impl Core {
             Frame::Posted { number, posted } => {
                 self.posts.handle_posted(peer, number, posted, &mut self.peers)
             }
-            Frame::Fleeting(message) => {
-                self.attachments.give_fleeting(&message, self.replica.topics(), &mut self.flight)
-            }
+            Frame::Fleeting(message) => self.attachments.give_fleeting(
+                &message,
+                self.replica.topics(),
+                &mut self.flight_recorder,
+            ),
             Frame::Tick(tick) => {
                 state.report_lane.may_compress = true;
                 if let Some((loaded_at, missed)) = self.disk.uptime.handle_peer(tick, now) {
@@ -240,7 +242,7 @@ impl Core {
         match lane {
             Lane::Control => state.control.drain(..).collect(),
             Lane::Progress => {
-                if self.pushes.sharing.take_overdue(now) && self.pushes.has_unstored() {
+                if self.pushes.confirmations.take_overdue(now) && self.pushes.has_unstored() {
                     self.peers.await_copies(self.limits.durability.peers(), self.replica.applied());
                 }
                 self.peers.send_due_batch(peer, now);
@@ -360,8 +362,8 @@ impl Core {
         let is_next = id.seq == self.replica.applied().get(id.origin);
         let op = if is_next { self.dependencies.believe(id, op, &self.replica) } else { op };
         if is_next {
-            self.flight.set_now(now);
-            self.take_last_words(&op);
+            self.flight_recorder.set_now(now);
+            self.take_final_messages(&op);
             self.note_op(id.origin, &op, now);
             if let Op::SessionClaimed(state) = &op
                 && let Some(attachment) = self.attachments.of_mut(state.session.id)
@@ -391,7 +393,7 @@ impl Core {
         self.handle_changes(now);
         self.release_reports(origin, now);
         self.waits.handle_applied(&self.replica, now);
-        Turns::look_at_due(self, now);
+        PushScheduler::advance_due(self, now);
     }
 
     fn handle_have(&mut self, peer: NodeId, mut have: Position, now: Instant) {

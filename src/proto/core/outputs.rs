@@ -13,7 +13,7 @@ use crate::{
     proto::{
         AttachmentKey, AudienceKey, Batch, Close, CloseReason, Dismissal, Entry, Lane, NodeEvent,
         PostKey, Posted, SessionRecord, SubscriptionKey, TopicKey, Verdict, WatchKey,
-        membership::news::EventQueue,
+        membership::events::EventQueue,
     },
 };
 

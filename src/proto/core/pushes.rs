@@ -1,18 +1,18 @@
 //! Accepts the [pushes](crate::proto::pushing::pushes) of clients, acknowledges them, and hands them to handlers.
 
 pub(super) mod posts;
+pub(super) mod scheduler;
 pub(super) mod session_end;
-pub(super) mod turns;
 
 use std::time::Instant;
 
-use super::{AttachmentKey, Core, Refused, Turns, check_message};
+use super::{AttachmentKey, Core, PushScheduler, Refused, check_message};
 use crate::{
     id::{PushKey, SessionId},
     message::Message,
     proto::{
         CloseReason, Durability, Inbox, Op, PostKey, PushFacts, Recipients, Threshold,
-        pushing::pushes::Unstored,
+        pushing::pushes::UnacknowledgedPush,
     },
 };
 
@@ -94,7 +94,7 @@ impl Core {
             self.commit(Op::accepting(session, key.clone(), message.clone(), facts), now);
             if skips {
                 // An earlier owner that was away may have acknowledged the pushes in between.
-                Turns::of(self, session).raise_fence(now);
+                PushScheduler::of(self, session).raise_fence(now);
             }
         } else {
             self.follow_acceptance(session, key, now);
@@ -102,13 +102,13 @@ impl Core {
         let next = self.replica.applied().get(self.id);
         let recorded = is_known.then(|| self.disk.recorded());
         let key = key.clone();
-        self.pushes.add(Unstored { next, recorded, attachment, post, key });
+        self.pushes.add(UnacknowledgedPush { next, recorded, attachment, post, key });
         let mut before = None;
         if let Some(attached) = self.attachments.get_mut(attachment) {
             attached.unstored += 1;
             before = attached.pushed_at.replace(now).filter(|_| post.is_none() && !is_known);
         }
-        if self.pushes.sharing.asks(before, now) {
+        if self.pushes.confirmations.asks(before, now) {
             self.peers.await_copies(self.limits.durability.peers(), self.replica.applied());
         }
         self.acknowledge_pushes(now);
@@ -142,7 +142,7 @@ impl Core {
     /// even if another node owned the session for a while. On every node, the handler's operations for this
     /// push come after the operation that accepted it, and after the operations for earlier pushes.
     pub fn begin_push(&mut self, session: SessionId, now: Instant) -> Option<(PushKey, Message)> {
-        Turns::of(self, session).begin(now)
+        PushScheduler::of(self, session).begin(now)
     }
 
     /// Orders this node's next operations after the `Handled` operations of a session's pushes.
@@ -162,7 +162,7 @@ impl Core {
         if self.replica.open_push(session, key).is_some() {
             self.commit(Op::Handled { session, key: key.clone() }, now);
         }
-        Turns::of(self, session).handle_progress(now);
+        PushScheduler::of(self, session).handle_progress(now);
     }
 
     /// Marks a push key as handled in a session, although the client has not sent that push.
@@ -228,7 +228,7 @@ impl Core {
             return;
         }
         if self.lacks_peers() {
-            for Unstored { attachment, post, .. } in self.pushes.take_unstored() {
+            for UnacknowledgedPush { attachment, post, .. } in self.pushes.take_unstored() {
                 if let Some(post) = post {
                     self.posts.finish_one(post, None, &mut self.peers);
                 }
@@ -243,7 +243,7 @@ impl Core {
     }
 
     /// Acknowledges a push with the level that it has reached.
-    fn acknowledge_push(&mut self, push: Unstored) {
+    fn acknowledge_push(&mut self, push: UnacknowledgedPush) {
         let (key, post) = (push.attachment, push.post);
         let mut acknowledgement = Some(push.acknowledgement(self.id, &self.peers, &self.disk));
         if let Some(post) = post {
@@ -264,16 +264,16 @@ impl Core {
 }
 
 #[cfg(feature = "node")]
-impl crate::proto::Sharing {
+impl crate::proto::ConfirmationBatching {
     pub(crate) fn of(core: &Core) -> &Self {
-        &core.pushes.sharing
+        &core.pushes.confirmations
     }
 }
 
 #[cfg(feature = "node")]
 impl crate::proto::Copies {
     /// Sets whether further operations of the same push are expected. Meanwhile, the driver leaves the lanes in the outputs.
-    pub(crate) fn set_gathering(core: &mut Core, is_gathering: bool) {
-        core.peers.set_gathering(is_gathering);
+    pub(crate) fn set_corked(core: &mut Core, is_corked: bool) {
+        core.peers.set_corked(is_corked);
     }
 }

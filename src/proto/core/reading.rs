@@ -1,20 +1,22 @@
 //! Attachments: clients attach to sessions, read messages, and acknowledge them.
 
-pub(super) mod last_words;
+pub(super) mod delayed_confirmation;
+pub(super) mod final_messages;
+pub(super) mod graceful_disconnect;
 pub(super) mod lending;
 pub(super) mod memberships;
-pub(super) mod patience;
-pub(super) mod send_off;
 
 use std::time::{Duration, Instant};
 
-use super::{Attached, AttachmentKey, Core, CoreEvent, Ended, Happened, Patience, Takeover};
+use super::{
+    Attached, AttachmentKey, Core, CoreEvent, DelayedConfirmation, Ended, SessionEvent, Takeover,
+};
 use crate::{
     id::{Epoch, Seq, SessionId, TopicName},
     proto::{
         Attributes, Batch, Budget, Detachment, Holder, Mark, NodeEvent, Position, Presence,
         SessionRecord, SessionState, SlowConsumers, Stamp, TopicKey, What,
-        readers::attachment::Attachment, sessions::evidence::Evidence,
+        readers::attachment::Attachment, sessions::connection_claim::ConnectionClaim,
     },
 };
 
@@ -53,16 +55,16 @@ impl Core {
             let skipped = attachment.skip();
             let given = batch.entries.iter().map(|entry| entry.id());
             let mark = (key.number(), attachment.last_mark().get());
-            self.flight.give(session, mark, given);
+            self.flight_recorder.give(session, mark, given);
             if batch.is_late {
-                self.flight.overtake();
+                self.flight_recorder.overtake();
             }
             for gap in &batch.gaps {
-                self.flight.record(session, Happened::Gap(Box::new(gap.clone())));
+                self.flight_recorder.record(session, SessionEvent::Gap(Box::new(gap.clone())));
                 let event = || NodeEvent::Gap { session, topic: gap.topic.clone() };
                 self.replica.topics_mut().ledger.events.tell(event);
             }
-            batch.hurry = Patience::ends(self, key, batch);
+            batch.hurry = DelayedConfirmation::ends(self, key, batch);
             if !skipped.is_empty() {
                 self.handle_acknowledged(session, skipped);
             }
@@ -139,7 +141,7 @@ impl Core {
             && let Some((messages, positions)) = attachment.confirm(mark)
         {
             let session = attachment.session;
-            self.flight.confirm(session, (key.number(), mark.get()), messages);
+            self.flight_recorder.confirm(session, (key.number(), mark.get()), messages);
             self.handle_acknowledged(session, positions);
         }
     }
@@ -197,7 +199,7 @@ impl Core {
         let slow: Vec<_> =
             self.attachments.direct_readers(topic).filter(|&key| self.is_to_close(key)).collect();
         for key in slow {
-            self.flight.overtake();
+            self.flight_recorder.overtake();
             self.detach(key, Detachment::Slow, self.limits.session_kept, now);
             self.queues.push(CoreEvent::AttachmentEnded { key, why: Ended::Slow });
         }
@@ -278,7 +280,7 @@ impl Core {
         let is_dead = self.peers.liveness.is_lost(last_owner);
         let was_gone = resumed && (is_dead || state.session.presence != Presence::Attached);
         // The client may have given an old request up, and connected elsewhere.
-        let is_old = waited >= Evidence::OLD_AFTER || self.sync.stale_until(now).is_some();
+        let is_old = waited >= ConnectionClaim::OLD_AFTER || self.sync.stale_until(now).is_some();
         let is_weak = resumed && is_old;
         if self.attachments.of(session).is_some_and(|attachment| attachment.is_sent_off) {
             self.confirm_implied(session);
@@ -286,13 +288,13 @@ impl Core {
         self.end_attachment(session, if is_weak { Ended::Resumed } else { Ended::Superseded });
         super::SessionEnd::of(self, session).handle_return(now);
         if is_weak {
-            Evidence::mark_weak(&mut state, self.id);
+            ConnectionClaim::mark_weak(&mut state, self.id);
         }
         state.session.presence = Presence::Attached;
         let claim = Takeover::of(self, session).claim(state, now);
-        let key = self.attachments.insert(session, Evidence::new(claim.epoch, is_weak));
+        let key = self.attachments.insert(session, ConnectionClaim::new(claim.epoch, is_weak));
         let from = Some(last_owner).filter(|last| resumed && *last != self.id);
-        self.flight.record(session, Happened::Step(What::Attached { resumed, from }));
+        self.flight_recorder.record(session, SessionEvent::Step(What::Attached { resumed, from }));
         for topic in self.replica.topics_of(session).to_vec() {
             self.attachments.follow(session, topic, self.replica.topics());
         }

@@ -8,8 +8,8 @@ use super::Core;
 use crate::{
     id::{MessageId, NodeId, SessionId, TopicName},
     proto::{
-        Deliveries, Entry, ExclusiveReader, Fate, Lag, NearLimit, Scheduled, SessionRecord,
-        Testimony, TopicKey, Usage,
+        Deliveries, DeliveryFacts, Entry, ExclusiveReader, Fate, Lag, NearLimit, Scheduled,
+        SessionRecord, TopicKey, Usage,
     },
 };
 
@@ -76,7 +76,7 @@ impl Core {
         session: SessionId,
         topic: Option<&TopicName>,
         calendar: impl Fn(Instant) -> u64,
-    ) -> Testimony {
+    ) -> DeliveryFacts {
         self.view().testify(message, session, topic, calendar)
     }
 

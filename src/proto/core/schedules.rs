@@ -8,7 +8,7 @@ use crate::{
     message::Message,
     proto::{
         Recipients,
-        duties::schedules::{Plan, record_of},
+        duties::schedules::{ScheduleRecord, record_of},
     },
 };
 
@@ -36,8 +36,14 @@ impl Core {
             return Err(Refused::TooManyWaiting);
         }
         let accepted = MessageId::new(self.id, self.replica.applied().get(self.id));
-        let plan =
-            Plan::new(topic.clone(), message, delay, period, accepted, self.calendar.at(now));
+        let plan = ScheduleRecord::new(
+            topic.clone(),
+            message,
+            delay,
+            period,
+            accepted,
+            self.calendar.at(now),
+        );
         let value = plan.encode(message.as_bytes());
         Ok(self.set_record(&record_of(topic, name), Some(value), now))
     }
@@ -81,7 +87,7 @@ impl Core {
     /// Publishes the messages whose time has come, if it is this node's turn. [`handle_timeout`](Self::handle_timeout)
     /// does this as well.
     pub fn publish_due(&mut self, now: Instant) {
-        self.check_standstill(now);
+        self.check_pause(now);
         let mut left = self.limits.at_once.get();
         while self.next_schedule().is_some_and(|due| due <= now)
             && let Some(name) = self.schedules.expired(now)

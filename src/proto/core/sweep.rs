@@ -6,7 +6,9 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Core, CoreEvent, Patience, Restoration, SessionEnd, Takeover, Turns};
+use super::{
+    Core, CoreEvent, DelayedConfirmation, PushScheduler, Restoration, SessionEnd, Takeover,
+};
 use crate::{
     id::{NodeId, SessionId},
     proto::{
@@ -49,7 +51,7 @@ impl Core {
                 None => self.close_abandoned(session, now),
             }
         }
-        Turns::look_at_due(self, now);
+        PushScheduler::advance_due(self, now);
         self.audiences.expire(now);
         self.audiences.fade(&self.replica, now);
         self.acknowledge_pushes(now);
@@ -145,7 +147,7 @@ impl Core {
             && let Presence::Detached(why) = known.presence
         {
             Threshold::SessionAbsence.cross();
-            Turns::of(self, session).ask_if_in_doubt(now); // A peer may have the client.
+            PushScheduler::of(self, session).ask_if_in_doubt(now); // A peer may have the client.
             self.close_when_idle(session, CloseReason::Abandoned(why), now);
         }
     }
@@ -295,7 +297,7 @@ impl Core {
         self.peers.begin_detours(&unsettled, &self.replica);
         self.watch_strangers(now);
         self.tell_needs();
-        Patience::relax(self);
+        DelayedConfirmation::relax(self);
         self.wake_slowed(now);
         if self.orphans.due().is_none() {
             self.adopt_orphans(now);

@@ -5,13 +5,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Core, CoreEvent, Ended, Happened, Turns};
+use super::{Core, CoreEvent, Ended, PushScheduler, SessionEvent};
 use crate::{
     id::{NodeId, SessionId},
     proto::{
         AttachmentKey, Detachment, Op, Parting, Presence, Released, SessionState, Stamp, What,
         pushing::runner::Running,
-        sessions::evidence::{Evidence, Loss},
+        sessions::connection_claim::{ConnectionClaim, LostClaimAction},
         wire::{ClaimAnswer, ClaimQuery, Encoded},
     },
 };
@@ -89,7 +89,9 @@ impl<'a> Takeover<'a> {
             state.session.presence = Presence::Detached(why);
         }
         let claim = self.claim(state, now);
-        self.core.flight.record(session, Happened::Step(What::Adopted { from: last_owner }));
+        self.core
+            .flight_recorder
+            .record(session, SessionEvent::Step(What::Adopted { from: last_owner }));
         let mut kept = self.core.limits.session_kept;
         if session.is_for_one_connection() {
             kept = kept.min(UNTIL_SURELY_DEAD);
@@ -119,7 +121,7 @@ impl<'a> Takeover<'a> {
         } else if core.is_taking_over(*session) {
             core.waits.raise(*session, &core.peers, now); // The answers so far were about a lower claim.
         }
-        Turns::of(core, *session).look(now);
+        PushScheduler::of(core, *session).advance(now);
     }
 
     /// Handles a new claim of a session that this node owned, by another node or by this one again.
@@ -134,22 +136,22 @@ impl<'a> Takeover<'a> {
         self.core.pushes.forget_giving_up(session);
         let attachment = self.core.attachments.of(session);
         match attachment.map(|attachment| attachment.evidence.judge(&state, attachment.away)) {
-            Some(Loss::Reclaim) => {
+            Some(LostClaimAction::Reclaim) => {
                 if state.session.presence != Presence::Attached {
                     self.core.queues.push(CoreEvent::NeverGone { session: state.session.clone() });
                     self.core.attachments.note_parting(session, Parting::Lost); // The winner never had the client.
                 }
                 self.release(now); // That node hands the session back.
-                Evidence::mark_weak(&mut state, self.core.id);
+                ConnectionClaim::mark_weak(&mut state, self.core.id);
                 state.session.presence = Presence::Attached;
                 let claim = self.claim(state, now);
                 if let Some(attachment) = self.core.attachments.of_mut(session) {
-                    attachment.evidence = Evidence::new(claim.epoch, true);
+                    attachment.evidence = ConnectionClaim::new(claim.epoch, true);
                 }
                 self.begin(claim, winner, now);
             }
-            Some(Loss::Reconnect) => self.let_go(Ended::Resumed, now),
-            Some(Loss::Superseded) | None => self.let_go(Ended::Superseded, now),
+            Some(LostClaimAction::Reconnect) => self.let_go(Ended::Resumed, now),
+            Some(LostClaimAction::Superseded) | None => self.let_go(Ended::Superseded, now),
         }
     }
 
@@ -170,7 +172,7 @@ impl<'a> Takeover<'a> {
             fence.handle_released(peer, &released, &core.peers, now);
         }
         wait.running.merge(released.running);
-        Turns::of(core, *session).look(now);
+        PushScheduler::of(core, *session).advance(now);
     }
 
     /// Answers a query that has come from `peer`, or passes it on.
@@ -189,7 +191,7 @@ impl<'a> Takeover<'a> {
                 core.replica.note_work(*session);
             }
             core.waits.raise(*session, &core.peers, now).give_way();
-            Turns::of(core, *session).look(now);
+            PushScheduler::of(core, *session).advance(now);
         }
         let mut answer = query.answer(core.replica.awaited_by(*session, claim));
         answer.running = self.own_runs();
@@ -210,7 +212,7 @@ impl<'a> Takeover<'a> {
         let Some(fence) = core.waits.fence_mut(*session) else { return };
         fence.handle_answer(answer.from, answer.number, &answer.awaited);
         core.waits.entry(*session).running.merge(answer.running);
-        Turns::of(core, *session).look(now);
+        PushScheduler::of(core, *session).advance(now);
     }
 
     /// Ends the connection of a session that another node has won.
@@ -232,7 +234,7 @@ impl<'a> Takeover<'a> {
 
     /// Tells the new owner how far the client has read. Hands the right to run pushes over, if this node has it.
     fn release(&mut self, now: Instant) {
-        let is_in_doubt = Turns::of(self.core, self.session).is_in_doubt(now);
+        let is_in_doubt = PushScheduler::of(self.core, self.session).is_in_doubt(now);
         let running = self.own_runs();
         let Self { core, session } = self;
         core.waits.confirmed.remove(session);

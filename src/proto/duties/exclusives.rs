@@ -10,7 +10,7 @@ use std::{
 };
 
 use super::{
-    lease::{ANSWER_TIMEOUT, Claim, Holder, Lease},
+    lease::{ANSWER_TIMEOUT, Lease, LeaseHolder, LeaseRank},
     reader_record::ReaderRecord,
 };
 use crate::{
@@ -114,7 +114,7 @@ impl Exclusives {
     }
 
     /// Returns the claim with which a subscription reads.
-    pub(in crate::proto) fn held(&self, key: SubscriptionKey) -> Option<Claim> {
+    pub(in crate::proto) fn held(&self, key: SubscriptionKey) -> Option<LeaseRank> {
         self.all.get(&key)?.lease.held()
     }
 
@@ -157,17 +157,17 @@ impl Exclusives {
         replica: &Replica,
         peers: &Peers,
         now: Instant,
-    ) -> Holder {
+    ) -> LeaseHolder {
         let is_early =
             peers.liveness.is_alone() && self.expects_peers_until.is_some_and(|until| now < until);
         match known.filter(|(_, value)| value.is_taken).map(|(record, _)| record.by.origin) {
-            Some(node) if node == replica.origins().own() => Holder::This,
-            Some(node) if peers.liveness.is_live(node) => Holder::Other,
-            Some(node) if !has_gone(node, replica, peers) => Holder::Unknown,
+            Some(node) if node == replica.origins().own() => LeaseHolder::This,
+            Some(node) if peers.liveness.is_live(node) => LeaseHolder::Other,
+            Some(node) if !has_gone(node, replica, peers) => LeaseHolder::Unknown,
             _ if is_early || known.is_none() && !peers.is_caught_up(replica.applied()) => {
-                Holder::Unknown
+                LeaseHolder::Unknown
             }
-            _ => Holder::Nobody,
+            _ => LeaseHolder::Nobody,
         }
     }
 

@@ -39,19 +39,19 @@ enum State {
     Free(Instant),
     Claimed {
         by: MessageId,
-        claim: Claim,
+        claim: LeaseRank,
         since: Instant,
     },
-    Holding(Claim),
+    Holding(LeaseRank),
     /// It holds the lease, but a node that is gone may have had a higher epoch.
-    Outdated(Claim),
+    Outdated(LeaseRank),
 }
 
 /// The rank of a claim. It follows the time of day, so that it also grows if a whole cluster loses its memory.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct Claim(u64);
+pub(crate) struct LeaseRank(u64);
 
-impl Claim {
+impl LeaseRank {
     /// A record with a lower number was set by a node that knew of no claim.
     pub(crate) const LOWEST_NUMBER: u64 = 1 << 16;
 
@@ -77,7 +77,7 @@ impl Claim {
 
 /// Who holds a lease, according to its record.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Holder {
+pub(crate) enum LeaseHolder {
     Nobody,
     /// A node that this one has not met yet, or any node while this one has not caught up.
     Unknown,
@@ -87,7 +87,7 @@ pub(crate) enum Holder {
 
 /// What a node must do about a lease.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Step {
+pub(crate) enum LeaseAction {
     Wait,
     /// Set the record, and call [`Lease::handle_claim`].
     Claim,
@@ -100,36 +100,37 @@ impl Lease {
     /// them have this node's claim, and this node has what they did before.
     pub(crate) fn decide(
         &mut self,
-        holder: Holder,
+        holder: LeaseHolder,
         rank: u32,
         is_answered: bool,
         now: Instant,
-    ) -> Step {
+    ) -> LeaseAction {
         match (holder, &self.0) {
-            (Holder::Other, _) => {
+            (LeaseHolder::Other, _) => {
                 self.0 = State::Waiting;
-                Step::Wait
+                LeaseAction::Wait
             }
-            (Holder::This, State::Holding(_) | State::Outdated(_)) => Step::GoOn,
-            (Holder::This, &State::Claimed { claim, since, .. }) => {
+            (LeaseHolder::This, State::Holding(_) | State::Outdated(_)) => LeaseAction::GoOn,
+            (LeaseHolder::This, &State::Claimed { claim, since, .. }) => {
                 if !is_answered && now < since + ANSWER_TIMEOUT {
-                    return Step::Wait;
+                    return LeaseAction::Wait;
                 }
                 self.0 = State::Holding(claim);
-                Step::Begin
+                LeaseAction::Begin
             }
             (_, state) => {
                 let since = if let State::Free(since) = state { *since } else { now };
                 self.0 = State::Free(since);
-                let doubt = if holder == Holder::Unknown { ANSWER_TIMEOUT } else { Duration::ZERO };
+                let doubt =
+                    if holder == LeaseHolder::Unknown { ANSWER_TIMEOUT } else { Duration::ZERO };
                 let is_due = now >= since + doubt + WAIT_PER_RANK * rank.min(MAX_RANK);
-                if is_due { Step::Claim } else { Step::Wait }
+                if is_due { LeaseAction::Claim } else { LeaseAction::Wait }
             }
         }
     }
 
     /// Notes the operation with which this node has claimed the lease.
-    pub(crate) fn handle_claim(&mut self, by: MessageId, claim: Claim, now: Instant) {
+    pub(crate) fn handle_claim(&mut self, by: MessageId, claim: LeaseRank, now: Instant) {
         self.0 = State::Claimed { by, claim, since: now };
     }
 
@@ -139,7 +140,7 @@ impl Lease {
     }
 
     /// Returns the claim with which this node holds the lease.
-    pub(crate) fn held(&self) -> Option<Claim> {
+    pub(crate) fn held(&self) -> Option<LeaseRank> {
         if let State::Holding(claim) | State::Outdated(claim) = self.0 { Some(claim) } else { None }
     }
 
@@ -169,15 +170,16 @@ mod tests {
 
     #[test]
     fn a_node_begins_only_once_its_claim_is_answered_and_has_won() {
-        for (holder, step, epoch) in
-            [(Holder::This, Step::Begin, Some(Claim(7))), (Holder::Other, Step::Wait, None)]
-        {
+        for (holder, step, epoch) in [
+            (LeaseHolder::This, LeaseAction::Begin, Some(LeaseRank(7))),
+            (LeaseHolder::Other, LeaseAction::Wait, None),
+        ] {
             let (mut lease, start) = (Lease::default(), start());
-            assert_eq!(lease.decide(Holder::Nobody, 1, true, start), Step::Wait);
+            assert_eq!(lease.decide(LeaseHolder::Nobody, 1, true, start), LeaseAction::Wait);
             let now = start + WAIT_PER_RANK;
-            assert_eq!(lease.decide(Holder::Nobody, 1, true, now), Step::Claim);
-            lease.handle_claim(CLAIM, Claim(7), now);
-            assert_eq!(lease.decide(Holder::This, 1, false, now), Step::Wait);
+            assert_eq!(lease.decide(LeaseHolder::Nobody, 1, true, now), LeaseAction::Claim);
+            lease.handle_claim(CLAIM, LeaseRank(7), now);
+            assert_eq!(lease.decide(LeaseHolder::This, 1, false, now), LeaseAction::Wait);
             assert_eq!((lease.decide(holder, 1, true, now), lease.held()), (step, epoch));
         }
     }
@@ -185,7 +187,10 @@ mod tests {
     #[test]
     fn an_unknown_holder_has_time_to_appear() {
         let (mut lease, now) = (Lease::default(), start());
-        assert_eq!(lease.decide(Holder::Unknown, 0, true, now), Step::Wait);
-        assert_eq!(lease.decide(Holder::Unknown, 0, true, now + ANSWER_TIMEOUT), Step::Claim);
+        assert_eq!(lease.decide(LeaseHolder::Unknown, 0, true, now), LeaseAction::Wait);
+        assert_eq!(
+            lease.decide(LeaseHolder::Unknown, 0, true, now + ANSWER_TIMEOUT),
+            LeaseAction::Claim
+        );
     }
 }

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use serde::Deserialize;
 
-use super::lease::Claim;
+use super::lease::LeaseRank;
 use crate::proto::{Position, Record, Replica, replication::records::SUBSCRIPTION};
 
 /// The value of an exclusive subscription's replicated record.
@@ -35,7 +35,7 @@ impl ReaderRecord {
         let (handled, is_taken) = Deserialize::deserialize(&mut arrays).ok()?;
         // Versions up to `784da0be` neither write nor read the second array.
         let (epoch, ahead) = Deserialize::deserialize(&mut arrays).unwrap_or_default();
-        Some(Self { handled, is_taken, epoch: Claim::MAX_EPOCH.min(epoch), ahead })
+        Some(Self { handled, is_taken, epoch: LeaseRank::MAX_EPOCH.min(epoch), ahead })
     }
 
     /// Returns the value that the record `name` must have once `arriving` is merged. Returns `None` if that is simply
@@ -54,7 +54,7 @@ impl ReaderRecord {
         value.epoch = value.epoch.max(lost.epoch);
         value.ahead.merge(&lost.ahead);
         // A node that knew no record has begun where it liked, and may have skipped messages.
-        if loser.by.origin != winner.by.origin && loser.number >= Claim::LOWEST_NUMBER {
+        if loser.by.origin != winner.by.origin && loser.number >= LeaseRank::LOWEST_NUMBER {
             value.ahead.merge(&lost.handled);
         }
         replica.strip(&mut value.ahead);

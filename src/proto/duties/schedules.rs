@@ -33,7 +33,7 @@ const LONGEST: Duration = Duration::from_secs(100 * 365 * 86_400);
 
 /// A message that is published later.
 #[derive(Debug, Deserialize, Serialize)]
-pub(in crate::proto) struct Plan {
+pub(in crate::proto) struct ScheduleRecord {
     pub(in crate::proto) topic: TopicName,
     /// How long after the record was set the message is published.
     delay: Duration,
@@ -69,8 +69,8 @@ pub struct Scheduled<'a> {
 
 /// A message that this node must publish now.
 #[derive(Debug)]
-pub(in crate::proto) struct Due {
-    pub(in crate::proto) plan: Plan,
+pub(in crate::proto) struct DueMessage {
+    pub(in crate::proto) plan: ScheduleRecord,
     pub(in crate::proto) message: Message,
     /// When it was due.
     pub(in crate::proto) at: Instant,
@@ -91,7 +91,7 @@ impl Schedules {
 
     /// Notes when a message is due, after its record has changed.
     pub(in crate::proto) fn handle_record(&mut self, name: &Arc<str>, records: &Records) {
-        match Due::read(name, records) {
+        match DueMessage::read(name, records) {
             Some(due) => self.timers.set(Arc::clone(name), due.at),
             None => self.timers.clear(name),
         }
@@ -114,8 +114,8 @@ impl Schedules {
         records: &Records,
         liveness: &Liveness,
         now: Instant,
-    ) -> Option<Due> {
-        let Some(due) = Due::read(name, records) else {
+    ) -> Option<DueMessage> {
+        let Some(due) = DueMessage::read(name, records) else {
             self.timers.clear(name);
             return None;
         };
@@ -150,7 +150,7 @@ impl Schedules {
     ) {
         let records = replica.records().iter().filter(|(name, _)| name.starts_with(SCHEDULE));
         let dated = records.filter_map(|(name, record)| {
-            let (plan, _) = Plan::decode(record.value.as_ref()?)?;
+            let (plan, _) = ScheduleRecord::decode(record.value.as_ref()?)?;
             let since = match stored_for(record.by) {
                 Some(time) => record.since.checked_sub(time)?,
                 None => now.checked_sub(today.saturating_sub(plan.set_at?))?,
@@ -168,17 +168,18 @@ impl Schedules {
         after: &str,
     ) -> impl Iterator<Item = Scheduled<'a>> {
         records.of_kind(SCHEDULE, after).filter_map(|(key, record, value)| {
-            let (Plan { topic, delay, period, turn, .. }, _) = Plan::decode(value)?;
+            let (ScheduleRecord { topic, delay, period, turn, .. }, _) =
+                ScheduleRecord::decode(value)?;
             let (_, name) = key.split_once('\n')?;
             Some(Scheduled { key, topic, name, due: record.since + delay, period, published: turn })
         })
     }
 }
 
-impl Due {
+impl DueMessage {
     fn read(name: &str, records: &Records) -> Option<Self> {
         let (record, value) = records.get(name)?;
-        let (plan, message) = Plan::decode(value)?;
+        let (plan, message) = ScheduleRecord::decode(value)?;
         Some(Self { at: record.since + plan.delay, plan, message })
     }
 
@@ -200,11 +201,14 @@ impl Due {
         let period_nanos = period.as_nanos().max(1);
         let delay = period.saturating_sub(Duration::from_nanos((late_nanos % period_nanos) as u64));
         let turn = self.plan.turn.saturating_add(1 + (late_nanos / period_nanos) as u64);
-        Some(Plan { delay, turn, set_at: today, ..self.plan }.encode(self.message.as_bytes()))
+        Some(
+            ScheduleRecord { delay, turn, set_at: today, ..self.plan }
+                .encode(self.message.as_bytes()),
+        )
     }
 }
 
-impl Plan {
+impl ScheduleRecord {
     /// Plans a message that the operation `accepted` will schedule.
     pub(in crate::proto) fn new(
         topic: TopicName,
@@ -258,7 +262,7 @@ mod tests {
     #[test]
     fn a_late_repetition_keeps_its_rhythm_and_has_a_new_key() {
         let (message, period, at) = (Message::text("tick"), Duration::from_secs(10), start());
-        let plan = Plan::new(
+        let plan = ScheduleRecord::new(
             TopicName::parse("/a").unwrap(),
             &message,
             period,
@@ -266,11 +270,11 @@ mod tests {
             id(1, 0),
             None,
         );
-        let first = Due { plan, message, at };
+        let first = DueMessage { plan, message, at };
         let cause = first.cause();
         let value = first.repetition(None, at + Duration::from_secs(33)).unwrap();
-        let (plan, message) = Plan::decode(&value).unwrap();
+        let (plan, message) = ScheduleRecord::decode(&value).unwrap();
         assert_eq!((plan.delay, message.as_text()), (Duration::from_secs(7), Some("tick")));
-        assert_ne!(Due { plan, message, at }.cause(), cause);
+        assert_ne!(DueMessage { plan, message, at }.cause(), cause);
     }
 }

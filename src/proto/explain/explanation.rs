@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     id::{MessageId, NodeId, SessionId, TopicName},
-    proto::{DropCause, Ending, InTopic, Kept, Step, Testimony, What},
+    proto::{DeliveryFacts, DropCause, Ending, InTopic, Kept, Step, What},
 };
 
 /// The outcome of a message for a session.
@@ -90,43 +90,43 @@ impl Explanation {
     /// Combines the testimonies of several nodes. `unanswered` lists the nodes that did not answer.
     ///
     /// A node that does not know the message cannot testify about the session's topics. So the
-    /// caller first asks a node that knows the message, and passes its [topic](Testimony::topic) on
+    /// caller first asks a node that knows the message, and passes its [topic](DeliveryFacts::topic) on
     /// to the others.
     pub fn of(
         message: MessageId,
         session: SessionId,
-        testimonies: &[Testimony],
+        all_facts: &[DeliveryFacts],
         unanswered: Vec<NodeId>,
     ) -> Self {
-        let owner = testimonies.iter().find(|witness| witness.owner == Some(witness.node));
-        let evidence = Evidence { message, all: testimonies, unanswered: &unanswered, owner };
+        let owner = all_facts.iter().find(|witness| witness.owner == Some(witness.node));
+        let evidence = CollectedFacts { message, all: all_facts, unanswered: &unanswered, owner };
         let (outcome, sentence) = evidence.decide();
         let mut steps: Vec<_> =
-            testimonies.iter().flat_map(|witness| witness.steps.clone()).collect();
+            all_facts.iter().flat_map(|witness| witness.steps.clone()).collect();
         steps.sort_by_key(|step| step.at_ms);
-        let keeps = |witness: &&Testimony| witness.kept == Kept::Still;
+        let keeps = |witness: &&DeliveryFacts| witness.kept == Kept::Still;
         let mut kept_on: Vec<_> =
-            testimonies.iter().filter(keeps).map(|witness| witness.node).collect();
+            all_facts.iter().filter(keeps).map(|witness| witness.node).collect();
         kept_on.sort_unstable();
-        let topic = testimonies.iter().find_map(|witness| witness.topic.clone());
+        let topic = all_facts.iter().find_map(|witness| witness.topic.clone());
         Self { message, session, outcome, sentence, topic, kept_on, steps, unanswered }
     }
 }
 
 /// All testimonies about one message and session, with the session owner's singled out.
-struct Evidence<'a> {
+struct CollectedFacts<'a> {
     message: MessageId,
-    all: &'a [Testimony],
+    all: &'a [DeliveryFacts],
     unanswered: &'a [NodeId],
     /// The testimony of the node that owns the session, if it answered.
-    owner: Option<&'a Testimony>,
+    owner: Option<&'a DeliveryFacts>,
 }
 
 type Decision = (Outcome, String);
 
 const WITHDRAWN: Ending = Ending::Dropped(DropCause::Withdrawn);
 
-impl Evidence<'_> {
+impl CollectedFacts<'_> {
     /// Decides the outcome. The checks run in order of precedence, and the first match wins.
     fn decide(&self) -> Decision {
         if self.has_step(What::Confirmed) {
@@ -186,9 +186,9 @@ impl Evidence<'_> {
     /// Decides the outcome when no node that answered has or remembers the message.
     fn unheard(&self) -> Decision {
         let origin = self.all.iter().find(|witness| witness.node == self.message.origin);
-        let is_lost = |witness: &&Testimony| witness.is_lost && witness.seat == InTopic::In;
+        let is_lost = |witness: &&DeliveryFacts| witness.is_lost && witness.seat == InTopic::In;
         let is_gone = self.all.iter().all(|witness| !witness.origin_lives);
-        let knows_origin = |witness: &Testimony| witness.knows_origin;
+        let knows_origin = |witness: &DeliveryFacts| witness.knows_origin;
         if self.all.iter().filter(is_lost).any(|witness| !witness.is_past) {
             self.certain(Outcome::Gap)
         } else if self.all.iter().any(|witness| is_lost(&witness)) {
@@ -295,7 +295,7 @@ impl Evidence<'_> {
 
     /// Returns whether the session's delivery history is complete since the message was stored:
     /// each node that owned the session since then reports that it remembers everything.
-    fn has_all_of(&self, owner: &Testimony) -> bool {
+    fn has_all_of(&self, owner: &DeliveryFacts) -> bool {
         let is_told =
             |node| self.all.iter().any(|witness| witness.node == node && witness.is_complete);
         let mut others = self.other_owners();
@@ -322,7 +322,7 @@ impl Evidence<'_> {
     /// not moved since the message was stored. Otherwise a node that did not know the session may have dropped
     /// the message.
     fn is_vouched_for(&self) -> bool {
-        let knew_both = |witness: &Testimony| is_heard(witness) && witness.seat == InTopic::In;
+        let knew_both = |witness: &DeliveryFacts| is_heard(witness) && witness.seat == InTopic::In;
         self.all.iter().any(knew_both) || self.other_owners().next().is_none()
     }
 
@@ -349,7 +349,7 @@ impl Evidence<'_> {
 
     /// Decides the outcome when the client was notified that the message is gone. The node that
     /// notified it knows why.
-    fn gone(&self, told: &Testimony) -> Decision {
+    fn gone(&self, told: &DeliveryFacts) -> Decision {
         let loss = loss_of(told).or_else(|| self.all.iter().find_map(loss_of));
         self.certain(loss.unwrap_or(Outcome::Gap))
     }
@@ -380,27 +380,27 @@ impl Evidence<'_> {
     }
 }
 
-fn has(testimony: &Testimony, what: What) -> bool {
-    testimony.steps.iter().any(|step| step.what == what)
+fn has(facts: &DeliveryFacts, what: What) -> bool {
+    facts.steps.iter().any(|step| step.what == what)
 }
 
-fn joined_behind(testimony: &Testimony) -> bool {
+fn joined_behind(facts: &DeliveryFacts) -> bool {
     let is_behind = |step: &Step| matches!(step.what, What::Joined { behind: Some(true) | None });
-    testimony.steps.iter().any(is_behind)
+    facts.steps.iter().any(is_behind)
 }
 
 /// Returns whether the node had the message and remembers it.
-fn is_heard(testimony: &Testimony) -> bool {
-    matches!(testimony.kept, Kept::Ended(_) | Kept::Still)
+fn is_heard(facts: &DeliveryFacts) -> bool {
+    matches!(facts.kept, Kept::Ended(_) | Kept::Still)
 }
 
-fn has_ended(testimony: &Testimony) -> bool {
-    matches!(testimony.kept, Kept::Ended(_))
+fn has_ended(facts: &DeliveryFacts) -> bool {
+    matches!(facts.kept, Kept::Ended(_))
 }
 
 /// Returns how the node lost the message, if it dropped it before all recipients had it.
-fn loss_of(testimony: &Testimony) -> Option<Outcome> {
-    match testimony.kept {
+fn loss_of(facts: &DeliveryFacts) -> Option<Outcome> {
+    match facts.kept {
         Kept::Ended(Ending::Expired) => Some(Outcome::Expired),
         Kept::Ended(WITHDRAWN) => Some(Outcome::Withdrawn),
         Kept::Ended(Ending::Dropped(cause)) => Some(Outcome::Dropped(cause)),

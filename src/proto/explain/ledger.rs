@@ -15,7 +15,7 @@ use crate::{
     id::{MessageId, NodeId, TopicName},
     proto::{
         Accounting, DropCause, Ending, Entry, Position, Recipients, Tally,
-        membership::news::EventQueue, tools::id_map::IdMap,
+        membership::events::EventQueue, tools::id_map::IdMap,
     },
 };
 

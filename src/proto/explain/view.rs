@@ -9,7 +9,7 @@ mod explain;
 
 use std::{ops::Bound, time::Instant};
 
-use super::flight::Flight;
+use super::flight_recorder::FlightRecorder;
 #[cfg(feature = "control")]
 use crate::id::Principal;
 use crate::{
@@ -38,7 +38,7 @@ pub struct View<'a> {
     pub(in crate::proto) attachments: &'a Attachments,
     pub(in crate::proto) deadlines: &'a Deadlines<SessionId>,
     pub(in crate::proto) subscriptions: &'a Subscriptions,
-    pub(in crate::proto) flight: &'a Flight,
+    pub(in crate::proto) flight_recorder: &'a FlightRecorder,
     pub(in crate::proto) sync: &'a SyncState,
 }
 
@@ -103,7 +103,7 @@ impl<'a> View<'a> {
 
     /// Returns the counts of deliveries to sessions, as far as [they are counted](crate::proto::Core::count_deliveries).
     pub fn deliveries(&self) -> Deliveries {
-        self.flight.counted
+        self.flight_recorder.counted
     }
 
     /// Returns when a message was stored here, if that is remembered.
@@ -227,7 +227,7 @@ impl View<'_> {
         let messages = topics.messages();
         let log_bytes = topics.bytes();
         let mut usage = Usage { messages, log_bytes, ..Usage::default() };
-        (usage.remembered, usage.remembered_deliveries) = self.flight.lengths();
+        (usage.remembered, usage.remembered_deliveries) = self.flight_recorder.lengths();
         usage.ended = topics.ledger.ended();
         for tail in self.peers.tails.iter() {
             usage.tail_ops = usage.tail_ops.max(tail.len());

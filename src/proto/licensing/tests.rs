@@ -16,7 +16,7 @@ const DETECTED: u64 = 2_000;
 struct Machine {
     licensing: Licensing,
     /// The claims that the node announced, one for each tick since it started.
-    said: Vec<Claim>,
+    said: Vec<SeatRequest>,
     started: u64,
     died: Option<u64>,
     /// True if the node announced that it leaves.
@@ -30,7 +30,7 @@ struct World {
     dice: Dice,
     start: Instant,
     now: u64,
-    allowance: Allowance,
+    allowance: SeatLimit,
     machines: Vec<Machine>,
     split: bool,
 }
@@ -38,7 +38,7 @@ struct World {
 impl World {
     fn new(seed: u64, limit: u32) -> Self {
         let limit = NonZeroU32::new(limit).unwrap();
-        let allowance = Allowance::new(limit, limit);
+        let allowance = SeatLimit::new(limit, limit);
         let (start, machines) = (start(), Vec::new());
         Self { dice: Dice::new(seed), start, now: 0, allowance, machines, split: false }
     }
@@ -107,7 +107,7 @@ impl World {
             let left: BTreeSet<_> = left.map(|other| other.licensing.own).collect();
             let Machine { licensing, said, is_honest, .. } = &mut self.machines[at];
             licensing.handle_members(&live, |node| left.contains(&node), now);
-            let any = Allowance::new(NonZeroU32::MAX, NonZeroU32::MAX);
+            let any = SeatLimit::new(NonZeroU32::MAX, NonZeroU32::MAX);
             licensing.set_allowance(if *is_honest { self.allowance } else { any });
             licensing.handle_timeout(now);
             said.push(licensing.claim().clone());
@@ -116,7 +116,7 @@ impl World {
             let Machine { licensing, died, is_honest, .. } = &self.machines[at];
             let is_over = matches!(
                 licensing.standing(),
-                Standing::Refused { .. } | Standing::Exceeded { .. }
+                SeatState::Refused { .. } | SeatState::Exceeded { .. }
             );
             if is_over && died.is_none() && *is_honest {
                 self.leave(at);
@@ -125,7 +125,7 @@ impl World {
     }
 
     /// Returns the nodes that one node believes to be alive, with what they announced a while ago.
-    fn seen_by(&self, a: usize) -> BTreeMap<NodeId, Claim> {
+    fn seen_by(&self, a: usize) -> BTreeMap<NodeId, SeatRequest> {
         let one = &self.machines[a];
         let refused = one.licensing.refused(self.instant());
         let said = |(b, other): (usize, &Machine)| {
@@ -143,7 +143,7 @@ impl World {
         self.machines.iter().enumerate().filter_map(said).collect()
     }
 
-    fn standing(&self, at: usize) -> Standing {
+    fn standing(&self, at: usize) -> SeatState {
         self.machines[at].licensing.standing()
     }
 
@@ -156,7 +156,7 @@ impl World {
 
     fn active(&self) -> BTreeSet<usize> {
         let is_active = |machine: &Machine| {
-            machine.died.is_none() && machine.licensing.standing() == Standing::Active
+            machine.died.is_none() && machine.licensing.standing() == SeatState::Active
         };
         (0..self.machines.len()).filter(|&at| is_active(&self.machines[at])).collect()
     }
@@ -190,7 +190,7 @@ fn a_late_node_is_refused_and_learns_how_many_are_active() {
         let late = world.join();
         world.run(5_000);
         assert_eq!(world.active(), (0..late).collect());
-        assert_eq!(world.standing(late), Standing::Refused { active: limit });
+        assert_eq!(world.standing(late), SeatState::Refused { active: limit });
     }
 }
 
@@ -206,7 +206,7 @@ fn a_newcomer_that_has_started_earlier_takes_no_place_from_an_active_node() {
         Licensing::new(own, world.allowance, false, 1, world.instant());
     world.run(60_000);
     assert_eq!(world.active(), BTreeSet::from([0, 1]));
-    assert_eq!(world.standing(late), Standing::Refused { active: 2 });
+    assert_eq!(world.standing(late), SeatState::Refused { active: 2 });
 }
 
 #[test]
@@ -238,9 +238,9 @@ fn a_node_has_a_spare_seat_for_ten_minutes_and_then_waits_for_a_regular_one() {
     let fourth = world.stand_by();
     world.run(587_000);
     assert_eq!(world.active(), BTreeSet::from([0, spare]));
-    assert_eq!(world.standing(third), Standing::Refused { active: 2 });
+    assert_eq!(world.standing(third), SeatState::Refused { active: 2 });
     world.run(30_000);
-    assert_eq!(world.standing(spare), Standing::Standby { active: 1 });
+    assert_eq!(world.standing(spare), SeatState::Standby { active: 1 });
     assert_eq!(world.active(), BTreeSet::from([0]), "no standby inherits the spare seat");
     world.leave(fourth);
     world.leave(0);
@@ -289,7 +289,7 @@ fn only_one_standby_node_takes_a_place_that_becomes_free() {
         world.stand_by();
         world.run(100_000);
         assert_eq!(world.active(), BTreeSet::from([0, 1]));
-        assert_eq!(world.standing(2), Standing::Standby { active: 2 });
+        assert_eq!(world.standing(2), SeatState::Standby { active: 2 });
         if leaves {
             world.leave(0)
         } else {
@@ -332,11 +332,11 @@ fn an_expired_licence_keeps_active_nodes_and_admits_a_node_only_to_an_empty_clus
         world.join();
     }
     world.run(5_000);
-    world.allowance = Allowance { joining: NonZeroU32::MIN, ..world.allowance };
+    world.allowance = SeatLimit { joining: NonZeroU32::MIN, ..world.allowance };
     let late = world.join();
     world.run(100_000);
     assert_eq!(world.active(), BTreeSet::from([0, 1, 2]));
-    assert_eq!(world.standing(late), Standing::Refused { active: 3 });
+    assert_eq!(world.standing(late), SeatState::Refused { active: 3 });
     (0..3).for_each(|at| world.leave(at));
     world.run(1_000);
     let first = world.join();
@@ -417,16 +417,16 @@ fn the_limit_holds_while_nodes_join_die_and_are_partitioned() {
 
 #[test]
 fn a_node_waits_for_the_claims_of_members_that_it_knows_of_but_not_for_ever() {
-    let (one, begin) = (Allowance::new(NonZeroU32::MIN, NonZeroU32::MIN), start());
+    let (one, begin) = (SeatLimit::new(NonZeroU32::MIN, NonZeroU32::MIN), start());
     let at = |seconds| begin + Duration::from_secs(seconds);
     let mut first = Licensing::new(NodeId::from_bits(1), one, false, 1, begin);
     (1..=2).for_each(|second| first.handle_timeout(at(second)));
-    assert_eq!(first.standing(), Standing::Active);
-    for (is_heard, end) in [(true, Standing::Refused { active: 1 }), (false, Standing::Active)] {
+    assert_eq!(first.standing(), SeatState::Active);
+    for (is_heard, end) in [(true, SeatState::Refused { active: 1 }), (false, SeatState::Active)] {
         let mut late = Licensing::new(NodeId::from_bits(2), one, false, 2, begin);
         late.set_expecting(true);
         (1..10).for_each(|second| late.handle_timeout(at(second)));
-        assert_eq!(late.standing(), Standing::Discovering);
+        assert_eq!(late.standing(), SeatState::Discovering);
         if is_heard {
             late.handle_members(&[(first.own, first.claim().clone())].into(), |_| false, at(10));
             late.set_expecting(false);
@@ -440,15 +440,15 @@ fn a_node_waits_for_the_claims_of_members_that_it_knows_of_but_not_for_ever() {
 fn a_standby_that_has_heard_a_wrong_clock_ranks_behind_the_node_that_it_has_lost() {
     let [serving, waiting, wrong] = [1, 2, 3].map(NodeId::from_bits);
     let (one, start) = (NonZeroU32::MIN, start());
-    let mut standby = Licensing::new(waiting, Allowance::new(one, one), true, 2_000, start);
-    let seated: Claim = "1000,1,1".parse().unwrap();
-    let both = [(serving, seated.clone()), (wrong, Claim::new(5))].into();
+    let mut standby = Licensing::new(waiting, SeatLimit::new(one, one), true, 2_000, start);
+    let seated: SeatRequest = "1000,1,1".parse().unwrap();
+    let both = [(serving, seated.clone()), (wrong, SeatRequest::new(5))].into();
     let nobody = BTreeMap::new();
     for second in 0..10 {
         let now = start + Duration::from_secs(second);
         standby.handle_members(if second < 5 { &both } else { &nobody }, |_| false, now);
         standby.handle_timeout(now);
     }
-    assert_eq!(standby.standing(), Standing::Active);
+    assert_eq!(standby.standing(), SeatState::Active);
     assert!(standby.claim().place(waiting) > seated.place(serving));
 }

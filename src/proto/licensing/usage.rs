@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Allowance, SPARE_FOR};
+use super::{SPARE_FOR, SeatLimit};
 
 /// How long a count above the limit must last before it is believed. A node may learn of a successor
 /// before it notices the death of the seat's last holder.
@@ -21,7 +21,7 @@ pub struct Usage {
 
 impl Usage {
     /// Notes how many nodes serve now.
-    pub fn observe(&mut self, used: u32, allowance: Allowance, now: Instant) {
+    pub fn observe(&mut self, used: u32, allowance: SeatLimit, now: Instant) {
         let seats = allowance.joining.get();
         let most = seats.saturating_add(allowance.spare);
         self.used = used;
@@ -66,8 +66,8 @@ mod tests {
 
     use super::{super::tests::start, *};
 
-    fn one_seat(spare: u32) -> Allowance {
-        Allowance::new(NonZeroU32::MIN, NonZeroU32::MIN).with_spare(spare)
+    fn one_seat(spare: u32) -> SeatLimit {
+        SeatLimit::new(NonZeroU32::MIN, NonZeroU32::MIN).with_spare(spare)
     }
 
     #[test]

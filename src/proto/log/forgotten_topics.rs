@@ -15,7 +15,7 @@ use crate::{
 /// Private topics are not remembered: they disappear with their sessions.
 #[derive(Debug, Default)]
 pub(crate) struct ForgottenTopics {
-    topics: BTreeMap<TopicName, (u64, Gone)>,
+    topics: BTreeMap<TopicName, (u64, DropPositions)>,
     /// The topics, in the order in which they were forgotten.
     order: BTreeMap<u64, TopicName>,
     turn: u64,
@@ -27,7 +27,7 @@ impl ForgottenTopics {
     const MAX: usize = 4_096;
 
     /// Saves the drop positions of a topic that is being removed.
-    pub(crate) fn remember(&mut self, topic: &TopicName, gone: Gone) {
+    pub(crate) fn remember(&mut self, topic: &TopicName, gone: DropPositions) {
         if gone.is_nothing() || topic.private_session().is_some() {
             return;
         }
@@ -46,28 +46,28 @@ impl ForgottenTopics {
     }
 
     /// Removes and returns the drop positions of a topic that is being opened.
-    pub(crate) fn take(&mut self, topic: &TopicName) -> Gone {
+    pub(crate) fn take(&mut self, topic: &TopicName) -> DropPositions {
         let Some((turn, gone)) = self.topics.remove(topic) else {
-            return Gone::default();
+            return DropPositions::default();
         };
         self.order.remove(&turn);
         gone
     }
 
     /// Updates the record of how far a removed topic's messages were dropped, without creating the topic again.
-    pub(crate) fn update(&mut self, topic: &TopicName, change: impl FnOnce(&mut Gone)) {
+    pub(crate) fn update(&mut self, topic: &TopicName, change: impl FnOnce(&mut DropPositions)) {
         let mut gone = self.take(topic);
         change(&mut gone);
         self.remember(topic, gone);
     }
 
     /// Returns the drop positions of a topic.
-    pub(crate) fn get(&self, topic: &TopicName) -> Option<&Gone> {
+    pub(crate) fn get(&self, topic: &TopicName) -> Option<&DropPositions> {
         self.topics.get(topic).map(|(_, gone)| gone)
     }
 
     /// Returns the drop positions of each topic.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&TopicName, &Gone)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&TopicName, &DropPositions)> {
         self.topics.iter().map(|(topic, (_, gone))| (topic, gone))
     }
 
@@ -86,7 +86,7 @@ impl ForgottenTopics {
 
 /// The drop positions of a topic: up to where its messages were dropped, by reason.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Gone {
+pub(crate) struct DropPositions {
     /// The upper bound of the messages that were dropped although some session may have lacked them.
     pub(crate) lost: Position,
     /// The upper bound of the messages dropped because all sessions that this node knew had them.
@@ -99,7 +99,7 @@ pub(crate) struct Gone {
     pub(crate) last: LastDropped,
 }
 
-impl Gone {
+impl DropPositions {
     /// Returns the upper bound of all dropped messages, whatever the reason.
     pub(crate) fn passed(&self) -> Position {
         let mut passed = self.lost.clone();
@@ -226,8 +226,8 @@ mod tests {
         TopicName::parse(&format!("/{number}")).unwrap()
     }
 
-    fn lost(upto: u64) -> Gone {
-        let mut gone = Gone::default();
+    fn lost(upto: u64) -> DropPositions {
+        let mut gone = DropPositions::default();
         gone.lost.advance(ORIGIN, Seq::new(upto));
         gone
     }
@@ -238,7 +238,7 @@ mod tests {
         let [old, new] =
             [2, 3].map(|origin| MessageId::new(NodeId::from_bits(origin), Seq::new(7)));
         let reader = Position::from_iter([(PAST, Seq::new(100)), (new.origin, Seq::new(8))]);
-        let mut gone = Gone::default();
+        let mut gone = DropPositions::default();
         gone.handle_dropped(old, Time::NONE);
         gone.handle_passed(&Position::from_iter([(PAST, Seq::new(200))]));
         gone.handle_dropped(new, Time::NONE);

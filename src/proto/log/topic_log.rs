@@ -27,7 +27,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::forgotten_topics::Gone;
+use super::forgotten_topics::DropPositions;
 use crate::{
     id::{MessageId, Seq, SessionId, TopicName},
     message::Message,
@@ -74,7 +74,7 @@ pub struct TopicLog {
     /// The place of the oldest entry.
     start: Cursor,
     bytes: usize,
-    pub(in crate::proto) gone: Gone,
+    pub(in crate::proto) gone: DropPositions,
     /// Set when this node learns of sessions that lack messages which it already dropped as settled. Holds up to
     /// where they miss those, and the lowest position of those sessions.
     late: Option<Box<(Position, Position)>>,
@@ -97,7 +97,7 @@ pub struct TopicLog {
 
 impl TopicLog {
     /// Creates an empty log. `gone` holds the topic's earlier losses.
-    pub(in crate::proto) fn new(limits: LogLimits, history: History, gone: Gone) -> Self {
+    pub(in crate::proto) fn new(limits: LogLimits, history: History, gone: DropPositions) -> Self {
         Self {
             entries: VecDeque::new(),
             start: Cursor::default(),

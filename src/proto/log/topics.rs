@@ -27,7 +27,7 @@ use std::{
 use slab::Slab;
 
 use super::{
-    forgotten_topics::{ForgottenTopics, Gone},
+    forgotten_topics::{DropPositions, ForgottenTopics},
     idle_topics::IdleTopics,
 };
 use crate::{
@@ -37,14 +37,14 @@ use crate::{
         Recipients, Selection, Threshold, TopicLog, explain::ledger::Ledger,
     },
 };
-use index::{Guesses, TopicSet};
+use index::{NameCache, TopicSet};
 
 /// The topics of a node.
 #[derive(Debug)]
 pub struct Topics {
     slots: Slab<TopicState>,
     names: BTreeMap<TopicName, TopicKey>,
-    guesses: Guesses,
+    guesses: NameCache,
     /// How many topics are private.
     private: usize,
     /// The topics to check.
@@ -52,7 +52,7 @@ pub struct Topics {
     /// The topic that was checked last, in a round of checks that is under way.
     checked: Option<TopicKey>,
     /// The topics that keep only history.
-    resting: BTreeMap<TopicKey, Rest>,
+    resting: BTreeMap<TopicKey, HistoryOnlyTopic>,
     /// The sums of the message counts in `resting`.
     rested: (u64, u64),
     /// When to check each resting topic again.
@@ -78,7 +78,7 @@ impl Topics {
         Self {
             slots: Slab::new(),
             names: BTreeMap::new(),
-            guesses: Guesses::default(),
+            guesses: NameCache::default(),
             private: 0,
             due: TopicSet::default(),
             resting: BTreeMap::new(),
@@ -195,14 +195,16 @@ impl Topics {
             let counts = (stored.pending, published.pending);
             let until = topic.log.history_ends();
             self.rousing.extend(until.map(|until| (until, key)));
-            self.resting.insert(key, Rest { counts, until });
+            self.resting.insert(key, HistoryOnlyTopic { counts, until });
             self.rested = (self.rested.0 + counts.0, self.rested.1 + counts.1);
         }
     }
 
     /// Removes a topic from `resting`, and its messages from the sums.
     fn rouse(&mut self, key: TopicKey) {
-        if let Some(Rest { counts: (stored, published), until }) = self.resting.remove(&key) {
+        if let Some(HistoryOnlyTopic { counts: (stored, published), until }) =
+            self.resting.remove(&key)
+        {
             if let Some(until) = until {
                 self.rousing.remove(&(until, key));
             }
@@ -309,7 +311,7 @@ impl Topics {
     }
 
     /// Returns what a topic has dropped, as far as this is remembered.
-    pub(in crate::proto) fn gone(&self, topic: &TopicName) -> Option<&Gone> {
+    pub(in crate::proto) fn gone(&self, topic: &TopicName) -> Option<&DropPositions> {
         self.by_name(topic).map(|topic| &topic.log.gone).or_else(|| self.forgotten.get(topic))
     }
 
@@ -476,7 +478,10 @@ impl Topics {
     }
 
     /// Returns what the topics of a selection have dropped. Forgotten topics are included.
-    pub(in crate::proto) fn gone_of(&self, selection: &Selection) -> Vec<(&TopicName, &Gone)> {
+    pub(in crate::proto) fn gone_of(
+        &self,
+        selection: &Selection,
+    ) -> Vec<(&TopicName, &DropPositions)> {
         let open = self.selected(selection).into_iter();
         let open = open.map(|(_, topic)| (&topic.name, &topic.log.gone));
         open.chain(self.forgotten.iter().filter(|(name, _)| selection.includes(name))).collect()
@@ -513,7 +518,7 @@ impl Topics {
 
 /// A topic that keeps only history.
 #[derive(Debug)]
-struct Rest {
+struct HistoryOnlyTopic {
     /// Its message counts: all, and this node's own.
     counts: (u64, u64),
     /// When its oldest message is too old, if ever.
@@ -552,7 +557,7 @@ mod tests {
         topics.recount(1);
         assert_eq!((topics.messages(), topics.accounting().unaccounted()), (1, 0));
         topics.get_mut(key).log =
-            TopicLog::new(LogLimits::default(), History::NONE, Gone::default());
+            TopicLog::new(LogLimits::default(), History::NONE, DropPositions::default());
         topics.recount(1);
         assert_eq!((topics.messages(), topics.accounting().unaccounted()), (0, 1));
     }

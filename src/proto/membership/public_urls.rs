@@ -29,7 +29,7 @@ pub(crate) struct PublicUrls {
 
 /// Where a client is.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Vantage {
+pub(crate) enum ClientLocation {
     /// Anywhere, or behind a proxy.
     Remote,
     /// On this machine, which it calls by a loopback address.
@@ -38,7 +38,7 @@ pub(crate) enum Vantage {
     Localhost,
 }
 
-impl Vantage {
+impl ClientLocation {
     pub(crate) const ALL: [Self; 3] = [Self::Remote, Self::Loopback, Self::Localhost];
 }
 
@@ -77,22 +77,22 @@ impl PublicUrls {
     }
 
     /// Returns where a client is that has dialed this host and port, and shows no sign of a proxy.
-    pub(crate) fn vantage(&self, dialed: &str) -> Vantage {
+    pub(crate) fn location(&self, dialed: &str) -> ClientLocation {
         if !loopback_port(dialed).is_some_and(|port| self.own_ports.contains(&port)) {
-            Vantage::Remote
+            ClientLocation::Remote
         } else if dialed.starts_with("localhost") {
-            Vantage::Localhost
+            ClientLocation::Localhost
         } else {
-            Vantage::Loopback
+            ClientLocation::Loopback
         }
     }
 
-    pub(crate) fn view(&self, vantage: Vantage) -> Option<ClusterView> {
-        let urls = self.urls.iter().filter_map(|url| match vantage {
+    pub(crate) fn view(&self, location: ClientLocation) -> Option<ClusterView> {
+        let urls = self.urls.iter().filter_map(|url| match location {
             _ if loopback_port(url).is_none() => Some(url.clone()),
-            Vantage::Remote => None,
-            Vantage::Loopback => Some(url.clone()),
-            Vantage::Localhost => {
+            ClientLocation::Remote => None,
+            ClientLocation::Loopback => Some(url.clone()),
+            ClientLocation::Localhost => {
                 Some(url.replace("/127.0.0.1:", "/localhost:").replace("[::1]", "localhost"))
             }
         });
@@ -176,7 +176,7 @@ mod tests {
             member(4, 2, |_| {}),
             member(5, 2, |told| told.url = Some("https://e.example".into())),
         ]);
-        let seen = |dialed| urls.view(urls.vantage(dialed)).unwrap().urls.join(" ");
+        let seen = |dialed| urls.view(urls.location(dialed)).unwrap().urls.join(" ");
         assert_eq!(
             seen("127.0.0.1:8001"),
             "http://127.0.0.1:8002 https://e.example http://127.0.0.1:8001"
@@ -195,7 +195,7 @@ mod tests {
     fn nodes_that_share_a_local_broker_are_on_one_machine_whatever_their_addresses() {
         let mut urls = PublicUrls::of_cluster("id".into(), true);
         urls.handle_roster(&Roster::new(member(1, 1, |_| {}), [member(2, 2, |_| {})]));
-        let seen = urls.view(urls.vantage("127.0.0.1:8001")).unwrap().urls;
+        let seen = urls.view(urls.location("127.0.0.1:8001")).unwrap().urls;
         assert_eq!(seen, ["http://127.0.0.1:8002", "http://127.0.0.1:8001"]);
     }
 

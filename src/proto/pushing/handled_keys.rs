@@ -33,7 +33,7 @@ impl HandledKeys {
     ) -> Self {
         let runs = runs.map(|(run, numbers)| {
             let open = open.iter().filter_map(|key| match key {
-                PushKey::Counted { epoch, number } if *epoch == run => Some(*number),
+                PushKey::Counted { epoch: run_id, number } if *run_id == run => Some(*number),
                 _ => None,
             });
             (run, numbers.start..open.min().unwrap_or(numbers.end))
@@ -46,8 +46,8 @@ impl HandledKeys {
     /// Adds the key of a push that a node has handled after the close.
     pub(in crate::proto) fn insert(&mut self, key: PushKey) {
         match key {
-            PushKey::Counted { epoch, number } => {
-                self.add_range(epoch, number..number.saturating_add(1))
+            PushKey::Counted { epoch: run_id, number } => {
+                self.add_range(run_id, number..number.saturating_add(1))
             }
             PushKey::Named(name) => self.add_name(name),
         }
@@ -70,8 +70,8 @@ impl HandledKeys {
 
     pub(in crate::proto) fn has(&self, key: &PushKey) -> bool {
         match key {
-            PushKey::Counted { epoch, number } => {
-                self.runs.iter().any(|(run, numbers)| run == epoch && numbers.contains(number))
+            PushKey::Counted { epoch: run_id, number } => {
+                self.runs.iter().any(|(run, numbers)| run == run_id && numbers.contains(number))
             }
             PushKey::Named(name) => self.named.contains(name),
         }

@@ -57,7 +57,7 @@ const REQUEST: &[u8] = b"\xffexosphere\0r";
 
 /// The push numbers seen from one run of a client. Each run numbers its pushes separately.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(in crate::proto) struct Run {
+pub(in crate::proto) struct ClientRun {
     /// One more than the highest accepted number.
     next: u64,
     /// The lower numbers that this node has not heard of.
@@ -104,7 +104,7 @@ impl OpenPush {
 /// The inbox of a session: what its client has pushed.
 #[derive(Clone, Debug, Default)]
 pub struct Inbox {
-    runs: SmallMap<u64, Run>,
+    runs: SmallMap<u64, ClientRun>,
     named: NamedKeys,
     open: VecDeque<OpenPush>,
     /// For each journal, its last operation that reports a handled push, until
@@ -116,8 +116,8 @@ impl Inbox {
     /// Returns whether a push was accepted before.
     pub fn has(&self, key: &PushKey, now: Instant) -> bool {
         match key {
-            PushKey::Counted { epoch, number } => {
-                self.runs.get(epoch).is_some_and(|run| run.has(*number))
+            PushKey::Counted { epoch: run_id, number } => {
+                self.runs.get(run_id).is_some_and(|run| run.has(*number))
             }
             PushKey::Named(name) => self.named.has(name, now),
         }
@@ -223,10 +223,10 @@ impl Inbox {
 
     /// Returns whether an earlier push of the same client run is still missing on this node.
     pub fn lacks_before(&self, key: &PushKey) -> bool {
-        let PushKey::Counted { epoch, number } = key else {
+        let PushKey::Counted { epoch: run_id, number } = key else {
             return false;
         };
-        match self.runs.get(epoch) {
+        match self.runs.get(run_id) {
             Some(run) => {
                 run.next < *number || run.missing.first().is_some_and(|missing| missing < number)
             }
@@ -236,8 +236,8 @@ impl Inbox {
 
     /// Returns whether accepting a push would leave out a number of its client's run.
     pub(in crate::proto) fn is_skipped_to(&self, key: &PushKey) -> bool {
-        let PushKey::Counted { epoch, number } = key else { return false };
-        self.runs.get(epoch).map_or(1, |run| run.next) < *number
+        let PushKey::Counted { epoch: run_id, number } = key else { return false };
+        self.runs.get(run_id).map_or(1, |run| run.next) < *number
     }
 
     /// Returns whether another push may be accepted.
@@ -257,7 +257,7 @@ impl Inbox {
         let age = |since| Some(now?.saturating_duration_since(since));
         let named = self.named.iter().filter(|(since, _)| age(*since) < Some(NAMED_FOR));
         InboxMemory {
-            runs: self.runs.iter().map(|(&epoch, run)| (epoch, run.clone())).collect(),
+            runs: self.runs.iter().map(|(&run_id, run)| (run_id, run.clone())).collect(),
             named: named.clone().map(|(_, name)| Arc::clone(name)).collect(),
             ages: named.filter_map(|(since, _)| Some(age(*since)?.as_secs() as u16)).collect(),
             answers: Vec::new(),
@@ -266,9 +266,9 @@ impl Inbox {
 
     /// Returns what is remembered after the session's end.
     pub(in crate::proto) fn handled_keys(&self) -> HandledKeys {
-        let runs = self.runs.iter().map(|(&epoch, run)| {
+        let runs = self.runs.iter().map(|(&run_id, run)| {
             let first = run.missing.last().map_or(1, |missing| missing + 1);
-            (epoch, first..run.next)
+            (run_id, first..run.next)
         });
         let named = self.named.iter().map(|(_, name)| name);
         let open: Vec<_> = self.open.iter().map(|push| &push.key).collect();
@@ -300,10 +300,10 @@ impl Inbox {
                 None => self.insert(told),
             }
         }
-        for (epoch, run) in memory.runs {
-            match self.runs.get_mut(&epoch) {
+        for (run_id, run) in memory.runs {
+            match self.runs.get_mut(&run_id) {
                 Some(here) => here.merge(&run),
-                None => self.runs.insert(epoch, run),
+                None => self.runs.insert(run_id, run),
             }
         }
         self.forget_runs();
@@ -333,27 +333,27 @@ impl Inbox {
             return false;
         }
         match key {
-            PushKey::Counted { epoch, number } => self.count(*epoch, *number),
+            PushKey::Counted { epoch: run_id, number } => self.count(*run_id, *number),
             PushKey::Named(name) => self.named.push(Arc::clone(name), now),
         }
         true
     }
 
-    fn count(&mut self, epoch: u64, number: u64) {
-        if let Some(run) = self.runs.get_mut(&epoch) {
+    fn count(&mut self, run_id: u64, number: u64) {
+        if let Some(run) = self.runs.get_mut(&run_id) {
             return run.take(number);
         }
         // A new run may start at any number: the client does not resend pushes that another node has
         // acknowledged.
-        let mut run = Run::new(number);
+        let mut run = ClientRun::new(number);
         run.take(number);
-        self.runs.insert(epoch, run);
+        self.runs.insert(run_id, run);
         self.forget_runs();
     }
 
     fn forget_runs(&mut self) {
         while Threshold::ClientRuns.note(self.runs.len() > MAX_RUNS) {
-            let least = self.runs.iter().min_by_key(|(_, run)| run.next).map(|(&epoch, _)| epoch);
+            let least = self.runs.iter().min_by_key(|(_, run)| run.next).map(|(&run_id, _)| run_id);
             self.runs.remove(&least.expect("there are more runs than the limit"));
         }
     }
@@ -366,7 +366,7 @@ fn reserve_first<T>(queue: &mut VecDeque<T>) {
     }
 }
 
-impl Run {
+impl ClientRun {
     fn new(next: u64) -> Self {
         let mut run = Self { next: 1, missing: BTreeSet::new() };
         run.reach(next);
@@ -414,7 +414,7 @@ impl Run {
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct InboxMemory {
-    runs: Vec<(u64, Run)>,
+    runs: Vec<(u64, ClientRun)>,
     named: Vec<Arc<str>>,
     /// The age of each name, in seconds. Frames have them in an array of their own, which older versions skip.
     #[serde(skip)]
@@ -428,8 +428,8 @@ impl InboxMemory {
     /// Returns whether a push was accepted before.
     fn has(&self, key: &PushKey) -> bool {
         match key {
-            PushKey::Counted { epoch, number } => {
-                self.runs.iter().any(|(run, told)| run == epoch && told.has(*number))
+            PushKey::Counted { epoch: run_id, number } => {
+                self.runs.iter().any(|(run, told)| run == run_id && told.has(*number))
             }
             PushKey::Named(name) => self.named.contains(name),
         }
@@ -437,8 +437,8 @@ impl InboxMemory {
 
     /// Returns how much memory the contents take, in bytes.
     pub(in crate::proto) fn cost(&self) -> usize {
-        let run = |(epoch, run): &(u64, Run)| {
-            size_of_val(epoch) + size_of_val(run) + 2 * size_of::<u64>() * run.missing.len()
+        let run = |(run_id, run): &(u64, ClientRun)| {
+            size_of_val(run_id) + size_of_val(run) + 2 * size_of::<u64>() * run.missing.len()
         };
         let name = |name: &Arc<str>| size_of_val(name) + name.len();
         let answers = self.answers.iter().map(KeptAnswer::cost);

@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{durability::StoredPush, sharing::Sharing};
+use super::{confirmation_batching::ConfirmationBatching, durability::StoredPush};
 use crate::{
     id::{MessageId, NodeId, PushKey, Seq, SessionId},
     message::Message,
@@ -30,7 +30,7 @@ const SHORT_FOR: Duration = Duration::from_secs(2);
 
 /// A push that will be acknowledged once everything before `next` in this node's journal is stored.
 #[derive(Debug)]
-pub(crate) struct Unstored {
+pub(crate) struct UnacknowledgedPush {
     pub(crate) next: Seq,
     /// For a repeated push, which another node may have accepted first: how many records of all journals had
     /// been queued for the disk when it was repeated.
@@ -45,7 +45,7 @@ pub(crate) struct Unstored {
 #[derive(Debug, Default)]
 pub(crate) struct Pushes {
     /// The pushes that wait to be stored, in the order of this node's journal.
-    unstored: VecDeque<Unstored>,
+    unstored: VecDeque<UnacknowledgedPush>,
     /// The deadline for lost peers to return, while too few are left for the configured durability.
     short_until: Option<Instant>,
     /// The attachments that are at the limit of open pushes, and wait for the handler to finish one.
@@ -56,12 +56,12 @@ pub(crate) struct Pushes {
     ended: Vec<SessionId>,
     /// The sessions to be closed once all their pushes are handled.
     closing: BTreeMap<SessionId, CloseReason>,
-    pub(crate) sharing: Sharing,
+    pub(crate) confirmations: ConfirmationBatching,
     /// True if this node leaves further pushes to its peers.
     pub(crate) is_stopped: bool,
 }
 
-impl Unstored {
+impl UnacknowledgedPush {
     /// Returns how safely a push that the node `own` has accepted is stored by now.
     pub(crate) fn acknowledgement(self, own: NodeId, peers: &Peers, disk: &Disk) -> StoredPush {
         let last = MessageId::new(own, Seq::new(self.next.get().saturating_sub(1)));
@@ -83,7 +83,7 @@ impl Unstored {
 
 impl Pushes {
     /// Adds a push that is accepted and not yet acknowledged.
-    pub(crate) fn add(&mut self, push: Unstored) {
+    pub(crate) fn add(&mut self, push: UnacknowledgedPush) {
         self.unstored.push_back(push);
     }
 
@@ -99,7 +99,7 @@ impl Pushes {
     }
 
     /// Takes all pushes that wait to be stored, because they never will be.
-    pub(crate) fn take_unstored(&mut self) -> VecDeque<Unstored> {
+    pub(crate) fn take_unstored(&mut self) -> VecDeque<UnacknowledgedPush> {
         std::mem::take(&mut self.unstored)
     }
 
@@ -108,8 +108,9 @@ impl Pushes {
         &mut self,
         attachment: AttachmentKey,
         is_wanted: impl Fn(&PushKey) -> bool,
-    ) -> VecDeque<Unstored> {
-        let is_taken = |push: &Unstored| push.attachment == attachment && is_wanted(&push.key);
+    ) -> VecDeque<UnacknowledgedPush> {
+        let is_taken =
+            |push: &UnacknowledgedPush| push.attachment == attachment && is_wanted(&push.key);
         let (taken, others) = self.take_unstored().into_iter().partition(is_taken);
         self.unstored = others;
         taken
@@ -143,7 +144,7 @@ impl Pushes {
         stored: Seq,
         durability: Durability,
         disk: &Disk,
-    ) -> Option<Unstored> {
+    ) -> Option<UnacknowledgedPush> {
         let waits_for_disk = durability == Durability::Disk && disk.durable().is_some();
         self.unstored
             .pop_front_if(|push| push.next <= stored && (!waits_for_disk || push.is_recorded(disk)))

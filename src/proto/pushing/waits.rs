@@ -140,7 +140,7 @@ impl Waits {
 
     /// Sends the queries that are due for a session, which this node owns by `claim`, and ends what is over. Returns the
     /// fence if it is passed now.
-    pub(crate) fn look(
+    pub(crate) fn advance(
         &mut self,
         session: SessionId,
         claim: Stamp,

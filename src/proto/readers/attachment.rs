@@ -14,7 +14,7 @@ use std::time::Instant;
 
 use smallvec::SmallVec;
 
-use self::reader::{Gate, Reader};
+use self::reader::{ReadPermission, Reader};
 use super::{
     batch::{Batch, Budget, Gap, Mark},
     live_topic::LentReader,
@@ -26,7 +26,7 @@ use crate::{
         AttachmentKey, Cursor, Entry, Membership, Position, StoredPush, TopicKey, TopicLog,
         TopicState,
         log::{fleeting::ClientQueue, topics::Retired},
-        sessions::evidence::Evidence,
+        sessions::connection_claim::ConnectionClaim,
         tools::preload,
     },
 };
@@ -37,7 +37,7 @@ const BUSY_AFTER: u8 = 3;
 
 /// How soon a client is asked to confirm its messages.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Confirming {
+enum ConfirmationMode {
     Prompt,
     Patient,
     /// Prompt until the next mark, and then patient again.
@@ -49,7 +49,7 @@ enum Confirming {
 pub(in crate::proto) struct Attachment {
     pub(in crate::proto) session: SessionId,
     /// The claim that this node has made for this attachment.
-    pub(in crate::proto) evidence: Evidence,
+    pub(in crate::proto) evidence: ConnectionClaim,
     /// Most clients read one topic.
     readers: SmallVec<[Reader; 1]>,
     /// The index of the reader to serve first. It rotates, so that a busy topic cannot starve the others.
@@ -57,7 +57,7 @@ pub(in crate::proto) struct Attachment {
     /// The positions that `last_mark` confirms, while that mark is outstanding.
     marked: Option<Vec<(TopicKey, Position)>>,
     last_mark: Mark,
-    confirming: Confirming,
+    confirming: ConfirmationMode,
     /// How many messages the outstanding mark covers, and how many were handed out after it.
     marked_messages: u64,
     unmarked_messages: u64,
@@ -85,7 +85,7 @@ pub(in crate::proto) struct Attachment {
     pub(in crate::proto) has_offset: bool,
     /// True if the client polls and has no connection now. It may poll another node next.
     pub(in crate::proto) away: bool,
-    /// True if the driver [sends the client off](crate::proto::core::reading::send_off) itself.
+    /// True if the driver [sends the client off](crate::proto::core::reading::graceful_disconnect) itself.
     pub(in crate::proto) is_sent_off: bool,
     /// How the client left the session's previous owner, once that node has reported it.
     pub(in crate::proto) parting: Option<Parting>,
@@ -110,7 +110,7 @@ pub enum Parting {
 }
 
 impl Attachment {
-    pub(in crate::proto) fn new(session: SessionId, evidence: Evidence) -> Self {
+    pub(in crate::proto) fn new(session: SessionId, evidence: ConnectionClaim) -> Self {
         Self {
             session,
             evidence,
@@ -118,7 +118,7 @@ impl Attachment {
             first: 0,
             marked: None,
             last_mark: Mark::default(),
-            confirming: Confirming::Prompt,
+            confirming: ConfirmationMode::Prompt,
             marked_messages: 0,
             unmarked_messages: 0,
             unmarked: false,
@@ -145,13 +145,13 @@ impl Attachment {
     /// Adds a reader for `topic` that starts at the client's acknowledged position. If the topic
     /// has a reader already, updates it from `member`. Returns true if the reader is held from now on.
     pub(in crate::proto) fn follow(&mut self, topic: TopicKey, member: &Membership) -> bool {
-        let gate = if member.is_gated() { Gate::Held } else { Gate::NotAsked };
+        let gate = if member.is_gated() { ReadPermission::Held } else { ReadPermission::NotAsked };
         match self.readers.iter().position(|reader| reader.topic == topic) {
             Some(at) => {
                 let reader = &mut self.readers[at];
                 let before = reader.gate;
                 let is_back = reader.until.is_some() && member.until.is_none();
-                if before != Gate::Agreed || gate == Gate::NotAsked || is_back {
+                if before != ReadPermission::Agreed || gate == ReadPermission::NotAsked || is_back {
                     reader.gate = gate;
                 }
                 if reader.until != member.until {
@@ -164,7 +164,7 @@ impl Attachment {
                 if !reader.is_rewound {
                     reader.log.given.merge(&member.acknowledged);
                 }
-                reader.gate == Gate::Held && before != Gate::Held
+                reader.gate == ReadPermission::Held && before != ReadPermission::Held
             }
             None => {
                 self.readers.reserve_exact(1); // `push` would double the memory.
@@ -177,24 +177,26 @@ impl Attachment {
                     is_lent: false,
                     gate,
                 });
-                gate == Gate::Held
+                gate == ReadPermission::Held
             }
         }
     }
 
     /// Lets the reader of `topic` go on, because the gate has agreed.
     pub(in crate::proto) fn agree(&mut self, topic: TopicKey) {
-        let is_it = |reader: &&mut Reader| reader.topic == topic && reader.gate == Gate::Held;
+        let is_it =
+            |reader: &&mut Reader| reader.topic == topic && reader.gate == ReadPermission::Held;
         if let Some(reader) = self.readers.iter_mut().find(is_it) {
-            reader.gate = Gate::Agreed;
+            reader.gate = ReadPermission::Agreed;
         }
     }
 
     /// Holds the readers to which the gate had agreed, and returns their topics.
     pub(in crate::proto) fn hold_all(&mut self) -> Vec<TopicKey> {
         let mut held = Vec::new();
-        for reader in self.readers.iter_mut().filter(|reader| reader.gate == Gate::Agreed) {
-            reader.gate = Gate::Held;
+        for reader in self.readers.iter_mut().filter(|reader| reader.gate == ReadPermission::Agreed)
+        {
+            reader.gate = ReadPermission::Held;
             held.push(reader.topic);
         }
         held
@@ -202,7 +204,10 @@ impl Attachment {
 
     /// Returns the topics that wait for the gate.
     pub(in crate::proto) fn held(&self) -> impl Iterator<Item = TopicKey> {
-        self.readers.iter().filter(|reader| reader.gate == Gate::Held).map(|reader| reader.topic)
+        self.readers
+            .iter()
+            .filter(|reader| reader.gate == ReadPermission::Held)
+            .map(|reader| reader.topic)
     }
 
     /// [Preloads](preload) the positions of the readers.
@@ -264,7 +269,7 @@ impl Attachment {
     /// Returns whether a fleeting message is for this client. `topic` is `None` for a direct message.
     pub(in crate::proto) fn is_recipient(&self, topic: Option<TopicKey>, entry: &Entry) -> bool {
         let reads = |topic| {
-            let mut open = self.readers.iter().filter(|reader| reader.gate != Gate::Held);
+            let mut open = self.readers.iter().filter(|reader| reader.gate != ReadPermission::Held);
             open.any(|reader| reader.topic == topic && reader.until.is_none())
         };
         topic.is_none_or(reads) && entry.to().include(self.session)
@@ -311,7 +316,7 @@ impl Attachment {
         }
         for at in (0..count).map(|step| (self.first + step) % count) {
             let reader = &mut self.readers[at];
-            if only_told && !reader.is_told || reader.gate == Gate::Held {
+            if only_told && !reader.is_told || reader.gate == ReadPermission::Held {
                 continue;
             }
             debug_assert!(!reader.is_lent, "the driver takes a reader back before it reads");
@@ -346,26 +351,26 @@ impl Attachment {
         self.marked_messages = std::mem::take(&mut self.unmarked_messages);
         (self.unmarked, self.skipped) = (false, false);
         self.streak.1 = 0;
-        if self.confirming == Confirming::Hurried {
-            self.confirming = Confirming::Patient;
+        if self.confirming == ConfirmationMode::Hurried {
+            self.confirming = ConfirmationMode::Patient;
         }
         Some(self.last_mark)
     }
 
     pub(in crate::proto) fn allow_patience(&mut self) {
-        self.confirming = Confirming::Patient;
+        self.confirming = ConfirmationMode::Patient;
     }
 
     /// Ends the patience until the next mark. Returns false if there is nothing to confirm.
     pub(in crate::proto) fn hurry(&mut self) -> bool {
         if self.unmarked {
-            self.confirming = Confirming::Hurried;
+            self.confirming = ConfirmationMode::Hurried;
         }
         self.unmarked
     }
 
     pub(in crate::proto) fn is_patient(&self) -> bool {
-        self.confirming == Confirming::Patient
+        self.confirming == ConfirmationMode::Patient
     }
 
     pub(in crate::proto) fn is_leaving_any(&self) -> bool {
@@ -393,7 +398,7 @@ impl Attachment {
         let has_all = reader.log.cursor == log.end() && reader.log.given.includes(log.lost());
         let (session, mark, from) = (self.session, self.last_mark, reader.log.cursor);
         let lent = LentReader { key, session, mark, from, next: from, is_interrupted: false };
-        let is_open = reader.until.is_none() && reader.gate != Gate::Held;
+        let is_open = reader.until.is_none() && reader.gate != ReadPermission::Held;
         let is_fit = self.waiting && has_all && is_open && !self.is_lent();
         is_fit.then_some((lent, &reader.log.given))
     }
@@ -494,7 +499,7 @@ mod tests {
     fn an_old_mark_confirms_nothing_in_a_new_topic_with_a_reused_key() {
         let stamp = Stamp::new(crate::id::Epoch::default(), NodeId::from_bits(1), Seq::FIRST);
         let member = Membership::new(stamp, Position::new());
-        let mut attachment = Attachment::new(SessionId::from_bits(1), Evidence::default());
+        let mut attachment = Attachment::new(SessionId::from_bits(1), ConnectionClaim::default());
         attachment.follow(TopicKey(0), &member);
         attachment.follow(TopicKey(1), &member);
         attachment.unmarked = true;

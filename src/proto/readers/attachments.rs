@@ -17,8 +17,9 @@ use super::{attachment::Attachment, batch::AttachmentKey};
 use crate::{
     id::SessionId,
     proto::{
-        Fleeting, LiveTopic, Loan, Parting, TopicKey, TopicLog, Topics, explain::flight::Flight,
-        log::topics::Retired, sessions::evidence::Evidence, tools::preload,
+        Fleeting, LiveTopic, Loan, Parting, TopicKey, TopicLog, Topics,
+        explain::flight_recorder::FlightRecorder, log::topics::Retired,
+        sessions::connection_claim::ConnectionClaim, tools::preload,
     },
 };
 
@@ -48,7 +49,11 @@ pub(crate) struct Attachments {
 
 impl Attachments {
     /// Adds an attachment for a session that has none, and that this node claimed in `epoch`.
-    pub(crate) fn insert(&mut self, session: SessionId, evidence: Evidence) -> AttachmentKey {
+    pub(crate) fn insert(
+        &mut self,
+        session: SessionId,
+        evidence: ConnectionClaim,
+    ) -> AttachmentKey {
         self.generation += 1;
         let index = self.slots.insert((self.generation, Attachment::new(session, evidence)));
         let key = AttachmentKey { index, generation: self.generation };
@@ -145,7 +150,7 @@ impl Attachments {
         &mut self,
         message: &Fleeting,
         topics: &Topics,
-        flight: &mut Flight,
+        flight_recorder: &mut FlightRecorder,
     ) {
         let name = message.entry.topic();
         let topic = topics.find(name).filter(|_| name.private_session().is_none());
@@ -164,7 +169,7 @@ impl Attachments {
                 && attachment.is_recipient(topic, &message.entry)
             {
                 let dropped = attachment.fleeting.push(message.clone());
-                flight.count_fleeting(1, dropped);
+                flight_recorder.count_fleeting(1, dropped);
                 self.wake(key);
             }
         }
@@ -285,9 +290,9 @@ mod tests {
     #[test]
     fn the_key_of_an_ended_attachment_does_not_reach_its_successor() {
         let (mut attachments, session) = (Attachments::default(), SessionId::from_bits(1));
-        let old = attachments.insert(session, Evidence::default());
+        let old = attachments.insert(session, ConnectionClaim::default());
         attachments.remove(old);
-        let new = attachments.insert(session, Evidence::default());
+        let new = attachments.insert(session, ConnectionClaim::default());
         attachments.remove(old);
         assert!(attachments.get(old).is_none());
         assert_eq!((attachments.key_of(session), attachments.len()), (Some(new), 1));
@@ -296,7 +301,7 @@ mod tests {
     #[test]
     fn an_attachment_that_waits_is_woken_once() {
         let mut attachments = Attachments::default();
-        let key = attachments.insert(SessionId::from_bits(1), Evidence::default());
+        let key = attachments.insert(SessionId::from_bits(1), ConnectionClaim::default());
         attachments.get_mut(key).unwrap().waiting = true;
         attachments.wake(key);
         attachments.wake(key);

@@ -51,7 +51,7 @@ pub struct LiveTopic<W> {
     pub(in crate::proto) topic: TopicKey,
     /// True if a reader may have to be hurried, which only the core can do.
     pub(in crate::proto) has_patient: bool,
-    messages: VecDeque<Supplied>,
+    messages: VecDeque<LiveMessage>,
     /// The place of the first message in the topic's log.
     start: Cursor,
     readers: Slab<(LentReader, W)>,
@@ -68,7 +68,7 @@ pub struct LiveTopic<W> {
 
 /// A message in a live topic.
 #[derive(Debug)]
-pub(in crate::proto) struct Supplied {
+pub(in crate::proto) struct LiveMessage {
     pub(in crate::proto) entry: Arc<Entry>,
     pub(in crate::proto) at: Instant,
     /// The same time, as the flight recorder keeps it.
@@ -117,7 +117,7 @@ impl<W: Clone> LiveTopic<W> {
             return false;
         }
         let unread = self.messages.range(reader.next.since(self.start)..);
-        let is_usual = unread.clone().all(|Supplied { entry, at, .. }| {
+        let is_usual = unread.clone().all(|LiveMessage { entry, at, .. }| {
             left.spend(entry);
             left.has_room() && entry.to().include(reader.session) && now <= *at + MAX_AGE
         });
@@ -200,7 +200,7 @@ impl<W: Clone> LiveTopic<W> {
     pub(in crate::proto) fn progress(
         &self,
         loan: Loan,
-    ) -> Option<(LentReader, Iter<'_, Supplied>)> {
+    ) -> Option<(LentReader, Iter<'_, LiveMessage>)> {
         let (reader, _) = self.readers.get(loan.place)?;
         let read = reader.from.since(self.start)..reader.next.since(self.start);
         (reader.key == loan.key).then(|| (*reader, self.messages.range(read)))
@@ -222,7 +222,7 @@ impl<W: Clone> LiveTopic<W> {
         let Some((&start, _)) = self.starts.first_key_value() else {
             return *self = Self::new(self.topic);
         };
-        for Supplied { entry, .. } in self.messages.drain(..start.since(self.start)) {
+        for LiveMessage { entry, .. } in self.messages.drain(..start.since(self.start)) {
             self.common.advance(entry.id().origin, entry.id().seq.next());
         }
         self.start = start;
@@ -242,7 +242,7 @@ impl<W: Clone> LiveTopic<W> {
     /// Adds the new messages of `log`. Returns whether there were any.
     pub(in crate::proto) fn append(&mut self, log: &TopicLog, at: Instant, micros: u64) -> bool {
         let end = self.end();
-        let new = log.after(end).map(|entry| Supplied { entry: Arc::clone(entry), at, micros });
+        let new = log.after(end).map(|entry| LiveMessage { entry: Arc::clone(entry), at, micros });
         self.messages.extend(new);
         self.end() > end
     }

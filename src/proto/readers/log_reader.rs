@@ -18,7 +18,7 @@ pub(crate) struct LogReader {
 
 /// What an entry is to a reader.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Meaning {
+pub(crate) enum Relevance {
     /// The reader has it already.
     Known,
     Message,
@@ -30,11 +30,11 @@ pub(crate) enum Meaning {
 #[derive(Debug)]
 pub(crate) struct Next<'a> {
     pub(crate) entry: &'a Arc<Entry>,
-    pub(crate) meaning: Meaning,
+    pub(crate) meaning: Relevance,
     after: Cursor,
 }
 
-impl Meaning {
+impl Relevance {
     /// Returns the meaning of an entry that the reader does not have.
     pub(crate) fn of_new(entry: &Entry) -> Self {
         if entry.is_gap() { Self::Gap } else { Self::Message }
@@ -54,7 +54,7 @@ impl LogReader {
         let is_known = self.given.covers(entry.place());
         Some(Next {
             entry,
-            meaning: if is_known { Meaning::Known } else { Meaning::of_new(entry) },
+            meaning: if is_known { Relevance::Known } else { Relevance::of_new(entry) },
             after,
         })
     }
@@ -63,7 +63,7 @@ impl LogReader {
     #[inline]
     pub(crate) fn take(&mut self, next: &Next<'_>, topic: &TopicName) -> Option<Gap> {
         self.cursor = next.after;
-        if next.meaning == Meaning::Gap {
+        if next.meaning == Relevance::Gap {
             return Some(self.jump(topic, |given| given.pass(next.entry.place())));
         }
         self.given.pass(next.entry.place());

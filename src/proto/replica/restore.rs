@@ -22,7 +22,7 @@ use crate::{
 
 /// A snapshot that is being merged.
 #[derive(Debug)]
-pub(in crate::proto) struct Restoring {
+pub(in crate::proto) struct SnapshotMerge {
     /// Everything that its sender knew.
     view: Position,
     /// `view` without the origins that were retired here when the merge began.
@@ -58,7 +58,7 @@ impl Replica {
         &mut self,
         view: Position,
         parts: BTreeMap<u32, SnapshotPart>,
-    ) -> Option<Restoring> {
+    ) -> Option<SnapshotMerge> {
         if self.knows(&view) {
             return None;
         }
@@ -76,13 +76,22 @@ impl Replica {
         let named = Vec::new();
         let inbox = None;
         let records = BTreeSet::new();
-        Some(Restoring { view, news, retired, parts, named, inbox, records, missed: Vec::new() })
+        Some(SnapshotMerge {
+            view,
+            news,
+            retired,
+            parts,
+            named,
+            inbox,
+            records,
+            missed: Vec::new(),
+        })
     }
 
     /// Merges about `at_most` further parts. Returns whether all are merged.
     pub(in crate::proto) fn continue_restore(
         &mut self,
-        restoring: &mut Restoring,
+        restoring: &mut SnapshotMerge,
         at_most: usize,
         now: Instant,
     ) -> bool {
@@ -101,7 +110,7 @@ impl Replica {
         false
     }
 
-    fn merge_part(&mut self, restoring: &mut Restoring, part: SnapshotPart, now: Instant) {
+    fn merge_part(&mut self, restoring: &mut SnapshotMerge, part: SnapshotPart, now: Instant) {
         match part {
             SnapshotPart::Session(state) => {
                 self.merge_inbox(restoring, now);
@@ -165,7 +174,7 @@ impl Replica {
     }
 
     /// Merges a record. One that stands for a decision which this node has missed has that decision's effect.
-    fn merge_record(&mut self, restoring: &mut Restoring, name: &Arc<str>, record: Record) {
+    fn merge_record(&mut self, restoring: &mut SnapshotMerge, name: &Arc<str>, record: Record) {
         if let Some(forgotten) = Records::read_forgotten(name, &record) {
             if !self.knows(&forgotten) {
                 restoring.missed.push(Change::DecisionsMissed);
@@ -184,7 +193,7 @@ impl Replica {
     }
 
     /// Returns whether a message of a snapshot is new here.
-    fn lacks(&self, entry: &Entry, restoring: &Restoring) -> bool {
+    fn lacks(&self, entry: &Entry, restoring: &SnapshotMerge) -> bool {
         let origin = entry.id.origin;
         // Skip the messages of an origin that was retired when the merge began. If it has come back since, they
         // arrive from its journal.
@@ -205,7 +214,7 @@ impl Replica {
     }
 
     /// Finishes the merge: removes what the snapshot does not contain, and marks the rest as known.
-    fn finish_restore(&mut self, restoring: &mut Restoring, now: Instant) {
+    fn finish_restore(&mut self, restoring: &mut SnapshotMerge, now: Instant) {
         let mut named = std::mem::take(&mut restoring.named);
         named.sort_unstable();
         self.drop_absent(&named, &restoring.view, now);
@@ -284,7 +293,7 @@ impl Replica {
     }
 
     /// Merges the pushes of a session, once all of them are there.
-    fn merge_inbox(&mut self, restoring: &mut Restoring, now: Instant) {
+    fn merge_inbox(&mut self, restoring: &mut SnapshotMerge, now: Instant) {
         if let Some((session, mut memory, open)) = restoring.inbox.take() {
             for answer in std::mem::take(&mut memory.answers) {
                 self.keep_answer(session, answer, now);
@@ -353,7 +362,7 @@ fn decision_of(name: &str, by: NodeId) -> Option<Change> {
     }
 }
 
-impl Restoring {
+impl SnapshotMerge {
     /// Returns whether the next part belongs to the same session as the last one.
     fn is_within_session(&mut self) -> bool {
         let next = self.parts.peek();

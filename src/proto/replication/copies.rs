@@ -17,7 +17,7 @@ const NEAR_WITHIN: Duration = Duration::from_micros(500);
 #[derive(Debug, Default)]
 pub(crate) struct Copies {
     /// True while further operations of the same push are expected.
-    pub(super) is_gathering: bool,
+    pub(super) is_corked: bool,
     unplaced: Option<Unplaced>,
     awaited: Option<Awaited>,
 }
@@ -58,7 +58,7 @@ impl Copies {
 
     /// Takes the operations whose copies must be placed now.
     pub(super) fn take_unplaced(&mut self) -> Option<Unplaced> {
-        self.unplaced.take_if(|_| !self.is_gathering)
+        self.unplaced.take_if(|_| !self.is_corked)
     }
 
     /// Notes that somebody waits until `copies` peers have stored this node's journal before `end`.

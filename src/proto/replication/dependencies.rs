@@ -40,7 +40,7 @@ const MAX_DOUBTED: usize = 4_096;
 /// itself. Such a node only passed on what another node had told it to wait for, and its handlers did not
 /// rely on an operation that it never had.
 #[derive(Debug, Default)]
-struct Doubt {
+struct DoubtedOperations {
     /// The operations that the doubted node depends on and that this node gave up waiting for.
     missing: Position,
     /// The doubted node's `Handled` operations since then.
@@ -48,15 +48,15 @@ struct Doubt {
 }
 
 /// The operations of one origin that wait, in their order, and since when.
-pub(crate) type PutOff = VecDeque<(MessageId, Op, Encoded, Instant)>;
+pub(crate) type DeferredOperations = VecDeque<(MessageId, Op, Encoded, Instant)>;
 
 /// What this node's journal depends on, and the operations of others whose dependencies are missing.
 #[derive(Debug, Default)]
 pub(crate) struct Dependencies {
     /// For each origin, the latest dependency that this node's journal has recorded.
     followed: BTreeMap<NodeId, Seq>,
-    put_off: BTreeMap<NodeId, PutOff>,
-    doubts: BTreeMap<NodeId, Doubt>,
+    put_off: BTreeMap<NodeId, DeferredOperations>,
+    doubts: BTreeMap<NodeId, DoubtedOperations>,
 }
 
 impl Dependencies {
@@ -151,12 +151,12 @@ impl Dependencies {
     }
 
     /// Takes the postponed operations of an origin, to try them again.
-    pub(crate) fn take(&mut self, origin: NodeId) -> PutOff {
+    pub(crate) fn take(&mut self, origin: NodeId) -> DeferredOperations {
         self.put_off.remove(&origin).unwrap_or_default()
     }
 
     /// Takes back the operations that must still wait.
-    pub(crate) fn put_back(&mut self, origin: NodeId, waiting: PutOff) {
+    pub(crate) fn put_back(&mut self, origin: NodeId, waiting: DeferredOperations) {
         if !waiting.is_empty() {
             self.put_off.insert(origin, waiting);
         }
@@ -205,7 +205,7 @@ impl Dependencies {
     /// Applies the suspended operations of live nodes that also lack the operations which this node gave up
     /// waiting for.
     pub(crate) fn trust_the_living(&mut self, replica: &mut Replica, peers: &Peers, now: Instant) {
-        let lacks = |node, doubt: &Doubt, _: &Replica| {
+        let lacks = |node, doubt: &DoubtedOperations, _: &Replica| {
             let peer = peers.get(node).filter(|peer| peer.linked && peers.liveness.is_live(node));
             let mut missing = doubt.missing.iter();
             peer.is_some_and(|peer| missing.all(|(origin, next)| peer.have.get(origin) < next))
@@ -215,7 +215,7 @@ impl Dependencies {
 
     fn end_doubts(
         &mut self,
-        is_over: impl Fn(NodeId, &Doubt, &Replica) -> bool,
+        is_over: impl Fn(NodeId, &DoubtedOperations, &Replica) -> bool,
         replica: &mut Replica,
         now: Instant,
     ) {

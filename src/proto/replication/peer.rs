@@ -8,7 +8,7 @@ use std::{
 use super::{
     batching::{Batching, Coalescing},
     copies::RoundTrip,
-    snapshot::{Arriving, Snapshot},
+    snapshot::{IncomingSnapshot, Snapshot},
 };
 use crate::{
     id::{NodeId, Seq, TopicName},
@@ -40,7 +40,7 @@ impl Lane {
 /// A snapshot in transit to a peer. Until it is applied or lost, its contents are not sent in any
 /// other way.
 #[derive(Debug)]
-pub(in crate::proto) struct Offer {
+pub(in crate::proto) struct OutgoingSnapshot {
     /// The peer's position once it has applied the snapshot.
     pub(in crate::proto) view: Position,
     /// When a part of it was sent last.
@@ -59,7 +59,7 @@ pub(in crate::proto) struct Peer {
     /// When that link began.
     pub(in crate::proto) linked_at: Option<Instant>,
     /// True if only the peer had any operations by then. It is no newcomer, and needs no snapshot back.
-    pub(in crate::proto) is_elder: bool,
+    pub(in crate::proto) had_operations_first: bool,
     /// True if its process is gone, although the link has not ended yet.
     pub(in crate::proto) unreachable: bool,
     /// The position up to which the peer has reported everything as stored.
@@ -84,13 +84,13 @@ pub(in crate::proto) struct Peer {
     /// own, and those that the peer has requested.
     pub(in crate::proto) sending: BTreeMap<NodeId, Seq>,
     /// The last snapshot offered to the peer.
-    pub(in crate::proto) offer: Option<Offer>,
+    pub(in crate::proto) offer: Option<OutgoingSnapshot>,
     pub(in crate::proto) control: VecDeque<Encoded>,
     /// The unsent parts of that snapshot.
     pub(in crate::proto) snapshot: Option<Snapshot>,
     /// The results to send for posts that the peer has forwarded to this node.
     pub(in crate::proto) posted: VecDeque<Encoded>,
-    pub(in crate::proto) handed_on: HandedOn,
+    pub(in crate::proto) handed_on: ForwardedPosts,
     pub(in crate::proto) fleeting: PeerQueue,
     /// True if this node must send the peer its stored position at once.
     pub(in crate::proto) have_due: bool,
@@ -109,7 +109,7 @@ pub(in crate::proto) struct Peer {
     /// The peer's reports that are held back, because they refer to operations that this node lacks.
     pub(in crate::proto) held_reports: HeldReports,
     /// The newest snapshot from the peer, while its parts arrive.
-    pub(in crate::proto) arriving: Option<Arriving>,
+    pub(in crate::proto) arriving: Option<IncomingSnapshot>,
 }
 
 impl Peer {
@@ -153,7 +153,7 @@ const MAX_HANDED_ON_BYTES: usize = 8 << 20;
 
 /// The posts that were forwarded to a peer and whose results are awaited.
 #[derive(Debug, Default)]
-pub(in crate::proto) struct HandedOn {
+pub(in crate::proto) struct ForwardedPosts {
     /// The posts that the peer has not answered.
     unanswered: BTreeSet<PostKey>,
     /// The unanswered posts that are not sent yet, in the order in which they were made.
@@ -162,7 +162,7 @@ pub(in crate::proto) struct HandedOn {
     waiting_bytes: usize,
 }
 
-impl HandedOn {
+impl ForwardedPosts {
     /// Adds a post that is to be sent.
     pub(in crate::proto) fn insert(&mut self, key: PostKey, frame: Encoded) {
         self.unanswered.insert(key);

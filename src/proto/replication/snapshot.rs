@@ -255,7 +255,7 @@ fn rest_of(replica: &Replica, now: Option<Instant>) -> Vec<SnapshotPart> {
 
 /// A snapshot that a peer is sending. Its parts may arrive in any order.
 #[derive(Debug)]
-pub(in crate::proto) struct Arriving {
+pub(in crate::proto) struct IncomingSnapshot {
     /// The sender's number for the snapshot. Parts of two snapshots do not mix, even if both have
     /// the same state.
     pub(in crate::proto) number: u64,
@@ -271,7 +271,7 @@ pub(in crate::proto) struct Arriving {
     pub(in crate::proto) is_refused: bool,
 }
 
-impl Arriving {
+impl IncomingSnapshot {
     pub(in crate::proto) fn new(number: u64, now: Instant) -> Self {
         Self {
             number,
@@ -360,7 +360,7 @@ mod tests {
             before: (1..=origins).map(|node| (NodeId::from_bits(node), Seq::new(9))).collect(),
         };
         let takes = |part, limit| {
-            let mut arriving = Arriving::new(1, start());
+            let mut arriving = IncomingSnapshot::new(1, start());
             arriving.take(0, part, limit, start());
             arriving.parts.len() == 1
         };
@@ -372,7 +372,7 @@ mod tests {
     #[test]
     fn nothing_is_kept_of_a_snapshot_that_is_too_large() {
         let end = |view| SnapshotPart::End { view };
-        let mut arriving = Arriving::new(1, start());
+        let mut arriving = IncomingSnapshot::new(1, start());
         arriving.take(0, end(Position::new()), 1_000, start());
         arriving.take(1, end(Position::new()), 1_000, start());
         arriving.take(2, end(Position::new()), 10_000, start());

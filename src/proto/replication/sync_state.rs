@@ -76,7 +76,7 @@ impl SyncState {
         let pause = self.unnoticed_pause(now);
         self.awake_at = has_peers.then_some(now);
         self.last_pause = Some((now, pause?));
-        Threshold::Standstill.cross();
+        Threshold::Pause.cross();
         pause
     }
 

@@ -15,7 +15,7 @@
 //! 3. `watchers` lists each watched principal with its audience and its watch.
 
 mod changes;
-mod leavers;
+mod departures;
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
@@ -96,7 +96,7 @@ pub(in crate::proto) struct SeenSession {
 pub struct Audience {
     /// The topic. `None` is the whole cluster.
     topic: Option<TopicName>,
-    people: BTreeMap<Identity, Attendance>,
+    people: BTreeMap<Identity, PersonSessions>,
     /// How many callers use this audience.
     users: usize,
     /// When the audience is dropped. Set only while it has no users.
@@ -104,7 +104,7 @@ pub struct Audience {
 }
 
 #[derive(Debug)]
-struct Attendance {
+struct PersonSessions {
     /// The attached sessions, sorted. If none is attached, the session that was attached last.
     sessions: Vec<SessionId>,
     /// When the person leaves, if no session is attached.
@@ -135,7 +135,7 @@ impl Audience {
     /// the end of that time. Returns `None` if the person is absent.
     #[cfg(feature = "node")]
     pub(crate) fn stay(&self, identity: &Identity) -> Option<(&[SessionId], Option<Instant>)> {
-        let Attendance { sessions, leaves_at, .. } = self.people.get(identity)?;
+        let PersonSessions { sessions, leaves_at, .. } = self.people.get(identity)?;
         Some((sessions, *leaves_at))
     }
 
@@ -147,13 +147,16 @@ impl Audience {
     /// Like [`people`](Self::people), but lists at most `at_most` sessions of each person, and adds
     /// the person's total session count.
     pub fn people_with(&self, at_most: usize) -> impl Iterator<Item = (Person, usize)> {
-        self.people.iter().map(move |(identity, attendance)| {
-            (attendance.describe(identity, self.topic.as_ref(), at_most), attendance.sessions.len())
+        self.people.iter().map(move |(identity, person_sessions)| {
+            (
+                person_sessions.describe(identity, self.topic.as_ref(), at_most),
+                person_sessions.sessions.len(),
+            )
         })
     }
 }
 
-impl Attendance {
+impl PersonSessions {
     /// Remembers a session whose attributes stay if it has only lost its connection.
     fn note_gone(&mut self, seen: &SeenSession, now: Instant) {
         if seen.attributes.is_empty() {
@@ -204,7 +207,7 @@ pub(in crate::proto) struct Audiences {
     /// An index of the watches: audience, watched principal, and key of the watch.
     watchers: BTreeSet<(AudienceKey, Principal, AudienceKey)>,
     pub(in crate::proto) changed: BTreeSet<AudienceKey>,
-    pub(in crate::proto) leavers: leavers::Leavers,
+    pub(in crate::proto) departures: departures::RecentDepartures,
 }
 
 impl Audiences {
@@ -308,7 +311,7 @@ impl Audiences {
                 let sessions = vec![*session];
                 let attributes = seen.attributes.clone();
                 let gone = Vec::new();
-                none.insert(Attendance { sessions, leaves_at: None, gone, attributes });
+                none.insert(PersonSessions { sessions, leaves_at: None, gone, attributes });
                 self.report(key, identity);
             }
             (Entry::Occupied(mut here), true) => {
@@ -402,7 +405,7 @@ impl Audiences {
 
     /// Removes the people whose grace time is over, and drops unused audiences.
     pub(in crate::proto) fn expire(&mut self, now: Instant) {
-        self.leavers.expire(now);
+        self.departures.expire(now);
         while let Some((due, ..)) = self.dues.first()
             && *due <= now
             && let Some((_, key, identity)) = self.dues.pop_first()
@@ -444,8 +447,8 @@ impl Audiences {
     fn forget(&mut self, key: AudienceKey) {
         let Some(audience) = self.audiences.remove(&key) else { return };
         self.topics.remove(&audience.topic);
-        for (identity, attendance) in audience.people {
-            if let Some(at) = attendance.leaves_at {
+        for (identity, person_sessions) in audience.people {
+            if let Some(at) = person_sessions.leaves_at {
                 self.dues.remove(&(at, key, Some(identity)));
             }
         }

@@ -61,7 +61,7 @@ thresholds! {
     SnapshotBytes: "A snapshot is refused, because it is too large.",
     SnapshotPartTime: "An incomplete snapshot is dropped.",
     SnapshotTime: "A snapshot is sent again.",
-    Standstill: "A node notices that it has not run.",
+    Pause: "A node notices that it has not run.",
     StrangerTime: "A node that membership has never listed counts as dead.",
     TombstoneAge: "The close of a session is forgotten after ten minutes.",
     Tombstones: "The close of a session is forgotten early.",

@@ -12,7 +12,7 @@ use crate::{
         Body,
         http::responses,
         request::local::has_passed_proxy,
-        websocket::{self, upgraded, upgraded::Probe},
+        websocket::{self, upgraded, upgraded::ProbeUpgrade},
     },
 };
 
@@ -55,7 +55,7 @@ impl Server {
         let mut response = match self.hub.why_unready(&self.tasks) {
             Some(why) => responses::elsewhere(&why),
             None => {
-                let cluster = self.reception.cluster_id.as_str().to_owned();
+                let cluster = self.browser_cookies.cluster_id.as_str().to_owned();
                 let answer = ProbeAnswer { cluster, busy: self.waiting.is_busy(clock::now()) };
                 let json = serde_json::to_vec(&answer).expect("a text and a flag are valid JSON");
                 let kind = HeaderValue::from_static("application/json");
@@ -74,7 +74,7 @@ impl Server {
     pub(super) fn answer_socket_probe(&self, parts: &Parts, upgrade: Option<OnUpgrade>) -> Answer {
         let response = websocket::accept(parts)?;
         let upgrade = upgrade.ok_or_else(responses::not_a_websocket)?;
-        upgraded::upgrade(upgrade, Probe, &self.tasks, self.span.clone(), self.span.clone());
+        upgraded::upgrade(upgrade, ProbeUpgrade, &self.tasks, self.span.clone(), self.span.clone());
         Ok(response)
     }
 }

@@ -12,13 +12,13 @@ use tracing::debug_span;
 use super::{BODY_TIMEOUT, Server};
 use crate::{
     base::logging::debug,
-    hub::{Applicant, connection::Transport},
+    hub::{Requester, connection::Transport},
     server::{
         Body, Parameters, Posted,
         http::responses,
         lasting, receive,
         request::preflight::answer_preflight,
-        socketio::{ConnRequest, Endpoint, PostError, Settings},
+        socketio::{ConnectionRequest, Endpoint, PostError, Settings},
         websocket,
         websocket::upgraded,
     },
@@ -26,7 +26,7 @@ use crate::{
 
 /// The Engine.IO error code with which a request is refused.
 #[derive(Clone, Copy, Debug)]
-enum Fault {
+enum EngineErrorCode {
     UnknownTransport = 0,
     UnknownSession = 1,
     HandshakeMethod = 2,
@@ -35,15 +35,17 @@ enum Fault {
     UnsupportedVersion = 5,
 }
 
-impl From<Fault> for Response<Body> {
-    fn from(fault: Fault) -> Self {
+impl From<EngineErrorCode> for Response<Body> {
+    fn from(fault: EngineErrorCode) -> Self {
         let (status, message) = match fault {
-            Fault::UnknownTransport => (StatusCode::BAD_REQUEST, "Transport unknown"),
-            Fault::UnknownSession => (StatusCode::BAD_REQUEST, "Session ID unknown"),
-            Fault::HandshakeMethod => (StatusCode::BAD_REQUEST, "Bad handshake method"),
-            Fault::BadRequest => (StatusCode::BAD_REQUEST, "Bad request"),
-            Fault::Forbidden => (StatusCode::FORBIDDEN, "Forbidden"),
-            Fault::UnsupportedVersion => (StatusCode::BAD_REQUEST, "Unsupported protocol version"),
+            EngineErrorCode::UnknownTransport => (StatusCode::BAD_REQUEST, "Transport unknown"),
+            EngineErrorCode::UnknownSession => (StatusCode::BAD_REQUEST, "Session ID unknown"),
+            EngineErrorCode::HandshakeMethod => (StatusCode::BAD_REQUEST, "Bad handshake method"),
+            EngineErrorCode::BadRequest => (StatusCode::BAD_REQUEST, "Bad request"),
+            EngineErrorCode::Forbidden => (StatusCode::FORBIDDEN, "Forbidden"),
+            EngineErrorCode::UnsupportedVersion => {
+                (StatusCode::BAD_REQUEST, "Unsupported protocol version")
+            }
         };
         debug!(message, "Socket.IO request refused");
         let body = json!({ "code": fault as u8, "message": message }).to_string();
@@ -65,24 +67,24 @@ impl EngineQuery {
     /// The longest `sid` or `t` that is read.
     const MAX_SID_BYTES: usize = 64;
 
-    fn read(parts: &Parts) -> Result<Self, Fault> {
+    fn read(parts: &Parts) -> Result<Self, EngineErrorCode> {
         let parameters = Parameters::new(&parts.uri, &parts.headers);
         let value = |name| parameters.get(name, Self::MAX_SID_BYTES);
         let is_socket = match value("transport").as_deref() {
             Some("polling") => false,
             Some("websocket") => true,
-            _ => return Err(Fault::UnknownTransport),
+            _ => return Err(EngineErrorCode::UnknownTransport),
         };
         let sid = value("sid").map(|sid| sid.into_owned());
         if parameters.has("sid") && sid.is_none() {
-            return Err(Fault::UnknownSession);
+            return Err(EngineErrorCode::UnknownSession);
         }
         // Some clients send the time in seconds as `t`, which does not identify a request.
         let is_name = |turn: &str| turn.contains(|c: char| c != '.' && !c.is_ascii_digit());
         let turn = value("t").filter(|turn| is_name(turn)).map(|turn| turn.into_owned());
         match value("eio").as_deref() {
             Some("4") => Ok(Self { is_socket, sid, turn }),
-            _ => Err(Fault::UnsupportedVersion),
+            _ => Err(EngineErrorCode::UnsupportedVersion),
         }
     }
 }
@@ -100,8 +102,8 @@ impl Server {
     where
         B: HttpBody<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>> + Send,
     {
-        if !self.admission.allows_origin(parts) {
-            return Err(Fault::Forbidden.into());
+        if !self.connect_policy.allows_origin(parts) {
+            return Err(EngineErrorCode::Forbidden.into());
         }
         if parts.method == Method::OPTIONS {
             return Ok(answer_preflight(&parts.headers));
@@ -109,8 +111,8 @@ impl Server {
         let EngineQuery { is_socket, sid, turn } = EngineQuery::read(parts)?;
         let transport =
             if is_socket { Transport::SocketIoWebSocket } else { Transport::SocketIoPolling };
-        if !self.admission.offers(transport) {
-            return Err(Fault::UnknownTransport.into());
+        if !self.connect_policy.offers(transport) {
+            return Err(EngineErrorCode::UnknownTransport.into());
         }
         if sid.is_none()
             && let Some(why) = self.hub.until_ready(crate::hub::CATCH_UP_TIMEOUT).await
@@ -120,40 +122,42 @@ impl Server {
         if sid.is_none() && self.hub.turned_away().is_some() {
             return Err(responses::elsewhere("this node accepts no new clients"));
         }
-        let mut applicant = self.reception.receive(parts);
+        let mut requester = self.browser_cookies.receive(parts);
         if endpoint.settings.auth_token {
-            applicant.allow_later_sign_in();
+            requester.allow_later_sign_in();
         }
-        let applicant = self.application.identify(applicant, None, added).await?;
-        let holder = applicant.holder();
+        let requester = self.application.identify(requester, None, added).await?;
+        let holder = requester.holder();
         let is_new = sid.is_none();
-        let named = sid.map(|sid| ConnRequest { sid, principal: holder.principal.clone(), turn });
-        let client = || lasting(&applicant, self.application.has_guards());
+        let named =
+            sid.map(|sid| ConnectionRequest { sid, principal: holder.principal.clone(), turn });
+        let client = || lasting(&requester, self.application.has_guards());
         let mut response = match (&parts.method, named) {
             (&Method::GET, named) if is_socket => {
                 let mut response = websocket::accept(parts)?;
-                self.admission.subprotocols.answer(&mut response, &parts.headers);
-                let upgrade = upgrade.ok_or(Fault::BadRequest)?;
+                self.connect_policy.subprotocols.answer(&mut response, &parts.headers);
+                let upgrade = upgrade.ok_or(EngineErrorCode::BadRequest)?;
                 let slot = parts.extensions.get().cloned();
-                let memory = self.admission.partial.reservation();
-                let opening =
-                    endpoint.open(named, client(), slot, memory).ok_or(Fault::UnknownSession)?;
+                let memory = self.connect_policy.partial.reservation();
+                let opening = endpoint
+                    .open(named, client(), slot, memory)
+                    .ok_or(EngineErrorCode::UnknownSession)?;
                 let span = debug_span!(parent: &self.span, "socket.io");
                 upgraded::upgrade(upgrade, opening, &self.tasks, self.span.clone(), span);
                 response
             }
             (&Method::GET, None) => text(endpoint.begin(client()).ok_or_else(responses::no_room)?),
-            (_, None) => return Err(Fault::HandshakeMethod.into()),
+            (_, None) => return Err(EngineErrorCode::HandshakeMethod.into()),
             (&Method::GET, Some(named)) => {
-                text(endpoint.poll(named).await.map_err(|_| Fault::UnknownSession)?)
+                text(endpoint.poll(named).await.map_err(|_| EngineErrorCode::UnknownSession)?)
             }
             (&Method::POST, Some(named)) if !is_socket => {
-                self.take_packets(endpoint, named, &applicant, body).await?
+                self.take_packets(endpoint, named, &requester, body).await?
             }
-            _ => return Err(Fault::BadRequest.into()),
+            _ => return Err(EngineErrorCode::BadRequest.into()),
         };
         if is_new {
-            self.reception.offer_cookie(&mut response, parts, holder);
+            self.browser_cookies.offer_cookie(&mut response, parts, holder);
             self.count_client(parts);
         }
         Ok(response)
@@ -163,23 +167,23 @@ impl Server {
     async fn take_packets<B>(
         &self,
         endpoint: &Arc<Endpoint>,
-        named: ConnRequest,
-        applicant: &Applicant,
+        named: ConnectionRequest,
+        requester: &Requester,
         body: B,
     ) -> Result<Response<Body>, Response<Body>>
     where
         B: HttpBody<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>> + Send,
     {
-        let bodies = &self.admission.bodies;
+        let bodies = &self.connect_policy.bodies;
         let posted = receive(body, endpoint.settings.max_bytes(), BODY_TIMEOUT, bodies).await;
         let Posted { body, held } =
-            posted.map_err(|error| error.answer(&*self.application, applicant, None))?;
-        let body = String::from_utf8(body.into()).map_err(|_| Fault::BadRequest)?;
+            posted.map_err(|error| error.answer(&*self.application, requester, None))?;
+        let body = String::from_utf8(body.into()).map_err(|_| EngineErrorCode::BadRequest)?;
         let handled = endpoint.post(named, body).await;
         drop(held); // The packets are handled, so the memory is free.
         handled.map_err(|error| match error {
-            PostError::Unknown => Fault::UnknownSession,
-            PostError::Malformed => Fault::BadRequest,
+            PostError::Unknown => EngineErrorCode::UnknownSession,
+            PostError::Malformed => EngineErrorCode::BadRequest,
         })?;
         Ok(text("ok".to_owned()))
     }

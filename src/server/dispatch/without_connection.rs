@@ -8,7 +8,7 @@ use http_body::Body as HttpBody;
 
 use super::{Answer, BODY_TIMEOUT, Server};
 use crate::{
-    hub::{Applicant, Call, Intent, Pass, states::Need},
+    hub::{AccessPermit, Call, Intent, Requester, shared_state::LoadRequest},
     id::{SessionId, TopicName},
     proto::{SessionEnd, wire::MAX_MESSAGE_BYTES},
     server::{
@@ -26,24 +26,24 @@ impl Server {
     pub(super) async fn take<B>(
         &self,
         negotiation: &Negotiation,
-        applicant: &Applicant,
+        requester: &Requester,
         path: &TopicName,
         body: B,
     ) -> Answer
     where
         B: HttpBody<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>> + Send,
     {
-        let parts = applicant.head();
+        let parts = requester.head();
         if parts.method == Method::GET
             && let Some(at_most) = history::asked(parts)?
         {
-            let pass = self.application.admit(applicant, path, Intent::Read).await?;
+            let permit = self.application.admit(requester, path, Intent::Read).await?;
             let session = self.find_session(negotiation, path).await;
             let topic = match history::asked_channel(parts) {
-                Some(name) => self.application.admit_reader(&pass, &name).await?.topic().clone(),
+                Some(name) => self.application.admit_reader(&permit, &name).await?.topic().clone(),
                 None => path.clone(),
             };
-            let (read, before) = ((&pass, &topic), negotiation.position.as_ref());
+            let (read, before) = ((&permit, &topic), negotiation.position.as_ref());
             return Ok(
                 history::answer(&self.hub, &self.tasks, session, read, before, at_most).await
             );
@@ -52,10 +52,11 @@ impl Server {
             && let Some((need, name)) =
                 history::state::asked(parts).zip(history::asked_channel(parts))
         {
-            return Box::pin(self.answer_state(negotiation, applicant, path, &name, need?)).await;
+            return Box::pin(self.answer_state(negotiation, requester, path, &name, need?)).await;
         }
-        let refuse = |error: ReceiveError| error.answer(&*self.application, applicant, Some(path));
-        let posted = receive(body, MAX_MESSAGE_BYTES, BODY_TIMEOUT, &self.admission.bodies).await;
+        let refuse = |error: ReceiveError| error.answer(&*self.application, requester, Some(path));
+        let posted =
+            receive(body, MAX_MESSAGE_BYTES, BODY_TIMEOUT, &self.connect_policy.bodies).await;
         let Posted { body, mut held } = posted.map_err(refuse)?;
         if content::is_compressed(&parts.headers) {
             held.set_complete(body.len() + MAX_MESSAGE_BYTES)
@@ -69,13 +70,13 @@ impl Server {
                 &*self.application,
                 session,
                 negotiation,
-                applicant,
+                requester,
                 path,
                 &body,
             )
             .await
         } else {
-            self.request(negotiation, applicant, path, body).await
+            self.request(negotiation, requester, path, body).await
         };
         drop(held); // The handler has returned, so the memory is free.
         answer
@@ -85,23 +86,23 @@ impl Server {
     async fn answer_state(
         &self,
         negotiation: &Negotiation,
-        applicant: &Applicant,
+        requester: &Requester,
         path: &TopicName,
         name: &str,
-        need: Need,
+        need: LoadRequest,
     ) -> Answer {
-        let pass = self.application.admit(applicant, path, Intent::Read).await?;
-        let removals = || pass.principal().map(|user| self.hub.removals_of(user));
+        let permit = self.application.admit(requester, path, Intent::Read).await?;
+        let removals = || permit.principal().map(|user| self.hub.removals_of(user));
         let before = removals();
         // Without its session, the client may be another user than it believes.
         let session =
             self.find_session(negotiation, path).await.ok_or_else(history::state::no_session)?;
-        let reader = self.application.admit_reader(&pass, name).await?;
+        let reader = self.application.admit_reader(&permit, name).await?;
         let response = history::state::answer(&self.hub, session, path, &reader, need).await?;
         // The state may contain what was written after the user's removal.
         if removals() != before {
             self.find_session(negotiation, path).await.ok_or_else(history::state::no_session)?;
-            self.application.admit_reader(&pass, name).await?;
+            self.application.admit_reader(&permit, name).await?;
         }
         Ok(response)
     }
@@ -111,7 +112,7 @@ impl Server {
     pub(super) async fn close(
         &self,
         negotiation: &Negotiation,
-        applicant: &Applicant,
+        requester: &Requester,
         path: &TopicName,
     ) -> Answer {
         let session = self.find_session(negotiation, path).await;
@@ -122,7 +123,7 @@ impl Server {
                 &*self.application,
                 session,
                 negotiation,
-                applicant,
+                requester,
                 path,
                 &body,
             )
@@ -138,11 +139,11 @@ impl Server {
     async fn request(
         &self,
         negotiation: &Negotiation,
-        applicant: &Applicant,
+        requester: &Requester,
         path: &TopicName,
         body: Bytes,
     ) -> Answer {
-        let parts = applicant.head();
+        let parts = requester.head();
         let session = self.find_session(negotiation, path).await;
         // An old Atmosphere client omits the `protocol` parameter when it posts. If it names a session, it has
         // had a handshake, and so speaks the protocol.
@@ -157,16 +158,16 @@ impl Server {
             None if parts.method == Method::POST => Intent::Post,
             None => Intent::Request,
         };
-        let pass = self.application.admit(applicant, path, intent).await?;
+        let permit = self.application.admit(requester, path, intent).await?;
         if parts.method.is_safe() || intent != Intent::Read {
             let request = Request::from_parts(parts.clone(), body.clone());
-            if let Some(response) = self.application.request(&pass, session, request).await {
+            if let Some(response) = self.application.request(&permit, session, request).await {
                 return Ok(response.map(Body::from));
             }
         }
         match parts.method {
             Method::GET | Method::HEAD => Ok(responses::done()),
-            Method::POST => self.post(&pass, session, protocol, body).await,
+            Method::POST => self.post(&permit, session, protocol, body).await,
             _ => Err(responses::method_not_allowed()),
         }
     }
@@ -175,19 +176,19 @@ impl Server {
     /// has one. The answer is the handler's result.
     async fn post(
         &self,
-        pass: &Pass,
+        permit: &AccessPermit,
         session: Option<SessionId>,
         protocol: bool,
         body: Bytes,
     ) -> Answer {
-        let mailbox = self.application.mailbox(pass, session).ok_or_else(responses::not_found)?;
-        let message = content::read(&pass.applicant().head().headers, body, MAX_MESSAGE_BYTES)?;
+        let mailbox = self.application.mailbox(permit, session).ok_or_else(responses::not_found)?;
+        let message = content::read(&permit.requester().head().headers, body, MAX_MESSAGE_BYTES)?;
         let call = match message.as_text() {
             Some(LEGACY_ACK) if protocol => return Ok(responses::done()),
             Some(Framing::PADDING) if protocol => Call::Heartbeat,
             _ => Call::Message(message),
         };
-        let answer = mailbox.ask_for_answer(pass, call).await.map_err(responses::ended)?;
+        let answer = mailbox.ask_for_answer(permit, call).await.map_err(responses::ended)?;
         // A stock Atmosphere client would take a body for a message of its topic.
         let mut response = match answer.filter(|_| !protocol) {
             Some(answer) => responses::text(responses::JSON, Body::from(answer.as_bytes().clone())),

@@ -121,7 +121,7 @@ impl Dialect {
 
     /// Returns the `Hello` frame that a postman client gets right after the greeting.
     pub(in crate::server) fn hello(&self, feed: &Feed, negotiation: &Negotiation) -> Option<Bytes> {
-        let Negotiation { holder, vantage, .. } = negotiation;
+        let Negotiation { holder, location, .. } = negotiation;
         self.postman.as_ref()?;
         let Attached { session, resumed, .. } = *feed.attached();
         let series = feed.series.map(|series| format!("{series:016x}"));
@@ -141,7 +141,7 @@ impl Dialect {
             closes: self.announces_close,
             bound: holder.browser.is_some() && feed.is_bound(),
             subscribed: resumed.then(|| feed.subscribed()),
-            cluster: vantage.and_then(|vantage| feed.hub().show_cluster(feed.key(), vantage)),
+            cluster: location.and_then(|location| feed.hub().show_cluster(feed.key(), location)),
         };
         Some(self.frame(&hello))
     }

@@ -15,7 +15,7 @@ use super::{
 use crate::{
     base::Tasks,
     hub::{
-        Applicant, Application, Call, Denial, Hub, Intent, Pass, RefusalCause,
+        AccessPermit, Application, Call, Denial, Hub, Intent, RefusalCause, Requester,
         connection::Transport,
     },
     id::{SessionId, TopicName},
@@ -24,7 +24,7 @@ use crate::{
         Close, CloseCode, SessionEnd, SessionRecord,
         wire::channels::{OWN_USER, USERS},
     },
-    server::{Feed, Negotiation, opening},
+    server::{Feed, Negotiation, attaching},
 };
 
 /// Carries out the requests of all gRPC calls.
@@ -49,7 +49,7 @@ impl Dispatcher {
     pub(super) async fn subscribe(
         &self,
         message: &AtmosphereMessage,
-        caller: &Applicant,
+        caller: &Requester,
         intent: Intent,
     ) -> Result<GrpcSubscription, Status> {
         if let Some(close) = self.hub.turned_away() {
@@ -59,16 +59,16 @@ impl Dispatcher {
         let grpc = Transport::Grpc;
         let asked = &message.tracking_id;
         let mut negotiation = Negotiation::of_stream(grpc, asked, position);
-        negotiation.presence = message.viewed();
-        let pass = self.admit(caller, &message.topic, intent).await?;
-        self.hub.check_session(&pass, negotiation.asked.session(), false)?;
+        negotiation.presence = message.selection();
+        let permit = self.admit(caller, &message.topic, intent).await?;
+        self.hub.check_session(&permit, negotiation.asked.session(), false)?;
         let feed =
-            Feed::open(&self.hub, &*self.application, &self.tasks, &negotiation, &pass).await;
+            Feed::open(&self.hub, &*self.application, &self.tasks, &negotiation, &permit).await;
         match feed.ended() {
             Some(close) => Err(status_of(&close)),
             None => {
                 let name = message.topic.clone();
-                Ok(GrpcSubscription::new(feed, pass.topic().clone(), name, negotiation.position))
+                Ok(GrpcSubscription::new(feed, permit.topic().clone(), name, negotiation.position))
             }
         }
     }
@@ -82,21 +82,22 @@ impl Dispatcher {
     pub(super) async fn post(
         &self,
         topic: &str,
-        caller: &Applicant,
+        caller: &Requester,
         call: Call,
     ) -> Result<Option<Message>, Status> {
-        let pass = self.admit(caller, topic, Intent::Post).await?;
-        self.tell(&pass, None, call).await
+        let permit = self.admit(caller, topic, Intent::Post).await?;
+        self.tell(&permit, None, call).await
     }
 
     async fn tell(
         &self,
-        pass: &Pass,
+        permit: &AccessPermit,
         session: Option<SessionId>,
         call: Call,
     ) -> Result<Option<Message>, Status> {
-        let mailbox = self.application.mailbox(pass, session).expect("a handler serves the topic");
-        mailbox.ask_for_answer(pass, call).await.map_err(|close| status_of(&close))
+        let mailbox =
+            self.application.mailbox(permit, session).expect("a handler serves the topic");
+        mailbox.ask_for_answer(permit, call).await.map_err(|close| status_of(&close))
     }
 
     /// Handles the message of a `Send` call, which identifies its session by tracking id.
@@ -107,7 +108,7 @@ impl Dispatcher {
     pub(super) async fn send(
         &self,
         message: AtmosphereMessage,
-        caller: &Applicant,
+        caller: &Requester,
     ) -> Result<AtmosphereMessage, Status> {
         let kind = message.kind()?;
         let session = self.session(&message.tracking_id).await?;
@@ -117,14 +118,14 @@ impl Dispatcher {
         };
         let is_own = topic == *session.path || topic == OWN_USER && session.path.starts_with(USERS);
         let is_write = is_own && kind == MessageType::Message;
-        let pass = self
-            .pass_for(&session, caller, if is_write { Intent::Write } else { Intent::Read })
+        let permit = self
+            .permit_for(&session, caller, if is_write { Intent::Write } else { Intent::Read })
             .await?;
         let call = match kind {
             MessageType::Message => match message.into_sent()? {
                 Sent::Plain(message) => Call::Message(message),
                 Sent::Keyed(keyed) if is_own => {
-                    let outcome = outcomes::send(&self.hub, &pass, session.id, &keyed).await?;
+                    let outcome = outcomes::send(&self.hub, &permit, session.id, &keyed).await?;
                     return Ok(AtmosphereMessage::outcome(&topic, session.id, keyed.key, outcome));
                 }
                 Sent::Keyed(_) => return Err(key_without_session()),
@@ -141,7 +142,7 @@ impl Dispatcher {
             }
         };
         let answer = if is_own {
-            self.tell(&pass, Some(session.id), call).await?
+            self.tell(&permit, Some(session.id), call).await?
         } else {
             self.post(&topic, caller, call).await?
         };
@@ -156,30 +157,35 @@ impl Dispatcher {
     /// Returns the session with a tracking id, whoever it belongs to.
     async fn session(&self, tracking_id: &str) -> Result<SessionRecord, Status> {
         let session: SessionId = tracking_id.parse().map_err(|_| unknown_session())?;
-        let find = || self.hub.look(|core| core.replica().session(session).cloned());
+        let find = || self.hub.read(|core| core.replica().session(session).cloned());
         if find().is_none() {
-            opening::catch_up(&self.hub, &self.tasks, session).await;
+            attaching::catch_up(&self.hub, &self.tasks, session).await;
         }
         find().ok_or_else(unknown_session)
     }
 
     /// Admits the caller to the path of a session that belongs to it.
-    async fn pass_for(
+    async fn permit_for(
         &self,
         session: &SessionRecord,
-        caller: &Applicant,
+        caller: &Requester,
         intent: Intent,
-    ) -> Result<Pass, Status> {
+    ) -> Result<AccessPermit, Status> {
         // The path may yet give an anonymous caller a principal.
         if caller.holder().principal.is_some() && !session.holder.admits(caller.holder()) {
             return Err(unknown_session());
         }
-        let pass = self.admit(caller, &session.path, intent).await?;
-        if session.holder.admits(pass.holder()) { Ok(pass) } else { Err(unknown_session()) }
+        let permit = self.admit(caller, &session.path, intent).await?;
+        if session.holder.admits(permit.holder()) { Ok(permit) } else { Err(unknown_session()) }
     }
 
     /// Admits the caller to the route of the topic `name`, or to its own inbox.
-    async fn admit(&self, caller: &Applicant, name: &str, intent: Intent) -> Result<Pass, Status> {
+    async fn admit(
+        &self,
+        caller: &Requester,
+        name: &str,
+        intent: Intent,
+    ) -> Result<AccessPermit, Status> {
         if name != OWN_USER && !name.starts_with(USERS) {
             return Ok(self.application.admit(caller, &self.topic(name)?, intent).await?);
         }
@@ -187,7 +193,7 @@ impl Dispatcher {
             return Err(Status::permission_denied("only the application sends to a user"));
         }
         match self.application.admit_to_inbox(caller).await? {
-            Some(pass) if name == OWN_USER || name == pass.topic().as_str() => Ok(pass),
+            Some(permit) if name == OWN_USER || name == permit.topic().as_str() => Ok(permit),
             Some(_) => Err(Status::permission_denied("a client may read only its own inbox: @me")),
             None => Err(Status::unauthenticated("only a client that has signed in has an inbox")),
         }

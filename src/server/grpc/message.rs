@@ -16,7 +16,7 @@ use crate::{
     },
     server::{
         encoding::dialect::name_of,
-        request::{history_terms, viewed::Viewed},
+        request::{history_terms, presence_selection::PresenceSelection},
     },
 };
 
@@ -167,8 +167,8 @@ impl AtmosphereMessage {
     }
 
     /// Returns whose presence in the topic the client asks for.
-    pub(super) fn viewed(&self) -> Viewed {
-        self.header(PRESENCE).map_or(Viewed::Nobody, Viewed::read)
+    pub(super) fn selection(&self) -> PresenceSelection {
+        self.header(PRESENCE).map_or(PresenceSelection::Nobody, PresenceSelection::read)
     }
 
     /// Reads how many older messages the client asks for, if any, and before which position.

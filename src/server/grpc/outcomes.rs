@@ -16,15 +16,15 @@ use tonic::Status;
 use super::{dispatcher, message::AtmosphereMessage};
 use crate::{
     base::clock,
-    hub::{Call, Hub, Pass},
+    hub::{AccessPermit, Call, Hub},
     id::{PushKey, SessionId},
     message::Message,
     proto::{Batch, Close, CloseReason, Entry, Post, Posted, Push, PushOutcome},
     server::{
         Feed,
-        keyed::{self, Awaited, Rerun},
+        keyed::{self, AwaitedPushes, Rerun},
         request::received::is_full,
-        signals::Alarm,
+        signals::ResettableTimer,
     },
 };
 
@@ -58,11 +58,11 @@ pub(super) struct Keyed {
 #[derive(Debug, Default)]
 pub(super) struct Outcomes {
     /// The keyed messages, each with a number of its own and the client's key.
-    keyed: Awaited<(u64, String)>,
+    keyed: AwaitedPushes<(u64, String)>,
     pushed: u64,
     /// The outcomes that the node had before the last batch was read.
     known: Vec<(PushKey, PushOutcome)>,
-    alarm: Option<Alarm>,
+    alarm: Option<ResettableTimer>,
     /// The handler's results for messages without a key, in their order. The mailbox limits their number.
     plain: VecDeque<oneshot::Receiver<Result<(), Close>>>,
 }
@@ -164,7 +164,8 @@ impl Outcomes {
             self.alarm = None;
             return;
         }
-        let alarm = self.alarm.get_or_insert_with(|| Alarm::new(clock::now() + LOOK_EVERY));
+        let alarm =
+            self.alarm.get_or_insert_with(|| ResettableTimer::new(clock::now() + LOOK_EVERY));
         while let Poll::Ready(now) = alarm.poll(cx) {
             alarm.set(now + LOOK_EVERY);
         }
@@ -182,14 +183,14 @@ impl Outcomes {
 /// If the future is dropped, the push may be handled all the same.
 pub(super) async fn send(
     hub: &Hub,
-    pass: &Pass,
+    permit: &AccessPermit,
     session: SessionId,
     keyed: &Keyed,
 ) -> Result<PushOutcome, Status> {
     let (key, facts) = hub.with(|core, now| keyed::key_in(core, session, &keyed.key, RERUN, now));
     let mut post = Post::new(session, None, vec![(key.clone(), keyed.message.clone())]);
     post.has_unique_keys = facts.has_unique_key;
-    store(hub, pass, &post).await?;
+    store(hub, permit, &post).await?;
     let mut pause = FIRST_PAUSE;
     loop {
         tokio::time::sleep(pause).await;
@@ -210,11 +211,11 @@ pub(super) async fn send(
 }
 
 /// Posts a push until the cluster has stored it.
-async fn store(hub: &Hub, pass: &Pass, post: &Post) -> Result<(), Status> {
+async fn store(hub: &Hub, permit: &AccessPermit, post: &Post) -> Result<(), Status> {
     let mut began = clock::now();
     let mut patience = REPEAT_AFTER;
     loop {
-        match timeout(patience, hub.post(pass, post.clone())).await {
+        match timeout(patience, hub.post(permit, post.clone())).await {
             Ok(Posted::Stored(stored)) if !stored.is_empty() => return Ok(()),
             // The handler is behind, which only slows the client down.
             Ok(_) if is_full(hub, post.session) && !hub.tasks().is_cancelled() => {

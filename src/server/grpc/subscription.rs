@@ -30,7 +30,7 @@ use crate::{
         encoding::dialect::form,
         feed::{BUDGET, TimedMark, token_of},
         history,
-        signals::Alarm,
+        signals::ResettableTimer,
     },
 };
 
@@ -49,7 +49,7 @@ pub(super) struct GrpcSubscription {
     asked: Option<Position>,
     mark: TimedMark,
     receipt: Receipt,
-    alarm: Alarm,
+    alarm: ResettableTimer,
     outcomes: Outcomes,
 }
 
@@ -79,7 +79,7 @@ impl GrpcSubscription {
             asked,
             mark: TimedMark::new(SOUND_FOR),
             receipt: Receipt::default(),
-            alarm: Alarm::new(clock::now() + SOUND_FOR),
+            alarm: ResettableTimer::new(clock::now() + SOUND_FOR),
             outcomes: Outcomes::default(),
         }
     }
@@ -121,7 +121,7 @@ impl GrpcSubscription {
         cx: &mut Context<'_>,
     ) -> Poll<Result<(), Status>> {
         // What the client has sent to its last node may still be on its way. The feed has this task's waker.
-        if self.feed.hub().look(|core| core.is_taking_over(self.feed.session())) {
+        if self.feed.hub().read(|core| core.is_taking_over(self.feed.session())) {
             return Poll::Pending;
         }
         ready!(match sent {

@@ -13,7 +13,7 @@ use crate::{
         Entry, Memberships, Page, Position,
         wire::channels::{OlderPage, Outcome, PlannedPage},
     },
-    server::opening::has_reached,
+    server::attaching::has_reached,
 };
 
 /// How many bytes the pages of one answer may have.
@@ -51,7 +51,7 @@ fn fill(
     let [before, joined] =
         [&before, &outcome.position].map(|token| Position::parse_token(token.as_ref()?).ok());
     let not_subscribed = || Some("the client has not subscribed to this topic".to_owned());
-    let known = hub.look(|core| {
+    let known = hub.read(|core| {
         // Otherwise messages between the page and the later ones could be missing.
         if before.iter().chain(&joined).any(|position| !has_reached(core, position)) {
             return Err(Some("this node is catching up".to_owned()));

@@ -8,8 +8,8 @@ use http::{Response, StatusCode, request::Parts};
 use super::{EncodedPage, Reader};
 use crate::{
     hub::{
-        Denial, Hub, Pass,
-        states::{Loading, Need},
+        AccessPermit, Denial, Hub,
+        shared_state::{ClientLoader, LoadRequest},
     },
     id::{SessionId, TopicName},
     proto::wire::{
@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// Returns what a request needs, if it asks for a state. The error is for invalid rows.
-pub(in crate::server) fn asked(parts: &Parts) -> Option<Result<Need, Response<Body>>> {
+pub(in crate::server) fn asked(parts: &Parts) -> Option<Result<LoadRequest, Response<Body>>> {
     let parameters = Parameters::new(&parts.uri, &parts.headers);
     let known = parameters.get(STATE_HEADER, 20)?.parse().ok();
     let rows = if parameters.has(ROWS_HEADER) {
@@ -34,7 +34,7 @@ pub(in crate::server) fn asked(parts: &Parts) -> Option<Result<Need, Response<Bo
             "X-Exosphere-Rows must be FIRST,LAST,LIMIT, with a limit from 1 to 5000",
         )
     };
-    Some(rows.map(|rows| Need { known, rows }).ok_or_else(invalid))
+    Some(rows.map(|rows| LoadRequest { known, rows }).ok_or_else(invalid))
 }
 
 pub(in crate::server) fn no_session() -> Response<Body> {
@@ -49,14 +49,14 @@ pub(in crate::server) async fn answer(
     hub: &Arc<Hub>,
     session: SessionId,
     path: &TopicName,
-    pass: &Pass,
-    need: Need,
+    permit: &AccessPermit,
+    need: LoadRequest,
 ) -> Result<Response<Body>, Denial> {
-    let (topic, applicant) = (pass.topic(), pass.applicant());
-    let reader = Reader { session, path, topic, user: applicant.holder().principal.as_ref() };
+    let (topic, requester) = (permit.topic(), permit.requester());
+    let reader = Reader { session, path, topic, user: requester.holder().principal.as_ref() };
     reader.check(hub)?;
     drop(reader.charge(hub, 0)); // Also a load that fails, or that the client does not wait for, counts.
-    let loading = Loading { hub, applicant, topic, allowed: pass.allowed() };
+    let loading = ClientLoader { hub, requester, topic, allowed: permit.allowed() };
     let Some(loaded) = loading.state(need).await.transpose()? else {
         // Without `Retry-After`, a client asks again soon, and shows no error yet.
         return Ok(responses::error(

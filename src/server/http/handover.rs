@@ -1,7 +1,7 @@
 //! Writes long-running responses without the buffers that hyper keeps for requests.
 //!
 //! hyper holds two buffers of 8 KiB for each connection, whatever it waits for. So hyper writes
-//! only the head of a response that [`GoesOn`]. The body is put into the connection's [`Handover`], and the
+//! only the head of a response that [`LongRunning`]. The body is put into the connection's [`Handover`], and the
 //! task that drives the connection takes both the body and the connection from hyper ([`LongBody`]). If
 //! the client may send another request, hyper gets the connection back.
 
@@ -20,7 +20,7 @@ use super::{BoxBody, BoxError, watched::Activity};
 
 /// An extension that marks a response as long-running.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct GoesOn;
+pub(crate) struct LongRunning;
 
 /// The slot through which a response body passes from hyper to the connection's task. One per connection.
 pub(super) struct Handover {
@@ -55,14 +55,14 @@ impl Handover {
 }
 
 /// The body of a response, which hyper writes itself or hands over. Dropping it ends the response.
-pub(super) struct Lending {
+pub(super) struct HandoverBody {
     long_body: Option<LongBody>,
     handover: Arc<Handover>,
     /// True if hyper writes the body itself.
     is_whole: bool,
 }
 
-impl Lending {
+impl HandoverBody {
     /// Returns a body that hyper writes.
     pub(super) fn whole(body: BoxBody, handover: Arc<Handover>) -> Self {
         Self { long_body: Some(LongBody { body, is_kept: true }), handover, is_whole: true }
@@ -74,13 +74,13 @@ impl Lending {
     }
 }
 
-impl Drop for Lending {
+impl Drop for HandoverBody {
     fn drop(&mut self) {
         self.handover.activity.end_answer();
     }
 }
 
-impl Body for Lending {
+impl Body for HandoverBody {
     type Data = Bytes;
     type Error = BoxError;
 
@@ -116,10 +116,10 @@ impl Body for Lending {
 }
 
 /// Returns true if this response's body can be written without hyper. The response must be marked
-/// `GoesOn` and use chunked encoding, which the application's middleware may have changed.
+/// `LongRunning` and use chunked encoding, which the application's middleware may have changed.
 pub(super) fn can_lend<B>(response: &Response<B>) -> bool {
     let has = |name| response.headers().contains_key(name);
-    response.extensions().get::<GoesOn>().is_some()
+    response.extensions().get::<LongRunning>().is_some()
         && response.version() == Version::HTTP_11
         && !has(header::CONTENT_LENGTH)
         && !has(header::TRANSFER_ENCODING)

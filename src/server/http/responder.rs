@@ -17,13 +17,13 @@ use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
 use pin_project_lite::pin_project;
 
-use super::slots::Slot;
+use super::connection_limit::ConnectionPermit;
 
 /// A service that answers every request.
 pub(crate) struct Responder {
     respond: Box<dyn Respond>,
     /// The place of the connection that this copy serves.
-    slot: Option<Slot>,
+    slot: Option<ConnectionPermit>,
 }
 
 impl Responder {
@@ -43,7 +43,7 @@ impl Responder {
 
     /// Returns a copy for one connection. Each of its requests carries `slot`, which has the connection's
     /// addresses. An upgrade takes the slot with it.
-    pub(super) fn for_connection(&self, slot: Slot) -> Self {
+    pub(super) fn for_connection(&self, slot: ConnectionPermit) -> Self {
         Self { respond: self.respond.copy(), slot: Some(slot) }
     }
 

@@ -16,7 +16,7 @@ use http::{
 };
 use http_body::Body as _;
 
-use super::GoesOn;
+use super::LongRunning;
 use crate::{
     base::logging::debug,
     hub::{Denial, RefusalCause, connection::Transport},
@@ -46,7 +46,7 @@ pub(crate) fn going_on(kind: HeaderValue, body: Body) -> Response<Body> {
     // A proxy that compresses would hold the messages back.
     let untouched = HeaderValue::from_static("no-store, no-cache, must-revalidate, no-transform");
     response.headers_mut().insert(header::CACHE_CONTROL, untouched);
-    response.extensions_mut().insert(GoesOn);
+    response.extensions_mut().insert(LongRunning);
     response
 }
 

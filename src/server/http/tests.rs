@@ -46,7 +46,7 @@ async fn answer(
         let version = Bytes::from(format!("{:?}", request.version()));
         let mut response = Response::new(server::Body::from(version));
         if ["/going-on", "/collected", "/last"].contains(&request.uri().path()) {
-            response.extensions_mut().insert(GoesOn);
+            response.extensions_mut().insert(LongRunning);
         }
         // Set the headers that an application's middleware may add if it buffers the response.
         match request.uri().path() {
@@ -82,7 +82,7 @@ fn start(limits: HttpLimits) -> (SocketAddr, Tasks) {
 
 /// Starts a server with an idle timeout.
 fn start_with(limits: HttpLimits, idle: Duration) -> (SocketAddr, Tasks) {
-    let slots = Slots::new(16, Default::default());
+    let slots = ConnectionLimit::new(16, Default::default());
     slots.keep_idle(idle);
     let tasks = Tasks::default();
     let listener = TcpListener::from_std(listen("127.0.0.1:0".parse().unwrap()).unwrap()).unwrap();

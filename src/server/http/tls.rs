@@ -15,7 +15,7 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::{
     base::{
-        Stamps, Tasks, crypto,
+        FileHashes, Tasks, crypto,
         expiry::{Expiry, Lifetime},
         logging::info,
         pem::{PemError, certificates, private_key},
@@ -73,8 +73,8 @@ impl TlsFiles {
         Ok(())
     }
 
-    fn stamps(&self) -> Stamps {
-        Stamps::of([&*self.certificates, &*self.key])
+    fn stamps(&self) -> FileHashes {
+        FileHashes::of([&*self.certificates, &*self.key])
     }
 }
 
@@ -125,7 +125,7 @@ pub(crate) struct Tls {
 #[derive(Debug)]
 struct InUse {
     config: Arc<ServerConfig>,
-    stamps: Stamps,
+    stamps: FileHashes,
     /// Those of the certificate and of its issuer.
     lifetimes: Vec<Lifetime>,
 }

@@ -34,16 +34,16 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 
 use super::{
-    BoxError, Context, HttpLimits, Io, Responder, Served,
+    BoxError, ConnectionEnd, Context, HttpLimits, Io, Responder,
     chunks::Chunks,
     drive,
-    handover::{Handover, Lending, LongBody, can_lend, can_lend_to, is_kept},
+    handover::{Handover, HandoverBody, LongBody, can_lend, can_lend_to, is_kept},
     responses,
     watched::Watched,
 };
 use crate::{
     base::clock,
-    server::{request::local::has_passed_proxy, signals::Alarm},
+    server::{request::local::has_passed_proxy, signals::ResettableTimer},
 };
 
 /// The smallest limit that hyper accepts for its buffers, in bytes.
@@ -53,7 +53,7 @@ const MIN_BUFFER_BYTES: usize = 8192;
 const REST_AFTER: Duration = Duration::from_secs(1);
 
 /// How long a client may take to close its side of a connection that the node has ended.
-const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
+const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Serves a connection to its end. Returns `None` if that took too long after the node shut down,
 /// or if the client was idle for too long.
@@ -61,7 +61,7 @@ pub(super) async fn serve(
     stream: impl Io,
     service: Responder,
     context: &Context,
-) -> Option<Served> {
+) -> Option<ConnectionEnd> {
     let handover = Arc::new(Handover::new(context.clone()));
     let mut service = lending(service, Arc::clone(&handover));
     let mut stream = stream;
@@ -74,7 +74,7 @@ pub(super) async fn serve(
                 Some(Ok(first)) => first,
                 Some(Err(error)) => return Some(Err(error.into())),
                 None => {
-                    let _ = tokio::time::timeout(FAREWELL_TIMEOUT, stream.shutdown()).await;
+                    let _ = tokio::time::timeout(DISCONNECT_TIMEOUT, stream.shutdown()).await;
                     return None;
                 }
             };
@@ -129,14 +129,14 @@ async fn part<IO: AsyncRead + AsyncWrite + Unpin>(mut io: IO) {
         Ok::<_, io::Error>(())
     };
     // A client that does not close its side in time is cut off.
-    let _ = tokio::time::timeout(FAREWELL_TIMEOUT, ended).await;
+    let _ = tokio::time::timeout(DISCONNECT_TIMEOUT, ended).await;
 }
 
 /// Wraps a service so that long-running responses are handed over.
 fn lending(
     service: Responder,
     handover: Arc<Handover>,
-) -> impl HttpService<Incoming, ResBody = Lending, Error = Infallible, Future: Send> + Send {
+) -> impl HttpService<Incoming, ResBody = HandoverBody, Error = Infallible, Future: Send> + Send {
     service_fn(move |request: Request<Incoming>| {
         let may_ask = can_lend_to(&request);
         let is_kept_by_client = is_kept(request.headers());
@@ -153,9 +153,9 @@ fn lending(
             }
             Ok::<_, Infallible>(if may_ask && can_lend(&response) {
                 let is_kept = is_kept_by_client && is_kept(response.headers());
-                response.map(|body| Lending::lent(body, is_kept, handover))
+                response.map(|body| HandoverBody::lent(body, is_kept, handover))
             } else {
-                response.map(|body| Lending::whole(body, handover))
+                response.map(|body| HandoverBody::whole(body, handover))
             })
         }
     })
@@ -182,9 +182,9 @@ async fn converse<IO: Io, S>(
     context: &Context,
 ) -> Option<Paused<IO, S>>
 where
-    S: HttpService<Incoming, ResBody = Lending, Error = Infallible>,
+    S: HttpService<Incoming, ResBody = HandoverBody, Error = Infallible>,
 {
-    let mut conversation = Conversation { connection, handover, rest: None };
+    let mut conversation = HyperDriver { connection, handover, rest: None };
     let pause = drive(
         Pin::new(&mut conversation),
         |conversation| Pin::new(&mut conversation.get_mut().connection).graceful_shutdown(),
@@ -195,15 +195,15 @@ where
 }
 
 /// A future in which hyper drives a connection, until the connection ends or a `Pause` occurs.
-struct Conversation<'a, C> {
+struct HyperDriver<'a, C> {
     connection: C,
     handover: &'a Handover,
     /// When to check again whether the connection is idle, and how many requests were answered when
     /// the wait began.
-    rest: Option<(Alarm, usize)>,
+    rest: Option<(ResettableTimer, usize)>,
 }
 
-impl<C> Conversation<'_, C> {
+impl<C> HyperDriver<'_, C> {
     /// Waits until no request has come for `REST_AFTER`. The alarm is not reset for each request.
     fn poll_idle(&mut self, cx: &mut Cx<'_>) -> Poll<()> {
         let activity = &self.handover.activity;
@@ -213,7 +213,8 @@ impl<C> Conversation<'_, C> {
         loop {
             let answered = activity.answered();
             let due = || clock::now() + REST_AFTER;
-            let (alarm, before) = self.rest.get_or_insert_with(|| (Alarm::new(due()), answered));
+            let (alarm, before) =
+                self.rest.get_or_insert_with(|| (ResettableTimer::new(due()), answered));
             ready!(alarm.poll(cx));
             if *before == answered {
                 return Poll::Ready(());
@@ -224,7 +225,7 @@ impl<C> Conversation<'_, C> {
     }
 }
 
-impl<C> Future for Conversation<'_, C>
+impl<C> Future for HyperDriver<'_, C>
 where
     C: Future<Output = hyper::Result<()>> + Unpin,
 {

@@ -13,7 +13,7 @@ use std::{
 use bytes::{Bytes, BytesMut};
 use tokio::task::{JoinHandle, yield_now};
 
-use super::poller::{Connection, Polled, Poller, Ticket};
+use super::poller::{Connection, PollNumber, Polled, Poller};
 use crate::{
     base::{clock, logging::debug},
     proto::{Budget, Close, Mark, Position},
@@ -22,7 +22,7 @@ use crate::{
         encoding::dialect::Dialect,
         feed::{BUDGET, PooledBatch},
         request::{callback::Callback, negotiation::AskedHeartbeat},
-        signals::Alarm,
+        signals::ResettableTimer,
     },
 };
 
@@ -33,7 +33,7 @@ const PRESENCE_WAITS: Duration = Duration::from_secs(2);
 /// A long poll and its answer.
 pub(in crate::server) struct LongPoll {
     poller: Arc<Poller>,
-    ticket: Ticket,
+    number: PollNumber,
     connection: Option<Connection>,
     dialect: Dialect,
     budget: Budget,
@@ -57,7 +57,7 @@ pub(in crate::server) struct LongPoll {
     has_etag: bool,
     /// The client's position after the answer.
     token: Option<String>,
-    alarm: Alarm,
+    alarm: ResettableTimer,
     /// When presence that waits with `hello` is sent.
     presence_due: Instant,
     progress: Progress,
@@ -93,7 +93,7 @@ impl LongPoll {
     /// handshake.
     pub(in crate::server) fn new(
         poller: Arc<Poller>,
-        ticket: Ticket,
+        number: PollNumber,
         connection: Option<Connection>,
         negotiation: &Negotiation,
         greeting: Greeting,
@@ -102,7 +102,7 @@ impl LongPoll {
         let dialect = Dialect::new(negotiation, poller.path());
         let feed = poller.feed();
         let greeting = dialect.greeting(greeting, feed.session());
-        let hello = if ticket.is_first() { dialect.hello(feed, negotiation) } else { None };
+        let hello = if number.is_first() { dialect.hello(feed, negotiation) } else { None };
         // Two messages without framing would be read as one. And a client from 5.0 on that may be
         // waiting for a handshake would mistake two messages in one answer for the handshake.
         let messages = match negotiation.framing {
@@ -126,7 +126,7 @@ impl LongPoll {
         let is_waited_for = negotiation.series.is_none() || !feed.attached().resumed;
         Self {
             poller,
-            ticket,
+            number,
             connection,
             dialect,
             budget: Budget { messages, ..BUDGET },
@@ -142,7 +142,7 @@ impl LongPoll {
                 && !negotiation.postman,
             has_etag: false,
             token: None,
-            alarm: Alarm::new(clock::now() + timeout),
+            alarm: ResettableTimer::new(clock::now() + timeout),
             presence_due: clock::now() + timeout.min(PRESENCE_WAITS),
             progress: Progress::Parked,
         }
@@ -228,7 +228,7 @@ impl LongPoll {
         let _over = ready!(Pin::new(round).poll(cx));
         self.progress = Progress::Answered;
         let (answer, _) = self.held.take().expect("an answer is held");
-        self.poller.allow_for(self.ticket, answer.len());
+        self.poller.allow_for(self.number, answer.len());
         Poll::Ready(Ok(answer))
     }
 
@@ -242,7 +242,7 @@ impl LongPoll {
         }
         loop {
             let connection = self.connection.as_ref();
-            let answer = match self.poller.poll(self.ticket, self.budget, connection, cx) {
+            let answer = match self.poller.poll(self.number, self.budget, connection, cx) {
                 Poll::Ready(Polled::Some(Some(batch), None))
                     if batch.has_only_presence() && self.hello.is_some() =>
                 {
@@ -276,13 +276,13 @@ impl LongPoll {
     fn finish(&mut self) {
         if self.progress != Progress::Done {
             self.progress = Progress::Done;
-            self.poller.leave(self.ticket, true, self.is_implicit);
+            self.poller.leave(self.number, true, self.is_implicit);
         }
     }
 
     /// Returns the postman greeting if it is still due, and otherwise the idle answer.
     fn hello_alone(&mut self) -> Bytes {
-        let hello = self.hello.take().filter(|_| self.poller.count(self.ticket));
+        let hello = self.hello.take().filter(|_| self.poller.count(self.number));
         hello.unwrap_or_else(|| self.idle.clone())
     }
 
@@ -315,7 +315,7 @@ impl Drop for LongPoll {
     fn drop(&mut self) {
         self.poller.feed().hub().counters().unpark();
         if self.progress != Progress::Done {
-            self.poller.leave(self.ticket, false, self.is_implicit);
+            self.poller.leave(self.number, false, self.is_implicit);
         }
     }
 }
@@ -343,16 +343,16 @@ mod tests {
             core.publish(&path(), Recipients::Everyone, "m".into(), now).unwrap();
         });
         let poller = Arc::new(Poller::new(feed, path(), true, None));
-        let ticket = poller.start().ticket;
+        let number = poller.start().number;
         let mut poll =
-            LongPoll::new(Arc::clone(&poller), ticket, None, &asked, Greeting::Nothing, true);
+            LongPoll::new(Arc::clone(&poller), number, None, &asked, Greeting::Nothing, true);
         let mut answer = std::pin::pin!(poll.answer(true));
         assert!(poll_fn(|cx| Poll::Ready(answer.as_mut().poll(cx))).await.is_pending());
         let token = poller.feed().token(&path()).unwrap();
         hub.attach(
             Some(SESSION),
             crate::id::SessionId::random(),
-            &crate::hub::Pass::unchecked("/chat"),
+            &crate::hub::AccessPermit::unchecked("/chat"),
             asked.connection(),
             None,
         );

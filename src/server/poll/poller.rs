@@ -35,7 +35,7 @@ use crate::{
     base::{Tasks, clock},
     id::{SessionId, TopicName},
     proto::{Bookmark, Budget, Close, CloseCode, Detachment, Mark, Position},
-    server::{Feed, feed::PooledBatch, marking::Reminder, request::received::TIME_PER_BYTE},
+    server::{Feed, feed::PooledBatch, mark_timer::Reminder, request::received::TIME_PER_BYTE},
 };
 
 /// How long a client may take from the end of an answer to its next poll. After that, its connection counts as lost.
@@ -90,7 +90,7 @@ pub(in crate::server) type Connection = Weak<dyn Send + Sync>;
 
 /// The error of a poll whose client may have missed the last answer. The variant says how to recover.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::server) enum Lost {
+pub(in crate::server) enum MissedAnswer {
     /// The session must be attached again.
     Attachment {
         /// True if a dropped connection still proves a lost answer. It proves nothing for a client
@@ -114,9 +114,9 @@ pub(in crate::server) enum Polled {
 
 /// The number of a poll within its session.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::server) struct Ticket(u64);
+pub(in crate::server) struct PollNumber(u64);
 
-impl Ticket {
+impl PollNumber {
     pub(in crate::server) fn is_first(self) -> bool {
         self.0 == 1
     }
@@ -124,8 +124,8 @@ impl Ticket {
 
 /// A poll that was accepted.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::server) struct Begun {
-    pub(in crate::server) ticket: Ticket,
+pub(in crate::server) struct AcceptedPoll {
+    pub(in crate::server) number: PollNumber,
     /// True if the previous poll was still open. A client sends one poll at a time, so it has lost
     /// that poll's connection.
     pub(in crate::server) is_back: bool,
@@ -179,9 +179,9 @@ impl Poller {
     }
 
     /// Gives the client the time to download an answer of so many bytes.
-    pub(in crate::server) fn allow_for(&self, ticket: Ticket, bytes: usize) {
+    pub(in crate::server) fn allow_for(&self, number: PollNumber, bytes: usize) {
         let mut state = self.state.lock();
-        if state.newest == ticket.0 {
+        if state.newest == number.0 {
             state.transit = TIME_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX);
         }
     }
@@ -191,18 +191,18 @@ impl Poller {
     ///
     /// # Errors
     ///
-    /// [`Lost`] if the session cannot continue here.
+    /// [`MissedAnswer`] if the session cannot continue here.
     pub(in crate::server) fn begin(
         &self,
         at: Option<&Position>,
         series: Option<Series>,
-    ) -> Result<Begun, Lost> {
+    ) -> Result<AcceptedPoll, MissedAnswer> {
         let mut state = self.state.lock();
         if state.is_dropped || self.feed.series != series.map(|series| series.name) {
-            return Err(Lost::Attachment { watches: self.watches });
+            return Err(MissedAnswer::Attachment { watches: self.watches });
         }
         match series {
-            Some(series) if series.had != state.answers => return Err(Lost::Series),
+            Some(series) if series.had != state.answers => return Err(MissedAnswer::Series),
             Some(_) => {}
             None => {
                 self.feed.hub().with(|core, _| core.set_implied(self.feed.key(), false));
@@ -213,35 +213,35 @@ impl Poller {
     }
 
     /// Begins the first poll.
-    pub(in crate::server) fn start(&self) -> Begun {
+    pub(in crate::server) fn start(&self) -> AcceptedPoll {
         self.enter(self.state.lock())
     }
 
-    fn enter(&self, mut state: MutexGuard<'_, State>) -> Begun {
+    fn enter(&self, mut state: MutexGuard<'_, State>) -> AcceptedPoll {
         state.newest += 1;
         state.away_since = None;
         self.feed.hub().with(|core, _| core.set_away(self.feed.key(), false));
-        let ticket = Ticket(state.newest);
+        let number = PollNumber(state.newest);
         let older = state.parked.take();
         drop(state);
         let is_back = older.is_some();
         if let Some(waker) = older {
             waker.wake();
         }
-        Begun { ticket, is_back }
+        AcceptedPoll { number, is_back }
     }
 
     /// Counts an answer that contains no messages. Returns false if the poll is not the newest, and
     /// so must not give this answer.
-    pub(in crate::server) fn count(&self, ticket: Ticket) -> bool {
+    pub(in crate::server) fn count(&self, number: PollNumber) -> bool {
         let mut state = self.state.lock();
-        let is_newest = state.newest == ticket.0;
+        let is_newest = state.newest == number.0;
         state.answers += u64::from(is_newest);
         is_newest
     }
 
     /// Acknowledges the last answer, unless the client may not have received it.
-    fn settle(&self, given: LastAnswer, at: Option<&Position>) -> Result<(), Lost> {
+    fn settle(&self, given: LastAnswer, at: Option<&Position>) -> Result<(), MissedAnswer> {
         if let Some(mark) = given.mark {
             let is_dropped =
                 given.connection.is_some_and(|connection| connection.strong_count() == 0);
@@ -250,7 +250,7 @@ impl Poller {
                 None => !given.is_incomplete && !is_dropped,
             };
             if !has_arrived {
-                return Err(Lost::Attachment { watches: self.watches && !is_dropped });
+                return Err(MissedAnswer::Attachment { watches: self.watches && !is_dropped });
             }
             self.feed.acknowledge(mark);
         }
@@ -263,7 +263,7 @@ impl Poller {
             let is_ahead = is_ahead_in_other_topics
                 || core.given(self.feed.key(), &self.path).is_some_and(|given| !given.includes(at));
             if is_ahead && self.attached_at.as_ref() != Some(token) {
-                return Err(Lost::Attachment { watches: self.watches });
+                return Err(MissedAnswer::Attachment { watches: self.watches });
             }
             if given.mark.is_none() {
                 core.resume_at(self.feed.session(), &self.path, at);
@@ -275,13 +275,13 @@ impl Poller {
     /// Waits for something to send. `connection` will carry the answer.
     pub(in crate::server) fn poll(
         &self,
-        ticket: Ticket,
+        number: PollNumber,
         budget: Budget,
         connection: Option<&Connection>,
         cx: &Context<'_>,
     ) -> Poll<Polled> {
         let mut state = self.state.lock();
-        if state.newest != ticket.0 {
+        if state.newest != number.0 {
             return Poll::Ready(Polled::Superseded);
         }
         state.parked = None;
@@ -324,9 +324,9 @@ impl Poller {
     /// Ends a poll. `is_whole` is true if the client has fetched the whole answer. Otherwise the
     /// client counts as gone. `implied` is true if the client polls again only after it has
     /// received the answer.
-    pub(in crate::server) fn leave(&self, ticket: Ticket, is_whole: bool, implied: bool) {
+    pub(in crate::server) fn leave(&self, number: PollNumber, is_whole: bool, implied: bool) {
         let mut state = self.state.lock();
-        if state.newest == ticket.0 {
+        if state.newest == number.0 {
             state.parked = None;
             state.away_since = Some(clock::now());
             state.given.is_incomplete &= !is_whole;
@@ -463,9 +463,9 @@ mod tests {
         Poller::new(feed, path(), true, None)
     }
 
-    fn park(poller: &Poller, ticket: Ticket) {
+    fn park(poller: &Poller, number: PollNumber) {
         let cx = Context::from_waker(Waker::noop());
-        let polled = poller.poll(ticket, BUDGET, None, &cx);
+        let polled = poller.poll(number, BUDGET, None, &cx);
         assert!(polled.is_pending());
     }
 
@@ -473,8 +473,8 @@ mod tests {
     async fn a_client_that_drops_a_poll_is_detached_at_once() {
         let poller = poller();
         let begun = poller.start();
-        park(&poller, begun.ticket);
-        poller.leave(begun.ticket, false, true);
+        park(&poller, begun.number);
+        poller.leave(begun.number, false, true);
         assert!(poller.is_over());
         assert!(poller.begin(None, None).is_err());
         let session = poller.feed().session();
@@ -485,7 +485,7 @@ mod tests {
                 .attach(
                     Some(session),
                     SessionId::random(),
-                    &crate::hub::Pass::unchecked("/chat"),
+                    &crate::hub::AccessPermit::unchecked("/chat"),
                     POLLED,
                     None
                 )
@@ -498,7 +498,7 @@ mod tests {
         let polls = Polls::default();
         for _ in 0..SWEEP_SLICE + 1 {
             let poller = poller();
-            poller.leave(poller.start().ticket, true, true);
+            poller.leave(poller.start().number, true, true);
             polls.insert(SessionId::random(), Arc::new(poller));
         }
         polls.remove_gone().await;
@@ -516,13 +516,13 @@ mod tests {
         let poller = poller();
         let first = poller.start();
         assert!(!first.is_back);
-        park(&poller, first.ticket);
+        park(&poller, first.number);
         let second = poller.begin(None, None).unwrap();
         assert!(second.is_back);
-        poller.leave(first.ticket, false, true);
+        poller.leave(first.number, false, true);
         assert!(!poller.is_over(), "the client has a newer poll");
-        park(&poller, second.ticket);
-        poller.leave(second.ticket, true, true);
+        park(&poller, second.number);
+        poller.leave(second.number, true, true);
         assert!(!poller.begin(None, None).unwrap().is_back);
     }
 
@@ -537,15 +537,16 @@ mod tests {
                     core.publish(&path(), Recipients::Everyone, "m".into(), now).unwrap();
                 }
             });
-            let ticket = poller.start().ticket;
-            let polled = poller.poll(ticket, BUDGET, None, &Context::from_waker(Waker::noop()));
+            let number = poller.start().number;
+            let polled = poller.poll(number, BUDGET, None, &Context::from_waker(Waker::noop()));
             assert_eq!(polled.is_ready(), has_mark);
-            poller.leave(ticket, true, false);
-            let mut at = hub.look(|core| core.given(poller.feed.key(), &path()).unwrap().clone());
+            poller.leave(number, true, false);
+            let mut at = hub.read(|core| core.given(poller.feed.key(), &path()).unwrap().clone());
             if is_ahead {
                 at.advance(NodeId::from_bits(2), Seq::FIRST.next());
             }
-            let is_lost = matches!(poller.begin(Some(&at), None), Err(Lost::Attachment { .. }));
+            let is_lost =
+                matches!(poller.begin(Some(&at), None), Err(MissedAnswer::Attachment { .. }));
             assert_eq!(is_lost, is_ahead, "the last answer had a mark: {has_mark}");
         }
     }
@@ -555,7 +556,7 @@ mod tests {
         let at: Position = [(NodeId::from_bits(2), Seq::new(5))].into_iter().collect();
         let poller = Poller { attached_at: Some(at.clone()), ..poller() };
         poller.feed.hub().with(|core, now| core.join(SESSION, &path(), now)).unwrap();
-        poller.leave(poller.start().ticket, true, false);
+        poller.leave(poller.start().number, true, false);
         assert!(poller.begin(Some(&at), None).is_ok());
     }
 
@@ -564,7 +565,7 @@ mod tests {
         let poller = poller();
         let hub = Arc::clone(poller.feed.hub());
         hub.count_statistics(true);
-        poller.leave(poller.start().ticket, false, true);
+        poller.leave(poller.start().number, false, true);
         drop(poller);
         assert!(hub.statistics().unwrap().detached.contains(&(Detachment::Lost, 1)));
     }

@@ -18,7 +18,7 @@ use crate::id::BrowserId;
 /// Signs and verifies browser cookies with the cluster's keys.
 pub(crate) struct Cookies {
     /// The keys whose cookies are accepted, at least one. The first one signs new cookies.
-    seals: Vec<Seal>,
+    seals: Vec<CookieKey>,
     /// True if pages of other sites may be clients.
     is_for_other_sites: bool,
     /// The domain whose hosts all get the cookie. Without one, only the host that has given it does.
@@ -53,14 +53,14 @@ impl fmt::Display for CookieDomain {
 }
 
 /// A key that signs cookies.
-struct Seal {
+struct CookieKey {
     key: hmac::Key,
     /// The name of the cookie, which depends on the key. So two clusters on one host, such as two
     /// separate nodes on one machine, have cookies of their own.
     name: String,
 }
 
-impl Seal {
+impl CookieKey {
     fn new(key: &[u8]) -> Self {
         let key = hmac::Key::new(hmac::HMAC_SHA256, key);
         let tag = hmac::sign(&key, b"name");
@@ -86,7 +86,7 @@ impl Cookies {
     /// Creates the cookies of a cluster with these keys. The first key signs, and all nodes accept
     /// its cookies. Returns `None` if there are no keys.
     pub(crate) fn new(keys: &[[u8; 32]], is_for_other_sites: bool) -> Option<Self> {
-        let seals = keys.iter().map(|key| Seal::new(key)).collect();
+        let seals = keys.iter().map(|key| CookieKey::new(key)).collect();
         (!keys.is_empty()).then_some(Self { seals, is_for_other_sites, domain: None })
     }
 

@@ -3,7 +3,7 @@
 use http::{Extensions, HeaderMap, Version, header, request::Parts};
 
 use super::negotiation::name;
-use crate::{hub::Hub, proto::Vantage, server::Parameters};
+use crate::{hub::Hub, proto::ClientLocation, server::Parameters};
 
 /// Headers that show that a request has passed a proxy.
 const FORWARDED: [&str; 5] =
@@ -22,7 +22,8 @@ impl PageOfPeer {
         };
         let urls = hub.public_urls().read();
         if urls.is_page_of_peer(origin)
-            && direct_host(request).is_some_and(|host| urls.vantage(host) != Vantage::Remote)
+            && direct_host(request)
+                .is_some_and(|host| urls.location(host) != ClientLocation::Remote)
         {
             request.extensions.insert(Self);
         }
@@ -35,10 +36,10 @@ impl PageOfPeer {
 
 /// Returns where a client is, if it asks for the nodes. It names the host that it has dialed, because a proxy may
 /// replace `Host` without a trace.
-pub(in crate::server) fn vantage_of(request: &Parts, hub: &Hub) -> Option<Vantage> {
+pub(in crate::server) fn location_of(request: &Parts, hub: &Hub) -> Option<ClientLocation> {
     let dialed = Parameters::new(&request.uri, &request.headers).get(name::CLUSTER, 300)?;
     let host = direct_host(request).filter(|host| *host == dialed);
-    Some(host.map_or(Vantage::Remote, |host| hub.public_urls().read().vantage(host)))
+    Some(host.map_or(ClientLocation::Remote, |host| hub.public_urls().read().location(host)))
 }
 
 pub(in crate::server) fn has_passed_proxy(headers: &HeaderMap) -> bool {

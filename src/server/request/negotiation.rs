@@ -6,11 +6,14 @@ use http::{HeaderMap, StatusCode, Uri, header};
 use thiserror::Error;
 
 pub(crate) use self::heartbeat::AskedHeartbeat;
-use super::{callback::Callback, parameters::list, resume_point::ResumePoint, viewed::Viewed};
+use super::{
+    callback::Callback, parameters::list, presence_selection::PresenceSelection,
+    resume_point::ResumePoint,
+};
 use crate::{
     hub::connection::{Connection, Evidence, Transport},
     id::SessionId,
-    proto::{Holder, Position, Vantage, wire::postman},
+    proto::{ClientLocation, Holder, Position, wire::postman},
     server::{ClientVersion, Framing, Parameters, poll::poller::Series},
 };
 
@@ -39,9 +42,9 @@ pub(crate) struct Negotiation {
     /// True if a postman client wants few marks on its WebSocket.
     pub(crate) patient: bool,
     /// Where a postman client is, if it wants to know the nodes. The caller sets this.
-    pub(crate) vantage: Option<Vantage>,
+    pub(crate) location: Option<ClientLocation>,
     /// The people for whom the client requests presence updates, in the topic of its path.
-    pub(crate) presence: Viewed,
+    pub(crate) presence: PresenceSelection,
     /// The series of requests that this one continues, for a postman client without a WebSocket.
     pub(crate) series: Option<Series>,
     /// The name of the function that a JSONP client wants to be called.
@@ -102,10 +105,12 @@ impl Negotiation {
             closes: parameters.has(name::CLOSES),
             parts: parameters.has(name::PARTS),
             patient: parameters.has(name::PATIENT),
-            vantage: None,
-            presence: match parameters.get(name::PRESENCE, Viewed::MAX_BYTES) {
-                None if parameters.has(name::PRESENCE) => Viewed::Invalid,
-                text => text.map_or(Viewed::Nobody, |text| Viewed::read(&text)),
+            location: None,
+            presence: match parameters.get(name::PRESENCE, PresenceSelection::MAX_BYTES) {
+                None if parameters.has(name::PRESENCE) => PresenceSelection::Invalid,
+                text => {
+                    text.map_or(PresenceSelection::Nobody, |text| PresenceSelection::read(&text))
+                }
             },
             series: match value(name::SERIES).and_then(|text| Series::read(&text)) {
                 None if parameters.has(name::SERIES) => return Err(NegotiationError::Series),
@@ -426,7 +431,7 @@ mod tests {
             accepts_events: false,
             parts: false,
             patient: false,
-            vantage: None,
+            location: None,
             asked: TrackingId::New,
             client: ClientVersion::Legacy,
             purpose: Purpose::Connect(Transport::LongPolling),
@@ -436,7 +441,7 @@ mod tests {
             position: None,
             postman: false,
             closes: false,
-            presence: Viewed::Nobody,
+            presence: PresenceSelection::Nobody,
             series: None,
             callback: None,
             fresh: None,

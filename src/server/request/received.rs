@@ -10,7 +10,7 @@ use thiserror::Error;
 
 use crate::{
     base::clock,
-    hub::{Applicant, Application, Call, Denial, Hub, Intent, Pass, RefusalCause},
+    hub::{AccessPermit, Application, Call, Denial, Hub, Intent, RefusalCause, Requester},
     id::{Principal, PushKey, SessionId, TopicName},
     message::Message,
     proto,
@@ -22,7 +22,7 @@ use crate::{
         },
     },
     server::{
-        Body, Negotiation, NoRoom, Pool, Purpose, Reservation,
+        Body, Negotiation, NoRoom, Purpose, Reservation, UploadPool,
         http::{responses, responses::RETRY_AFTER_SECONDS},
         poll::poller::Series,
     },
@@ -52,7 +52,7 @@ pub(crate) async fn receive<B>(
     body: B,
     limit_bytes: usize,
     timeout: Duration,
-    bodies: &Pool,
+    bodies: &UploadPool,
 ) -> Result<Posted, ReceiveError>
 where
     B: http_body::Body<Error: Into<Box<dyn StdError + Send + Sync>>>,
@@ -116,12 +116,12 @@ impl ReceiveError {
     pub(in crate::server) fn answer(
         &self,
         application: &dyn Application,
-        applicant: &Applicant,
+        requester: &Requester,
         topic: Option<&TopicName>,
     ) -> Response<Body> {
         if matches!(self, Self::NoRoom) {
             application.refuse(
-                applicant,
+                requester,
                 topic,
                 Denial::for_now(RefusalCause::Memory, self.to_string()),
             );
@@ -166,7 +166,7 @@ pub(in crate::server) async fn answer_posts(
     application: &dyn Application,
     session: Option<SessionId>,
     negotiation: &Negotiation,
-    applicant: &Applicant,
+    requester: &Requester,
     path: &TopicName,
     body: &Bytes,
 ) -> Result<Response<Body>, Response<Body>> {
@@ -174,7 +174,7 @@ pub(in crate::server) async fn answer_posts(
     // The body is read only now, so that a post without a valid session costs little.
     let had = |earlier, key: &PushKey| {
         let now = clock::now();
-        hub.look(|core| core.replica().had_push(session, earlier, key, now))
+        hub.read(|core| core.replica().had_push(session, earlier, key, now))
     };
     let frames = match negotiation.purpose {
         Purpose::Close => {
@@ -187,26 +187,26 @@ pub(in crate::server) async fn answer_posts(
     let has_writes = post.pushes.iter().any(|(key, message)| is_write(key, message));
     let is_written = has_writes || !fleeting.is_empty();
     let intent = if is_written { Intent::Connect } else { Intent::Read };
-    let pass = if fleeting.is_empty() || has_writes {
-        application.admit(applicant, path, intent).await?
+    let permit = if fleeting.is_empty() || has_writes {
+        application.admit(requester, path, intent).await?
     } else {
-        application.admit_again(applicant, (session, path, intent)).await?
+        application.admit_again(requester, (session, path, intent)).await?
     };
-    let (is_own, has_same_claims) = hub.look(|core| {
+    let (is_own, has_same_claims) = hub.read(|core| {
         let known = core.replica().session(session);
         let user = known.and_then(|known| known.holder.principal.as_ref());
         (
             core.replica().owner(session) == Some(core.id()),
-            Principal::are_alike(user, pass.principal()),
+            Principal::are_alike(user, permit.principal()),
         )
     });
     let mut refused = Vec::new();
     if !is_own && !has_same_claims {
-        refused = refuse_channel_writes(application, applicant, &mut post).await;
+        refused = refuse_channel_writes(application, requester, &mut post).await;
     }
     // On the owner, this request now stands for the client when guards decide about its pushes.
     let is_latest = is_written || is_own && !post.pushes.is_empty();
-    if is_latest && let Some(mailbox) = application.mailbox(&pass, Some(session)) {
+    if is_latest && let Some(mailbox) = application.mailbox(&permit, Some(session)) {
         if has_writes
             && refused.is_empty()
             && let Err(close) = mailbox.check_write()
@@ -220,7 +220,8 @@ pub(in crate::server) async fn answer_posts(
     let is_empty = (is_written || !had.is_empty() || !refused.is_empty())
         && post.pushes.is_empty()
         && post.confirmed.is_none();
-    let mut lines = if is_empty { Vec::new() } else { store(hub, &pass, post, body.len()).await? };
+    let mut lines =
+        if is_empty { Vec::new() } else { store(hub, &permit, post, body.len()).await? };
     lines.extend(refused);
     for (place, key) in had {
         if place <= lines.len() {
@@ -240,14 +241,14 @@ pub(in crate::server) fn is_write(key: &PushKey, message: &Message) -> bool {
 /// Refuses the pushes to a channel to which a post's own claims give no right. The session's owner does not know them.
 async fn refuse_channel_writes(
     application: &dyn Application,
-    applicant: &Applicant,
+    requester: &Requester,
     post: &mut Post,
 ) -> Vec<FromNode> {
     let topics = post.pushes.iter().filter_map(|(_, message)| Envelope::topic_of(message));
     let mut topics: Vec<_> = topics.filter_map(|topic| TopicName::parse(topic).ok()).collect();
     topics.dedup();
     for topic in topics {
-        if let Err(denial) = application.admit(applicant, &topic, Intent::Member).await
+        if let Err(denial) = application.admit(requester, &topic, Intent::Member).await
             && denial.is_decision()
             && !denial.is_about_credential()
         {
@@ -278,15 +279,15 @@ fn refuse_pushes(
 /// Returns the acknowledgements of a post's first pushes.
 async fn store(
     hub: &Hub,
-    pass: &Pass,
+    permit: &AccessPermit,
     post: Post,
     bytes: usize,
 ) -> Result<Vec<FromNode>, Response<Body>> {
     let (session, has_pushes) = (post.session, !post.pushes.is_empty());
-    let is_own = hub.look(|core| core.replica().owner(session) == Some(core.id()));
+    let is_own = hub.read(|core| core.replica().owner(session) == Some(core.id()));
     let if_forwarded = STORED_TIMEOUT.min(FORWARDED_TIMEOUT + TIME_PER_BYTE * bytes as u32);
     let timeout = if is_own { STORED_TIMEOUT } else { if_forwarded };
-    match tokio::time::timeout(timeout, hub.post(pass, post)).await {
+    match tokio::time::timeout(timeout, hub.post(permit, post)).await {
         Ok(proto::Posted::Stored(stored)) => Ok(stored.into_iter().map(FromNode::stored).collect()),
         Ok(_) if has_pushes && is_full(hub, session) => {
             let end = clock::now() + ROOM_TIMEOUT;
@@ -301,7 +302,7 @@ async fn store(
 
 /// Returns whether a session takes no further push until its handler has finished one.
 pub(in crate::server) fn is_full(hub: &Hub, session: SessionId) -> bool {
-    hub.look(|core| core.replica().inbox(session).is_some_and(|inbox| !inbox.has_room()))
+    hub.read(|core| core.replica().inbox(session).is_some_and(|inbox| !inbox.has_room()))
 }
 
 /// The frames of a post, by what becomes of them.
@@ -372,7 +373,9 @@ mod tests {
     where
         B: http_body::Body<Error: Into<Box<dyn StdError + Send + Sync>>>,
     {
-        super::receive(body, limit_bytes, timeout, &Pool::new(100)).await.map(|posted| posted.body)
+        super::receive(body, limit_bytes, timeout, &UploadPool::new(100))
+            .await
+            .map(|posted| posted.body)
     }
 
     fn pieces(
@@ -411,7 +414,7 @@ mod tests {
     /// Goal: the memory for all bodies together is limited, and free again once they are dropped.
     #[tokio::test]
     async fn a_body_beyond_the_memory_limit_is_refused_until_others_are_dropped() {
-        let bodies = Pool::new(5);
+        let bodies = UploadPool::new(5);
         let receive = |body: &[&'static str]| super::receive(pieces(body), 5, TIMEOUT, &bodies);
         let first = receive(&["ab", "c"]).await.unwrap();
         let refused = receive(&["ab", "c"]).await.unwrap_err();

@@ -19,7 +19,7 @@ use super::packet::{self, Sink};
 use crate::{
     base::{WarningLimiter, clock, logging::warn},
     hub::{
-        EventForm, Outline, Pass, Payload,
+        AccessPermit, DecodedEvent, EventForm, Payload,
         connection::{Connection, Evidence, Transport},
     },
     id::{MessageId, Principal, Seq},
@@ -27,7 +27,7 @@ use crate::{
         AttachmentKey, Batch, Budget, Close, CloseCode, CloseReason, Detachment, Entry, Gap, Mark,
         Offsets, Position, SessionEnd, in_order,
     },
-    server::{Feed, encoding::dialect::form, keyed::Awaited},
+    server::{Feed, encoding::dialect::form, keyed::AwaitedPushes},
 };
 
 /// The limit for one read from the topic logs. It is higher than for other transports, because the offset
@@ -56,7 +56,7 @@ pub(super) struct Channel {
     /// The memory that these packets take, in bytes.
     direct_bytes: usize,
     /// The events that the client may send again, with the ids of their acknowledgements.
-    pub(super) retried: Awaited<i64>,
+    pub(super) retried: AwaitedPushes<i64>,
     /// The client's `auth`, while the connection may still move to a node that must ask the guards again.
     pub(super) auth: Option<Box<str>>,
 }
@@ -85,7 +85,7 @@ impl Channel {
     pub(super) fn new(
         namespace: String,
         feed: Feed,
-        pass: &Pass,
+        permit: &AccessPermit,
         form: EventForm,
         offsets: Option<Offsets>,
         greeting: Option<String>,
@@ -93,13 +93,13 @@ impl Channel {
         Self {
             namespace,
             feed,
-            user: pass.principal().cloned(),
+            user: permit.principal().cloned(),
             form,
             offsets,
             greeting,
             direct: VecDeque::new(),
             direct_bytes: 0,
-            retried: Awaited::default(),
+            retried: AwaitedPushes::default(),
             auth: None,
         }
     }
@@ -114,7 +114,7 @@ impl Channel {
         if self.direct_bytes <= Self::MAX_DIRECT_BYTES {
             self.direct_bytes += direct.cost();
             let hub = self.feed.hub();
-            let next = hub.look(|core| core.replica().applied().get(hub.id()));
+            let next = hub.read(|core| core.replica().applied().get(hub.id()));
             self.direct.push_back((next, direct));
         }
     }
@@ -162,7 +162,7 @@ impl Channel {
 
     /// Returns whether the application has ended the session.
     pub(super) fn is_dismissed(&self) -> bool {
-        let closed = self.feed.hub().look(|core| core.replica().closed(self.feed.session()));
+        let closed = self.feed.hub().read(|core| core.replica().closed(self.feed.session()));
         closed.is_some_and(|closed| closed.reason == CloseReason::Application)
     }
 
@@ -234,12 +234,13 @@ impl Channel {
 
     fn write_entry(&self, entry: &Entry, offset: Option<&Position>, sink: &mut dyn Sink) {
         let knows_events = self.form != EventForm::Messages;
-        let encode =
-            |entry: &Entry| packet::encode_shared(&Outline::read(entry.message(), knows_events));
+        let encode = |entry: &Entry| {
+            packet::encode_shared(&DecodedEvent::read(entry.message(), knows_events))
+        };
         let is_about_state = self.form == EventForm::Calls
             && entry.message().as_bytes().starts_with(br#"{"version":"#);
         let shared = if is_about_state {
-            let Some(change) = Outline::of_change(entry.message()) else { return };
+            let Some(change) = DecodedEvent::of_change(entry.message()) else { return };
             &packet::encode_shared(&change)
         } else if entry.topic().private_session().is_some() {
             &encode(entry) // A private topic has one reader, so caching would not help.

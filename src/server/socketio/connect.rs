@@ -13,15 +13,15 @@ use serde_json::{Value, json};
 
 use super::{
     channel::Channel,
-    conn::{Conn, ConnTransport, End},
+    connection::{End, EngineConnection, EngineTransport},
     packet,
 };
 use crate::{
-    hub::{Call, Denial, Intent, Pass, Rejection, connection::Transport},
+    hub::{AccessPermit, Call, Denial, Intent, Rejection, connection::Transport},
     id::{InvalidTopicName, SessionId, TopicName},
     message::{Refusal, refusal::code},
     proto::{Attached, Close, CloseCode, Core, Memberships, Offsets, Position},
-    server::{Feed, Negotiation, opening},
+    server::{Feed, Negotiation, attaching},
 };
 
 /// The path that stands for the namespace `/`, because `/` is not a valid topic name.
@@ -124,7 +124,7 @@ pub(crate) fn path_of(namespace: &str) -> Result<TopicName, InvalidTopicName> {
     }
 }
 
-impl Conn {
+impl EngineConnection {
     /// Connects the client to a namespace, and answers it.
     pub(super) async fn connect(self: Arc<Self>, namespace: String, auth: String) {
         if self.state.lock().channel_in(&namespace).is_some() {
@@ -144,18 +144,18 @@ impl Conn {
         }
         let had: RecoveryRequest = serde_json::from_str(&auth)
             .map_err(|_| Rejection::new("`auth` must be a JSON object"))?;
-        let pass = self.admit(namespace, &auth, Intent::Connect).await?;
-        if matches!(self.state.lock().carrier, ConnTransport::Ended { .. }) {
+        let permit = self.admit(namespace, &auth, Intent::Connect).await?;
+        if matches!(self.state.lock().carrier, EngineTransport::Ended { .. }) {
             return Err(Denied::Elsewhere); // The client may have resumed its session on a new connection.
         }
         let resumed = match had.session().filter(|_| endpoint.settings.recovery) {
-            Some(session) => self.resume(session, had.offset(), &pass).await,
+            Some(session) => self.resume(session, had.offset(), &permit).await,
             None => None,
         };
         let recovered = resumed.is_some();
         let (feed, offsets) = match resumed {
             Some(resumed) => resumed,
-            None => (self.begin(&pass).await?, Offsets::new(Position::new())),
+            None => (self.begin(&permit).await?, Offsets::new(Position::new())),
         };
         let session = feed.session();
         let greeted = feed.mailbox().ask(Call::Connected { auth, recovered });
@@ -186,10 +186,12 @@ impl Conn {
             greeting["pid"] = session.to_string().into();
         }
         let greeting = Some(greeting.to_string());
-        let form = endpoint.application.event_form(pass.topic());
-        let mut channel = Channel::new(namespace.to_owned(), feed, &pass, form, offsets, greeting);
-        if endpoint.application.has_guards() && self.state.lock().carrier != ConnTransport::Socket {
-            channel.auth = Some(pass.applicant().auth().into());
+        let form = endpoint.application.event_form(permit.topic());
+        let mut channel =
+            Channel::new(namespace.to_owned(), feed, &permit, form, offsets, greeting);
+        if endpoint.application.has_guards() && self.state.lock().carrier != EngineTransport::Socket
+        {
+            channel.auth = Some(permit.requester().auth().into());
         }
         self.add(channel);
         Ok(())
@@ -201,24 +203,24 @@ impl Conn {
         namespace: &str,
         auth: &str,
         intent: Intent,
-    ) -> Result<Pass, Denied> {
+    ) -> Result<AccessPermit, Denied> {
         let application = &self.endpoint.application;
         let path = path_of(namespace).ok().filter(|_| namespace != ROOT);
         if let Some(path) = path.filter(|path| application.has_route(path.as_str())) {
-            return Ok(application.admit(&self.applicant(auth)?, &path, intent).await?);
+            return Ok(application.admit(&self.requester(auth)?, &path, intent).await?);
         }
         if namespace != INBOX {
             return Err(Rejection::new("Invalid namespace").into());
         }
-        let mut applicant = self.applicant(auth)?;
+        let mut requester = self.requester(auth)?;
         if self.endpoint.settings.auth_token {
-            applicant = application.identify(applicant, None, &mut HeaderMap::new()).await?;
+            requester = application.identify(requester, None, &mut HeaderMap::new()).await?;
         }
         let anonymous = || {
             let refusal = Refusal::new("only a client that has signed in has an inbox");
             Denial::from(refusal.with_code(code::UNAUTHORIZED))
         };
-        Ok(application.admit_to_inbox(&applicant).await?.ok_or_else(anonymous)?)
+        Ok(application.admit_to_inbox(&requester).await?.ok_or_else(anonymous)?)
     }
 
     /// Adds the session of a namespace to this connection.
@@ -226,7 +228,7 @@ impl Conn {
         self.endpoint.register(channel.feed.session(), self);
         let mut state = self.state.lock();
         let is_over =
-            matches!(state.carrier, ConnTransport::Ended { .. } | ConnTransport::Moved { .. });
+            matches!(state.carrier, EngineTransport::Ended { .. } | EngineTransport::Moved { .. });
         if !is_over {
             return state.insert(channel);
         }
@@ -235,13 +237,13 @@ impl Conn {
     }
 
     /// Attaches a new session.
-    async fn begin(&self, pass: &Pass) -> Result<Feed, Denied> {
+    async fn begin(&self, permit: &AccessPermit) -> Result<Feed, Denied> {
         let hub = &self.endpoint.hub;
         if hub.turned_away().is_some() {
             return Err(Denied::Elsewhere);
         }
-        hub.check_session(pass, None, false)?;
-        Ok(self.open(None, None, pass).await)
+        hub.check_session(permit, None, false)?;
+        Ok(self.open(None, None, permit).await)
     }
 
     /// Resumes the client's previous session. Returns `None` if the session has ended, or if messages for
@@ -250,16 +252,17 @@ impl Conn {
         &self,
         session: SessionId,
         offset: Option<Position>,
-        pass: &Pass,
+        permit: &AccessPermit,
     ) -> Option<(Feed, Offsets)> {
         let endpoint = &self.endpoint;
-        opening::catch_up(&endpoint.hub, &endpoint.tasks, session).await;
-        let is_known =
-            |core: &Core| core.replica().session_of(session, pass.topic(), pass.holder()).is_some();
+        attaching::catch_up(&endpoint.hub, &endpoint.tasks, session).await;
+        let is_known = |core: &Core| {
+            core.replica().session_of(session, permit.topic(), permit.holder()).is_some()
+        };
         if endpoint.hub.turned_away().is_some() || !endpoint.hub.with(|core, _| is_known(core)) {
             return None;
         }
-        let feed = self.open(Some(session), offset.clone(), pass).await;
+        let feed = self.open(Some(session), offset.clone(), permit).await;
         let Attached { resumed, ready_due, .. } = *feed.attached();
         // The previous node may have died before it had replicated the client's rooms.
         if !resumed || ready_due || !has_passed_gates(&feed).await {
@@ -289,11 +292,11 @@ impl Conn {
         &self,
         session: Option<SessionId>,
         offset: Option<Position>,
-        pass: &Pass,
+        permit: &AccessPermit,
     ) -> Feed {
         let endpoint = &self.endpoint;
         let transport = match self.state.lock().carrier {
-            ConnTransport::Socket => Transport::SocketIoWebSocket,
+            EngineTransport::Socket => Transport::SocketIoWebSocket,
             _ => Transport::SocketIoPolling,
         };
         let asked = session.map(|session| session.to_string()).unwrap_or_default();
@@ -302,7 +305,8 @@ impl Conn {
         let fresh = seeded.unwrap_or_else(SessionId::random);
         negotiation.fresh =
             Some(if endpoint.settings.recovery { fresh } else { fresh.for_one_connection() });
-        Feed::open(&endpoint.hub, &*endpoint.application, &endpoint.tasks, &negotiation, pass).await
+        Feed::open(&endpoint.hub, &*endpoint.application, &endpoint.tasks, &negotiation, permit)
+            .await
     }
 }
 
@@ -312,7 +316,7 @@ async fn has_passed_gates(feed: &Feed) -> bool {
     const TIMEOUT: Duration = Duration::from_secs(10);
     const PAUSE: Duration = Duration::from_millis(50);
     let decided = async {
-        while feed.hub().look(|core| Memberships::held(core, feed.key()).next().is_some()) {
+        while feed.hub().read(|core| Memberships::held(core, feed.key()).next().is_some()) {
             tokio::time::sleep(PAUSE).await;
         }
     };

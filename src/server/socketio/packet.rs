@@ -21,7 +21,7 @@ use socketioxide_core::{
 use socketioxide_parser_common::CommonParser;
 
 use crate::{
-    hub::{Emitted, Outline, Payload, Rejection, split},
+    hub::{DecodedEvent, Emitted, Payload, Rejection, split},
     message::{event::is_reserved, surrogates::well_formed},
     proto::wire::MAX_MESSAGE_BYTES,
 };
@@ -174,7 +174,7 @@ fn prefix(namespace: &str) -> [&str; 2] {
 }
 
 /// Encodes the part of an event that all readers share: its JSON, then its attachments, each length-prefixed.
-pub(super) fn encode_shared(Outline { json, attachments }: &Outline<'_>) -> Bytes {
+pub(super) fn encode_shared(DecodedEvent { json, attachments }: &DecodedEvent<'_>) -> Bytes {
     let parts =
         [json.as_bytes()].into_iter().chain(attachments.iter().map(|attachment| &attachment[..]));
     let mut shared =
@@ -330,7 +330,7 @@ mod tests {
     #[test]
     fn a_shared_event_is_written_as_the_codec_writes_it() {
         for attachments in [vec![], vec![Bytes::new(), Bytes::from_static(&[1, 2])]] {
-            let outline = Outline { json: "[\"a\"".into(), attachments: attachments.clone() };
+            let outline = DecodedEvent { json: "[\"a\"".into(), attachments: attachments.clone() };
             for (namespace, offset, json) in
                 [("/", None, "[\"a\"]"), ("/b", Some("c"), "[\"a\",\"c\"]")]
             {

@@ -16,7 +16,7 @@ use uuid::Uuid;
 use super::{
     Endpoint,
     channel::DirectPacket,
-    conn::{Conn, ConnTransport, Work},
+    connection::{EngineConnection, EngineTransport, Work},
     packet::{self, EnginePacket, Parser},
     parts::{self, MAX_PART_BYTES, Part},
     polling::{PollId, PostError, Refused},
@@ -31,23 +31,23 @@ use crate::{
 /// A request to the node that owns a connection, or a deferred result for the node that waits for it.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum PeerQuestion {
+pub(crate) enum PeerRequest {
     /// Handle a poll, and send the response in [`Answered`](Self::Answered).
-    Poll { request: ConnRequest, from: NodeId, ticket: u64 },
+    Poll { request: ConnectionRequest, from: NodeId, ticket: u64 },
     /// The client has dropped its poll.
-    Dropped { request: ConnRequest },
+    Dropped { request: ConnectionRequest },
     /// Handle a post.
-    Post { request: ConnRequest, body: String },
+    Post { request: ConnectionRequest, body: String },
     /// The client has sent a WebSocket probe to start an upgrade.
-    Probe { request: ConnRequest },
+    Probe { request: ConnectionRequest },
     /// Cancel the upgrade, because the WebSocket is gone.
-    ForgetProbe { request: ConnRequest },
+    ForgetProbe { request: ConnectionRequest },
     /// The client has upgraded on the node `to`, which takes the connection over.
-    Upgrade { request: ConnRequest, to: NodeId },
+    Upgrade { request: ConnectionRequest, to: NodeId },
     /// Send a packet to a client that has moved.
     Push { sid: String, namespace: String, packet: PeerPacket },
     /// A client that has moved has acknowledged an event that its original node emitted.
-    Acknowledged { request: ConnRequest, id: i64, answer: PeerPacket },
+    Acknowledged { request: ConnectionRequest, id: i64, answer: PeerPacket },
     /// Emit an event to a session's client, and send its acknowledgement in [`Answered`](Self::Answered).
     Ask {
         session: SessionId,
@@ -62,7 +62,7 @@ pub(crate) enum PeerQuestion {
     Part(Part),
 }
 
-impl PeerQuestion {
+impl PeerRequest {
     /// Returns how many bytes of the client's or the application's data this carries.
     fn bytes(&self) -> usize {
         match self {
@@ -80,7 +80,7 @@ impl PeerQuestion {
 
 /// Identifies the connection that a request is for, and the principal that sent it.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub(crate) struct ConnRequest {
+pub(crate) struct ConnectionRequest {
     pub(in crate::server) sid: String,
     pub(in crate::server) principal: Option<Principal>,
     /// The client's id for this request (the `t` parameter), if any. A proxy's retry has the same id.
@@ -88,17 +88,17 @@ pub(crate) struct ConnRequest {
     pub(in crate::server) turn: Option<String>,
 }
 
-impl ConnRequest {
+impl ConnectionRequest {
     /// Returns the id of this poll, which has reached the node `via`.
     pub(super) fn poll_id(&self, via: NodeId) -> Option<PollId> {
         self.turn.clone().map(|name| PollId { name, via })
     }
 }
 
-/// The answer to a [`PeerQuestion`].
+/// The answer to a [`PeerRequest`].
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum PeerAnswer {
+pub(crate) enum PeerResponse {
     Done,
     /// The connection is still busy with an earlier request. The caller should retry.
     Busy,
@@ -182,7 +182,7 @@ impl From<PeerPacket> for DirectPacket {
 /// Sends requests to the other nodes.
 pub(crate) trait Peers: Send + Sync {
     /// Asks a node. Returns `None` if it does not answer.
-    fn ask(&self, node: NodeId, question: PeerQuestion) -> Asking<'_>;
+    fn ask(&self, node: NodeId, question: PeerRequest) -> ResponseFuture<'_>;
 
     /// In a simulated cluster, returns a new session id that is derived from the seed.
     fn seeded_session(&self) -> Option<SessionId> {
@@ -191,7 +191,8 @@ pub(crate) trait Peers: Send + Sync {
 }
 
 /// The future of an answer.
-pub(crate) type Asking<'a> = Pin<Box<dyn Future<Output = Option<PeerAnswer>> + Send + 'a>>;
+pub(crate) type ResponseFuture<'a> =
+    Pin<Box<dyn Future<Output = Option<PeerResponse>> + Send + 'a>>;
 
 /// How long a node retries a forwarded request while the connection is busy. A post waits as long as its handler is behind.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(15);
@@ -206,14 +207,14 @@ const POST_TIMEOUT: Duration = Duration::from_millis(500);
 async fn ask_in_parts(
     peers: &dyn Peers,
     node: NodeId,
-    question: &PeerQuestion,
-) -> Option<PeerAnswer> {
+    question: &PeerRequest,
+) -> Option<PeerResponse> {
     if question.bytes() > MAX_PART_BYTES {
         let json = serde_json::to_string(question).ok()?;
         let mut answer = None;
         for part in parts::split(&json) {
             let is_first = answer.is_none();
-            answer = peers.ask(node, PeerQuestion::Part(part)).await;
+            answer = peers.ask(node, PeerRequest::Part(part)).await;
             match answer {
                 None if is_first => break, // A node of an earlier version knows no parts.
                 None => return None,
@@ -232,17 +233,17 @@ impl Endpoint {
     pub(super) async fn ask_peer(
         &self,
         node: NodeId,
-        question: PeerQuestion,
-    ) -> Result<PeerAnswer, Refused> {
+        question: PeerRequest,
+    ) -> Result<PeerResponse, Refused> {
         let peers = self.peers.get().ok_or(Refused)?;
         let until = clock::now() + BUSY_TIMEOUT;
-        let is_post = matches!(question, PeerQuestion::Post { .. });
+        let is_post = matches!(question, PeerRequest::Post { .. });
         loop {
             match ask_in_parts(&**peers, node, &question).await {
-                Some(PeerAnswer::Busy) if is_post || clock::now() < until => {
+                Some(PeerResponse::Busy) if is_post || clock::now() < until => {
                     tokio::time::sleep(BUSY_PAUSE).await;
                 }
-                Some(PeerAnswer::Busy | PeerAnswer::Refused) | None => return Err(Refused),
+                Some(PeerResponse::Busy | PeerResponse::Refused) | None => return Err(Refused),
                 Some(answer) => return Ok(answer),
             }
         }
@@ -252,12 +253,12 @@ impl Endpoint {
     pub(super) async fn poll_peer(
         self: &Arc<Self>,
         node: NodeId,
-        request: ConnRequest,
+        request: ConnectionRequest,
     ) -> Result<String, Refused> {
-        let dropped = PeerQuestion::Dropped { request: request.clone() };
+        let dropped = PeerRequest::Dropped { request: request.clone() };
         // If the poll is dropped before its response, the node that owns the connection must learn of it.
         let abort = OnDrop::new(|| self.tell_peer(node, dropped));
-        let poll = |from, ticket| PeerQuestion::Poll { request, from, ticket };
+        let poll = |from, ticket| PeerRequest::Poll { request, from, ticket };
         let answer = self.ask_for_answer(node, poll).await;
         abort.disarm();
         answer.map(|answer| answer.json)
@@ -267,7 +268,7 @@ impl Endpoint {
     pub(super) async fn ask_for_answer(
         &self,
         node: NodeId,
-        question: impl FnOnce(NodeId, u64) -> PeerQuestion,
+        question: impl FnOnce(NodeId, u64) -> PeerRequest,
     ) -> Result<PeerPacket, Refused> {
         let ticket = Uuid::new_v4().as_u64_pair().0;
         let (sender, answer) = oneshot::channel();
@@ -282,56 +283,62 @@ impl Endpoint {
     }
 
     /// Asks a node in the background, and ignores its answer.
-    pub(super) fn tell_peer(self: &Arc<Self>, node: NodeId, question: PeerQuestion) {
+    pub(super) fn tell_peer(self: &Arc<Self>, node: NodeId, question: PeerRequest) {
         let endpoint = Arc::clone(self);
         self.tasks
             .spawn(Span::current(), async move { drop(endpoint.ask_peer(node, question).await) });
     }
 
     /// Answers a question of another node.
-    pub(crate) async fn answer_peer(self: &Arc<Self>, question: PeerQuestion) -> PeerAnswer {
-        let PeerQuestion::Part(part) = question else { return self.answer_whole(question).await };
+    pub(crate) async fn answer_peer(self: &Arc<Self>, question: PeerRequest) -> PeerResponse {
+        let PeerRequest::Part(part) = question else { return self.answer_whole(question).await };
         let Some(json) = self.parts.lock().push(part, clock::now()) else {
-            return PeerAnswer::Done;
+            return PeerResponse::Done;
         };
         match serde_json::from_str(&json) {
             Ok(question) => self.answer_whole(question).await,
-            Err(_) => PeerAnswer::Refused,
+            Err(_) => PeerResponse::Refused,
         }
     }
 
-    async fn answer_whole(self: &Arc<Self>, question: PeerQuestion) -> PeerAnswer {
+    async fn answer_whole(self: &Arc<Self>, question: PeerRequest) -> PeerResponse {
         let answered = match question {
-            PeerQuestion::Part(_) => Err(Refused),
-            PeerQuestion::Poll { request, from, ticket } => self.find(&request).map(|conn| {
-                self.tasks
-                    .spawn(Span::current(), conn.answer_forwarded_poll(request, from, ticket));
+            PeerRequest::Part(_) => Err(Refused),
+            PeerRequest::Poll { request, from, ticket } => self.find(&request).map(|connection| {
+                self.tasks.spawn(
+                    Span::current(),
+                    connection.answer_forwarded_poll(request, from, ticket),
+                );
             }),
-            PeerQuestion::Dropped { request } => {
-                self.find(&request).map(|conn| conn.handle_lost_poll())
+            PeerRequest::Dropped { request } => {
+                self.find(&request).map(|connection| connection.handle_lost_poll())
             }
-            PeerQuestion::Post { request, body } => return self.post_of_peer(&request, body).await,
-            PeerQuestion::Probe { request } => self.find(&request).and_then(|conn| conn.probe()),
-            PeerQuestion::ForgetProbe { request } => {
-                self.find(&request).map(|conn| conn.forget_probe())
+            PeerRequest::Post { request, body } => return self.post_of_peer(&request, body).await,
+            PeerRequest::Probe { request } => {
+                self.find(&request).and_then(|connection| connection.probe())
             }
-            PeerQuestion::Upgrade { request, to } => return self.hand_over(&request, to).await,
-            PeerQuestion::Push { sid, namespace, packet } => {
+            PeerRequest::ForgetProbe { request } => {
+                self.find(&request).map(|connection| connection.forget_probe())
+            }
+            PeerRequest::Upgrade { request, to } => return self.hand_over(&request, to).await,
+            PeerRequest::Push { sid, namespace, packet } => {
                 // The client may have moved here just now.
-                let conn = self.conns.lock().get(&sid).cloned();
-                return if conn.is_some_and(|conn| conn.push(&namespace, packet.into())) {
-                    PeerAnswer::Done
+                let connection = self.conns.lock().get(&sid).cloned();
+                return if connection
+                    .is_some_and(|connection| connection.push(&namespace, packet.into()))
+                {
+                    PeerResponse::Done
                 } else {
-                    PeerAnswer::Busy
+                    PeerResponse::Busy
                 };
             }
-            PeerQuestion::Acknowledged { request, id, answer } => {
-                self.find(&request).map(|conn| drop(conn.resolve(id, answer.into())))
+            PeerRequest::Acknowledged { request, id, answer } => {
+                self.find(&request).map(|connection| drop(connection.resolve(id, answer.into())))
             }
-            PeerQuestion::Ask { session, payload, from, ticket, patience } => {
+            PeerRequest::Ask { session, payload, from, ticket, patience } => {
                 let asked = self.ask_local(session, payload.into());
                 if asked.is_err() && self.is_upgrading(session) {
-                    return PeerAnswer::Busy;
+                    return PeerResponse::Busy;
                 }
                 asked.map(|answer| {
                     let endpoint = Arc::clone(self);
@@ -340,78 +347,82 @@ impl Endpoint {
                             tokio::time::timeout(patience.unwrap_or(Duration::MAX), answer);
                         let Ok(answer) = answer.await else { return }; // The caller has timed out.
                         let answer = answer.ok().map(PeerPacket::from);
-                        endpoint.tell_peer(from, PeerQuestion::Answered { ticket, answer });
+                        endpoint.tell_peer(from, PeerRequest::Answered { ticket, answer });
                     });
                 })
             }
-            PeerQuestion::Answered { ticket, answer } => {
+            PeerRequest::Answered { ticket, answer } => {
                 let waiting = self.tickets.lock().remove(&ticket);
                 waiting.and_then(|waiting| waiting.send(answer).ok()).ok_or(Refused)
             }
         };
-        if answered.is_ok() { PeerAnswer::Done } else { PeerAnswer::Refused }
+        if answered.is_ok() { PeerResponse::Done } else { PeerResponse::Refused }
     }
 
     /// Returns whether a WebSocket has attached this session, but does not serve it yet.
     fn is_upgrading(&self, session: SessionId) -> bool {
         let connection = self.hub.connection_of(session);
         connection.is_some_and(|connection| connection.transport == Transport::SocketIoWebSocket)
-            && self.by_session.lock().get(&session).is_none_or(|conn| conn.strong_count() == 0)
+            && self
+                .by_session
+                .lock()
+                .get(&session)
+                .is_none_or(|connection| connection.strong_count() == 0)
     }
 
     /// Handles a post that another node has received.
-    async fn post_of_peer(&self, request: &ConnRequest, body: String) -> PeerAnswer {
-        let Ok(conn) = self.find(request) else { return PeerAnswer::Refused };
-        if !conn.has_room_for_posts() {
-            return PeerAnswer::Busy;
+    async fn post_of_peer(&self, request: &ConnectionRequest, body: String) -> PeerResponse {
+        let Ok(connection) = self.find(request) else { return PeerResponse::Refused };
+        if !connection.has_room_for_posts() {
+            return PeerResponse::Busy;
         }
-        match tokio::time::timeout(POST_TIMEOUT, self.spawn_post(conn, body)).await {
-            Ok(Err(PostError::Unknown)) => PeerAnswer::Refused,
-            Ok(Err(PostError::Malformed)) => PeerAnswer::Malformed,
-            _ => PeerAnswer::Done,
+        match tokio::time::timeout(POST_TIMEOUT, self.spawn_post(connection, body)).await {
+            Ok(Err(PostError::Unknown)) => PeerResponse::Refused,
+            Ok(Err(PostError::Malformed)) => PeerResponse::Malformed,
+            _ => PeerResponse::Done,
         }
     }
 
     /// Hands a connection over to the node that its client's WebSocket has reached.
-    async fn hand_over(&self, request: &ConnRequest, to: NodeId) -> PeerAnswer {
-        let Ok(conn) = self.find(request) else { return PeerAnswer::Refused };
-        let moved = ConnTransport::Moved { to, since: clock::now() };
-        match tokio::time::timeout(POST_TIMEOUT, conn.upgrade(moved)).await {
-            Err(_) => PeerAnswer::Busy,
-            Ok(Err(Refused)) => PeerAnswer::Refused,
-            Ok(Ok(parser)) => PeerAnswer::Moved(conn.hand_over(parser)),
+    async fn hand_over(&self, request: &ConnectionRequest, to: NodeId) -> PeerResponse {
+        let Ok(connection) = self.find(request) else { return PeerResponse::Refused };
+        let moved = EngineTransport::Moved { to, since: clock::now() };
+        match tokio::time::timeout(POST_TIMEOUT, connection.upgrade(moved)).await {
+            Err(_) => PeerResponse::Busy,
+            Ok(Err(Refused)) => PeerResponse::Refused,
+            Ok(Ok(parser)) => PeerResponse::Moved(connection.hand_over(parser)),
         }
     }
 }
 
-impl Conn {
+impl EngineConnection {
     /// Answers a poll that the node `from` has forwarded.
     async fn answer_forwarded_poll(
         self: Arc<Self>,
-        request: ConnRequest,
+        request: ConnectionRequest,
         from: NodeId,
         ticket: u64,
     ) {
         let text = self.poll(request.poll_id(from)).await.ok();
         let answer = text.map(|json| PeerPacket { json, ..PeerPacket::default() });
         let can_repeat = self.can_repeat_answer();
-        if self.endpoint.ask_peer(from, PeerQuestion::Answered { ticket, answer }).await.is_err() {
+        if self.endpoint.ask_peer(from, PeerRequest::Answered { ticket, answer }).await.is_err() {
             if can_repeat {
                 self.handle_lost_answer()
             } else {
                 self.handle_lost_poll()
             }
             // If that node is still there, its poll must not wait for ever.
-            self.endpoint.tell_peer(from, PeerQuestion::Answered { ticket, answer: None });
+            self.endpoint.tell_peer(from, PeerRequest::Answered { ticket, answer: None });
         }
     }
 
     /// Forwards an acknowledgement to the connection's original node, unless that is this node.
     pub(super) fn forward_acknowledgement(&self, id: i64, answer: Payload) -> Option<Work> {
         let principal = self.client.holder().principal.clone();
-        let request = ConnRequest { sid: self.sid.clone(), principal, turn: None };
+        let request = ConnectionRequest { sid: self.sid.clone(), principal, turn: None };
         let first = self.endpoint.remote_owner(&request)?;
-        let question = PeerQuestion::Acknowledged { request, id, answer: answer.into() };
+        let question = PeerRequest::Acknowledged { request, id, answer: answer.into() };
         let endpoint = Arc::clone(&self.endpoint);
         Some(Box::pin(async move { drop(endpoint.ask_peer(first, question).await) }))
     }

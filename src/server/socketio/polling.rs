@@ -8,14 +8,14 @@ use std::{
 };
 
 use super::{
-    conn::{Conn, ConnTransport, End, State},
+    connection::{End, EngineConnection, EngineTransport, State},
     packet::{self, Parser, Sink as _},
 };
 use crate::{
     base::{OnDrop, clock},
     id::NodeId,
     proto::{AttachmentKey, Mark},
-    server::signals::Alarm,
+    server::signals::ResettableTimer,
 };
 
 /// How long each further poll that arrives during an upgrade is parked. The first one is answered at once, because its
@@ -87,7 +87,7 @@ impl LastAnswer {
     }
 }
 
-impl Conn {
+impl EngineConnection {
     /// Waits for outgoing packets and returns the poll's response. `poll` is `None` if the client's
     /// polls have no ids.
     ///
@@ -108,7 +108,7 @@ impl Conn {
                 self.end(End::Silent, None);
             }
         });
-        let mut alarm = Alarm::new(self.state.lock().due());
+        let mut alarm = ResettableTimer::new(self.state.lock().due());
         let answer = poll_fn(|cx| {
             loop {
                 if let Poll::Ready(answer) = self.poll_packets(cx) {
@@ -140,14 +140,14 @@ impl Conn {
             return Err(Refused);
         }
         match &mut state.carrier {
-            ConnTransport::Polled => {}
-            ConnTransport::Probed { noop_at, pause, .. } => {
+            EngineTransport::Polled => {}
+            EngineTransport::Probed { noop_at, pause, .. } => {
                 *noop_at = now + std::mem::replace(pause, PROBED_TIMEOUT);
             }
-            ConnTransport::Ended { last, .. } => {
+            EngineTransport::Ended { last, .. } => {
                 return last.take().map(|last| Some(last.to_owned())).ok_or(Refused);
             }
-            ConnTransport::Socket | ConnTransport::Moved { .. } => return Err(Refused),
+            EngineTransport::Socket | EngineTransport::Moved { .. } => return Err(Refused),
         }
         state.is_parked = true;
         let marks = std::mem::take(&mut state.marks);
@@ -237,7 +237,10 @@ impl Conn {
     }
 
     fn is_polling(&self) -> bool {
-        matches!(self.state.lock().carrier, ConnTransport::Polled | ConnTransport::Probed { .. })
+        matches!(
+            self.state.lock().carrier,
+            EngineTransport::Polled | EngineTransport::Probed { .. }
+        )
     }
 
     /// Starts an upgrade: a node has received the client's WebSocket probe. Polls now return quickly.
@@ -248,11 +251,11 @@ impl Conn {
     /// its handler, and would give up while the upgrade waits for that.
     pub(super) fn probe(&self) -> Result<(), Refused> {
         let mut state = self.state.lock();
-        if state.carrier != ConnTransport::Polled || state.is_behind() {
+        if state.carrier != EngineTransport::Polled || state.is_behind() {
             return Err(Refused);
         }
         let now = clock::now();
-        state.carrier = ConnTransport::Probed {
+        state.carrier = EngineTransport::Probed {
             noop_at: now,
             pause: Duration::ZERO,
             until: now + UPGRADE_TIMEOUT,
@@ -264,8 +267,8 @@ impl Conn {
     /// Cancels the upgrade and returns to polling, because the WebSocket is gone.
     pub(super) fn forget_probe(&self) {
         let mut state = self.state.lock();
-        if let ConnTransport::Probed { .. } = state.carrier {
-            state.carrier = ConnTransport::Polled;
+        if let EngineTransport::Probed { .. } = state.carrier {
+            state.carrier = EngineTransport::Polled;
         }
     }
 
@@ -275,10 +278,10 @@ impl Conn {
     /// # Errors
     ///
     /// [`Refused`]: the connection is not being upgraded.
-    pub(super) async fn upgrade(&self, carrier: ConnTransport) -> Result<Parser, Refused> {
+    pub(super) async fn upgrade(&self, carrier: EngineTransport) -> Result<Parser, Refused> {
         let mut parser = self.parser.lock().await; // Finish earlier POSTs before any WebSocket packet.
         let mut state = self.state.lock();
-        if !matches!(state.carrier, ConnTransport::Probed { .. }) {
+        if !matches!(state.carrier, EngineTransport::Probed { .. }) {
             return Err(Refused);
         }
         state.carrier = carrier;
@@ -287,7 +290,7 @@ impl Conn {
         let marks = std::mem::take(&mut state.marks);
         for channel in &state.channels {
             match carrier {
-                ConnTransport::Socket => channel.set_upgraded(),
+                EngineTransport::Socket => channel.set_upgraded(),
                 _ => channel.set_away(true),
             }
         }
@@ -313,13 +316,13 @@ impl State {
     /// Returns the answer to a poll, once there is one.
     fn answer(&mut self, packets: String, now: Instant) -> Poll<Result<String, Refused>> {
         let is_noop_due = match &mut self.carrier {
-            ConnTransport::Ended { last, .. } => {
+            EngineTransport::Ended { last, .. } => {
                 let last = last.take().map(str::to_owned);
                 let answer = if packets.is_empty() { last } else { Some(packets) };
                 return Poll::Ready(answer.ok_or(Refused));
             }
-            ConnTransport::Probed { noop_at, .. } => *noop_at <= now,
-            ConnTransport::Socket | ConnTransport::Moved { .. } if packets.is_empty() => {
+            EngineTransport::Probed { noop_at, .. } => *noop_at <= now,
+            EngineTransport::Socket | EngineTransport::Moved { .. } if packets.is_empty() => {
                 return Poll::Ready(Err(Refused));
             }
             _ => false,

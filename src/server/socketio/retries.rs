@@ -6,7 +6,7 @@
 use super::{
     LOOK_EVERY,
     channel::Channel,
-    conn::Conn,
+    connection::EngineConnection,
     packet::{self, Sink},
 };
 use crate::{
@@ -23,7 +23,7 @@ use crate::{
 const ANSWER_LOST: &str =
     r#"[{"error":"answer_lost","message":"the event was handled, but its answer is not known"}]"#;
 
-impl Conn {
+impl EngineConnection {
     /// Pushes a keyed event to the core, retrying while the core defers it. `id` is the acknowledgement id.
     pub(super) async fn push_event(
         &self,

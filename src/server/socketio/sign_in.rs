@@ -6,8 +6,8 @@
 use http::HeaderValue;
 use serde::Deserialize;
 
-use super::conn::Conn;
-use crate::hub::{Applicant, Rejection};
+use super::connection::EngineConnection;
+use crate::hub::{Rejection, Requester};
 
 const SCHEME: &str = "Bearer ";
 
@@ -16,20 +16,20 @@ struct Credentials {
     token: Option<String>,
 }
 
-impl Conn {
+impl EngineConnection {
     /// Returns the client as the gate sees it in a namespace to which it has sent `auth`.
     ///
     /// # Errors
     ///
     /// The token cannot be the value of a header.
-    pub(super) fn applicant(&self, auth: &str) -> Result<Applicant, Rejection> {
-        let mut applicant = self.client.with_auth(auth);
+    pub(super) fn requester(&self, auth: &str) -> Result<Requester, Rejection> {
+        let mut requester = self.client.with_auth(auth);
         if self.endpoint.settings.auth_token
             && let Some(value) = authorization(auth)?
         {
-            applicant.set_authorization(value);
+            requester.set_authorization(value);
         }
-        Ok(applicant)
+        Ok(requester)
     }
 }
 

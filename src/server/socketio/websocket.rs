@@ -18,20 +18,20 @@ use tracing::Span;
 use super::{
     Endpoint,
     channel::Channel,
-    conn::{Conn, ConnTransport, End, Work},
+    connection::{End, EngineConnection, EngineTransport, Work},
     packet::{self, EnginePacket, Parser, Sink},
-    peers::{ConnRequest, Handover, MovedChannel, PeerAnswer, PeerQuestion},
+    peers::{ConnectionRequest, Handover, MovedChannel, PeerRequest, PeerResponse},
     polling::{Refused, UPGRADE_TIMEOUT},
 };
 use crate::{
     base::{clock, logging::debug},
-    hub::{Applicant, Intent},
+    hub::{Intent, Requester},
     id::NodeId,
     proto::{AttachmentKey, CloseCode, Mark, Position},
     server::{
-        FrameReader, Incoming, Reservation, Slot, Socket,
+        ConnectionPermit, FrameReader, Incoming, Reservation, Socket,
         http::Io,
-        marking::Marking,
+        mark_timer::MarkTimer,
         websocket::{
             frame,
             socket_task::{CLOSE_TIMEOUT, SocketProtocol, SocketTask},
@@ -47,9 +47,9 @@ const MARK_WITHIN: Duration = Duration::from_millis(750);
 pub(in crate::server) struct Opening {
     pub(super) endpoint: Arc<Endpoint>,
     /// The connection that the client upgrades. `None` if the WebSocket starts a new connection.
-    pub(super) upgraded: Option<ConnRequest>,
-    pub(super) client: Applicant,
-    pub(super) slot: Option<Slot>,
+    pub(super) upgraded: Option<ConnectionRequest>,
+    pub(super) client: Requester,
+    pub(super) slot: Option<ConnectionPermit>,
     pub(super) memory: Reservation,
 }
 
@@ -59,16 +59,17 @@ impl Upgrade for Opening {
         let mut socket =
             Socket::new(io, unread, FrameReader::new(endpoint.settings.max_bytes())).within(memory);
         async move {
-            let conn = match upgraded {
+            let connection = match upgraded {
                 None => Some((endpoint.greet(&mut socket, client), Parser::default())),
                 Some(request) => endpoint.upgrade(&mut socket, &request, client).await,
             };
-            let Some((conn, parser)) = conn else { return close(&mut socket).await };
-            if is_java(&conn) {
+            let Some((connection, parser)) = connection else { return close(&mut socket).await };
+            if is_java(&connection) {
                 socket.omit_close();
             }
-            let task = SocketTask::new(socket, EngineProtocol::new(Arc::clone(&conn), parser));
-            conn.state.lock().set_writable(task.target());
+            let task =
+                SocketTask::new(socket, EngineProtocol::new(Arc::clone(&connection), parser));
+            connection.state.lock().set_writable(task.target());
             let tasks = endpoint.tasks.clone();
             // Continue in a new task, so that the memory of the upgrade's future is freed.
             endpoint.tasks.spawn(Span::current(), async move {
@@ -82,8 +83,8 @@ impl Upgrade for Opening {
 impl Endpoint {
     /// Serves a new client on a WebSocket of the simulator, which needs no HTTP.
     #[cfg(feature = "sim")]
-    pub(crate) async fn accept(self: Arc<Self>, io: tokio::io::DuplexStream, client: Applicant) {
-        let memory = crate::server::Pool::new(usize::MAX / 2).reservation();
+    pub(crate) async fn accept(self: Arc<Self>, io: tokio::io::DuplexStream, client: Requester) {
+        let memory = crate::server::UploadPool::new(usize::MAX / 2).reservation();
         Opening { endpoint: self, upgraded: None, client, slot: None, memory }
             .serve(io, Bytes::new())
             .await;
@@ -93,22 +94,23 @@ impl Endpoint {
     fn greet<IO: AsyncRead + AsyncWrite + Unpin>(
         self: &Arc<Self>,
         socket: &mut Socket<IO>,
-        client: Applicant,
-    ) -> Arc<Conn> {
+        client: Requester,
+    ) -> Arc<EngineConnection> {
         let sid = self.fresh_sid();
         socket.text(&[&self.settings.greeting(&sid, false)]);
-        Conn::new(sid, ConnTransport::Socket, client, Arc::clone(self))
+        EngineConnection::new(sid, EngineTransport::Socket, client, Arc::clone(self))
     }
 
     /// Waits until the client has upgraded its connection, and returns it with its parser.
     async fn upgrade<IO: AsyncRead + AsyncWrite + Unpin>(
         self: &Arc<Self>,
         socket: &mut Socket<IO>,
-        request: &ConnRequest,
-        client: Applicant,
-    ) -> Option<(Arc<Conn>, Parser)> {
+        request: &ConnectionRequest,
+        client: Requester,
+    ) -> Option<(Arc<EngineConnection>, Parser)> {
         let owner = self.remote_owner(request);
-        if owner.is_none() && self.find(request).ok()?.state.lock().carrier != ConnTransport::Polled
+        if owner.is_none()
+            && self.find(request).ok()?.state.lock().carrier != EngineTransport::Polled
         {
             return None; // Another WebSocket upgrades the connection, or has done so.
         }
@@ -117,7 +119,7 @@ impl Endpoint {
             match owner {
                 None => self.find(request)?.probe()?,
                 Some(owner) => {
-                    let probe = PeerQuestion::Probe { request: request.clone() };
+                    let probe = PeerRequest::Probe { request: request.clone() };
                     self.ask_peer(owner, probe).await?;
                 }
             }
@@ -129,21 +131,21 @@ impl Endpoint {
             expect(socket, EnginePacket::Upgrade).await?;
             match owner {
                 None => {
-                    let conn = self.find(request)?;
-                    let parser = conn.upgrade(ConnTransport::Socket).await?;
-                    Ok((conn, parser))
+                    let connection = self.find(request)?;
+                    let parser = connection.upgrade(EngineTransport::Socket).await?;
+                    Ok((connection, parser))
                 }
                 Some(owner) => self.take_over(owner, request, client).await,
             }
         };
         let upgraded = tokio::time::timeout(UPGRADE_TIMEOUT, upgraded).await;
-        if let Ok(Ok(conn)) = upgraded {
-            return Some(conn);
+        if let Ok(Ok(connection)) = upgraded {
+            return Some(connection);
         }
         match owner {
             None => self.find(request).ok()?.forget_probe(),
             Some(owner) => {
-                self.tell_peer(owner, PeerQuestion::ForgetProbe { request: request.clone() });
+                self.tell_peer(owner, PeerRequest::ForgetProbe { request: request.clone() });
             }
         }
         None
@@ -153,13 +155,13 @@ impl Endpoint {
     async fn take_over(
         self: &Arc<Self>,
         owner: NodeId,
-        request: &ConnRequest,
-        client: Applicant,
-    ) -> Result<(Arc<Conn>, Parser), Refused> {
+        request: &ConnectionRequest,
+        client: Requester,
+    ) -> Result<(Arc<EngineConnection>, Parser), Refused> {
         let to = self.hub.id();
-        let upgrade = PeerQuestion::Upgrade { request: request.clone(), to };
+        let upgrade = PeerRequest::Upgrade { request: request.clone(), to };
         let answer = self.ask_peer(owner, upgrade).await?;
-        let PeerAnswer::Moved(Handover { next, out, channels, unfinished }) = answer else {
+        let PeerResponse::Moved(Handover { next, out, channels, unfinished }) = answer else {
             return Err(Refused);
         };
         let mut parser = Parser::default();
@@ -167,34 +169,39 @@ impl Endpoint {
             parser.push(part, self.settings.max_bytes()).map_err(|_| Refused)?;
         }
         self.wait_until(|core| core.replica().applied().get(owner) >= next).await;
-        let conn = Conn::new(request.sid.clone(), ConnTransport::Socket, client, Arc::clone(self));
+        let connection = EngineConnection::new(
+            request.sid.clone(),
+            EngineTransport::Socket,
+            client,
+            Arc::clone(self),
+        );
 
-        out.iter().flat_map(|text| packet::parse(text)).for_each(|packet| conn.send(packet));
+        out.iter().flat_map(|text| packet::parse(text)).for_each(|packet| connection.send(packet));
         for MovedChannel { namespace, session, offset, greeting, asides, retried, auth } in channels
         {
             let offset = offset.and_then(|token| Position::parse_token(&token).ok());
             let resumed = async {
                 let auth = auth.as_deref().unwrap_or("{}");
-                let pass = conn.admit(&namespace, auth, Intent::Move).await.ok()?;
-                Some((conn.resume(session, offset.clone(), &pass).await?, pass))
+                let permit = connection.admit(&namespace, auth, Intent::Move).await.ok()?;
+                Some((connection.resume(session, offset.clone(), &permit).await?, permit))
             };
-            let Some(((feed, offsets), pass)) = resumed.await else {
-                conn.end(End::SentAway, None); // The client connects again, and learns what it lost.
+            let Some(((feed, offsets), permit)) = resumed.await else {
+                connection.end(End::SentAway, None); // The client connects again, and learns what it lost.
                 return Err(Refused);
             };
-            let form = self.application.event_form(pass.topic());
+            let form = self.application.event_form(permit.topic());
             let offsets = offset.map(|_| offsets);
-            let mut channel = Channel::new(namespace, feed, &pass, form, offsets, greeting);
+            let mut channel = Channel::new(namespace, feed, &permit, form, offsets, greeting);
             // Mark these events as stored: this node has replicated all operations of the previous node.
             retried.iter().for_each(|(key, id)| channel.retried.expect(key, *id, true));
             for direct in asides {
                 channel.push(direct.into());
             }
-            conn.add(channel);
+            connection.add(channel);
         }
-        self.insert(&conn); // Only now: nothing would remove it after a failure or a timeout above.
+        self.insert(&connection); // Only now: nothing would remove it after a failure or a timeout above.
         debug!(%owner, "Socket.IO connection taken over from another node");
-        Ok((conn, parser))
+        Ok((connection, parser))
     }
 }
 
@@ -224,8 +231,8 @@ async fn close<IO: AsyncRead + AsyncWrite + Unpin>(socket: &mut Socket<IO>) {
 }
 
 /// After a close frame, the Java client ignores the end of the connection until its ping times out.
-fn is_java(conn: &Conn) -> bool {
-    conn.client.redacted().user_agent().is_some_and(|agent| agent.starts_with("okhttp/"))
+fn is_java(connection: &EngineConnection) -> bool {
+    connection.client.redacted().user_agent().is_some_and(|agent| agent.starts_with("okhttp/"))
 }
 
 impl<IO: AsyncRead + AsyncWrite + Unpin> Sink for Socket<IO> {
@@ -244,7 +251,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Sink for Socket<IO> {
 
 /// What is spoken on a WebSocket that carries a connection.
 struct EngineProtocol {
-    conn: Arc<Conn>,
+    connection: Arc<EngineConnection>,
     parser: Parser,
     /// Pending work that must finish before the task reads the next packet.
     work: Option<Work>,
@@ -252,7 +259,7 @@ struct EngineProtocol {
     pings: u64,
     /// The marks that the client confirms with its pong to the last ping.
     marks: Vec<(AttachmentKey, Mark)>,
-    marking: Marking,
+    mark_timer: MarkTimer,
     /// When the heartbeat is due. A copy, so that a delivery needs no lock to look at it.
     beat_at: Instant,
 }
@@ -279,7 +286,7 @@ impl SocketProtocol for EngineProtocol {
             },
             Incoming::Pong(payload) => {
                 if frame::pong_number(&payload) == Some(self.pings) {
-                    self.conn.acknowledge_all(std::mem::take(&mut self.marks));
+                    self.connection.acknowledge_all(std::mem::take(&mut self.marks));
                 }
                 return Ok(());
             }
@@ -288,8 +295,8 @@ impl SocketProtocol for EngineProtocol {
             Incoming::Closed { .. } => return Err(End::Left),
             Incoming::Failed(_) => return Err(Self::LOST),
         };
-        self.work = self.conn.receive(&mut self.parser, packet)?;
-        self.beat_at = self.conn.state.lock().due();
+        self.work = self.connection.receive(&mut self.parser, packet)?;
+        self.beat_at = self.connection.state.lock().due();
         Ok(())
     }
 
@@ -298,12 +305,15 @@ impl SocketProtocol for EngineProtocol {
         let mut has_more = true;
         while has_more && socket.has_room() {
             // End the connection at once: if the fan-out loop is the caller, the task must find the same error.
-            has_more = self.conn.write(socket, cx).inspect_err(|&why| self.conn.end(why, None))?;
+            has_more = self
+                .connection
+                .write(socket, cx)
+                .inspect_err(|&why| self.connection.end(why, None))?;
         }
         if socket.queue().waiting_bytes() != before {
             let now = clock::now();
-            let is_mark_due = self.marks.is_empty() && now >= self.marking.with_messages_from();
-            self.marking.handle_messages(now);
+            let is_mark_due = self.marks.is_empty() && now >= self.mark_timer.with_messages_from();
+            self.mark_timer.handle_messages(now);
             if is_mark_due {
                 self.mark(socket, now);
             }
@@ -317,9 +327,9 @@ impl SocketProtocol for EngineProtocol {
 
     fn handle_timeout(&mut self, socket: &mut Socket<impl Io>, now: Instant) -> Result<(), End> {
         if now >= self.beat_at {
-            let mut state = self.conn.state.lock();
+            let mut state = self.connection.state.lock();
             state.is_busy = self.work.is_some();
-            if !state.beat(now, &self.conn.endpoint.settings) {
+            if !state.beat(now, &self.connection.endpoint.settings) {
                 return Err(End::Silent);
             }
             self.beat_at = state.due();
@@ -331,9 +341,9 @@ impl SocketProtocol for EngineProtocol {
     }
 
     fn finish(&mut self, socket: &mut Socket<impl Io>, why: End) {
-        self.conn.end(why, None);
-        self.conn.endpoint.remove(&self.conn);
-        if is_java(&self.conn) {
+        self.connection.end(why, None);
+        self.connection.endpoint.remove(&self.connection);
+        if is_java(&self.connection) {
             return;
         }
         let code = match why {
@@ -346,16 +356,24 @@ impl SocketProtocol for EngineProtocol {
 }
 
 impl EngineProtocol {
-    fn new(conn: Arc<Conn>, parser: Parser) -> Self {
+    fn new(connection: Arc<EngineConnection>, parser: Parser) -> Self {
         let now = clock::now();
-        let marking = Marking::new(MARK_WITHIN, now);
-        Self { conn, parser, work: None, pings: 0, marks: Vec::new(), marking, beat_at: now }
+        let mark_timer = MarkTimer::new(MARK_WITHIN, now);
+        Self {
+            connection,
+            parser,
+            work: None,
+            pings: 0,
+            marks: Vec::new(),
+            mark_timer,
+            beat_at: now,
+        }
     }
 
     /// Asks the client to confirm what it was sent, if there is anything.
     fn mark(&mut self, socket: &mut Socket<impl Io>, now: Instant) {
-        self.marking.handle_mark();
-        self.marks = self.conn.state.lock().mark(now);
+        self.mark_timer.handle_mark();
+        self.marks = self.connection.state.lock().mark(now);
         if !self.marks.is_empty() {
             self.pings += 1;
             socket.push(frame::ping(self.pings));
@@ -364,6 +382,6 @@ impl EngineProtocol {
 
     /// Returns when a mark is due even if no further event is written. Only one may be unconfirmed at a time.
     fn mark_due(&self) -> Option<Instant> {
-        self.marking.due().filter(|_| self.marks.is_empty())
+        self.mark_timer.due().filter(|_| self.marks.is_empty())
     }
 }

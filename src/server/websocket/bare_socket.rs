@@ -225,7 +225,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        hub::{Callee, HEARTBEAT, Mailbox, QueueClosed},
+        hub::{BoundHandler, HEARTBEAT, Mailbox, QueueClosed},
         message::Message,
         proto::Close,
         server::{FrameReader, websocket::socket_task::CLOSE_TIMEOUT},
@@ -238,7 +238,7 @@ mod tests {
         takes: Duration,
     }
 
-    impl Callee<SocketCall> for Notes {
+    impl BoundHandler<SocketCall> for Notes {
         fn call(
             &self,
             call: SocketCall,

@@ -14,7 +14,7 @@
 //! A plain client acknowledges by answering a ping that was written after messages, because it has
 //! then read them. It may answer only the latest of several pings (RFC 6455, section 5.5.3). So
 //! pings are numbered, and a pong also answers all earlier pings. A client that speaks postman is
-//! asked by a frame to confirm. One mark at a time is open, and [`Marking`] decides when the next one
+//! asked by a frame to confirm. One mark at a time is open, and [`MarkTimer`] decides when the next one
 //! is due.
 
 use std::{
@@ -33,18 +33,18 @@ use crate::{
         clock,
         logging::{debug, trace},
     },
-    hub::{Call, Full, Gathering, WantedMark},
+    hub::{Call, MailboxFull, PushCork, WantedMark},
     id::{MessageId, PushKey, TopicName},
     message::Message,
-    proto::{Batch, Close, CloseCode, Detachment, Mark, Patience, Position, Push},
+    proto::{Batch, Close, CloseCode, DelayedConfirmation, Detachment, Mark, Position, Push},
     server::{
         Feed, Greeting, Incoming, Negotiation, Socket, SocketError,
         encoding::dialect::{Decoded, Dialect, POSTMAN_MARK_WITHIN},
         feed::BUDGET,
         http::Io,
-        marking::Marking,
+        mark_timer::MarkTimer,
         request::negotiation::AskedHeartbeat,
-        stock::{RETURN_WITHIN, is_parting_code, is_send_off},
+        stock::{RETURN_WITHIN, is_graceful_disconnect, is_parting_code},
     },
 };
 
@@ -74,8 +74,8 @@ enum End {
 struct SessionProtocol {
     feed: Feed,
     dialect: Dialect,
-    marking: Marking,
-    gathering: Gathering,
+    mark_timer: MarkTimer,
+    cork: PushCork,
     /// Why reading from the client is paused, if it is.
     blocked: Option<Blocked>,
     /// The mark that the client was asked to confirm, and the number of the last ping at that time.
@@ -156,13 +156,13 @@ pub(in crate::server) fn serve<IO: Io>(
     debug!(resumed = feed.attached().resumed, ?dialect, "WebSocket attached to its session");
     let (hub, key) = (Arc::clone(feed.hub()), feed.key());
     if dialect.is_patient {
-        hub.with(|core, _| Patience::allow(core, key));
+        hub.with(|core, _| DelayedConfirmation::allow(core, key));
     }
     let protocol = SessionProtocol {
         prompt_until: if feed.attached().resumed { now + PROMPT_AFTER_RESUME } else { now },
         feed,
-        marking: Marking::new(dialect.marks_within(), now),
-        gathering: Gathering::default(),
+        mark_timer: MarkTimer::new(dialect.marks_within(), now),
+        cork: PushCork::default(),
         dialect,
         blocked: Some(Blocked::Takeover),
         marked: None,
@@ -235,7 +235,7 @@ impl SocketProtocol for SessionProtocol {
             return Ok(false);
         }
         let topic = self.dialect.mark_topic();
-        let mut from = self.marking.with_messages_from();
+        let mut from = self.mark_timer.with_messages_from();
         let mark = self.marked.is_none().then_some(WantedMark { from, topic });
         let (mut batch, now) = match self.feed.poll(BUDGET, mark, cx) {
             Poll::Ready(Ok(polled)) => polled,
@@ -246,8 +246,8 @@ impl SocketProtocol for SessionProtocol {
             // Without new messages, a receipt has just begun to wait for earlier ones.
             let within =
                 if batch.entries.is_empty() { Duration::ZERO } else { POSTMAN_MARK_WITHIN };
-            self.marking.hurry(within, now);
-            from = self.marking.with_messages_from();
+            self.mark_timer.hurry(within, now);
+            from = self.mark_timer.with_messages_from();
         }
         let is_mark_due = self.marked.is_none() && now >= from;
         self.write_batch(socket, &mut batch, is_mark_due, now);
@@ -268,7 +268,7 @@ impl SocketProtocol for SessionProtocol {
         match self.blocked.take() {
             Some(Blocked::Push(key, message)) => self.push(socket, *key, *message),
             Some(Blocked::Takeover) => {
-                let is_due = self.feed.hub().look(|core| core.is_taking_over(self.feed.session()));
+                let is_due = self.feed.hub().read(|core| core.is_taking_over(self.feed.session()));
                 self.blocked = is_due.then_some(Blocked::Takeover);
             }
             blocked => self.blocked = blocked,
@@ -329,7 +329,7 @@ impl SocketProtocol for SessionProtocol {
 impl SessionProtocol {
     /// Ends the connection, because the node has ended the attachment. A stock client first confirms what it has.
     fn end(&mut self, socket: &mut Socket<impl Io>, close: Close) -> Result<(), End> {
-        if !self.feed.is_stock || !is_send_off(&close) {
+        if !self.feed.is_stock || !is_graceful_disconnect(&close) {
             return Err(End::Closed(close, Detachment::Other));
         }
         if self.parting.is_none() {
@@ -418,7 +418,7 @@ impl SessionProtocol {
     }
 
     fn tell(&mut self, call: Call) {
-        if let Err(Full(call)) = self.feed.mailbox().try_call(call) {
+        if let Err(MailboxFull(call)) = self.feed.mailbox().try_call(call) {
             self.blocked = Some(Blocked::Mailbox(call.into()));
         }
     }
@@ -427,7 +427,7 @@ impl SessionProtocol {
     fn push(&mut self, socket: &mut Socket<impl Io>, key: PushKey, message: Message) {
         // So the acknowledgement shares a write with what the handler publishes before it first waits.
         let push = || self.feed.mailbox().call_after(|| self.feed.push(&key, &message));
-        match self.gathering.run(self.feed.hub(), push) {
+        match self.cork.run(self.feed.hub(), push) {
             Ok(Push::Later) => self.blocked = Some(Blocked::Push(key.into(), message.into())),
             Ok(Push::Refused(refused)) => {
                 socket.push(self.dialect.refused(key, &refused.to_string()));
@@ -453,7 +453,7 @@ impl SessionProtocol {
         if let Some((mark, _)) = self.feed.mark(None) {
             self.feed.acknowledge(mark);
         }
-        self.marking.handle_mark();
+        self.mark_timer.handle_mark();
     }
 
     fn write_batch(
@@ -475,10 +475,10 @@ impl SessionProtocol {
             trace!(messages = batch.entries.len(), "writing a batch of messages to the WebSocket");
             self.heartbeat.written = true;
             self.last = batch.entries.last().map(|entry| entry.id());
-            self.marking.handle_messages(now);
+            self.mark_timer.handle_messages(now);
             let is_prompt = self.unmarked_bytes > MAX_UNMARKED_BYTES || now < self.prompt_until;
             if self.dialect.is_patient && is_prompt {
-                self.marking.hurry(POSTMAN_MARK_WITHIN, now);
+                self.mark_timer.hurry(POSTMAN_MARK_WITHIN, now);
             }
             // With delivery filters, a batch has no mark, because messages are withheld after it is read. So
             // ask for the mark separately.
@@ -493,7 +493,7 @@ impl SessionProtocol {
 
     /// Asks the client to confirm what it was sent, if there is a mark for that.
     fn mark(&mut self, socket: &mut Socket<impl Io>, mark: Option<(Mark, Option<Position>)>) {
-        self.marking.handle_mark();
+        self.mark_timer.handle_mark();
         self.unmarked_bytes = 0;
         let Some((mark, position)) = mark else { return };
         if !self.dialect.is_postman() {
@@ -506,7 +506,7 @@ impl SessionProtocol {
 
     /// Returns the deadline for a standalone mark. Only one mark may be unacknowledged at a time.
     fn mark_due(&self) -> Option<Instant> {
-        self.marking.due().filter(|_| self.marked.is_none())
+        self.mark_timer.due().filter(|_| self.marked.is_none())
     }
 
     /// Sends a heartbeat, or returns the close reason if the client has missed too many.

@@ -27,7 +27,7 @@ use crate::{
     server::{
         Incoming, Socket,
         http::Io,
-        signals::{Alarm, Signals, Wakers},
+        signals::{ResettableTimer, Signals, Wakers},
     },
 };
 
@@ -104,12 +104,12 @@ struct State<IO, P> {
     socket: Socket<IO>,
     protocol: P,
     signals: Arc<Signals>,
-    alarm: Alarm,
+    alarm: ResettableTimer,
 }
 
 impl<IO: Io, P: SocketProtocol> SocketTask<IO, P> {
     pub(in crate::server) fn new(socket: Socket<IO>, protocol: P) -> Arc<Self> {
-        let (signals, alarm) = (Signals::new(), Alarm::new(protocol.timeout()));
+        let (signals, alarm) = (Signals::new(), ResettableTimer::new(protocol.timeout()));
         let wakers = signals.wakers();
         let state = State { socket, protocol, signals, alarm };
         Arc::new(Self { state: Mutex::new(state), wakers })

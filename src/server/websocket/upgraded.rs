@@ -12,11 +12,11 @@ use tracing::Span;
 use super::{bare_socket, session_socket};
 use crate::{
     base::{Tasks, logging::debug},
-    hub::{Bare, SocketCall},
+    hub::{BareSocketParts, SocketCall},
     id::TopicName,
     proto::wire::MAX_MESSAGE_BYTES,
     server::{
-        Feed, FrameReader, Negotiation, Reservation, Slot, Socket,
+        ConnectionPermit, Feed, FrameReader, Negotiation, Reservation, Socket,
         http::{Io, Watched},
     },
 };
@@ -50,15 +50,15 @@ pub(in crate::server) fn upgrade(
 }
 
 /// A WebSocket that becomes the attachment of a session.
-pub(in crate::server) struct Attach {
+pub(in crate::server) struct SessionUpgrade {
     pub(in crate::server) feed: Feed,
     pub(in crate::server) negotiation: Negotiation,
     pub(in crate::server) path: TopicName,
-    pub(in crate::server) slot: Option<Slot>,
+    pub(in crate::server) slot: Option<ConnectionPermit>,
     pub(in crate::server) memory: Reservation,
 }
 
-impl Upgrade for Attach {
+impl Upgrade for SessionUpgrade {
     fn serve<IO: Io>(self, io: IO, unread: Bytes) -> impl Future<Output = ()> + Send + 'static {
         let Self { feed, negotiation, path, slot, memory } = self;
         let socket = Socket::new(io, unread, FrameReader::new(MAX_MESSAGE_BYTES)).within(memory);
@@ -68,11 +68,11 @@ impl Upgrade for Attach {
 }
 
 /// A bare WebSocket: it has a handler of its own, and no session.
-pub(in crate::server) struct Converse {
-    pub(in crate::server) bare: Bare,
+pub(in crate::server) struct BareUpgrade {
+    pub(in crate::server) bare: BareSocketParts,
     pub(in crate::server) request: http::Request<()>,
     pub(in crate::server) tasks: Tasks,
-    pub(in crate::server) slot: Option<Slot>,
+    pub(in crate::server) slot: Option<ConnectionPermit>,
     pub(in crate::server) memory: Reservation,
     /// How often the client is pinged.
     pub(in crate::server) heartbeat: Duration,
@@ -80,10 +80,10 @@ pub(in crate::server) struct Converse {
     pub(in crate::server) time_left: Option<Duration>,
 }
 
-impl Upgrade for Converse {
+impl Upgrade for BareUpgrade {
     fn serve<IO: Io>(self, io: IO, unread: Bytes) -> impl Future<Output = ()> + Send + 'static {
         let Self { bare, request, tasks, slot, heartbeat, time_left, memory } = self;
-        let Bare { mailbox, queue, whole_bytes, counted } = bare;
+        let BareSocketParts { mailbox, queue, whole_bytes, counted } = bare;
         let socket = Socket::new(io, unread, FrameReader::in_pieces(whole_bytes)).within(memory);
         mailbox.post(SocketCall::Opened(request));
         let permit = slot.map(|slot| slot.permit);
@@ -93,9 +93,9 @@ impl Upgrade for Converse {
 }
 
 /// A WebSocket that only shows its client that WebSockets get through.
-pub(in crate::server) struct Probe;
+pub(in crate::server) struct ProbeUpgrade;
 
-impl Upgrade for Probe {
+impl Upgrade for ProbeUpgrade {
     async fn serve<IO: Io>(self, mut io: IO, _: Bytes) {
         const CLOSE_WITH_1000: [u8; 4] = [0x88, 2, 0x03, 0xE8];
         // The client may be gone.

@@ -97,11 +97,11 @@ fn a_learned_node_that_does_not_know_the_user_changes_nothing() {
 
 #[test]
 fn a_long_frame_in_either_direction_leads_to_no_resend_and_no_reconnect() {
-    let report = |machine: &mut Machine, now| {
+    let report = |machine: &mut ClientMachine, now| {
         machine.handle_complete(now);
         machine.wait_clock.handle_arriving(now);
     };
-    for progress in [Machine::handle_bytes, report] {
+    for progress in [ClientMachine::handle_bytes, report] {
         let mut world = World::connected(1);
         world.machine.push("a".into());
         assert_eq!(world.pushes().len(), 1);

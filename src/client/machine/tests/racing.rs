@@ -1,7 +1,7 @@
 //! Tests of how soon the client finds a node, and with how many requests.
 
 use super::*;
-use crate::client::nodes::{Load, Probed};
+use crate::client::nodes::{NodeLoad, ProbeResult};
 
 const STEP: Duration = Duration::from_millis(20);
 const SOON: Duration = Duration::from_secs(5);
@@ -65,8 +65,8 @@ impl Outage {
                 self.probes += 1;
                 let host = host(&address.to_string(), self.attempts);
                 if !matches!(host, Host::Refusing | Host::Silent) {
-                    let load = if host == Host::Busy { Load::Busy } else { Load::Idle };
-                    let probed = Probed { address, load, began: now };
+                    let load = if host == Host::Busy { NodeLoad::Busy } else { NodeLoad::Idle };
+                    let probed = ProbeResult { address, load, began: now };
                     world.machine.handle_probed(probed, now);
                 }
             }

@@ -1,7 +1,7 @@
 //! Tests of slow handshakes, of slow posts, and of a balancer with a frozen node.
 
 use super::*;
-use crate::client::nodes::{Load, Probed};
+use crate::client::nodes::{NodeLoad, ProbeResult};
 
 const STEP: Duration = Duration::from_millis(20);
 
@@ -10,7 +10,7 @@ struct Balancer {
     /// For each node, how many milliseconds its handshake takes, or `None` if it is frozen.
     nodes: Vec<Option<u64>>,
     /// What the node of the attempt, and any other, answers to probes.
-    loads: [Option<Load>; 2],
+    loads: [Option<NodeLoad>; 2],
 }
 
 impl Balancer {
@@ -33,7 +33,7 @@ impl Balancer {
                 let node = turns.next().unwrap();
                 let load = self.loads[usize::from(node != attempt.0)];
                 if let Some(load) = self.nodes[node].and(load) {
-                    world.machine.handle_probed(Probed { address, load, began: now }, now);
+                    world.machine.handle_probed(ProbeResult { address, load, began: now }, now);
                 }
             }
             let done = self.nodes[attempt.0].map(|ms| attempt.1 + Duration::from_millis(ms));
@@ -55,11 +55,11 @@ fn interrupted() -> World {
 #[test]
 fn a_slow_handshake_succeeds_whatever_probes_say() {
     for millis in [3_200, 5_000, 9_000, 18_000] {
-        for own in [Some(Load::Busy), Some(Load::Unknown), None] {
+        for own in [Some(NodeLoad::Busy), Some(NodeLoad::Unknown), None] {
             for mut world in [World::new(1), interrupted()] {
                 let node = Balancer { nodes: vec![Some(millis)], loads: [own, None] };
                 let first = node.connect(&mut world);
-                assert!(own != Some(Load::Busy) || first == millis / 1_000, "{first} s");
+                assert!(own != Some(NodeLoad::Busy) || first == millis / 1_000, "{first} s");
                 world.pass_a_second();
                 world.lose();
                 assert_eq!(node.connect(&mut world), millis / 1_000, "the limit is remembered");
@@ -71,14 +71,17 @@ fn a_slow_handshake_succeeds_whatever_probes_say() {
 #[test]
 fn a_slow_handshake_succeeds_although_other_nodes_behind_the_balancer_are_idle() {
     for mut world in [World::new(1), interrupted()] {
-        Balancer { nodes: vec![Some(9_000); 50], loads: [Some(Load::Busy), Some(Load::Idle)] }
-            .connect(&mut world);
+        Balancer {
+            nodes: vec![Some(9_000); 50],
+            loads: [Some(NodeLoad::Busy), Some(NodeLoad::Idle)],
+        }
+        .connect(&mut world);
     }
 }
 
 #[test]
 fn a_balancer_that_takes_turns_does_not_keep_the_client_at_a_frozen_node() {
-    for (load, seconds) in [(Some(Load::Idle), 4), (Some(Load::Unknown), 9), (None, 9)] {
+    for (load, seconds) in [(Some(NodeLoad::Idle), 4), (Some(NodeLoad::Unknown), 9), (None, 9)] {
         for (nodes, seconds) in [(vec![None, Some(0)], seconds), (vec![None, Some(0), Some(0)], 3)]
         {
             let took = Balancer { nodes, loads: [load; 2] }.connect(&mut interrupted());

@@ -2,13 +2,13 @@
 
 use super::*;
 use crate::{
-    cluster::warden::{Census, Denied, Permit, Warden},
-    license::{Grant, SigningKey, Terms},
+    cluster::license_enforcer::{ClusterFacts, LicenseEnforcer, SeatDenial, SeatStatus},
+    license::{Grant, LicenseSettings, SigningKey},
 };
 
 struct Licensed {
     gossip: Arc<Gossip>,
-    warden: Warden,
+    enforcer: LicenseEnforcer,
 }
 
 impl Licensed {
@@ -20,27 +20,28 @@ impl Licensed {
         let issue = |nodes| vendor.issue(&Grant::new("Example Ltd", nodes).unwrap()).unwrap();
         let (licenses, unlicensed) = (Vec::from_iter(nodes.map(issue)), 1.try_into().ok());
         let vendors = vec![vendor.public_key()];
-        let terms = Terms { licenses, vendors, unlicensed, ..Terms::default() };
-        let warden = Warden::new(member(id).0, terms, "chat");
-        Self { gossip, warden }
+        let terms = LicenseSettings { licenses, vendors, unlicensed, ..LicenseSettings::default() };
+        let enforcer = LicenseEnforcer::new(member(id).0, terms, "chat");
+        Self { gossip, enforcer }
     }
 
-    async fn look(&mut self) {
+    async fn read(&mut self) {
         let news = self.gossip.news().borrow().clone();
-        self.warden.hear(news.papers);
+        self.enforcer.hear(news.license_announcement);
         let members = self.gossip.members().borrow().clone();
         let members = members.into_iter().map(|(node, addr)| (node, (addr, None))).collect();
-        self.warden.handle_members(&Census { members, ..Census::default() }, |node| {
-            news.left.contains(&node)
-        });
-        if let Some(papers) = self.warden.poll_papers() {
-            self.gossip.present(&papers).await;
+        self.enforcer
+            .handle_members(&ClusterFacts { members, ..ClusterFacts::default() }, |node| {
+                news.left.contains(&node)
+            });
+        if let Some(license_announcement) = self.enforcer.poll_announcement() {
+            self.gossip.present(&license_announcement).await;
         }
-        self.warden.publish();
+        self.enforcer.publish();
     }
 
-    fn permit(&self) -> Permit {
-        self.warden.permits().borrow().clone()
+    fn permit(&self) -> SeatStatus {
+        self.enforcer.permits().borrow().clone()
     }
 }
 
@@ -49,7 +50,7 @@ async fn run(nodes: &mut [Licensed], duration: Duration) {
     let end = now() + duration;
     while now() < end {
         for node in &mut *nodes {
-            node.look().await;
+            node.read().await;
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
@@ -66,13 +67,13 @@ async fn one_licence_is_enough_for_all_nodes() {
         nodes.push(Licensed::start(&net, id, (id == 13).then_some(27)).await);
     }
     run(&mut nodes, Duration::from_secs(5)).await;
-    assert!(nodes.iter().all(|node| node.permit() == Permit::Granted));
+    assert!(nodes.iter().all(|node| node.permit() == SeatStatus::Granted));
 
     nodes.push(Licensed::start(&net, 28, None).await);
     run(&mut nodes, Duration::from_secs(5)).await;
-    let denied = Permit::Denied(Denied { max: 27, active: 27, reason: None });
+    let denied = SeatStatus::Denied(SeatDenial { max: 27, active: 27, reason: None });
     assert_eq!(nodes.pop().map(|late| late.permit()), Some(denied));
-    assert!(nodes.iter().all(|node| node.permit() == Permit::Granted));
+    assert!(nodes.iter().all(|node| node.permit() == SeatStatus::Granted));
 
     // Two more nodes start once a licence slot is free, and one of them gets the slot.
     nodes.pop().expect("there are 27").gossip.leave().await;
@@ -80,7 +81,7 @@ async fn one_licence_is_enough_for_all_nodes() {
         nodes.push(Licensed::start(&net, id, None).await);
     }
     run(&mut nodes, Duration::from_secs(5)).await;
-    let granted = nodes.iter().filter(|node| node.permit() == Permit::Granted).count();
+    let granted = nodes.iter().filter(|node| node.permit() == SeatStatus::Granted).count();
     assert_eq!(granted, 27);
     assert_eq!(*net.refused.lock(), [], "the check accepts what nodes announce about licences");
 }

@@ -1,4 +1,4 @@
-//! The part of the mesh's task that serves the warden, on a node that limits the number of nodes.
+//! The part of the mesh's task that serves the enforcer, on a node that limits the number of nodes.
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
@@ -7,7 +7,7 @@ use tracing::warn;
 use super::MeshTask;
 use crate::{
     base::clock,
-    cluster::{Sighting, link::ONE_TOO_MANY, warden::Census},
+    cluster::{DiscoveredAddress, license_enforcer::ClusterFacts, link::ONE_TOO_MANY},
     id::NodeId,
     proto::Departure,
 };
@@ -15,72 +15,72 @@ use crate::{
 impl MeshTask {
     /// Enforces the licensed node limit on the current members. Must be called several times a second.
     pub(super) async fn handle_licenses(&mut self) {
-        let Some(warden) = self.local.warden.clone() else { return };
-        let census = self.census();
+        let Some(enforcer) = self.local.enforcer.clone() else { return };
+        let facts = self.facts();
         let (refused, news) = {
-            let mut warden = warden.lock();
+            let mut enforcer = enforcer.lock();
             for (node, _) in self.peers.iter() {
-                warden.expect(node);
+                enforcer.expect(node);
             }
             let has_left = |node| self.departed.contains_key(&node);
-            warden.stop_expecting(|node| self.told.contains_key(&node) || has_left(node));
-            (warden.handle_members(&census, has_left), warden.poll_papers())
+            enforcer.stop_expecting(|node| self.told.contains_key(&node) || has_left(node));
+            (enforcer.handle_members(&facts, has_left), enforcer.poll_announcement())
         };
         for node in refused {
             self.refuse(node).await;
         }
-        if let Some(papers) = news {
-            self.local.gossip.present(&papers).await;
+        if let Some(license_announcement) = news {
+            self.local.gossip.present(&license_announcement).await;
         }
-        warden.lock().publish();
+        enforcer.lock().publish();
         for addr in self.excluders() {
-            self.handle_sighting(Sighting { node: None, addr, is_announced: false });
+            self.handle_discovered(DiscoveredAddress { node: None, addr, is_announced: false });
         }
     }
 
     /// Returns whether this node has cut `node` off as one too many.
     pub(super) fn refuses(&self, node: NodeId) -> bool {
-        self.local.warden.as_ref().is_some_and(|warden| warden.lock().refuses(node))
+        self.local.enforcer.as_ref().is_some_and(|enforcer| enforcer.lock().refuses(node))
     }
 
     /// Returns whether the limit lets this node dial `addr` now. If so, a starting node waits for the claim of `node`.
     pub(super) fn may_dial(&self, node: Option<NodeId>, addr: SocketAddr) -> bool {
-        let Some(warden) = &self.local.warden else { return true };
-        let mut warden = warden.lock();
-        if warden.refuses_at(addr) || warden.exclusions.is_paused(addr, clock::now()) {
+        let Some(enforcer) = &self.local.enforcer else { return true };
+        let mut enforcer = enforcer.lock();
+        if enforcer.refuses_at(addr) || enforcer.exclusions.is_paused(addr, clock::now()) {
             return false;
         }
         if let Some(node) = node {
-            warden.expect(node);
+            enforcer.expect(node);
         }
         true
     }
 
     /// Returns whether a peer may still leave for want of a seat, so that it does not count for `min_nodes`.
     pub(super) fn may_go(&self, peer: NodeId) -> bool {
-        let Some(warden) = &self.local.warden else { return false };
-        !self.told.contains_key(&peer) || warden.lock().may_go(peer)
+        let Some(enforcer) = &self.local.enforcer else { return false };
+        !self.told.contains_key(&peer) || enforcer.lock().may_go(peer)
     }
 
     /// Returns the addresses of the peers that have cut this node off.
     pub(super) fn excluders(&self) -> Vec<SocketAddr> {
-        let Some(warden) = &self.local.warden else { return Vec::new() };
-        warden.lock().exclusions.peers(clock::now()).collect()
+        let Some(enforcer) = &self.local.enforcer else { return Vec::new() };
+        enforcer.lock().exclusions.peers(clock::now()).collect()
     }
 
-    fn census(&self) -> Census {
+    fn facts(&self) -> ClusterFacts {
         let excluders = self.excluders();
         let mut there: BTreeMap<_, _> = self.peers.iter().collect();
         there.retain(|_, addr| !excluders.contains(addr));
         there.extend(&self.live);
         there.retain(|node, _| !self.departed.contains_key(node));
         let state = |node| self.told.get(&node).map(|told| told.state);
-        let arrival = self.local.hub.arrival();
-        let is_searching = arrival.is_searching(clock::now());
-        Census {
+        let join_status = self.local.hub.join_status();
+        let is_searching = join_status.is_searching(clock::now());
+        ClusterFacts {
             members: there.into_iter().map(|(node, addr)| (node, (addr, state(node)))).collect(),
             is_searching,
-            lacks_named: arrival.reach().lacks_named(),
+            lacks_named: join_status.reachability().lacks_named(),
         }
     }
 

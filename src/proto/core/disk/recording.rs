@@ -6,22 +6,30 @@ use crate::{
     id::{MessageId, NodeId, SessionId},
     proto::{
         CloseReason, NodeEvent, Op, Parting, Presence, SessionRecord, What, core::Core,
-        explain::flight::Happened,
+        explain::flight_recorder::SessionEvent,
     },
 };
 
 impl Core {
     /// Records the events of an operation that is about to be applied.
     pub(in crate::proto::core) fn note_op(&mut self, node: NodeId, op: &Op, now: Instant) {
-        self.audiences.leavers.handle_op(node, op, &self.replica, self.limits.presence_grace, now);
+        self.audiences.departures.handle_op(
+            node,
+            op,
+            &self.replica,
+            self.limits.presence_grace,
+            now,
+        );
         match op {
             Op::Joined { session, topic, from, .. } | Op::Chosen { session, topic, from, .. } => {
                 let from = Some(Box::new(from.clone()));
-                self.flight.record(*session, Happened::Joined { topic: topic.clone(), from });
+                self.flight_recorder
+                    .record(*session, SessionEvent::Joined { topic: topic.clone(), from });
             }
             Op::Left { session, topic, until, .. } => {
                 let until = Box::new(until.clone());
-                self.flight.record(*session, Happened::Left { topic: topic.clone(), until });
+                self.flight_recorder
+                    .record(*session, SessionEvent::Left { topic: topic.clone(), until });
             }
             Op::SessionClaimed(state) => {
                 if state.session.presence == Presence::Attached {
@@ -36,8 +44,8 @@ impl Core {
                     if self.replica.membership(state.session.id, topic).is_none()
                         && topic.private_session().is_none()
                     {
-                        let joined = Happened::Joined { topic: topic.clone(), from: None };
-                        self.flight.record(state.session.id, joined);
+                        let joined = SessionEvent::Joined { topic: topic.clone(), from: None };
+                        self.flight_recorder.record(state.session.id, joined);
                     }
                 }
             }
@@ -59,7 +67,7 @@ impl Core {
 
     /// Records that messages were withheld from a session after its connection was given them.
     pub fn note_withheld(&mut self, session: SessionId, messages: Vec<MessageId>) {
-        self.flight.withhold(session, messages.into_iter());
+        self.flight_recorder.withhold(session, messages.into_iter());
     }
 
     /// Records the end of a session.
@@ -69,7 +77,7 @@ impl Core {
         reason: CloseReason,
     ) {
         self.pushes.note_ended(session.id);
-        self.flight.record(session.id, Happened::Step(What::Closed(reason)));
+        self.flight_recorder.record(session.id, SessionEvent::Step(What::Closed(reason)));
         let (session, node) = (session.id, session.claim.node);
         self.tell(|| NodeEvent::SessionClosed { session, node, reason });
     }
@@ -82,12 +90,12 @@ impl Core {
     pub(in crate::proto::core) fn note_claimed(&mut self, session: SessionId) {
         let by = self.replica.owner(session);
         if let Some(by) = by.filter(|by| *by != self.id) {
-            self.flight.record(session, Happened::Step(What::Claimed { by }));
+            self.flight_recorder.record(session, SessionEvent::Step(What::Claimed { by }));
         }
     }
 
     /// Starts or stops the counting of deliveries.
     pub fn count_deliveries(&mut self, on: bool) {
-        self.flight.is_counting = on;
+        self.flight_recorder.is_counting = on;
     }
 }

@@ -23,7 +23,7 @@ use crate::{
         Op, Position, Threshold,
         core::{Core, Lane},
         duties::sweep_timer::PAUSE,
-        replica::Restoring,
+        replica::SnapshotMerge,
         wire::{Encoded, SnapshotPart},
     },
 };
@@ -35,7 +35,7 @@ const MAX_HELD: usize = 16_384;
 /// A snapshot that is being restored.
 #[derive(Debug)]
 pub(in crate::proto::core) struct Restoration {
-    restoring: Restoring,
+    restoring: SnapshotMerge,
     /// When to restore the next part.
     due: Instant,
     /// The operations that arrived from other nodes during the restore. They are applied after it.
@@ -140,8 +140,8 @@ impl Core {
 
     fn end_restoration(&mut self, before: &Position, restoration: Restoration, now: Instant) {
         let Restoration { held, .. } = restoration;
-        self.flight.set_now(now);
-        self.flight.handle_missed();
+        self.flight_recorder.set_now(now);
+        self.flight_recorder.handle_missed();
         self.disk.record_all();
         self.peers.tails.skip(before, self.replica.applied());
         let named =

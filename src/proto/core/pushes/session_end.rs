@@ -22,7 +22,7 @@ use crate::{
     id::{PushKey, SessionId},
     proto::{
         CloseReason, Closed, Detachment, Inbox, Op, Presence, Threshold,
-        core::{Core, Ended, Takeover, steering},
+        core::{Core, Ended, Takeover, management},
         sessions::attributes::{DONE, ENDED},
     },
 };
@@ -175,8 +175,8 @@ impl<'a> SessionEnd<'a> {
         }
         let known = core.replica.session(*session).filter(|_| core.replica.is_ended(*session));
         let Some(known) = known.cloned() else { return };
-        core.read_last_words(*session);
-        steering::report_dismissal(core, &known, CloseReason::Application);
+        core.read_final_messages(*session);
+        management::report_dismissal(core, &known, CloseReason::Application);
         core.end_attachment(*session, Ended::Closed(CloseReason::Application));
         core.pushes.note_ended(*session);
         if known.claim.node != core.id {

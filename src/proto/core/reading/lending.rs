@@ -14,7 +14,7 @@ use std::time::Instant;
 
 use crate::proto::{
     AttachmentKey, LiveTopic, Loan, TopicKey,
-    core::{Core, Patience},
+    core::{Core, DelayedConfirmation},
 };
 
 impl Core {
@@ -44,7 +44,11 @@ impl Core {
     pub fn take_back<W: Clone>(&mut self, loan: Loan, live: &mut LiveTopic<W>) {
         let Some((reader, read)) = live.progress(loan) else { return };
         let given = read.clone().map(|recent| (recent.entry.id(), recent.micros));
-        self.flight.give_at(reader.session, (reader.key.number(), reader.mark.get()), given);
+        self.flight_recorder.give_at(
+            reader.session,
+            (reader.key.number(), reader.mark.get()),
+            given,
+        );
         if let Some(attachment) = self.attachments.get_mut(reader.key) {
             attachment.take_back(&reader, read.map(|recent| recent.entry.id()));
         }
@@ -56,10 +60,11 @@ impl Core {
     /// happened in the topic, this ends all its loans instead.
     pub fn supply<W: Clone>(&mut self, live: &mut LiveTopic<W>, now: Instant) -> Vec<W> {
         let log = self.replica.topics().try_get(live.topic).map(|topic| &topic.log);
-        let must_hurry = live.has_patient && Patience::are_urgent(self, [live.topic].into_iter());
+        let must_hurry =
+            live.has_patient && DelayedConfirmation::are_urgent(self, [live.topic].into_iter());
         if let Some(log) = log.filter(|log| !must_hurry && live.can_append(log)) {
-            self.flight.set_now(now);
-            let has_grown = live.append(log, now, self.flight.micros());
+            self.flight_recorder.set_now(now);
+            let has_grown = live.append(log, now, self.flight_recorder.micros());
             return if has_grown { live.take_waiting() } else { Vec::new() };
         }
         live.has_patient = false;

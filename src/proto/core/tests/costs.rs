@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     id::PushKey,
-    proto::{LiveTopic, Push, Selection, StartAt, core::Patience},
+    proto::{LiveTopic, Push, Selection, StartAt, core::DelayedConfirmation},
 };
 
 const MESSAGES: usize = 200;
@@ -280,7 +280,7 @@ fn a_patient_client_is_hurried_exactly_while_somebody_waits() {
                 assert!(!nodes.get(1).read(key, ALL).hurry, "seed {seed}");
             }
             if dice.below(2) == 0 {
-                let watch = Patience::await_settled(nodes.get(publisher), id);
+                let watch = DelayedConfirmation::await_settled(nodes.get(publisher), id);
                 if dice.below(3) == 0 {
                     let relinked = nodes.cores.pop_last().unwrap().1;
                     nodes.add(relinked);
@@ -322,7 +322,7 @@ fn a_filling_topic_and_an_earlier_version_hurry_a_patient_client_also_while_it_i
 
 fn patient_client(nodes: &mut Nodes) -> AttachmentKey {
     let key = nodes.attach(1);
-    Patience::allow(nodes.get(1), key);
+    DelayedConfirmation::allow(nodes.get(1), key);
     let now = nodes.now;
     nodes.get(1).join(session(), &topic(), now).unwrap();
     nodes.settle();
@@ -341,13 +341,13 @@ fn push_to(nodes: &mut Nodes, topic: &str, number: u64) -> AttachmentKey {
     let key = PushKey::Counted { epoch: 9, number };
     let core = nodes.get(1);
     core.outputs().lanes.clear();
-    core.peers.set_gathering(true);
+    core.peers.set_corked(true);
     assert_eq!(core.push(attachment, &key, &"p".into(), now), Push::Accepted);
     core.begin_push(sender, now).unwrap();
     publish_to(nodes, topic);
     let core = nodes.get(1);
     core.finish_push(sender, &key, now);
-    core.peers.set_gathering(false);
+    core.peers.set_corked(false);
     attachment
 }
 
@@ -421,7 +421,7 @@ fn a_frozen_readers_node_delays_an_acknowledgement_until_the_next_beats() {
         (0..110).for_each(|_| nodes.publish(1));
         let now = nodes.now;
         if is_shared {
-            (0..110).for_each(|_| _ = nodes.get(1).pushes.sharing.asks(None, now));
+            (0..110).for_each(|_| _ = nodes.get(1).pushes.confirmations.asks(None, now));
         }
         let attachment = nodes.get(1).attachment_of(SessionId::from_bits(98)).unwrap();
         assert!(is_acknowledged(&mut nodes, attachment));

@@ -3,7 +3,9 @@
 use std::num::NonZeroUsize;
 
 use super::*;
-use crate::proto::{Detachment, DropCause, Explanation, FlightLimits, Outcome, Testimony, What};
+use crate::proto::{
+    DeliveryFacts, Detachment, DropCause, Explanation, FlightLimits, Outcome, What,
+};
 
 /// Returns three nodes that keep ten messages of each topic, and a session that is attached to the first.
 fn begin() -> (Nodes, AttachmentKey) {
@@ -41,7 +43,7 @@ impl Nodes {
         self.publish_to(id, Recipients::Everyone)
     }
 
-    fn testify(&mut self, id: u64, message: MessageId, topic: Option<&TopicName>) -> Testimony {
+    fn testify(&mut self, id: u64, message: MessageId, topic: Option<&TopicName>) -> DeliveryFacts {
         let now = self.now;
         let calendar = |at: Instant| 1_000_000 - (now - at).as_millis() as u64;
         self.get(id).view().testify(message, session(), topic, calendar)
@@ -52,9 +54,9 @@ impl Nodes {
     fn explain(&mut self, message: MessageId) -> Explanation {
         let ids: Vec<_> = self.cores.keys().map(|id| id.to_bits()).collect();
         let told = ids.iter().find_map(|&id| self.testify(id, message, None).topic);
-        let testimonies: Vec<_> =
+        let all_facts: Vec<_> =
             ids.iter().map(|&id| self.testify(id, message, told.as_ref())).collect();
-        Explanation::of(message, session(), &testimonies, Vec::new())
+        Explanation::of(message, session(), &all_facts, Vec::new())
     }
 
     fn outcome(&mut self, message: MessageId) -> Outcome {
@@ -285,9 +287,8 @@ fn the_outcome_for_an_unknown_session_is_unknown() {
     let id = nodes.publish_one(1);
     let now = nodes.now;
     let stranger = SessionId::from_bits(99);
-    let testimony =
-        nodes.get(1).view().testify(id, stranger, None, |at| (now - at).as_millis() as u64);
-    let explanation = Explanation::of(id, stranger, &[testimony], Vec::new());
+    let facts = nodes.get(1).view().testify(id, stranger, None, |at| (now - at).as_millis() as u64);
+    let explanation = Explanation::of(id, stranger, &[facts], Vec::new());
     assert_eq!(explanation.outcome, Outcome::Unknown);
 }
 
@@ -305,10 +306,10 @@ fn an_explanation_stays_correct_and_bounded_after_many_reconnects() {
         nodes.get(1).detach(key, Detachment::Lost, Duration::from_secs(120), now);
         nodes.settle();
     }
-    let testimony = nodes.testify(1, id, None);
-    assert_eq!(testimony.steps.len(), Testimony::MAX_STEPS);
-    assert!(testimony.steps.iter().any(|step| step.what == What::Confirmed));
-    assert!(testimony.steps.iter().any(|step| step.what == What::Joined { behind: Some(false) }));
+    let facts = nodes.testify(1, id, None);
+    assert_eq!(facts.steps.len(), DeliveryFacts::MAX_STEPS);
+    assert!(facts.steps.iter().any(|step| step.what == What::Confirmed));
+    assert!(facts.steps.iter().any(|step| step.what == What::Joined { behind: Some(false) }));
     assert_eq!(nodes.outcome(id), Outcome::Acknowledged);
 }
 

@@ -6,8 +6,8 @@ use super::View;
 use crate::{
     id::{MessageId, NodeId, Seq, SessionId, TopicName},
     proto::{
-        DropCause, Ending, InTopic, Kept, Membership, Presence, Step, Testimony, TopicKey, What,
-        explain::flight::Happened,
+        DeliveryFacts, DropCause, Ending, InTopic, Kept, Membership, Presence, Step, TopicKey,
+        What, explain::flight_recorder::SessionEvent,
     },
 };
 
@@ -33,7 +33,7 @@ impl View<'_> {
         session: SessionId,
         topic: Option<&TopicName>,
         calendar: impl Fn(Instant) -> u64,
-    ) -> Testimony {
+    ) -> DeliveryFacts {
         let topics = self.replica.topics();
         let line = topics.ledger.line(message);
         let topic = line.map(|line| &line.topic).or(topic);
@@ -50,7 +50,7 @@ impl View<'_> {
         };
         let is_alive = |node| node == self.id || self.peers.liveness.is_live(node);
         let lost = key.map(|key| topics.get(key).log.lost());
-        Testimony {
+        DeliveryFacts {
             node: self.id,
             message,
             session,
@@ -73,10 +73,11 @@ impl View<'_> {
             is_past: member.is_some_and(|member| member.acknowledged.covers(place)),
             is_given: self.is_given(query),
             is_lost: kept == Kept::Forgotten && lost.is_some_and(|lost| lost.covers(message)),
-            is_complete: line.is_some_and(|line| self.flight.covers(line.stored)),
-            complete_ms: self.flight.since().map(&calendar),
-            remembers_given: line.is_some_and(|line| self.flight.covers_given(line.stored)),
-            remembers_withheld: self.flight.covers_withheld(line.map(|line| line.stored)),
+            is_complete: line.is_some_and(|line| self.flight_recorder.covers(line.stored)),
+            complete_ms: self.flight_recorder.since().map(&calendar),
+            remembers_given: line
+                .is_some_and(|line| self.flight_recorder.covers_given(line.stored)),
+            remembers_withheld: self.flight_recorder.covers_withheld(line.map(|line| line.stored)),
             steps: self.steps(query, calendar),
         }
     }
@@ -116,9 +117,9 @@ impl View<'_> {
         }
         let line = self.replica.topics().ledger.line(query.message);
         // A join that is known only from a later owner of the session may have happened at any time.
-        let is_vague = |happened: &Happened| matches!(happened, Happened::Joined { topic, from: None } if Some(topic) == query.topic);
-        let is_complete = line.is_some_and(|line| self.flight.covers(line.stored))
-            && !self.flight.of(query.session).any(|event| is_vague(&event.happened));
+        let is_vague = |happened: &SessionEvent| matches!(happened, SessionEvent::Joined { topic, from: None } if Some(topic) == query.topic);
+        let is_complete = line.is_some_and(|line| self.flight_recorder.covers(line.stored))
+            && !self.flight_recorder.of(query.session).any(|event| is_vague(&event.happened));
         match self.in_topic_by_events(query, is_complete) {
             InTopic::Unknown => {}
             told => return told,
@@ -140,10 +141,10 @@ impl View<'_> {
         let mut in_topic = InTopic::Unknown;
         let mut is_in = None;
         let mut is_new = false;
-        for event in self.flight.of(query.session) {
+        for event in self.flight_recorder.of(query.session) {
             match &event.happened {
-                Happened::Step(What::Attached { resumed: false, .. }) => is_new = true,
-                Happened::Joined { topic, from } if Some(topic) == query.topic => {
+                SessionEvent::Step(What::Attached { resumed: false, .. }) => is_new = true,
+                SessionEvent::Joined { topic, from } if Some(topic) == query.topic => {
                     is_in = from.as_ref().map(|from| !from.covers(query.message));
                     match is_in {
                         Some(true) => in_topic = InTopic::In,
@@ -155,7 +156,7 @@ impl View<'_> {
                         _ => {}
                     }
                 }
-                Happened::Left { topic, until } if Some(topic) == query.topic => {
+                SessionEvent::Left { topic, until } if Some(topic) == query.topic => {
                     // A session that leaves without a remembered join has joined before all remembered
                     // events.
                     let was_in = is_in.take().unwrap_or(is_complete);
@@ -193,10 +194,11 @@ impl View<'_> {
     /// or if all its events since its first attachment are remembered. Once a session has ended, only the
     /// remembered events tell what it had joined.
     fn knows_all_of(&self, session: SessionId) -> bool {
-        let mut events = self.flight.of(session).map(|event| &event.happened);
+        let mut events = self.flight_recorder.of(session).map(|event| &event.happened);
         self.replica.session(session).is_some()
-            || events
-                .any(|event| matches!(event, Happened::Step(What::Attached { resumed: false, .. })))
+            || events.any(|event| {
+                matches!(event, SessionEvent::Step(What::Attached { resumed: false, .. }))
+            })
     }
 
     /// Returns whether a session's connection was given this message, or has read past it.
@@ -220,12 +222,12 @@ impl View<'_> {
                 tell(at, What::Ended(ending));
             }
         }
-        for event in self.flight.of(query.session) {
+        for event in self.flight_recorder.of(query.session) {
             if let Some(what) = what(&event.happened, query) {
                 tell(event.at, what);
             }
         }
-        if let Some(delivered) = self.flight.delivered(query.session, query.message) {
+        if let Some(delivered) = self.flight_recorder.delivered(query.session, query.message) {
             tell(delivered.given, if delivered.is_withheld { What::Withheld } else { What::Given });
             let confirmed = delivered.confirmed.filter(|_| !delivered.is_withheld);
             if let Some(at) = confirmed {
@@ -233,32 +235,32 @@ impl View<'_> {
             }
         }
         steps.sort_by_key(|&(at, _)| at);
-        let mut spare = steps.len().saturating_sub(Testimony::MAX_STEPS);
+        let mut spare = steps.len().saturating_sub(DeliveryFacts::MAX_STEPS);
         steps.retain(|(_, what)| {
             let is_spare = spare > 0 && what.is_presence();
             spare -= usize::from(is_spare);
             !is_spare
         });
-        steps.drain(..steps.len().saturating_sub(Testimony::MAX_STEPS));
+        steps.drain(..steps.len().saturating_sub(DeliveryFacts::MAX_STEPS));
         let step = |(at, what)| Step { at_ms: calendar(at), node: self.id, what };
         steps.into_iter().map(step).collect()
     }
 }
 
 /// Returns what an event of a session means for a message, if it concerns that message.
-fn what(happened: &Happened, Query { message, topic: wanted, .. }: Query<'_>) -> Option<What> {
+fn what(happened: &SessionEvent, Query { message, topic: wanted, .. }: Query<'_>) -> Option<What> {
     match happened {
-        Happened::Step(what) => Some(*what),
-        Happened::Joined { topic, from } if Some(topic) == wanted => {
+        SessionEvent::Step(what) => Some(*what),
+        SessionEvent::Joined { topic, from } if Some(topic) == wanted => {
             Some(What::Joined { behind: from.as_ref().map(|from| from.covers(message)) })
         }
-        Happened::Left { topic, until } if Some(topic) == wanted => {
+        SessionEvent::Left { topic, until } if Some(topic) == wanted => {
             Some(What::Left { before: !until.covers(message) })
         }
-        Happened::Gap(gap) if Some(&gap.topic) == wanted => {
+        SessionEvent::Gap(gap) if Some(&gap.topic) == wanted => {
             Some(What::Gap { over: gap.to.covers(message) && !gap.from.covers(message) })
         }
-        Happened::Gap(_) | Happened::Joined { .. } | Happened::Left { .. } => None,
+        SessionEvent::Gap(_) | SessionEvent::Joined { .. } | SessionEvent::Left { .. } => None,
     }
 }
 

@@ -21,7 +21,7 @@ impl Kept {
     fn new(messages: usize, count: u64, now: Instant) -> Self {
         let messages = NonZeroUsize::new(messages).unwrap();
         let limits = LogLimits { messages, ..LogLimits::default() };
-        let log = TopicLog::new(limits, History::NONE, Gone::default());
+        let log = TopicLog::new(limits, History::NONE, DropPositions::default());
         let mut kept = Self(log, Ledger::new(NodeId::from_bits(1)));
         (0..count).for_each(|seq| kept.push(seq, now));
         kept

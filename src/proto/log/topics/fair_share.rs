@@ -131,13 +131,13 @@ impl Topics {
     }
 
     /// Returns the shares of people, and those of all other topics.
-    fn shares(&self, readers: &Readers<'_>) -> (Vec<Share>, Vec<Share>) {
+    fn shares(&self, readers: &Readers<'_>) -> (Vec<MemoryShare>, Vec<MemoryShare>) {
         let mut shared = Vec::new();
-        let mut of_people = BTreeMap::<Identity, Share>::new();
+        let mut of_people = BTreeMap::<Identity, MemoryShare>::new();
         for (key, topic) in self.iter().filter(|(_, topic)| !topic.log.is_empty()) {
             match (readers.only_reader)(topic) {
                 Some(person) => of_people.entry(person).or_default().add(key, topic.log.bytes()),
-                None => shared.push(Share::of(key, topic.log.bytes())),
+                None => shared.push(MemoryShare::of(key, topic.log.bytes())),
             }
         }
         (of_people.into_values().collect(), shared)
@@ -147,7 +147,7 @@ impl Topics {
     /// loses what its readers have before what they lack.
     fn drop_largest(
         &mut self,
-        mut shares: Vec<Share>,
+        mut shares: Vec<MemoryShare>,
         (limit_bytes, fair_bytes): (usize, usize),
         readers: &Readers<'_>,
         shrunk: &mut Vec<TopicKey>,
@@ -156,7 +156,7 @@ impl Topics {
         while self.bytes() > limit_bytes
             && let Some((_, at)) = largest.pop().filter(|(bytes, _)| *bytes > fair_bytes)
         {
-            let share: &mut Share = &mut shares[at];
+            let share: &mut MemoryShare = &mut shares[at];
             let Some((before, key)) = share.topics.pop() else { continue };
             share.bytes -= before;
             let settled = (readers.settled)(key, self.get(key));
@@ -188,12 +188,12 @@ impl Topics {
 
 /// The topics that count against one user of memory, the largest first.
 #[derive(Debug, Default)]
-struct Share {
+struct MemoryShare {
     bytes: usize,
     topics: BinaryHeap<(usize, TopicKey)>,
 }
 
-impl Share {
+impl MemoryShare {
     fn of(key: TopicKey, bytes: usize) -> Self {
         Self { bytes, topics: BinaryHeap::from([(bytes, key)]) }
     }

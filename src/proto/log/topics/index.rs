@@ -9,9 +9,9 @@ use super::TopicKey;
 /// The topic that was last opened with each hash of a name. The caller checks the name, so a guess may be wrong, and
 /// names that were chosen to collide only cost the search that this saves.
 #[derive(Debug, Default)]
-pub(super) struct Guesses(Vec<u32>);
+pub(super) struct NameCache(Vec<u32>);
 
-impl Guesses {
+impl NameCache {
     /// How many places there are for each topic. Then few names share one.
     const PLACES_EACH: usize = 8;
 

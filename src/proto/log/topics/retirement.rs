@@ -7,7 +7,7 @@ use crate::{
     id::{MessageId, NodeId, Seq, SessionId, TopicName},
     proto::{
         Membership, Position, Selection, Time,
-        log::{forgotten_topics::Gone, horizon::Horizons, last_dropped::LastDropped},
+        log::{forgotten_topics::DropPositions, horizon::Horizons, last_dropped::LastDropped},
         position::PAST,
         tools::preload,
     },
@@ -37,7 +37,7 @@ impl Retired<'_> {
         if let Selection::Topic(topic) = selection {
             return match topics.find(topic) {
                 Some(key) => self.reached(key),
-                None => topics.gone(topic).map_or(Seq::FIRST, Gone::past_end),
+                None => topics.gone(topic).map_or(Seq::FIRST, DropPositions::past_end),
             };
         }
         let grown = self.reached.iter().enumerate().filter(|&(_, &reached)| reached > Seq::FIRST);
@@ -57,7 +57,7 @@ impl Topics {
     /// Returns the position of a reader that has all of a topic, on a node that has `applied`.
     pub(crate) fn end_of(&self, topic: &TopicName, applied: &Position) -> Position {
         let open = self.by_name(topic).map(|topic| topic.log.past_end());
-        let past = open.or_else(|| self.forgotten.get(topic).map(Gone::past_end));
+        let past = open.or_else(|| self.forgotten.get(topic).map(DropPositions::past_end));
         let mut end = applied.clone();
         end.advance(PAST, past.unwrap_or_default());
         end
@@ -189,7 +189,7 @@ impl Topics {
         if self.by_name(topic).is_some_and(|topic| topic.log.find(id).is_some()) {
             return;
         }
-        let note = |gone: &mut Gone| {
+        let note = |gone: &mut DropPositions| {
             if time != Time::NONE || gone.last.latest().is_none() {
                 gone.handle_dropped(id, time);
             }

@@ -93,7 +93,7 @@ fn merging_two_inboxes_combines_their_open_and_handled_pushes() {
     one.merge(other.memory(None), open, |id| id.seq.get() > 3, |id| id.seq.get() <= 3, now);
     let left: Vec<_> = one.open.iter().map(|push| push.key.clone()).collect();
     assert_eq!(left, [2, 3, 4, 5].map(key));
-    assert_eq!(one.runs.get(&7), Some(&Run { next: 6, missing: BTreeSet::new() }));
+    assert_eq!(one.runs.get(&7), Some(&ClientRun { next: 6, missing: BTreeSet::new() }));
     // Push 2 is done once a node that knew its acceptance no longer lists it as open.
     one.merge(InboxMemory::default(), Vec::new(), |id| id.seq.get() == 2, |_| true, now);
     assert_eq!(one.open.len(), 3);

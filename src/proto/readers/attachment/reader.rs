@@ -8,7 +8,7 @@ use crate::{
         Cursor, Position, TopicKey, TopicState,
         readers::{
             batch::{Batch, Budget},
-            log_reader::{LogReader, Meaning},
+            log_reader::{LogReader, Relevance},
         },
     },
 };
@@ -26,12 +26,12 @@ pub(super) struct Reader {
     pub(super) is_rewound: bool,
     /// True while the reader is in a [`LiveTopic`](crate::proto::LiveTopic). `log` lags behind then.
     pub(super) is_lent: bool,
-    pub(super) gate: Gate,
+    pub(super) gate: ReadPermission,
 }
 
 /// Whether a connection may read a topic.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Gate {
+pub(super) enum ReadPermission {
     /// The application has chosen the topic.
     NotAsked,
     /// The client has chosen it, and reads nothing until the gate has agreed.
@@ -79,22 +79,22 @@ impl Reader {
                     self.log.leave_out(&next); // The session may join again and then need this message.
                     continue;
                 }
-                if next.meaning == Meaning::Message
+                if next.meaning == Relevance::Message
                     && topic.log.is_missed_duplicate(entry, session, (&self.log.given, until))
                 {
-                    next.meaning = Meaning::Gap;
+                    next.meaning = Relevance::Gap;
                 }
             }
-            if next.meaning == Meaning::Gap && batch.entries.len() > given {
+            if next.meaning == Relevance::Gap && batch.entries.len() > given {
                 batch.more = true; // A batch lists gaps first, so this gap must wait for the next batch.
                 break;
             }
             // A client that has subscribed after the first copy cannot know the second for one.
-            let is_repeated =
-                self.gate == Gate::Agreed && topic.log.repeats(entry, session, &self.log.given);
+            let is_repeated = self.gate == ReadPermission::Agreed
+                && topic.log.repeats(entry, session, &self.log.given);
             if let Some(gap) = self.log.take(&next, &topic.name) {
                 batch.gaps.push(gap);
-            } else if next.meaning == Meaning::Message
+            } else if next.meaning == Relevance::Message
                 && entry.to().include(session)
                 && !is_repeated
             {

@@ -12,7 +12,7 @@ use crate::{
         Budget, Cursor, Entry, Gap, Position, Replica, Time, TopicKey, TopicState, Topics,
         log::{pattern::Selection, topics::Retired},
         position::PAST,
-        readers::log_reader::{LogReader, Meaning},
+        readers::log_reader::{LogReader, Relevance},
     },
 };
 
@@ -267,8 +267,8 @@ impl Subscription {
             && let Some(mut next) = reader.log.peek(&topic.log)
         {
             let entry = next.entry;
-            if next.meaning == Meaning::Known && self.is_from_before_joining(entry) {
-                next.meaning = Meaning::of_new(entry);
+            if next.meaning == Relevance::Known && self.is_from_before_joining(entry) {
+                next.meaning = Relevance::of_new(entry);
             }
             if is_last {
                 self.given.pass(entry.place());
@@ -278,7 +278,7 @@ impl Subscription {
                 read.push(Reading::Missed { gap, position: self.given.clone() });
                 continue;
             }
-            let is_due = next.meaning == Meaning::Message && entry.to().include_application();
+            let is_due = next.meaning == Relevance::Message && entry.to().include_application();
             // Publish keys need no check here: the node has already deduplicated those messages.
             let cause = entry.cause().filter(|cause| cause.published_key().is_none());
             if is_due && self.causes.remember(cause) {

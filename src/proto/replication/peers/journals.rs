@@ -77,8 +77,8 @@ impl Peers {
 
     /// Sets whether further operations of the same push are expected. Their copies are placed once that ends.
     #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node runs handlers"))]
-    pub(in crate::proto) fn set_gathering(&mut self, is_gathering: bool) {
-        self.copies.is_gathering = is_gathering;
+    pub(in crate::proto) fn set_corked(&mut self, is_corked: bool) {
+        self.copies.is_corked = is_corked;
         self.place_copies();
     }
 

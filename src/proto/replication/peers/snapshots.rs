@@ -14,8 +14,8 @@ use crate::{
     proto::{
         Lane, Position, Replica, Threshold,
         replication::{
-            peer::{Offer, Peer},
-            snapshot::{Arriving, Snapshot},
+            peer::{OutgoingSnapshot, Peer},
+            snapshot::{IncomingSnapshot, Snapshot},
         },
         wire::{Encoded, SnapshotPart},
     },
@@ -62,7 +62,7 @@ impl Peers {
     ) -> bool {
         let Source { replica, has_schedules, .. } = source;
         let state = &self.all[&peer];
-        if origin == self.own && state.is_elder {
+        if origin == self.own && state.had_operations_first {
             return false;
         }
         // Sessions and reports still refer to the operations of forgotten origins.
@@ -103,7 +103,7 @@ impl Peers {
         state.snapshot =
             Some(Snapshot::new(source.replica, self.snapshots_made, &state.have, Some(now)));
         let view = source.replica.known().clone();
-        state.offer = Some(Offer { view, since: now, bytes: 0, refused });
+        state.offer = Some(OutgoingSnapshot { view, since: now, bytes: 0, refused });
         self.lanes_due.insert((Lane::Snapshot, Some(peer)));
     }
 
@@ -143,7 +143,7 @@ impl Peers {
         let is_first = arriving.as_ref().is_none_or(|older| older.number < number);
         let snapshot = match arriving {
             Some(snapshot) if !is_first => snapshot,
-            _ => arriving.insert(Arriving::new(number, now)),
+            _ => arriving.insert(IncomingSnapshot::new(number, now)),
         };
         if snapshot.number > number {
             return false;
@@ -153,7 +153,7 @@ impl Peers {
     }
 
     /// Takes a snapshot that has arrived completely, with its sender.
-    pub(in crate::proto) fn take_snapshot(&mut self) -> Option<(NodeId, Arriving)> {
+    pub(in crate::proto) fn take_snapshot(&mut self) -> Option<(NodeId, IncomingSnapshot)> {
         self.iter_mut().find_map(|(node, peer)| {
             Some((node, peer.arriving.take_if(|snapshot| snapshot.is_whole())?))
         })
@@ -207,7 +207,7 @@ pub(super) fn up_to(limit_bytes: usize, mut next: impl FnMut() -> Option<Encoded
     frames
 }
 
-impl Offer {
+impl OutgoingSnapshot {
     /// Returns whether a peer at position `have` already has everything in the snapshot.
     pub(in crate::proto) fn is_within(&self, have: &Position, replica: &Replica) -> bool {
         self.view

@@ -63,7 +63,7 @@ pub(crate) struct Search {
 }
 
 /// What a node knows at one moment.
-pub(in crate::proto) struct Knowledge {
+pub(in crate::proto) struct StartupFacts {
     /// What it has applied, also of retired origins. Nothing of a snapshot counts until it is complete.
     pub(in crate::proto) applied: Position,
     /// How many peers are linked, and what they have.
@@ -89,7 +89,7 @@ pub(crate) enum Stage {
 
 impl Startup {
     /// Goes on as far as the node's knowledge allows.
-    pub(in crate::proto) fn advance(&mut self, known: &Knowledge, now: Instant) -> Stage {
+    pub(in crate::proto) fn advance(&mut self, known: &StartupFacts, now: Instant) -> Stage {
         self.is_too_small = known.search.is_too_small;
         loop {
             self.state = match &mut self.state {
@@ -139,7 +139,7 @@ impl Default for State {
 }
 
 impl Round {
-    fn new(number: u32, known: &Knowledge, now: Instant) -> Self {
+    fn new(number: u32, known: &StartupFacts, now: Instant) -> Self {
         Self {
             target: known.heard_of.clone(),
             peers: known.peers,
@@ -149,7 +149,7 @@ impl Round {
         }
     }
 
-    fn lacks(&mut self, known: &Knowledge, now: Instant) -> Option<u64> {
+    fn lacks(&mut self, known: &StartupFacts, now: Instant) -> Option<u64> {
         // A peer that is left may be behind itself, so the target stays.
         let is_coming =
             |(origin, next)| known.applied.get(origin) < Ord::min(next, known.heard_of.get(origin));
@@ -183,7 +183,7 @@ mod tests {
         let began = start();
         let mut startup = Startup::default();
         steps.map(|(second, peers, heard_of, applied)| {
-            let known = Knowledge {
+            let known = StartupFacts {
                 applied: at(applied),
                 peers,
                 heard_of: at(heard_of),

@@ -21,7 +21,7 @@ impl Audiences {
         if !is_new {
             return key;
         }
-        for seen in self.leavers.of(topic) {
+        for seen in self.departures.of(topic) {
             let may_return = matches!(seen.identity, Identity::Principal(_))
                 || replica.session(seen.session).is_some();
             if may_return {

@@ -127,7 +127,7 @@ async fn a_pong_to_a_later_ping_also_confirms_the_earlier_one() {
         let back = hub.attach(
             Some(SESSION),
             fresh,
-            &crate::hub::Pass::unchecked("/chat"),
+            &crate::hub::AccessPermit::unchecked("/chat"),
             connection,
             None,
         );
@@ -147,7 +147,7 @@ async fn the_fan_out_loop_writes_without_waking_socket_tasks() {
         let attached = hub.attach(
             None,
             session,
-            &crate::hub::Pass::unchecked("/chat"),
+            &crate::hub::AccessPermit::unchecked("/chat"),
             asked.connection(),
             None,
         );
@@ -203,7 +203,7 @@ async fn clients_of_busy_topics_get_each_message_once_and_in_order() {
             let attached = hub.attach(
                 None,
                 session,
-                &crate::hub::Pass::unchecked("/a"),
+                &crate::hub::AccessPermit::unchecked("/a"),
                 asked.connection(),
                 None,
             );
@@ -232,7 +232,7 @@ async fn clients_of_busy_topics_get_each_message_once_and_in_order() {
                 fastest.wait_for(|&read| read > number).await.unwrap();
                 // The core has not counted what was read under the lock of a topic.
                 let given = hub.statistics().unwrap().given;
-                was_lent |= given > hub.look(|core| core.view().deliveries().given);
+                was_lent |= given > hub.read(|core| core.view().deliveries().given);
             }
             assert!(was_lent);
         });

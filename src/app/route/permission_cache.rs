@@ -1,0 +1,98 @@
+//! Remembers that a session may push to a channel, if that belongs to an `App`, or the application
+//! [allows it](crate::Builder::remember_access). Such a push skips the gate.
+//!
+//! A consent holds while all of this is true:
+//!
+//! 1. Its time is not up, and the credential has not expired.
+//! 2. This node has heard of no removal or sign-out of the user since it asked the guards.
+//! 3. The client's latest request has the same user and the same claims.
+//! 4. The client is connected here, has the channel, and may write to it.
+//!
+//! Otherwise the gate decides, as it does without consents. So a refusal is never remembered.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use parking_lot::Mutex;
+
+use super::bound::BoundSession;
+use crate::{
+    base::clock,
+    hub::{AccessPermit, Requester},
+    id::Principal,
+    proto::SessionState,
+};
+
+/// The consents of one session.
+#[derive(Default)]
+pub(super) struct CachedPermissions(Mutex<Vec<Arc<CachedPermission>>>);
+
+/// The gate's consent to pushes to one channel.
+pub(super) struct CachedPermission {
+    /// The channel's handler, bound to the user whom the gate has seen.
+    pub(super) channel: BoundSession,
+    asked: PermissionCheck,
+    lasts: Duration,
+    /// The count of the user's removals before the guards were asked.
+    removals: Option<u32>,
+}
+
+/// With whose request the gate was asked, and when.
+pub(super) struct PermissionCheck {
+    user: Option<Principal>,
+    at: Instant,
+}
+
+impl CachedPermissions {
+    /// Keeps a consent in place of the channel's earlier one. At the limit of channels, it is not kept.
+    pub(super) fn keep(&self, permission: CachedPermission, now: Instant) {
+        let topic = permission.channel.session.path();
+        let mut all = self.0.lock();
+        all.retain(|other| other.is_fresh(now) && other.channel.session.path() != topic);
+        if all.len() < SessionState::MAX_TOPICS {
+            all.reserve_exact(1);
+            all.push(Arc::new(permission));
+        }
+    }
+
+    /// Returns the consent for a channel, if the first three conditions hold.
+    pub(super) fn find(&self, topic: &str, now: Instant) -> Option<Arc<CachedPermission>> {
+        let is_for_topic =
+            |permission: &&Arc<CachedPermission>| **permission.channel.session.path() == *topic;
+        let permission = self.0.lock().iter().find(is_for_topic).cloned()?;
+        permission.holds(now).then_some(permission)
+    }
+}
+
+impl CachedPermission {
+    pub(super) fn new(
+        channel: BoundSession,
+        permit: &AccessPermit,
+        asked: PermissionCheck,
+    ) -> Self {
+        let allowed = channel.session.hub().gate().remembers(permit);
+        let left = permit.principal().and_then(|user| user.time_left(clock::calendar()));
+        let lasts = left.map_or(allowed, |left| left.min(allowed));
+        Self { channel, asked, lasts, removals: permit.removals() }
+    }
+
+    fn is_fresh(&self, now: Instant) -> bool {
+        now.saturating_duration_since(self.asked.at) < self.lasts
+    }
+
+    fn holds(&self, now: Instant) -> bool {
+        let session = &self.channel.session;
+        let removals = session.principal().map(|user| session.hub().removals_of(user));
+        self.is_fresh(now)
+            && removals == self.removals
+            && session.directory().requesters.is_from(session.id(), self.asked.user.as_ref())
+    }
+}
+
+impl PermissionCheck {
+    pub(super) fn now(requester: &Requester) -> Self {
+        Self { user: requester.holder().principal.clone(), at: clock::now() }
+    }
+}

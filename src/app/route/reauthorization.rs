@@ -1,0 +1,282 @@
+//! Asks the gate again about the topics that a client has chosen: on each new connection, by any transport, and
+//! whenever the client shows other claims. The core [holds](Memberships) their messages meanwhile.
+
+use std::{
+    sync::{Arc, Weak},
+    time::{Duration, Instant},
+};
+
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use rustc_hash::FxHashMap;
+use tokio::sync::mpsc;
+use tracing::Span;
+
+use super::ClusterLookup;
+use crate::{
+    app::users::topic_of,
+    base::clock,
+    hub::{
+        AccessPermit, Denial, Gate, Intent, Mailbox, PresenceSharing, RefusalCause, RefusedClient,
+        Requester,
+    },
+    id::{Principal, PushKey, SessionId, TopicName},
+    message::{Refusal, refusal::code},
+    proto::{
+        AttachmentKey, Choice, Core, Memberships, SessionState,
+        wire::channels::{ATTRIBUTE, USERS, WITH_PRESENCE},
+    },
+    server,
+};
+
+/// How long the answer to a client that returns waits for the guards. Slower ones decide while it reads the rest.
+const FIRST_ROUND_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The first and the longest pause before a guard that could not decide is asked again.
+const FIRST_PAUSE: Duration = Duration::from_millis(125);
+const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+
+const NOT_OPEN: &str = "no client may subscribe to this topic: cover it with `Builder::authorize`";
+
+/// Returns the pauses between the attempts to get a guard's decision.
+pub(super) fn pauses() -> impl Iterator<Item = Duration> {
+    std::iter::successors(Some(FIRST_PAUSE), |pause| Some(LONGEST_PAUSE.min(*pause * 2)))
+}
+
+impl ClusterLookup {
+    /// Asks the gate about a channel, which a guard must cover.
+    pub(super) async fn admit_to_channel(
+        self: &Arc<Self>,
+        requester: &Requester,
+        topic: &TopicName,
+        intent: Intent,
+    ) -> Result<AccessPermit, Denial> {
+        self.check_open(requester, topic)?;
+        let permit = self.hub.gate().admit(&self.hub, self, requester, topic, intent).await?;
+        self.watch_version(topic);
+        Ok(permit)
+    }
+
+    /// Refuses a topic that cannot be a channel.
+    pub(super) fn check_open(
+        &self,
+        requester: &Requester,
+        topic: &TopicName,
+    ) -> Result<(), Denial> {
+        let gate = self.hub.gate();
+        if topic.starts_with('/') && gate.covers(topic) {
+            return Ok(());
+        }
+        let principal = requester.holder().principal.clone();
+        let subject =
+            RefusedClient { topic: Some(topic.clone()), principal, ..RefusedClient::default() };
+        let denial = if gate.channels.is_empty() {
+            Denial::new(RefusalCause::Guard, NOT_OPEN)
+        } else {
+            Refusal::new("there is no such channel").with_code(code::NOT_FOUND).into()
+        };
+        Err(gate.refusals().refuse(&subject, denial))
+    }
+
+    /// Returns what the clients of a topic see of each other, if its route shares presence.
+    pub(in crate::app) fn presence_sharing(
+        &self,
+        topic: &TopicName,
+    ) -> Option<&Arc<PresenceSharing>> {
+        self.table.sessions_at(topic)?.presence_sharing.get()
+    }
+
+    /// Begins to ask the gate for all that a session's new connection holds. The future waits for the first answers.
+    pub(super) fn resume_channels(
+        self: &Arc<Self>,
+        session: SessionId,
+        key: AttachmentKey,
+    ) -> Option<BoxFuture<'static, ()>> {
+        let held: Vec<_> = self.hub.with(|core, now| {
+            let held = Memberships::held(core, key).cloned().collect();
+            adopt_unrecorded(core, self.hub.gate(), session, now); // The core reports these by itself.
+            held
+        });
+        if held.is_empty() {
+            return None;
+        }
+        let (asking, mut asked) = mpsc::channel::<()>(1);
+        for topic in held {
+            self.check_later(session, topic, Some(asking.clone()));
+        }
+        Some(Box::pin(async move {
+            let _ = tokio::time::timeout(FIRST_ROUND_TIMEOUT, asked.recv()).await;
+        }))
+    }
+
+    /// Asks the gate about a held topic until it decides, or the connection ends. Drops `first` after the first answer.
+    pub(super) fn check_later(
+        self: &Arc<Self>,
+        session: SessionId,
+        topic: TopicName,
+        mut first: Option<mpsc::Sender<()>>,
+    ) {
+        let Some(key) = self.hub.read(|core| core.attachment_of(session)) else { return };
+        let directory = Arc::clone(self);
+        self.hub.tasks().spawn(Span::current(), async move {
+            let checking = async {
+                for pause in pauses() {
+                    if directory.check(session, key, &topic).await {
+                        return;
+                    }
+                    first.take();
+                    tokio::time::sleep(pause).await;
+                }
+            };
+            directory.hub.tasks().until_cancelled(checking).await;
+        });
+    }
+
+    /// Asks the gate once about a held topic. Returns false if it must be asked again.
+    async fn check(
+        self: &Arc<Self>,
+        session: SessionId,
+        key: AttachmentKey,
+        topic: &TopicName,
+    ) -> bool {
+        let held = |core: &Core| {
+            Memberships::held(core, key).find(|held| *held == topic)?;
+            Some(core.replica().membership(session, topic)?.choice)
+        };
+        let (Some(choice), Some(client)) = (self.hub.read(held), self.session(session)) else {
+            return true;
+        };
+        let requester = client.requester();
+        let intent = Intent::Further { is_write: false };
+        let answer = if topic.starts_with(USERS) {
+            Ok(()) // The session belongs to this user.
+        } else if choice.has(Choice::CHANNEL) {
+            let permit = self.admit_to_channel(&requester, topic, intent).await;
+            permit.map(|permit| permit.show(&self.hub, session))
+        } else {
+            self.hub.gate().admit(&self.hub, self, &requester, topic, intent).await.map(drop)
+        };
+        if !is_alike(&requester, &client.requester()) {
+            return false;
+        }
+        let is_shown = self.hub.with(|core, now| match answer {
+            Ok(()) => {
+                Memberships::of(core, session).agree(key, topic);
+                let choice = core.replica().choice(session, topic);
+                Some(choice.is_some_and(|choice| choice.has(Choice::CHANNEL_WITH_PRESENCE)))
+            }
+            Err(denial) if denial.is_decision() && core.session_of(key).is_some() => {
+                // This fails only if the node is leaving. The next one asks again.
+                let _ = Memberships::of(core, session).withdraw(
+                    topic,
+                    Some(&denial.to_refusal().encode()),
+                    now,
+                );
+                Some(false)
+            }
+            Err(_) => None,
+        });
+        if let Some(sharing) = self.presence_sharing(topic).filter(|_| is_shown == Some(true)) {
+            server::presence::show_channel(&self.hub, key, topic, sharing);
+        }
+        is_shown.is_some()
+    }
+}
+
+/// Writes the records of the channels that a node of `784da0be` has joined. It wrote none, and took each topic for a
+/// channel that a guard covers, if the session has the attribute.
+pub(super) fn adopt_unrecorded(core: &mut Core, gate: &Gate, session: SessionId, now: Instant) {
+    let replica = core.replica();
+    let Some(kind) = replica.attributes(session).and_then(|all| all.get(ATTRIBUTE)) else { return };
+    let choice =
+        if **kind == *WITH_PRESENCE { Choice::CHANNEL_WITH_PRESENCE } else { Choice::CHANNEL };
+    let user = replica.session(session).and_then(|known| known.holder.principal.as_ref());
+    let mut topics = replica.further_topics(session);
+    topics.retain(|topic| {
+        replica.choice(session, topic) == Some(Choice::UNRECORDED)
+            && (topic.starts_with('/') && gate.covers(topic)
+                || user.is_some_and(|user| topic_of(user) == *topic))
+    });
+    for topic in topics {
+        let _ = Memberships::of(core, session).join(&topic, choice, None, now); // This node is leaving.
+    }
+}
+
+fn is_alike(one: &Requester, other: &Requester) -> bool {
+    Principal::are_alike(one.holder().principal.as_ref(), other.holder().principal.as_ref())
+}
+
+/// The latest request of each session whose client may name further topics. Each lasts as long as the session's
+/// mailbox. They are boxed, so that the map's empty places take little memory.
+#[derive(Default)]
+pub(super) struct LatestRequests(Mutex<FxHashMap<SessionId, Box<LatestRequest>>>);
+
+struct LatestRequest {
+    mailbox: Weak<Mailbox>,
+    requester: Requester,
+    at: Instant,
+    /// The channels that were refused while a push was open, and that push.
+    doubts: Vec<(TopicName, PushKey)>,
+}
+
+impl LatestRequests {
+    /// Remembers a request. Returns whether it has other claims than the one before.
+    pub(super) fn insert(
+        &self,
+        session: SessionId,
+        mailbox: &Arc<Mailbox>,
+        requester: &Requester,
+    ) -> bool {
+        let mailbox = Arc::downgrade(mailbox);
+        let lasting = server::lasting(requester, true);
+        let mut all = self.0.lock();
+        let doubts = all
+            .get_mut(&session)
+            .map(|before| std::mem::take(&mut before.doubts))
+            .unwrap_or_default();
+        let latest = LatestRequest { mailbox, requester: lasting, at: clock::now(), doubts };
+        let before = all.insert(session, Box::new(latest));
+        before.is_some_and(|before| !is_alike(&before.requester, requester))
+    }
+
+    /// Forgets the request of a session, unless it has a mailbox.
+    pub(super) fn release(&self, session: SessionId) {
+        let mut requesters = self.0.lock();
+        if requesters.get(&session).is_some_and(|latest| latest.mailbox.strong_count() == 0) {
+            requesters.remove(&session);
+        }
+    }
+
+    /// Notes that the gate must be asked about a channel again once the push `key` is handled.
+    pub(super) fn doubt(&self, session: SessionId, topic: &TopicName, key: PushKey) {
+        if let Some(latest) = self.0.lock().get_mut(&session)
+            && latest.doubts.len() < SessionState::MAX_TOPICS
+        {
+            latest.doubts.push((topic.clone(), key));
+        }
+    }
+
+    /// Takes the push for which a channel waits, if it does.
+    pub(super) fn take_doubt(&self, session: SessionId, topic: &TopicName) -> Option<PushKey> {
+        let mut all = self.0.lock();
+        let doubts = &mut all.get_mut(&session)?.doubts;
+        Some(doubts.swap_remove(doubts.iter().position(|(doubted, _)| doubted == topic)?).1)
+    }
+
+    /// Returns the mailbox that keeps a session's request.
+    pub(super) fn mailbox(&self, session: SessionId) -> Option<Arc<Mailbox>> {
+        self.0.lock().get(&session)?.mailbox.upgrade()
+    }
+
+    /// Returns whether the latest request of a session is from this user, with the same claims.
+    pub(super) fn is_from(&self, session: SessionId, user: Option<&Principal>) -> bool {
+        self.0.lock().get(&session).is_some_and(|latest| {
+            Principal::are_alike(latest.requester.holder().principal.as_ref(), user)
+        })
+    }
+
+    /// Returns the latest request of a session, and when it came.
+    pub(super) fn latest(&self, session: SessionId) -> Option<(Requester, Instant)> {
+        self.0.lock().get(&session).map(|latest| (latest.requester.clone(), latest.at))
+    }
+}

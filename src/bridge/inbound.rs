@@ -1,0 +1,243 @@
+//! Publishes a broker's messages to topics, and drops duplicates.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+
+use super::{
+    BridgeTask, Failure,
+    config::{Direction, TOPIC, topic_of},
+};
+use crate::{
+    app::topic::{PublishError, Receipt, Topic},
+    id::{MessageId, TopicName},
+    message::Message,
+    proto::Topics,
+};
+
+/// The prefix of the deduplication key of each message that came through a bridge.
+pub(super) const MARK: &str = "exosphere-bridge:";
+
+/// A message from a broker.
+pub(super) struct Incoming {
+    /// The broker's id of the message, which stays the same on redelivery.
+    pub(super) id: String,
+    /// How many messages before this one were lost before the bridge could read them.
+    pub(super) lost: u64,
+    pub(super) message: Message,
+    /// The topic that the message comes from, if there is one.
+    pub(super) topic: Option<String>,
+    /// Set if the bridge of a cluster has sent the message to the broker.
+    pub(super) origin: Option<Origin>,
+}
+
+/// The origin of a message that a bridge has sent to the broker.
+pub(super) struct Origin {
+    pub(super) cluster: String,
+    /// The message's id in its cluster.
+    pub(super) id: String,
+}
+
+/// Makes a message of a payload: text if it is UTF-8, unless a bridge has marked it as binary.
+pub(super) fn message_from(payload: Bytes, is_binary: bool) -> Message {
+    let text = if is_binary { None } else { Message::from_utf8(payload.clone()).ok() };
+    text.unwrap_or_else(|| Message::binary(payload))
+}
+
+/// The last messages that this node has published for a bridge, by their keys.
+///
+/// The cluster forgets a key after ten minutes. A broker that was away for longer may not know what was stored
+/// last, and send it again.
+#[derive(Default)]
+pub(super) struct RecentMessages {
+    ids: BTreeMap<Arc<str>, MessageId>,
+    order: VecDeque<Arc<str>>,
+}
+
+impl RecentMessages {
+    fn insert(&mut self, key: &str, id: MessageId) {
+        let key = Arc::<str>::from(key);
+        if self.ids.insert(Arc::clone(&key), id).is_none() {
+            self.order.push_back(key);
+        }
+        if self.order.len() > MAX_RECENT
+            && let Some(first) = self.order.pop_front()
+        {
+            self.ids.remove(&first);
+        }
+    }
+
+    fn get(&self, key: &str) -> Option<MessageId> {
+        self.ids.get(key).copied()
+    }
+}
+
+impl BridgeTask {
+    /// Publishes messages in their order, and waits until another node has them, too. From then on, the broker
+    /// need not keep them for this bridge. Removes the messages that are done.
+    ///
+    /// # Errors
+    ///
+    /// The first remaining message failed with a transient error. The caller should retry.
+    pub(super) async fn store(&self, messages: &mut VecDeque<Incoming>) -> Result<(), Failure> {
+        let mut receipts = Vec::with_capacity(messages.len());
+        let mut done = 0;
+        let mut repeated = 0;
+        let mut result = Ok(());
+        let mut gap = None;
+        let mut are_all_told = false;
+        for incoming in &*messages {
+            if incoming.lost > 0 && !are_all_told {
+                gap = self.publish_gap(&incoming.id).or(gap);
+                // If a stream keeps only the last message of each subject, nearly every message follows a
+                // loss. So each topic gets one gap per batch, not hundreds.
+                are_all_told = matches!(&self.plan.direction, Direction::Into(template) if template.contains(TOPIC));
+            }
+            match self.publish(incoming).await {
+                Ok(Some((receipt, is_repeated))) => {
+                    receipts.push(receipt);
+                    repeated += usize::from(is_repeated);
+                }
+                Ok(None) => {}
+                Err(error) if is_transient(&error) => {
+                    let from = incoming.topic.as_deref().unwrap_or_else(|| self.stream());
+                    result =
+                        Err(format!("message {} of {from} waits: {error}", incoming.id).into());
+                    break;
+                }
+                Err(error) => self.handle_refused(&incoming.id, &error),
+            }
+            done += 1;
+        }
+        for receipt in receipts.iter().chain(&gap) {
+            receipt.stored(1).await;
+        }
+        if self.hub.tasks().is_cancelled() {
+            return Err("the node is shutting down".into()); // The receipts were not waited for.
+        }
+        messages.drain(..done);
+        self.handle_carried(receipts.len() - repeated);
+        result
+    }
+
+    /// Publishes a gap to readers, because the broker's messages before `next` were lost. Returns the receipt
+    /// of the last gap.
+    ///
+    /// If the target topic depends on the message, the affected topics are unknown. Then every topic that the
+    /// bridge can publish to gets the gap.
+    pub(super) fn publish_gap(&self, next: &str) -> Option<Receipt> {
+        let Direction::Into(template) = &self.plan.direction else { return None };
+        let key = format!("{}:{next}", self.plan.name);
+        if self.recent.lock().get(&key).is_some() {
+            return None;
+        }
+        let topics = self.hub.with(|core, _| targets(template, core.replica().topics()));
+        let mut last = None;
+        for some in topics.chunks(MAX_GAPS) {
+            self.hub.with(|core, now| {
+                for topic in some {
+                    // This fails only for a topic that is closed, or new and without readers.
+                    last = core.publish_gap(topic, &key, now).ok().or(last);
+                }
+            });
+        }
+        let id = last?;
+        self.recent.lock().insert(&key, id);
+        Some(Receipt::new(id, Arc::clone(&self.hub)))
+    }
+
+    /// Publishes a broker's message to its target topic. Skips a message that this cluster sent to the broker
+    /// from that same topic, because the topic already has it. Also returns whether this node has had it before.
+    async fn publish(&self, incoming: &Incoming) -> Result<Option<(Receipt, bool)>, PublishError> {
+        let Direction::Into(template) = &self.plan.direction else { return Ok(None) };
+        let Incoming { id, message, topic, origin, .. } = incoming;
+        let target = topic_of(template, topic.as_deref())?;
+        let is_ours = origin.as_ref().is_some_and(|origin| origin.cluster == self.cluster);
+        if is_ours && topic.as_deref() == Some(target.as_str()) {
+            return Ok(None);
+        }
+        // The broker may deliver another cluster's message twice under different broker ids, so the key uses
+        // the message's original id.
+        let key = match origin {
+            Some(Origin { id, .. }) => format!("{MARK}{id}"),
+            None => format!("{MARK}{}:{id}", self.plan.name),
+        };
+        let known = self.recent.lock().get(&key);
+        if let Some(id) = known {
+            return Ok(Some((Receipt::new(id, Arc::clone(&self.hub)), true)));
+        }
+        let topic = Topic::new(target, Arc::clone(&self.hub));
+        let receipt = topic.publish_once(&key, message.clone()).await?;
+        self.recent.lock().insert(&key, receipt.id());
+        Ok(Some((receipt, false)))
+    }
+}
+
+/// Returns the possible targets of a lost message: the fixed topic, or all existing ones that fit `template`.
+fn targets(template: &str, topics: &Topics) -> Vec<TopicName> {
+    let Some(((start, _), (_, end))) = template.split_once(TOPIC).zip(template.rsplit_once(TOPIC))
+    else {
+        return TopicName::parse(template).into_iter().collect();
+    };
+    let fits = |name: &&TopicName| {
+        let middle = name.strip_prefix(start).and_then(|rest| rest.strip_suffix(end));
+        name.private_session().is_none() && middle.is_some_and(|middle| !middle.is_empty())
+    };
+    topics.iter().map(|(_, topic)| &topic.name).filter(fits).cloned().collect()
+}
+
+/// Returns whether a failed publish may succeed on a retry.
+fn is_transient(error: &PublishError) -> bool {
+    use PublishError::{ShuttingDown, TooManyTopics, TopicClosed};
+    matches!(error, ShuttingDown | TooManyTopics | TopicClosed)
+}
+
+/// How many topics get a gap before the lock of the core is released.
+const MAX_GAPS: usize = 256;
+
+/// How many published messages a node remembers for each bridge: more than a broker sends without an
+/// acknowledgement.
+const MAX_RECENT: usize = 4_096;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        base::clock,
+        id::{NodeId, Seq},
+        proto::{Core, CoreLimits, Recipients},
+    };
+
+    #[test]
+    fn a_gap_targets_every_topic_that_matches_the_template() {
+        let (mut core, now) =
+            (Core::new(NodeId::from_bits(1), CoreLimits::default()), clock::now());
+        for name in ["/eu/a", "/eu/a/b", "/us/a", "/eu"] {
+            let topic = TopicName::parse(name).unwrap();
+            core.publish(&topic, Recipients::Everyone, "m".into(), now).unwrap();
+        }
+        for (template, fitting) in [
+            ("/eu{topic}", &["/eu/a", "/eu/a/b"][..]),
+            ("{topic}/b", &["/eu/a/b"]),
+            ("{topic}", &["/eu", "/eu/a", "/eu/a/b", "/us/a"]),
+            ("/new", &["/new"]),
+        ] {
+            let found = targets(template, core.replica().topics());
+            let found: Vec<_> = found.iter().map(TopicName::as_str).collect();
+            assert_eq!(found, fitting, "{template}");
+        }
+    }
+
+    #[test]
+    fn the_keys_of_recently_published_messages_are_remembered() {
+        let id = |seq| MessageId { origin: NodeId::from_bits(1), seq: Seq::new(seq) };
+        let mut recent = RecentMessages::default();
+        (0..=MAX_RECENT as u64).for_each(|number| recent.insert(&number.to_string(), id(number)));
+        recent.insert("1", id(1));
+        assert_eq!((recent.get("0"), recent.get("1")), (None, Some(id(1))));
+        assert_eq!((recent.ids.len(), recent.order.len()), (MAX_RECENT, MAX_RECENT));
+    }
+}

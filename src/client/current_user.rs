@@ -1,0 +1,217 @@
+//! Whose pushes a client keeps. The node's hello names the user, and `renew` is when that may change.
+//!
+//! No hello names the user between two renewals without a connection. Those writes are [`Unnamed`]: they wait until a
+//! node has said whether the credentials of that time are those of the current user.
+
+use std::{collections::VecDeque, mem, ops::Range};
+
+use tokio_tungstenite::tungstenite::http::HeaderMap;
+
+use super::outbox::PushSerial;
+
+/// The user to whom a client's pushes, questions and positions belong.
+#[derive(Debug, Default)]
+pub(super) struct CurrentUser {
+    /// The key in the last hello that had one.
+    key: Option<String>,
+    /// Where the writes begin that belong to whomever the next hello names.
+    renewed_at: Option<SentCounts>,
+    /// True if a connection has failed since then.
+    has_failed: bool,
+    /// The application's first headers since then.
+    credentials: Option<HeaderMap>,
+    unnamed: VecDeque<Unnamed>,
+    changes: u64,
+    renewals: u64,
+    /// The number of the last renewal that no hello has followed.
+    last_unnamed: u64,
+}
+
+#[derive(Debug)]
+struct Unnamed {
+    writes: Range<SentCounts>,
+    credentials: HeaderMap,
+}
+
+/// How many pushes and questions an application has made.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(super) struct SentCounts {
+    pub(super) pushes: PushSerial,
+    pub(super) questions: u64,
+}
+
+/// Whoever has begun a call: the user of that time, or the one whom a renewal was about to name.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Author {
+    changes: u64,
+    renewal: Option<u64>,
+}
+
+impl CurrentUser {
+    /// For how many renewals the writes may wait. Those of further ones are given up.
+    const MAX_UNNAMED: usize = 64;
+
+    /// Handles a call of `renew`. Returns the writes whose user will never be known, if there are such.
+    pub(super) fn renew(&mut self, written: SentCounts) -> Option<Range<SentCounts>> {
+        let credentials = self.credentials.take();
+        if !mem::take(&mut self.has_failed) && credentials.is_none() && self.renewed_at.is_some() {
+            return None; // Both calls mean one sign-in.
+        }
+        self.renewals += 1;
+        let from = self.renewed_at.replace(written)?;
+        if self.key.is_none() && self.changes == 0 {
+            return None; // The application authenticates nobody.
+        }
+        self.last_unnamed = self.renewals - 1;
+        match credentials {
+            _ if from == written => {}
+            Some(credentials) if self.unnamed.len() < Self::MAX_UNNAMED => {
+                self.unnamed.push_back(Unnamed { writes: from..written, credentials });
+            }
+            _ => return Some(from..written),
+        }
+        None
+    }
+
+    /// Notes the headers with which the client is about to dial.
+    pub(super) fn handle_credentials(&mut self, credentials: &HeaderMap) {
+        self.credentials.get_or_insert_with(|| credentials.clone());
+    }
+
+    /// Returns the credentials of the first unnamed writes.
+    pub(super) fn unnamed(&self) -> Option<&HeaderMap> {
+        Some(&self.unnamed.front()?.credentials)
+    }
+
+    /// Removes the first unnamed writes, and returns them.
+    pub(super) fn take_unnamed(&mut self) -> Option<Range<SentCounts>> {
+        Some(self.unnamed.pop_front()?.writes)
+    }
+
+    /// Returns the writes before `end`, except the unnamed ones.
+    pub(super) fn named_before(&self, end: SentCounts) -> Vec<Range<SentCounts>> {
+        let mut from = SentCounts::default();
+        let mut named = Vec::new();
+        for Unnamed { writes, .. } in &self.unnamed {
+            named.push(mem::replace(&mut from, writes.end)..writes.start);
+        }
+        named.push(from..end);
+        named
+    }
+
+    /// Forgets the user, whose writes the caller has given up.
+    pub(super) fn forget(&mut self) {
+        self.key = None;
+        self.unnamed.clear();
+        self.renewed_at = None;
+        self.changes += 1;
+    }
+
+    pub(super) fn handle_failure(&mut self) {
+        self.has_failed = true;
+    }
+
+    /// Handles a refused credential: nobody else has signed in, so the user is still the one before.
+    pub(super) fn handle_refusal(&mut self) {
+        self.renewed_at = None;
+        self.renewals += 1;
+    }
+
+    /// Handles a hello. If the user has changed, returns where the writes of the user before end.
+    pub(super) fn handle_hello(
+        &mut self,
+        key: Option<String>,
+        resumed: bool,
+        written: SentCounts,
+    ) -> Option<SentCounts> {
+        self.has_failed = false;
+        let end = self.renewed_at.take().unwrap_or(written);
+        let before = self.key.replace(key?)?;
+        let has_changed = !resumed && Some(before) != self.key;
+        self.changes += u64::from(has_changed);
+        has_changed.then_some(end)
+    }
+
+    pub(super) fn key(&self) -> Option<&str> {
+        self.key.as_deref()
+    }
+
+    /// Returns whether a hello may name this user: the same one, or one who may just have signed in.
+    pub(super) fn expects(&self, key: Option<&str>) -> bool {
+        let has_signed_in = self.renewed_at.is_some() && key.is_some_and(|key| !key.is_empty());
+        self.key.is_none() || self.key() == key || has_signed_in
+    }
+
+    /// Returns who writes now, for a call that waits before it writes.
+    pub(super) fn writer(&self) -> Author {
+        Author { changes: self.changes, renewal: self.renewed_at.map(|_| self.renewals) }
+    }
+
+    /// Returns whether a write of `writer` would still be sent for the right user. `None` until a renewal has shown that.
+    pub(super) fn is_still(&self, writer: Author) -> Option<bool> {
+        if writer.renewal == Some(self.renewals) {
+            Some(self.changes <= writer.changes + 1)
+        } else if writer.changes == self.changes
+            && writer.renewal.is_none_or(|own| own > self.last_unnamed)
+        {
+            self.renewed_at.is_none().then_some(true)
+        } else {
+            Some(false)
+        }
+    }
+
+    /// Returns how often the user has changed.
+    pub(super) const fn changes(&self) -> u64 {
+        self.changes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn written(pushes: PushSerial) -> SentCounts {
+        SentCounts { pushes, questions: 0 }
+    }
+
+    fn hello(owner: &mut CurrentUser, key: &str, pushes: PushSerial) -> Option<SentCounts> {
+        owner.handle_hello(Some(key.to_owned()), false, written(pushes))
+    }
+
+    #[test]
+    fn what_is_written_after_a_renewal_belongs_to_the_next_user() {
+        let mut owner = CurrentUser::default();
+        assert_eq!(hello(&mut owner, "ana", 1), None);
+        assert_eq!(hello(&mut owner, "ana", 2), None, "her session has only expired");
+        owner.renew(written(3));
+        assert_eq!(hello(&mut owner, "bob", 5), Some(written(3)));
+        owner.renew(written(6));
+        owner.handle_refusal();
+        assert_eq!(hello(&mut owner, "", 8), Some(written(8)));
+    }
+
+    #[test]
+    fn what_is_written_between_two_renewals_keeps_its_credentials_or_is_nobodys() {
+        let mut owner = CurrentUser::default();
+        hello(&mut owner, "ana", 0);
+        assert_eq!(owner.renew(written(1)), None);
+        owner.handle_failure();
+        assert_eq!(owner.renew(written(2)), Some(written(1)..written(2)));
+        owner.handle_credentials(&HeaderMap::new());
+        let between = owner.writer();
+        assert_eq!(owner.renew(written(3)), None);
+        let after = owner.writer();
+        let end = hello(&mut owner, "bob", 4).unwrap();
+        assert_eq!(owner.named_before(end), [written(0)..written(2), end..end]);
+        assert_eq!(owner.take_unnamed(), Some(written(2)..written(3)));
+        assert_eq!([owner.is_still(between), owner.is_still(after)], [Some(false), Some(true)]);
+    }
+
+    #[test]
+    fn a_resumed_session_or_an_old_node_changes_no_user() {
+        let mut owner = CurrentUser::default();
+        hello(&mut owner, "ana", 0);
+        assert_eq!(owner.handle_hello(Some("another secret".to_owned()), true, written(1)), None);
+        assert_eq!(owner.handle_hello(None, false, written(1)), None);
+    }
+}

@@ -1,0 +1,135 @@
+//! What the client does when a connection ends, or cannot be made.
+
+use std::{fmt::Display, time::Instant};
+
+use super::{ClientMachine, State};
+use crate::{
+    client::{
+        connector::Address,
+        inbox::Event,
+        nodes::{ProbeResult, Rejection},
+    },
+    message::Refusal,
+    proto::{Close, CloseCode},
+};
+
+impl ClientMachine {
+    /// Handles a close frame of the node.
+    pub(in crate::client) fn handle_closed(&mut self, code: u16, reason: &str, now: Instant) {
+        if !self.is_connected() && self.is_forgotten {
+            return;
+        }
+        let lost = format!("closed with {code} {reason}");
+        let may_be_own = self.gave_up.is_some_and(|at| now < at + Self::STRAGGLES_FOR);
+        if code == CloseCode::Superseded.get() && may_be_own {
+            self.handle_lost(&lost, now);
+            self.gave_up = None; // Otherwise two clients would take the session from each other for ever.
+            return;
+        }
+        if FINAL_CODES.contains(&code) && !self.nodes.is_unproven() {
+            self.lost = lost;
+            return self.end(State::Ended, Event::Ended { code, reason: reason.to_owned() });
+        }
+        let target = Close::destination(code, reason).and_then(|url| self.nodes.current().at(url));
+        self.handle_lost(&lost, now);
+        if let Some(target) = target {
+            self.handle_redirect(target, now);
+        }
+    }
+
+    /// Dials the target of a drain at once.
+    pub(in crate::client) fn handle_redirect(&mut self, target: Address, now: Instant) {
+        if let State::Waiting { until } = &mut self.state
+            && self.nodes.redirect(target)
+        {
+            *until = now;
+        }
+    }
+
+    /// Handles a connection that is lost, or could not be made.
+    pub(in crate::client) fn handle_lost(&mut self, reason: &dyn Display, now: Instant) {
+        self.handle_rejected(Rejection::default(), reason, now);
+    }
+
+    /// Does the same, with the answer of a node or a proxy.
+    pub(in crate::client) fn handle_rejected(
+        &mut self,
+        rejection: Rejection,
+        reason: &dyn Display,
+        now: Instant,
+    ) {
+        if !self.is_connected() {
+            return;
+        }
+        self.note_giving_up(now);
+        if self.is_outdated {
+            // The application waits for the result of its new credential.
+            self.state = State::Waiting { until: now };
+            return;
+        }
+        self.lost = reason.to_string();
+        self.losses += 1;
+        self.fleeting.clear();
+        self.owner.handle_failure();
+        if self.renewal.finish() || self.is_live() {
+            self.inbox.handle_event(Event::Interrupted { reason: self.lost.clone() });
+        }
+        if rejection.is_about_credentials() && !self.nodes.is_unproven() {
+            self.handle_refused(rejection.status);
+        }
+        let until = if self.is_live() {
+            let was_stable = self.is_live_for(Self::STABLE_AFTER, now);
+            self.nodes.handle_loss(was_stable, rejection, &mut self.dice, now)
+        } else {
+            self.nodes.handle_failure(rejection, &mut self.dice, now)
+        };
+        self.state = State::Waiting { until };
+    }
+
+    /// Notes the answer of an `App`'s sign-in to the current attempt. A final one outranks a later failure.
+    pub(in crate::client) fn handle_denied(&mut self, denial: Refusal) {
+        let is_news = !denial.is_temporary() || self.refusal.is_none();
+        if is_news && self.is_connected() && !self.is_outdated && !self.nodes.is_unproven() {
+            self.denial = Some(denial);
+        }
+    }
+
+    /// Handles a probe that has found a node.
+    pub(in crate::client) fn handle_probed(&mut self, probed: ProbeResult, now: Instant) {
+        match &mut self.state {
+            State::Waiting { until } => {
+                if self.nodes.handle_probed_while_waiting(probed, now) {
+                    *until = now;
+                }
+            }
+            State::Dialing { .. } | State::Greeting { .. } => {
+                self.nodes.handle_probed_while_dialing(probed, now);
+            }
+            State::Live { .. } | State::Ended | State::Closed => {}
+        }
+    }
+
+    fn handle_refused(&mut self, status: u16) {
+        self.owner.handle_refusal();
+        self.refusal = Some((status, self.lost.clone()));
+        // Before there is a session, `connect` reports the refusal instead.
+        if self.session.is_some() && !self.is_refused {
+            self.is_refused = true;
+            self.inbox.handle_event(Event::Refused { status, reason: self.lost.clone() });
+        }
+    }
+
+    pub(super) fn note_giving_up(&mut self, now: Instant) {
+        if self.session.is_some() && !self.is_live_for(Self::STABLE_AFTER, now) {
+            self.gave_up = Some(now);
+        }
+    }
+}
+
+/// The close codes after which the client does not reconnect.
+const FINAL_CODES: [u16; 4] = [
+    CloseCode::Normal.get(),
+    CloseCode::Policy.get(),
+    CloseCode::Forbidden.get(),
+    CloseCode::Superseded.get(),
+];

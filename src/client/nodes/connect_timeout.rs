@@ -1,0 +1,93 @@
+//! [`ConnectTimeout`]: how long an attempt may be silent if no probe overtakes it.
+//!
+//! Probes do not reveal each frozen node, so the limit begins short. It doubles for a URL after each timeout there.
+
+use std::time::{Duration, Instant};
+
+use crate::client::connector::Address;
+
+/// The time that attempts get, given how the earlier ones went.
+#[derive(Debug, Default)]
+pub(in crate::client) struct ConnectTimeout {
+    /// When the current attempt sent its first request.
+    began: Option<Instant>,
+    /// How long the last handshake took.
+    handshake: Option<Duration>,
+    misses: Vec<(Address, SilentAttempts)>,
+}
+
+/// The silent attempts at one URL since the last connection.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct SilentAttempts {
+    pub(super) timeouts: u32,
+    /// How many were overtaken by a probe of the same URL.
+    pub(super) overtaken: u32,
+}
+
+impl SilentAttempts {
+    pub(super) const fn is_odd(self) -> bool {
+        (self.timeouts ^ self.overtaken) & 1 == 1
+    }
+}
+
+impl ConnectTimeout {
+    pub(in crate::client) const SHORTEST: Duration = Duration::from_secs(3);
+    pub(in crate::client) const LONGEST: Duration = Duration::from_secs(60);
+
+    /// The limit before the first connection, where a timeout fails `connect`.
+    pub(super) const FIRST: Duration = Duration::from_secs(20);
+
+    /// How long a busy node's answer to a probe prolongs an attempt: for two further sweeps.
+    const BUSY_HOLDS: Duration = Duration::from_secs(9);
+
+    /// Up to how much silence it does so. The attempt may hang on another node behind the same balancer.
+    const LONGEST_BUSY: Duration = Duration::from_secs(30);
+
+    pub(in crate::client) const fn handle_dialing(&mut self, now: Instant) {
+        self.began = Some(now);
+    }
+
+    pub(super) fn handle_hello(&mut self, now: Instant) {
+        if let Some(began) = self.began.take() {
+            self.handshake = Some(now - began);
+        }
+        self.handshake.get_or_insert_default();
+        self.misses.clear();
+    }
+
+    pub(super) fn count(&mut self, address: &Address, miss: impl FnOnce(&mut SilentAttempts)) {
+        let mut misses = self.misses(address);
+        miss(&mut misses);
+        self.misses.retain(|(other, _)| !other.has_origin_of(address));
+        self.misses.push((address.clone(), misses));
+    }
+
+    pub(super) fn misses(&self, address: &Address) -> SilentAttempts {
+        let known = self.misses.iter().find(|(other, _)| other.has_origin_of(address));
+        known.map(|(_, misses)| *misses).unwrap_or_default()
+    }
+
+    /// Returns the limit at an address. `is_opaque` is true if that answers probes, and they tell nothing.
+    pub(super) fn limit(&self, address: &Address, is_opaque: bool) -> Duration {
+        let first = match self.handshake {
+            Some(handshake) => Self::SHORTEST.max(handshake * 3 / 2),
+            None if is_opaque => Self::SHORTEST,
+            None => Self::FIRST,
+        };
+        Self::doubled(first, self.misses(address).timeouts)
+    }
+
+    /// Returns until when a busy node's answer at `answered` keeps an attempt that is silent `since`.
+    pub(super) fn busy_until(since: Instant, answered: Instant) -> Instant {
+        (answered + Self::BUSY_HOLDS).min(since + Self::LONGEST_BUSY)
+    }
+
+    /// Returns how long the last handshake took, if that was long.
+    pub(in crate::client) fn slow_handshake(&self) -> Duration {
+        self.handshake.filter(|took| *took > Self::SHORTEST).unwrap_or_default().min(Self::LONGEST)
+    }
+
+    pub(super) fn doubled(time: Duration, times: u32) -> Duration {
+        time.saturating_mul(2_u32.saturating_pow(times)).min(Self::LONGEST)
+    }
+}

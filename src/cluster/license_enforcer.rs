@@ -1,0 +1,580 @@
+//! Enforces the licensed node limit. The enforcer exchanges claims with the other nodes, and decides whether
+//! this one may serve clients. The rule itself is in [`Licensing`].
+
+mod audit;
+mod exclusions;
+mod peers;
+mod refused_peers;
+mod reports;
+
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    num::NonZeroU32,
+    sync::Arc,
+    time::{Duration, Instant, SystemTime},
+};
+
+use tokio::sync::watch;
+
+pub(super) use self::exclusions::Exclusions;
+#[cfg(feature = "control")]
+pub(crate) use self::reports::WARNING_KINDS;
+use self::{
+    audit::{Cause, LicenseAudit},
+    peers::{activity_of, is_of_cluster, limit_of, shown_by},
+    refused_peers::RefusedPeers,
+    reports::Logged,
+};
+use crate::{
+    base::clock,
+    id::NodeId,
+    license::{
+        IfFull, InstallError, InvalidLicense, License, LicenseSettings, Licenses, NotInForce,
+        Peaks, RemoveError, SavedLicenses,
+    },
+    proto::{
+        MemberState,
+        licensing::{
+            Activity, LicenseAnnouncement, Licensing, SeatLimit, SeatState, Status, Usage,
+        },
+    },
+    report::AuditEntry,
+};
+
+/// A node's permission to serve clients.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) enum SeatStatus {
+    /// The node has not found its cluster, so it cannot decide.
+    Searching,
+    /// The decision will be made in a moment.
+    Pending,
+    /// The node may serve clients.
+    Granted,
+    /// The node waits for a seat.
+    Standby(SeatDenial),
+    /// The node has a seat by its own count, but peers have cut it off.
+    Excluded,
+    /// The node may not serve clients, or may no longer do so.
+    Denied(SeatDenial),
+}
+
+/// Why a node has no seat.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct SeatDenial {
+    /// How many nodes may be active.
+    pub(crate) max: u32,
+    /// How many nodes were active before this one.
+    pub(crate) active: u32,
+    /// If a licence would have allowed this node to serve clients, why that licence is not in force.
+    pub(crate) reason: Option<NotInForce>,
+}
+
+/// What the mesh knows of the cluster at one moment.
+#[derive(Debug, Default)]
+pub(super) struct ClusterFacts {
+    /// The current members with their addresses, and the states that they have announced.
+    pub(super) members: BTreeMap<NodeId, (SocketAddr, Option<MemberState>)>,
+    /// True while this node looks for its cluster, or for `min_nodes`.
+    pub(super) is_searching: bool,
+    /// True if discovery names a peer that has not answered.
+    pub(super) lacks_named: bool,
+}
+
+/// The most nodes whose claims a starting node waits for at a time.
+const MAX_EXPECTED: usize = 256;
+
+/// How long a starting node waits for a node without a beacon or a link. That node may have left just then.
+const EXPECTED_FOR: Duration = Duration::from_secs(4);
+
+/// How long a node announces its refusal before it stops: some rounds of gossip. Its last words may not arrive.
+const REFUSAL_ANNOUNCED_FOR: Duration = Duration::from_millis(800);
+
+/// Enforces the licensed node limit on one node.
+#[derive(Debug)]
+pub(crate) struct LicenseEnforcer {
+    own: NodeId,
+    rule: Licensing,
+    licenses: Licenses,
+    if_full: IfFull,
+    /// The most seats that there have been while this node was active. Neither an expiry nor a smaller
+    /// licence stops a running node.
+    staying: NonZeroU32,
+    usage: Usage,
+    peaks: Peaks,
+    /// When this node's spare seat ends, in milliseconds since 1970, if it has one.
+    spare_until_ms: Option<u64>,
+    changes: LicenseAudit,
+    refusals: RefusedPeers,
+    pub(super) exclusions: Exclusions,
+    permit: watch::Sender<SeatStatus>,
+    license: watch::Sender<Option<License>>,
+    /// What is worth keeping across a restart.
+    saved: watch::Sender<SavedLicenses>,
+    logged: Logged,
+    is_searching: bool,
+    /// When discovery first named a peer that did not answer.
+    named_at: Option<Instant>,
+    /// When the node first announced that it is refused.
+    refused_at: Option<Instant>,
+    /// The licence claims and tokens that nodes with a node limit currently announce.
+    heard: BTreeMap<NodeId, LicenseAnnouncement>,
+    /// The nodes that gossip has not told this one about while it starts, and when each was last seen.
+    expected: BTreeMap<NodeId, Instant>,
+    /// The last papers of each other member, kept even if gossip briefly loses the member.
+    told: BTreeMap<NodeId, LicenseAnnouncement>,
+    /// What each of those members does.
+    activities: BTreeMap<NodeId, Activity>,
+    /// The current or last addresses of the nodes that matter to the limit.
+    addrs: BTreeMap<NodeId, SocketAddr>,
+    /// The excess nodes that should have left by now, with their last addresses. They get no links.
+    refused: BTreeMap<NodeId, Option<SocketAddr>>,
+    /// The papers that this node has announced.
+    presented: Option<LicenseAnnouncement>,
+}
+
+impl LicenseEnforcer {
+    /// Returns the enforcer of node `own` of `cluster`, which starts now.
+    pub(super) fn new(own: NodeId, terms: LicenseSettings, cluster: &str) -> Self {
+        let wall = clock::calendar();
+        let if_full = terms.if_full;
+        let saved = watch::Sender::new(terms.stored.clone());
+        let mut peaks = Peaks::default();
+        peaks.merge(&terms.stored.peaks);
+        let licenses = Licenses::new(terms, cluster.to_owned(), wall);
+        let (seats, _) = licenses.seats(wall);
+        let waits = if_full != IfFull::Fail;
+        let allowance = SeatLimit::new(seats, seats);
+        Self {
+            own,
+            rule: Licensing::new(own, allowance, waits, millis(wall), clock::now()),
+            if_full,
+            staying: seats,
+            usage: Usage::default(),
+            peaks,
+            spare_until_ms: None,
+            changes: LicenseAudit::default(),
+            refusals: RefusedPeers::default(),
+            exclusions: Exclusions::default(),
+            permit: watch::Sender::new(SeatStatus::Pending),
+            license: watch::Sender::new(licenses.in_force(wall).cloned()),
+            saved,
+            licenses,
+            logged: Logged::default(),
+            is_searching: false,
+            named_at: None,
+            refused_at: None,
+            heard: BTreeMap::new(),
+            expected: BTreeMap::new(),
+            told: BTreeMap::new(),
+            activities: BTreeMap::new(),
+            addrs: BTreeMap::new(),
+            refused: BTreeMap::new(),
+            presented: None,
+        }
+    }
+
+    /// Installs a licence on this node. Gossip then takes it to the others.
+    pub(crate) fn install(&mut self, token: &[u8]) -> Result<License, InstallError> {
+        let wall = clock::calendar();
+        let license = self.licenses.install(token, wall)?;
+        self.publish_licenses(Cause::Operator, wall);
+        Ok(license)
+    }
+
+    /// Removes a licence on this node. Gossip then takes the removal to the others.
+    pub(crate) fn remove(&mut self, id: &str) -> Result<License, RemoveError> {
+        let wall = clock::calendar();
+        let license = self.licenses.remove(id, wall)?;
+        self.publish_licenses(Cause::Operator, wall);
+        Ok(license)
+    }
+
+    /// Takes the contents of the node's licence file.
+    pub(crate) fn handle_file(&mut self, contents: &[u8]) -> Result<(), InvalidLicense> {
+        let wall = clock::calendar();
+        self.licenses.read_own(contents, wall)?;
+        self.publish_licenses(Cause::Settings, wall);
+        Ok(())
+    }
+
+    /// Takes the entries for the audit log. There may be new ones after each change of [`saved`](Self::saved) or
+    /// [`license`](Self::license).
+    pub(crate) fn take_audit_entries(&mut self) -> Vec<AuditEntry> {
+        self.changes.take()
+    }
+
+    /// Returns what the customer would lose by installing a licence.
+    pub(crate) fn losses(&self, token: &[u8]) -> Result<Vec<String>, InstallError> {
+        self.licenses.losses(token, self.usage.used(), clock::calendar())
+    }
+
+    /// Returns the node's permission to serve clients, now and after each change.
+    pub(crate) fn permits(&self) -> watch::Receiver<SeatStatus> {
+        self.permit.subscribe()
+    }
+
+    /// Returns the licence in force, now and after each change.
+    pub(crate) fn license(&self) -> watch::Receiver<Option<License>> {
+        self.license.subscribe()
+    }
+
+    /// Returns what a store should keep, now and after each change.
+    pub(crate) fn saved(&self) -> watch::Receiver<SavedLicenses> {
+        self.saved.subscribe()
+    }
+
+    pub(crate) fn if_full(&self) -> IfFull {
+        self.if_full
+    }
+
+    pub(super) fn refuses(&self, node: NodeId) -> bool {
+        self.refused.contains_key(&node)
+    }
+
+    pub(super) fn refuses_at(&self, addr: SocketAddr) -> bool {
+        self.refused.values().any(|&at| at == Some(addr))
+    }
+
+    /// Returns whether a peer may yet be refused, or has been.
+    pub(super) fn may_go(&self, peer: NodeId) -> bool {
+        self.heard.get(&peer).is_some_and(|announcement| !is_of_cluster(announcement))
+    }
+
+    /// Returns the addresses that do not answer because of the licence, and until when that explains it.
+    pub(super) fn explained(&self) -> BTreeMap<SocketAddr, Instant> {
+        self.refusals.explained().chain(self.exclusions.explained()).collect()
+    }
+
+    /// Notes a node that is there, so that this one does not start before it has heard that node's claim.
+    pub(super) fn expect(&mut self, node: NodeId) {
+        if self.activity() == Activity::Deciding && self.expected.len() < MAX_EXPECTED {
+            self.expected.insert(node, clock::now());
+        }
+    }
+
+    /// Stops waiting for the nodes that gossip has told about, or that are gone.
+    pub(super) fn stop_expecting(&mut self, is_over: impl Fn(NodeId) -> bool) {
+        let now = clock::now();
+        self.expected.retain(|&node, seen| !is_over(node) && now < *seen + EXPECTED_FOR);
+    }
+
+    /// Updates what the members announce about licences, including those that have just left.
+    pub(super) fn hear(&mut self, mut announcement: BTreeMap<NodeId, LicenseAnnouncement>) {
+        announcement.remove(&self.own);
+        for (&node, announcement) in &announcement {
+            let is_refused =
+                announcement.status.is_some_and(|status| status.activity == Activity::Refused);
+            if let Some(&addr) = self.addrs.get(&node).filter(|_| is_refused) {
+                self.refusals.note(node, addr, millis(clock::calendar()), clock::now());
+            }
+        }
+        self.told.extend(announcement.clone()); // Gossip may lose a member again before the next step.
+        self.heard = announcement;
+    }
+
+    /// Applies the node limit to the current members. For any other node, `has_left` returns whether
+    /// it is certainly gone. Returns the newly refused nodes.
+    pub(super) fn handle_members(
+        &mut self,
+        facts: &ClusterFacts,
+        has_left: impl Fn(NodeId) -> bool,
+    ) -> Vec<NodeId> {
+        let now = clock::now();
+        let wall = clock::calendar();
+        let there = &facts.members;
+        self.told
+            .extend(self.heard.iter().map(|(&node, announcement)| (node, announcement.clone())));
+        self.licenses.plan(wall);
+        self.publish_licenses(Cause::Date, wall);
+        self.licenses.handle_shown(&shown_by(&self.told, self.activity()), wall);
+        self.publish_licenses(Cause::Peer, wall);
+        self.told.retain(|node, _| there.contains_key(node));
+        self.addrs.extend(there.iter().map(|(&node, &(addr, _))| (node, addr)));
+        let activity = |(&node, announcement)| (node, activity_of(announcement, there[&node].1));
+        self.activities = self.told.iter().map(activity).collect();
+        self.tell_rule(facts, has_left, now);
+        self.wait_for_cluster(facts, now);
+        self.set_allowance(wall);
+        self.rule.handle_timeout(now);
+        self.count(now, wall);
+        self.note_spare_seat(now, wall);
+        self.publish_licenses(Cause::Settings, wall); // The node may have got its seat.
+        let refused = self.rule.refused(now).into_iter();
+        let refused = refused.map(|node| (node, self.addrs.get(&node).copied())).collect();
+        let before = std::mem::replace(&mut self.refused, refused);
+        self.addrs.retain(|&node, _| {
+            there.contains_key(&node) || self.rule.knows(node) || self.heard.contains_key(&node)
+        });
+        self.refused.keys().filter(|node| !before.contains_key(node)).copied().collect()
+    }
+
+    /// Returns what this node has to announce, if that has changed.
+    pub(super) fn poll_announcement(&mut self) -> Option<LicenseAnnouncement> {
+        let wall = clock::calendar();
+        let (token, mut later) = self.licenses.tokens(wall);
+        later.truncate(LicenseAnnouncement::MAX_LATER);
+        let (_, spare) = self.licenses.seats(wall);
+        let limit = self.staying.get().saturating_add(spare);
+        let mut announcement = LicenseAnnouncement::new(self.rule.claim().clone(), token);
+        announcement.later = later;
+        let mut status = Status::new(self.activity(), limit, self.usage.peak());
+        status.spare_until_ms = self.spare_until_ms;
+        announcement.status = Some(status);
+        let in_force =
+            self.licenses.in_force(wall).filter(|_| status.activity == Activity::Deciding);
+        announcement.offer = in_force.map(|license| Arc::from(license.to_string()));
+        let replaced =
+            self.licenses.replaced(wall).filter(|_| status.activity == Activity::Serving);
+        announcement.replaced = replaced.map(|license| Arc::from(license.to_string()));
+        announcement.decisions = self.licenses.decisions().to_string();
+        announcement.peaks = self.peaks.to_string();
+        let is_news = self.presented.as_ref() != Some(&announcement);
+        is_news.then(|| self.presented.insert(announcement).clone())
+    }
+
+    /// Updates the permit, and logs what has changed. Call it once the papers are announced.
+    pub(super) fn publish(&mut self) {
+        let now = clock::now();
+        if self.activity() == Activity::Refused
+            && now < *self.refused_at.get_or_insert(now) + REFUSAL_ANNOUNCED_FOR
+        {
+            return;
+        }
+        let permit = self.decide().filter(|permit| *permit != *self.permit.borrow());
+        if let Some(permit) = permit {
+            self.log_permit(&permit);
+            self.permit.send_replace(permit);
+        }
+        self.log_warnings();
+    }
+
+    /// Gives the rule the claims of the other members. A node that drains has no seat, whatever it claims.
+    fn tell_rule(&mut self, facts: &ClusterFacts, has_left: impl Fn(NodeId) -> bool, now: Instant) {
+        let drains =
+            |node| matches!(facts.members.get(node), Some((_, Some(MemberState::Draining))));
+        if drains(&self.own) {
+            self.rule.release();
+        }
+        let claims = self.told.iter().map(|(node, announcement)| {
+            let claim = if drains(node) {
+                announcement.claim.without_place()
+            } else {
+                announcement.claim.clone()
+            };
+            (*node, claim)
+        });
+        // A node is gone for good if another one has its address.
+        let is_replaced = |node: NodeId| {
+            let at = self.addrs.get(&node);
+            facts.members.iter().any(|(&other, (addr, _))| other != node && Some(addr) == at)
+        };
+        self.rule.handle_members(
+            &claims.collect(),
+            |node| has_left(node) || is_replaced(node),
+            now,
+        );
+        for (&node, announcement) in &self.told {
+            self.rule.handle_limit(node, limit_of(announcement));
+        }
+    }
+
+    /// Puts the decision off while this node may not know all nodes that want a seat.
+    fn wait_for_cluster(&mut self, facts: &ClusterFacts, now: Instant) {
+        // A node that serves knows the whole cluster, so a silent address is then probably that of a dead node.
+        let is_forming = facts.lacks_named && self.serving_peers().next().is_none();
+        let awaits_named = is_forming && now < *self.named_at.get_or_insert(now) + EXPECTED_FOR;
+        self.rule.set_expecting(awaits_named || !self.expected.is_empty());
+        self.rule.set_searching(facts.is_searching);
+        let lacks_place = |node| !self.told[&node].claim.has_place();
+        let has_rival = self.peers_that(Activity::Deciding).any(lacks_place);
+        self.rule.set_rival(has_rival);
+        self.is_searching = facts.is_searching;
+    }
+
+    fn set_allowance(&mut self, wall: SystemTime) {
+        let (seats, spare) = self.licenses.seats(wall);
+        let is_active = self.rule.standing() == SeatState::Active;
+        self.staying = if is_active { self.staying.max(seats) } else { seats };
+        // Nodes of earlier versions know no spare seats, and would cut this one off.
+        let is_known = self.serving_peers().all(|node| self.told[&node].status.is_some());
+        let spare = if is_known { spare } else { 0 };
+        self.rule.set_allowance(SeatLimit::new(seats, self.staying).with_spare(spare));
+    }
+
+    /// Counts the seats in use.
+    fn count(&mut self, now: Instant, wall: SystemTime) {
+        let (seats, spare) = self.licenses.seats(wall);
+        let used = self.serving_peers().count() + usize::from(self.activity() == Activity::Serving);
+        let used = u32::try_from(used).unwrap_or(u32::MAX);
+        self.usage.observe(used, SeatLimit::new(seats, seats).with_spare(spare), now);
+        for announcement in self.told.values().filter(|announcement| is_of_cluster(announcement)) {
+            self.peaks.merge(&announcement.peaks);
+        }
+        let Some(license) = self.licenses.in_force(wall) else { return };
+        // Nodes of earlier versions announce only the peak of their current licence.
+        let token = license.to_string();
+        let alike = self
+            .told
+            .values()
+            .filter(|announcement| announcement.token.as_deref() == Some(&*token));
+        for status in alike
+            .filter(|announcement| announcement.peaks.is_empty())
+            .filter_map(|announcement| announcement.status)
+        {
+            self.usage.handle_peak(status.peak);
+        }
+        self.usage.handle_peak(self.peaks.of(license));
+        if self.activity() == Activity::Serving {
+            self.peaks.note(license, self.usage.peak(), millis(wall));
+        }
+    }
+
+    /// Notes and logs that this node has got a spare seat, or no longer has one.
+    fn note_spare_seat(&mut self, now: Instant, wall: SystemTime) {
+        let Some(until) = self.rule.spare_until() else {
+            self.spare_until_ms = None;
+            return;
+        };
+        if self.spare_until_ms.is_none() {
+            self.spare_until_ms = Some(millis(wall + until.saturating_duration_since(now)));
+            self.log_spare_seat();
+        }
+    }
+
+    /// Updates the licence in force, and what the store keeps. `cause` says why they may have changed.
+    fn publish_licenses(&mut self, cause: Cause, wall: SystemTime) {
+        if self.activity() == Activity::Serving {
+            self.licenses.handle_seat();
+            self.changes.note(&self.licenses, cause, &self.told, wall);
+        } else {
+            self.changes.follow(&self.licenses, wall);
+        }
+        let in_force = self.licenses.in_force(wall);
+        if self.license.borrow().as_ref() != in_force {
+            if in_force.map(License::max_nodes)
+                > self.license.borrow().as_ref().map(License::max_nodes)
+            {
+                self.refusals.handle_more_seats();
+            }
+            if in_force.is_some() {
+                self.usage.reset_peak();
+            }
+            self.license.send_replace(in_force.cloned());
+        }
+        self.logged.log_licenses(&self.licenses, wall);
+        let saved = SavedLicenses {
+            tokens: self.licenses.worth_saving(),
+            decisions: self.licenses.decisions().to_string(),
+            peaks: self.peaks.to_string(),
+        };
+        if *self.saved.borrow() != saved {
+            self.saved.send_replace(saved);
+        }
+    }
+
+    /// Returns the node's permit. `None` if the last one stays.
+    fn decide(&self) -> Option<SeatStatus> {
+        let wall = clock::calendar();
+        let max = self.licenses.seats(wall).0.get();
+        let denied = |active| SeatDenial { max, active, reason: self.licenses.not_in_force(wall) };
+        Some(match self.rule.standing() {
+            SeatState::Active if self.exclusions.any(clock::now()) => SeatStatus::Excluded,
+            SeatState::Active => SeatStatus::Granted,
+            // The rank also counts the nodes that are about to be refused.
+            SeatState::Standby { active } => {
+                SeatStatus::Standby(denied(active.min(self.usage.used().max(max))))
+            }
+            SeatState::Refused { active } | SeatState::Exceeded { active } => {
+                SeatStatus::Denied(denied(active))
+            }
+            SeatState::Released => return None,
+            _ if self.is_searching => SeatStatus::Searching,
+            _ => SeatStatus::Pending,
+        })
+    }
+
+    fn activity(&self) -> Activity {
+        match self.rule.standing() {
+            SeatState::Active => Activity::Serving,
+            SeatState::Standby { .. } => Activity::Waiting,
+            SeatState::Refused { .. } | SeatState::Exceeded { .. } => Activity::Refused,
+            SeatState::Released => Activity::Leaving,
+            _ => Activity::Deciding,
+        }
+    }
+
+    fn serving_peers(&self) -> impl Iterator<Item = NodeId> {
+        self.peers_that(Activity::Serving)
+    }
+
+    fn peers_that(&self, activity: Activity) -> impl Iterator<Item = NodeId> {
+        self.activities.iter().filter(move |(_, does)| **does == activity).map(|(&node, _)| node)
+    }
+}
+
+/// Returns the milliseconds since 1970.
+fn millis(time: SystemTime) -> u64 {
+    let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns after how many whole seconds a node starts. Before each step, `prepare` gets the second.
+    async fn seconds_to_start(
+        prepare: impl Fn(&mut LicenseEnforcer, &mut ClusterFacts, u64),
+    ) -> u64 {
+        let terms =
+            LicenseSettings { unlicensed: Some(NonZeroU32::MIN), ..LicenseSettings::default() };
+        let mut enforcer = LicenseEnforcer::new(NodeId::from_bits(1), terms, "chat");
+        for second in 0..60 {
+            let mut facts = ClusterFacts::default();
+            prepare(&mut enforcer, &mut facts, second);
+            enforcer.handle_members(&facts, |_| false);
+            enforcer.publish();
+            if *enforcer.permit.borrow() == SeatStatus::Granted {
+                return second;
+            }
+            tokio::time::advance(Duration::from_secs(1)).await;
+        }
+        panic!("the node does not start");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_start_waits_for_a_node_only_while_that_is_seen_and_unheard() {
+        let seeing = async |seen_for, heard_after| {
+            let prepare = |enforcer: &mut LicenseEnforcer, _: &mut ClusterFacts, second| {
+                if second < seen_for {
+                    enforcer.expect(NodeId::from_bits(2));
+                }
+                enforcer.stop_expecting(|_| second >= heard_after);
+            };
+            seconds_to_start(prepare).await
+        };
+        assert_eq!(seeing(0, 99).await, 2, "alone");
+        assert_eq!(seeing(99, 7).await, 8, "slow gossip");
+        assert_eq!(seeing(1, 99).await, 5, "the other node has left");
+        assert_eq!(seeing(99, 99).await, 16, "the other node never answers");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_start_waits_a_while_for_the_place_of_a_node_that_starts_too() {
+        let rival = NodeId::from_bits(2);
+        let mut announcement = LicenseAnnouncement::new("5,0,0".parse().unwrap(), None);
+        announcement.status = Some(Status::new(Activity::Deciding, 1, 0));
+        let prepare = |enforcer: &mut LicenseEnforcer, facts: &mut ClusterFacts, _| {
+            facts.members.insert(rival, (([127, 0, 0, 1], 1).into(), None));
+            enforcer.hear([(rival, announcement.clone())].into());
+        };
+        assert_eq!(seconds_to_start(prepare).await, 7);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_start_waits_for_its_cluster_and_a_while_for_named_peers() {
+        assert_eq!(seconds_to_start(|_, facts, second| facts.is_searching = second < 40).await, 41);
+        assert_eq!(seconds_to_start(|_, facts, _| facts.lacks_named = true).await, 5);
+    }
+}

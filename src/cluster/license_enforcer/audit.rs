@@ -1,0 +1,123 @@
+//! The changes of the cluster's licence, as entries for the audit log.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::SystemTime,
+};
+
+use tracing::warn;
+
+use super::{millis, peers::is_of_cluster};
+use crate::{
+    id::NodeId,
+    license::{License, Licenses, OperatorAction},
+    proto::licensing::LicenseAnnouncement,
+    report::AuditEntry,
+};
+
+/// Why the licence in force may have changed.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Cause {
+    /// A licence has begun or ended.
+    Date,
+    /// A licence was installed or removed on this node.
+    Operator,
+    /// Another node has sent a licence, or a removal.
+    Peer,
+    /// This node has got a seat, or its licence file has changed.
+    Settings,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct LicenseAudit {
+    /// The cluster's licence in force.
+    current: Option<License>,
+    /// True once the node has had a seat.
+    has_served: bool,
+    /// The peers whose licences counted when the node last looked at them.
+    peers: BTreeSet<NodeId>,
+    /// The entries that the node has yet to take. It does so at once.
+    entries: Vec<AuditEntry>,
+}
+
+impl LicenseAudit {
+    /// Follows the cluster's licence on a node without a seat. The nodes that serve record its changes.
+    pub(super) fn follow(&mut self, licenses: &Licenses, wall: SystemTime) {
+        self.current = licenses.in_force_without_own(wall);
+    }
+
+    /// Records a change on a node that serves, if there is one.
+    pub(super) fn note(
+        &mut self,
+        licenses: &Licenses,
+        cause: Cause,
+        peers: &BTreeMap<NodeId, LicenseAnnouncement>,
+        wall: SystemTime,
+    ) {
+        let has_met = cause == Cause::Peer && self.meet(peers);
+        let after = licenses.in_force(wall);
+        let before = std::mem::replace(&mut self.current, after.cloned());
+        let is_first_start = !std::mem::replace(&mut self.has_served, true) && before.is_none();
+        if before.as_ref() == after || is_first_start {
+            return;
+        }
+        let verdict = |license: Option<&License>| licenses.decisions().about(license?);
+        let is_decided = verdict(before.as_ref()) == Some(OperatorAction::Removed)
+            || verdict(after) == Some(OperatorAction::Installed);
+        let who = match cause {
+            // The node that was asked has recorded who has done it. A new peer may bring a decision of long ago.
+            Cause::Operator => return,
+            Cause::Peer if is_decided && !has_met => return,
+            Cause::Peer => sender(after, peers),
+            Cause::Date => "the calendar".to_owned(),
+            Cause::Settings => "this node's settings".to_owned(),
+        };
+        let mut detail = match &before {
+            Some(before) => format!("before, licence {} was in force", before.id()),
+            None => "before, no licence was in force".to_owned(),
+        };
+        if let Some((before, after)) = before.as_ref().zip(after) {
+            let losses = after.grant().losses_from(before.grant()).join("; ");
+            if !losses.is_empty() {
+                detail = format!("{detail}; {losses}");
+                let id = after.id();
+                warn!(
+                    from = who,
+                    "licence {id} takes over: {losses}; if it is wrong, run `exosphere license remove {id}`"
+                );
+            }
+        }
+        self.entries.push(AuditEntry {
+            at_ms: millis(wall),
+            who,
+            what: "change the licence in force".to_owned(),
+            target: after.map_or("none", License::id).to_owned(),
+            done: true,
+            detail,
+            ..AuditEntry::default()
+        });
+    }
+
+    pub(super) fn take(&mut self) -> Vec<AuditEntry> {
+        std::mem::take(&mut self.entries)
+    }
+
+    /// Notes the peers whose licences count. Returns whether any of them is new.
+    fn meet(&mut self, peers: &BTreeMap<NodeId, LicenseAnnouncement>) -> bool {
+        let counting = peers.iter().filter(|(_, announcement)| is_of_cluster(announcement));
+        let before = std::mem::replace(&mut self.peers, counting.map(|(&node, _)| node).collect());
+        !self.peers.is_subset(&before)
+    }
+}
+
+/// Names a peer that sends a licence.
+fn sender(license: Option<&License>, peers: &BTreeMap<NodeId, LicenseAnnouncement>) -> String {
+    let token = license.map(License::to_string);
+    let sends = |announcement: &LicenseAnnouncement| {
+        announcement.tokens().any(|sent| Some(&**sent) == token.as_deref())
+    };
+    match peers.iter().find(|(_, announcement)| sends(announcement)) {
+        Some((node, _)) => format!("node {}", node.short()),
+        None => "another node".to_owned(),
+    }
+}

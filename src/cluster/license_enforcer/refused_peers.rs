@@ -1,0 +1,79 @@
+//! The peers that have stopped because no seat was free.
+
+use std::{
+    collections::VecDeque,
+    net::SocketAddr,
+    time::{Duration, Instant},
+};
+
+use tracing::warn;
+
+use crate::{id::NodeId, report::RefusedNodeReport};
+
+/// How long a refusal is recent. Kubernetes starts a refused pod again after five minutes at most.
+const RECENT_FOR: Duration = Duration::from_secs(6 * 60);
+
+/// How many refusals are remembered. At the limit, the oldest is forgotten.
+const MAX_REMEMBERED: usize = 256;
+
+/// How many refusals a report lists.
+const MAX_LISTED: usize = 10;
+
+#[derive(Debug, Default)]
+pub(super) struct RefusedPeers {
+    count: u64,
+    /// How many of them came before the seats were last increased.
+    answered: u64,
+    /// The latest first.
+    last: VecDeque<RefusedPeer>,
+}
+
+#[derive(Debug)]
+struct RefusedPeer {
+    node: NodeId,
+    addr: SocketAddr,
+    at_ms: u64,
+    recent_until: Instant,
+}
+
+impl RefusedPeers {
+    /// Counts and logs a refusal, unless it is known. `at_ms` is `now` by the calendar.
+    pub(super) fn note(&mut self, node: NodeId, addr: SocketAddr, at_ms: u64, now: Instant) {
+        if self.last.iter().any(|refusal| refusal.node == node) {
+            return;
+        }
+        warn!(peer = %node.short(), %addr, "a node has stopped, because no licensed seat is free");
+        self.count += 1;
+        self.last.push_front(RefusedPeer { node, addr, at_ms, recent_until: now + RECENT_FOR });
+        self.last.truncate(MAX_REMEMBERED);
+    }
+
+    pub(super) fn count(&self) -> u64 {
+        self.count
+    }
+
+    /// Notes that there are more seats than before, which answers all refusals so far.
+    pub(super) fn handle_more_seats(&mut self) {
+        self.answered = self.count;
+    }
+
+    /// Returns whether a node was refused lately, and nothing has been done about it.
+    pub(super) fn is_open(&self, now: Instant) -> bool {
+        let is_recent = self.last.front().is_some_and(|refusal| now < refusal.recent_until);
+        is_recent && self.count > self.answered
+    }
+
+    /// Returns the address of each refused node and the end of its refusal, the latest last.
+    pub(super) fn explained(&self) -> impl Iterator<Item = (SocketAddr, Instant)> {
+        self.last.iter().rev().map(|refusal| (refusal.addr, refusal.recent_until))
+    }
+
+    pub(super) fn report(&self) -> Vec<RefusedNodeReport> {
+        let report = |refusal: &RefusedPeer| RefusedNodeReport {
+            node: refusal.node.to_string(),
+            address: refusal.addr.to_string(),
+            at_ms: refusal.at_ms,
+        };
+        self.last.iter().take(MAX_LISTED).map(report).collect()
+    }
+}

@@ -1,0 +1,311 @@
+//! What the enforcer says to operators: its report, its warnings, the reasons for not being ready, and the log.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant, SystemTime},
+};
+
+use tracing::{info, warn};
+
+use super::{LicenseEnforcer, SeatDenial, SeatStatus};
+use crate::{
+    base::{clock, day::rfc_3339},
+    id::NodeId,
+    license::{DAY, IfFull, License, Licenses, OperatorAction, Peak, Validity},
+    proto::licensing::{Activity, GRACE, SPARE_FOR},
+    report::{LicenseReport, LicensingReport, PeakReport, SpareSeatReport},
+};
+
+const EXCESS: &str = "license_excess";
+const UNVERIFIED: &str = "license_unverified";
+const EXCLUDED: &str = "license_excluded";
+const REFUSAL: &str = "license_refusal";
+const SPARE: &str = "license_spare";
+const SHORTAGE: &str = "license_shortage";
+
+/// The kinds of all warnings about licences.
+#[cfg(feature = "control")]
+pub(crate) const WARNING_KINDS: [&str; 9] = [
+    Licenses::ENDS,
+    Licenses::GRACE,
+    Licenses::NOT_IN_FORCE,
+    EXCESS,
+    UNVERIFIED,
+    EXCLUDED,
+    REFUSAL,
+    SPARE,
+    SHORTAGE,
+];
+
+const WHY_EXCLUDED: &str = "peers have cut this node off, because it exceeds the licence that they know: \
+    replace them with this version, whose vendor keys or limit differ, or stop this node";
+
+/// How long before the end of its spare seat a node warns. A deploy needs the seat for a shorter time.
+const SPARE_WARNING: Duration = Duration::from_secs(5 * 60);
+
+/// How long a node may be without any seat before it warns. It may learn of a peer's death only a moment later.
+const UNCOVERED_WARNING: Duration = Duration::from_secs(5);
+
+/// How often the node logs a warning again that has not changed.
+const WARN_EVERY: Duration = Duration::from_secs(24 * 60 * 60);
+
+impl LicenseEnforcer {
+    pub(crate) fn report(&self) -> LicensingReport {
+        let wall = clock::calendar();
+        let (seats, spare_seats) = self.licenses.seats(wall);
+        let own = (self.activity() == Activity::Waiting).then_some(self.own);
+        let standbys = self.peers_that(Activity::Waiting).chain(own);
+        let describe = |license| describe(license, self.licenses.cluster(), wall);
+        let earlier = self.peaks.except(self.licenses.in_force(wall)).into_iter();
+        LicensingReport {
+            license: self.licenses.current().map(describe),
+            next: self.licenses.later().first().map(describe),
+            covered_until: self.licenses.last_covering().and_then(|last| last.grant().expires),
+            seats: seats.get(),
+            spare_seats,
+            used: self.usage.used(),
+            peak: self.usage.peak().max(self.usage.used()),
+            earlier_peaks: earlier
+                .map(|Peak { license, since_ms, peak }| PeakReport { license, since_ms, peak })
+                .collect(),
+            on_spare_seats: self.spare_seats(),
+            standbys: standbys.map(|node| node.to_string()).collect(),
+            refusals: self.refusals.count(),
+            recent_refusals: self.refusals.report(),
+        }
+    }
+
+    /// Returns the kind and the text of each current warning.
+    pub(crate) fn warnings(&self) -> Vec<(&'static str, String)> {
+        let now = clock::now();
+        let wall = clock::calendar();
+        let seats = self.licenses.seats(wall).0.get();
+        let mut warnings = Vec::from_iter(self.licenses.concern(wall));
+        let is_uncovered =
+            self.rule.uncovered_since().is_some_and(|at| now >= at + UNCOVERED_WARNING);
+        if self.usage.is_excess(now) || is_uncovered {
+            warnings.push((EXCESS, self.describe_excess(seats)));
+        }
+        if self.rule.spare_until().is_some_and(|until| now + SPARE_WARNING >= until) {
+            let advice = "stop another node, or install a licence for more";
+            warnings.extend(
+                self.describe_spare_seat().map(|text| (SPARE, format!("{text}: {advice}"))),
+            );
+        }
+        if let Some((at, shortage)) = self.licenses.coming_shortage(self.usage.used(), wall)
+            && at <= wall + DAY * Licenses::WARNING_DAYS
+        {
+            let advice = "run fewer nodes by then, or install a licence for more";
+            warnings.push((SHORTAGE, format!("the next licence is smaller: {shortage}; {advice}")));
+        }
+        let is_unverified = |token: &std::sync::Arc<str>| self.licenses.is_unverified(token);
+        if self.told.values().any(|announcement| announcement.tokens().any(is_unverified)) {
+            let text = "a peer has a licence that no vendor key of this node verifies, so this node ignores it: \
+                        run a version of the application that has the licence's key";
+            warnings.push((UNVERIFIED, text.to_owned()));
+        }
+        if *self.permit.borrow() == SeatStatus::Excluded {
+            warnings.push((EXCLUDED, WHY_EXCLUDED.to_owned()));
+        }
+        if self.refusals.is_open(now) && self.usage.used() >= seats {
+            let text = "a node has stopped lately, because no licensed seat is free: install a licence for more \
+                        nodes, run fewer, or let nodes wait with `EXOSPHERE_STANDBY=true`";
+            warnings.push((REFUSAL, text.to_owned()));
+        }
+        warnings
+    }
+
+    fn describe_excess(&self, seats: u32) -> String {
+        let used = self.usage.used();
+        let excess = format!("{used} nodes serve clients, and only {seats} may");
+        let advice = "stop a node, or install a licence for more";
+        if !self.rule.is_over() {
+            return format!("{excess}: {advice}");
+        }
+        let ends = self.what_a_node_without_seat_does();
+        let (seconds, minutes) = (GRACE.as_secs(), SPARE_FOR.as_secs() / 60);
+        let when = format!("after {seconds} s, or {minutes} minutes on a spare seat");
+        format!("{excess}; this node came last, so it {ends} {when}: {advice}")
+    }
+
+    fn what_a_node_without_seat_does(&self) -> &'static str {
+        if self.if_full == IfFull::Fail { "stops" } else { "waits for a seat again" }
+    }
+
+    fn spare_seats(&self) -> Vec<SpareSeatReport> {
+        let of_peers = self
+            .serving_peers()
+            .map(|node| (node, self.told[&node].status.and_then(|status| status.spare_until_ms)));
+        let report = |(node, until_ms): (NodeId, Option<u64>)| {
+            Some(SpareSeatReport { node: node.to_string(), until_ms: until_ms? })
+        };
+        of_peers.chain([(self.own, self.spare_until_ms)]).filter_map(report).collect()
+    }
+
+    fn describe_spare_seat(&self) -> Option<String> {
+        let until = rfc_3339((self.spare_until_ms? / 1_000).cast_signed(), 0).replace(".000", "");
+        let ends = self.what_a_node_without_seat_does();
+        Some(format!(
+            "this node has a spare seat, and {ends} at {until} unless a seat is free by then"
+        ))
+    }
+
+    pub(super) fn log_spare_seat(&self) {
+        if let Some(text) = self.describe_spare_seat() {
+            info!("licence state: {text}");
+        }
+    }
+
+    pub(super) fn log_permit(&self, permit: &SeatStatus) {
+        if *permit == SeatStatus::Granted && !self.expected.is_empty() {
+            let nodes: Vec<_> = self.expected.keys().map(|node| node.short().to_string()).collect();
+            warn!(
+                "waited in vain for the nodes {}; check that they can reach the cluster port of this node",
+                nodes.join(", ")
+            );
+        }
+        match (permit, self.license.borrow().as_ref().map(License::grant)) {
+            (SeatStatus::Granted, Some(grant)) => {
+                info!(
+                    "licence state: active ({}, {})",
+                    nodes(grant.max_nodes.get()),
+                    grant.customer
+                );
+            }
+            (SeatStatus::Granted, None) => info!("licence state: active without a licence"),
+            (SeatStatus::Standby(denied), _) => info!("licence state: {}", denied.why_waiting()),
+            (SeatStatus::Denied(denied), Some(_)) => {
+                info!("licence state: refused ({})", denied.count())
+            }
+            (SeatStatus::Denied(denied), None) => {
+                info!("licence state: refused ({}, and no licence is in force)", denied.count());
+            }
+            (SeatStatus::Searching | SeatStatus::Pending | SeatStatus::Excluded, _) => {}
+        }
+    }
+
+    pub(super) fn log_warnings(&mut self) {
+        let warnings = self.warnings();
+        self.logged.log_warnings(warnings, clock::now());
+    }
+}
+
+impl SeatStatus {
+    /// Returns why the node is not ready, if that is for want of a seat. A denied node drains, and says so itself.
+    pub(crate) fn obstacle(&self) -> Option<String> {
+        match self {
+            Self::Granted | Self::Denied(_) => None,
+            Self::Searching | Self::Pending => {
+                Some("this node checks whether a seat is free".to_owned())
+            }
+            Self::Standby(denied) => Some(format!("this node is {}", denied.why_waiting())),
+            Self::Excluded => Some(WHY_EXCLUDED.to_owned()),
+        }
+    }
+}
+
+impl SeatDenial {
+    fn why_waiting(&self) -> String {
+        let waiting = format!("waiting for a free licensed seat ({})", self.count());
+        match &self.reason {
+            Some(reason) => format!("{waiting}: {reason}"),
+            None => waiting,
+        }
+    }
+
+    fn count(&self) -> String {
+        format!("the limit is {}, with {} active", nodes(self.max), self.active)
+    }
+}
+
+/// What the enforcer has logged.
+#[derive(Debug, Default)]
+pub(super) struct Logged {
+    /// The licence in force, the next one, and the node's own if that is passed over.
+    licenses: [Option<License>; 3],
+    /// The text of each standing warning, and when it was logged.
+    warnings: BTreeMap<&'static str, (String, Instant)>,
+}
+
+impl Logged {
+    /// Logs which licence applies and why, if that has changed.
+    pub(super) fn log_licenses(&mut self, licenses: &Licenses, wall: SystemTime) {
+        let all = [licenses.in_force(wall), licenses.later().first(), licenses.passed_over()];
+        let before = std::mem::replace(&mut self.licenses, all.map(Option::<&License>::cloned));
+        let news = |index: usize| all[index].filter(|now| before[index].as_ref() != Some(now));
+        for (license, what) in [(news(0), "is in force"), (news(1), "will take over later")] {
+            let Some(grant) = license.map(License::grant) else { continue };
+            let ends = grant.end().map_or_else(|| "never".to_owned(), |end| end.to_string());
+            info!(
+                customer = grant.customer,
+                nodes = grant.max_nodes.get(),
+                ends,
+                "licence {} {what}",
+                grant.id
+            );
+        }
+        if let (Some(own), Some(other)) = (news(2), licenses.current()) {
+            let passed_over = format!("licence {} of this node is passed over", own.id());
+            if licenses.decisions().about(own) == Some(OperatorAction::Removed) {
+                warn!(
+                    "{passed_over}: an operator has removed it; correct this node's licence file"
+                );
+            } else if other.grant().issued_ms > own.grant().issued_ms {
+                info!("{passed_over}: licence {} was issued later", other.id());
+            } else if own.check(licenses.cluster(), wall).is_err() {
+                info!("{passed_over}: it is not in force");
+            } else {
+                warn!(
+                    "{passed_over}: licence {} is as large and as long, and their dates of issue do not \
+                     decide; ask the vendor to issue a new one",
+                    other.id()
+                );
+            }
+        }
+    }
+
+    /// Logs each warning when it begins or changes, once a day after that, and when it ends.
+    fn log_warnings(&mut self, standing: Vec<(&'static str, String)>, now: Instant) {
+        let mut before = std::mem::take(&mut self.warnings);
+        for (kind, text) in standing {
+            let known =
+                before.remove(kind).filter(|(old, at)| *old == text && now < *at + WARN_EVERY);
+            if known.is_none() {
+                warn!(kind, "{text}");
+            }
+            self.warnings.insert(kind, known.unwrap_or((text, now)));
+        }
+        for kind in before.into_keys() {
+            info!(kind, "warning is over");
+        }
+    }
+}
+
+fn describe(license: &License, cluster: &str, now: SystemTime) -> LicenseReport {
+    let grant = license.grant();
+    let state = match license.validity(now) {
+        _ if !license.is_for(cluster) => "other_cluster",
+        Validity::NotYet => "not_yet",
+        Validity::Valid => "valid",
+        Validity::Grace => "grace",
+        Validity::Expired => "expired",
+    };
+    LicenseReport {
+        id: grant.id.clone(),
+        customer: grant.customer.clone(),
+        state: state.to_owned(),
+        max_nodes: grant.max_nodes.get(),
+        spare_nodes: grant.spare_nodes,
+        issued_ms: grant.issued_ms,
+        not_before: grant.not_before,
+        expires: grant.expires,
+        grace_days: grant.grace_days,
+        features: grant.features.clone(),
+        cluster: grant.cluster.clone(),
+    }
+}
+
+/// Returns "1 node", "2 nodes" and so on.
+fn nodes(count: u32) -> String {
+    if count == 1 { "1 node".to_owned() } else { format!("{count} nodes") }
+}

@@ -1,0 +1,176 @@
+//! Requests between nodes outside the journal: a question and its answer, on a stream of their own.
+//!
+//! No session depends on these streams, so they have the lowest priority.
+
+use std::{collections::BTreeMap, sync::OnceLock, time::Duration};
+
+use bytes::{Bytes, BytesMut};
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use quinn::{Connection, ConnectionError, ReadError, RecvStream, SendStream, WriteError};
+use thiserror::Error;
+use tokio::{sync::Semaphore, time::timeout};
+
+use crate::id::NodeId;
+
+/// How long a node waits for an answer.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The longest question, in bytes after [`QUESTION`]. It has room for a message plus the request that carries it.
+pub(super) const MAX_QUESTION_BYTES: usize = 2 << 20;
+
+/// The longest answer, in bytes.
+const MAX_ANSWER_BYTES: usize = 8 << 20;
+
+/// How many questions a node answers at a time. Further ones wait.
+const MAX_ANSWERING: usize = 8;
+
+/// The priority of questions and answers: below all lanes.
+const PRIORITY: i32 = -20;
+
+/// The first byte of a stream that carries a question.
+const QUESTION: u8 = 1;
+
+/// The code with which a node resets a stream if it cannot answer the question.
+const NOBODY: u32 = 0x40;
+
+/// A function that returns the answer to a question of a peer, which may be any bytes.
+pub(crate) type PeerRequestHandler = Box<dyn Fn(Bytes) -> BoxFuture<'static, Bytes> + Send + Sync>;
+
+/// Sends requests ("questions") to peers, and answers theirs.
+pub(crate) struct PeerRequests {
+    answerer: OnceLock<PeerRequestHandler>,
+    links: Mutex<BTreeMap<NodeId, Connection>>,
+    answering: Semaphore,
+}
+
+impl PeerRequests {
+    pub(super) fn new() -> Self {
+        let answering = Semaphore::new(MAX_ANSWERING);
+        Self { answerer: OnceLock::new(), links: Mutex::default(), answering }
+    }
+
+    /// Sets the handler for questions from peers. Only the first call has an effect.
+    pub(crate) fn set_answerer(&self, answerer: PeerRequestHandler) {
+        let _ = self.answerer.set(answerer); // It fails only if there is one already.
+    }
+
+    /// Sets the connection on which a peer is asked, or removes it.
+    pub(super) fn set_link(&self, peer: NodeId, link: Option<Connection>) {
+        match link {
+            Some(connection) => self.links.lock().insert(peer, connection),
+            None => self.links.lock().remove(&peer),
+        };
+    }
+
+    /// Returns the connections to peers.
+    pub(super) fn links(&self) -> Vec<(NodeId, Connection)> {
+        let links = self.links.lock();
+        links.iter().map(|(&peer, connection)| (peer, connection.clone())).collect()
+    }
+
+    /// Asks a peer, and returns its answer.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future does not cancel the request: the peer may still carry it out.
+    pub(crate) async fn ask(&self, peer: NodeId, question: Bytes) -> Result<Bytes, AskError> {
+        if question.len() > MAX_QUESTION_BYTES {
+            return Err(AskError::TooLong);
+        }
+        let link = self.links.lock().get(&peer).cloned().ok_or(AskError::NoLink)?;
+        timeout(TIMEOUT, exchange(&link, question)).await.map_err(|_| AskError::Late)?
+    }
+
+    /// Answers the question that a peer asks on a stream.
+    pub(super) async fn answer(
+        &self,
+        (mut send, mut receive): (SendStream, RecvStream),
+    ) -> Result<(), AskError> {
+        let Some(answerer) = self.answerer.get() else {
+            let _ = send.reset(NOBODY.into()); // It fails only if the stream is gone.
+            return Ok(());
+        };
+        let read = timeout(TIMEOUT, read_to_end(&mut receive, 1 + MAX_QUESTION_BYTES)).await;
+        let question = read.map_err(|_| AskError::Late)??.ok_or(AskError::TooLong)?;
+        if question.first() != Some(&QUESTION) {
+            let _ = send.reset(NOBODY.into()); // A later version sent it.
+            return Ok(());
+        }
+        let permit = self.answering.acquire().await;
+        let answer = answerer(question.slice(1..)).await;
+        drop(permit);
+        let _ = send.set_priority(PRIORITY); // It fails only if the stream is gone.
+        send.write_all_chunks(&mut [answer]).await?;
+        let _ = send.finish();
+        Ok(())
+    }
+}
+
+async fn exchange(link: &Connection, question: Bytes) -> Result<Bytes, AskError> {
+    let (mut send, mut receive) = link.open_bi().await?;
+    let _ = send.set_priority(PRIORITY); // It fails only if the stream is gone.
+    send.write_all_chunks(&mut [Bytes::from_static(&[QUESTION]), question]).await?;
+    let _ = send.finish();
+    read_to_end(&mut receive, MAX_ANSWER_BYTES).await?.ok_or(AskError::TooLong)
+}
+
+/// Reads the rest of a stream, in order. Returns `None` if that is longer than `limit`.
+///
+/// `RecvStream::read_to_end` takes chunks in any order, which fails after a first byte was read in order: if the
+/// packet of that byte comes again in a longer one, it gets the byte twice, and never the end.
+pub(super) async fn read_to_end(
+    stream: &mut RecvStream,
+    limit: usize,
+) -> Result<Option<Bytes>, ReadError> {
+    let mut whole = BytesMut::new();
+    while let Some(chunk) = stream.read_chunk(limit, true).await? {
+        whole.extend_from_slice(&chunk.bytes);
+        if whole.len() > limit {
+            return Ok(None);
+        }
+    }
+    Ok(Some(whole.freeze()))
+}
+
+/// Why a request to another node failed. That node may still carry out the request.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum AskError {
+    /// The node did not answer within a second. Asking again may help.
+    #[error("the node did not answer within a second")]
+    Late,
+    /// There is no link to the node. It may be gone. Asking again helps once it is back.
+    #[error("there is no link to the node")]
+    NoLink,
+    /// The answer cannot be decoded, probably because the node runs another version. Asking again does not help.
+    #[error("cannot decode the answer; the node may run another version")]
+    Malformed,
+    /// The node could not do what it was asked for. The text says why.
+    #[error("{0}")]
+    Refused(String),
+    /// The question or its answer is too long. Asking for less helps.
+    #[error("the question or the answer is too long")]
+    TooLong,
+    /// The link ended, or the node has a version that cannot answer. Asking again may help.
+    #[error("the node cannot answer: {0}")]
+    Unanswered(#[source] Box<dyn std::error::Error + Send + Sync>),
+}
+
+impl From<ConnectionError> for AskError {
+    fn from(error: ConnectionError) -> Self {
+        Self::Unanswered(error.into())
+    }
+}
+
+impl From<ReadError> for AskError {
+    fn from(error: ReadError) -> Self {
+        Self::Unanswered(error.into())
+    }
+}
+
+impl From<WriteError> for AskError {
+    fn from(error: WriteError) -> Self {
+        Self::Unanswered(error.into())
+    }
+}

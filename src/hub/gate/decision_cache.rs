@@ -1,0 +1,121 @@
+//! [`DecisionCache`]: the gate's answers for messages that are not stored, so that a moving cursor causes no queries.
+
+use std::{
+    collections::HashMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use parking_lot::Mutex;
+
+use super::{Allowed, Cause, WriteAccess};
+use crate::{
+    hub::Hub,
+    id::{Principal, SessionId, TopicName},
+    proto::Close,
+};
+
+/// How long an answer is used again.
+pub(crate) const REUSED_FOR: Duration = Duration::from_secs(5);
+
+/// How many answers are kept. Beyond that, the guards are asked each time.
+const MAX_ANSWERS: usize = 65_536;
+
+/// The answers of the last [`REUSED_FOR`].
+#[derive(Debug, Default)]
+pub(super) struct DecisionCache(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    answers: HashMap<(SessionId, TopicName), (Instant, CacheKey, CachedDecision)>,
+    /// When old answers are removed next.
+    sweep_at: Option<Instant>,
+}
+
+/// Who has asked. An answer holds only while this stays the same.
+#[derive(Debug)]
+pub(super) struct CacheKey {
+    pub(super) principal: Option<Principal>,
+    /// The count of the person's removals.
+    pub(super) removals: Option<u32>,
+}
+
+impl CacheKey {
+    pub(super) fn now(hub: &Hub, principal: Option<&Principal>) -> Self {
+        Self {
+            principal: principal.cloned(),
+            removals: principal.map(|user| hub.removals_of(user)),
+        }
+    }
+
+    /// Returns whether an answer for this asker holds for the other one.
+    pub(super) fn is_like(&self, other: &Self) -> bool {
+        self.removals == other.removals
+            && Principal::are_alike(self.principal.as_ref(), other.principal.as_ref())
+    }
+}
+
+/// What the gate has agreed to, or why it has refused.
+pub(super) type CachedDecision = Result<CachedGrant, (Cause, Close)>;
+
+/// Who the client has turned out to be, and what it may do.
+#[derive(Clone, Debug)]
+pub(super) struct CachedGrant {
+    pub(super) principal: Option<Principal>,
+    pub(super) writing: WriteAccess,
+    pub(super) allowed: Option<Arc<Allowed>>,
+}
+
+impl DecisionCache {
+    pub(super) fn get(
+        &self,
+        key: &(SessionId, TopicName),
+        asker: &CacheKey,
+        now: Instant,
+    ) -> Option<CachedDecision> {
+        let state = self.0.lock();
+        let (until, known, answer) = state.answers.get(key)?;
+        (now < *until && known.is_like(asker)).then(|| answer.clone())
+    }
+
+    pub(super) fn insert(
+        &self,
+        key: (SessionId, TopicName),
+        asker: CacheKey,
+        answer: CachedDecision,
+        now: Instant,
+    ) {
+        let mut state = self.0.lock();
+        if state.sweep_at.is_none_or(|due| due <= now) {
+            state.answers.retain(|_, (until, ..)| now < *until);
+            state.answers.shrink_to_fit();
+            state.sweep_at = Some(now + REUSED_FOR);
+        }
+        if state.answers.len() < MAX_ANSWERS {
+            state.answers.insert(key, (now + REUSED_FOR, asker, answer));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::clock;
+
+    #[test]
+    fn an_answer_ends_with_its_time_with_a_removal_and_with_other_claims() {
+        let (answers, now) = (DecisionCache::default(), clock::now());
+        let key = (SessionId::from_bits(1), TopicName::parse("/a").unwrap());
+        let asker = |claims: &str, removals| {
+            let mut principal = Principal::new("ana").unwrap();
+            principal.set_claims_json(claims.to_owned());
+            CacheKey { principal: Some(principal), removals: Some(removals) }
+        };
+        let agreed = CachedGrant { principal: None, writing: WriteAccess::Allowed, allowed: None };
+        answers.insert(key.clone(), asker("1", 0), Ok(agreed), now);
+        assert!(answers.get(&key, &asker("1", 0), now + REUSED_FOR / 2).is_some());
+        assert!(answers.get(&key, &asker("1", 0), now + REUSED_FOR).is_none());
+        assert!(answers.get(&key, &asker("1", 1), now).is_none());
+        assert!(answers.get(&key, &asker("2", 0), now).is_none());
+    }
+}

@@ -1,0 +1,205 @@
+//! [`Requester`]: a client before the gate, with everything that a guard may ask about it.
+
+use std::{
+    fmt,
+    net::SocketAddr,
+    sync::{Arc, LazyLock},
+    time::SystemTime,
+};
+
+use http::{HeaderValue, Request, request::Parts};
+
+use crate::{
+    base::clock,
+    hub::{Hub, connection::ClientRequest},
+    id::{BrowserId, Principal, TopicName},
+    proto::Holder,
+};
+
+/// The head of a requester whose request is not kept.
+static NO_REQUEST: LazyLock<Arc<Parts>> =
+    LazyLock::new(|| Arc::new(Request::new(()).into_parts().0));
+
+/// A client and its request. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Requester {
+    holder: Holder,
+    /// The request, with its credentials.
+    head: Arc<Parts>,
+    kept: Kept,
+    /// The other end of the client's connection, if the node's own server has accepted it.
+    address: Option<SocketAddr>,
+    /// The `auth` object of a Socket.IO client.
+    auth: Option<Arc<str>>,
+    /// True if the client's credential may follow its request, as the `token` of its `auth`.
+    signs_in_later: bool,
+    /// The topic with whose path `authenticate` was asked.
+    identified_for: Option<TopicName>,
+    /// True if the sign-in of an `App` has answered for this request, and is not asked again.
+    pub(super) is_signed_in: bool,
+    /// How many sign-outs the node knew when `authenticate` was asked. The highest number if no sign-out matters.
+    sign_outs: u32,
+}
+
+/// Whether a requester is a [lasting](Requester::lasting) copy.
+#[derive(Clone)]
+enum Kept {
+    No,
+    /// It has had the whole request since this time.
+    Whole(SystemTime),
+    /// It has only the request without its credentials.
+    Redacted(ClientRequest),
+}
+
+impl Requester {
+    /// Creates a requester who is yet to be identified.
+    pub(crate) fn new(
+        head: Arc<Parts>,
+        address: Option<SocketAddr>,
+        browser: Option<BrowserId>,
+    ) -> Self {
+        let holder = Holder::new(None, browser);
+        Self {
+            holder,
+            head,
+            kept: Kept::No,
+            address,
+            auth: None,
+            signs_in_later: false,
+            identified_for: None,
+            is_signed_in: false,
+            sign_outs: u32::MAX,
+        }
+    }
+
+    /// Creates a requester of whom only the principal is known. Guards see an empty request.
+    pub(crate) fn without_request(principal: Option<Principal>) -> Self {
+        let mut requester = Self::new(Arc::clone(&NO_REQUEST), None, None);
+        requester.holder.principal = principal;
+        requester
+    }
+
+    /// Creates the requester of a simulated client, which nobody authenticates.
+    #[cfg(all(feature = "sim", feature = "socketio"))]
+    pub(crate) fn simulated(head: Parts, principal: Option<Principal>) -> Self {
+        Self { head: Arc::new(head), ..Self::without_request(principal) }
+    }
+
+    /// Returns a copy to keep for as long as a connection lasts. It has the request's credentials only if
+    /// `is_guarded`, and then only what `keep` leaves of the extensions.
+    pub(crate) fn lasting(
+        &self,
+        is_guarded: bool,
+        keep: impl FnOnce(&mut http::Extensions),
+    ) -> Self {
+        if !matches!(self.kept, Kept::No) {
+            return self.clone(); // It is such a copy already.
+        }
+        if !is_guarded {
+            let kept = Kept::Redacted(self.redacted());
+            return Self { head: Arc::clone(&NO_REQUEST), kept, ..self.clone() };
+        }
+        let mut copy = Parts::clone(&self.head);
+        keep(&mut copy.extensions);
+        if copy.extensions.is_empty() {
+            copy.extensions = http::Extensions::new(); // An emptied map still takes memory.
+        }
+        // The originals are slices of the server's read buffer, and would keep all of it alive.
+        for value in copy.headers.values_mut() {
+            *value = HeaderValue::from_bytes(value.as_bytes()).expect("it was a valid value");
+        }
+        copy.uri = copy.uri.to_string().parse().unwrap_or(copy.uri);
+        Self { head: Arc::new(copy), kept: Kept::Whole(clock::calendar()), ..self.clone() }
+    }
+
+    /// Returns a copy that has sent this `auth` object.
+    #[cfg(feature = "socketio")]
+    pub(crate) fn with_auth(&self, auth: &str) -> Self {
+        Self { auth: Some(auth).filter(|auth| *auth != "{}").map(Arc::from), ..self.clone() }
+    }
+
+    /// Lets the client's credential follow its request. `authenticate` then decides about each topic, and its refusal
+    /// of the bare request only leaves the client anonymous.
+    #[cfg(feature = "socketio")]
+    pub(crate) fn allow_later_sign_in(&mut self) {
+        self.signs_in_later = true;
+    }
+
+    /// Shows guards the request as if it had this `Authorization` header.
+    #[cfg(feature = "socketio")]
+    pub(crate) fn set_authorization(&mut self, value: HeaderValue) {
+        if self.has_request() {
+            Arc::make_mut(&mut self.head).headers.insert(http::header::AUTHORIZATION, value);
+        }
+    }
+
+    pub(super) fn signs_in_later(&self) -> bool {
+        self.signs_in_later
+    }
+
+    pub(super) fn set_identity(&mut self, principal: Option<Principal>, topic: Option<TopicName>) {
+        self.holder.principal = principal;
+        self.identified_for = topic;
+    }
+
+    /// Records that `authenticate` has accepted this client for a topic before.
+    pub(crate) fn vouch_for(&mut self, topic: &TopicName) {
+        self.identified_for = Some(topic.clone());
+        self.sign_outs = u32::MAX;
+    }
+
+    /// Forgets what `authenticate` has said, so that it is asked now.
+    pub(crate) fn begin_sign_in(&mut self, hub: &Hub) {
+        self.identified_for = None;
+        self.is_signed_in = false;
+        self.sign_outs = hub.removals().sign_outs();
+    }
+
+    /// Returns whether the user may have been signed out since `authenticate` was asked.
+    pub(crate) fn is_signed_out(&self, hub: &Hub) -> bool {
+        let user = self.holder.principal.as_ref();
+        user.is_some_and(|user| hub.removals().is_signed_out_since(user, self.sign_outs))
+    }
+
+    /// Returns false if guards see an empty request in place of the client's.
+    pub(crate) fn has_request(&self) -> bool {
+        !Arc::ptr_eq(&self.head, &NO_REQUEST)
+    }
+
+    pub(super) fn is_identified_for(&self, topic: &TopicName) -> bool {
+        self.identified_for.as_ref() == Some(topic)
+    }
+
+    pub(crate) fn holder(&self) -> &Holder {
+        &self.holder
+    }
+
+    pub(crate) fn head(&self) -> &Parts {
+        &self.head
+    }
+
+    /// Returns the request as handlers and operators may see it.
+    pub(crate) fn redacted(&self) -> ClientRequest {
+        let since = match &self.kept {
+            Kept::No => clock::calendar(),
+            Kept::Whole(since) => *since,
+            Kept::Redacted(request) => return request.clone(),
+        };
+        ClientRequest::new(&self.head.uri, &self.head.headers, self.address, since)
+    }
+
+    pub(super) fn address(&self) -> Option<SocketAddr> {
+        self.address
+    }
+
+    /// Returns the client's `auth`, a JSON object.
+    pub(crate) fn auth(&self) -> &str {
+        self.auth.as_deref().unwrap_or("{}")
+    }
+}
+
+impl fmt::Debug for Requester {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Requester").field("holder", &self.holder).finish_non_exhaustive()
+    }
+}

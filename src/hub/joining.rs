@@ -1,0 +1,224 @@
+//! Whether a node has arrived in the cluster that it was told to join. Until then it is not ready, so that a rollout
+//! with a wrong password, secret or network stops before it has replaced the nodes that have the sessions.
+
+use std::{
+    sync::atomic::{AtomicUsize, Ordering},
+    time::{Duration, Instant},
+};
+
+use parking_lot::{Mutex, MutexGuard, RwLock};
+
+use super::{Links, Reachability};
+
+/// How long a node that has met nobody waits for answers, before it takes itself for the first one.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
+
+/// How long a failure to reach a node counts. Discovery tries again sooner than that.
+const FAILURE_COUNTS_FOR: Duration = Duration::from_secs(15);
+
+/// How long a node waits for nodes that discovery names. An address may be that of a program that cannot start.
+const NAMED_WITHIN: Duration = Duration::from_secs(60);
+
+/// What a node that looks for its cluster has found. Once it has arrived, that never changes.
+#[derive(Debug, Default)]
+pub(crate) struct JoinStatus {
+    search: Mutex<Option<Search>>,
+    /// How many peers the node must have at one time. Zero once it has had them.
+    wanted_peers: AtomicUsize,
+    reachability: Mutex<Reachability>,
+    /// Why the node has no licensed seat, if it has none. Unlike the rest, this can come back.
+    lacking_seat: RwLock<Option<String>>,
+}
+
+#[derive(Debug)]
+struct Search {
+    /// Since when other nodes can answer. `None` while the backplane, or else discovery, has never worked.
+    since: Option<Instant>,
+    has_backplane: bool,
+    /// When a peer last refused this node, and why.
+    refused: Option<(Instant, &'static str)>,
+    /// When discovery last named another node.
+    named: Option<Instant>,
+    /// True if this node is among its own seeds, so that it may begin a cluster while the others are down.
+    is_seed: bool,
+}
+
+impl JoinStatus {
+    /// Begins the search of a node that was told where to look.
+    pub(crate) fn begin(&self, has_backplane: bool) {
+        *self.search.lock() =
+            Some(Search { since: None, has_backplane, refused: None, named: None, is_seed: false });
+    }
+
+    pub(crate) fn set_min_nodes(&self, nodes: usize, now: Instant) {
+        self.wanted_peers.store(nodes.saturating_sub(1), Ordering::Relaxed);
+        self.reachability().set_min_nodes(nodes, now);
+    }
+
+    /// Notes that discovery has answered, with or without addresses.
+    pub(crate) fn handle_looked_up(&self, now: Instant) {
+        self.update(now, |search| {
+            if !search.has_backplane {
+                search.since.get_or_insert(now);
+            }
+        });
+    }
+
+    pub(crate) fn handle_backplane_works(&self, now: Instant) {
+        self.update(now, |search| _ = search.since.get_or_insert(now));
+        self.reachability().handle_backplane(true, now);
+    }
+
+    /// Notes that a handshake has failed.
+    pub(crate) fn handle_refused(&self, now: Instant) {
+        const WHY: &str = "the other nodes have another secret, cluster name or authority, or a certificate has expired";
+        self.update(now, |search| search.refused = Some((now, WHY)));
+    }
+
+    /// Notes that a peer knows another node at this node's address.
+    pub(crate) fn handle_address_taken(&self, now: Instant) {
+        const WHY: &str =
+            "another node has this node's address: give each its own `EXOSPHERE_ADVERTISE`";
+        self.update(now, |search| search.refused = Some((now, WHY)));
+    }
+
+    /// Notes that discovery names another node.
+    pub(crate) fn handle_named(&self, now: Instant) {
+        self.update(now, |search| search.named = Some(now));
+    }
+
+    /// Notes that this node is among its own seeds.
+    pub(crate) fn handle_own_seed(&self, now: Instant) {
+        self.update(now, |search| search.is_seed = true);
+    }
+
+    pub(crate) fn handle_links(&self, links: Links, now: Instant) {
+        if links.count > 0 {
+            *self.search.lock() = None;
+        }
+        if links.count - links.may_go >= self.wanted_peers.load(Ordering::Relaxed) {
+            self.wanted_peers.store(0, Ordering::Relaxed);
+        }
+        self.reachability().handle_links(links, now);
+    }
+
+    pub(crate) fn set_lacking_seat(&self, why: Option<String>) {
+        *self.lacking_seat.write() = why;
+    }
+
+    /// Returns why the node has no licensed seat, if it has none.
+    pub(crate) fn lacking_seat(&self) -> Option<String> {
+        self.lacking_seat.read().clone()
+    }
+
+    /// Returns whether the node has yet to meet its cluster, or as many nodes as that must have.
+    pub(crate) fn is_searching(&self, now: Instant) -> bool {
+        self.update(now, |_| ());
+        let is_unmet = self.search.lock().is_some();
+        is_unmet || self.reachability().linked() < self.wanted_peers.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn reachability(&self) -> MutexGuard<'_, Reachability> {
+        self.reachability.lock()
+    }
+
+    /// Returns whether the cluster has never had the least size that the application has set.
+    pub(crate) fn is_too_small(&self) -> bool {
+        self.wanted_peers.load(Ordering::Relaxed) > 0
+    }
+
+    /// Returns why the node is not ready yet, if it is not.
+    pub(crate) fn obstacle(&self, now: Instant) -> Option<&'static str> {
+        const TOO_SMALL: &str =
+            "the cluster has fewer nodes than `min_nodes` (EXOSPHERE_MIN_NODES) yet";
+        self.update(now, |_| ());
+        let of_search = self.search.lock().as_ref().and_then(|search| search.obstacle(now));
+        of_search.or_else(|| self.is_too_small().then_some(TOO_SMALL))
+    }
+
+    fn update(&self, now: Instant, change: impl FnOnce(&mut Search)) {
+        let mut state = self.search.lock();
+        state.take_if(|search| search.obstacle(now).is_none());
+        if let Some(search) = &mut *state {
+            change(search);
+        }
+    }
+}
+
+impl Search {
+    fn obstacle(&self, now: Instant) -> Option<&'static str> {
+        let counts = |at: Option<Instant>| at.is_some_and(|at| now < at + FAILURE_COUNTS_FOR);
+        match self.since {
+            None if self.has_backplane => {
+                Some("this node has never reached its backplane: see its log")
+            }
+            None => Some("no lookup of the other nodes has succeeded yet: see this node's log"),
+            Some(_) if counts(self.refused.map(|(at, _)| at)) => self.refused.map(|(_, why)| why),
+            Some(since) if now < since + ANSWERS_WITHIN => {
+                Some("this node is looking for the other nodes")
+            }
+            Some(since) if counts(self.named) && !self.is_seed && now < since + NAMED_WITHIN => {
+                Some("discovery names other nodes, and none has answered")
+            }
+            Some(_) => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::clock;
+
+    fn searching() -> (JoinStatus, Instant) {
+        let (join_status, start) = (JoinStatus::default(), clock::now());
+        join_status.begin(false);
+        join_status.handle_looked_up(start);
+        (join_status, start)
+    }
+
+    #[test]
+    fn the_first_node_stays_ready_whatever_later_nodes_do() {
+        let (join_status, start) = searching();
+        assert!(join_status.obstacle(start).is_some());
+        join_status.handle_refused(start + ANSWERS_WITHIN);
+        assert_eq!(join_status.obstacle(start + ANSWERS_WITHIN), None);
+    }
+
+    #[test]
+    fn a_node_waits_for_the_nodes_that_discovery_names_unless_it_is_a_seed() {
+        let (join_status, start) = searching();
+        join_status.handle_named(start);
+        assert!(join_status.obstacle(start + ANSWERS_WITHIN).is_some());
+        join_status.handle_own_seed(start);
+        assert_eq!(join_status.obstacle(start + ANSWERS_WITHIN), None);
+    }
+
+    #[test]
+    fn a_node_waits_for_its_first_lookup_for_ever_and_for_a_dead_address_not() {
+        let (join_status, start) = (JoinStatus::default(), clock::now());
+        join_status.begin(false);
+        let late = start + 10 * NAMED_WITHIN;
+        assert!(join_status.obstacle(late).is_some());
+        join_status.handle_looked_up(late);
+        for seconds in 0..60 {
+            join_status.handle_named(late + Duration::from_secs(seconds));
+            assert!(join_status.obstacle(late + Duration::from_secs(seconds)).is_some());
+        }
+        assert_eq!(join_status.obstacle(late + NAMED_WITHIN), None);
+    }
+
+    #[test]
+    fn a_refused_node_is_ready_once_it_meets_a_peer_or_the_others_are_gone() {
+        for is_met in [false, true] {
+            let (join_status, start) = searching();
+            join_status.handle_own_seed(start);
+            join_status.handle_refused(start);
+            if is_met {
+                join_status.handle_links(Links { count: 1, ..Links::default() }, start);
+            }
+            assert_eq!(join_status.obstacle(start + ANSWERS_WITHIN).is_none(), is_met);
+            assert_eq!(join_status.obstacle(start + FAILURE_COUNTS_FOR), None);
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! Decides what each attachment does next: write, wait or end.
+
+use std::{
+    task::{Context, Poll},
+    time::Instant,
+};
+
+use super::{AttachmentStep, Hub, LastLoan, State, failing};
+use crate::{
+    id::{SessionId, TopicName},
+    proto::{AttachmentKey, Batch, Budget, Close, Core, Mark, Position},
+};
+
+/// An attachment's request for a mark (a point that its client confirms) after its next messages.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WantedMark<'a> {
+    /// The earliest time at which to add the mark.
+    pub(crate) from: Instant,
+    /// The topic whose position is returned with the mark.
+    pub(crate) topic: Option<&'a TopicName>,
+}
+
+impl Hub {
+    /// Returns what an attachment does next, and puts what it is to write into `batch`. Unless
+    /// there is [more](Batch::more), its task is woken once there is something to do.
+    ///
+    /// The batch may end with a mark. If filters withhold messages, it has no mark, and the caller may
+    /// [ask](Self::mark) for one.
+    pub(crate) fn poll_step(
+        &self,
+        (key, loan): (AttachmentKey, &LastLoan),
+        budget: Budget,
+        mark: Option<WantedMark<'_>>,
+        batch: &mut Batch,
+        cx: &Context<'_>,
+    ) -> Poll<AttachmentStep> {
+        batch.mark = None;
+        let turn = loop {
+            if self.filters.let_all_pass() {
+                let lent = self.poll_lent(loan, budget, mark, batch, cx);
+                break lent
+                    .unwrap_or_else(|| self.poll_core((key, Some(loan)), budget, mark, batch, cx));
+            }
+            let turn = self.poll_core((key, None), budget, None, batch, cx);
+            if batch.entries.is_empty() && batch.fleeting.is_empty() {
+                break turn;
+            }
+            self.filter(key, batch);
+            if !batch.is_empty() {
+                break turn;
+            }
+            self.with(|core, _| core.forgo(key));
+            if !batch.more {
+                break Poll::Pending;
+            }
+        };
+        #[cfg(feature = "otel")]
+        self.trace(key, batch);
+        turn
+    }
+
+    /// Does the same as [`poll_step`](Self::poll_turn) under the lock of the core, but includes messages that
+    /// filters will withhold. With `loan`, the reader may be lent afterwards.
+    fn poll_core(
+        &self,
+        (key, loan): (AttachmentKey, Option<&LastLoan>),
+        budget: Budget,
+        mark: Option<WantedMark<'_>>,
+        batch: &mut Batch,
+        cx: &Context<'_>,
+    ) -> Poll<AttachmentStep> {
+        self.locked(|State { core, slots, live, now, samples, .. }| {
+            let Some(slot) = slots.get_mut(&key) else {
+                return Poll::Ready(AttachmentStep::End(failing::close()));
+            };
+            live.take_back(core, slot);
+            if let Some(close) = &slot.ended {
+                if let Some(last) = slot.final_messages.take().filter(|last| !last.is_empty()) {
+                    *batch = *last;
+                    batch.more = true;
+                    slot.final_messages = Some(Box::default());
+                    return Poll::Ready(AttachmentStep::Write { now: *now });
+                }
+                return Poll::Ready(AttachmentStep::End(close.clone()));
+            }
+            core.read_into(key, budget, batch);
+            batch.presence = slot.view.as_mut().and_then(|view| view.take_news());
+            let has_news = slot.view.as_ref().is_some_and(|view| view.has_news());
+            batch.more |= has_news;
+            // Register the waker even if more messages are ready: the attachment may end while its task
+            // awaits the socket.
+            match &mut slot.waker {
+                Some(waker) => waker.clone_from(cx.waker()),
+                none => *none = Some(cx.waker().clone()),
+            }
+            if batch.is_empty() {
+                return Poll::Pending;
+            }
+            samples.sample_delivery(core, slot.since, batch, &self.counters);
+            if let Some(wanted) = mark.filter(|wanted| *now >= wanted.from) {
+                batch.mark = mark_in(core, key, wanted.topic);
+            }
+            if let Some(last) = loan.filter(|_| !has_news)
+                && let Some(loan) = live.lend(core, key, slot, cx)
+            {
+                last.set(loan);
+            }
+            Poll::Ready(AttachmentStep::Write { now: *now })
+        })
+    }
+
+    /// Returns why this node ended an attachment, if it did and the client has nothing left to read.
+    pub(crate) fn ended(&self, key: AttachmentKey) -> Option<Close> {
+        self.locked(|state| {
+            state.slots.get(&key).filter(|slot| slot.final_messages.is_none())?.ended.clone()
+        })
+    }
+
+    /// Waits until this node ends an attachment. Its next turn may still have messages.
+    pub(crate) fn poll_ended(&self, key: AttachmentKey, cx: &Context<'_>) -> Poll<Close> {
+        self.locked(|state| {
+            let Some(slot) = state.slots.get_mut(&key) else {
+                return Poll::Ready(failing::close());
+            };
+            if let Some(close) = &slot.ended {
+                return Poll::Ready(close.clone());
+            }
+            slot.waker = Some(cx.waker().clone());
+            Poll::Pending
+        })
+    }
+
+    /// Returns a mark after everything that an attachment has read, and its position in `topic`: see
+    /// [`Core::mark`].
+    pub(crate) fn mark(
+        &self,
+        key: AttachmentKey,
+        topic: Option<&TopicName>,
+    ) -> Option<(Mark, Option<Position>)> {
+        self.locked(|state| {
+            state.take_back(key);
+            mark_in(&mut state.core, key, topic)
+        })
+    }
+
+    /// Returns the session of an attachment, also if it has ended.
+    pub(in crate::hub) fn session_of(&self, key: AttachmentKey) -> Option<SessionId> {
+        self.locked(|state| state.slots.get(&key).map(|slot| slot.session))
+    }
+
+    /// Removes the messages that filters withhold from a batch. Runs outside the lock, because
+    /// filters are application code.
+    fn filter(&self, key: AttachmentKey, batch: &mut Batch) {
+        if let Some(session) = self.session_of(key) {
+            batch.fleeting.retain(|entry| self.filters.deliver(session, entry));
+            let mut withheld = Vec::new();
+            batch.entries.retain(|entry| {
+                let is_let_pass = self.filters.deliver(session, entry);
+                withheld.extend((!is_let_pass).then(|| entry.id()));
+                is_let_pass
+            });
+            if !withheld.is_empty() {
+                self.with(|core, _| core.note_withheld(session, withheld));
+            }
+        }
+    }
+}
+
+fn mark_in(
+    core: &mut Core,
+    key: AttachmentKey,
+    topic: Option<&TopicName>,
+) -> Option<(Mark, Option<Position>)> {
+    let mark = core.mark(key)?;
+    Some((mark, topic.and_then(|topic| core.marked(key, topic)).cloned()))
+}

@@ -1,0 +1,457 @@
+//! Collects the core's outputs under the lock, and carries them out once the lock is released.
+//!
+//! This wakes the tasks that wait for messages of a subscription, and those that send to peers. A task that sends
+//! is woken only if there may be something for it.
+
+use std::{
+    cell::Cell,
+    collections::BTreeMap,
+    future::Future,
+    mem::{swap, take},
+    sync::{Arc, Weak},
+    task::{Context, Waker},
+    thread,
+    time::{Duration, Instant, SystemTime},
+};
+
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::{Notify, oneshot};
+
+use super::{Hub, PushCork, State, channel_news, disconnects, missed_ends::MissedEnd, questions};
+use crate::{
+    base::clock,
+    hub::{AccessNews, Call, FanOutTarget, Load, fan_out},
+    id::NodeId,
+    proto::{
+        Budget, Copies, CoreEvent, Detachment, Lane, LeaseState, Memberships, NodeEvent, Position,
+        Posted, Reading, Selection, SessionRecord, StartAt, SubscriptionKey, Verdict,
+    },
+};
+
+/// Who writes new messages to the sockets of clients.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Writer {
+    /// Tasks of the application's runtime.
+    Tasks,
+    /// The thread that has changed the core, as far as it has time for that.
+    Caller,
+}
+
+/// The work that remains once the lock is released.
+#[derive(Default)]
+struct DeferredWork {
+    wakers: Vec<Waker>,
+    writables: Vec<Weak<dyn FanOutTarget>>,
+    lanes: Vec<(Lane, Option<NodeId>)>,
+    /// Calls to session handlers, for events that do not come from a client's connection.
+    calls: Vec<(SessionRecord, Call)>,
+    notices: Option<Box<Notices>>,
+    is_sweep_earlier: bool,
+    is_store_due: bool,
+    has_news: bool,
+    has_asked: bool,
+    have_peers_caught_up: bool,
+}
+
+thread_local! {
+    /// Each thread uses its lists again, so that none is allocated under the lock.
+    static SPARE: Cell<Option<Box<DeferredWork>>> = const { Cell::new(None) };
+}
+
+impl DeferredWork {
+    fn empty() -> Box<Self> {
+        SPARE.try_with(Cell::take).unwrap_or_default().unwrap_or_default()
+    }
+
+    fn notices(&mut self) -> &mut Notices {
+        self.notices.get_or_insert_default()
+    }
+}
+
+/// What the application and its callers are told. Most changes have nothing for them.
+#[derive(Default)]
+struct Notices {
+    access: Vec<AccessNews>,
+    verdicts: Vec<(oneshot::Sender<Verdict>, Verdict)>,
+    posted: Vec<(oneshot::Sender<Posted>, Posted)>,
+    answered: Vec<(oneshot::Sender<questions::Answered>, questions::Answered)>,
+    /// The audiences that have changed.
+    audiences: Vec<Arc<Notify>>,
+    /// How long sampled messages took to settle.
+    settled: Vec<Duration>,
+    /// Node events to broadcast.
+    events: Vec<NodeEvent>,
+}
+
+impl State {
+    /// Turns the core's outputs into work.
+    fn collect(&mut self, due: &mut DeferredWork, load: &Load) {
+        let now = self.now;
+        if self.core.outputs().has_notices() {
+            self.collect_events(due, now);
+            if let Some(early) = &mut self.early {
+                early.append(&mut due.calls);
+            }
+            if self.core.outputs().has_notices() {
+                self.collect_results(due.notices(), now);
+            }
+        }
+        self.collect_readers(due, now);
+        let out = self.core.outputs();
+        due.has_news = take(out.has_news);
+        due.has_asked = take(out.has_asked);
+        due.is_store_due = self.core.has_work();
+        due.have_peers_caught_up = load.set_ahead(self.core.is_ahead(now));
+        let next = self.next_timeout();
+        due.is_sweep_earlier =
+            next.is_some_and(|next| self.sweep_at.is_none_or(|planned| next < planned));
+        if due.is_sweep_earlier {
+            self.sweep_at = next;
+        }
+    }
+
+    fn collect_lanes(&mut self, due: &mut DeferredWork) {
+        let lanes = self.core.outputs().lanes;
+        while !lanes.is_empty() {
+            due.lanes.extend(lanes.pop_first());
+        }
+    }
+
+    /// Collects what callers wait for.
+    fn collect_results(&mut self, due: &mut Notices, now: Instant) {
+        let mut out = self.core.outputs();
+        for (key, verdict) in take(out.verdicts) {
+            due.settled.extend(self.samples.settle(key, verdict, now));
+            due.verdicts.extend(self.watchers.remove(&key).map(|watcher| (watcher, verdict)));
+        }
+        for (key, posted) in take(out.posted) {
+            due.posted.extend(self.posters.remove(&key).map(|poster| (poster, posted)));
+        }
+        for answer in take(out.answers) {
+            due.answered.extend(self.questions.take(answer));
+        }
+        for session in take(out.ended) {
+            due.answered.extend(self.questions.end(session));
+        }
+        while let Some(key) = out.audiences.pop_first() {
+            due.audiences.extend(self.audiences.get(&key).cloned());
+        }
+        due.events = out.node_events(now);
+    }
+
+    /// Collects what the core's events ask for.
+    fn collect_events(&mut self, due: &mut DeferredWork, now: Instant) {
+        while let Some(event) = self.core.outputs().events.pop_front() {
+            match event {
+                CoreEvent::SessionEnded { session, reason } => {
+                    due.calls.push((session, Call::Disconnect(reason)));
+                }
+                CoreEvent::Pushed { session } => due.calls.push((session, Call::Push)),
+                CoreEvent::Requested { session } => due.calls.push((session, Call::Request)),
+                CoreEvent::NodeDied { session } => {
+                    due.calls.push((session, Call::Detached(Detachment::NodeDied)));
+                }
+                CoreEvent::NeverGone { session } => due.calls.push((session, Call::Resumed)),
+                CoreEvent::Dismissed { dismissal, attachments } => {
+                    for key in attachments {
+                        if let Some(slot) = self.slots.get_mut(&key) {
+                            slot.ended = Some(dismissal.close.clone());
+                        }
+                    }
+                    self.removals.note(&dismissal);
+                    due.notices().access.push(AccessNews::Dismissed { dismissal, at: now });
+                }
+                CoreEvent::DismissedBefore { dismissal, at, attachment } => {
+                    let slot = attachment.and_then(|key| self.slots.get_mut(&key));
+                    if let Some(slot) = slot.filter(|slot| slot.since <= at) {
+                        slot.ended.get_or_insert_with(|| dismissal.close.clone());
+                    }
+                    self.removals.note(&dismissal);
+                    due.notices().access.push(AccessNews::Dismissed { dismissal, at });
+                }
+                CoreEvent::Dismissing { session, close, news } => {
+                    self.missed_ends.insert(session, MissedEnd { news, close }, now);
+                }
+                CoreEvent::DismissalsMissed => due.notices().access.push(AccessNews::InDoubt),
+                CoreEvent::Held { session, topic } => {
+                    // Usually the same change has brought the gate's consent.
+                    if !Memberships::is_admitted(&self.core, session, &topic) {
+                        due.notices().access.push(AccessNews::Held { session, topic });
+                    }
+                }
+                CoreEvent::ChannelChanged { session, topic, is_open } => {
+                    let call =
+                        if is_open { Call::Subscribed(topic) } else { Call::Unsubscribed(topic) };
+                    due.calls.push((session, call));
+                }
+                CoreEvent::ChannelEnded { session, topic, reason } => {
+                    channel_news::tell_end(&mut self.core, session, &topic, &reason, now);
+                }
+                CoreEvent::LastWords { key, batch } => {
+                    if let Some(slot) = self.slots.get_mut(&key) {
+                        slot.set_final_messages(batch);
+                    }
+                }
+                CoreEvent::AttachmentEnded { key, why } => {
+                    if let Some(slot) = self.slots.get_mut(&key) {
+                        self.live.take_back(&mut self.core, slot);
+                        slot.ended.get_or_insert_with(|| disconnects::closing(why));
+                        due.wakers.extend(slot.waker.take());
+                    }
+                }
+            }
+        }
+    }
+
+    /// Collects the clients and the subscriptions that have news.
+    fn collect_readers(&mut self, due: &mut DeferredWork, now: Instant) {
+        for key in self.core.outputs().subscriptions.drain(..) {
+            due.wakers.extend(self.subscribers.remove(&key));
+        }
+        for at in 0..self.core.outputs().wakes.len() {
+            let key = self.core.outputs().wakes[at];
+            let Some(slot) = self.slots.get_mut(&key) else { continue };
+            self.live.take_back(&mut self.core, slot);
+            match &slot.writable {
+                Some(writable) => due.writables.push(Weak::clone(writable)),
+                None => due.wakers.extend(slot.waker.take()),
+            }
+        }
+        self.core.outputs().wakes.clear();
+        while let Some(topic) = self.core.outputs().lent.pop() {
+            let mut waiting = self.live.supply(&mut self.core, topic, now);
+            // Append the shorter list to the longer one.
+            if waiting.len() > due.writables.len() {
+                swap(&mut waiting, &mut due.writables);
+            }
+            due.writables.append(&mut waiting);
+        }
+    }
+}
+
+impl Hub {
+    /// Runs `act` under the lock that the caller has taken, releases it, and does the work that follows.
+    pub(super) fn change_held<T>(
+        &self,
+        state: MutexGuard<'_, State>,
+        writer: Writer,
+        act: impl FnOnce(&mut State, Instant) -> T,
+    ) -> thread::Result<T> {
+        let mut due = DeferredWork::empty();
+        let value = self.hold(state, |state| {
+            state.core.set_now(state.now);
+            let is_corked = PushCork::is_on(self.id, state.now);
+            Copies::set_corked(&mut state.core, is_corked);
+            let value = act(state, state.now);
+            state.collect(&mut due, &self.load);
+            if !is_corked {
+                state.collect_lanes(&mut due);
+            }
+            value
+        })?;
+        // Filters are the application's code, which may block.
+        if writer == Writer::Caller && self.filters.let_all_pass() {
+            self.direct_writes.try_write(&mut due.writables);
+        }
+        self.carry_out(due);
+        Ok(value)
+    }
+
+    fn carry_out(&self, mut due: Box<DeferredWork>) {
+        due.wakers.drain(..).for_each(Waker::wake);
+        if !due.writables.is_empty() {
+            fan_out::write_to(due.writables.drain(..), &self.tasks);
+        }
+        self.lanes.wake(&due.lanes);
+        due.lanes.clear();
+        if due.is_sweep_earlier {
+            self.timeout.notify_one();
+        }
+        if due.is_store_due
+            && let Some(store_writer) = self.store_writer.get()
+        {
+            store_writer.wake();
+        }
+        if !due.calls.is_empty() {
+            self.call(due.calls.drain(..));
+        }
+        if let Some(notices) = due.notices.take() {
+            self.give_notices(*notices);
+        }
+        if due.has_news {
+            self.news.notify_waiters();
+        }
+        if due.has_asked {
+            self.asked.notify_one();
+        }
+        if due.have_peers_caught_up {
+            self.load.resume();
+        }
+        let _ = SPARE.try_with(|spare| spare.set(Some(due))); // The thread may be ending.
+    }
+
+    fn give_notices(&self, due: Notices) {
+        for news in due.access {
+            self.handlers.tell(news);
+        }
+        self.tell(due.events);
+        for time in due.settled {
+            self.counters.settled.record(time);
+        }
+        for (watcher, verdict) in due.verdicts {
+            let _ = watcher.send(verdict); // The caller may have stopped waiting.
+        }
+        for (poster, posted) in due.posted {
+            let _ = poster.send(posted);
+        }
+        for (caller, answer) in due.answered {
+            let _ = caller.send(answer);
+        }
+        due.audiences.iter().for_each(|changed| changed.notify_waiters());
+    }
+
+    /// Tells the core the time of day, which may have been set since the last call. Does nothing in a simulation.
+    pub(crate) fn read_calendar(&self) {
+        if !clock::is_paused() {
+            self.locked(|state| {
+                let today =
+                    clock::calendar().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+                state.core.set_calendar(today, state.now);
+            });
+        }
+    }
+
+    /// Begins a subscription: see [`Core::subscribe`](crate::proto::Core::subscribe). The caller must end it.
+    /// Returns also the position at which it begins.
+    pub(crate) fn subscribe(
+        &self,
+        topics: Selection,
+        start: &StartAt,
+    ) -> (SubscriptionKey, Position) {
+        self.with(|core, _| core.subscribe(topics, start))
+    }
+
+    /// Begins an exclusive subscription: see
+    /// [`Core::subscribe_exclusively`](crate::proto::Core::subscribe_exclusively). The caller must end it.
+    pub(crate) fn subscribe_exclusively(
+        &self,
+        name: &str,
+        topics: Selection,
+        start: &StartAt,
+    ) -> (SubscriptionKey, Position) {
+        self.with(|core, now| core.subscribe_exclusively(name, topics, start, now))
+    }
+
+    /// Returns what a subscription has to read, or `None` once the node has failed. If that is nothing, wakes the task
+    /// once there is something, or once the subscription's lease has changed.
+    pub(crate) fn read_subscription(
+        &self,
+        key: SubscriptionKey,
+        cx: &Context<'_>,
+    ) -> Option<(Vec<Reading>, LeaseState)> {
+        self.locked(|state| {
+            state.core.set_now(state.now);
+            let read = state.core.read_subscription(key, BUDGET)?;
+            if read.is_empty() {
+                state.subscribers.insert(key, cx.waker().clone());
+            }
+            Some((read, state.core.lease_state(key)))
+        })
+    }
+
+    /// Ends a subscription.
+    ///
+    /// Never panics, because it is called from `drop`.
+    pub(crate) fn unsubscribe(&self, key: SubscriptionKey) {
+        let _ = self.try_locked(|state| {
+            state.core.unsubscribe(key);
+            state.subscribers.remove(&key)
+        });
+    }
+
+    /// Returns the wake-up signals for the tasks that send to a peer, one for each `Lane` of its link.
+    pub(crate) fn lanes(&self, peer: NodeId) -> Arc<Lanes> {
+        let mut all = self.lanes.0.lock();
+        if let Some(lanes) = all.get(&peer).and_then(Weak::upgrade) {
+            return lanes;
+        }
+        all.retain(|_, lanes| lanes.strong_count() > 0);
+        let lanes = Arc::<Lanes>::default();
+        all.insert(peer, Arc::downgrade(&lanes));
+        lanes
+    }
+}
+
+/// The most messages and bytes that a subscriber reads from the log at once. This bounds the memory that it
+/// holds.
+const BUDGET: Budget = Budget { messages: 64, bytes: 1 << 20 };
+
+/// The lane wake-up signals of all peers that this node sends to.
+#[derive(Debug, Default)]
+pub(super) struct AllLanes(Mutex<BTreeMap<NodeId, Weak<Lanes>>>);
+
+/// One wake-up signal for each lane of a peer, kept alive by the tasks that send to that peer.
+#[derive(Debug, Default)]
+pub(crate) struct Lanes([Notify; Lane::ALL.len()]);
+
+impl Lanes {
+    /// Waits until there may be something to send on `lane`.
+    ///
+    /// Call this before looking for data: `let due = lanes.due(..); look; due.await`.
+    pub(crate) fn due(&self, lane: Lane) -> impl Future<Output = ()> + '_ {
+        self.0[lane as usize].notified()
+    }
+}
+
+impl AllLanes {
+    /// Returns whether this node has ever had a link.
+    pub(super) fn has_any(&self) -> bool {
+        !self.0.lock().is_empty()
+    }
+
+    /// Wakes the tasks that send on these lanes, each to the given peer, or to all peers.
+    fn wake(&self, due: &[(Lane, Option<NodeId>)]) {
+        if due.is_empty() {
+            return;
+        }
+        let all = self.0.lock();
+        for &(lane, peer) in due {
+            let wake = |lanes: Arc<Lanes>| lanes.0[lane as usize].notify_waiters();
+            match peer {
+                Some(peer) => {
+                    if let Some(lanes) = all.get(&peer).and_then(Weak::upgrade) {
+                        wake(lanes);
+                    }
+                }
+                None => all.values().filter_map(Weak::upgrade).for_each(wake),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Poll;
+
+    use futures_util::poll;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_the_task_that_sends_to_a_peer_is_woken_for_it() {
+        let all = AllLanes::default();
+        let nodes = [1, 2].map(NodeId::from_bits);
+        let lanes = nodes.map(|node| {
+            let lanes = Arc::<Lanes>::default();
+            all.0.lock().insert(node, Arc::downgrade(&lanes));
+            lanes
+        });
+        for (woken, expected) in [(Some(nodes[1]), [false, true]), (None, [true, true])] {
+            let mut due = lanes.each_ref().map(|lanes| Box::pin(lanes.due(Lane::Journal)));
+            all.wake(&[(Lane::Progress, None), (Lane::Journal, woken)]);
+            for (due, expected) in due.iter_mut().zip(expected) {
+                assert_eq!(poll!(due) == Poll::Ready(()), expected, "{woken:?}");
+            }
+        }
+    }
+}

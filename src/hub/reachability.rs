@@ -1,0 +1,521 @@
+//! The addresses that a node should reach and does not: those that discovery names, and those that members advertise.
+//! The mesh keeps dialing them, and the node warns until they answer.
+//!
+//! A link alone proves nothing about a member's address, because the member may have dialed from another one.
+
+mod causes;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    time::{Duration, Instant},
+};
+
+use self::causes::{Cause, Causes};
+use crate::id::NodeId;
+
+/// How long a member or the backplane does not answer before the node warns.
+const WARN_AFTER: Duration = Duration::from_secs(10);
+
+/// The same for nodes that have never been there, and for their names. Nodes do not all start at the same moment.
+const WARN_AFTER_START: Duration = Duration::from_secs(30);
+
+/// The same for nodes that have answered before. They may restart, or name servers may still list them.
+const WARN_AFTER_LOSS: Duration = Duration::from_secs(60);
+
+/// How long after the end of a link the goodbye of its peer may arrive.
+const GOODBYE_WITHIN: Duration = Duration::from_secs(2);
+
+/// How many peers a warning names.
+const MAX_LISTED: usize = 5;
+
+/// What a node reaches, and what it misses.
+#[derive(Debug, Default)]
+pub(crate) struct Reachability {
+    /// The last answer of each source of discovery. A peer is a list of addresses, any of which will do.
+    named: BTreeMap<usize, Vec<Vec<SocketAddr>>>,
+    /// The named addresses that lead to this node itself.
+    own: BTreeSet<SocketAddr>,
+    links: Links,
+    min_nodes: usize,
+    /// Each with the time from which the node warns.
+    missing: BTreeMap<Missing, Instant>,
+    causes: Causes,
+    /// When the node lost its last link. `None` while it has one, and before its first.
+    alone_since: Option<Instant>,
+    /// Since when the lookups of each source have failed.
+    failing: BTreeMap<usize, Instant>,
+    backplane: Backplane,
+    /// The members that were lost together with the backplane, and have not returned yet.
+    awaited: BTreeSet<NodeId>,
+}
+
+/// What the mesh knows at one moment.
+#[derive(Debug, Default)]
+pub(crate) struct Links {
+    /// How many peers have a link.
+    pub(crate) count: usize,
+    /// How many of those may still leave for want of a licensed seat.
+    pub(crate) may_go: usize,
+    /// The other members, with the addresses that they advertise.
+    pub(crate) members: BTreeMap<NodeId, SocketAddr>,
+    /// The addresses from which the linked peers have answered.
+    pub(crate) answered: BTreeMap<SocketAddr, NodeId>,
+    /// The addresses whose silence has a known cause with a warning of its own, and until when.
+    pub(crate) explained: BTreeMap<SocketAddr, Instant>,
+    /// The nodes that have said goodbye lately.
+    pub(crate) left: BTreeSet<NodeId>,
+    /// The addresses whose nodes have said goodbye, perhaps before this node started.
+    pub(crate) vacated: BTreeMap<SocketAddr, NodeId>,
+}
+
+/// What a failed lookup means. In many name servers, a node has a name only while it runs.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum FailedLookup {
+    First,
+    /// The nodes may be about to start, or are known to be gone.
+    Expected,
+    Lasting,
+}
+
+/// The state of the backplane, and since when it holds.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+enum Backplane {
+    #[default]
+    None,
+    Away(Instant),
+    Working(Instant),
+}
+
+impl Backplane {
+    /// Returns whether the peers may be missing only because the backplane is away, or has just returned.
+    fn explains_losses(self, now: Instant) -> bool {
+        match self {
+            Self::None => false,
+            Self::Away(_) => true,
+            Self::Working(since) => now < since + WARN_AFTER,
+        }
+    }
+}
+
+/// What an operator should do about a warning.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+enum Advice {
+    Address,
+    Broker,
+    License,
+    NeverAnswered,
+    Secret,
+    Silent,
+    Size,
+    Unseen,
+}
+
+impl Advice {
+    fn text(self) -> &'static str {
+        match self {
+            Self::Address => {
+                "open its UDP port, or give it an address that all nodes reach, with \
+                `EXOSPHERE_ADVERTISE` or `Builder::advertise`"
+            }
+            Self::Broker => "check the broker, whose error is in this node's log",
+            Self::License => "the licence has refused a node, so add seats, or lower `min_nodes`",
+            Self::NeverAnswered => {
+                "start that node, or remove it from the seeds or the name server. If it runs, \
+                check that UDP passes between all nodes in both directions"
+            }
+            Self::Secret => {
+                "give all nodes the same secret, cluster name and authority, and renew expired certificates"
+            }
+            Self::Silent => {
+                "see whether that node has crashed or hangs. If it runs, the network or the backplane \
+                between the nodes has failed"
+            }
+            Self::Size => {
+                "start more nodes, or lower `min_nodes` (EXOSPHERE_MIN_NODES). Until then, a node that \
+                starts does not become ready"
+            }
+            Self::Unseen => {
+                "start more nodes, or lower `min_nodes` (EXOSPHERE_MIN_NODES). If other nodes run, \
+                check that they have the same secret, and that UDP multicast passes between them"
+            }
+        }
+    }
+}
+
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+enum Missing {
+    /// Enough nodes for `min_nodes`.
+    Nodes,
+    Named(Vec<SocketAddr>),
+    Advertised(NodeId, SocketAddr),
+}
+
+impl Reachability {
+    /// The kinds of its warnings.
+    pub(crate) const KINDS: [&str; 3] = ["alone", "peers", "address"];
+
+    pub(crate) fn set_min_nodes(&mut self, nodes: usize, now: Instant) {
+        self.min_nodes = nodes;
+        self.update(WARN_AFTER_START, now);
+    }
+
+    /// Replaces the peers that a source of discovery names.
+    pub(crate) fn handle_named(
+        &mut self,
+        source: usize,
+        peers: Vec<Vec<SocketAddr>>,
+        now: Instant,
+    ) {
+        self.named.insert(source, peers);
+        self.failing.remove(&source);
+        self.update(WARN_AFTER_START, now);
+    }
+
+    pub(crate) fn handle_lookup_failed(&mut self, source: usize, now: Instant) -> FailedLookup {
+        let Some(&since) = self.failing.get(&source) else {
+            self.failing.insert(source, now);
+            return FailedLookup::First;
+        };
+        let peers = self.named.get(&source).filter(|peers| !peers.is_empty());
+        let is_gone = |peer: &Vec<_>| self.causes.of_any(peer).is_some();
+        if now < since + WARN_AFTER_START || peers.is_some_and(|peers| peers.iter().all(is_gone)) {
+            FailedLookup::Expected
+        } else {
+            FailedLookup::Lasting
+        }
+    }
+
+    /// Notes that the handshake with the node at `addr` has failed.
+    pub(crate) fn handle_rejected(&mut self, addr: SocketAddr, now: Instant) {
+        // Anybody can fail a handshake, and must not displace the causes that matter.
+        if self.named.values().flatten().any(|peer| peer.contains(&addr)) {
+            self.causes.note(addr, Cause::Rejected, now);
+        }
+    }
+
+    pub(crate) fn handle_backplane(&mut self, works: bool, now: Instant) {
+        match (self.backplane, works) {
+            (Backplane::Working(_), true) | (Backplane::Away(_), false) => {}
+            (_, true) => self.backplane = Backplane::Working(now),
+            (_, false) => self.backplane = Backplane::Away(now),
+        }
+    }
+
+    /// Returns whether a member that seems dead may return with the backplane. If it then does not,
+    /// [`take_not_returned`](Self::take_not_returned) names it.
+    pub(crate) fn awaits_after_backplane(&mut self, node: NodeId, now: Instant) -> bool {
+        let may_return = self.backplane.explains_losses(now);
+        if may_return {
+            self.awaited.insert(node);
+        }
+        may_return
+    }
+
+    pub(crate) fn take_not_returned(&mut self, now: Instant) -> BTreeSet<NodeId> {
+        if self.backplane.explains_losses(now) {
+            BTreeSet::new()
+        } else {
+            std::mem::take(&mut self.awaited)
+        }
+    }
+
+    /// Notes that this node has dialed itself at `addr`.
+    pub(crate) fn handle_own(&mut self, addr: SocketAddr, now: Instant) {
+        self.own.insert(addr);
+        self.update(WARN_AFTER_START, now);
+    }
+
+    pub(crate) fn handle_links(&mut self, links: Links, now: Instant) {
+        self.causes.handle_links(&self.links, &links, now);
+        self.awaited.retain(|node| !links.members.contains_key(node) && !links.left.contains(node));
+        if links.count > 0 {
+            self.alone_since = None;
+        } else if self.links.count > 0 {
+            self.alone_since = Some(now);
+        }
+        self.links = links;
+        self.update(WARN_AFTER_LOSS, now);
+    }
+
+    /// Returns the addresses to dial. The mesh itself dials the members that have no link.
+    pub(crate) fn to_dial(&self) -> Vec<SocketAddr> {
+        let addrs = self.missing.keys().flat_map(|missing| match missing {
+            Missing::Named(addrs) => addrs.as_slice(),
+            Missing::Advertised(node, addr) if self.seen_at(*node).is_some() => {
+                std::slice::from_ref(addr)
+            }
+            _ => &[],
+        });
+        addrs.copied().collect()
+    }
+
+    /// Returns how many peers have a link.
+    pub(crate) fn linked(&self) -> usize {
+        self.links.count
+    }
+
+    /// Returns whether discovery names a peer that does not answer.
+    pub(crate) fn lacks_named(&self) -> bool {
+        self.missing.keys().any(|missing| matches!(missing, Missing::Named(_)))
+    }
+
+    /// Returns whether a further lookup may find a node that is missing.
+    pub(crate) fn lacks_nodes(&self) -> bool {
+        self.missing.keys().any(|missing| !matches!(missing, Missing::Advertised(..)))
+    }
+
+    /// Returns the kind and the text of each current warning. `is_cut_off` is true if all peers have gone silent.
+    pub(crate) fn warnings(&self, is_cut_off: bool, now: Instant) -> Vec<(&'static str, String)> {
+        let [mut alone, mut peers, mut address] = [const { Vec::new() }; 3];
+        match self.backplane {
+            Backplane::Away(since) if now >= since + WARN_AFTER => {
+                alone.push(("the backplane does not answer".to_owned(), Advice::Broker));
+            }
+            _ if self.backplane.explains_losses(now) => return Vec::new(),
+            _ => {
+                if is_cut_off {
+                    alone.extend(self.last_losses(now));
+                }
+                for (missing, _) in self.missing.iter().filter(|(_, from)| **from <= now) {
+                    let findings = match missing {
+                        Missing::Named(_) if self.links.count > 0 => &mut peers,
+                        Missing::Named(_) | Missing::Nodes => &mut alone,
+                        Missing::Advertised(..) => &mut address,
+                    };
+                    findings.extend(self.explain(missing, now));
+                }
+            }
+        }
+        let current = Self::KINDS.into_iter().zip([alone, peers, address]);
+        let current = current.filter(|(_, findings)| !findings.is_empty());
+        current.map(|(kind, findings)| (kind, self.sentence(kind, findings))).collect()
+    }
+
+    fn sentence(&self, kind: &str, findings: Vec<(String, Advice)>) -> String {
+        let (mut facts, advice): (Vec<_>, BTreeSet<_>) =
+            findings.into_iter().take(MAX_LISTED).unzip();
+        if kind == "alone" && self.links.count == 0 {
+            facts.insert(0, "this node is alone".to_owned());
+        }
+        let advice: Vec<_> = advice.into_iter().map(Advice::text).collect();
+        format!("{}: {}", facts.join("; "), advice.join("; "))
+    }
+
+    /// Returns the peers whose silence has left this node without a link. A goodbye may still be on its way at first.
+    fn last_losses(&self, now: Instant) -> Vec<(String, Advice)> {
+        let Some(alone_since) = self.alone_since.filter(|since| now >= *since + GOODBYE_WITHIN)
+        else {
+            return Vec::new();
+        };
+        if self.has_license_cause(now) {
+            return Vec::new();
+        }
+        let silent = self.causes.silent().into_iter();
+        let last = silent.filter(|(_, (_, since))| *since + WARN_AFTER >= alone_since);
+        let finding = |(node, (addr, _)): (NodeId, _)| {
+            (format!("node {} at {addr} has gone silent", node.short()), Advice::Silent)
+        };
+        last.map(finding).collect()
+    }
+
+    /// Returns what to say about something that is missing. `None` if it needs no warning, or has one of its own.
+    fn explain(&self, missing: &Missing, now: Instant) -> Option<(String, Advice)> {
+        let is_explained =
+            |addr: &SocketAddr| self.links.explained.get(addr).is_some_and(|until| now < *until);
+        match missing {
+            Missing::Nodes => {
+                let nodes = self.links.count + 1;
+                let fact = format!("the cluster has {nodes} of at least {} nodes", self.min_nodes);
+                Some((fact, self.advice_on_size(now)))
+            }
+            Missing::Named(addrs) if addrs.iter().any(is_explained) => None,
+            Missing::Named(addrs) => {
+                let advice = match self.causes.of_any(addrs) {
+                    Some(Cause::Left) => return None,
+                    Some(Cause::Silent(_)) => Advice::Silent,
+                    Some(Cause::Rejected) => Advice::Secret,
+                    // A node with another secret would refuse the handshake.
+                    None => Advice::NeverAnswered,
+                };
+                Some((format!("the named peer {} does not answer", addrs[0]), advice))
+            }
+            Missing::Advertised(_, addr) if is_explained(addr) => None,
+            Missing::Advertised(node, addr) => {
+                let has_answered = self.causes.get(*addr) == Some(Cause::Silent(*node));
+                let advice = if has_answered || self.backplane != Backplane::None {
+                    Advice::Silent
+                } else {
+                    Advice::Address
+                };
+                let seen = self.seen_at(*node).map(|at| format!(" (it sends from {at})"));
+                let (node, seen) = (node.short(), seen.unwrap_or_default());
+                Some((
+                    format!("node {node} advertises {addr}, and does not answer there{seen}"),
+                    advice,
+                ))
+            }
+        }
+    }
+
+    fn advice_on_size(&self, now: Instant) -> Advice {
+        // Beacons are encrypted, so only a node that depends on them cannot see a node with another secret.
+        let has_only_beacons =
+            self.named.is_empty() && self.failing.is_empty() && self.backplane == Backplane::None;
+        if self.has_license_cause(now) {
+            Advice::License
+        } else if has_only_beacons && self.links.count == 0 && self.alone_since.is_none() {
+            Advice::Unseen
+        } else {
+            Advice::Size
+        }
+    }
+
+    fn has_license_cause(&self, now: Instant) -> bool {
+        self.links.explained.values().any(|until| now < *until)
+    }
+
+    fn seen_at(&self, node: NodeId) -> Option<SocketAddr> {
+        self.links.answered.iter().find(|(_, peer)| **peer == node).map(|(addr, _)| *addr)
+    }
+
+    /// Finds what is missing. A node that is missing from now on has `patience`.
+    fn update(&mut self, patience: Duration, now: Instant) {
+        let Self { named, own, links, min_nodes, missing, .. } = self;
+        own.retain(|addr| named.values().flatten().any(|peer| peer.contains(addr)));
+        let before = std::mem::take(missing);
+        let mut add = |what, patience| {
+            let from = before.get(&what).copied().unwrap_or(now + patience);
+            missing.insert(what, from);
+        };
+        if links.count + 1 < *min_nodes {
+            add(Missing::Nodes, patience);
+        }
+        let answers = |addr| own.contains(addr) || links.answered.contains_key(addr);
+        for peer in named.values().flatten().filter(|peer| !peer.iter().any(answers)) {
+            add(Missing::Named(peer.clone()), patience);
+        }
+        for (&node, &addr) in links.members.iter().filter(|(_, addr)| !answers(addr)) {
+            add(Missing::Advertised(node, addr), WARN_AFTER);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::clock;
+
+    fn at(port: u16) -> SocketAddr {
+        ([127, 0, 0, 1], port).into()
+    }
+
+    fn one_link(advertised: u16, answered: u16) -> Links {
+        let node = NodeId::from_bits(1);
+        Links {
+            count: 1,
+            members: [(node, at(advertised))].into(),
+            answered: [(at(answered), node)].into(),
+            ..Links::default()
+        }
+    }
+
+    fn kinds(reachability: &Reachability, now: Instant) -> Vec<&'static str> {
+        reachability.warnings(false, now).into_iter().map(|(kind, _)| kind).collect()
+    }
+
+    #[test]
+    fn a_named_peer_is_missing_until_one_of_its_addresses_answers() {
+        let (mut reachability, start) = (Reachability::default(), clock::now());
+        let late = start + WARN_AFTER_START;
+        reachability.handle_named(0, vec![vec![at(1), at(2)], vec![at(3)]], start);
+        assert!(kinds(&reachability, start).is_empty());
+        assert_eq!(kinds(&reachability, late), ["alone"]);
+        reachability.handle_links(one_link(2, 2), late);
+        assert_eq!(
+            (kinds(&reachability, late), reachability.to_dial()),
+            (vec!["peers"], vec![at(3)])
+        );
+        reachability.handle_own(at(3), late);
+        assert!(!reachability.lacks_nodes());
+
+        reachability.handle_links(Links::default(), late);
+        assert_eq!(reachability.to_dial(), [at(1), at(2)]);
+        assert!(kinds(&reachability, late + WARN_AFTER).is_empty(), "it may restart");
+        assert_eq!(kinds(&reachability, late + WARN_AFTER_LOSS), ["alone"]);
+    }
+
+    /// Returns a node whose only seed was linked, and is gone since `now`.
+    fn after_loss(has_left: bool, now: Instant) -> Reachability {
+        let mut reachability = Reachability::default();
+        reachability.handle_named(0, vec![vec![at(1)]], now);
+        reachability.handle_links(one_link(1, 1), now);
+        reachability.handle_links(Links::default(), now);
+        let left = has_left.then_some(NodeId::from_bits(1)).into_iter().collect();
+        reachability.handle_links(Links { left, ..Links::default() }, now);
+        reachability
+    }
+
+    #[test]
+    fn a_peer_that_has_left_is_dialed_without_a_warning_although_its_name_is_gone() {
+        let start = clock::now();
+        let (mut reachability, late) = (after_loss(true, start), start + 10 * WARN_AFTER_LOSS);
+        assert_eq!((kinds(&reachability, late), reachability.to_dial()), (vec![], vec![at(1)]));
+        for (source, at_last) in [(0, FailedLookup::Expected), (1, FailedLookup::Lasting)] {
+            let failures = [start, start + WARN_AFTER, late]
+                .map(|now| reachability.handle_lookup_failed(source, now));
+            assert_eq!(failures, [FailedLookup::First, FailedLookup::Expected, at_last]);
+        }
+    }
+
+    #[test]
+    fn the_advice_fits_the_known_cause() {
+        let start = clock::now();
+        let late = start + WARN_AFTER_LOSS;
+        let mut reachability = after_loss(false, start);
+        let text = reachability.warnings(true, start + GOODBYE_WITHIN).remove(0).1;
+        assert!(
+            text.contains("crashed") && !text.contains("secret") && !text.contains("UDP"),
+            "{text}"
+        );
+        reachability.handle_rejected(at(1), start);
+        assert!(reachability.warnings(false, late)[0].1.contains("secret"));
+
+        let mut reachability = Reachability::default();
+        reachability.set_min_nodes(2, start);
+        assert!(reachability.warnings(false, late)[0].1.contains("multicast"));
+        reachability.handle_named(0, Vec::new(), start);
+        assert!(reachability.warnings(false, late)[0].1.ends_with(Advice::Size.text()));
+    }
+
+    #[test]
+    fn peers_have_time_to_return_with_the_backplane() {
+        let (start, node) = (clock::now(), NodeId::from_bits(1));
+        let mut reachability = after_loss(false, start);
+        reachability.handle_backplane(false, start);
+        assert!(reachability.awaits_after_backplane(node, start));
+        assert_eq!(reachability.warnings(true, start + WARN_AFTER / 2), []);
+        let back = start + WARN_AFTER;
+        assert!(reachability.warnings(true, back)[0].1.ends_with(Advice::Broker.text()));
+        reachability.handle_backplane(true, back);
+        assert!(
+            reachability.warnings(true, back).is_empty()
+                && reachability.take_not_returned(back).is_empty()
+        );
+        assert_eq!(reachability.take_not_returned(back + WARN_AFTER), [node].into());
+    }
+
+    #[test]
+    fn a_link_from_another_address_does_not_prove_the_advertised_one() {
+        let (mut reachability, start) = (Reachability::default(), clock::now());
+        reachability.handle_links(one_link(1, 2), start);
+        assert_eq!(reachability.to_dial(), [at(1)]);
+        assert!(
+            reachability.warnings(false, start + WARN_AFTER)[0]
+                .1
+                .contains("sends from 127.0.0.1:2")
+        );
+        reachability.handle_links(one_link(1, 1), start);
+        assert!(kinds(&reachability, start + WARN_AFTER).is_empty());
+    }
+}

@@ -1,0 +1,371 @@
+//! Loads the states of topics from the application, so that a crowd of clients causes few loads.
+//!
+//! Clients of one topic take turns. A load answers all who had asked before it began: those who have its version, and
+//! everybody if the state is shared. No older load is ever used, because its client would miss the changes in between.
+//!
+//! Each load needs a permit of the node, and one of its share: that of its topic, or that of the checks in the
+//! background. No share has all of the node's permits, so the user of another topic waits for one load at most.
+
+use std::{
+    collections::HashMap,
+    panic::AssertUnwindSafe,
+    pin::pin,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use futures_util::{FutureExt, future::BoxFuture};
+use parking_lot::Mutex;
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore, oneshot},
+    time::{sleep, sleep_until, timeout, timeout_at},
+};
+use tracing::Span;
+
+use super::{Access, Allowed, Denial, Hub, Incident, RefusalCause, Requester, gate::Template};
+use crate::{
+    base::{OnDrop, clock, message_of},
+    id::TopicName,
+    proto::{Close, wire::rows::Rows},
+};
+
+/// How many loads a node runs at once, unless the application says so.
+const LOADS: usize = 16;
+
+/// The least time between two loads that answer several clients.
+const SPACING: Duration = Duration::from_millis(200);
+
+/// After so long, some clients load for themselves. The load before them may be slow only for its own user.
+const OVERTAKE_AFTER: Duration = Duration::from_secs(2);
+
+/// How long a client waits for its load to begin, and then for its result. Clients give a request 25 s.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
+const LOAD_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// When a load is dropped. Until then it keeps its permits, because the database goes on with a query that nobody awaits.
+const ABANDON_AFTER: Duration = Duration::from_secs(60);
+
+/// How often a node looks for changes that nobody has published, unless the application says so.
+const CHECK_EVERY: Duration = Duration::from_secs(10);
+
+const NO_STATE: &str =
+    "this topic has no state: give it one with `Channel::load` or `Builder::state`";
+
+/// The application's functions for states, and the loads that are under way.
+pub(crate) struct SharedStateLoader {
+    loaders: Vec<(Template, Loader)>,
+    versions: Vec<(Template, Loader, Duration)>,
+    crowds: Mutex<HashMap<TopicName, Arc<WaitingClients>>>,
+    loads: usize,
+    permits: Arc<Semaphore>,
+    checks: Arc<Semaphore>,
+    /// The topics whose versions are checked.
+    pub(crate) watched: Mutex<HashMap<TopicName, TopicActivity>>,
+}
+
+/// What has happened to a topic since its last check began.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct TopicActivity {
+    pub(crate) has_new_client: bool,
+    /// The highest version that was loaded.
+    pub(crate) served: u64,
+    pub(crate) is_unversioned: bool,
+}
+
+pub(crate) type Loader =
+    Arc<dyn Fn(Access) -> BoxFuture<'static, Result<Loaded, Close>> + Send + Sync>;
+
+/// A version, if the state has them, with the JSON that a client gets, unless it needs none.
+#[derive(Clone, Debug)]
+pub(crate) struct Loaded {
+    pub(crate) version: Option<u64>,
+    pub(crate) json: Option<Bytes>,
+    /// True if the state is only for the client for which it was loaded.
+    pub(crate) is_private: bool,
+    /// The rows that were asked for, if the state is a list.
+    pub(crate) rows: Option<Rows>,
+}
+
+/// What a client needs: the state, unless it has the `known` version.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LoadRequest {
+    pub(crate) known: Option<u64>,
+    pub(crate) rows: Rows,
+}
+
+/// The clients that ask for one topic.
+struct WaitingClients {
+    /// How many have asked.
+    asked: Mutex<u64>,
+    last: tokio::sync::Mutex<LastLoad>,
+    share: Arc<Semaphore>,
+}
+
+#[derive(Default)]
+struct LastLoad {
+    /// How many had asked when it began.
+    answers: u64,
+    loaded: Option<Loaded>,
+    next_at: Option<Instant>,
+}
+
+type Permits = [OwnedSemaphorePermit; 2];
+
+impl Default for SharedStateLoader {
+    fn default() -> Self {
+        Self {
+            loaders: Vec::new(),
+            versions: Vec::new(),
+            crowds: Mutex::default(),
+            loads: LOADS,
+            permits: Arc::new(Semaphore::new(LOADS)),
+            checks: Arc::new(Semaphore::new(LOADS / 2)),
+            watched: Mutex::default(),
+        }
+    }
+}
+
+impl SharedStateLoader {
+    /// Adds the function for the states of a pattern. The error says why the pattern is invalid.
+    pub(crate) fn add(&mut self, pattern: &str, load: Loader) -> Result<(), String> {
+        self.loaders.push((Template::parse(pattern)?, load));
+        Ok(())
+    }
+
+    /// Adds the function for the versions of a pattern. The error says what is invalid.
+    pub(crate) fn add_version(
+        &mut self,
+        pattern: &str,
+        every: Duration,
+        load: Loader,
+    ) -> Result<(), String> {
+        if !(SPACING..=Duration::from_hours(24)).contains(&every) {
+            return Err("the interval must be between 200 ms and 1 day".to_owned());
+        }
+        self.versions.push((Template::parse(pattern)?, load, every));
+        Ok(())
+    }
+
+    /// Adds the functions of a pattern so that they win over those that were added before. The error says what is invalid.
+    #[cfg(feature = "live")]
+    pub(crate) fn prefer(
+        &mut self,
+        pattern: &str,
+        load: Loader,
+        version: Option<(Duration, Loader)>,
+    ) -> Result<(), String> {
+        self.add(pattern, load)?;
+        self.loaders.rotate_right(1);
+        if let Some((every, version)) = version {
+            self.add_version(pattern, every, version)?;
+            self.versions.rotate_right(1);
+        }
+        Ok(())
+    }
+
+    /// Sets how many loads run at once. The error says what is invalid.
+    pub(crate) fn set_loads(&mut self, loads: usize) -> Result<(), String> {
+        if !(1..=10_000).contains(&loads) {
+            return Err("`state_loads` must be from 1 to 10,000".to_owned());
+        }
+        self.loads = loads;
+        self.permits = Arc::new(Semaphore::new(loads));
+        self.checks = Arc::new(Semaphore::new((loads / 2).max(1)));
+        Ok(())
+    }
+
+    /// Returns how often the version of a topic is checked, if it has a state.
+    pub(crate) fn interval(&self, topic: &TopicName) -> Option<Duration> {
+        self.loaders.iter().find(|(pattern, _)| pattern.matches(topic))?;
+        let own = self.versions.iter().find(|(pattern, ..)| pattern.matches(topic));
+        Some(own.map_or(CHECK_EVERY, |(.., every)| *every))
+    }
+
+    async fn turn(&self, share: &Arc<Semaphore>) -> Permits {
+        let acquire = |of: &Arc<Semaphore>| {
+            Arc::clone(of)
+                .acquire_owned()
+                .map(|permit| permit.expect("no semaphore is ever closed"))
+        };
+        [acquire(share).await, acquire(&self.permits).await]
+    }
+}
+
+/// The loads of a topic's state in the name of one client, whom the gate has admitted.
+pub(crate) struct ClientLoader<'a> {
+    pub(crate) hub: &'a Arc<Hub>,
+    pub(crate) requester: &'a Requester,
+    pub(crate) topic: &'a TopicName,
+    /// What the guard of an `App`'s channel has just allowed the client.
+    pub(crate) allowed: Option<&'a Arc<Allowed>>,
+}
+
+impl ClientLoader<'_> {
+    /// Returns the state as it is after this call began. Returns `None` if the client's turn has not come in time.
+    ///
+    /// # Errors
+    ///
+    /// The application refuses the client, or has failed.
+    pub(crate) async fn state(&self, need: LoadRequest) -> Option<Result<Loaded, Denial>> {
+        let Self { hub, topic, .. } = *self;
+        let states = &hub.gate().states;
+        let new = || {
+            let share = Arc::new(Semaphore::new((states.loads * 3 / 4).max(1)));
+            Arc::new(WaitingClients { asked: Mutex::new(0), last: Default::default(), share })
+        };
+        let crowd = Arc::clone(states.crowds.lock().entry(topic.clone()).or_insert_with(new));
+        // A crowd outlasts its last client for a moment, so that a steady trickle of clients is spaced, too.
+        let _leaving = OnDrop::new(|| {
+            let (hub, topic, crowd) = (Arc::clone(hub), topic.clone(), Arc::clone(&crowd));
+            self.hub.tasks().spawn(Span::current(), async move {
+                sleep(SPACING).await;
+                drop(crowd);
+                let mut crowds = hub.gate().states.crowds.lock();
+                if crowds.get(&topic).is_some_and(|crowd| Arc::strong_count(crowd) == 1) {
+                    crowds.remove(&topic);
+                }
+            });
+        });
+        let answer = self.answer(&crowd, need).await;
+        match &answer {
+            None => hub.incidents().note(Incident::StateLoads, topic, "a client must ask again"),
+            Some(Ok(loaded)) => self.note(loaded),
+            Some(Err(_)) => {}
+        }
+        Some(answer?.map_err(|denial| hub.gate().coded(topic, denial)))
+    }
+
+    /// Returns the version for a check, which is due `every` so often. `None` if the state has no versions.
+    ///
+    /// # Errors
+    ///
+    /// The application refuses the client, or has failed.
+    pub(crate) async fn version(&self, every: Duration) -> Result<Option<u64>, Denial> {
+        let states = &self.hub.gate().states;
+        let mut turn = pin!(states.turn(&states.checks));
+        let permits = match timeout(every.max(CHECK_EVERY), turn.as_mut()).await {
+            Ok(permits) => permits,
+            Err(_) => {
+                self.hub.incidents().note(Incident::StateChecks, self.topic, "its check is late");
+                turn.await
+            }
+        };
+        let loaded = self.call(permits, Rows::newest(0), false).await?;
+        self.note(&loaded);
+        Ok(loaded.version)
+    }
+
+    fn note(&self, loaded: &Loaded) {
+        if let Some(watch) = self.hub.gate().states.watched.lock().get_mut(self.topic) {
+            watch.served = watch.served.max(loaded.version.unwrap_or(0));
+            watch.is_unversioned = loaded.version.is_none();
+        }
+    }
+
+    async fn answer(
+        &self,
+        crowd: &WaitingClients,
+        need: LoadRequest,
+    ) -> Option<Result<Loaded, Denial>> {
+        let states = &self.hub.gate().states;
+        let end = clock::now() + WAIT_TIMEOUT;
+        let turn = || timeout_at(end.into(), states.turn(&crowd.share)).map(Result::ok);
+        let alone = |permits| {
+            self.call(permits, need.rows, true)
+                .map(|loaded| Some(loaded.map(|loaded| need.take(&loaded).unwrap_or(loaded))))
+        };
+        if need.rows.is_page() {
+            return alone(turn().await?).await;
+        }
+        let number = {
+            let mut asked = crowd.asked.lock();
+            *asked += 1;
+            *asked
+        };
+        let mut last = tokio::select! {
+            biased;
+            last = crowd.last.lock() => last,
+            permits = sleep(OVERTAKE_AFTER).then(|()| turn()) => return alone(permits?).await,
+        };
+        loop {
+            let known = last.loaded.as_ref().filter(|_| last.answers >= number);
+            if let Some(answer) = known.and_then(|known| need.take(known)) {
+                return Some(Ok(answer));
+            }
+            let is_whole = known.is_some() || need.known.is_none();
+            let is_private = last.loaded.as_ref().is_some_and(|loaded| loaded.is_private);
+            if is_whole && is_private || known.is_some_and(|known| known.rows.is_some()) {
+                drop(last);
+                return alone(turn().await?).await;
+            }
+            if let Some(next_at) = last.next_at.filter(|_| known.is_none()) {
+                sleep_until(next_at.into()).await;
+            }
+            let permits = turn().await?;
+            let answers = *crowd.asked.lock();
+            let next_at = clock::now() + SPACING;
+            let loaded = self.call(permits, need.rows, is_whole).await;
+            if !loaded.as_ref().is_err_and(Denial::is_final) {
+                last.next_at = Some(next_at);
+            }
+            let Ok(loaded) = loaded else { return Some(loaded) };
+            last.answers = answers;
+            last.loaded =
+                Some(Loaded { json: loaded.json.clone().filter(|_| !loaded.is_private), ..loaded });
+            if let Some(answer) = need.take(&loaded) {
+                return Some(Ok(answer));
+            }
+        }
+    }
+
+    /// Calls the application for a state. Unless `is_whole`, the function for versions will do.
+    async fn call(&self, permits: Permits, rows: Rows, is_whole: bool) -> Result<Loaded, Denial> {
+        let Self { hub, requester, topic, allowed } = *self;
+        let states = &hub.gate().states;
+        let cheap =
+            states.versions.iter().filter(|_| !is_whole).map(|(pattern, load, _)| (pattern, load));
+        let whole = states.loaders.iter().map(|(pattern, load)| (pattern, load));
+        let found = cheap
+            .chain(whole)
+            .find_map(|(pattern, load)| Some((pattern.params(topic)?, Arc::clone(load))));
+        let (params, load) = found.ok_or_else(|| Denial::new(RefusalCause::Guard, NO_STATE))?;
+        let access = Access::new(requester.clone(), topic.clone(), params, false);
+        let access = access.for_load(rows, allowed.cloned());
+        let (sender, result) = oneshot::channel();
+        let tasks = hub.tasks().clone();
+        hub.tasks().spawn(Span::current(), async move {
+            let loading = AssertUnwindSafe(async { load(access).await }).catch_unwind();
+            if let Some(Ok(loaded)) = tasks.until_cancelled(timeout(ABANDON_AFTER, loading)).await {
+                let _ = sender.send(loaded); // The client may be gone.
+            }
+            drop(permits);
+        });
+        let error = match timeout(LOAD_TIMEOUT, result).await.ok().and_then(Result::ok) {
+            Some(Ok(Ok(loaded))) => return Ok(loaded),
+            Some(Ok(Err(close))) => {
+                let denial = Denial::of_error(close);
+                let Some(fault) = denial.fault() else { return Err(denial) };
+                fault.to_owned()
+            }
+            Some(Err(panic)) => format!("it panicked: {}", message_of(&*panic)),
+            None => format!("it did not answer within {LOAD_TIMEOUT:?}"),
+        };
+        hub.incidents().note(Incident::State, topic, error);
+        Err(Denial::for_now(
+            RefusalCause::GuardFailed,
+            "the state could not be loaded: see the node's log",
+        ))
+    }
+}
+
+impl LoadRequest {
+    /// Returns the answer to this need, if a load has it.
+    fn take(self, loaded: &Loaded) -> Option<Loaded> {
+        if self.known.is_some() && self.known == loaded.version {
+            return Some(Loaded { json: None, ..*loaded });
+        }
+        (loaded.json.is_some() && loaded.rows.is_none_or(|rows| rows == self.rows))
+            .then(|| loaded.clone())
+    }
+}

@@ -1,0 +1,136 @@
+//! The conditions for a node to start: loading its store, and waiting until the licence allows it to be
+//! active.
+
+use std::{
+    path::PathBuf,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use tokio::time::timeout;
+use tracing::{Span, debug, info, warn};
+
+use super::{Node, StartError};
+use crate::{
+    base::{OnDrop, Tasks, clock, logging},
+    hub::{Hub, StoreWriter},
+    proto::Core,
+    store::{Directory, DiskStore, Loaded, OpenError, Recovered, licenses, recover},
+};
+
+/// How long a starting node waits to catch up with its peers.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A store that was opened, and whose content was loaded.
+pub(super) struct LoadedStore {
+    store: DiskStore<Directory>,
+    recovered: Recovered,
+    path: PathBuf,
+    /// The tokens of the licences that it has kept.
+    pub(super) licenses: String,
+}
+
+impl LoadedStore {
+    /// Opens the store at `path`, and loads its content into a new hub.
+    pub(super) async fn open(
+        path: PathBuf,
+        cluster: &str,
+        hub: &Arc<Hub>,
+        span: &Span,
+    ) -> Result<Self, StartError> {
+        let hub = Arc::clone(hub);
+        let cluster = cluster.to_owned();
+        let span = span.clone();
+        let dir = path.clone();
+        let opening = tokio::task::spawn_blocking(logging::guard_thread(move || {
+            let _span = span.enter();
+            let directory = Directory::open(&dir, &cluster)?;
+            let recovered = hub.with(|core, now| load(&directory, core, now))?;
+            let store = DiskStore::new(directory, hub.id())?;
+            log_recovery(&recovered);
+            let licenses = licenses::read(&dir)?;
+            Ok(Self { store, recovered, path: dir, licenses })
+        }));
+        let opened = opening.await.map_err(std::io::Error::other).map_err(OpenError::Io);
+        let opened: Result<Self, OpenError> = opened.and_then(|opened| opened);
+        opened.map_err(|source| StartError::Store { path, source: Box::new(source) })
+    }
+
+    /// Starts writing every later change of the hub to the store.
+    pub(super) fn begin(self, hub: &Arc<Hub>, span: &Span) -> Result<(), StartError> {
+        let Self { store, recovered, path, .. } = self;
+        let store_writer = StoreWriter::start(hub, store, recovered, span.clone());
+        let failed = |source| StartError::Store { path, source: Box::new(source) };
+        hub.set_store_writer(store_writer.map_err(failed)?);
+        Ok(())
+    }
+}
+
+fn load(directory: &Directory, core: &mut Core, now: Instant) -> std::io::Result<Recovered> {
+    let recovered = recover(directory, |loaded| match loaded {
+        Loaded::Checkpoint(parts) => {
+            core.load_checkpoint(parts, now);
+            true
+        }
+        Loaded::Record(frame) => core.load(frame, now),
+    })?;
+    core.finish_loading(clock::now()); // Loading takes its time.
+    Ok(recovered)
+}
+
+fn log_recovery(recovered: &Recovered) {
+    let Recovered { records, unfit, cuts } = recovered;
+    info!(records, "loaded the store");
+    // A full disk leaves empty files behind.
+    for cut in cuts.iter().filter(|cut| cut.bytes > 0) {
+        warn!(%cut, "a store file is damaged or incomplete, and was read up to its last good record");
+    }
+    if *unfit > 0 {
+        warn!("skipped {unfit} store records that depend on lost ones; other nodes may have them");
+    }
+}
+
+/// Waits until the node may serve clients. Shuts the node down if the licence does not allow it to be active.
+pub(super) async fn begin(node: &Node) -> Result<(), StartError> {
+    let hub = Arc::clone(&node.inner.hub);
+    node.inner.hub.tasks().spawn(Span::current(), async move { hub.watch_catching_up().await });
+    node.take_seat().await?;
+    node.follow_urls();
+    catch_up(&node.inner.hub).await;
+    #[cfg(feature = "grpc")]
+    hold_grpc_health(node).await;
+    #[cfg(any(feature = "nats", feature = "redis"))]
+    node.start_bridges().await;
+    Ok(())
+}
+
+/// Waits until this node has caught up with its peers, for [`CATCH_UP_TIMEOUT`] at most. The gate lets
+/// clients wait for longer.
+async fn catch_up(hub: &Hub) {
+    let caught_up = hub.until(|core| !core.is_restoring() && core.is_caught_up());
+    if timeout(CATCH_UP_TIMEOUT, caught_up).await.is_err() {
+        debug!("timed out catching up with peers; the node starts anyway");
+    }
+}
+
+/// Lets gRPC's check of health say `NOT_SERVING` while the node has no seat, and until it has found its cluster and has
+/// caught up.
+#[cfg(feature = "grpc")]
+pub(super) async fn hold_grpc_health(node: &Node) {
+    let hub = Arc::clone(&node.inner.hub);
+    let grpc = Arc::clone(&node.inner.grpc);
+    let is_ready = hub.why_starting().is_none();
+    grpc.set_serving(is_ready && hub.turned_away().is_none()).await;
+    if is_ready || hub.join_status().lacking_seat().is_some() {
+        return;
+    }
+    node.inner.hub.tasks().spawn(Span::current(), async move {
+        let is_ready = hub.until_ready(Duration::MAX).await.is_none();
+        grpc.set_serving(is_ready && hub.turned_away().is_none()).await;
+    });
+}
+
+/// Returns a guard that stops the tasks of a node whose start fails or is dropped.
+pub(super) fn cancel_on_drop(tasks: Tasks) -> OnDrop<impl FnOnce()> {
+    OnDrop::new(move || tasks.cancel())
+}

@@ -1,0 +1,216 @@
+//! Decisions of an operator for the whole cluster: to withdraw messages, to close and open topics, to
+//! make clients connect again, and to take their access away.
+
+use std::time::Instant;
+
+use super::{
+    AttachmentKey, Core, CoreEvent, Ended, Memberships, Refused, SessionEnd,
+    reading::final_messages::unconfirmed_news,
+};
+use crate::{
+    id::{MessageId, NodeId, SessionId, TopicName},
+    proto::{
+        CloseReason, Detachment, Dismissal, Dismissed, Op, Recipients, SessionRecord, TopicKey,
+        replication::records::RESUMED, sessions::dismissal::Consequence,
+    },
+};
+
+impl Core {
+    /// Withdraws a message from those sessions in `from` that have not received it yet.
+    ///
+    /// # Errors
+    ///
+    /// [`Refused`]: nothing changed. Only a node that still keeps the message can withdraw it.
+    pub fn withdraw(
+        &mut self,
+        topic: &TopicName,
+        id: MessageId,
+        from: Recipients,
+        now: Instant,
+    ) -> Result<(), Refused> {
+        self.check_staying()?;
+        let log = self.replica.topics().by_name(topic).map(|topic| &topic.log);
+        let withdrawal = log.and_then(|log| log.withdrawal(id, &from)).ok_or(Refused::NoMessage)?;
+        if withdrawal.named > Recipients::MAX_NAMED {
+            return Err(Refused::TooManyRecipients { named: withdrawal.named });
+        }
+        if withdrawal.is_news {
+            self.commit(Op::Withdrawn { topic: topic.clone(), id, from }, now);
+        }
+        Ok(())
+    }
+
+    /// Closes a topic, or opens it again. Harmless if it is in that state already.
+    ///
+    /// # Errors
+    ///
+    /// [`Refused`]: nothing changed.
+    pub fn set_closed(
+        &mut self,
+        topic: &TopicName,
+        is_closed: bool,
+        now: Instant,
+    ) -> Result<(), Refused> {
+        self.check_staying()?;
+        let closures = self.replica.closures();
+        if closures.are_closed(topic) == is_closed {
+            return Ok(());
+        }
+        let before = closures.get(topic);
+        if before.is_none() && !closures.have_room() {
+            return Err(Refused::TooManyClosed);
+        }
+        let turn = before.map_or(0, |closure| closure.turn.saturating_add(1));
+        self.commit(Op::TopicClosure { topic: topic.clone(), turn, is_closed }, now);
+        Ok(())
+    }
+
+    /// Ends the connections of a topic's sessions on all nodes, so that their clients connect again. For the
+    /// private topic of a session, this is the connection of that session.
+    ///
+    /// # Errors
+    ///
+    /// [`Refused`]: nothing happened.
+    pub fn resume(&mut self, topic: &TopicName, now: Instant) -> Result<(), Refused> {
+        self.check_staying()?;
+        let session = topic.private_session();
+        if session.is_some_and(|session| self.replica.session(session).is_none()) {
+            return Err(Refused::NoSession);
+        }
+        self.commit(Op::Resumed { topic: topic.clone() }, now);
+        self.update_record(&format!("{RESUMED}{topic}").into(), None, now);
+        Ok(())
+    }
+
+    /// Takes access away on all nodes.
+    ///
+    /// # Errors
+    ///
+    /// [`Refused`]: nothing happened.
+    pub fn dismiss(&mut self, dismissal: Dismissal, now: Instant) -> Result<(), Refused> {
+        self.check_staying()?;
+        // The leaves come first, so that the owners of these sessions do not end the channels a second time.
+        for (session, consequence) in dismissal.consequences(&self.replica) {
+            if let Consequence::Leaves(topic) = consequence {
+                Memberships::of(self, session).leave(topic, &dismissal.close.reason, now)?;
+            }
+        }
+        let record = dismissal.record();
+        self.commit(Op::Dismissed(dismissal), now);
+        if let Some(name) = record {
+            self.update_record(&name.into(), None, now);
+        }
+        Ok(())
+    }
+
+    /// Carries a dismissal out for this node's sessions. The node that decided it does so for all that it knows,
+    /// because their owners may be dead, or of an earlier version.
+    pub(super) fn handle_dismissal(&mut self, dismissal: Dismissal, by: NodeId, now: Instant) {
+        // A node that catches up must not deliver this node's later messages before it has the dismissal.
+        if matches!(dismissal.whom, Dismissed::Person { .. }) && !self.replica.is_retired(by) {
+            self.follow_journal(by, self.replica.applied().get(by), now);
+        }
+        let mut attachments = Vec::new();
+        let mut ending = Vec::new();
+        for (session, consequence) in dismissal.consequences(&self.replica) {
+            if matches!(consequence, Consequence::Ends) {
+                let (close, news) = (dismissal.close.clone(), unconfirmed_news(self, session));
+                self.queues.push(CoreEvent::Dismissing { session, close, news });
+            }
+            if by != self.id && self.replica.owner(session) != Some(self.id) {
+                continue;
+            }
+            match consequence {
+                Consequence::Ends => {
+                    attachments.extend(self.attachment_of(session));
+                    ending.push(session);
+                }
+                // This fails only if the node is leaving. The deciding node has then done it.
+                Consequence::Leaves(topic) => {
+                    _ = Memberships::of(self, session).leave(topic, &dismissal.close.reason, now);
+                }
+            }
+        }
+        // Before the closes, which would end the attachments with a general reason.
+        self.queues.push(CoreEvent::Dismissed { dismissal, attachments });
+        for session in ending {
+            SessionEnd::of(self, session).begin(now);
+        }
+    }
+
+    /// Ends the local connections of a topic's sessions.
+    pub(super) fn handle_resumed(&mut self, topic: &TopicName, now: Instant) {
+        let open = self.replica.topics().by_name(topic);
+        let sessions: Vec<_> = match topic.private_session() {
+            Some(session) => vec![session],
+            None => open.into_iter().flat_map(|topic| topic.members.keys().copied()).collect(),
+        };
+        for session in sessions {
+            let Some(key) = self.attachment_of(session) else { continue };
+            if self.attachments.get(key).is_some_and(|attachment| attachment.is_sent_off) {
+                self.queues.push(CoreEvent::AttachmentEnded { key, why: Ended::Resumed });
+            } else {
+                self.ask_to_reconnect(key, now);
+            }
+        }
+    }
+
+    /// Ends an attachment, and asks its client to connect again. Harmless if it has ended.
+    pub(super) fn ask_to_reconnect(&mut self, key: AttachmentKey, now: Instant) {
+        if self.session_of(key).is_some() {
+            self.detach(key, Detachment::Resumed, self.limits.session_kept, now);
+            self.queues.push(CoreEvent::AttachmentEnded { key, why: Ended::Resumed });
+        }
+    }
+
+    /// Makes the sessions of this node leave all closed topics.
+    pub(super) fn leave_closed(&mut self, now: Instant) {
+        let topics = self.replica.topics();
+        let closed = self.replica.closures().closed().filter_map(|name| topics.find(name));
+        let closed: Vec<_> = closed.collect();
+        for topic in closed {
+            self.empty(topic, now);
+        }
+    }
+
+    /// Makes the sessions of this node leave a topic.
+    fn empty(&mut self, topic: TopicKey, now: Instant) {
+        let topic = self.replica.topics().get(topic);
+        let staying = topic.members.iter().filter(|(_, member)| member.until.is_none());
+        let is_own = |id: &SessionId| {
+            self.replica.session(*id).is_some_and(|session| session.claim.node == self.id)
+        };
+        let own: Vec<_> = staying.map(|(&id, _)| id).filter(is_own).collect();
+        let name = topic.name.clone();
+        for session in own {
+            let until = self.replica.applied().clone();
+            let mut memberships = Memberships::of(self, session);
+            // A session that has ended meanwhile has nothing to leave.
+            _ = memberships.leave_at(&name, until, "the topic is closed", now);
+        }
+    }
+
+    /// Returns whether a topic is closed.
+    pub fn is_closed(&self, topic: &TopicName) -> bool {
+        self.replica.closures().are_closed(topic)
+    }
+}
+
+/// Asks all clients of a node to connect again, so that they pass the guards. It has missed dismissals, and no peer
+/// remembers whose.
+pub(super) fn reconnect_all(core: &mut Core, now: Instant) {
+    for key in core.attachments.keys() {
+        core.ask_to_reconnect(key, now);
+    }
+    core.queues.push(CoreEvent::DismissalsMissed);
+}
+
+/// Reports the dismissal that has ended a session whose client is connected here. A snapshot brings only its record.
+pub(super) fn report_dismissal(core: &mut Core, session: &SessionRecord, reason: CloseReason) {
+    let attachment = core.attachment_of(session.id);
+    if attachment.is_some()
+        && let Some((dismissal, at)) = Dismissal::latest_of(session, reason, core.replica.records())
+    {
+        core.queues.push(CoreEvent::DismissedBefore { dismissal, at, attachment });
+    }
+}

@@ -1,0 +1,149 @@
+//! Keeps a node's [`SyncState`](crate::proto::replication::sync_state) up to date, and acts when it changes.
+
+use std::time::{Duration, Instant};
+
+use super::Core;
+#[cfg(feature = "node")]
+use crate::proto::{Position, Search, Stage, replication::sync_state::startup::StartupFacts};
+use crate::{
+    id::MessageId,
+    proto::replication::sync_state::{Awaited, Freshness},
+};
+
+impl Core {
+    /// Notes that this node runs. If it stood still, asks its peers for an answer before it acts for the cluster.
+    pub(super) fn check_pause(&mut self, now: Instant) {
+        if let Some(pause) = self.sync.handle_awake(!self.peers.liveness.is_alone(), now) {
+            handle_pause(self, pause, now);
+        }
+        tell_ledger(self, now);
+        let Some(awaited) = self.sync.awaited() else { return };
+        let is_over = match awaited {
+            Awaited::Answers(asked) => have_answered(self, asked),
+            Awaited::Peers => !self.peers.liveness.is_alone() && self.is_caught_up(),
+        };
+        if self.sync.poll_caught_up(is_over && self.restoring.is_none(), now) {
+            let has_asked = matches!(awaited, Awaited::Answers(_));
+            if has_asked && self.peers.iter().all(|(_, peer)| !peer.linked) {
+                self.exclusives.outdate();
+            }
+            review_duties(self, now);
+        }
+    }
+}
+
+/// Returns how far a node can trust what it knows.
+pub(super) fn freshness(core: &Core, now: Instant) -> Freshness {
+    core.sync.freshness(&core.peers.liveness, &core.replica, now)
+}
+
+/// Lets the ledger know whether its node has heard who has read the messages that it evicts.
+pub(super) fn tell_ledger(core: &mut Core, now: Instant) {
+    core.replica.topics_mut().ledger.is_behind = freshness(core, now) != Freshness::Current;
+}
+
+/// Returns whether a node has stood still, and is still fetching what its peers did meanwhile.
+#[cfg(feature = "node")]
+pub(crate) fn is_returning(core: &Core, now: Instant) -> bool {
+    core.sync.is_returning(&core.peers.liveness, &core.replica, now)
+}
+
+/// Returns whether a node may still hear of a session that its peers had when they had stored `heard_of`.
+#[cfg(feature = "node")]
+pub(crate) fn may_lack_sessions(core: &Core, heard_of: &Position, now: Instant) -> bool {
+    let mut coming = heard_of.iter().filter(|&(origin, _)| core.is_linked(origin));
+    coming.any(|(origin, next)| core.replica.applied().get(origin) < next)
+        || core.is_restoring()
+        || core.sync.is_waking(now)
+        || is_returning(core, now)
+}
+
+/// Returns whether a node may act on a lease.
+pub(super) fn may_act(core: &Core, now: Instant) -> bool {
+    freshness(core, now) > Freshness::Behind
+}
+
+/// Takes the time in which a node did not run out of its timeouts, and asks its peers what it has missed.
+fn handle_pause(core: &mut Core, pause: Duration, now: Instant) {
+    core.deadlines.postpone_all(pause);
+    core.waits.handle_pause(pause, now);
+    core.replica.note_pause();
+    let asked = ask_peers(core, now);
+    core.sync.wait_for(Awaited::Answers(asked), now);
+    review_duties(core, now);
+}
+
+fn review_duties(core: &mut Core, now: Instant) {
+    core.check_exclusives(now);
+    core.subscriptions.wake_all();
+}
+
+/// Returns how far a node is that has just started. The driver calls this until it is done.
+#[cfg(feature = "node")]
+pub(crate) fn advance_startup(core: &mut Core, search: Search, now: Instant) -> Stage {
+    let known = StartupFacts {
+        applied: core.replica.known().clone(),
+        peers: linked_peers(core).count(),
+        heard_of: core.heard_of(),
+        is_restoring: core.is_restoring(),
+        search,
+    };
+    let was_waiting = core.sync.is_waiting();
+    let stage = core.sync.startup.advance(&known, now);
+    if core.sync.is_waiting() != was_waiting {
+        review_duties(core, now);
+    }
+    stage
+}
+
+/// Commits an operation that changes nothing, but that peers confirm at once. Returns its id.
+pub(crate) fn ask_peers(core: &mut Core, now: Instant) -> MessageId {
+    let asked = MessageId::new(core.id, core.replica.applied().get(core.id));
+    core.update_record(&"awake".into(), None, now);
+    asked
+}
+
+/// Returns whether a node has peers, all have confirmed `asked`, and it has what they did before.
+pub(crate) fn have_answered(core: &Core, asked: MessageId) -> bool {
+    !core.peers.liveness.is_alone() && core.peers.have_answered(asked, core.replica.applied())
+}
+
+/// Returns, for each linked peer, how many bytes of a snapshot have arrived from it.
+#[cfg(feature = "node")]
+pub(crate) fn linked_peers(core: &Core) -> impl Iterator<Item = usize> {
+    let linked = core.peers.iter().filter(|(_, peer)| peer.linked && !peer.unreachable);
+    linked.map(|(_, peer)| peer.arriving.as_ref().map_or(0, |snapshot| snapshot.kept_bytes()))
+}
+
+/// Returns whether a node has no link, although a peer may be alive: it counts as live, or went silent a short while ago.
+#[cfg(feature = "node")]
+pub(crate) fn is_cut_off(core: &Core, now: Instant) -> bool {
+    let liveness = &core.peers.liveness;
+    let is_recent = |&node: &_| !liveness.is_dead_for(node, core.limits.dead_kept, now);
+    linked_peers(core).next().is_none()
+        && (!liveness.is_alone() || liveness.silent.iter().any(is_recent))
+}
+
+/// Returns the dead nodes that have not said goodbye.
+#[cfg(feature = "node")]
+pub(crate) fn vanished(core: &Core) -> impl Iterator<Item = crate::id::NodeId> {
+    core.peers.liveness.silent.iter().copied()
+}
+
+/// Notes that a dead node will not return. Gossip may report a node's death although that has said goodbye.
+#[cfg(feature = "node")]
+pub(crate) fn note_gone(core: &mut Core, node: crate::id::NodeId) {
+    core.peers.liveness.silent.remove(&node);
+    core.sync.minority.handle_gone(node);
+}
+
+/// Returns how many kept messages and open pushes no peer is known to have, not even a silent one.
+#[cfg(feature = "node")]
+pub(crate) fn unshared(core: &Core) -> usize {
+    let is_unshared = |id| !core.peers.iter().any(|(_, peer)| peer.have.covers(id));
+    let entries = core.replica.topics().iter().flat_map(|(_, topic)| topic.log.iter());
+    let messages = entries.filter(|entry| !entry.is_past).map(|entry| entry.id);
+    let inboxes = core.replica.shared().values().map(|known| &known.inbox);
+    let pushes = inboxes.flat_map(|inbox| inbox.open()).map(|push| push.id);
+    messages.chain(pushes).filter(|&id| is_unshared(id)).count()
+}

@@ -1,0 +1,240 @@
+//! [`PushScheduler`]: when this node may run the pushes of one session.
+//!
+//! The pushes for handlers run one at a time in the whole cluster. A client's requests about its channels have a queue
+//! of their own, so that no handler delays them. [`PushScheduler::may_begin`] decides for both, and [`PushScheduler::advance`] ends each wait.
+#![cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node has channels"))]
+
+use std::time::Instant;
+
+use crate::{
+    id::{MessageId, PushKey, SessionId},
+    message::Message,
+    proto::{
+        Core, CoreEvent, Op, OpenPush, Parting,
+        core::{SessionEnd, pauses::freshness},
+        pushing::{
+            fence::{Fence, Missing},
+            runner::Runner,
+        },
+        replication::sync_state::Freshness,
+    },
+};
+
+/// The open pushes of one session.
+#[derive(Debug)]
+pub(crate) struct PushScheduler<'a> {
+    core: &'a mut Core,
+    session: SessionId,
+}
+
+impl<'a> PushScheduler<'a> {
+    pub(crate) fn of(core: &'a mut Core, session: SessionId) -> Self {
+        Self { core, session }
+    }
+
+    /// See [`Core::begin_push`].
+    pub(in crate::proto::core) fn begin(&mut self, now: Instant) -> Option<(PushKey, Message)> {
+        self.take(false, now)
+    }
+
+    /// Returns the client's next request about its channels, and marks it as begun.
+    pub(crate) fn begin_request(&mut self, now: Instant) -> Option<(PushKey, Message)> {
+        self.take(true, now)
+    }
+
+    /// Leaves a push that this node has begun to whichever node owns the session.
+    pub(crate) fn resign(&mut self, key: &PushKey, now: Instant) {
+        let Self { core, session } = self;
+        if let Some(runner) = core.replica.take_runner(*session, key)
+            && !core.leaving
+        {
+            core.commit(Op::Handled { session: *session, key: runner.resignation() }, now);
+        }
+    }
+
+    /// Looks at the next waits that are due.
+    pub(in crate::proto::core) fn advance_due(core: &mut Core, now: Instant) {
+        for _ in 0..core.limits.at_once.get() {
+            let Some(session) = core.waits.pop_due(now) else { return };
+            PushScheduler::of(core, session).advance(now);
+        }
+    }
+
+    /// Goes on with a session that waits, as far as it can.
+    pub(in crate::proto::core) fn advance(&mut self, now: Instant) {
+        let Self { core, session } = self;
+        if core.sync.has_unnoticed_pause(now) {
+            core.check_pause(now); // A pause must not count as a wait for an answer.
+        }
+        let claim = core.replica.session(*session).map(|known| known.claim);
+        let Some(claim) = claim.filter(|claim| claim.node == core.id) else { return };
+        let Some(wait) = core.waits.get(*session) else { return };
+        if wait.fence.is_none() && wait.running.has_lost_runner(&core.peers.liveness) {
+            return self.raise_fence(now);
+        }
+        let was_asking = core.is_asking(*session);
+        let passed = core.waits.advance(*session, claim, &mut core.peers, &core.replica, now);
+        if passed.is_some() || was_asking && !core.is_asking(*session) {
+            core.attachments.wake_session(*session);
+            core.queues.note_news();
+        }
+        let is_over = core.waits.get(*session).is_none();
+        if let Some(fence) = &passed {
+            self.pass(fence, now);
+        }
+        if passed.is_some() || is_over {
+            self.announce();
+            self.handle_progress(now);
+        }
+    }
+
+    /// Lets the client push again, or ends the session, if either has waited for a push to be handled.
+    pub(in crate::proto::core) fn handle_progress(&mut self, now: Instant) {
+        let Self { core, session } = self;
+        core.pushes.handle_room(*session, &mut core.attachments);
+        if let Some(reason) = core.pushes.close_reason(*session) {
+            core.close_when_idle(*session, reason, now);
+        }
+    }
+
+    /// Handles a push that any node has accepted.
+    pub(in crate::proto::core) fn handle_accepted(&mut self, key: &PushKey, now: Instant) {
+        let Self { core, session } = self;
+        let is_foreign = |push: &OpenPush| push.id.origin != core.id;
+        if core.replica.open_push(*session, key).is_some_and(is_foreign)
+            && core.replica.owner(*session) == Some(core.id)
+            && !core.is_taking_over(*session)
+        {
+            self.raise_fence(now); // That node has believed that it owns the session, and may run the push.
+        }
+        self.report(key);
+    }
+
+    /// Reports an open push: to a caller that waits for it as an answer, and to the session's owner.
+    fn report(&mut self, key: &PushKey) {
+        let Self { core, session } = self;
+        let Some(push) = core.replica.open_push(*session, key) else { return };
+        if key.answered().is_some() {
+            core.pushes.note_answer(*session, key.clone(), push.message.clone());
+        }
+        if let Some(known) = core.replica.session(*session)
+            && known.claim.node == core.id
+            && !core.is_taking_over(*session)
+        {
+            let session = known.clone();
+            core.queues.push(if push.is_request() {
+                CoreEvent::Requested { session }
+            } else {
+                CoreEvent::Pushed { session }
+            });
+        }
+    }
+
+    /// Returns whether other nodes may have run a session's pushes without this one knowing. That is so while this node is
+    /// not [current](Freshness), until all peers have answered for that session.
+    pub(in crate::proto::core) fn is_in_doubt(&mut self, now: Instant) -> bool {
+        if freshness(self.core, now) == Freshness::Current {
+            return false;
+        }
+        self.core.check_pause(now); // No answer from before a pause counts.
+        !self.core.waits.confirmed.contains(&self.session)
+    }
+
+    /// Raises the fence if this node is [in doubt](Self::is_in_doubt).
+    pub(in crate::proto::core) fn ask_if_in_doubt(&mut self, now: Instant) {
+        if !self.core.is_taking_over(self.session) && self.is_in_doubt(now) {
+            self.raise_fence(now);
+        }
+    }
+
+    /// Returns whether a handler has asked in vain for a push of a session, which still waits.
+    pub(crate) fn are_held(core: &Core, session: SessionId) -> bool {
+        core.waits.get(session).is_some_and(|wait| wait.is_held)
+    }
+
+    /// Returns whether any session waits for another node.
+    pub(crate) fn any_waits(core: &Core) -> bool {
+        !core.waits.is_empty()
+    }
+
+    /// Takes what pushes have waited for too long, if they have since the last call.
+    pub(crate) fn take_overdue(core: &mut Core) -> Option<Missing> {
+        core.waits.overdue.take()
+    }
+
+    /// Lets this node begin no further push that a peer could run instead, because it is about to shut down.
+    pub(crate) fn stop(core: &mut Core) {
+        core.pushes.is_stopped = true;
+    }
+
+    /// Returns the last open push for a handler that the client has sent before the request `key`.
+    pub(crate) fn last_before(core: &Core, session: SessionId, key: &PushKey) -> Option<PushKey> {
+        let earlier = core.replica.inbox(session)?.open().take_while(|push| push.key != *key);
+        earlier.filter(|push| !push.is_request()).last().map(|push| push.key.clone())
+    }
+
+    /// The rule: this node owns the session, stays, and has passed the fence. A handler also waits for other nodes' runs.
+    fn may_begin(&mut self, is_request: bool, now: Instant) -> bool {
+        let Self { core, session } = self;
+        let is_stopping = core.pushes.is_stopped && !is_request && !core.peers.linked().is_empty();
+        if core.replica.owner(*session) != Some(core.id) || core.leaving || is_stopping {
+            return false;
+        }
+        self.ask_if_in_doubt(now);
+        let Some(wait) = self.core.waits.get_mut(self.session) else { return true };
+        wait.is_held |= !is_request;
+        is_request && wait.fence.is_none()
+    }
+
+    /// Gives up the right to run the session's pushes, until all peers have answered.
+    pub(super) fn raise_fence(&mut self, now: Instant) {
+        self.core.replica.note_work(self.session);
+        self.core.waits.raise(self.session, &self.core.peers, now);
+        self.advance(now);
+    }
+
+    fn take(&mut self, is_request: bool, now: Instant) -> Option<(PushKey, Message)> {
+        if !self.may_begin(is_request, now) {
+            return None;
+        }
+        let Self { core, session } = self;
+        let runner = Runner(MessageId::new(core.id, core.replica.applied().get(core.id)));
+        let OpenPush { key, id, message, .. } =
+            core.replica.begin_push(*session, runner, is_request)?.clone();
+        // Peers must apply the push before its effects, or they could not record those effects.
+        if !core.replica.is_retired(id.origin) {
+            core.follow_journal(id.origin, id.seq.next(), now);
+        }
+        core.follow_handled(*session, now);
+        Some((key, message))
+    }
+
+    /// Orders this node's next operations after those of the earlier owners.
+    fn pass(&mut self, fence: &Fence, now: Instant) {
+        if fence.handed_over_by().is_none() && self.is_in_doubt(now) {
+            self.core.waits.confirmed.insert(self.session);
+        }
+        let Self { core, session } = self;
+        if fence.handed_over_by().is_some() {
+            core.attachments.note_parting(*session, Parting::Whole);
+        }
+        let mut followed = fence.awaited.clone();
+        followed.meet(core.replica.applied());
+        if let Some(last_owner) = fence.last_owner {
+            followed.advance(last_owner, core.replica.applied().get(last_owner));
+        }
+        for (origin, next) in followed.iter() {
+            core.follow_journal(origin, next, now);
+        }
+        SessionEnd::of(core, *session).check(now);
+    }
+
+    /// Reports all open pushes again.
+    fn announce(&mut self) {
+        let inbox = self.core.replica.inbox(self.session).into_iter();
+        let open = inbox.flat_map(|inbox| inbox.open().map(|push| push.key.clone()));
+        for key in open.collect::<Vec<_>>() {
+            self.report(&key);
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! [`DelayedConfirmation`]: when a client may leave messages unconfirmed for some seconds.
+//!
+//! A confirmation costs a client and its node more than the message. So a client that skips duplicates by itself is
+//! asked for one only now and then. It is asked promptly whenever somebody could notice the difference:
+//!
+//! - A receipt waits for a message of one of its topics, on any node. A peer of an earlier version does not say so.
+//! - One of its topics, or the memory of all topics, begins to fill.
+//! - A message could expire before a client that has lost its connection is back, which would look like a gap.
+//! - It has got a message for its session alone or a gap, or is leaving a topic.
+#![cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node has clients"))]
+
+use std::time::Duration;
+
+use crate::{
+    id::{MessageId, NodeId, TopicName},
+    proto::{AttachmentKey, Batch, Core, TopicKey, WatchKey, wire::Encoded},
+};
+
+/// How much longer than a session its unread messages must be kept. It covers noticing a dead connection.
+const MARGIN: Duration = Duration::from_secs(90);
+
+/// For how many topics a peer's receipts are known. Beyond that, all topics count as awaited until its next link.
+const MAX_AWAITED: usize = 1 << 20;
+
+/// The rules for patient clients.
+#[derive(Debug)]
+pub(crate) struct DelayedConfirmation;
+
+impl DelayedConfirmation {
+    /// Makes an attachment patient. Its batches then say when it must be [hurried](Batch::hurry).
+    pub(crate) fn allow(core: &mut Core, key: AttachmentKey) {
+        if let Some(attachment) = core.attachments.get_mut(key) {
+            attachment.allow_patience();
+        }
+    }
+
+    /// Watches a message until it is settled, and lets all nodes hurry its recipients.
+    pub(crate) fn await_settled(core: &mut Core, id: MessageId) -> WatchKey {
+        let key = core.watch_settled(id);
+        if let Some(topic) = core.watches.insist(key, core.replica.topics()) {
+            Self::tell_peers(core, &topic, true);
+            Self::wake(core, &topic);
+        }
+        key
+    }
+
+    /// Tells the peers for which topics no receipt waits any more.
+    pub(in crate::proto::core) fn relax(core: &mut Core) {
+        for topic in core.watches.take_unawaited() {
+            Self::tell_peers(core, &topic, false);
+        }
+    }
+
+    pub(in crate::proto::core) fn handle_link_up(core: &mut Core, peer: NodeId) {
+        core.peers.push_control(peer, Encoded::awaits(None, false));
+        for topic in core.watches.awaited.keys() {
+            core.peers.push_control(peer, Encoded::awaits(Some(topic), true));
+        }
+    }
+
+    /// Handles [`Frame::Awaits`](crate::proto::wire::Frame::Awaits).
+    pub(in crate::proto::core) fn handle_awaits(
+        core: &mut Core,
+        peer: NodeId,
+        topic: Option<TopicName>,
+        is_awaited: bool,
+    ) {
+        let Some(peer) = core.peers.get_mut(peer) else { return };
+        match (topic, &mut peer.awaits) {
+            (None, awaits) => *awaits = Some(Default::default()),
+            (Some(topic), Some(awaits)) if !is_awaited => drop(awaits.remove(&topic)),
+            (Some(topic), Some(awaits)) if awaits.len() < MAX_AWAITED => {
+                awaits.insert(topic.clone());
+                Self::wake(core, &topic);
+            }
+            (Some(_), awaits) => *awaits = None,
+        }
+    }
+
+    /// Returns whether an attachment that has just read `batch` must be hurried. That happens once for each mark.
+    pub(in crate::proto::core) fn ends(core: &mut Core, key: AttachmentKey, batch: &Batch) -> bool {
+        let is_due = core.attachments.get(key).is_some_and(|attachment| {
+            attachment.is_patient()
+                && (!batch.gaps.is_empty()
+                    || batch.entries.iter().any(|entry| entry.topic().private_session().is_some())
+                    || attachment.is_leaving_any()
+                    || Self::are_urgent(core, attachment.topics()))
+        });
+        is_due && core.attachments.get_mut(key).is_some_and(|attachment| attachment.hurry())
+    }
+
+    /// Returns whether the readers of any of these topics must confirm promptly.
+    pub(in crate::proto::core) fn are_urgent(
+        core: &Core,
+        mut keys: impl Iterator<Item = TopicKey>,
+    ) -> bool {
+        let Core { limits, watches, peers, .. } = core;
+        let topics = core.replica.topics();
+        let is_awaited = |name| {
+            let mut linked = peers.iter().filter(|(_, peer)| peer.linked);
+            watches.awaited.contains_key(name)
+                || linked.any(|(_, peer)| peer.awaits.as_ref().is_none_or(|all| all.contains(name)))
+        };
+        topics.bytes() > limits.logs_bytes / 2
+            || limits.log.unread_for < limits.session_kept.saturating_add(MARGIN)
+            || keys.any(|key| {
+                topics.try_get(key).is_some_and(|topic| {
+                    !topic.log.is_empty() && (topic.log.is_filling() || is_awaited(&topic.name))
+                })
+            })
+    }
+
+    fn tell_peers(core: &mut Core, topic: &TopicName, is_awaited: bool) {
+        for peer in core.peers.linked() {
+            core.peers.push_control(peer, Encoded::awaits(Some(topic), is_awaited));
+        }
+    }
+
+    fn wake(core: &mut Core, topic: &TopicName) {
+        if let Some(topic) = core.replica.topics().find(topic) {
+            core.attachments.wake_readers(topic);
+        }
+    }
+}

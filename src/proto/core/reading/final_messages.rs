@@ -1,0 +1,70 @@
+//! What was sent to a client before the application ended its session arrives before the close.
+//!
+//! The session ends at once, and its topics need not keep anything for it. So its unread messages are read just
+//! before that, and the driver writes them before it closes the connection.
+
+use std::sync::Arc;
+
+use crate::{
+    id::{Cause, SessionId, TopicName},
+    proto::{
+        Batch, Budget, CloseReason, Entry, Op,
+        core::{Core, CoreEvent},
+    },
+};
+
+/// More than a topic keeps by default.
+const BUDGET: Budget = Budget { messages: 16_384, bytes: 32 << 20 };
+
+impl Core {
+    /// Reads all unread messages of a session that `op` is about to end, if its client is connected here.
+    pub(in crate::proto::core) fn take_final_messages(&mut self, op: &Op) {
+        if let &Op::SessionClosed { session, reason, .. }
+        | &Op::ClosedKnowing { session, reason, .. } = op
+            && (reason == CloseReason::Application
+                || self.replica.deferred_close(session).is_some())
+        {
+            self.read_final_messages(session);
+        }
+    }
+
+    /// Does the same for a session whose connection is about to end.
+    pub(in crate::proto::core) fn read_final_messages(&mut self, session: SessionId) {
+        let Some(key) = self.attachment_of(session) else { return };
+        let mut batch = Box::<Batch>::default();
+        if self.replica.session(session).is_some_and(|known| known.ready) {
+            for topic in self.replica.topics_of(session).to_vec() {
+                self.attachments.follow(session, topic, self.replica.topics());
+            }
+            if let Some(attachment) = self.attachments.get_mut(key) {
+                attachment.forget_loan();
+            }
+            self.read_into(key, BUDGET, &mut batch);
+        } else if let Some(attachment) = self.attachments.get_mut(key) {
+            // A client that `ready` has refused must not read the topics that it has joined meanwhile. It only learns what
+            // has become of its pushes.
+            let own = self.replica.topics().by_name(&TopicName::private(session));
+            let is_answer =
+                |entry: &&Arc<Entry>| entry.cause().and_then(Cause::as_answer).is_some();
+            batch
+                .entries
+                .extend(own.into_iter().flat_map(|own| own.log.iter()).filter(is_answer).cloned());
+            batch.acknowledged.extend(attachment.acknowledged.drain(..));
+        }
+        if !batch.is_empty() {
+            self.queues.push(CoreEvent::LastWords { key, batch });
+        }
+    }
+}
+
+/// Returns the news of a session's pushes and channels that its client has not confirmed.
+pub(in crate::proto::core) fn unconfirmed_news(core: &Core, session: SessionId) -> Vec<Arc<Entry>> {
+    let Some(own) = core.replica.topics().by_name(&TopicName::private(session)) else {
+        return Vec::new();
+    };
+    let confirmed = own.settled().unwrap_or_default();
+    let is_due = |entry: &&Arc<Entry>| {
+        !confirmed.covers(entry.id) && entry.cause().is_some_and(|cause| cause.key.is_news())
+    };
+    own.log.iter().filter(is_due).cloned().collect()
+}

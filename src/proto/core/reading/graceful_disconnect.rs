@@ -1,0 +1,28 @@
+//! [`GracefulDisconnect`]: how a node ends the sound connection of a client that reports no position.
+//!
+//! Such a client would get its last messages again. So its attachment outlasts the request to reconnect, until the driver
+//! has evidence of what has arrived. That is a pong, or the next poll. A streamed response has none: a client
+//! whose line was dead comes back just as soon.
+#![cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node has clients"))]
+
+use crate::proto::{AttachmentKey, Core};
+
+/// The rules for clients that are sent off.
+#[derive(Debug)]
+pub(crate) struct GracefulDisconnect;
+
+impl GracefulDisconnect {
+    /// Leaves it to the driver to detach a client that is asked to connect again.
+    pub(crate) fn allow(core: &mut Core, key: AttachmentKey) {
+        if let Some(attachment) = core.attachments.get_mut(key) {
+            attachment.is_sent_off = true;
+        }
+    }
+
+    /// Returns whether an attachment's client has got a whole response, and has not come back yet.
+    pub(crate) fn is_awaited(core: &Core, key: AttachmentKey) -> bool {
+        core.attachments
+            .get(key)
+            .is_some_and(|attachment| attachment.is_sent_off && attachment.away)
+    }
+}

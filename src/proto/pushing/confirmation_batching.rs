@@ -1,0 +1,111 @@
+//! Lets the pushes of different clients share one confirmation of a peer.
+//!
+//! A confirmation wakes two threads on each node. So while pushes keep coming, one that is the only recent push of its
+//! client does not ask for its own. The next request, or else the peer's next beat, covers it. That delays only its
+//! acknowledgement: the handler runs at once. From about 1,000 such pushes a second, they also share datagrams.
+
+use std::time::{Duration, Instant};
+
+/// Pushes keep coming if they have been more frequent than this for a while.
+const DENSE_EVERY: Duration = Duration::from_millis(10);
+
+/// How far they must be ahead of that pace. A short burst shares nothing.
+const DENSE_AHEAD: Duration = Duration::from_secs(1);
+
+/// A client that pushes again within this time may be waiting for each acknowledgement.
+const EAGER_WITHIN: Duration = Duration::from_millis(100);
+
+/// After this time, the next push asks for all that wait.
+const SHARED_FOR: Duration = Duration::from_millis(15);
+
+/// If so many pushes have shared a confirmation, the journal pauses after each datagram. A timer adds up to a millisecond.
+const PAUSE_FROM: u32 = 14;
+const PAUSE: Duration = Duration::from_micros(500);
+
+#[derive(Debug, Default)]
+pub(crate) struct ConfirmationBatching {
+    /// When the pushes so far would have come at the pace of [`DENSE_EVERY`].
+    paced_until: Option<Instant>,
+    /// When the first push came that has not asked.
+    since: Option<Instant>,
+    /// How many have come since.
+    count: u32,
+    pauses_until: Option<Instant>,
+}
+
+impl ConfirmationBatching {
+    /// Returns whether a push asks for a confirmation. `before` is the time of its client's previous push.
+    pub(crate) fn asks(&mut self, before: Option<Instant>, now: Instant) -> bool {
+        let paced_until = self.paced_until.map_or(now, |until| until.max(now)) + DENSE_EVERY;
+        self.paced_until = Some(paced_until.min(now + DENSE_AHEAD + EAGER_WITHIN));
+        let asks = paced_until <= now + DENSE_AHEAD
+            || before.is_none_or(|before| now < before + EAGER_WITHIN)
+            || now >= *self.since.get_or_insert(now) + SHARED_FOR;
+        if asks {
+            self.handle_asked(now);
+        }
+        self.count += 1;
+        asks
+    }
+
+    /// Returns whether the pushes that wait must ask now, because no further push has come to do so.
+    pub(crate) fn take_overdue(&mut self, now: Instant) -> bool {
+        let is_overdue = self.since.is_some_and(|since| now >= since + SHARED_FOR);
+        if is_overdue {
+            self.handle_asked(now);
+        }
+        is_overdue
+    }
+
+    /// Returns until when a lane that sends operations now should gather the next ones.
+    #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node has lanes"))]
+    pub(crate) fn pause(&self, now: Instant) -> Option<Instant> {
+        self.pauses_until.filter(|until| now < *until).map(|_| now + PAUSE)
+    }
+
+    fn handle_asked(&mut self, now: Instant) {
+        self.since = None;
+        self.pauses_until =
+            (std::mem::take(&mut self.count) >= PAUSE_FROM).then(|| now + SHARED_FOR * 2);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns how many of the last 100 of 1,000 pushes ask.
+    #[expect(clippy::disallowed_methods, reason = "some instant to count from")]
+    fn asking(every_ms: u64, clients: u32) -> usize {
+        let mut confirmations = ConfirmationBatching::default();
+        let start = Instant::now();
+        let at = |number| start + Duration::from_millis(every_ms) * number;
+        let asks: Vec<_> = (0..1_000)
+            .map(|number| confirmations.asks(Some(at(number)), at(number + clients)))
+            .collect();
+        asks[900..].iter().filter(|asks| **asks).count()
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "some instant to count from")]
+    fn the_journal_pauses_only_while_pushes_are_very_dense() {
+        for (every_us, pauses) in [(500, true), (4_000, false)] {
+            let mut confirmations = ConfirmationBatching::default();
+            let start = Instant::now();
+            let mut now = start;
+            for _ in 0..1_000 {
+                now += Duration::from_micros(every_us);
+                confirmations.asks(Some(start), now);
+            }
+            assert_eq!(confirmations.pause(now).is_some(), pauses);
+            assert_eq!(confirmations.pause(now + EAGER_WITHIN), None);
+        }
+    }
+
+    #[test]
+    fn only_frequent_pushes_of_many_clients_share_confirmations() {
+        assert_eq!(asking(4, 500), 20);
+        assert_eq!(asking(4, 16), 100);
+        assert_eq!(asking(20, 500), 100);
+    }
+}

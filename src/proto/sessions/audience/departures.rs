@@ -1,0 +1,96 @@
+//! The sessions that have gone within the grace time. The replica no longer shows them as present, so an audience that
+//! is built now finds them here.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use super::{
+    SeenSession,
+    changes::{is_in, see},
+};
+use crate::{
+    id::{NodeId, TopicName},
+    proto::{Op, Position, Presence, Replica},
+};
+
+/// How many pairs of a session and a topic are remembered. At the limit, the oldest is forgotten.
+const MAX_DEPARTURES: usize = 65_536;
+
+/// A topic, or `None` for the whole cluster, and a running number.
+type Key = (Option<TopicName>, u64);
+
+/// The sessions that have just gone, as they were before.
+#[derive(Debug, Default)]
+pub(in crate::proto) struct RecentDepartures {
+    sessions: BTreeMap<Key, Arc<SeenSession>>,
+    order: VecDeque<(Instant, Key)>,
+    count: u64,
+    /// What peers had when their links began. These operations may be of any age.
+    backlog: Position,
+}
+
+impl RecentDepartures {
+    /// Notes a new link to a peer that has stored `have`.
+    pub(in crate::proto) fn handle_link(&mut self, have: &Position, replica: &Replica) {
+        self.backlog.merge(have);
+        replica.strip(&mut self.backlog);
+    }
+
+    /// Notes the next operation of `origin`, before it is applied.
+    pub(in crate::proto) fn handle_op(
+        &mut self,
+        origin: NodeId,
+        op: &Op,
+        replica: &Replica,
+        grace: Duration,
+        now: Instant,
+    ) {
+        let (id, only) = match op {
+            Op::SessionDetached { session, .. }
+            | Op::SessionClosed { session, .. }
+            | Op::ClosedKnowing { session, .. } => (*session, None),
+            Op::Left { session, topic, .. } => (*session, Some(topic)),
+            _ => return,
+        };
+        let Some(session) = replica.session(id) else { return };
+        if session.presence != Presence::Attached
+            || replica.applied().get(origin) < self.backlog.get(origin)
+        {
+            return;
+        }
+        let seen = Arc::new(see(replica, session, grace, now));
+        let topics = replica.topics_of(id).iter().map(|&key| replica.topics().get(key));
+        let topics =
+            topics.filter(|topic| is_in(topic, id) && topic.name.private_session().is_none());
+        let places = topics.map(|topic| Some(&topic.name)).chain([None]);
+        for place in places.filter(|&place| only.is_none() || place == only) {
+            self.count += 1;
+            self.sessions.insert((place.cloned(), self.count), Arc::clone(&seen));
+            self.order.push_back((seen.leaves_at, (place.cloned(), self.count)));
+        }
+        self.expire(now);
+    }
+
+    pub(in crate::proto) fn clear(&mut self) {
+        *self = Self::default();
+    }
+
+    /// Forgets the sessions whose grace time is over.
+    pub(super) fn expire(&mut self, now: Instant) {
+        while let Some((_, key)) = self
+            .order
+            .pop_front_if(|(until, _)| *until <= now || self.sessions.len() > MAX_DEPARTURES)
+        {
+            self.sessions.remove(&key);
+        }
+    }
+
+    /// Returns those that have left a topic, or the whole cluster, the earliest first.
+    pub(super) fn of(&self, topic: Option<&TopicName>) -> Vec<SeenSession> {
+        let all = self.sessions.range((topic.cloned(), 0)..(topic.cloned(), u64::MAX));
+        all.map(|(_, seen)| SeenSession::clone(seen)).collect()
+    }
+}

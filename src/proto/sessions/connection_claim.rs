@@ -1,0 +1,90 @@
+//! [`ConnectionClaim`]: what a node does with a client's connection when another node's claim wins the session.
+//!
+//! A node cannot tell a quiet connection from one whose end never arrived. So only a client's arrival is evidence of where
+//! it is. A claim without one is *weak*: it was made for an old connection, or for a request that may be old. That
+//! is one that has waited for the node to catch up, or through a standstill. A weak claim ends no connection for good.
+
+use std::{sync::Arc, time::Duration};
+
+use crate::{
+    id::{Epoch, NodeId},
+    proto::{Attribute, Attributes, Membership, Position, Presence, SessionState, Stamp},
+};
+
+/// The attribute that has the epoch of a session's last weak claim.
+const WEAK: &str = "exosphere.weak";
+
+/// The claim by which a node has a session for one of its connections.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ConnectionClaim {
+    pub(crate) epoch: Epoch,
+    is_weak: bool,
+    /// True once another node is known to have made a claim of the same epoch.
+    has_rival: bool,
+    /// The claim that another node has made next, knowing this one.
+    successor: Option<Stamp>,
+}
+
+/// What becomes of a connection whose session another node has won.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum LostClaimAction {
+    /// The node claims the session again.
+    Reclaim,
+    /// The connection ends. If its client is still there, it resumes the session.
+    Reconnect,
+    /// A newer connection has knowingly replaced this one.
+    Superseded,
+}
+
+impl ConnectionClaim {
+    /// How long a request may wait for its node before it no longer shows where its client is.
+    pub(crate) const OLD_AFTER: Duration = Duration::from_millis(500);
+
+    pub(crate) fn new(epoch: Epoch, is_weak: bool) -> Self {
+        Self { epoch, is_weak, has_rival: false, successor: None }
+    }
+
+    /// Marks the claim that `node` is about to make of `state` as weak.
+    pub(crate) fn mark_weak(state: &mut SessionState, node: NodeId) {
+        let epoch = state.session.claim.epoch.next();
+        let value = Some(Arc::from(epoch.to_string()));
+        let mark = Attribute { number: epoch.get(), node, value };
+        state.attributes.merge(&Attributes::of(WEAK.into(), mark));
+    }
+
+    /// Notes that this node had heard of a higher claim before it made its own. That one is no successor.
+    pub(crate) fn note_rival(&mut self) {
+        self.has_rival = true;
+    }
+
+    /// Notes the claim in an operation of another node than `own`. Its memberships name the claim that it succeeds: they
+    /// were carried by that claim, or began under it. A join that this node has applied, as `known` shows, is ignored. Any
+    /// node may have made it, and the claim of a rival would have arrived before it.
+    pub(crate) fn note_claim(&mut self, claimed: &SessionState, own: NodeId, known: &Position) {
+        let claim = claimed.session.claim;
+        let named = |member: &Membership| {
+            member.carried.or_else(|| Some(member.stamp).filter(|join| !join.is_known_at(known)))
+        };
+        let before = claimed.memberships.iter().filter_map(|(_, member)| named(member)).max();
+        let is_rival = |stamp: Stamp| stamp.node != own && stamp.epoch == self.epoch;
+        self.has_rival |= is_rival(claim) || before.is_some_and(is_rival);
+        if claim.epoch == self.epoch.next() && !self.has_rival {
+            self.successor = Some(claim);
+        }
+    }
+
+    /// Judges the claim that has won. `is_away` is true for a polling client between two requests.
+    pub(crate) fn judge(self, winner: &SessionState, is_away: bool) -> LostClaimAction {
+        let epoch = winner.session.claim.epoch;
+        let is_weak = winner.attributes.get(WEAK).is_some_and(|weak| **weak == epoch.to_string());
+        if winner.session.presence != Presence::Attached {
+            LostClaimAction::Reclaim // An adoption has no client.
+        } else if is_away || !is_weak && self.successor == Some(winner.session.claim) {
+            LostClaimAction::Superseded
+        } else if !self.is_weak && (is_weak || epoch <= self.epoch.next()) {
+            LostClaimAction::Reclaim // Only once, or two nodes would take turns for ever.
+        } else {
+            LostClaimAction::Reconnect
+        }
+    }
+}

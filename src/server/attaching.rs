@@ -1,0 +1,259 @@
+//! Attaches a session before its client gets an answer.
+//!
+//! A client that has an answer considers itself connected, and must get everything that others
+//! publish from then on. So before the response begins, the session is claimed and its handler has
+//! handled `Ready`, in which it usually joins a topic.
+
+use std::{sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use tracing::Span;
+use uuid::Uuid;
+
+use super::{Feed, Negotiation, presence};
+use crate::{
+    base::{Tasks, clock, logging::debug},
+    hub::{AccessPermit, Application, Call, Hub, connection::Transport},
+    id::{SessionId, TopicName},
+    proto::{
+        Attached, AttachmentKey, Bookmark, Core, Holder, Memberships, Parting, Position,
+        may_lack_sessions,
+    },
+};
+
+/// How long a returning client may have to wait for its session. A dead node is noticed sooner than
+/// that, and then the other nodes report what they know of the session.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How long to wait for a session's state to replicate from the node that it was just on.
+const NEWS_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// How long an answer waits for the handler of `Ready`. After that the client is answered anyway,
+/// and what it sends waits for the handler.
+const READY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a poll waits for the takeover of its session.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The longest life of a connection whose credential expires.
+const LONGEST_CREDENTIAL: Duration = Duration::from_secs(365 * 86_400);
+
+impl Feed {
+    /// Attaches the session that a client asks for, if it belongs to the client, or a new one.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped after the session was attached, the session is detached.
+    ///
+    /// # Panics
+    ///
+    /// If no handler serves the topic of `permit`.
+    pub(super) async fn open(
+        hub: &Arc<Hub>,
+        application: &dyn Application,
+        tasks: &Tasks,
+        negotiation: &Negotiation,
+        permit: &AccessPermit,
+    ) -> Self {
+        let arrived = clock::now();
+        let asked = negotiation.asked.session();
+        if let Some(asked) = asked {
+            catch_up(hub, tasks, asked).await;
+        }
+        let position = negotiation.position.as_ref().map(Bookmark::path_part);
+        if let Some(position) = &position {
+            catch_up_with(hub, tasks, position).await;
+        }
+        let path = permit.topic();
+        let fresh = negotiation.fresh.unwrap_or_else(SessionId::random);
+        let request = Some(permit.requester().redacted());
+        let waited = clock::now() - arrived;
+        let connection = negotiation.connection();
+        let attached = hub.attach_after(waited, asked, fresh, permit, connection, request);
+        permit.show(hub, attached.session);
+        let series = negotiation.has_series().then(|| Uuid::new_v4().as_u64_pair().0);
+        if let Some(series) = series {
+            hub.with(|core, _| core.set_series(attached.key, series));
+        }
+        expire(hub, attached.key, permit.holder());
+        let bookmark = negotiation.has_tokens().then(|| bookmark(hub, negotiation, path));
+        if let Some(position) = &position {
+            hub.with(|core, _| resume(core, attached.session, negotiation, path, position));
+        }
+        let mailbox =
+            application.mailbox(permit, Some(attached.session)).expect("a handler serves the path");
+        let mut feed = Self::new(Arc::clone(hub), mailbox, attached);
+        feed.series = series;
+        feed.bookmark = bookmark;
+        feed.is_stock = super::stock::is_plain(negotiation);
+        if feed.is_stock {
+            hub.with(|core, _| crate::proto::GracefulDisconnect::allow(core, attached.key));
+        }
+        if attached.resumed
+            && let Some(first_answers) = application.resume_channels(&attached)
+        {
+            first_answers.await;
+        }
+        if feed.is_back(negotiation) {
+            feed.mailbox().post(Call::Resumed);
+        }
+        let view = presence::View::of(&feed, application, negotiation, permit).await;
+        if !attached.ready_due {
+            view.show();
+            return feed;
+        }
+        // `ready` may refuse the client, which must not see who is present then.
+        match tokio::time::timeout(READY_TIMEOUT, feed.mailbox().ask(Call::Ready)).await {
+            Ok(Ok(())) => view.show(),
+            Ok(Err(_)) => {}
+            Err(_) => {
+                debug!("the handler's `ready` timed out, answering the client anyway");
+                let mailbox = feed.mailbox().clone();
+                tasks.spawn(Span::current(), async move {
+                    if mailbox.ask(Call::Ready).await.is_ok() {
+                        view.show();
+                    }
+                });
+            }
+        }
+        feed
+    }
+
+    /// Takes the credential of a further poll. It may expire at another time, and have other claims.
+    pub(super) fn renew(&self, application: &dyn Application, permit: &AccessPermit) {
+        if let Some(principal) = permit.principal() {
+            let left = principal.time_left(clock::calendar()).unwrap_or(LONGEST_CREDENTIAL);
+            self.hub().expire_at(self.key(), clock::now() + left.min(LONGEST_CREDENTIAL));
+        }
+        application.mailbox(permit, Some(self.session()));
+    }
+
+    /// Returns true if the handler should get a `Resumed` call. A polling client reconnects for
+    /// every poll, so it counts as resumed only if its last connection is known to be gone.
+    fn is_back(&self, negotiation: &Negotiation) -> bool {
+        let Attached { resumed, ready_due, was_gone, .. } = *self.attached();
+        resumed && !ready_due && (was_gone || !negotiation.purpose.is_polled())
+    }
+
+    /// Waits until this node has taken the session over from a live one. A polling client in a busy room could
+    /// otherwise move on each time before any node may run its pushes.
+    pub(super) async fn finish_move(&self) {
+        let moved = self.hub().until(|core| !core.is_asking(self.session()));
+        let _ = tokio::time::timeout(MOVE_TIMEOUT, moved).await;
+    }
+
+    /// Returns how the client left its previous node, if that node reports it within `NEWS_TIMEOUT`.
+    pub(super) async fn parting(&self) -> Option<Parting> {
+        let is_told = |core: &Core| !core.is_taking_over(self.session());
+        tokio::time::timeout(NEWS_TIMEOUT, self.hub().until(is_told)).await.ok()?;
+        self.hub().with(|core, _| core.parting(self.key()))
+    }
+}
+
+/// Lets a session go on after its client's position in `path`.
+fn resume(
+    core: &mut Core,
+    session: SessionId,
+    negotiation: &Negotiation,
+    path: &TopicName,
+    position: &Position,
+) {
+    core.resume_at(session, path, position);
+    // These two are acknowledged by time, so their own positions are the better evidence.
+    let is_event_stream = negotiation.uses(Transport::EventStream) && !negotiation.postman;
+    if is_event_stream || negotiation.uses(Transport::Grpc) {
+        let mut memberships = Memberships::of(core, session);
+        if let Some(gap) = memberships.rewind(path, position) {
+            memberships.tell_gap(gap);
+        }
+    }
+}
+
+/// Returns the bookmark of a client that connects to `path`.
+fn bookmark(hub: &Hub, negotiation: &Negotiation, path: &TopicName) -> Box<Mutex<Bookmark>> {
+    let mut token = negotiation.position.clone().unwrap_or_default();
+    token.forget(hub.id()); // No client is ahead of this node's own messages.
+    let known = hub.read(|core| core.replica().known().clone());
+    Box::new(Mutex::new(Bookmark::new(path.clone(), &token, &known, clock::now())))
+}
+
+/// Schedules the end of an attachment for when its client's credential expires.
+pub(super) fn expire(hub: &Hub, key: AttachmentKey, holder: &Holder) {
+    let principal = holder.principal.as_ref();
+    if let Some(left) = principal.and_then(|principal| principal.time_left(clock::calendar())) {
+        hub.expire_at(key, clock::now() + left.min(LONGEST_CREDENTIAL));
+    }
+}
+
+/// Waits for a session's state to replicate to this node, because the client may arrive first. A
+/// node that has just started, or whose peer has just died, may be far behind.
+pub(super) async fn catch_up(hub: &Hub, tasks: &Tasks, asked: SessionId) {
+    hear_of(hub, tasks, asked).await;
+    // Also wait for a snapshot that is being restored: none of its state counts as applied until it is
+    // complete.
+    let restored = hub.until(|core| !core.is_restoring());
+    wait(tasks, CATCH_UP_TIMEOUT, restored).await;
+}
+
+/// Waits until this node knows a session, or can tell that its peers do not. Returns false if it is too far behind for that.
+pub(super) async fn can_tell_of(hub: &Hub, tasks: &Tasks, asked: SessionId) -> bool {
+    let is_known = |core: &Core| core.replica().session_or_closed(asked).is_some();
+    // The gate holds the clients of a node that is starting.
+    if !hub.has_caught_up() || hub.read(is_known) {
+        return true;
+    }
+    let heard_of = hub.read(Core::heard_of);
+    let can_tell =
+        |core: &Core| is_known(core) || !may_lack_sessions(core, &heard_of, clock::now());
+    // Boxed, because each request has this future.
+    Box::pin(wait(tasks, CATCH_UP_TIMEOUT, hub.until(can_tell))).await;
+    hub.read(can_tell)
+}
+
+/// Waits until this node has everything that the client has received from other nodes. Otherwise
+/// the client would get it again.
+pub(super) async fn catch_up_with(hub: &Hub, tasks: &Tasks, position: &Position) {
+    wait(tasks, CATCH_UP_TIMEOUT, hub.until(|core| has_reached(core, position))).await;
+}
+
+/// Returns whether this node has all within `position` that can still come.
+pub(super) fn has_reached(core: &Core, position: &Position) -> bool {
+    let mut coming = position.iter().filter(|&(origin, _)| core.is_linked(origin));
+    coming.all(|(origin, next)| core.replica().applied().get(origin) >= next)
+}
+
+/// Waits a moment for the operations that this node has heard of.
+pub(super) async fn catch_up_with_peers(hub: &Hub, tasks: &Tasks) {
+    let heard_of = hub.with(|core, _| core.heard_of());
+    let news = hub.until(|core| core.replica().applied().includes(&heard_of));
+    wait(tasks, NEWS_TIMEOUT, news).await;
+}
+
+async fn hear_of(hub: &Hub, tasks: &Tasks, asked: SessionId) {
+    let is_known = |core: &Core| core.replica().session(asked).is_some();
+    let is_here = |core: &Core| {
+        core.replica().session(asked).is_some_and(|session| session.claim.node == core.id())
+    };
+    if hub.with(|core, _| core.is_alone() || is_here(core)) {
+        return;
+    }
+    if hub.read(is_known) {
+        // The session may have moved to another node since. Catch up with the peers before claiming
+        // it.
+        return catch_up_with_peers(hub, tasks).await;
+    }
+    let unheard_of = async {
+        tokio::time::sleep(NEWS_TIMEOUT).await;
+        hub.until(Core::is_caught_up).await;
+    };
+    tokio::select! {
+        biased;
+        () = wait(tasks, CATCH_UP_TIMEOUT, hub.until(is_known)) => {}
+        () = unheard_of => {}
+    }
+}
+
+/// Waits for `news`, until `timeout` is over or the node shuts down.
+async fn wait(tasks: &Tasks, timeout: Duration, news: impl Future<Output = ()>) {
+    tasks.until_cancelled(tokio::time::timeout(timeout, news)).await;
+}

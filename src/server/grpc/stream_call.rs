@@ -1,0 +1,326 @@
+//! A `Stream` call: any number of topics, in both directions.
+//!
+//! The HTTP/2 server polls for the next message whenever the connection has room for one. Only then
+//! does the node read from the client, one message at a time. So a client that does not read gets
+//! backpressure, and the queue holds at most one batch for each topic and one answer.
+//!
+//! If the client ends its side of the stream, its sessions are closed once its keyed messages have their outcomes. If the
+//! stream is cut, the client may resume them.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    future::Future,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use futures_core::Stream;
+use prost::Message as _;
+use tonic::{Status, Streaming};
+
+use super::{
+    dispatcher::{self, Dispatcher},
+    message::{AtmosphereMessage, MessageType, Sent},
+    subscription::{AskedHistory, GrpcSubscription},
+};
+use crate::{
+    base::{clock, logging::debug},
+    hub::{Call, Intent, Requester},
+    server::signals::ResettableTimer,
+};
+
+/// How many topics one stream may subscribe to. One more is refused; the client can open another
+/// stream.
+const MAX_SUBSCRIPTIONS: usize = 64;
+
+/// How long a stream whose client sends may stay silent. HTTP/2 pings only a silent client, and a proxy counts only what the
+/// node sends.
+const HEARTBEAT_AFTER: Duration = Duration::from_secs(20);
+
+/// The response stream of a `Stream` call, which also reads the client's messages.
+pub(super) struct StreamCall {
+    dispatcher: Arc<Dispatcher>,
+    caller: Requester,
+    incoming: Streaming<AtmosphereMessage>,
+    subscriptions: BTreeMap<String, GrpcSubscription>,
+    /// The client's request that is in progress. Reading from the client pauses meanwhile.
+    work: Option<Work>,
+    /// A message for which the session of this topic has no room yet. Reading pauses for it, too.
+    blocked: Option<(String, Sent)>,
+    out: VecDeque<Bytes>,
+    phase: Phase,
+    written_at: Instant,
+    /// When a heartbeat is due, if the client has sent something since the node last did.
+    heartbeat: Option<ResettableTimer>,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Phase {
+    Open,
+    /// The client has ended its side, and may still wait for outcomes.
+    Closing,
+    Over,
+}
+
+/// The future of a request in progress.
+type Work = Pin<Box<dyn Future<Output = Done> + Send>>;
+
+/// The output of a `Work` future.
+enum Done {
+    Subscribed(Box<GrpcSubscription>, AskedHistory),
+    NotSubscribed(String, Status),
+    Delivered,
+    Refused(String, Status),
+}
+
+impl StreamCall {
+    pub(super) fn new(
+        dispatcher: Arc<Dispatcher>,
+        caller: Requester,
+        incoming: Streaming<AtmosphereMessage>,
+    ) -> Self {
+        Self {
+            dispatcher,
+            caller,
+            incoming,
+            subscriptions: BTreeMap::new(),
+            work: None,
+            blocked: None,
+            out: VecDeque::new(),
+            phase: Phase::Open,
+            written_at: clock::now(),
+            heartbeat: None,
+        }
+    }
+
+    fn poll_heartbeat(&mut self, cx: &mut Context<'_>) {
+        if let Some(alarm) = &mut self.heartbeat
+            && self.out.is_empty()
+            && alarm.poll(cx).is_ready()
+        {
+            let kind = MessageType::Heartbeat.into();
+            self.say(&AtmosphereMessage { r#type: kind, ..AtmosphereMessage::default() });
+        }
+    }
+
+    fn poll_subscriptions(&mut self, cx: &mut Context<'_>) {
+        let mut over = Vec::new();
+        for (topic, subscription) in &mut self.subscriptions {
+            if let Poll::Ready(close) = subscription.poll(&mut self.out, cx) {
+                over.push((topic.clone(), close));
+            }
+        }
+        for (topic, close) in over {
+            self.subscriptions.remove(&topic);
+            self.end(&topic, &dispatcher::status_of(&close));
+        }
+    }
+
+    /// Reads from the client until there is something to send. Ready once the client sends nothing
+    /// more.
+    fn poll_incoming(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        loop {
+            if let Some(work) = &mut self.work {
+                let done = ready!(work.as_mut().poll(cx));
+                self.work = None;
+                self.finish(done);
+            } else if self.blocked.is_some() {
+                ready!(self.poll_blocked(cx));
+            } else {
+                match ready!(Pin::new(&mut self.incoming).poll_next(cx)) {
+                    Some(message) => self.handle(message?),
+                    None => return Poll::Ready(Ok(())),
+                }
+            }
+            if !self.out.is_empty() {
+                return Poll::Pending;
+            }
+        }
+    }
+
+    fn handle(&mut self, message: AtmosphereMessage) {
+        let due = self.written_at + HEARTBEAT_AFTER;
+        self.heartbeat.get_or_insert_with(|| ResettableTimer::new(due));
+        let topic = message.topic.clone();
+        let is_new_topic = message.r#type == i32::from(MessageType::Subscribe)
+            && !self.subscriptions.contains_key(&topic);
+        let handled = match message.kind() {
+            Ok(MessageType::Subscribe) => self.subscribe(message),
+            Ok(MessageType::Unsubscribe) => self.unsubscribe(&topic),
+            Ok(MessageType::Message) => self.tell(message),
+            Ok(MessageType::Heartbeat) => {
+                self.beat(&message);
+                Ok(())
+            }
+            Ok(MessageType::Ack) => self.acknowledge(&message),
+            Ok(MessageType::Error) => Ok(()), // A client's error concerns no handler.
+            Err(status) => Err(status),
+        };
+        match handled {
+            Err(status) if is_new_topic => self.end(&topic, &status),
+            Err(status) => self.refuse(&topic, &status),
+            Ok(()) => {}
+        }
+    }
+
+    /// Passes the message that waits to its session. Ready once that has taken or refused it.
+    fn poll_blocked(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let Some((topic, sent)) = &self.blocked else { return Poll::Ready(()) };
+        let taken = match self.subscriptions.get_mut(topic) {
+            Some(subscription) => ready!(subscription.poll_send(sent, &mut self.out, cx)),
+            None => Err(Status::unavailable("the subscription has ended before this message")),
+        };
+        if let (Some((topic, _)), Err(status)) = (self.blocked.take(), taken) {
+            self.refuse(&topic, &status);
+        }
+        Poll::Ready(())
+    }
+
+    fn subscribe(&mut self, message: AtmosphereMessage) -> Result<(), Status> {
+        if let Some(known) = self.subscriptions.get_mut(&message.topic) {
+            self.out.extend(known.ack(message.read_history()?));
+            return Ok(());
+        }
+        if self.subscriptions.len() >= MAX_SUBSCRIPTIONS {
+            let why = format!("a stream has at most {MAX_SUBSCRIPTIONS} topics; open another");
+            return Err(Status::resource_exhausted(why));
+        }
+        let history = message.read_history()?;
+        let dispatcher = Arc::clone(&self.dispatcher);
+        let caller = self.caller.clone();
+        self.work = Some(Box::pin(async move {
+            match dispatcher.subscribe(&message, &caller, Intent::Connect).await {
+                Ok(subscription) => Done::Subscribed(Box::new(subscription), history),
+                Err(status) => Done::NotSubscribed(message.topic, status),
+            }
+        }));
+        Ok(())
+    }
+
+    fn unsubscribe(&mut self, topic: &str) -> Result<(), Status> {
+        let subscription =
+            self.subscriptions.remove(topic).ok_or_else(dispatcher::not_subscribed)?;
+        self.say(&AtmosphereMessage::ack(topic, subscription.feed.session()));
+        subscription.feed.close();
+        Ok(())
+    }
+
+    /// Passes a message to the topic's handler, without waiting for its result. If the client has no session for the
+    /// topic, the call waits for that result.
+    fn tell(&mut self, message: AtmosphereMessage) -> Result<(), Status> {
+        let topic = message.topic.clone();
+        let sent = message.into_sent()?;
+        if self.subscriptions.contains_key(&topic) {
+            self.blocked = Some((topic, sent));
+            return Ok(());
+        }
+        let Sent::Plain(message) = sent else { return Err(dispatcher::key_without_session()) };
+        let dispatcher = Arc::clone(&self.dispatcher);
+        let caller = self.caller.clone();
+        self.work = Some(Box::pin(async move {
+            match dispatcher.post(&topic, &caller, Call::Message(message)).await {
+                Ok(_) => Done::Delivered,
+                Err(status) => Done::Refused(topic, status),
+            }
+        }));
+        Ok(())
+    }
+
+    /// Passes a heartbeat to the handlers of the client's topics, and echoes it.
+    fn beat(&mut self, message: &AtmosphereMessage) {
+        for (topic, subscription) in &self.subscriptions {
+            if message.topic.is_empty() || message.topic == *topic {
+                // A handler that does not keep up may miss a heartbeat.
+                let _ = subscription.feed.mailbox().try_post(Call::Heartbeat);
+            }
+        }
+        self.say(message);
+    }
+
+    /// Acknowledges what the client has received, if the message names a position. Otherwise it has
+    /// no effect. The tracking id names the session, or else the topic does.
+    fn acknowledge(&mut self, message: &AtmosphereMessage) -> Result<(), Status> {
+        let Some(position) = message.read_position()? else { return Ok(()) };
+        let session = message.tracking_id.parse().ok();
+        let subscription = match session {
+            Some(id) => self.subscriptions.values_mut().find(|known| known.feed.session() == id),
+            None => self.subscriptions.get_mut(&message.topic),
+        };
+        if let Some(subscription) = subscription {
+            subscription.acknowledge(&position);
+        }
+        Ok(())
+    }
+
+    fn finish(&mut self, done: Done) {
+        match done {
+            Done::Subscribed(mut subscription, history) => {
+                self.out.extend(subscription.ack(history));
+                self.subscriptions.insert(subscription.name.clone(), *subscription);
+            }
+            Done::NotSubscribed(topic, status) => self.end(&topic, &status),
+            Done::Delivered => {}
+            Done::Refused(topic, status) => self.refuse(&topic, &status),
+        }
+    }
+
+    fn end(&mut self, topic: &str, status: &Status) {
+        debug!(code = ?status.code(), reason = status.message(), "gRPC subscription ended or refused");
+        self.say(&AtmosphereMessage::end(topic, status));
+    }
+
+    fn refuse(&mut self, topic: &str, status: &Status) {
+        debug!(code = ?status.code(), reason = status.message(), "gRPC request refused");
+        self.say(&AtmosphereMessage::error(topic, status));
+    }
+
+    fn say(&mut self, message: &AtmosphereMessage) {
+        self.out.push_back(message.encode_to_vec().into());
+    }
+
+    /// Closes all sessions of the stream, because the client ended it.
+    fn close(&mut self) {
+        self.phase = Phase::Over;
+        std::mem::take(&mut self.subscriptions)
+            .into_values()
+            .for_each(|subscription| subscription.feed.close());
+    }
+}
+
+impl Stream for StreamCall {
+    type Item = Result<Bytes, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let this = &mut *self;
+        if this.out.is_empty() && this.phase != Phase::Over {
+            this.poll_subscriptions(cx);
+            if this.phase == Phase::Open
+                && let Poll::Ready(end) = this.poll_incoming(cx)
+            {
+                if let Err(status) = end {
+                    this.phase = Phase::Over;
+                    return Poll::Ready(Some(Err(status)));
+                }
+                this.phase = Phase::Closing;
+            }
+            if this.phase == Phase::Closing
+                && !this.subscriptions.values().any(GrpcSubscription::awaits_outcomes)
+            {
+                this.close();
+            }
+            this.poll_heartbeat(cx);
+        }
+        match this.out.pop_front() {
+            Some(message) => {
+                this.written_at = clock::now();
+                this.heartbeat = None;
+                Poll::Ready(Some(Ok(message)))
+            }
+            None if this.phase == Phase::Over => Poll::Ready(None),
+            None => Poll::Pending,
+        }
+    }
+}

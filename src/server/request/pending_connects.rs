@@ -1,0 +1,68 @@
+//! [`PendingConnects`]: whether requests to connect wait in this node.
+//!
+//! A client whose attempt is silent probes the same URL. If the node that answers is not busy, the attempt hangs
+//! elsewhere, such as on a frozen node behind a balancer. If it is busy, another attempt would only wait as well.
+
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+/// After how long without a break waiting requests make a node busy.
+const BUSY_AFTER: Duration = Duration::from_millis(500);
+
+/// Counts the requests to connect that have no answer yet.
+#[derive(Debug, Default)]
+pub(in crate::server) struct PendingConnects(Mutex<Option<BusyPeriod>>);
+
+/// A time in which at least one request has always been waiting.
+#[derive(Debug)]
+struct BusyPeriod {
+    since: Instant,
+    requests: usize,
+}
+
+/// One request that waits, until this is dropped.
+#[derive(Debug)]
+pub(in crate::server) struct PendingConnect<'a>(&'a PendingConnects);
+
+impl PendingConnects {
+    pub(in crate::server) fn enter(&self, now: Instant) -> PendingConnect<'_> {
+        self.0.lock().get_or_insert(BusyPeriod { since: now, requests: 0 }).requests += 1;
+        PendingConnect(self)
+    }
+
+    pub(in crate::server) fn is_busy(&self, now: Instant) -> bool {
+        self.0.lock().as_ref().is_some_and(|stretch| now > stretch.since + BUSY_AFTER)
+    }
+}
+
+impl Drop for PendingConnect<'_> {
+    fn drop(&mut self) {
+        let mut stretch = self.0.0.lock();
+        match &mut *stretch {
+            Some(BusyPeriod { requests: requests @ 2.., .. }) => *requests -= 1,
+            _ => *stretch = None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::clock;
+
+    #[test]
+    fn a_node_is_busy_only_while_requests_wait_without_a_break() {
+        let waiting = PendingConnects::default();
+        let start = clock::now();
+        let later = start + 2 * BUSY_AFTER;
+        let first = waiting.enter(start);
+        assert!(!waiting.is_busy(start + BUSY_AFTER));
+        let second = waiting.enter(later);
+        drop(first);
+        assert!(waiting.is_busy(later));
+        drop(second);
+        let _third = waiting.enter(later);
+        assert!(!waiting.is_busy(later));
+    }
+}

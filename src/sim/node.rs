@@ -1,0 +1,376 @@
+//! A simulated node, from its start until its crash.
+
+use std::{
+    net::SocketAddr,
+    pin::{Pin, pin},
+    sync::{Arc, OnceLock},
+    task::{Context, Poll, Waker, ready},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use http::{Request, Response};
+use parking_lot::Mutex;
+use tokio::{io::DuplexStream, sync::watch};
+use tokio_util::sync::CancellationToken;
+use tracing::{Span, info_span};
+
+use super::store::Store;
+#[cfg(feature = "live")]
+use crate::live::{MountedApps, Target};
+use crate::{
+    app::{
+        handler::AnyHandler,
+        history::Retention,
+        members::Members,
+        route::{CallCount, InvalidRoute, Route, RouteTable, Routes},
+        session::Session,
+    },
+    base::Tasks,
+    hub::{Call, Denial, Gate, Hub, Requester},
+    id::{NodeId, TopicName},
+    proto::{Announcement, Close, CoreLimits, Member, Roster},
+    server::{self, ConnectPolicy, Responder, Server, service::NodeService},
+};
+#[cfg(feature = "socketio")]
+use crate::{
+    hub::Emitted,
+    message::Message,
+    server::socketio::{Endpoint, Settings},
+    socketio::SocketIo,
+};
+
+/// The limits of the HTTP server: for messages that are being received, and for polls that wait.
+const POOL_BYTES: usize = 16 << 20;
+const PARKED_POLLS: usize = 1_024;
+
+/// Makes the handler of one node.
+pub(super) type MakeHandler = Box<dyn Fn() -> Arc<dyn AnyHandler>>;
+
+/// Adds a guard or rate limits to the gate of one node.
+pub(super) type GateRule = Box<dyn Fn(&mut Gate) -> Result<(), String>>;
+
+/// The settings that all nodes share.
+#[derive(Default)]
+pub(super) struct NodeSettings {
+    pub(super) routes: Vec<(String, MakeHandler)>,
+    pub(super) gate: Vec<(String, GateRule)>,
+    pub(super) limits: CoreLimits,
+    pub(super) retention: Retention,
+    pub(super) has_stores: bool,
+    pub(super) time_limit: Option<Duration>,
+    #[cfg(feature = "live")]
+    pub(super) apps: Option<MountedApps>,
+    #[cfg(feature = "socketio")]
+    pub(super) socket_io: Option<Box<dyn Fn() -> SocketIo>>,
+}
+
+/// The handlers of one node.
+pub(super) struct Application {
+    table: RouteTable,
+    gate: Gate,
+    retention: Retention,
+    #[cfg(feature = "socketio")]
+    socket_io: Option<Settings>,
+}
+
+impl NodeSettings {
+    /// Makes the handlers of one node. They run only while its process does.
+    pub(super) fn application(&self, process: &Process) -> Result<Application, InvalidRoute> {
+        let mut gate = Gate::default();
+        for (pattern, add) in &self.gate {
+            add(&mut gate).map_err(|why| InvalidRoute { template: pattern.clone(), why })?;
+        }
+        let mut table = RouteTable::default();
+        let wrap = |handler: Arc<dyn AnyHandler>| -> Arc<dyn AnyHandler> {
+            Arc::new(CrashingHandler { handler, process: process.clone() })
+        };
+        for (path, make) in &self.routes {
+            table.insert(path, Route::sessions(path, wrap(make())))?;
+        }
+        #[cfg_attr(not(any(feature = "live", feature = "socketio")), expect(unused_mut))]
+        let mut app = Application {
+            table,
+            gate,
+            retention: self.retention.clone(),
+            #[cfg(feature = "socketio")]
+            socket_io: None,
+        };
+        #[cfg(feature = "socketio")]
+        if let Some(io) = self.socket_io.as_ref().map(|make| make()) {
+            for (path, namespace) in io.namespaces {
+                app.table.insert(&path, Route::sessions(&path, wrap(Arc::new(namespace))))?;
+            }
+            app.socket_io = Some(io.settings);
+        }
+        #[cfg(feature = "live")]
+        if let Some(apps) = &self.apps {
+            let process = process.clone();
+            let Application { table, gate, retention, .. } = &mut app;
+            let apps = apps.only_while(Arc::new(move |cx| process.poll_running(cx)));
+            apps.install(Target { table, gate, retention, wrap: &wrap })?;
+        }
+        Ok(app)
+    }
+}
+
+/// A simulated node, from its start until its crash.
+pub(super) struct SimulatedNode {
+    pub(super) hub: Arc<Hub>,
+    pub(super) routes: Arc<Routes>,
+    #[cfg(feature = "socketio")]
+    pub(super) socket_io: Option<Arc<Endpoint>>,
+    /// The HTTP server, once a real client has come.
+    server: OnceLock<NodeService>,
+    /// This node, as the others see it.
+    member: Member,
+    /// The nodes that this node takes to be alive.
+    roster: watch::Sender<Roster>,
+    process: Process,
+}
+
+/// Whether the code of a node runs.
+#[derive(Clone, Default)]
+pub(super) struct Process {
+    /// Cancelled once the node has crashed.
+    dead: CancellationToken,
+    /// The tasks that wait, while the node is frozen.
+    frozen: Arc<Mutex<Option<Vec<Waker>>>>,
+}
+
+impl Process {
+    /// Returns whether code may run now. If the node is only frozen, the task is woken when it thaws.
+    fn poll_running(&self, cx: &Context<'_>) -> Poll<()> {
+        if let Some(waiting) = &mut *self.frozen.lock() {
+            waiting.push(cx.waker().clone());
+            return Poll::Pending;
+        }
+        if self.dead.is_cancelled() { Poll::Pending } else { Poll::Ready(()) }
+    }
+
+    /// Runs `work`, but not while the node is frozen. Returns `None` once the node has crashed.
+    async fn run<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        let mut work = pin!(work);
+        let thawed = std::future::poll_fn(|cx| {
+            ready!(self.poll_running(cx));
+            work.as_mut().poll(cx)
+        });
+        tokio::select! {
+            biased;
+            () = self.dead.cancelled() => None,
+            result = thawed => Some(result),
+        }
+    }
+}
+
+impl SimulatedNode {
+    /// Starts the node `id`, which the others reach at `addr`. `today` is the time since 1970.
+    pub(super) fn start(
+        id: NodeId,
+        addr: SocketAddr,
+        settings: &NodeSettings,
+        store: Option<Arc<Store>>,
+        today: Duration,
+    ) -> Self {
+        let tasks = Tasks::default();
+        let process = Process::default();
+        let app = settings.application(&process).expect("the builder has checked the routes");
+        let hub = Arc::new(Hub::new(id, settings.limits, tasks.clone()).with_gate(app.gate));
+        hub.with(|core, now| {
+            app.retention.apply(core, now);
+            core.set_calendar(today, now);
+            if let Some(store) = &store {
+                store.load(core, now);
+            }
+        });
+        let member = Member::new(id, addr, Some(Arc::new(Announcement::default())));
+        let roster = watch::Sender::new(Roster::new(member.clone(), []));
+        let members = Members::new(roster.subscribe());
+        let span = info_span!(parent: Span::none(), "node", id = %id.short());
+        let routes = Routes::new(app.table, Arc::clone(&hub), tasks.clone(), members, span.clone());
+        #[cfg(feature = "socketio")]
+        let socket_io = app.socket_io.map(|io| {
+            Endpoint::start(io, Arc::clone(&hub), routes.clone(), tasks.clone(), span.clone())
+        });
+        let (swept, running) = (Arc::clone(&hub), process.clone());
+        tasks.spawn(span, async move {
+            let writing = async {
+                if let Some(store) = store {
+                    store.write(&swept).await;
+                }
+            };
+            running
+                .run(async { tokio::join!(swept.watch_catching_up(), swept.sweep(), writing) })
+                .await;
+        });
+        Self {
+            hub,
+            routes,
+            #[cfg(feature = "socketio")]
+            socket_io,
+            server: OnceLock::new(),
+            member,
+            roster,
+            process,
+        }
+    }
+
+    pub(super) fn id(&self) -> NodeId {
+        self.hub.id()
+    }
+
+    /// Serves a real client's connection.
+    pub(super) fn serve(&self, connection: DuplexStream) {
+        let tasks = self.hub.tasks();
+        let service = self.server.get_or_init(|| {
+            let connect_policy = ConnectPolicy::new(POOL_BYTES, POOL_BYTES, PARKED_POLLS);
+            let (hub, routes) = (Arc::clone(&self.hub), self.routes.clone());
+            let server = Server::new(
+                hub,
+                routes,
+                tasks.clone(),
+                connect_policy,
+                Arc::default(),
+                Span::none(),
+            );
+            NodeService::http(Arc::new(server))
+        });
+        server::serve_in_memory(connection, responder(service.clone()), tasks);
+    }
+
+    /// Adds a node to those that this node takes to be alive. It replaces an earlier node at its address.
+    pub(super) fn meet(&self, other: &Self) {
+        let other = &other.member;
+        self.show(|member| member.addr != other.addr, Some(other.clone()));
+    }
+
+    /// Removes a node from those that this node takes to be alive.
+    pub(super) fn forget(&self, other: NodeId) {
+        self.show(|member| member.id != other, None);
+    }
+
+    fn show(&self, stays: impl Fn(&Member) -> bool, new: Option<Member>) {
+        self.roster.send_if_modified(|roster| {
+            let others = roster.members().iter().filter(|member| stays(member)).cloned().chain(new);
+            let now = Roster::new(self.member.clone(), others);
+            let is_new = *roster != now;
+            *roster = now;
+            is_new
+        });
+    }
+
+    /// Stops the node at once. The network must tell the other nodes.
+    pub(super) fn crash(&self) {
+        self.process.dead.cancel();
+        self.hub.tasks().cancel();
+    }
+
+    /// Returns whether the node has crashed.
+    pub(super) fn is_crashed(&self) -> bool {
+        self.process.dead.is_cancelled()
+    }
+
+    /// Waits until the node has crashed.
+    pub(super) async fn crashed(&self) {
+        self.process.dead.cancelled().await;
+    }
+
+    /// Stops the node's timers and handlers, or lets them go on.
+    pub(super) fn set_frozen(&self, is_frozen: bool) {
+        let waiting = std::mem::replace(&mut *self.process.frozen.lock(), is_frozen.then(Vec::new));
+        for waker in waiting.into_iter().flatten() {
+            waker.wake();
+        }
+    }
+
+    pub(super) fn is_frozen(&self) -> bool {
+        self.process.frozen.lock().is_some()
+    }
+}
+
+/// Returns the service for one connection. A sign-in may ask for the address of its client.
+fn responder(service: NodeService) -> Responder {
+    Responder::new(move |request| {
+        #[cfg(feature = "live")]
+        let request = {
+            let mut request = request;
+            let client = SocketAddr::from(([127, 0, 0, 1], 0));
+            request.extensions_mut().insert(axum::extract::ConnectInfo(client));
+            request
+        };
+        tower_service::Service::call(&mut service.clone(), request)
+    })
+}
+
+/// A handler that freezes and dies with its node.
+struct CrashingHandler {
+    handler: Arc<dyn AnyHandler>,
+    process: Process,
+}
+
+impl CrashingHandler {
+    /// Runs a call of the handler. Once the node has crashed, the call never returns.
+    async fn until_crash<T>(&self, call: impl Future<Output = T>) -> T {
+        match self.process.run(call).await {
+            Some(result) => result,
+            None => std::future::pending().await,
+        }
+    }
+}
+
+impl AnyHandler for CrashingHandler {
+    #[cfg(feature = "socketio")]
+    fn knows_events(&self) -> bool {
+        self.handler.knows_events()
+    }
+
+    #[cfg(feature = "socketio")]
+    fn to_push(&self, event: &Emitted) -> Option<(String, Message)> {
+        self.handler.to_push(event)
+    }
+
+    fn is_channel(&self) -> bool {
+        self.handler.is_channel()
+    }
+
+    fn call_counts(&self) -> Vec<CallCount> {
+        self.handler.call_counts()
+    }
+
+    fn has_guard(&self) -> bool {
+        self.handler.has_guard()
+    }
+
+    fn ask_guard<'a>(
+        &'a self,
+        requester: &'a Requester,
+        topic: &'a TopicName,
+        cluster: crate::app::session::ClusterHandle,
+    ) -> Pin<Box<dyn Future<Output = Result<crate::hub::Granted, Denial>> + Send + 'a>> {
+        Box::pin(self.until_crash(self.handler.ask_guard(requester, topic, cluster)))
+    }
+
+    fn has_ready(&self) -> bool {
+        self.handler.has_ready()
+    }
+
+    fn names_topics(&self) -> bool {
+        self.handler.names_topics()
+    }
+
+    fn request<'a>(
+        &'a self,
+        session: &'a Session,
+        request: Request<Bytes>,
+    ) -> Pin<Box<dyn Future<Output = Option<Response<Bytes>>> + Send + 'a>> {
+        Box::pin(self.until_crash(self.handler.request(session, request)))
+    }
+
+    fn call<'a>(
+        &'a self,
+        session: &'a Session,
+        call: Call,
+    ) -> Pin<Box<dyn Future<Output = Result<(), Close>> + Send + 'a>> {
+        Box::pin(self.until_crash(self.handler.call(session, call)))
+    }
+}
