@@ -100,7 +100,7 @@ export class Outbox {
    */
   idleMs(countsUploads) {
     // A POST shows no progress, so an upload counts until it is late.
-    const isUploading = this.pushes.slice(0, WINDOW).some(({ ahead, arrival }) => ahead > UPLOAD_MS && now() < join_status);
+    const isUploading = this.pushes.slice(0, WINDOW).some(({ ahead, arrival }) => ahead > UPLOAD_MS && now() < arrival);
     return countsUploads && isUploading ? 0 : now() - Math.max(this.#hooks.progress.at, countsUploads ? this.#uploadedAt : -Infinity);
   }
 
@@ -158,7 +158,7 @@ export class Outbox {
       if (isHeldUp || push.connection === connection) continue;
       if (push.sentIn !== session) changed.add(Object.assign(push, { was: earlierSessions(push), sentIn: session }));
       if (!this.#send(push)) continue;
-      Object.assign(push, { connection, sent: now(), ahead, join_status: now() + ahead, due: Math.max(push.due, now() + this.#interval + ahead) });
+      Object.assign(push, { connection, sent: now(), ahead, arrival: now() + ahead, due: Math.max(push.due, now() + this.#interval + ahead) });
     }
     for (const push of changed) this.#keep(push);
     this.#setTimer();
@@ -511,7 +511,7 @@ export class Questions {
 }
 
 function newPush(key, message, text, writer) {
-  return { key, message, text, writer, user: undefined, order: undefined, ahead: 0, join_status: 0, attempts: 0, due: null, connection: null, sent: null };
+  return { key, message, text, writer, user: undefined, order: undefined, ahead: 0, arrival: 0, attempts: 0, due: null, connection: null, sent: null };
 }
 
 /** @type {(push: any) => string[] | undefined} Returns the sessions that may have a push. The first ones are the likeliest. */
