@@ -4,18 +4,18 @@ import { createContext, createElement, useCallback, useContext, useEffect, useIn
 import { connect, ConnectionError } from "./exosphere.mjs";
 
 /**
- * @typedef {object} Tenure One user's time with one provider's settings. All that a hook keeps belongs to one.
+ * @typedef {object} UserScope One user's time with one provider's settings. All that a hook keeps belongs to one.
  * @property {import("./exosphere.js").Client<any, any> | null} client
  * @property {string | null} user
- * @property {Tenure["client"]} greeted The last client that has learned its user.
- * @property {number} turn How many tenures the client has ended before.
+ * @property {UserScope["client"]} identifiedClient The last client that has learned its user.
+ * @property {number} generation How many user scopes the client has ended before.
  * @property {boolean} isOver
  * @property {Write[]} waiting The pushes of all hooks that wait for the client or for an effect, oldest first.
  *
- * @typedef {{ binding: Binding, send: (channel: any) => any, resolve: (result: any) => void, reject: (why: Error) => void }} Write
+ * @typedef {{ binding: TopicBinding, send: (channel: any) => any, resolve: (result: any) => void, reject: (why: Error) => void }} Write
  */
 
-/** @type {import("react").Context<{ client: Tenure["client"], tenure: Tenure } | undefined>} */
+/** @type {import("react").Context<{ client: UserScope["client"], scope: UserScope } | undefined>} */
 const Context = createContext(undefined);
 
 /** @type {WeakMap<object, unknown>} For which value of the prop `user` each client has connected. A client may outlast its provider. */
@@ -43,7 +43,7 @@ export function ExosphereProvider(props) {
     let own = null;
     // A moment later, so that StrictMode's trial mount opens no connection.
     const timer = setTimeout(() => {
-      own = connect(urls, forward(latest, { ...latest.current, ...fixed }, () => isFor(own, latestUser.current)));
+      own = connect(urls, forward(latest, { ...latest.current, ...fixed }, () => isClientFor(own, latestUser.current)));
       USERS.set(own, latestUser.current);
       setMade({ settings, client: own });
     });
@@ -55,8 +55,8 @@ export function ExosphereProvider(props) {
   }, [settings, latest, latestUser]);
   useLateOptions(given === undefined ? existing : null, options);
   const client = useClientFor(existing, user);
-  const tenure = useTenure(client, given ?? settings, user);
-  return createElement(Context.Provider, { value: useMemo(() => ({ client, tenure }), [client, tenure]) }, children);
+  const scope = useUserScope(client, given ?? settings, user);
+  return createElement(Context.Provider, { value: useMemo(() => ({ client, scope }), [client, scope]) }, children);
 }
 
 /** @type {typeof import("./react.js").useClient} */
@@ -77,9 +77,9 @@ export function useConnection() {
  * @returns {import("./react.js").UsedChannel<any, any>}
  */
 export function useChannel(topic, options = {}) {
-  const { client, tenure } = useProvided();
+  const { client, scope } = useProvided();
   const { history = 0, keep = options.onMessage === undefined ? Math.max(100, history) : 0 } = options;
-  const binding = useMemo(() => new Binding(tenure, topic ?? null), [tenure, topic]);
+  const binding = useMemo(() => new TopicBinding(scope, topic ?? null), [scope, topic]);
   const reading = useMemo(() => ({ binding, history, view: FIRST_VIEW, bookmark: undefined }), [binding, history]);
   const latest = useLatest({ ...options, keep, reading });
   const [shown, setShown] = useState({ reading, view: FIRST_VIEW });
@@ -87,7 +87,7 @@ export function useChannel(topic, options = {}) {
   useEffect(() => {
     if (client === null || reading.binding.topic === null) return undefined;
     // A render for another topic or user ends the callbacks at once. This effect ends later.
-    const isCurrent = () => latest.current.reading === reading && !reading.binding.tenure.isOver;
+    const isCurrent = () => latest.current.reading === reading && !reading.binding.scope.isOver;
     const show = (/** @type {object} */ change) => setShown({ reading, view: (reading.view = { ...reading.view, ...change }) });
     const channel = reading.binding.subscribe(client, forward(latest, { history: reading.history, after: reading.bookmark }, isCurrent, {
       onMessage: (/** @type {any} */ message, /** @type {object} */ info) => {
@@ -100,7 +100,7 @@ export function useChannel(topic, options = {}) {
         const { id, order } = info;
         // A fleeting event has no id.
         if (most > 0 && id !== undefined) show({ events: inserted(reading.view.events, { ...event, id, ...(order && { order }) }).slice(-most) });
-        return tellListener(on, event, info);
+        return callListener(on, event, info);
       },
       onState: (/** @type {any} */ state, error = null) => {
         show({ state, error });
@@ -115,17 +115,17 @@ export function useChannel(topic, options = {}) {
     };
   }, [client, reading, latest, wantsPresence]);
   // Never show what belongs to the topic or the user before.
-  const { state, error, messages, events } = shown.reading === reading && !hasEnded(tenure) ? shown.view : FIRST_VIEW;
+  const { state, error, messages, events } = shown.reading === reading && !hasEnded(scope) ? shown.view : FIRST_VIEW;
   return /** @type {any} */ ({ state, error, events: useLast(events, keep), messages: useLast(messages, keep), ...binding.calls, ...binding.actions });
 }
 
 /** @type {typeof import("./react.js").usePresence} */
 export function usePresence(topic) {
-  const { tenure } = useProvided();
+  const { scope } = useProvided();
   const [seen, setSeen] = useState(null);
   const { state, push } = useChannel(topic, { keep: 0, onPresence: (presence) => setSeen({ presence, push }) });
   // `push` stands for the topic and the user.
-  return seen?.push === push && !hasEnded(tenure) && state !== "refused" && state !== "closed" ? seen.presence : null;
+  return seen?.push === push && !hasEnded(scope) && state !== "refused" && state !== "closed" ? seen.presence : null;
 }
 
 /**
@@ -135,8 +135,8 @@ export function usePresence(topic) {
  * @returns {any}
  */
 export function useSharedState(topic, reduce, { rows, on, onGap } = {}) {
-  const { client, tenure } = useProvided();
-  const binding = useMemo(() => new Binding(tenure, topic ?? null, follow), [tenure, topic]);
+  const { client, scope } = useProvided();
+  const binding = useMemo(() => new TopicBinding(scope, topic ?? null, follow), [scope, topic]);
   const latest = useLatest(binding);
   // A render for another topic may have a function for another type, and other hooks may share this one's copy.
   const own = useMemo(() => ({ binding, reduce, rows, on, onGap }), [binding]);
@@ -148,14 +148,14 @@ export function useSharedState(topic, reduce, { rows, on, onGap } = {}) {
     return binding.subscribe(client, {
       ...forwardReducers(own),
       rows: own.rows,
-      onEvent: (/** @type {any} */ event, /** @type {object} */ info) => latest.current === binding && !binding.tenure.isOver && tellListener(own.on, event, info),
+      onEvent: (/** @type {any} */ event, /** @type {object} */ info) => latest.current === binding && !binding.scope.isOver && callListener(own.on, event, info),
       onGap: (/** @type {any} */ gap) => latest.current === binding && own.onGap?.(gap),
       onChange: (/** @type {any} */ view) => latest.current === binding && setShown({ binding, view }),
     }).unsubscribe;
   }, [client, binding, own, latest, names]);
   // The prop `client` may be one of an earlier script.
   useEffect(() => binding.channel?.shared.wantRows?.(rows), [binding, rows]);
-  const view = shown.binding === binding && !hasEnded(tenure) ? shown.view : LOADING;
+  const view = shown.binding === binding && !hasEnded(scope) ? shown.view : LOADING;
   return { ...view, change: names === null ? binding.actions.ask : binding.changeByName, ...binding.calls, ...binding.paging };
 }
 
@@ -177,7 +177,7 @@ function isTable(reduce) {
 }
 
 /** @type {(listeners: any, event: { name: string, data: any }, info: object) => unknown} Calls a listener of the option `on`. */
-function tellListener(listeners, { name, data }, info) {
+function callListener(listeners, { name, data }, info) {
   // Otherwise an event named "toString" would have a listener.
   return Object.keys(listeners ?? {}).includes(name) ? listeners[name]?.(data, info) : undefined;
 }
@@ -201,35 +201,35 @@ function follow(client, topic, { reduce, ...options }) {
 }
 
 /** The functions of a hook for one topic and one user. They outlast the component, and may come before its effect. */
-class Binding {
+class TopicBinding {
   /** @type {{ client: any, channel: any } | null} */
   #last = null;
 
   /**
-   * @param {Tenure} tenure
+   * @param {UserScope} scope
    * @param {string | null} topic
    * @param {(client: any, topic: string, options: object) => any} open
    */
-  constructor(tenure, topic, open = (client, name, options) => client.subscribe(name, options)) {
+  constructor(scope, topic, open = (client, name, options) => client.subscribe(name, options)) {
     this.open = open;
-    this.tenure = tenure;
+    this.scope = scope;
     this.topic = topic;
     this.paging = {
       older: (/** @type {number} */ rows) => this.channel?.shared.older(rows) ?? Promise.resolve(),
       shrink: (/** @type {number} */ rows) => this.channel?.shared.shrink(rows),
     };
     // These two are `async`, so that the console shows a rejection that nobody handles.
-    /** @type {(name: string, data?: any, how?: object) => Promise<any>} */
-    const call = async (name, data, how) => this.#write((channel) => channel.call(name, data, how));
+    /** @type {(name: string, data?: any, options?: object) => Promise<any>} */
+    const call = async (name, data, options) => this.#write((channel) => channel.call(name, data, options));
     /** @type {typeof call} */
-    this.changeByName = async (name, data, how) => this.#write(({ shared }) => shared.changeByName(name, data, how));
+    this.changeByName = async (name, data, options) => this.#write(({ shared }) => shared.changeByName(name, data, options));
     this.calls = {
       call,
       callFleeting: (/** @type {string} */ name, /** @type {any} */ data) => this.channel?.callFleeting(name, data) ?? false,
     };
     this.actions = {
       push: (/** @type {any} */ message) => this.#write((channel) => channel.push(message)),
-      ask: (/** @type {any} */ message, /** @type {any} */ how) => this.#write((channel) => channel.ask(message, how)),
+      ask: (/** @type {any} */ message, /** @type {any} */ options) => this.#write((channel) => channel.ask(message, options)),
       pushFleeting: (/** @type {any} */ message) => this.channel?.pushFleeting(message) ?? false,
     };
   }
@@ -238,30 +238,30 @@ class Binding {
   subscribe(client, options) {
     const channel = this.open(client, this.topic, Object.assign(options, { lasts: true }));
     this.#last = { client, channel };
-    sendWaiting(this.tenure);
+    sendWaiting(this.scope);
     return channel;
   }
 
   get channel() {
-    return !this.tenure.isOver && this.#last !== null && this.#last.client === this.tenure.client ? this.#last.channel : null;
+    return !this.scope.isOver && this.#last !== null && this.#last.client === this.scope.client ? this.#last.channel : null;
   }
 
   /** @type {(send: (channel: any) => Promise<any>) => Promise<any>} */
   #write(send) {
-    const { tenure, channel } = this;
-    if (channel !== null && tenure.waiting.length === 0) return send(channel);
+    const { scope, channel } = this;
+    if (channel !== null && scope.waiting.length === 0) return send(channel);
     const written = new Promise((resolve, reject) => {
       if (this.topic === null) reject(new ConnectionError("the channel has no topic"));
-      else tenure.waiting.push({ binding: this, send, resolve, reject });
+      else scope.waiting.push({ binding: this, send, resolve, reject });
     });
     written.catch(() => {});
     // Later, because the component's own effect may be about to run.
-    setTimeout(() => flush(tenure));
+    setTimeout(() => flush(scope));
     return written;
   }
 }
 
-/** @param {Tenure} tenure Sends the pushes that wait, up to the first whose hook has no channel. */
+/** @param {UserScope} scope Sends the pushes that wait, up to the first whose hook has no channel. */
 function sendWaiting({ waiting }) {
   while (waiting[0]?.binding.channel) {
     const { binding, send, resolve } = waiting.shift();
@@ -269,24 +269,24 @@ function sendWaiting({ waiting }) {
   }
 }
 
-/** @param {Tenure} tenure Sends or rejects all pushes that wait, unless the client is yet to come. */
-function flush(tenure) {
-  const { client, isOver, waiting } = tenure;
+/** @param {UserScope} scope Sends or rejects all pushes that wait, unless the client is yet to come. */
+function flush(scope) {
+  const { client, isOver, waiting } = scope;
   if (isOver) for (const { reject } of waiting.splice(0)) reject(new ConnectionError("the client of this channel is gone, or is another user now"));
-  sendWaiting(tenure);
+  sendWaiting(scope);
   // The components of the others are hidden or gone.
-  while (client !== null && !tenure.isOver && waiting.length > 0) waiting[0].binding.subscribe(client, {}).unsubscribe();
+  while (client !== null && !scope.isOver && waiting.length > 0) waiting[0].binding.subscribe(client, {}).unsubscribe();
 }
 
 /**
  * Renews the client when the prop `user` changes. Until then it returns null, because the client has another user's data.
- * @param {Tenure["client"]} client
+ * @param {UserScope["client"]} client
  * @param {unknown} user Null for nobody, and undefined without the prop.
- * @returns {Tenure["client"]}
+ * @returns {UserScope["client"]}
  */
 function useClientFor(client, user) {
   const [, renderAgain] = useReducer(() => ({}), {});
-  const isTheirs = isFor(client, user);
+  const isTheirs = isClientFor(client, user);
   useEffect(() => {
     if (client === null || user === undefined) return;
     const before = USERS.get(client);
@@ -298,73 +298,73 @@ function useClientFor(client, user) {
   return isTheirs ? client : null;
 }
 
-/** @type {(client: Tenure["client"], user: unknown) => boolean} */
-function isFor(client, user) {
+/** @type {(client: UserScope["client"], user: unknown) => boolean} */
+function isClientFor(client, user) {
   return user === undefined || USERS.get(client) === undefined || USERS.get(client) === user;
 }
 
 /**
- * Returns the current tenure. A new one begins with another source, and whenever the page or the client has another user.
- * @param {Tenure["client"]} client
+ * Returns the current user scope. A new one begins with another source, and whenever the page or the client has another user.
+ * @param {UserScope["client"]} client
  * @param {unknown} source
  * @param {unknown} user
- * @returns {Tenure}
+ * @returns {UserScope}
  */
-function useTenure(client, source, user) {
-  const [turns] = useState(() => new Turns());
-  const turn = useSyncExternalStore(turns.subscribe, turns.read, turns.read);
-  const tenure = useMemo(() => ({ turn, client: null, user: null, greeted: null, isOver: false, waiting: [] }), [source, user, turn]);
+function useUserScope(client, source, user) {
+  const [counter] = useState(() => new ScopeCounter());
+  const generation = useSyncExternalStore(counter.subscribe, counter.read, counter.read);
+  const scope = useMemo(() => ({ generation, client: null, user: null, identifiedClient: null, isOver: false, waiting: [] }), [source, user, generation]);
   // Neither StrictMode nor `<Activity>` ends these effects, and they run before all others.
-  useInsertionEffect(() => void (tenure.client = client), [tenure, client]);
+  useInsertionEffect(() => void (scope.client = client), [scope, client]);
   useInsertionEffect(() => {
-    turns.tenure = tenure;
-    tenure.isOver = false;
-    return () => end(tenure);
-  }, [tenure]);
+    counter.scope = scope;
+    scope.isOver = false;
+    return () => end(scope);
+  }, [scope]);
   useEffect(() => {
     if (client === null) return undefined;
-    const change = () => tenure.isOver || (end(tenure), turns.changed());
+    const change = () => scope.isOver || (end(scope), counter.changed());
     // The first hello of a new client calls no `onUser`.
     const compare = () => {
       if (client.user === null) return;
-      tenure.user ??= client.user;
-      tenure.greeted = client;
-      if (hasEnded(tenure)) change();
+      scope.user ??= client.user;
+      scope.identifiedClient = client;
+      if (hasEnded(scope)) change();
     };
     const stops = [client.on("user", change), client.on("state", compare)];
     compare();
-    flush(tenure);
+    flush(scope);
     return () => stops.forEach((stop) => stop());
-  }, [tenure, client]);
-  return tenure;
+  }, [scope, client]);
+  return scope;
 }
 
-/** Counts tenures. It is an external store, because React may put off a change of state behind a render for the next user. */
-class Turns {
-  /** @type {Tenure | null} The tenure on the screen. */
-  tenure = null;
+/** Counts user scopes. It is an external store, because React may put off a change of state behind a render for the next user. */
+class ScopeCounter {
+  /** @type {UserScope | null} The user scope on the screen. */
+  scope = null;
   changed = () => {};
-  read = () => (this.tenure === null ? 0 : this.tenure.turn + Number(hasEnded(this.tenure)));
+  read = () => (this.scope === null ? 0 : this.scope.generation + Number(hasEnded(this.scope)));
   subscribe = (/** @type {() => void} */ changed) => {
     this.changed = changed;
     return () => (this.changed = () => {});
   };
 }
 
-/** @type {(tenure: Tenure) => boolean} Also true before the provider has heard of the next user. */
-function hasEnded({ isOver, greeted, user }) {
-  return isOver || (greeted !== null && greeted.user !== user);
+/** @type {(scope: UserScope) => boolean} Also true before the provider has heard of the next user. */
+function hasEnded({ isOver, identifiedClient, user }) {
+  return isOver || (identifiedClient !== null && identifiedClient.user !== user);
 }
 
-/** @param {Tenure} tenure */
-function end(tenure) {
-  tenure.isOver = true;
-  flush(tenure);
+/** @param {UserScope} scope */
+function end(scope) {
+  scope.isOver = true;
+  flush(scope);
 }
 
 /**
  * Connects again for the callbacks that a connection depends on, if they come after the client.
- * @param {Tenure["client"]} client
+ * @param {UserScope["client"]} client
  * @param {import("./exosphere.js").Options<any, any>} options
  */
 function useLateOptions(client, { parameters, onPresence }) {

@@ -1,21 +1,21 @@
 // The channels of a client. `proto/wire/channels.rs` describes what is said.
 
 import { Channel } from "./channel.js";
-import { bytesOf, fromUtf8, Limit, now, parsed, readMessage, sleep, toUtf8, within } from "./common.js";
+import { AdaptiveTimeout, bytesOf, fromUtf8, now, parseOrText, readMessage, sleep, toUtf8, withTimeout } from "./common.js";
 import { ConnectionError, readRefusal, Refusal, TimeoutError } from "./errors.js";
 import { writeCall } from "./events.js";
-import { Seen } from "./inbox.js";
+import { DuplicateFilter } from "./inbox.js";
 import { Listener } from "./listener.js";
-import { refusal, SILENT } from "./outbox.js";
+import { INTERNAL, refusal } from "./outbox.js";
 
 const MAGIC = [255, ...toUtf8("exosphere\0")];
 // What a push in an envelope contains as text, and how the keys of a node's news begin.
 export const ENVELOPE = '"binary":"/2V4b3NwaGVyZQ';
-export const NEWS = "ask:0000000000000000.";
+export const NOTICE_PREFIX = "ask:0000000000000000.";
 export const NO_CHANNELS = "the node is of an earlier version, which has no channels";
 
 // The first limit of a request, and the longest pause before the next one.
-const REQUEST_LIMIT_MS = 30_000;
+const REQUEST_TIMEOUT_MS = 30_000;
 const LONGEST_RETRY_MS = 5000;
 // How many channels are remembered, and to how many one request subscribes.
 const CHANNELS_LIMIT = 256;
@@ -23,7 +23,7 @@ const REQUEST_CHANNELS = 32;
 // With more channels than this, none outlasts its last listener.
 const LINGERING_LIMIT = 100;
 // How long a request may be on its way to the peers of a healthy node.
-const UNSURE_MS = 1000;
+const REPLICATION_MS = 1000;
 
 /** One request at a time tells the node what has changed, so none overtakes another. */
 export class Channels {
@@ -33,9 +33,9 @@ export class Channels {
   #isBusy = false;
   #failures = 0;
   #retry = undefined;
-  #limit = new Limit(REQUEST_LIMIT_MS);
+  #timeout = new AdaptiveTimeout(REQUEST_TIMEOUT_MS);
   /** @type {{ key: string, at: number } | null} The last request, until a second node is known to have it. */
-  #unsure = null;
+  #unreplicated = null;
   #answeredAt = -Infinity;
   /** @type {Error | null} Why the client has ended. */
   #closed = null;
@@ -52,14 +52,14 @@ export class Channels {
   }
 
   /** Counts the client's connections. */
-  get connection() {
-    return this.#postman.connection;
+  get connectionId() {
+    return this.#postman.connectionId;
   }
 
   /** @type {(topic: string) => Channel} Returns the channel that the frames of a topic belong to. */
   of(topic) {
     const channel = this.#all.get(channelOf(topic));
-    return channel?.has(topic) ? channel : this.own;
+    return channel?.ownsTopic(topic) ? channel : this.own;
   }
 
   /**
@@ -73,19 +73,19 @@ export class Channels {
     if (typeof name !== "string") throw new TypeError("the name of a channel is a path, such as /project/7, or @me");
     checkLimit(options.history ?? 0, 0);
     const { lasts, after, isRaw } = /** @type {any} */ (options);
-    const [postman, channel] = [this.#postman, this.#open(name)];
+    const [postman, channel] = [this.#postman, this.#channelNamed(name)];
     const listener = new Listener(postman, name, options);
     if (after !== undefined) listener.continueAt(after);
     this.#add(channel, listener);
     if (this.#closed === null) this.sync();
     else queueMicrotask(() => this.#closed !== null && channel.end(this.#closed));
-    const wrap = (/** @type {any} */ message) => sealFor(name, isRaw ? message : postman.encode(message));
+    const wrap = (/** @type {any} */ message) => encodeChannelMessage(name, isRaw ? message : postman.encode(message));
     const isLive = () => listener.state === "subscribed" && !postman.lacksChannels;
-    /** @type {(message: any, send: (envelope: Uint8Array, how: object) => Promise<any>) => Promise<any>} */
+    /** @type {(message: any, send: (envelope: Uint8Array, options: object) => Promise<any>) => Promise<any>} */
     const write = (message, send) => {
       try {
         this.#checkWritable(channel, listener);
-        return send(wrap(message), { gate: { channel, listener }, shown: message, change: isRaw ? { topic: name, text: message } : undefined });
+        return send(wrap(message), { subscription: { channel, listener }, shown: message, change: isRaw ? { topic: name, text: message } : undefined });
       } catch (error) {
         return refusal(error);
       }
@@ -101,16 +101,16 @@ export class Channels {
       get presence() {
         return channel.presence;
       },
-      call: (/** @type {string} */ event, /** @type {any} */ data, /** @type {any} */ how) => this.#call({ channel, listener }, event, data, how),
+      call: (/** @type {string} */ event, /** @type {any} */ data, /** @type {any} */ options) => this.#call({ channel, listener }, event, data, options),
       callFleeting: (/** @type {string} */ event, /** @type {any} */ data) => {
-        const envelope = sealFor(name, writeCall(event, data));
+        const envelope = encodeChannelMessage(name, writeCall(event, data));
         return isLive() && postman.pushFleeting(envelope, `${name}\n${event}`);
       },
       on: (/** @type {string} */ event, /** @type {Function} */ callback) => listener.events.add(event, callback),
-      push: (/** @type {any} */ message) => write(message, (envelope, how) => postman.outbox.push(envelope, how)),
-      ask: (/** @type {any} */ message, /** @type {object} */ own) => write(message, (envelope, how) => postman.ask(envelope, own, how)),
+      push: (/** @type {any} */ message) => write(message, (envelope, options) => postman.outbox.push(envelope, options)),
+      ask: (/** @type {any} */ message, /** @type {object} */ own) => write(message, (envelope, options) => postman.ask(envelope, own, options)),
       pushFleeting: (/** @type {any} */ message) => isLive() && postman.pushFleeting(wrap(message)),
-      history: (/** @type {any} */ how) => this.#readOlder(channel, listener, how),
+      history: (/** @type {any} */ options) => this.#readOlder(channel, listener, options),
       unsubscribe: () => channel.remove(listener),
     };
     return lasts ? Object.assign(handle, { bookmark: () => listener.bookmark() }) : handle;
@@ -123,7 +123,7 @@ export class Channels {
 
   /** @returns {Promise<unknown>} Asks the node for nothing, to see whether it answers. */
   test() {
-    return this.#postman.questions.ask(seal('r{"subscribe":[],"unsubscribe":[]}'), REQUEST_LIMIT_MS, { shown: SILENT, overtakes: true });
+    return this.#postman.questions.ask(encodeEnvelope('r{"subscribe":[],"unsubscribe":[]}'), REQUEST_TIMEOUT_MS, { shown: INTERNAL, overtakes: true });
   }
 
   /** Tells the node what has changed, soon. */
@@ -132,16 +132,16 @@ export class Channels {
     this.#isBusy = true;
     clearTimeout(this.#retry);
     // Later, so that the channels of a page share a request.
-    queueMicrotask(() => this.#request());
+    queueMicrotask(() => this.#syncNow());
   }
 
   /** @param {any[]} outcomes What the node says without being asked. */
-  handleNews(outcomes) {
+  handleNotices(outcomes) {
     for (const outcome of outcomes) {
       const { topic, error, refused, failed, renew } = outcome;
       const channel = this.#all.get(topic);
       const pushed = failed && readMessage(failed);
-      if (renew) this.#postman.wire.onStale?.();
+      if (renew) this.#postman.client.onCredentialStale?.();
       else if (error !== undefined) channel?.revoke(readRefusal(error, outcome));
       else if (refused !== undefined && channel?.listeners.length) this.#fail(channel, readRefusal(refused, failed ?? outcome), pushed);
       else if (failed !== undefined) this.#postman.fail(readRefusal(failed.reason, failed), pushed);
@@ -152,7 +152,7 @@ export class Channels {
   /** Asks the node again for all channels, because an answer may be lost or out of date. */
   reopen() {
     for (const channel of this.#all.values()) channel.reopen();
-    this.#postman.questions.fail(new ConnectionError("the session has changed"), ({ shown }) => shown === SILENT);
+    this.#postman.questions.fail(new ConnectionError("the session has changed"), ({ shown }) => shown === INTERNAL);
     this.sync();
   }
 
@@ -163,8 +163,8 @@ export class Channels {
   }
 
   /** @param {string} key Notes that other nodes have a request. */
-  handleSafe(key) {
-    if (this.#unsure?.key === key) this.#unsure = null;
+  handleReplicated(key) {
+    if (this.#unreplicated?.key === key) this.#unreplicated = null;
   }
 
   /**
@@ -175,17 +175,17 @@ export class Channels {
    */
   handleMove(subscribed, wasLost) {
     // A polling client can reach the next node before its last subscription does.
-    if (subscribed !== undefined && (wasLost || now() - this.#answeredAt > UNSURE_MS)) this.#correct(subscribed);
-    const unsure = this.#unsure;
-    if (unsure === null || !(wasLost || now() - unsure.at > UNSURE_MS)) return;
+    if (subscribed !== undefined && (wasLost || now() - this.#answeredAt > REPLICATION_MS)) this.#reconcile(subscribed);
+    const unreplicated = this.#unreplicated;
+    if (unreplicated === null || !(wasLost || now() - unreplicated.at > REPLICATION_MS)) return;
     // A request that only the last node has stored would never be answered.
-    this.#postman.questions.fail(new ConnectionError("the node has changed"), ({ isStored }, key) => isStored && key === unsure.key);
+    this.#postman.questions.fail(new ConnectionError("the node has changed"), ({ isStored }, key) => isStored && key === unreplicated.key);
   }
 
   /** Lets the channels that have ended ask again. */
-  revive() {
+  resubscribeEnded() {
     this.#closed = null;
-    for (const channel of [...this.#all.values()]) channel.revive();
+    for (const channel of [...this.#all.values()]) channel.resubscribeEnded();
   }
 
   /** Forgets all of the user before. */
@@ -202,50 +202,50 @@ export class Channels {
   }
 
   /** @returns {Error | undefined} The error for a node that has no channels. */
-  oldNode() {
+  oldNodeError() {
     return this.#postman.lacksChannels ? new ConnectionError(NO_CHANNELS) : undefined;
   }
 
   /** Returns what the next page load needs to continue. */
   saved() {
-    return { done: this.own.run.last.entries(), causes: this.path.seen.causes(), channels: [...this.#all.values()].flatMap((channel) => channel.save()) };
+    return { done: this.own.segment.last.entries(), causes: this.path.duplicates.causes(), channels: [...this.#all.values()].flatMap((channel) => channel.save()) };
   }
 
   /** @param {ReturnType<Channels["saved"]>} saved */
   restore({ done, causes, channels = [] }) {
-    this.own.run.last.include(done);
-    this.path.seen = new Seen(done, causes);
+    this.own.segment.last.include(done);
+    this.path.duplicates = new DuplicateFilter(done, causes);
     for (const saved of channels) {
-      const channel = this.#open(saved.name);
+      const channel = this.#channelNamed(saved.name);
       for (const listener of channel.restore(saved)) this.#add(channel, listener);
     }
   }
 
-  /** @type {(gate: import("./outbox.js").Gate, name: string, data: any, how?: { timeout?: number }) => Promise<any>} */
-  async #call(gate, name, data, { timeout } = {}) {
-    const { channel, listener } = gate;
+  /** @type {(subscription: import("./outbox.js").PendingSubscription, name: string, data: any, options?: { timeout?: number }) => Promise<any>} */
+  async #call(subscription, name, data, { timeout } = {}) {
+    const { channel, listener } = subscription;
     const text = writeCall(name, data);
     if (listener.phase === "ended") throw listener.why;
     this.#checkWritable(channel, listener);
-    const answer = await this.#postman.questions.ask(sealFor(channel.name, text), timeout, { gate, shown: text, isCall: true });
-    return parsed(answer) ?? null;
+    const answer = await this.#postman.questions.ask(encodeChannelMessage(channel.name, text), timeout, { subscription, shown: text, isCall: true });
+    return parseOrText(answer) ?? null;
   }
 
   /** @type {(channel: Channel, listener: Listener) => void} Throws if the listener cannot send now, and must not wait either. */
-  #checkWritable({ name, stall }, { phase, state, why, options }) {
+  #checkWritable({ name, guardFailures }, { phase, state, why, options }) {
     const reason = `the channel ${name} is ${state}`;
     if (phase === "ended") throw readRefusal(reason, why instanceof Refusal ? why : undefined);
     if (phase === "gone" && !options.lasts) throw new Refusal(reason);
-    if (this.#postman.isOpen && this.#postman.lacksChannels) throw this.oldNode();
-    if (phase !== "open" && stall.refusal !== undefined) throw stall.refusal;
+    if (this.#postman.isOpen && this.#postman.lacksChannels) throw this.oldNodeError();
+    if (phase !== "open" && guardFailures.refusal !== undefined) throw guardFailures.refusal;
   }
 
   /** @param {Record<string, boolean>} subscribed Joins the channels that a node lacks, and leaves those that the page no longer wants. */
-  #correct(subscribed) {
+  #reconcile(subscribed) {
     const known = new Set(Object.keys(subscribed).map(channelOf));
     for (const channel of this.#all.values()) if (channel.isMember && !known.has(channel.name)) channel.rejoin();
     for (const [topic, isJoined] of Object.entries(subscribed)) {
-      const channel = this.#open(channelOf(topic));
+      const channel = this.#channelNamed(channelOf(topic));
       if (channel.isIdle) channel.leaveAgain(this.#postman.session, topic, isJoined);
     }
   }
@@ -255,13 +255,13 @@ export class Channels {
     const { saved } = channel;
     // A history takes the place of what an earlier page load has missed.
     if (saved !== null && listener.history === 0 && listener.start === null) {
-      listener.continueAt({ place: saved.place, seen: new Seen(saved.place.last, saved.causes), start: null, queue: [] });
+      listener.continueAt({ offset: saved.offset, duplicates: new DuplicateFilter(saved.offset.last, saved.causes), start: null, queue: [] });
     }
     channel.add(listener);
   }
 
   /** @type {(name: string) => Channel} */
-  #open(name) {
+  #channelNamed(name) {
     if (!this.#all.has(name)) {
       if (this.#all.size >= CHANNELS_LIMIT) this.#all.delete([...this.#all.values()].find(({ isIdle }) => isIdle)?.name);
       this.#all.set(name, new Channel(name, this));
@@ -269,7 +269,7 @@ export class Channels {
     return this.#all.get(name);
   }
 
-  async #request() {
+  async #syncNow() {
     const postman = this.#postman;
     const all = [...this.#all.values()];
     // Near the limit of a session, channels that only linger make room.
@@ -280,23 +280,23 @@ export class Channels {
       this.#isBusy = false;
       // The channels wait for another node.
       for (const channel of postman.isOpen ? joining : []) {
-        this.outbox.reject(({ gate }) => gate?.channel === channel, this.oldNode());
-        this.#fail(channel, this.oldNode());
+        this.outbox.reject(({ subscription }) => subscription?.channel === channel, this.oldNodeError());
+        this.#fail(channel, this.oldNodeError());
       }
       return;
     }
     const { session } = postman;
-    const asked = joining.flatMap((channel) => channel.ask(session).map((question) => ({ channel, question }))).slice(0, 128);
+    const asked = joining.flatMap((channel) => channel.requestEntries(session).map((entry) => ({ channel, entry }))).slice(0, 128);
     let needs = ["wait"];
-    this.#unsure = { key: postman.questions.nextKey, at: now() };
+    this.#unreplicated = { key: postman.questions.nextKey, at: now() };
     postman.save();
     try {
-      const outcomes = await this.#ask({ subscribe: asked.map(({ question }) => question.wanted), unsubscribe: leaving.map(({ name }) => name) });
+      const outcomes = await this.#sendRequest({ subscribe: asked.map(({ entry }) => entry.wanted), unsubscribe: leaving.map(({ name }) => name) });
       this.#answeredAt = now();
       if (postman.session === session) leaving.forEach((channel) => channel.handleLeft());
-      needs = asked.map(({ channel, question }, at) => {
-        const need = channel.settle(question, outcomes[at]);
-        if (need === "wait" && this.#failures === 5 && !channel.stall.isFailing) this.#fail(channel, new ConnectionError(`${channel.name}: ${outcomes[at].error}; trying again`));
+      needs = asked.map(({ channel, entry }, at) => {
+        const need = channel.handleOutcome(entry, outcomes[at]);
+        if (need === "wait" && this.#failures === 5 && !channel.guardFailures.isFailing) this.#fail(channel, new ConnectionError(`${channel.name}: ${outcomes[at].error}; trying again`));
         return need;
       });
     } catch (error) {
@@ -306,19 +306,19 @@ export class Channels {
     postman.save();
     this.#isBusy = false;
     this.#failures = needs.length > 0 && needs.every((need) => need === "wait") ? this.#failures + 1 : 0;
-    if (needs.includes("renew")) postman.wire.onStale?.();
+    if (needs.includes("renew")) postman.client.onCredentialStale?.();
     if (!needs.includes("wait")) this.sync();
     else if (this.#closed === null) this.#retry = setTimeout(() => this.sync(), Math.min(LONGEST_RETRY_MS, 25 * 2 ** this.#failures));
   }
 
-  /** @type {(channel: Channel, listener: Listener, how?: { limit?: number, before?: string }) => Promise<any>} */
+  /** @type {(channel: Channel, listener: Listener, options?: { limit?: number, before?: string }) => Promise<any>} */
   async #readOlder(channel, listener, { limit = 50, before = undefined } = {}) {
     checkLimit(limit, 1);
     // Its own `onMessage` may ask, and its history waits for that.
     if (listener.start === null || listener.phase === "ended") await this.#untilReady(listener);
     const read = async (/** @type {string} */ end) => {
       for (let wait = 100; ; wait *= 2) {
-        const [outcome] = await this.#ask({ subscribe: [{ topic: channel.name, history: limit, before: end }] }).catch((why) => {
+        const [outcome] = await this.#sendRequest({ subscribe: [{ topic: channel.name, history: limit, before: end }] }).catch((why) => {
           if (why instanceof TimeoutError || why instanceof Refusal || this.#closed !== null || this.#postman.lacksChannels) throw why;
           // The session or the credential is another one. The listener notices if the user is, too.
           return /** @type {any[]} */ ([{ error: why.message, again: true }]);
@@ -326,7 +326,7 @@ export class Channels {
         const { error, again, renew, refused, history, code } = outcome;
         if (refused !== undefined) listener.fail(new Refusal(refused));
         if (history !== undefined) return history;
-        if (renew && wait === 100) this.#postman.wire.onStale?.();
+        if (renew && wait === 100) this.#postman.client.onCredentialStale?.();
         else if (!again) throw readRefusal(error, outcome);
         else if (wait > LONGEST_RETRY_MS) throw code === undefined ? new ConnectionError(error) : readRefusal(error, { ...outcome, temporary: true });
         await sleep(wait);
@@ -346,20 +346,20 @@ export class Channels {
 
   /** @type {(listener: Listener) => Promise<void>} */
   #untilReady(listener) {
-    const { ms } = this.#limit;
-    return within(listener.ready, ms, listener.name).catch((error) => {
+    const { ms } = this.#timeout;
+    return withTimeout(listener.ready, ms, listener.name).catch((error) => {
       if (error instanceof TimeoutError && this.#postman.outbox.idleMs(true) < ms) return this.#untilReady(listener);
       throw error;
     });
   }
 
   /** @type {(request: object) => Promise<any[]>} */
-  async #ask(request) {
-    if (this.#postman.lacksChannels) throw this.oldNode();
+  async #sendRequest(request) {
+    if (this.#postman.lacksChannels) throw this.oldNodeError();
     try {
-      return JSON.parse(await this.#postman.questions.ask(seal(`r${JSON.stringify(request)}`), this.#limit.ms, { shown: SILENT, overtakes: true }));
+      return JSON.parse(await this.#postman.questions.ask(encodeEnvelope(`r${JSON.stringify(request)}`), this.#timeout.ms, { shown: INTERNAL, overtakes: true }));
     } catch (error) {
-      if (error instanceof TimeoutError && this.#postman.isOpen) this.#limit.grow();
+      if (error instanceof TimeoutError && this.#postman.isOpen) this.#timeout.grow();
       throw error;
     }
   }
@@ -373,7 +373,7 @@ export class Channels {
 /** @type {(all: Channel[]) => Channel[]} A failing guard may take seconds, so it shares no request with a channel that may succeed. */
 function nextToJoin(all) {
   const due = all.filter(({ isDue }) => isDue);
-  return due.every(({ stall }) => stall.isPutOff) ? due : due.filter(({ stall }) => !stall.isFailing);
+  return due.every(({ guardFailures }) => guardFailures.isDeferred) ? due : due.filter(({ guardFailures }) => !guardFailures.isFailing);
 }
 
 /** @type {(topic: string) => string} Returns the name of the channel that has this topic. */
@@ -382,13 +382,13 @@ function channelOf(topic) {
 }
 
 /** @type {(name: string, message: any) => Uint8Array} Puts a message into the envelope of a channel. */
-function sealFor(name, message) {
+function encodeChannelMessage(name, message) {
   const { isText, bytes } = bytesOf(message);
-  return seal(`${isText ? "t" : "b"}${name}\n`, bytes);
+  return encodeEnvelope(`${isText ? "t" : "b"}${name}\n`, bytes);
 }
 
 /** @type {(head: string, body?: Uint8Array) => Uint8Array} */
-function seal(head, body = new Uint8Array()) {
+function encodeEnvelope(head, body = new Uint8Array()) {
   const text = toUtf8(head);
   const envelope = new Uint8Array(MAGIC.length + text.length + body.length);
   envelope.set(MAGIC);
@@ -398,7 +398,7 @@ function seal(head, body = new Uint8Array()) {
 }
 
 /** @type {(message: string | Uint8Array) => string | Uint8Array} Returns the message in an envelope, or any other as it is. */
-export function unseal(message) {
+export function decodeEnvelope(message) {
   if (typeof message === "string" || !MAGIC.every((byte, at) => message[at] === byte)) return message;
   const body = message.subarray(message.indexOf("\n".charCodeAt(0)) + 1);
   return message[MAGIC.length] === "t".charCodeAt(0) ? fromUtf8(body) : body;

@@ -1,72 +1,72 @@
 // A client with its own connections. Its state machine has these phases:
 //
-//   restoring --> asking --> dialing --> open
+//   restoring -> preparing -> dialing --> open
 //       ^           ^ |         |         |
 //       |           | v         v         v      any --- the node ends the session ---> ended
 //       |           waiting <-------------+      any --- close ---> closed
 //       +--- renew --- ended
 //
-// `renew` leads from `waiting`, `dialing` and `open` to `asking`, and so does a node that wins a race. A page that may have
-// lost its slot goes back to `restoring`.
+// `renew` leads from `waiting`, `dialing` and `open` to `preparing`, and so does a node that wins a race. A page that may have
+// lost its tab store goes back to `restoring`.
 
 import { partsOf, toHttpUrl, topicOf, withQuery } from "./address.js";
-import { Keeper } from "./client/keeper.js";
+import { Persistence } from "./client/persistence.js";
 import { Phase } from "./client/phase.js";
-import { HEARTBEAT_S, LOOK_EVERY_MS, Pulse, TEST_AFTER_MS } from "./client/pulse.js";
-import { Reads } from "./client/reads.js";
-import { Recognition } from "./client/recognition.js";
-import { Tickets } from "./client/tickets.js";
-import { Limit, listen, now, within } from "./common.js";
-import { Dialing } from "./dialing.js";
-import { STABLE_MS } from "./dialing/ladder.js";
-import { Race } from "./dialing/race.js";
+import { CHECK_EVERY_MS, HEARTBEAT_S, Liveness, TEST_AFTER_MS } from "./client/liveness.js";
+import { HttpReader } from "./client/http-reader.js";
+import { IdentityCheck } from "./client/identity-check.js";
+import { SingleUseDetector } from "./client/single-use.js";
+import { AdaptiveTimeout, listen, now, withTimeout } from "./common.js";
+import { Dialer } from "./dialing.js";
+import { STABLE_MS } from "./dialing/fallback.js";
+import { ProbeRace } from "./dialing/probe-race.js";
 import { ConnectionError, Outage, RANK, TimeoutError } from "./errors.js";
-import { ANSWER_MS, closedWith, readPage, readState, request, sendFarewell, unreachable } from "./http.js";
-import { Postman, VERSION, viewed } from "./postman.js";
-import { States } from "./state.js";
+import { closedWith, HTTP_TIMEOUT_MS, readPage, readState, request, sendCloseBeacon, unreachable } from "./http.js";
+import { encodeWatchList, Postman, VERSION } from "./postman.js";
+import { FollowedStates } from "./state.js";
 import { chooseTransports, TRANSPORTS } from "./transports.js";
 
 // The first limits of `parameters` and of an attempt. A node gives a guard 10 s.
-const ASK_LIMIT_MS = 10_000;
-const CONNECT_LIMIT_MS = 15_000;
+const PARAMETERS_TIMEOUT_MS = 10_000;
+const CONNECT_TIMEOUT_MS = 15_000;
 const SHORT_WAIT_MS = 100;
 // How much later a credential must expire than the one that it replaces.
-const LATER_MS = 1000;
+const MIN_EXTENSION_MS = 1000;
 // How long a request that the client has given up may still arrive, and take the session from the next one.
-const STRAGGLER_MS = 30_000;
+const LATE_REQUEST_MS = 30_000;
 // How many rounds of attempts may fail before `onError` hears of it: about 5 s if the state has told the page already.
 const QUIET_ROUNDS = { connecting: 1, reconnecting: 5, offline: Infinity };
 
 // Close codes after which the client does not reconnect, and the one that means that another connection
 // has taken the session over.
-const FINAL = [1000, 1002, 1003, 1007, 1008, 1009, 4403];
+const FINAL_CLOSE_CODES = [1000, 1002, 1003, 1007, 1008, 1009, 4403];
 const SUPERSEDED = 4409;
 
 // What `on` accepts.
 const EVENTS = ["message", "state", "error", "gap", "presence", "fleeting", "move", "user", "nodes"];
 
 export class Client {
-  /** @type {States | undefined} */
+  /** @type {FollowedStates | undefined} */
   #states;
   #options;
   #postman;
-  #dialing;
+  #dialer;
   #race;
-  #pulse;
-  #recognition;
-  #keeper;
-  #reads;
-  #tickets = new Tickets();
+  #liveness;
+  #identityCheck;
+  #persistence;
+  #reader;
+  #singleUse = new SingleUseDetector();
   #phase = new Phase("ended");
   /** @type {import("../exosphere.js").State} What the application was last told. */
   #state = "connecting";
-  #limits = { ask: new Limit(ASK_LIMIT_MS), connect: new Limit(CONNECT_LIMIT_MS), post: new Limit(ANSWER_MS) };
+  #timeouts = { parameters: new AdaptiveTimeout(PARAMETERS_TIMEOUT_MS), connect: new AdaptiveTimeout(CONNECT_TIMEOUT_MS), post: new AdaptiveTimeout(HTTP_TIMEOUT_MS) };
   /** @type {Phase | null} The last phase with a connection. */
-  #opened = null;
+  #lastOpen = null;
   /** When the client last gave up a connection that was not known to be broken. */
-  #gaveUp = -Infinity;
+  #abandonedAt = -Infinity;
   /** The expiry of the last credential that was renewed. */
-  #renewed = -Infinity;
+  #renewedExpiry = -Infinity;
   #outage = new Outage((error) => this.#postman.fail(error));
   #unlisten = () => {};
   /** @type {(() => void)[]} Resolves the promises of `renew`. */
@@ -81,37 +81,37 @@ export class Client {
     const all = [urls].flat().map(toHttpUrl);
     if (all.length === 0) throw new TypeError("there is no URL to connect to");
     this.#options = options;
-    this.#dialing = new Dialing(all, chooseTransports(options.transports), options.discover !== false);
-    this.#race = new Race(this.#dialing, (url, blamesTransport) => this.#overtake(url, blamesTransport), () => postman.handleOffline());
-    this.#recognition = new Recognition(this.#dialing, postman.owner, this.#outage);
-    this.#keeper = new Keeper(postman, () => this.#restore());
-    this.#pulse = new Pulse({
-      test: () => (postman.lacksChannels || this.#phase.wire.isOftenSilent ? undefined : postman.channels.test()),
+    this.#dialer = new Dialer(all, chooseTransports(options.transports), options.discover !== false);
+    this.#race = new ProbeRace(this.#dialer, (url, blamesTransport) => this.#switchToWinner(url, blamesTransport), () => postman.handleOffline());
+    this.#identityCheck = new IdentityCheck(this.#dialer, postman.currentUser, this.#outage);
+    this.#persistence = new Persistence(postman, () => this.#restore());
+    this.#liveness = new Liveness({
+      test: () => (postman.lacksChannels || this.#phase.connection.isUntestable ? undefined : postman.channels.test()),
       idleMs: () => postman.outbox.idleMs(true),
-      beat: () => this.#phase.wire.beat?.(),
-      onSilent: () => this.#giveUp({ why: "the node is silent", isLate: true }),
+      sendHeartbeat: () => this.#phase.connection.sendHeartbeat?.(),
+      onSilent: () => this.#abandon({ why: "the node is silent", isTimeout: true }),
     });
-    this.#reads = new Reads(this, this.#dialing, this.#pulse, {
+    this.#reader = new HttpReader(this, this.#dialer, this.#liveness, {
       phase: () => this.#phase,
       isPaused: () => postman.inbox.isPaused,
-      limit: this.#limits.post,
-      giveUp: (loss) => this.#giveUp(loss),
+      timeout: this.#timeouts.post,
+      abandon: (loss) => this.#abandon(loss),
       reconnect: () => this.#reconnect(),
     });
     this.#postman = postman;
-    postman.wire = {
-      send: (text, key, kind) => {
-        if (typeof key === "string") this.#pulse.doubt(TEST_AFTER_MS);
-        return this.#phase.wire?.send(text, key, kind) ?? false;
+    postman.client = {
+      trySend: (text, key, kind) => {
+        if (typeof key === "string") this.#liveness.scheduleTest(TEST_AFTER_MS);
+        return this.#phase.connection?.trySend(text, key, kind) ?? false;
       },
-      onHello: (hello, expired) => this.#open(hello, expired),
-      onClose: (code, reason) => this.#lose(closedWith(code, reason)),
-      admits: (hello) => this.#admits(hello),
-      postAs: (parameters) => request(this.#phase.address({}, parameters), { method: "POST", credentials: this.#phase.credentials, limit: this.#limits.post }),
-      onCluster: (cluster) => this.#dialing.nodes.learn(this.#dialing.url, cluster),
-      onDoubt: (since) => now() - since >= (this.#phase.wire?.patienceMs ?? 0) && this.#pulse.handleLatePush(since),
-      onHold: () => this.#pulse.doubt(TEST_AFTER_MS),
-      onStale: () => this.#phase.name === "open" && this.#reconnect(),
+      onHello: (hello, expired) => this.#handleHello(hello, expired),
+      onClose: (code, reason) => this.#handleLoss(closedWith(code, reason)),
+      tryAccept: (hello) => this.#tryAccept(hello),
+      postAs: (parameters) => request(this.#phase.address({}, parameters), { method: "POST", credentials: this.#phase.credentials, timeout: this.#timeouts.post }),
+      onCluster: (cluster) => this.#dialer.nodes.learn(this.#dialer.url, cluster),
+      onAckOverdue: (since) => now() - since >= (this.#phase.connection?.expectedPostMs ?? 0) && this.#liveness.handleLatePush(since),
+      onPushHeld: () => this.#liveness.scheduleTest(TEST_AFTER_MS),
+      onCredentialStale: () => this.#phase.name === "open" && this.#reconnect(),
     };
     this.#start();
   }
@@ -138,7 +138,7 @@ export class Client {
 
   /** @type {(topic: string, reducers?: any, options?: import("../exosphere.js").StateOptions<any>) => any} */
   follow(topic, reducers, options = {}) {
-    this.#states ??= new States(this.#postman, (name, load) => readState((query) => this.#reads.get(query), name, load));
+    this.#states ??= new FollowedStates(this.#postman, (name, load) => readState((query) => this.#reader.get(query), name, load));
     return this.#states.follow(topic, reducers, options);
   }
 
@@ -146,46 +146,46 @@ export class Client {
   on(event, listener) {
     if (!EVENTS.includes(event)) throw new TypeError(`there is no event "${event}", only ${EVENTS.join(", ")}`);
     const remove = this.#postman.listen(`on${event[0].toUpperCase()}${event.slice(1)}`, listener);
-    this.#updateView();
+    this.#updatePresence();
     return remove;
   }
 
   /** @type {import("../exosphere.js").Client<any, any>["history"]} */
   async history({ limit = 50, before = this.#postman.liveSince } = {}) {
     if (!Number.isInteger(limit) || limit < 1 || limit > 1000) throw new RangeError("limit must be a number of messages, from 1 to 1000");
-    return this.#postman.channels.path.readOlder((end) => readPage((query) => this.#reads.get(query), limit, end), before);
+    return this.#postman.channels.path.readOlder((end) => readPage((query) => this.#reader.get(query), limit, end), before);
   }
 
   /** @type {import("../exosphere.js").Client<any, any>["renew"]} */
   renew({ forget = false } = {}) {
-    const { name, wire } = this.#phase;
+    const { name, connection } = this.#phase;
     if (name === "closed") return Promise.resolve();
     /** @type {Promise<void>} */
     const renewed = new Promise((resolve) => this.#renewals.push(resolve));
     this.#confirm();
-    if (forget) wire?.close(1000);
+    if (forget) connection?.close(1000);
     // A new cookie may not reach a learned node.
-    this.#dialing.reset(null);
-    this.#dialing.nodes.forgetWaits();
+    this.#dialer.reset(null);
+    this.#dialer.nodes.clearRetryAfter();
     this.#race.stop();
     this.#postman.renew(forget);
     // A callback may have closed the client.
     if (this.#phase.name === "ended") this.#start();
     else if (!["restoring", "closed"].includes(this.#phase.name)) this.#reconnect();
-    if (forget && this.#state === "connected") this.#tell("connecting");
+    if (forget && this.#state === "connected") this.#setState("connecting");
     return renewed;
   }
 
   /** @type {import("../exosphere.js").Client<any, any>["watch"]} */
   async watch(people) {
     this.#postman.watched = people;
-    await this.#updateView();
+    await this.#updatePresence();
   }
 
   /** Ends the session. Rejects the pushes that are not acknowledged. */
   close() {
     if (this.#phase.name === "closed") return;
-    this.#postman.outbox.leaveAdopted();
+    this.#postman.outbox.releaseAdopted();
     this.#end("closed", new ConnectionError("the client was closed"));
   }
 
@@ -194,11 +194,11 @@ export class Client {
   }
 
   get transport() {
-    return this.#dialing.ladder.transport;
+    return this.#dialer.fallback.transport;
   }
 
   get url() {
-    return this.#dialing.last?.url ?? this.#dialing.url;
+    return this.#dialer.last?.url ?? this.#dialer.url;
   }
 
   get session() {
@@ -236,70 +236,70 @@ export class Client {
    * @returns {Phase}
    */
   #enter(name, kept = {}) {
-    const { timers, wire } = this.#phase;
-    if (this.#phase.name === "open") this.#recognition.handleLoss();
-    this.#pulse.stop();
+    const { timers, connection } = this.#phase;
+    if (this.#phase.name === "open") this.#identityCheck.handleLoss();
+    this.#liveness.stop();
     timers.forEach(clearTimeout);
-    if (wire !== kept.wire) {
+    if (connection !== kept.connection) {
       this.#confirm();
-      wire?.close();
-      this.#postman.lost();
+      connection?.close();
+      this.#postman.handleLoss();
     }
     return (this.#phase = new Phase(name, kept));
   }
 
   #start() {
     this.#unlisten = listen(globalThis, {
-      online: () => this.#online(),
+      online: () => this.#handleOnline(),
       // A node on the same machine can still be reached.
-      offline: () => (this.#state === "reconnecting" ? this.#tell("offline") : this.#pulse.doubt(0)),
-      pageshow: ({ persisted }) => (persisted && this.#keeper.slot !== null ? this.#restore() : this.#wake()),
-      pagehide: ({ persisted }) => this.#leave(persisted),
+      offline: () => (this.#state === "reconnecting" ? this.#setState("offline") : this.#liveness.scheduleTest(0)),
+      pageshow: ({ persisted }) => (persisted && this.#persistence.storage !== null ? this.#restore() : this.#wake()),
+      pagehide: ({ persisted }) => this.#handlePageHide(persisted),
       visibilitychange: () => (this.#confirm(), globalThis.document?.hidden || this.#wake()),
     });
     this.#outage.end();
     const phase = this.#enter("restoring");
-    this.#tell("connecting");
+    this.#setState("connecting");
     if (this.#phase === phase) this.#restore();
   }
 
-  /** Takes a slot in the browser's storage, in place of the one that the page may have had. Then connects. */
+  /** Takes a tab store in the browser's storage, in place of the one that the page may have had. Then connects. */
   async #restore() {
     const phase = this.#enter("restoring");
     const { persist } = this.#options;
     this.#race.stop();
-    if (persist !== undefined) await this.#keeper.take(persist, topicOf(this.url));
+    if (persist !== undefined) await this.#persistence.acquire(persist, topicOf(this.url));
     // A page that the user has left meanwhile begins again when it is shown.
-    if (this.#phase === phase && !this.#keeper.slot?.isLeft) this.#ask();
+    if (this.#phase === phase && !this.#persistence.storage?.isReleased) this.#prepare();
   }
 
   /** @param {boolean} mayReturn Handles a page that the user leaves. */
-  #leave(mayReturn) {
+  #handlePageHide(mayReturn) {
     this.#confirm();
     this.#postman.save();
-    // The next page of this tab continues the slot.
-    if (mayReturn) this.#keeper.slot?.leave();
+    // The next page of this tab continues the tab store.
+    if (mayReturn) this.#persistence.storage?.release();
     // Without `persist`, no later page load could resume the session. Some browsers have closed the connection by now.
-    if (mayReturn || this.#keeper.slot !== null || this.#phase.wire?.close(1000) || this.#opened === null || this.session === null) return;
-    sendFarewell(this.#opened.address({ "X-Atmosphere-Transport": "close" }), this.#opened.credentials);
+    if (mayReturn || this.#persistence.storage !== null || this.#phase.connection?.close(1000) || this.#lastOpen === null || this.session === null) return;
+    sendCloseBeacon(this.#lastOpen.address({ "X-Atmosphere-Transport": "close" }), this.#lastOpen.credentials);
   }
 
-  async #ask() {
-    if (this.#keeper.slot?.store.isTakenOver) return this.#restore();
-    const phase = this.#enter("asking");
-    const parameters = this.#options.parameters === undefined ? {} : await this.#parameters(phase);
+  async #prepare() {
+    if (this.#persistence.storage?.store.isTakenOver) return this.#restore();
+    const phase = this.#enter("preparing");
+    const parameters = this.#options.parameters === undefined ? {} : await this.#fetchParameters(phase);
     if (this.#phase !== phase) return undefined;
-    if (parameters === null) return this.#lose({ isShared: true, isClients: true, why: "the function `parameters` has failed" });
+    if (parameters === null) return this.#handleLoss({ affectsAllTransports: true, isClientError: true, why: "the function `parameters` has failed" });
     return this.#dial(parameters);
   }
 
   /** @type {(phase: Phase) => Promise<object | null>} Asks the application for the parameters of a connection. */
-  async #parameters(phase) {
-    const limit = this.#limits.ask;
+  async #fetchParameters(phase) {
+    const timeout = this.#timeouts.parameters;
     try {
-      return (await within(this.#options.parameters?.(), limit.ms, "the function `parameters`", phase.timers)) ?? {};
+      return (await withTimeout(this.#options.parameters?.(), timeout.ms, "the function `parameters`", phase.timers)) ?? {};
     } catch (error) {
-      if (error instanceof TimeoutError) limit.grow();
+      if (error instanceof TimeoutError) timeout.grow();
       if (this.#phase === phase) this.#postman.fail(error);
       return null;
     }
@@ -307,15 +307,15 @@ export class Client {
 
   /** @param {object} parameters */
   #dial(parameters) {
-    const { url, nodes, ladder: { transport, hasOneTransport, better }, isNextDoor } = this.#dialing;
-    const { credentials = isNextDoor ? "include" : undefined } = this.#options;
+    const { url, nodes, fallback: { transport, hasOneTransport, better }, isLocalPeer } = this.#dialer;
+    const { credentials = isLocalPeer ? "include" : undefined } = this.#options;
     const postman = this.#postman;
-    postman.owner.writer.parameters = { ...parameters };
-    const wanted = this.#wanted;
+    postman.currentUser.author.parameters = { ...parameters };
+    const wanted = this.#presenceFilter;
     const address = (/** @type {object} */ more, own = parameters) => withQuery(url, {
       ...own,
       "X-Exosphere-Postman": VERSION,
-      "X-Atmosphere-tracking-id": phase.stray ?? postman.session ?? "0",
+      "X-Atmosphere-tracking-id": phase.unwantedSession ?? postman.session ?? "0",
       "X-Exosphere-Cluster": partsOf(url).host,
       "X-Exosphere-Cluster-Id": nodes.clusterAt(url),
       "X-Heartbeat-Server": HEARTBEAT_S,
@@ -323,53 +323,53 @@ export class Client {
       "X-Exosphere-Presence": wanted,
       ...more,
     });
-    const phase = this.#enter("dialing", { address, credentials, viewed: wanted });
-    const { connect } = this.#limits;
-    this.#race.accompany(url);
+    const phase = this.#enter("dialing", { address, credentials, presenceFilter: wanted });
+    const { connect } = this.#timeouts;
+    this.#race.handleAttempt(url);
     this.#phase.after(connect.ms, () => {
       if (better.length === 0) connect.grow();
       const why = `${partsOf(url).path} gives no answer by ${transport}`;
       this.#outage.report(new TimeoutError(`${why}; trying again`));
-      this.#giveUp({ isLate: true, why });
+      this.#abandon({ isTimeout: true, why });
     });
     try {
-      phase.wire = TRANSPORTS[transport].open(address, {
-        heard: () => this.#pulse.handleData(),
-        posted: () => (this.#pulse.handlePosted(), this.#tickets.handleAccepted()),
+      phase.connection = TRANSPORTS[transport].open(address, {
+        onData: () => this.#liveness.handleData(),
+        onPosted: () => (this.#liveness.handlePosted(), this.#singleUse.handleAccepted()),
         isSettled: (key) => postman.outbox.isSettled(key),
         receive: (text) => this.#receive(text),
-        lost: (loss) => this.#lose(loss),
-        refused: ({ why, status }) => this.#outage.report(new ConnectionError(`${why}; trying again`, { status })),
+        onLoss: (loss) => this.#handleLoss(loss),
+        onRefused: ({ why, status }) => this.#outage.report(new ConnectionError(`${why}; trying again`, { status })),
         progress: postman.progress,
-        isAlone: hasOneTransport,
-        postLimit: this.#limits.post,
+        hasOneTransport,
+        postTimeout: this.#timeouts.post,
         onHeaders: this.#options.onHeaders,
         credentials,
       });
     } catch (error) {
       // A browser throws for a WebSocket that the page may not open.
-      this.#lose({ why: `${transport} cannot be opened: ${error.message}`, status: 0 });
+      this.#handleLoss({ why: `${transport} cannot be opened: ${error.message}`, status: 0 });
     }
   }
 
   /** @param {string} text */
   #receive(text) {
-    const { wire } = this.#phase;
+    const { connection } = this.#phase;
     try {
       this.#postman.receive(text);
     } catch (error) {
       this.#postman.fail(error);
-      if (wire === this.#phase.wire) this.#giveUp({});
+      if (connection === this.#phase.connection) this.#abandon({});
     }
-    if (this.#postman.inbox.isFull && wire === this.#phase.wire) this.#giveUp({ code: 1013 });
+    if (this.#postman.inbox.isFull && connection === this.#phase.connection) this.#abandon({ code: 1013 });
   }
 
   /** @type {(hello: any) => boolean} */
-  #admits(hello) {
-    if (this.#recognition.admits(hello)) return true;
-    this.#phase.stray = hello.session;
-    this.#phase.wire.close(1000);
-    this.#lose({ why: `${partsOf(this.#dialing.url).host} does not recognize the client` });
+  #tryAccept(hello) {
+    if (this.#identityCheck.tryAccept(hello)) return true;
+    this.#phase.unwantedSession = hello.session;
+    this.#phase.connection.close(1000);
+    this.#handleLoss({ why: `${partsOf(this.#dialer.url).host} does not recognize the client` });
     return false;
   }
 
@@ -379,96 +379,96 @@ export class Client {
    * @param {boolean} expired
    * @returns {() => void} Tells the application.
    */
-  #open(hello, expired) {
-    this.#phase.wire.join(hello);
+  #handleHello(hello, expired) {
+    this.#phase.connection.handleHello(hello);
     const isNew = this.#phase.name === "dialing";
     if (isNew) {
-      if (this.#dialing.ladder.better.length === 0 && now() - this.#phase.since < CONNECT_LIMIT_MS) this.#limits.connect.reset();
-      this.#opened = this.#enter("open", this.#phase);
-      if (hello.series === undefined) this.#tickets.handleAccepted();
-      if (this.#tickets.areSpent) this.#phase.after(STABLE_MS, () => this.#trust());
+      if (this.#dialer.fallback.better.length === 0 && now() - this.#phase.since < CONNECT_TIMEOUT_MS) this.#timeouts.connect.reset();
+      this.#lastOpen = this.#enter("open", this.#phase);
+      if (hello.series === undefined) this.#singleUse.handleAccepted();
+      if (this.#singleUse.isDetected) this.#phase.after(STABLE_MS, () => this.#acceptCredential());
       else this.#outage.end();
-      this.#dialing.succeed();
-      this.#race.succeed();
-      this.#pulse.start();
-      this.#keeper.slot?.search();
+      this.#dialer.handleConnected();
+      this.#race.handleConnected();
+      this.#liveness.start();
+      this.#persistence.storage?.planAdoption();
       this.#planRenewal(hello.expires);
-      if (this.#dialing.ladder.better.length > 0) this.#planClimb();
+      if (this.#dialer.fallback.better.length > 0) this.#planUpgrade();
     }
     const phase = this.#phase;
     return () => {
       // A node of an earlier version may send a long message in one piece, behind a prompt answer.
-      if (isNew && hello.cluster?.id !== undefined) this.#pulse.measure();
-      if (expired) this.#postman.tell("onState", "expired");
+      if (isNew && hello.cluster?.id !== undefined) this.#liveness.resetTimeoutIfFast();
+      if (expired) this.#postman.emit("onState", "expired");
       // A poll can lead to a new session while the client stays connected.
-      if (expired && this.#state === "connected") this.#postman.tell("onState", "connected");
-      if (this.#phase === phase && !this.#tickets.areSpent) this.#tell("connected");
+      if (expired && this.#state === "connected") this.#postman.emit("onState", "connected");
+      if (this.#phase === phase && !this.#singleUse.isDetected) this.#setState("connected");
       if (this.#phase === phase) this.#settleRenewals();
-      this.#updateView();
+      this.#updatePresence();
     };
   }
 
   /** Handles a connection that has lasted, although credentials seemed to be valid only once. */
-  #trust() {
-    this.#tickets.handleAccepted();
+  #acceptCredential() {
+    this.#singleUse.handleAccepted();
     this.#outage.end();
-    this.#tell("connected");
+    this.#setState("connected");
   }
 
   /** @param {number | undefined} left In how many ms the credential expires. */
   #planRenewal(left) {
     const expires = now() + left;
     // If renewing did not extend the expiry, further renewals would only reconnect in a loop.
-    if (left === undefined || expires < this.#renewed + LATER_MS) return;
+    if (left === undefined || expires < this.#renewedExpiry + MIN_EXTENSION_MS) return;
     this.#phase.after(left * (0.8 + Math.random() / 10), () => {
-      this.#renewed = expires;
-      this.#replace();
+      this.#renewedExpiry = expires;
+      this.#replaceConnection();
     });
   }
 
-  #planClimb() {
+  #planUpgrade() {
     const phase = this.#phase;
-    const { ladder } = this.#dialing;
-    this.#phase.after(ladder.untilClimb, async () => {
-      ladder.beginClimb();
-      for (const transport of ladder.better) {
-        const isWorth = await (TRANSPORTS[transport].probe?.(phase.address) ?? ladder.isWorthTrying(transport));
+    const { fallback } = this.#dialer;
+    this.#phase.after(fallback.upgradeDelayMs, async () => {
+      fallback.beginUpgrade();
+      for (const transport of fallback.better) {
+        const isWorth = await (TRANSPORTS[transport].canConnect?.(phase.address) ?? fallback.isWorthTrying(transport));
         // A new connection would begin a long transfer again.
-        if (this.#phase === phase && isWorth && this.#postman.outbox.idleMs(true) > LOOK_EVERY_MS) await this.#replace(transport);
+        if (this.#phase === phase && isWorth && this.#postman.outbox.idleMs(true) > CHECK_EVERY_MS) await this.#replaceConnection(transport);
         if (this.#phase !== phase) return;
       }
-      this.#planClimb();
+      this.#planUpgrade();
     });
   }
 
-  /** Whose presence the application wants to see, as `viewed` encodes it. Null for nobody's. */
-  get #wanted() {
-    return this.#postman.callbacks("onPresence").length > 0 ? viewed(this.#postman.watched) : null;
+  /** Whose presence the application wants to see, as `encodeWatchList` encodes it. Null for nobody's. */
+  get #presenceFilter() {
+    return this.#postman.callbacks("onPresence").length > 0 ? encodeWatchList(this.#postman.watched) : null;
   }
 
   /** Connects again if the application wants other presence than the connection has asked for. */
-  #updateView() {
-    const { name, viewed: asked } = this.#phase;
-    return name === "open" && this.#wanted !== null && this.#wanted !== asked ? this.#replace() : undefined;
+  #updatePresence() {
+    const { name, presenceFilter: asked } = this.#phase;
+    return name === "open" && this.#presenceFilter !== null && this.#presenceFilter !== asked ? this.#replaceConnection() : undefined;
   }
 
   /**
    * Connects again, and keeps the old connection until the application has the parameters for the new one.
    * @param {import("../exosphere.js").Transport} [transport]
    */
-  async #replace(transport) {
+  async #replaceConnection(transport) {
     const phase = this.#phase;
-    const parameters = await this.#parameters(phase);
+    const parameters = await this.#fetchParameters(phase);
     if (this.#phase !== phase || parameters === null) return;
-    if (transport !== undefined) this.#dialing.ladder.climbTo(transport);
-    this.#gaveUp = now();
+    if (transport !== undefined) this.#dialer.fallback.upgradeTo(transport);
+    this.#abandonedAt = now();
     this.#dial(parameters);
   }
 
   /** Drops the connection, and connects again at once. The state changes only if that fails. */
   #reconnect() {
-    if (this.#phase.wire !== undefined) this.#gaveUp = now();
-    this.#ask();
+    if (this.#phase.connection !== undefined) this.#abandonedAt = now();
+    this.#prepare();
   }
 
   /**
@@ -476,65 +476,65 @@ export class Client {
    * @param {string} url
    * @param {boolean} blamesTransport
    */
-  #overtake(url, blamesTransport) {
-    this.#dialing.goTo(url, blamesTransport);
-    if (this.#phase.name !== "asking") this.#reconnect();
+  #switchToWinner(url, blamesTransport) {
+    this.#dialer.switchTo(url, blamesTransport);
+    if (this.#phase.name !== "preparing") this.#reconnect();
   }
 
-  /** @param {import("./transports.js").Loss} loss */
-  #giveUp(loss) {
-    this.#gaveUp = now();
-    this.#lose(loss);
+  /** @param {import("./transports.js").ConnectionLoss} loss */
+  #abandon(loss) {
+    this.#abandonedAt = now();
+    this.#handleLoss(loss);
   }
 
   /**
    * Handles the end of a connection, or of an attempt.
-   * @param {import("./transports.js").Loss} cause
+   * @param {import("./transports.js").ConnectionLoss} cause
    */
-  #lose(cause) {
+  #handleLoss(cause) {
     const { name, since } = this.#phase;
-    const loss = name === "open" ? this.#tickets.judge(cause, now() - since) : cause;
-    const isSpent = name === "open" && this.#tickets.areSpent;
+    const loss = name === "open" ? this.#singleUse.handleLoss(cause, now() - since) : cause;
+    const isSingleUse = name === "open" && this.#singleUse.isDetected;
     const { code, reason, status, refusal } = loss;
-    const [dialing, postman] = [this.#dialing, this.#postman];
-    const { url, isUnproven } = dialing;
-    if (FINAL.includes(code) && !isUnproven) {
+    const [dialer, postman] = [this.#dialer, this.#postman];
+    const { url, isUnverified } = dialer;
+    if (FINAL_CLOSE_CODES.includes(code) && !isUnverified) {
       const why = new ConnectionError(reason || loss.why, { code, status: code === 4403 ? 403 : undefined });
       this.#end("ended", why);
       if (postman.callbacks("onState").length === 0) postman.fail(why);
       return;
     }
     // The other connection keeps the session. Otherwise both would take it from each other for ever.
-    const isSuperseded = code === SUPERSEDED && now() - this.#gaveUp > STRAGGLER_MS;
-    if (code === SUPERSEDED) this.#gaveUp = -Infinity;
+    const isSuperseded = code === SUPERSEDED && now() - this.#abandonedAt > LATE_REQUEST_MS;
+    if (code === SUPERSEDED) this.#abandonedAt = -Infinity;
     const error = refusal ?? new ConnectionError(`${loss.why ?? (name === "open" ? "the connection is lost" : unreachable(url))}; trying again`, { code, status: status || undefined });
-    const rank = status === undefined ? RANK.unreachable : isUnproven ? RANK.learnedNodeRefuses : RANK.refused;
-    this.#outage.note(error, isSpent ? RANK.ticketIsSpent : name === "open" ? RANK.lost : rank);
-    if (isUnproven) this.#outage.elsewhere = error;
+    const rank = status === undefined ? RANK.unreachable : isUnverified ? RANK.learnedNodeRefuses : RANK.refused;
+    this.#outage.record(error, isSingleUse ? RANK.singleUseCredential : name === "open" ? RANK.lost : rank);
+    if (isUnverified) this.#outage.learnedNodeError = error;
     // A series that is broken, or whose credential has expired, is no news for the application.
-    if (status < 500 && !isUnproven && !(name === "open" && (status === 401 || status === 409))) this.#outage.report(error);
-    if (status === 401 && isUnproven) this.#recognition.handleUnauthorized();
-    const phase = this.#wait(name === "open" ? dialing.lose(loss, now() - since) : dialing.fail(loss));
-    this.#race.fail(dialing.hasTriedAll);
+    if (status < 500 && !isUnverified && !(name === "open" && (status === 401 || status === 409))) this.#outage.report(error);
+    if (status === 401 && isUnverified) this.#identityCheck.handleUnauthorized();
+    const phase = this.#wait(name === "open" ? dialer.handleLoss(loss, now() - since) : dialer.handleFailure(loss));
+    this.#race.handleFailure(dialer.hasTriedAll);
     if (isSuperseded) postman.forgetSession();
-    if (isSuperseded) postman.tell("onState", "superseded");
-    if (isSpent && this.#phase === phase) {
+    if (isSuperseded) postman.emit("onState", "superseded");
+    if (isSingleUse && this.#phase === phase) {
       this.#outage.report(error);
-      this.#tell("unauthorized");
+      this.#setState("unauthorized");
     }
     // An open connection may only have an old credential.
     if (this.#phase !== phase || (name === "open" && status === 401)) return;
-    if (dialing.hasTriedAll) this.#outage.endRound(loss.isClients ? Infinity : QUIET_ROUNDS[this.#state] ?? QUIET_ROUNDS.reconnecting);
-    if (status === 401 && !isUnproven) {
-      postman.owner.handleUnauthorized();
+    if (dialer.hasTriedAll) this.#outage.endRound(loss.isClientError ? Infinity : QUIET_ROUNDS[this.#state] ?? QUIET_ROUNDS.reconnecting);
+    if (status === 401 && !isUnverified) {
+      postman.currentUser.handleUnauthorized();
       postman.outbox.updateStore();
       this.#settleRenewals();
-      this.#tell("unauthorized", refusal ?? new ConnectionError(loss.why, { status }));
-    } else if (name === "open" || loss.isLate || dialing.hasTriedAll) {
+      this.#setState("unauthorized", refusal ?? new ConnectionError(loss.why, { status }));
+    } else if (name === "open" || loss.isTimeout || dialer.hasTriedAll) {
       if (name === "open") postman.outbox.updateStore();
       else postman.handleOffline();
       this.#settleRenewals();
-      if (this.#state === "connected") this.#tell(globalThis.navigator?.onLine === false ? "offline" : "reconnecting");
+      if (this.#state === "connected") this.#setState(globalThis.navigator?.onLine === false ? "offline" : "reconnecting");
     }
   }
 
@@ -543,31 +543,31 @@ export class Client {
     const phase = this.#enter("waiting");
     const { inbox } = this.#postman;
     // A hidden page waits a second for the shortest timer.
-    if (globalThis.document?.hidden && ms <= SHORT_WAIT_MS && !inbox.isFull) queueMicrotask(() => this.#phase === phase && this.#ask());
-    else phase.after(ms, () => (inbox.isFull ? this.#wait(100) : this.#ask()));
+    if (globalThis.document?.hidden && ms <= SHORT_WAIT_MS && !inbox.isFull) queueMicrotask(() => this.#phase === phase && this.#prepare());
+    else phase.after(ms, () => (inbox.isFull ? this.#wait(100) : this.#prepare()));
     return phase;
   }
 
   /** Tests the connection. Connects at once if the client is waiting to do so, unless a node has asked it to wait. */
   #wake() {
-    this.#pulse.test();
-    if (this.#phase.name === "waiting") this.#wait(this.#dialing.delay(0));
+    this.#liveness.test();
+    if (this.#phase.name === "waiting") this.#wait(this.#dialer.chooseNext(0));
   }
 
   /** The browser is online again, perhaps in another network, where the old connection is dead. */
-  #online() {
+  #handleOnline() {
     const { name } = this.#phase;
-    this.#dialing.reset(this.#dialing.last?.url ?? null);
+    this.#dialer.reset(this.#dialer.last?.url ?? null);
     this.#race.stop();
     if (name === "waiting") this.#wake();
     else if (name !== "restoring") this.#reconnect();
-    if (name === "open") this.#outage.note(new ConnectionError("the network has changed"), RANK.lost);
-    if (this.#state === "offline" || name === "open") this.#tell("reconnecting");
+    if (name === "open") this.#outage.record(new ConnectionError("the network has changed"), RANK.lost);
+    if (this.#state === "offline" || name === "open") this.#setState("reconnecting");
   }
 
   /** Only a WebSocket leaves messages unconfirmed for long. */
   #confirm() {
-    if (this.#phase.wire?.beat !== undefined) this.#postman.confirmNow();
+    if (this.#phase.connection?.sendHeartbeat !== undefined) this.#postman.confirmNow();
   }
 
   #settleRenewals() {
@@ -577,21 +577,21 @@ export class Client {
   /** @type {(name: "ended" | "closed", why: Error) => void} */
   #end(name, why) {
     this.#confirm();
-    this.#phase.wire?.close(1000);
+    this.#phase.connection?.close(1000);
     const phase = this.#enter(name);
     this.#race.stop();
     this.#unlisten();
     this.#settleRenewals();
     this.#outage.error = why;
-    this.#keeper.leave();
+    this.#persistence.release();
     this.#postman.close(why);
-    if (this.#phase === phase) this.#tell("closed", why);
+    if (this.#phase === phase) this.#setState("closed", why);
   }
 
   /** @type {(state: import("../exosphere.js").State, why?: Error) => void} */
-  #tell(state, why = this.error ?? undefined) {
+  #setState(state, why = this.error ?? undefined) {
     if (this.#state === state) return;
     this.#state = state;
-    this.#postman.tell("onState", state, why);
+    this.#postman.emit("onState", state, why);
   }
 }

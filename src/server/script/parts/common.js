@@ -15,7 +15,7 @@ const BACKLOG_MS = 500;
 const BUSY_MS = 5000;
 
 /** A time limit that grows each time that it is hit, so that what is only slow succeeds in the end. */
-export class Limit {
+export class AdaptiveTimeout {
   #ms;
   #extra = 0;
   #until = 0;
@@ -45,7 +45,7 @@ export class Limit {
  * Notices that the line is busy with a long frame, or with a backlog of messages. What waits behind those is not late.
  * Lively topics on a fast line do not count, because a mark follows their messages soon.
  */
-export class Progress {
+export class TransferProgress {
   /** When a long transfer has last advanced. */
   at = -Infinity;
   /** @type {number | undefined} */
@@ -121,7 +121,7 @@ function fromBase64(text) {
 }
 
 /** 64 random bits that identify one load of a page. */
-export function randomEpoch() {
+export function randomId() {
   // They are no secret, so a runtime without `crypto` will do.
   const empty = new Uint8Array(8);
   const bytes = globalThis.crypto?.getRandomValues?.(empty) ?? empty.map(() => Math.random() * 256);
@@ -147,7 +147,7 @@ export function sleep(ms) {
  * @param {any[]} [timers] Gets the timer, so that the caller can cancel it.
  * @returns {Promise<T>}
  */
-export function within(value, ms, what, timers = []) {
+export function withTimeout(value, ms, what, timers = []) {
   return new Promise((resolve, reject) => {
     const timer = setTimeout(() => reject(new TimeoutError(`${what} took longer than ${ms} ms`)), ms);
     timers.push(timer);
@@ -160,7 +160,7 @@ export function now() {
 }
 
 /** @type {(text: any) => any} Returns what a text says as JSON, or else the text itself. */
-export function parsed(text) {
+export function parseOrText(text) {
   try {
     return typeof text === "string" ? JSON.parse(text) : text;
   } catch {

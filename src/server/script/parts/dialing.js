@@ -1,7 +1,7 @@
 // Chooses the node and the transport of the next attempt, and how long to wait before it.
 
 import { isCrossOrigin, isLoopback } from "./address.js";
-import { Ladder, STABLE_MS } from "./dialing/ladder.js";
+import { STABLE_MS, TransportFallback } from "./dialing/fallback.js";
 import { Nodes } from "./dialing/nodes.js";
 
 const FIRST_DELAY_MS = 100;
@@ -9,14 +9,14 @@ const LONGEST_DELAY_MS = 4000;
 
 /**
  * A round tries each URL by the best transport, then by the next one, and so on. It begins with the favorite: the node
- * of the last connection, the target of a drain, or the winner of a `Race`. Then come the application's URLs.
+ * of the last connection, the target of a drain, or the winner of a `ProbeRace`. Then come the application's URLs.
  *
  * Other learned nodes get one attempt in the first round, while their addresses are fresh, unless their probes are silent.
  * Later they must win a race.
  */
-export class Dialing {
+export class Dialer {
   nodes;
-  ladder;
+  fallback;
   /** The URL of the current attempt or connection. */
   url;
   /** @type {{ url: string, transport: import("../exosphere.js").Transport } | null} The last connection. */
@@ -24,18 +24,18 @@ export class Dialing {
   /** True if a whole round has failed, and the next one has not begun. */
   hasTriedAll = false;
   /** @type {string | null} */
-  #favorite = null;
+  #preferred = null;
   /** The URLs that this transport has failed for, and whether an answer has said that no transport would help. */
   #tried = new Set();
-  #isShared = false;
+  #skipsOtherTransports = false;
   /** @type {Set<string>} The URLs whose probes have had no answer since the last connection. */
-  #silent = new Set();
-  #roams = true;
+  #unresponsive = new Set();
+  #triesLearned = true;
   /** True if the last attempt has failed for the client's credential. Other nodes do not help against that. */
-  #isUnwelcome = false;
-  #rounds = 0;
+  #isCredentialRejected = false;
+  #failedRounds = 0;
   /** How many connections in a row were short. */
-  #shorts = 0;
+  #shortConnections = 0;
 
   /**
    * @param {string[]} urls
@@ -44,74 +44,74 @@ export class Dialing {
    */
   constructor(urls, transports, discovers) {
     this.nodes = new Nodes(urls, discovers);
-    this.ladder = new Ladder(transports);
+    this.fallback = new TransportFallback(transports);
     this.url = urls[0];
   }
 
   /** True if a node has named the URL, and the client's credential may not reach it. Then its refusal says nothing. */
-  get isUnproven() {
+  get isUnverified() {
     return !this.nodes.isOwn(this.url) && this.url !== this.last?.url;
   }
 
   /** True for a further node on the machine of the page's own node. */
-  get isNextDoor() {
+  get isLocalPeer() {
     const { nodes, url } = this;
     return !nodes.isOwn(url) && isLoopback(url) && nodes.sharesCookies(url) && !nodes.own.some(isCrossOrigin);
   }
 
   /** Notes that a node has accepted the client. */
-  succeed() {
-    this.last = { url: this.url, transport: this.ladder.transport };
-    this.#beginAnew(this.url);
+  handleConnected() {
+    this.last = { url: this.url, transport: this.fallback.transport };
+    this.#resetRounds(this.url);
   }
 
   /**
    * Handles an attempt that has failed. Returns the delay before the next one.
-   * @param {import("./transports.js").Loss} loss
+   * @param {import("./transports.js").ConnectionLoss} loss
    * @returns {number}
    */
-  fail({ isLate, isShared, isClients, status, waitMs, origin }) {
-    const { nodes, url, isUnproven } = this;
-    this.obey(waitMs, status);
-    this.#isUnwelcome = Boolean(isClients) && !isUnproven;
-    if (this.#isUnwelcome) this.#roams = false;
-    this.#isShared ||= !isUnproven && (isShared || waitMs > 0);
-    this.#favorite = nodes.learnTarget(url, origin) ?? this.#favorite;
+  handleFailure({ isTimeout, affectsAllTransports, isClientError, status, waitMs, origin }) {
+    const { nodes, url, isUnverified } = this;
+    this.applyRetryAfter(waitMs, status);
+    this.#isCredentialRejected = Boolean(isClientError) && !isUnverified;
+    if (this.#isCredentialRejected) this.#triesLearned = false;
+    this.#skipsOtherTransports ||= !isUnverified && (affectsAllTransports || waitMs > 0);
+    this.#preferred = nodes.learnTarget(url, origin) ?? this.#preferred;
     this.#tried.add(url);
     nodes.putLast(url);
     this.hasTriedAll = false;
-    if (this.#candidates.some((other) => nodes.waitOf(other) === 0)) return this.delay(FIRST_DELAY_MS / 2);
-    this.hasTriedAll = this.#isShared || !this.ladder.descend(isLate || status === 501);
-    this.#beginPass();
-    if (!this.hasTriedAll) return this.delay(0);
-    this.ladder.startOver();
-    this.#favorite = null;
-    this.#roams = false;
-    return this.delay(FIRST_DELAY_MS * 2 ** ++this.#rounds);
+    if (this.#candidates.some((other) => nodes.retryAfterOf(other) === 0)) return this.chooseNext(FIRST_DELAY_MS / 2);
+    this.hasTriedAll = this.#skipsOtherTransports || !this.fallback.tryFallBack(isTimeout || status === 501);
+    this.#resetTried();
+    if (!this.hasTriedAll) return this.chooseNext(0);
+    this.fallback.startOver();
+    this.#preferred = null;
+    this.#triesLearned = false;
+    return this.chooseNext(FIRST_DELAY_MS * 2 ** ++this.#failedRounds);
   }
 
   /**
    * Handles the end of a connection. Returns the delay before the next attempt.
-   * @param {import("./transports.js").Loss} loss
+   * @param {import("./transports.js").ConnectionLoss} loss
    * @param {number} lastedMs
    * @returns {number}
    */
-  lose({ code, status, waitMs, origin }, lastedMs) {
+  handleLoss({ code, status, waitMs, origin }, lastedMs) {
     const isBroken = code === undefined;
-    this.obey(waitMs, status);
-    this.ladder.lose(isBroken, lastedMs);
-    this.#shorts = lastedMs < STABLE_MS ? this.#shorts + 1 : 0;
+    this.applyRetryAfter(waitMs, status);
+    this.fallback.handleLoss(isBroken, lastedMs);
+    this.#shortConnections = lastedMs < STABLE_MS ? this.#shortConnections + 1 : 0;
     if (code === 1001) {
-      this.#favorite = this.nodes.learnTarget(this.url, origin);
+      this.#preferred = this.nodes.learnTarget(this.url, origin);
       this.nodes.putLast(this.url);
     }
-    const delay = FIRST_DELAY_MS * 2 ** Math.max(0, this.#shorts - 2);
-    return this.delay(isBroken ? Math.min(1000, delay) : delay);
+    const backoffMs = FIRST_DELAY_MS * 2 ** Math.max(0, this.#shortConnections - 2);
+    return this.chooseNext(isBroken ? Math.min(1000, backoffMs) : backoffMs);
   }
 
   /** @param {string} url Notes that a probe has timed out. One that fails otherwise may only lack a credential. */
-  handleSilence(url) {
-    this.#silent.add(url);
+  handleProbeTimeout(url) {
+    this.#unresponsive.add(url);
   }
 
   /**
@@ -119,21 +119,21 @@ export class Dialing {
    * @param {string} url
    * @param {boolean} blamesTransport
    */
-  goTo(url, blamesTransport) {
+  switchTo(url, blamesTransport) {
     if (url !== this.url) this.nodes.putLast(this.url);
-    if (blamesTransport && this.ladder.descend(true)) this.#beginPass();
+    if (blamesTransport && this.fallback.tryFallBack(true)) this.#resetTried();
     this.#tried.delete(url);
-    this.url = this.#favorite = url;
+    this.url = this.#preferred = url;
   }
 
   /**
    * Begins with the best transport again, because the network or the credential is another one.
-   * @param {string | null} favorite
+   * @param {string | null} preferred
    */
-  reset(favorite) {
-    this.ladder.reset();
-    this.#beginAnew(favorite);
-    this.url = favorite ?? this.nodes.own[0];
+  reset(preferred) {
+    this.fallback.reset();
+    this.#resetRounds(preferred);
+    this.url = preferred ?? this.nodes.own[0];
   }
 
   /**
@@ -141,18 +141,18 @@ export class Dialing {
    * @param {number} ms
    * @returns {number}
    */
-  delay(ms) {
+  chooseNext(ms) {
     const { nodes } = this;
     // A probe may have ruled out the last URL that was left.
-    if (this.#candidates.length === 0) this.#beginPass();
-    this.url = this.#candidates.reduce((best, url) => (nodes.waitOf(url) < nodes.waitOf(best) ? url : best));
-    return nodes.waitOf(this.url) * (1 + Math.random() / 10) + Math.min(LONGEST_DELAY_MS, ms) * (0.5 + Math.random() / 2);
+    if (this.#candidates.length === 0) this.#resetTried();
+    this.url = this.#candidates.reduce((best, url) => (nodes.retryAfterOf(url) < nodes.retryAfterOf(best) ? url : best));
+    return nodes.retryAfterOf(this.url) * (1 + Math.random() / 10) + Math.min(LONGEST_DELAY_MS, ms) * (0.5 + Math.random() / 2);
   }
 
   /** @type {(waitMs?: number, status?: number) => void} Leaves the current URL alone for so long. A rate limit is no reason to roam. */
-  obey(waitMs, status) {
-    const isLimited = status === 429 && !this.isUnproven;
-    this.nodes.leaveAlone([this.url, ...(isLimited ? this.nodes.learned : [])], waitMs);
+  applyRetryAfter(waitMs, status) {
+    const isLimited = status === 429 && !this.isUnverified;
+    this.nodes.setRetryAfter([this.url, ...(isLimited ? this.nodes.learned : [])], waitMs);
   }
 
   /**
@@ -160,32 +160,32 @@ export class Dialing {
    * @param {boolean} isDialing
    * @returns {string[]}
    */
-  racers(isDialing) {
+  probeTargets(isDialing) {
     const { nodes } = this;
-    const urls = [...(isDialing ? [this.url, ...nodes.own] : []), ...(this.#isUnwelcome ? [] : nodes.learned)];
-    return [...new Set(urls)].filter((url) => nodes.waitOf(url) === 0);
+    const urls = [...(isDialing ? [this.url, ...nodes.own] : []), ...(this.#isCredentialRejected ? [] : nodes.learned)];
+    return [...new Set(urls)].filter((url) => nodes.retryAfterOf(url) === 0);
   }
 
   /** The URLs that are left for this transport, in their order. */
   get #candidates() {
     const { nodes } = this;
-    const roams = this.#roams && this.ladder.transport === this.last?.transport;
-    const urls = [this.#favorite, ...nodes.own, ...(roams ? nodes.learned.filter((url) => !this.#silent.has(url)) : [])];
+    const triesLearned = this.#triesLearned && this.fallback.transport === this.last?.transport;
+    const urls = [this.#preferred, ...nodes.own, ...(triesLearned ? nodes.learned.filter((url) => !this.#unresponsive.has(url)) : [])];
     return urls.filter((url) => url !== null && !this.#tried.has(url));
   }
 
-  /** @param {string | null} favorite */
-  #beginAnew(favorite) {
-    this.#favorite = favorite;
-    this.#rounds = 0;
-    this.#roams = true;
-    this.#silent.clear();
-    this.#isUnwelcome = this.hasTriedAll = false;
-    this.#beginPass();
+  /** @param {string | null} preferred */
+  #resetRounds(preferred) {
+    this.#preferred = preferred;
+    this.#failedRounds = 0;
+    this.#triesLearned = true;
+    this.#unresponsive.clear();
+    this.#isCredentialRejected = this.hasTriedAll = false;
+    this.#resetTried();
   }
 
-  #beginPass() {
+  #resetTried() {
     this.#tried.clear();
-    this.#isShared = false;
+    this.#skipsOtherTransports = false;
   }
 }

@@ -4,7 +4,7 @@
 const REPORTED_LIMIT = 64;
 
 /** How much a failure says about an outage. */
-export const RANK = { lost: 0, unreachable: 1, learnedNodeRefuses: 2, refused: 3, ticketIsSpent: 4 };
+export const RANK = { lost: 0, unreachable: 1, learnedNodeRefuses: 2, refused: 3, singleUseCredential: 4 };
 
 /** The node, a guard or a handler has refused something, or the handler has failed. */
 export class Refusal extends Error {
@@ -24,7 +24,7 @@ export class Refusal extends Error {
   }
 }
 
-/** @type {(reason: string, said?: { temporary?: boolean, code?: string, data?: any }) => Refusal} Reads a refusal from a node's frame. */
+/** @type {(reason: string, details?: { temporary?: boolean, code?: string, data?: any }) => Refusal} Reads a refusal from a node's frame. */
 export function readRefusal(reason, { temporary, code, data } = {}) {
   return new Refusal(reason, { temporary, code, data });
 }
@@ -40,12 +40,12 @@ export class ConnectionError extends Error {
 
   /**
    * @param {string} message
-   * @param {{ status?: number, code?: number }} [facts] The HTTP status, or the close code.
+   * @param {{ status?: number, code?: number }} [details] The HTTP status, or the close code.
    */
-  constructor(message, facts = {}) {
+  constructor(message, details = {}) {
     super(message);
-    this.status = facts.status;
-    this.code = facts.code;
+    this.status = details.status;
+    this.code = details.code;
   }
 }
 
@@ -60,7 +60,7 @@ export class Outage {
   /** @type {{ error: Error, rank: number } | null} The failure of this round that says the most. */
   #best = null;
   /** @type {Error | null} Why a learned node has failed. It is reported after `error`. */
-  elsewhere = null;
+  learnedNodeError = null;
   #reported = new Set();
   #fail;
 
@@ -70,19 +70,19 @@ export class Outage {
   }
 
   /** @type {(error: Error, rank: number) => void} A failure that says less than `error` replaces it only at the end of its round. */
-  note(error, rank) {
+  record(error, rank) {
     if (rank <= (this.#best?.rank ?? -1)) return;
     this.#best = { error, rank };
     if (rank >= this.#rank) this.#showBest();
   }
 
-  /** @param {number} patience How many rounds may fail before that is reported. */
-  endRound(patience) {
+  /** @param {number} quietRounds How many rounds may fail before that is reported. */
+  endRound(quietRounds) {
     if (this.#best !== null) this.#showBest();
     this.#best = null;
-    if (++this.#rounds <= patience) return;
+    if (++this.#rounds <= quietRounds) return;
     this.report(this.error);
-    if (this.elsewhere !== null) this.report(this.elsewhere);
+    if (this.learnedNodeError !== null) this.report(this.learnedNodeError);
   }
 
   /** @param {Error} error */
@@ -94,7 +94,7 @@ export class Outage {
   }
 
   end() {
-    this.error = this.elsewhere = null;
+    this.error = this.learnedNodeError = null;
     this.#rounds = 0;
     this.#rank = -1;
     this.#best = null;

@@ -1,6 +1,6 @@
 // Named events and calls. On the wire, both are the text `["name", data]`.
 
-import { parsed } from "./common.js";
+import { parseOrText } from "./common.js";
 
 /**
  * @typedef {object} NamedEvent
@@ -8,7 +8,7 @@ import { parsed } from "./common.js";
  * @property {any} data
  * @property {number} [version] That of the shared state, if the event is a change.
  *
- * @typedef {(error: any) => undefined} Fail Reports what a callback has thrown.
+ * @typedef {(error: any) => undefined} ErrorReporter Reports what a callback has thrown.
  */
 
 /** The listeners that `on` has added to one channel or shared state. */
@@ -40,8 +40,8 @@ export class EventListeners {
     this.#options = {};
   }
 
-  /** @type {(event: NamedEvent, info: object, fail: Fail) => Promise<unknown> | undefined} Returns a promise if a listener does. */
-  tell(event, info, fail) {
+  /** @type {(event: NamedEvent, info: object, fail: ErrorReporter) => Promise<unknown> | undefined} Returns a promise if a listener does. */
+  emit(event, info, fail) {
     const { name, data, version } = event;
     const fullInfo = version === undefined ? info : { ...info, version };
     const entries = [...this.#all].filter((entry) => entry.name === name);
@@ -53,7 +53,7 @@ export class EventListeners {
 
 /** @type {(message: unknown) => NamedEvent | null} Returns the event or the change that a message is, if it is one. */
 export function readEvent(message) {
-  const value = parsed(message);
+  const value = parseOrText(message);
   if (!Number.isSafeInteger(value?.version)) return eventOf(value);
   const event = eventOf(value.change);
   return event && { ...event, version: value.version };
@@ -74,7 +74,7 @@ export function writeCall(name, data) {
  * Calls all callbacks, even if one throws. Returns a promise if any of them does.
  * @param {(Function | undefined)[]} callbacks
  * @param {any[]} args
- * @param {Fail} fail
+ * @param {ErrorReporter} fail
  * @returns {Promise<unknown> | undefined}
  */
 export function callEach(callbacks, args, fail) {

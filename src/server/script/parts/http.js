@@ -1,11 +1,11 @@
 // HTTP requests. `request` makes each of them, and says what a failure means for the connection.
 
 import { isCrossOrigin, originOf, partsOf } from "./address.js";
-import { MS_PER_CHARACTER, parsed, sleep } from "./common.js";
+import { MS_PER_CHARACTER, parseOrText, sleep } from "./common.js";
 import { ConnectionError, Refusal } from "./errors.js";
 
 // How long a request may show no progress. A node gives a guard 10 s, and the storing of a push as much.
-export const ANSWER_MS = 25_000;
+export const HTTP_TIMEOUT_MS = 25_000;
 const LONGEST_RETRY_AFTER_MS = 3_600_000;
 // The longest `Retry-After` for which a call of `history` waits.
 const LONGEST_PAGE_WAIT_MS = 30_000;
@@ -14,43 +14,43 @@ const LONGEST_PAGE_WAIT_MS = 30_000;
 const CODE_OF = { 400: 1002, 403: 4403, 410: 1000, 503: 1001 };
 
 /**
- * @typedef {import("./transports.js").Loss & { ok?: boolean, text?: string, isNodes?: boolean, endsConnection?: boolean }} Answer
- * `isNodes` is true for a node's refusal. `endsConnection` is true if only another credential or another node helps.
+ * @typedef {import("./transports.js").ConnectionLoss & { ok?: boolean, text?: string, isFromNode?: boolean, endsConnection?: boolean }} HttpResult
+ * `isFromNode` is true for a node's refusal. `endsConnection` is true if only another credential or another node helps.
  *
- * @typedef {RequestInit & { body?: string, limit?: import("./common.js").Limit, onPiece?: (piece: string) => void, onHeaders?: (headers: Headers) => void }} Asking
- * `limit` is for silence. `onPiece` gets the body of a success as it arrives, in place of `text`.
+ * @typedef {RequestInit & { body?: string, timeout?: import("./common.js").AdaptiveTimeout, onPiece?: (piece: string) => void, onHeaders?: (headers: Headers) => void }} RequestOptions
+ * `timeout` is for silence. `onPiece` gets the body of a success as it arrives, in place of `text`.
  *
- * @typedef {(query: object) => Promise<Answer>} Get Makes a GET in the client's session.
+ * @typedef {(query: object) => Promise<HttpResult>} SessionGet Makes a GET in the client's session.
  */
 
-/** @type {(url: string, how: Asking) => Promise<Answer>} Never rejects. */
-export async function request(url, { limit, onPiece, onHeaders, signal, ...init }) {
-  const ending = new AbortController();
-  const abort = () => ending.abort();
+/** @type {(url: string, options: RequestOptions) => Promise<HttpResult>} Never rejects. */
+export async function request(url, { timeout, onPiece, onHeaders, signal, ...init }) {
+  const controller = new AbortController();
+  const abort = () => controller.abort();
   let text = "";
-  let isLate = false;
+  let isTimeout = false;
   let timer;
-  const watch = (moreMs = 0) => {
+  const restartTimer = (moreMs = 0) => {
     clearTimeout(timer);
-    if (limit !== undefined) timer = setTimeout(() => ((isLate = true), limit.grow(), abort()), limit.ms + moreMs);
+    if (timeout !== undefined) timer = setTimeout(() => ((isTimeout = true), timeout.grow(), abort()), timeout.ms + moreMs);
   };
   signal?.addEventListener("abort", abort);
   // A browser shows no progress of an upload.
-  watch((init.body?.length ?? 0) * MS_PER_CHARACTER);
+  restartTimer((init.body?.length ?? 0) * MS_PER_CHARACTER);
   try {
-    const response = await fetchWithinOrigin(url, { cache: "no-store", ...init, credentials: init.credentials ?? "same-origin", signal: ending.signal });
-    watch();
+    const response = await fetchWithinOrigin(url, { cache: "no-store", ...init, credentials: init.credentials ?? "same-origin", signal: controller.signal });
+    restartTimer();
     if (!response.ok || isWebPage(response)) return await failureOf(url, response, init);
     onHeaders?.(response.headers);
     await readPieces(response, (piece) => {
-      watch();
+      restartTimer();
       if (onPiece === undefined) text += piece;
       else onPiece(piece);
     });
     return { ok: true, status: response.status, text };
   } catch {
     abort();
-    return { why: unreachable(url), isLate, endsConnection: isLate };
+    return { why: unreachable(url), isTimeout, endsConnection: isTimeout };
   } finally {
     clearTimeout(timer);
     signal?.removeEventListener("abort", abort);
@@ -58,7 +58,7 @@ export async function request(url, { limit, onPiece, onHeaders, signal, ...init 
 }
 
 /** @type {(url: string, credentials: RequestCredentials | undefined) => void} Posts nothing, also from a page that the user leaves. */
-export function sendFarewell(url, credentials) {
+export function sendCloseBeacon(url, credentials) {
   // Not all browsers complete a `fetch` of such a page.
   if (!globalThis.navigator?.sendBeacon?.(url)) request(url, { method: "POST", keepalive: true, credentials });
 }
@@ -68,16 +68,16 @@ export function unreachable(url) {
   return `${partsOf(url).host} cannot be reached${isCrossOrigin(url) ? ", or does not allow the page's origin (see Builder::allow_origin)" : ""}`;
 }
 
-/** @type {(code: number | undefined, reason: string | undefined) => import("./transports.js").Loss} */
+/** @type {(code: number | undefined, reason: string | undefined) => import("./transports.js").ConnectionLoss} */
 export function closedWith(code, reason) {
   return { code, reason, why: reason || `closed with ${code}`, origin: code === 1001 ? /^go to (.*)/.exec(reason)?.[1] : undefined };
 }
 
-/** @type {(get: Get, limit: number, before: string | null) => Promise<any>} Reads a page of the history of the client's path. */
+/** @type {(get: SessionGet, limit: number, before: string | null) => Promise<any>} Reads a page of the history of the client's path. */
 export async function readPage(get, limit, before) {
   for (let wait = 100; ; wait *= 2) {
     const { text, status, code, reason, why = "the answer is not from a node", waitMs = 0 } = await get({ "X-Exosphere-History": limit, "X-Exosphere-Position": before });
-    const page = parsed(text);
+    const page = parseOrText(text);
     if (page?.messages !== undefined) return page;
     // The node may not yet have replicated the session, or messages that the client already has.
     if (code === 4403 && !reason.startsWith("only a session")) throw new Refusal(reason);
@@ -86,11 +86,11 @@ export async function readPage(get, limit, before) {
   }
 }
 
-/** @type {(get: Get, topic: string, load: import("./state/copy.js").Load) => Promise<import("./state/copy.js").Loaded>} */
+/** @type {(get: SessionGet, topic: string, load: import("./state/copy.js").Load) => Promise<import("./state/copy.js").Loaded>} */
 export async function readState(get, topic, { known, rows }) {
   const query = { "X-Exosphere-State": known, "X-Exosphere-Rows": rows, "X-Exosphere-Channel": encodeURIComponent(topic) };
   const { text, status, code, reason, refusal, why = "no node with states has answered", waitMs } = await get(query);
-  const loaded = parsed(text);
+  const loaded = parseOrText(text);
   if (Number.isSafeInteger(loaded?.version)) return loaded;
   // After a 401, the client connects again with a newer credential.
   if (refusal !== undefined && status !== 401) throw Object.assign(refusal, { waitMs });
@@ -109,16 +109,16 @@ async function fetchWithinOrigin(url, init) {
   return (next.ok && !isWebPage(next)) || next.headers.has("X-Atmosphere-error") ? next : response;
 }
 
-/** @type {(url: string, response: Response, init: RequestInit) => Promise<Answer>} */
+/** @type {(url: string, response: Response, init: RequestInit) => Promise<HttpResult>} */
 async function failureOf(url, response, { method, credentials }) {
   const { host, path } = partsOf(url);
   const { status, headers } = response;
   const text = (await response.text()).trim();
   // Only a node's refusal is final, and only a node sends this header.
-  const isNodes = headers.has("X-Atmosphere-error");
-  const refusal = isNodes ? refusalIn(response, text) : undefined;
-  const reason = refusal?.message ?? (isNodes && status !== 404 ? text || headers.get("X-Atmosphere-error") : response.statusText);
-  const closed = closedWith(isNodes ? CODE_OF[status] : undefined, reason);
+  const isFromNode = headers.has("X-Atmosphere-error");
+  const refusal = isFromNode ? refusalIn(response, text) : undefined;
+  const reason = refusal?.message ?? (isFromNode && status !== 404 ? text || headers.get("X-Atmosphere-error") : response.statusText);
+  const closed = closedWith(isFromNode ? CODE_OF[status] : undefined, reason);
   const isDiverted = response.ok || isRedirect(response);
   const failure = `${reason ? "" : "status "}${status}${method === "POST" ? " to a POST:" : ""} ${reason.slice(0, 200)}`.trim();
   const what = isDiverted ? `${response.ok ? "a web page" : "a redirect"}, perhaps for a sign-in` : failure;
@@ -126,12 +126,12 @@ async function failureOf(url, response, { method, credentials }) {
   return {
     ...closed,
     status,
-    isNodes,
+    isFromNode,
     refusal,
     why: `${path} is answered with ${what}${lacksCookies ? ` (to send cookies to ${host}, set credentials: "include")` : ""}`,
     waitMs: retryAfter(response),
-    isClients: status === 401,
-    isShared: status === 401 || (isNodes && status !== 501),
+    isClientError: status === 401,
+    affectsAllTransports: status === 401 || (isFromNode && status !== 501),
     endsConnection: status === 401 || isDiverted || closed.origin !== undefined,
   };
 }
@@ -139,7 +139,7 @@ async function failureOf(url, response, { method, credentials }) {
 /** @type {(response: Response, text: string) => Refusal | undefined} Reads the body of a node's error, if that has a code. */
 function refusalIn({ status, headers }, text) {
   if (!/^application\/json/.test(headers.get("Content-Type"))) return undefined;
-  const { error: code, message, data, temporary } = parsed(text) ?? {};
+  const { error: code, message, data, temporary } = parseOrText(text) ?? {};
   return typeof code === "string" && typeof message === "string" ? new Refusal(message, { code, data, temporary, status }) : undefined;
 }
 

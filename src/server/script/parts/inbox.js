@@ -4,12 +4,12 @@
 // application has received them: the node sends again what was not confirmed.
 const INBOX_LIMIT = 10_000;
 // How many pairs of a topic and an origin are remembered, and how many causes.
-const MARKS_LIMIT = 4096;
+const ORIGINS_LIMIT = 4096;
 const CAUSES_LIMIT = 16384;
 // How many causes are kept across a reload. They are written after each message.
 const CAUSES_KEPT = 64;
 // Two messages with one key are the same only if they were published within this time. Then the key may be used again.
-const TWINS_WITHIN_MS = 595_000;
+const DUPLICATE_WINDOW_MS = 595_000;
 
 /** Queues incoming items, in order, until the application has received them. */
 export class Inbox {
@@ -18,17 +18,17 @@ export class Inbox {
   /** The keys of the items. Each new connection repeats the messages that wait here. */
   #keys = new Set();
   #handle;
-  #rest;
+  #onIdle;
   #isBusy = false;
   isPaused = false;
 
   /**
    * @param {(item: any) => Promise<unknown> | undefined} handle If it returns a promise, the next item waits for that.
-   * @param {() => void} rest Called when the queue has become empty, or has to wait.
+   * @param {() => void} onIdle Called when the queue has become empty, or has to wait.
    */
-  constructor(handle, rest) {
+  constructor(handle, onIdle) {
     this.#handle = handle;
-    this.#rest = rest;
+    this.#onIdle = onIdle;
   }
 
   /** A paused inbox is never full, because only a connection ends the pause. */
@@ -46,7 +46,7 @@ export class Inbox {
     if (key !== undefined && this.#keys.has(key)) return;
     this.#keys.add(key);
     this.#items.push({ item, key });
-    if (!this.#isBusy) this.#run();
+    if (!this.#isBusy) this.#deliverQueued();
   }
 
   /** Hands nothing more to the application until it is known who the user is. */
@@ -56,7 +56,7 @@ export class Inbox {
 
   resume() {
     this.isPaused = false;
-    if (!this.#isBusy) this.#run();
+    if (!this.#isBusy) this.#deliverQueued();
   }
 
   clear() {
@@ -64,26 +64,26 @@ export class Inbox {
     this.#keys.clear();
   }
 
-  #run() {
+  #deliverQueued() {
     this.#isBusy = true;
     while (this.#items.length > 0 && !this.isPaused) {
       const { item, key } = this.#items.shift();
       this.#keys.delete(key);
       const waits = this.#handle(item);
       if (waits !== undefined) {
-        this.#rest();
-        waits.then(() => this.#run());
+        this.#onIdle();
+        waits.then(() => this.#deliverQueued());
         return;
       }
     }
     this.#isBusy = false;
-    this.#rest();
+    this.#onIdle();
   }
 }
 
 /** The number of the last message for each topic and origin. The messages of one origin arrive in order. */
-export class Marks {
-  #marks = new Map();
+export class OriginProgress {
+  #progress = new Map();
 
   constructor(entries = []) {
     this.include(entries);
@@ -91,30 +91,30 @@ export class Marks {
 
   /** @param {[string, number][]} entries */
   include(entries) {
-    for (const [name, number] of entries) this.#marks.set(name, number);
+    for (const [name, number] of entries) this.#progress.set(name, number);
   }
 
   /** Records a message. Returns whether it is newer than the last one of its topic and origin. */
-  advance(frame) {
+  tryAdvance(frame) {
     const { name, number } = splitId(frame);
-    if (number <= (this.#marks.get(name) ?? -1)) return false;
+    if (number <= (this.#progress.get(name) ?? -1)) return false;
     // Evict the least recently updated pair first.
-    this.#marks.delete(name);
-    this.#marks.set(name, number);
-    if (this.#marks.size > MARKS_LIMIT) this.#marks.delete(this.#marks.keys().next().value);
+    this.#progress.delete(name);
+    this.#progress.set(name, number);
+    if (this.#progress.size > ORIGINS_LIMIT) this.#progress.delete(this.#progress.keys().next().value);
     return true;
   }
 
   entries() {
-    return [...this.#marks];
+    return [...this.#progress];
   }
 }
 
 /** @typedef {[name: string, id: string, keyed?: number | null]} Cause A cause, its first message, and that one's time if the cause is a key. */
 
 /** Detects duplicate messages. */
-export class Seen {
-  #marks;
+export class DuplicateFilter {
+  #progress;
   /** @type {Map<string, Cause>} */
   #causes;
   /** For each topic and origin, the number of the first message received live. All later ones arrive live too. */
@@ -122,16 +122,16 @@ export class Seen {
   /** @type {Map<string, string>} For each topic that keeps its last value, the sort key of the latest one. */
   #values = new Map();
 
-  constructor(marks = [], causes = []) {
-    this.#marks = new Marks(marks);
+  constructor(progress = [], causes = []) {
+    this.#progress = new OriginProgress(progress);
     this.#causes = new Map(causes.map((cause) => [cause[0], cause]));
   }
 
   isNew(frame) {
-    if (!this.#marks.advance(frame)) return false;
+    if (!this.#progress.tryAdvance(frame)) return false;
     const { name, number } = splitId(frame);
     if (!this.#live.has(name)) this.#live.set(name, number);
-    if (this.#live.size > MARKS_LIMIT) this.#live.delete(this.#live.keys().next().value);
+    if (this.#live.size > ORIGINS_LIMIT) this.#live.delete(this.#live.keys().next().value);
     return this.isFirst(frame) && this.#isLatest(frame);
   }
 
@@ -147,16 +147,16 @@ export class Seen {
   isOlder(frame) {
     const { name, number } = splitId(frame);
     if (number >= (this.#live.get(name) ?? Infinity)) return false;
-    this.#marks.advance(frame);
+    this.#progress.tryAdvance(frame);
     return this.isFirst(frame);
   }
 
   /** @type {(ids: string[], topic: string) => void} Takes all before these messages for duplicates. */
   skipTo(ids, topic) {
-    for (const id of ids) this.#marks.advance({ id: id.replace(/\d+$/, (next) => String(Number(next) - 1)), topic });
+    for (const id of ids) this.#progress.tryAdvance({ id: id.replace(/\d+$/, (next) => String(Number(next) - 1)), topic });
   }
 
-  beginAgain() {
+  resetLive() {
     this.#live.clear();
   }
 
@@ -167,9 +167,9 @@ export class Seen {
     const first = this.#causes.get(cause) ?? [cause, id, keyed];
     const later = (keyed ?? NaN) - (first[2] ?? NaN);
     this.#causes.delete(cause);
-    this.#causes.set(cause, later >= TWINS_WITHIN_MS ? [cause, id, keyed] : first);
+    this.#causes.set(cause, later >= DUPLICATE_WINDOW_MS ? [cause, id, keyed] : first);
     if (this.#causes.size > CAUSES_LIMIT) this.#causes.delete(this.#causes.keys().next().value);
-    return first[1] === id || Math.abs(later) >= TWINS_WITHIN_MS;
+    return first[1] === id || Math.abs(later) >= DUPLICATE_WINDOW_MS;
   }
 
   /** The latest causes. */
@@ -182,7 +182,7 @@ export class Seen {
     if (!value) return true;
     if (order < this.#values.get(topic)) return false;
     this.#values.set(topic, order);
-    if (this.#values.size > MARKS_LIMIT) this.#values.delete(this.#values.keys().next().value);
+    if (this.#values.size > ORIGINS_LIMIT) this.#values.delete(this.#values.keys().next().value);
     return true;
   }
 }

@@ -11,12 +11,12 @@
 import { readMessage } from "./common.js";
 import { ConnectionError, Refusal } from "./errors.js";
 import { allOf, callEach, EventListeners, readEvent } from "./events.js";
-import { Seen } from "./inbox.js";
+import { DuplicateFilter } from "./inbox.js";
 
 /**
  * @typedef {object} Bookmark Where a listener has stopped, so that it or another one can go on there.
- * @property {import("./channel.js").Place | null} place
- * @property {Seen} seen
+ * @property {import("./channel.js").ReadOffset | null} offset
+ * @property {DuplicateFilter} duplicates
  * @property {string | null} start
  * @property {any[]} queue
  */
@@ -28,9 +28,9 @@ export class Listener {
   state = "subscribing";
   /** @type {Error | undefined} Why it has last ended. */
   why = undefined;
-  /** @type {import("./channel.js").Place | null} Where it has stopped, while it is not in its channel. */
-  place = null;
-  seen = new Seen();
+  /** @type {import("./channel.js").ReadOffset | null} Where it has stopped, while it is not in its channel. */
+  offset = null;
+  duplicates = new DuplicateFilter();
   /** @type {string | null} Where its next older page ends. */
   start = null;
   /** @type {import("../exosphere.js").Presence | null} */
@@ -60,23 +60,23 @@ export class Listener {
     this.events = new EventListeners(options);
     /** @type {number} */
     this.history = options.history ?? 0;
-    this.#promise();
+    this.#resetReady();
   }
 
   /** @param {Bookmark} bookmark */
-  continueAt({ place, seen, start, queue }) {
-    Object.assign(this, { place, seen, start });
+  continueAt({ offset, duplicates, start, queue }) {
+    Object.assign(this, { offset, duplicates, start });
     this.#queue = queue;
   }
 
   /** @returns {Bookmark} */
   bookmark() {
-    return { place: this.place, seen: this.seen, start: this.start, queue: this.#queue };
+    return { offset: this.offset, duplicates: this.duplicates, start: this.start, queue: this.#queue };
   }
 
   /** Forgets all that it has had, because the client has another user. */
   reset() {
-    this.continueAt({ place: null, seen: new Seen(), start: null, queue: [] });
+    this.continueAt({ offset: null, duplicates: new DuplicateFilter(), start: null, queue: [] });
     this.presence = null;
     this.#people = [];
   }
@@ -97,13 +97,13 @@ export class Listener {
   /** Handles the node's consent. The listener is subscribed once it has been given all that waits. */
   open() {
     this.phase = "open";
-    this.give({ isReady: true });
+    this.enqueue({ isReady: true });
   }
 
   /** @type {(...frames: any[]) => Promise<unknown> | undefined} Returns a promise if the application is not done yet. */
-  give(...frames) {
+  enqueue(...frames) {
     this.#queue.push(...frames);
-    return (this.#busy ??= this.#run());
+    return (this.#busy ??= this.#deliverQueued());
   }
 
   /**
@@ -113,11 +113,11 @@ export class Listener {
    * @returns {Promise<import("../exosphere.js").History<any> & { events?: object[] }>}
    */
   async readOlder(read, before) {
-    const { seen } = this;
+    const { duplicates } = this;
     for (;;) {
       const { messages, start, older } = await read(before);
-      if (seen !== this.seen) throw new ConnectionError("the client is another user now");
-      const frames = messages.map((/** @type {any} */ frame) => this.#named(frame)).filter((/** @type {any} */ frame) => seen.isOlder(frame));
+      if (duplicates !== this.duplicates) throw new ConnectionError("the client is another user now");
+      const frames = messages.map((/** @type {any} */ frame) => this.#withTopic(frame)).filter((/** @type {any} */ frame) => duplicates.isOlder(frame));
       const decoded = frames.flatMap((/** @type {any} */ frame) => this.#decode(frame, (message) => ({ message, id: frame.id, topic: frame.topic, ...orderOf(frame) })) ?? []);
       const page = { messages: decoded, start, older };
       if (decoded.length > 0 || older !== "kept" || start === before) return this.name === null ? page : { ...page, events: eventsOf(frames) };
@@ -129,26 +129,26 @@ export class Listener {
    * @param {import("../exosphere.js").Presence} presence
    * @param {(person: import("../exosphere.js").Person) => boolean} isWatched
    */
-  see(presence, isWatched = () => true) {
+  handlePresence(presence, isWatched = () => true) {
     const before = this.#people.filter(isWatched);
     const { people } = presence;
-    const [joined, left] = people === null ? [[], []] : [lacking(before, people), lacking(people, before)];
+    const [joined, left] = people === null ? [[], []] : [missingFrom(before, people), missingFrom(people, before)];
     this.presence = presence;
     this.#people = people ?? before;
-    this.tell("onPresence", { ...presence, joined, left });
+    this.emit("onPresence", { ...presence, joined, left });
   }
 
   /** @param {any} frame A fleeting message. */
-  flit(frame) {
+  handleFleeting(frame) {
     const info = { topic: this.name ?? frame.fleeting, ...(frame.sender && { from: frame.sender }) };
-    this.#decode(frame, (message) => this.tell("onFleeting", message, info));
-    this.#tellEvent(frame, info);
+    this.#decode(frame, (message) => this.emit("onFleeting", message, info));
+    this.#emitEvent(frame, info);
   }
 
   /** @param {Refusal} refusal Reports that the guard keeps failing. */
-  stall(refusal) {
+  reportStall(refusal) {
     if (this.options.onStall === undefined) this.fail(refusal);
-    else this.tell("onStall", refusal);
+    else this.emit("onStall", refusal);
   }
 
   /** @param {Error} why */
@@ -169,13 +169,13 @@ export class Listener {
   /** @type {(state: import("../exosphere.js").ChannelState, why?: Error) => void} */
   setState(state, why) {
     if (this.state === state || this.phase === "gone") return;
-    if (state === "subscribing") this.#promise();
+    if (state === "subscribing") this.#resetReady();
     this.state = state;
-    this.tell("onState", state, why);
+    this.emit("onState", state, why);
   }
 
   /** @type {(name: string, ...args: any[]) => Promise<unknown> | undefined} Calls a callback, and reports what it throws. */
-  tell(name, ...args) {
+  emit(name, ...args) {
     return this.#call(name, args);
   }
 
@@ -190,16 +190,16 @@ export class Listener {
     return undefined;
   }
 
-  #promise() {
+  #resetReady() {
     this.ready = new Promise((resolve, reject) => (this.#settle = { resolve, reject }));
     this.ready.catch(() => {});
   }
 
   /** @returns {Promise<unknown> | undefined} */
-  #run() {
+  #deliverQueued() {
     while (this.#queue.length > 0 && (this.phase === "open" || (this.phase === "behind" && !this.#postman.inbox.isPaused))) {
       const waits = this.#deliver(this.#queue.shift());
-      if (waits !== undefined) return this.#postman.watch(waits).then(() => (this.#busy = this.#run()));
+      if (waits !== undefined) return this.#postman.reportIfSlow(waits).then(() => (this.#busy = this.#deliverQueued()));
     }
     return undefined;
   }
@@ -208,32 +208,32 @@ export class Listener {
   #deliver(item) {
     if (item.gap !== undefined) {
       const topic = this.name ?? item.gap;
-      this.seen.forgetValue(topic);
-      return this.tell("onGap", { topic, from: item.from, to: item.to });
+      this.duplicates.forgetValue(topic);
+      return this.emit("onGap", { topic, from: item.from, to: item.to });
     }
     if (item.pause) return Promise.resolve();
-    if (item.next !== undefined) return void this.seen.skipTo(item.next, this.name);
+    if (item.next !== undefined) return void this.duplicates.skipTo(item.next, this.name);
     if (item.isReady) {
       if (this.phase !== "open") return undefined;
       this.#settle.resolve();
       return void this.setState("subscribed");
     }
-    const frame = this.#named(item);
+    const frame = this.#withTopic(item);
     const { id, topic, cause, history = false } = frame;
-    if (!this.seen.isNew(frame) || (this.name === null && this.#postman.answer(frame))) return undefined;
+    if (!this.duplicates.isNew(frame) || (this.name === null && this.#postman.tryAnswer(frame))) return undefined;
     const info = { id, topic, cause, ...orderOf(frame), ...(this.name !== null && { history }) };
     const waits = this.#decode(frame, (message, raw) => this.#call("onMessage", [message, info], raw));
-    return this.events.isEmpty ? waits : allOf([waits, this.#tellEvent(frame, info)]);
+    return this.events.isEmpty ? waits : allOf([waits, this.#emitEvent(frame, info)]);
   }
 
   /** @type {(frame: any, info: object) => Promise<unknown> | undefined} */
-  #tellEvent({ message }, info) {
+  #emitEvent({ message }, info) {
     const event = this.events.isEmpty ? null : readEvent(message);
-    return event === null ? undefined : this.events.tell(event, info, (error) => this.fail(error));
+    return event === null ? undefined : this.events.emit(event, info, (error) => this.fail(error));
   }
 
   /** @type {(frame: any) => any} Returns a frame with the topic by which the application knows it. */
-  #named(frame) {
+  #withTopic(frame) {
     return this.name === null ? frame : { ...frame, topic: this.name };
   }
 
@@ -270,7 +270,7 @@ function eventsOf(frames) {
 }
 
 /** @type {(some: import("../exosphere.js").Person[], all: import("../exosphere.js").Person[]) => import("../exosphere.js").Person[]} */
-function lacking(some, all) {
+function missingFrom(some, all) {
   const keyOf = (/** @type {import("../exosphere.js").Person} */ { principal, guest }) => (principal === undefined ? `guest ${guest}` : `user ${principal}`);
   const known = new Set(some.map(keyOf));
   return all.filter((person) => !known.has(keyOf(person)));

@@ -1,9 +1,9 @@
 // Outgoing messages: pushes until they are acknowledged, and questions until they are answered.
 
-import { unseal } from "./channels.js";
-import { bodyOf, isTooLong, MS_PER_CHARACTER, now, randomEpoch, readMessage } from "./common.js";
+import { decodeEnvelope } from "./channels.js";
+import { bodyOf, isTooLong, MS_PER_CHARACTER, now, randomId, readMessage } from "./common.js";
 import { readRefusal, Refusal, TimeoutError } from "./errors.js";
-import { Owner } from "./owner.js";
+import { CurrentUser } from "./current-user.js";
 import { byTime } from "./storage/store.js";
 
 // How many pushes are sent before the first is acknowledged. A node accepts twice as many.
@@ -20,31 +20,31 @@ const LONGEST_ACK_INTERVAL_MS = 60_000;
 const UPLOAD_MS = 500;
 
 /** Stands for the message of a push that is the client's own business, so that no callback hears of it. */
-export const SILENT = Symbol("silent");
+export const INTERNAL = Symbol("silent");
 
 /**
- * @typedef {object} How
+ * @typedef {object} PushOptions
  * @property {string} [name] The key of a question or an answer. Other pushes are numbered.
  * @property {{ topic: string, text: string }} [change] The change of a shared state.
  * @property {boolean} [isCall] True for a question that waits while the client is offline, as a change does.
- * @property {boolean} [outlivesPage] True for a question that is stored for the next page, as a push is.
+ * @property {boolean} [isPersistent] True for a question that is stored for the next page, as a push is.
  * @property {any} [shown] What callbacks get as the message.
- * @property {import("./owner.js").Writer} [writer]
- * @property {Gate} [gate]
+ * @property {import("./current-user.js").Author} [author]
+ * @property {PendingSubscription} [subscription]
  * @property {boolean} [overtakes] True for what no handler gets. It does not wait behind a gate.
  *
- * @typedef {object} Gate Holds a push, and so all later ones, until the node has decided on the push's listener.
+ * @typedef {object} PendingSubscription Holds a push, and so all later ones, until the node has decided on the push's listener.
  * @property {import("./channel.js").Channel} channel
  * @property {import("./listener.js").Listener} listener
  *
  * @typedef {object} OutboxHooks
- * @property {import("./common.js").Progress} progress
+ * @property {import("./common.js").TransferProgress} progress
  * @property {() => string | null} session Returns the session, if the client is connected.
  * @property {(topic: string | undefined) => boolean} isJoining
- * @property {(text: string, key: string) => boolean} send
- * @property {() => void} hold Called for a new push that cannot be sent yet.
- * @property {(since: number) => void} doubt
- * @property {(name: string, push: any) => void} tell
+ * @property {(text: string, key: string) => boolean} trySend
+ * @property {() => void} onPushHeld Called for a new push that cannot be sent yet.
+ * @property {(since: number) => void} onAckOverdue
+ * @property {(name: string, push: any) => void} emit
  */
 
 /** The pushes that are not acknowledged, in the order in which the application has made them. */
@@ -52,15 +52,15 @@ export class Outbox {
   pushes = [];
   /** Those that wait at a gate, or behind one. They get their final keys when they pass, because keys are acknowledged in order. */
   #held = [];
-  #epochs = { open: { name: randomEpoch(), number: 0 }, held: { name: randomEpoch(), number: 0 } };
+  #runs = { open: { id: randomId(), number: 0 }, held: { id: randomId(), number: 0 } };
   #interval;
-  #owner;
+  #currentUser;
   #hooks;
-  /** @type {import("./storage/store.js").Store | import("./storage/store.js").Draft | null} */
+  /** @type {import("./storage/store.js").TabStore | import("./storage/store.js").StagingStore | null} */
   #store = null;
   /** @type {string | undefined} That of the client. */
   #path = undefined;
-  #connection = 0;
+  #connectionId = 0;
   #timer = null;
   #closed = null;
   #uploadedAt = -Infinity;
@@ -69,28 +69,28 @@ export class Outbox {
 
   /**
    * @param {{ ackInterval?: number }} options
-   * @param {Owner} owner
+   * @param {CurrentUser} currentUser
    * @param {OutboxHooks} hooks
    */
-  constructor({ ackInterval = ACK_INTERVAL_MS }, owner, hooks) {
+  constructor({ ackInterval = ACK_INTERVAL_MS }, currentUser, hooks) {
     this.#interval = ackInterval;
-    this.#owner = owner;
+    this.#currentUser = currentUser;
     this.#hooks = hooks;
   }
 
   /** How many pushes of the application wait. */
   get pending() {
-    return [...this.pushes, ...this.#held].filter(({ message }) => message !== SILENT).length;
+    return [...this.pushes, ...this.#held].filter(({ message }) => message !== INTERNAL).length;
   }
 
-  /** @returns {import("./owner.js").Writer | undefined} A writer about whom the node must be asked. */
-  get doubted() {
-    return [...this.pushes, ...this.#held].find(({ writer }) => writer.isDoubted)?.writer;
+  /** @returns {import("./current-user.js").Author | undefined} An author about whom the node must be asked. */
+  get unverifiedAuthor() {
+    return [...this.pushes, ...this.#held].find(({ author }) => author.isUnverified)?.author;
   }
 
-  /** The writer of new pushes. */
-  get writer() {
-    return this.#owner.writer;
+  /** The author of new pushes. */
+  get author() {
+    return this.#currentUser.author;
   }
 
   /**
@@ -100,12 +100,12 @@ export class Outbox {
    */
   idleMs(countsUploads) {
     // A POST shows no progress, so an upload counts until it is late.
-    const isUploading = this.pushes.slice(0, WINDOW).some(({ ahead, arrival }) => ahead > UPLOAD_MS && now() < arrival);
+    const isUploading = this.pushes.slice(0, WINDOW).some(({ transferMs, arrivesAt }) => transferMs > UPLOAD_MS && now() < arrivesAt);
     return countsUploads && isUploading ? 0 : now() - Math.max(this.#hooks.progress.at, countsUploads ? this.#uploadedAt : -Infinity);
   }
 
-  /** @type {(message: any, how: How) => Promise<any>} Queues a message for the handler. */
-  push(message, { name, shown = message, writer = this.writer, gate, change, overtakes, outlivesPage }) {
+  /** @type {(message: any, options: PushOptions) => Promise<any>} Queues a message for the handler. */
+  push(message, { name, shown = message, author = this.author, subscription, change, overtakes, isPersistent }) {
     if (this.#closed !== null) return refusal(this.#closed);
     if (this.pushes.length + (overtakes ? 0 : this.#held.length) >= PUSHES_LIMIT) {
       return refusal(new Error(`${PUSHES_LIMIT} messages wait to be acknowledged; try again later`));
@@ -117,50 +117,50 @@ export class Outbox {
       return refusal(error);
     }
     const textOf = (/** @type {string} */ key) => `{"id":${JSON.stringify(key)},${body}`;
-    if (isTooLong(textOf(name ?? `${this.#epochs.open.name}.${this.#epochs.open.number + 1}`))) return refusal(new Refusal("the message is longer than a node accepts", { code: "too_large" }));
+    if (isTooLong(textOf(name ?? `${this.#runs.open.id}.${this.#runs.open.number + 1}`))) return refusal(new Refusal("the message is longer than a node accepts", { code: "too_large" }));
     this.#time = Math.max(this.#time, Date.now());
-    const push = { ...newPush(name, shown, "", writer), time: this.#time, topic: gate?.channel.name, change, gate, overtakes, outlivesPage, name, textOf };
+    const push = { ...newPush(name, shown, "", author), time: this.#time, topic: subscription?.channel.name, change, subscription, overtakes, isPersistent, name, textOf };
     const acknowledged = new Promise((resolve, reject) => Object.assign(push, { resolve, reject }));
     // An application that ignores the promise learns of failures by `onAckFailed`.
     acknowledged.catch(() => {});
     if (overtakes) this.#held.unshift(push);
     else this.#held.push(push);
     // Only a listener that the node has decided on lets the push pass now.
-    if (gate !== undefined && !["new", "behind"].includes(gate.listener.phase)) gate.channel.flush();
+    if (subscription !== undefined && !["new", "behind"].includes(subscription.listener.phase)) subscription.channel.flush();
     this.transmit();
-    if (this.#held.includes(push)) this.#keep(this.#number(push, this.#epochs.held));
-    if (push.sent === null) this.#hooks.hold();
+    if (this.#held.includes(push)) this.#persist(this.#assignKey(push, this.#runs.held));
+    if (push.sent === null) this.#hooks.onPushHeld();
     return acknowledged;
   }
 
-  /** @param {(push: any) => boolean} isMeant Opens the gates of these pushes. */
-  pass(isMeant) {
-    for (const push of this.#held.filter(isMeant)) push.gate = undefined;
+  /** @param {(push: any) => boolean} matches Opens the gates of these pushes. */
+  release(matches) {
+    for (const push of this.#held.filter(matches)) push.subscription = undefined;
     this.transmit();
   }
 
   /** Sends what was not yet sent on this connection, up to the window's size and the first gate. */
-  transmit(connection = this.#connection) {
-    this.#connection = connection;
+  transmit(connectionId = this.#connectionId) {
+    this.#connectionId = connectionId;
     const changed = new Set();
-    while (this.#held.length > 0 && this.#held[0].gate === undefined) {
-      const push = this.#number(this.#held.shift(), this.#epochs.open);
+    while (this.#held.length > 0 && this.#held[0].subscription === undefined) {
+      const push = this.#assignKey(this.#held.shift(), this.#runs.open);
       this.pushes.push(push);
       changed.add(push);
     }
     const session = this.#hooks.session();
-    let ahead = 0;
+    let transferMs = 0;
     let isHeldUp = session === null;
     for (const push of this.#window) {
-      ahead += push.text.length * MS_PER_CHARACTER;
-      push.due ??= now() + this.#interval + ahead;
-      isHeldUp ||= push.writer.isDoubted;
-      if (isHeldUp || push.connection === connection) continue;
+      transferMs += push.text.length * MS_PER_CHARACTER;
+      push.due ??= now() + this.#interval + transferMs;
+      isHeldUp ||= push.author.isUnverified;
+      if (isHeldUp || push.connectionId === connectionId) continue;
       if (push.sentIn !== session) changed.add(Object.assign(push, { was: earlierSessions(push), sentIn: session }));
-      if (!this.#send(push)) continue;
-      Object.assign(push, { connection, sent: now(), ahead, arrival: now() + ahead, due: Math.max(push.due, now() + this.#interval + ahead) });
+      if (!this.#trySend(push)) continue;
+      Object.assign(push, { connectionId, sent: now(), transferMs, arrivesAt: now() + transferMs, due: Math.max(push.due, now() + this.#interval + transferMs) });
     }
-    for (const push of changed) this.#keep(push);
+    for (const push of changed) this.#persist(push);
     this.#setTimer();
   }
 
@@ -170,13 +170,13 @@ export class Outbox {
   }
 
   /** @type {(push: any) => any} Returns a push's message for a callback, but only if it is known to be the current user's. */
-  messageOf({ message, writer }) {
-    return writer === this.writer || message === SILENT ? message : undefined;
+  messageOf({ message, author }) {
+    return author === this.author || message === INTERNAL ? message : undefined;
   }
 
   /** Removes the pushes whose keys match, without settling their promises. */
-  forget(isMeant) {
-    this.#take(({ key }) => key !== undefined && isMeant(key));
+  forget(matches) {
+    this.#remove(({ key }) => key !== undefined && matches(key));
   }
 
   /**
@@ -187,100 +187,100 @@ export class Outbox {
   keepAnswered(key) {
     const push = this.pushes.find((other) => other.key === key);
     if (push === undefined) return;
-    if (push.order !== undefined) this.#store?.drop([push.order]);
-    Object.assign(push, { isAnswered: true, message: SILENT, outlivesPage: false, order: undefined });
+    if (push.order !== undefined) this.#store?.remove([push.order]);
+    Object.assign(push, { isAnswered: true, message: INTERNAL, isPersistent: false, order: undefined });
   }
 
-  /** @type {(isMeant: (push: any) => boolean, error: Error) => void} */
-  reject(isMeant, error) {
-    for (const push of this.#take(isMeant)) this.#fail(push, error);
+  /** @type {(matches: (push: any) => boolean, error: Error) => void} */
+  reject(matches, error) {
+    for (const push of this.#remove(matches)) this.#fail(push, error);
     this.transmit();
   }
 
   /** @type {(topic: string, error: Error) => void} Rejects the pushes that wait for the subscription to a channel. */
   rejectWaiting(topic, error) {
-    this.reject((push) => push.topic === topic && (push.gate !== undefined || this.#waitsForJoin(push)), error);
+    this.reject((push) => push.topic === topic && (push.subscription !== undefined || this.#waitsForJoin(push)), error);
   }
 
   /**
-   * Rejects the pushes of other users, without showing them. The rest are those of the current writer from now on.
-   * @param {(writer: import("./owner.js").Writer) => boolean} owns
+   * Rejects the pushes of other users, without showing them. The rest are those of the current author from now on.
+   * @param {(author: import("./current-user.js").Author) => boolean} isCurrentUser
    * @param {Error} error
    */
-  disown(owns, error) {
-    const foreign = this.#take(({ writer }) => !owns(writer));
-    for (const push of [...this.pushes, ...this.#held]) if (!push.writer.isDoubted) push.writer = this.writer;
+  rejectOtherUsers(isCurrentUser, error) {
+    const foreign = this.#remove(({ author }) => !isCurrentUser(author));
+    for (const push of [...this.pushes, ...this.#held]) if (!push.author.isUnverified) push.author = this.author;
     this.updateStore();
     for (const push of foreign) this.#fail(push, error);
   }
 
   /** Stores the pushes again whose user is better known now. */
   updateStore() {
-    for (const push of [...this.pushes, ...this.#held]) if (push.user !== this.#owner.keyOf(push.writer)) this.#keep(push);
+    for (const push of [...this.pushes, ...this.#held]) if (push.user !== this.#currentUser.keyOf(push.author)) this.#persist(push);
   }
 
   /** Handles an acknowledgement. For a numbered push, it also covers all earlier ones of the same page load. */
   acknowledge({ ack, level, nodes }) {
-    const { epoch, number } = splitKey(ack);
-    const has = ({ key = "" }) => {
-      const its = splitKey(key);
-      return key === ack || (!isNamed(ack) && its.epoch === epoch && its.number <= number);
+    const { runId, number } = splitKey(ack);
+    const matches = ({ key = "" }) => {
+      const parts = splitKey(key);
+      return key === ack || (!isNamed(ack) && parts.runId === runId && parts.number <= number);
     };
-    for (const push of this.#take(has)) {
-      if (push.ahead > UPLOAD_MS) this.#uploadedAt = now();
+    for (const push of this.#remove(matches)) {
+      if (push.transferMs > UPLOAD_MS) this.#uploadedAt = now();
       const acknowledged = { key: push.key, level, nodes };
       push.resolve?.(acknowledged);
-      this.#hooks.tell("onAckSuccess", { ...acknowledged, message: push.message });
+      this.#hooks.emit("onAckSuccess", { ...acknowledged, message: push.message });
     }
   }
 
   refuse(frame) {
-    for (const push of this.#take(({ key }) => key === frame.refused)) this.#fail(push, readRefusal(frame.error, frame));
+    for (const push of this.#remove(({ key }) => key === frame.refused)) this.#fail(push, readRefusal(frame.error, frame));
   }
 
-  /** @param {import("./storage.js").Slot} slot Saves the pushes until the slot is open. */
-  beginDraft({ draft, path }) {
-    this.#store = draft;
+  /** @param {import("./storage.js").TabStorage} storage Saves the pushes until the tab store is open. */
+  beginStaging({ staging, path }) {
+    this.#store = staging;
     this.#path = path;
-    for (const push of [...this.pushes, ...this.#held]) this.#keep(push);
+    for (const push of [...this.pushes, ...this.#held]) this.#persist(push);
   }
 
-  /** @type {(draft: import("./storage/store.js").Draft, why: Error) => void} Rejects the pushes that another page has adopted. */
-  endDraft(draft, why) {
-    if (this.#store !== draft) return;
-    const adopted = this.#take(({ order }) => order !== undefined && !draft.has(order));
+  /** @type {(staging: import("./storage/store.js").StagingStore, why: Error) => void} Rejects the pushes that another page has adopted. */
+  endStaging(staging, why) {
+    if (this.#store !== staging) return;
+    const adopted = this.#remove(({ order }) => order !== undefined && !staging.has(order));
     this.#store = null;
     for (const push of [...this.pushes, ...this.#held]) {
-      draft.drop([push.order]);
+      staging.remove([push.order]);
       push.order = undefined;
     }
     for (const push of adopted) this.#fail(push, why);
   }
 
-  /** Stops storing, while the page takes a slot again. */
+  /** Stops storing, while the page takes a tab store again. */
   detach() {
     this.#store = null;
   }
 
   /** Leaves the pushes of other pages in the store, for the next page. */
-  leaveAdopted() {
+  releaseAdopted() {
     this.pushes = this.pushes.filter(({ isAdopted }) => !isAdopted);
   }
 
   /**
    * Goes on with a store. Returns those of its pushes that are new to this page.
    * @param {import("./storage/store.js").SavedPush[]} saved
-   * @param {import("./storage/store.js").Store} store
+   * @param {import("./storage/store.js").TabStore} store
    * @param {Error} [why] Why the pushes are rejected that this page has stored, and that are not there any more.
    * @returns {any[]}
    */
   restore(saved, store, why) {
     const found = new Map(saved.map((push) => [push.key, push]));
-    const gone = why === undefined ? [] : this.#take(({ key, order }) => order !== undefined && !found.has(key));
+    const gone = why === undefined ? [] : this.#remove(({ key, order }) => order !== undefined && !found.has(key));
     this.#store = store;
     for (const push of [...this.pushes, ...this.#held]) {
       const { order, sentIn = push.sentIn, was = push.was } = found.get(push.key) ?? {};
-      this.#keep(Object.assign(push, { order, sentIn, was }));
+      this.#persist(Object.assign(push, { order, sentIn, was }));
     }
     const restored = this.adopt(saved);
     for (const push of gone) this.#fail(push, why);
@@ -294,11 +294,11 @@ export class Outbox {
     for (const { key, text, order, user, topic, change, time, sentIn, was } of saved) {
       // A page that was closed while it moved a push has left two of it.
       if (known.has(key)) {
-        if (known.get(key).order !== order) this.#store.drop([order]);
+        if (known.get(key).order !== order) this.#store.remove([order]);
         continue;
       }
-      const said = change?.text ?? unseal(readMessage(JSON.parse(text)));
-      const push = { ...newPush(key, said, text, Owner.stored(user)), order, user, topic, change, time, sentIn, was, isAdopted: true, outlivesPage: true };
+      const message = change?.text ?? decodeEnvelope(readMessage(JSON.parse(text)));
+      const push = { ...newPush(key, message, text, CurrentUser.authorOfStored(user)), order, user, topic, change, time, sentIn, was, isAdopted: true, isPersistent: true };
       known.set(key, push);
       adopted.push(push);
       this.#time = Math.max(this.#time, time);
@@ -309,7 +309,7 @@ export class Outbox {
 
   close(why) {
     this.#closed = why;
-    const all = this.#take(() => true);
+    const all = this.#remove(() => true);
     this.#store = null;
     for (const push of all) this.#fail(push, why);
   }
@@ -326,37 +326,37 @@ export class Outbox {
   }
 
   /** @type {(push: any) => boolean} */
-  #waitsForJoin({ connection, topic }) {
-    return connection !== this.#connection && this.#hooks.isJoining(topic);
+  #waitsForJoin({ connectionId, topic }) {
+    return connectionId !== this.#connectionId && this.#hooks.isJoining(topic);
   }
 
   /** @type {(push: any) => boolean} A node does not accept a push again that a session in `was` has. */
-  #send({ key, text, was }) {
+  #trySend({ key, text, was }) {
     const frame = was === undefined ? text : `${text.slice(0, -1)},"was":${JSON.stringify(was.join(" "))}}`;
-    return this.#hooks.send(frame === text || isTooLong(frame) ? text : frame, key);
+    return this.#hooks.trySend(frame === text || isTooLong(frame) ? text : frame, key);
   }
 
-  /** @type {(push: any, epoch: { name: string, number: number }) => any} Gives a push its key, and returns the push. */
-  #number(push, epoch) {
-    push.key = push.name ?? `${epoch.name}.${++epoch.number}`;
+  /** @type {(push: any, run: { id: string, number: number }) => any} Gives a push its key, and returns the push. */
+  #assignKey(push, run) {
+    push.key = push.name ?? `${run.id}.${++run.number}`;
     push.text = push.textOf(push.key);
     return push;
   }
 
   /** Stores a push, a call or a change for the next page, but no other question, and no answer. */
-  #keep(push) {
+  #persist(push) {
     const { key, text, topic, change, time, sentIn, was } = push;
-    if (isNamed(key) && !push.outlivesPage) return;
-    push.user = this.#owner.keyOf(push.writer);
-    if (this.#store !== null) push.order = this.#store.keep({ key, text, user: push.user, topic, path: this.#path, change, time, sentIn, was }, push.order);
+    if (isNamed(key) && !push.isPersistent) return;
+    push.user = this.#currentUser.keyOf(push.author);
+    if (this.#store !== null) push.order = this.#store.put({ key, text, user: push.user, topic, path: this.#path, change, time, sentIn, was }, push.order);
   }
 
-  #take(has) {
-    const taken = new Set([...this.pushes, ...this.#held].filter(has));
+  #remove(matches) {
+    const taken = new Set([...this.pushes, ...this.#held].filter(matches));
     if (taken.size === 0) return [];
     this.pushes = this.pushes.filter((push) => !taken.has(push));
     this.#held = this.#held.filter((push) => !taken.has(push));
-    this.#store?.drop([...taken].map(({ order }) => order).filter((order) => order !== undefined));
+    this.#store?.remove([...taken].map(({ order }) => order).filter((order) => order !== undefined));
     this.transmit();
     return [...taken];
   }
@@ -369,17 +369,17 @@ export class Outbox {
   /** Calls `onAckFailed`. */
   #report(push, more) {
     const { key, attempts } = push;
-    this.#hooks.tell("onAckFailed", { key, message: this.messageOf(push), attempts, ...more });
+    this.#hooks.emit("onAckFailed", { key, message: this.messageOf(push), attempts, ...more });
   }
 
   #setTimer() {
     clearTimeout(this.#timer);
     const due = Math.min(...this.#window.map((push) => push.due));
-    if (due !== Infinity) this.#timer = setTimeout(() => this.#tick(), Math.max(0, due - now()));
+    if (due !== Infinity) this.#timer = setTimeout(() => this.#resendOverdue(), Math.max(0, due - now()));
   }
 
   /** Sends the pushes again that were not acknowledged in time. */
-  #tick() {
+  #resendOverdue() {
     const { at } = this.#hooks.progress;
     const waiting = this.#window.filter(({ due }) => due !== null);
     for (const push of waiting) {
@@ -387,16 +387,16 @@ export class Outbox {
       if (push.due < at + this.#interval) Object.assign(push, { due: at + this.#interval, sent: at + 1 });
     }
     const late = waiting.filter((push) => push.due <= now());
-    const sent = late.filter((push) => push.connection === this.#connection).map((push) => push.sent);
+    const sent = late.filter((push) => push.connectionId === this.#connectionId).map((push) => push.sent);
     for (const push of late) {
       push.attempts += 1;
       const interval = Math.min(LONGEST_ACK_INTERVAL_MS, this.#interval * 2 ** Math.min(push.attempts, 16));
-      push.due = now() + push.ahead + interval * (0.75 + Math.random() / 2);
+      push.due = now() + push.transferMs + interval * (0.75 + Math.random() / 2);
       this.#report(push, {});
-      if (push.connection === this.#connection && this.#send(push)) push.sent = now();
+      if (push.connectionId === this.#connectionId && this.#trySend(push)) push.sent = now();
     }
     this.transmit();
-    if (sent.length > 0) this.#hooks.doubt(Math.min(...sent));
+    if (sent.length > 0) this.#hooks.onAckOverdue(Math.min(...sent));
   }
 }
 
@@ -405,7 +405,7 @@ export class Outbox {
  * A call or a change without a timeout is kept across a reload. Others are made for their answers.
  */
 export class Questions {
-  #epoch = randomEpoch();
+  #runId = randomId();
   #number = 0;
   #outbox;
   #open = new Map();
@@ -422,11 +422,11 @@ export class Questions {
 
   /** The key of the next question. */
   get nextKey() {
-    return `ask:${this.#epoch}.${this.#number + 1}`;
+    return `ask:${this.#runId}.${this.#number + 1}`;
   }
 
-  /** @type {(message: any, timeout: number | undefined, how: How) => Promise<any>} */
-  ask(message, timeout, how) {
+  /** @type {(message: any, timeout: number | undefined, options: PushOptions) => Promise<any>} */
+  ask(message, timeout, options) {
     const key = this.nextKey;
     this.#number += 1;
     let ms = timeout;
@@ -435,28 +435,28 @@ export class Questions {
     } catch (error) {
       return Promise.reject(error);
     }
-    const isPatient = timeout === undefined && (how.isCall || how.change !== undefined);
-    const isDeadline = timeout !== undefined && how.shown !== SILENT;
-    return this.#await(key, { ...how, ms, isPatient, isDeadline, writer: this.#outbox.writer }, () => this.#outbox.push(message, { ...how, name: key, outlivesPage: isPatient }));
+    const waitsOffline = timeout === undefined && (options.isCall || options.change !== undefined);
+    const isDeadline = timeout !== undefined && options.shown !== INTERNAL;
+    return this.#await(key, { ...options, ms, waitsOffline, isDeadline, author: this.#outbox.author }, () => this.#outbox.push(message, { ...options, name: key, isPersistent: waitsOffline }));
   }
 
   /** @type {(push: any) => Promise<any>} Waits for the answer to a call or a change of another page. */
   resume(push) {
-    const { key, writer } = push;
+    const { key, author } = push;
     // The state may contain a change that was sent. Then the page would show it twice.
     const change = push.sentIn === undefined ? push.change : undefined;
-    return this.#await(key, { change, writer, ms: ANSWER_LIMIT_MS, isPatient: true }, () => new Promise((resolve, reject) => Object.assign(push, { resolve, reject })));
+    return this.#await(key, { change, author, ms: ANSWER_LIMIT_MS, waitsOffline: true }, () => new Promise((resolve, reject) => Object.assign(push, { resolve, reject })));
   }
 
-  /** @type {(topic: string) => { change: How["change"], answer: Promise<any> }[]} */
+  /** @type {(topic: string) => { change: PushOptions["change"], answer: Promise<any> }[]} */
   changesOf(topic) {
     return [...this.#open.values()].filter(({ change }) => change?.topic === topic);
   }
 
-  /** @type {(owns: (writer: import("./owner.js").Writer) => boolean, error: Error) => void} As `Outbox.disown` does. */
-  disown(owns, error) {
-    this.fail(error, ({ writer }) => !owns(writer));
-    for (const question of this.#open.values()) question.writer = this.#outbox.writer;
+  /** @type {(isCurrentUser: (author: import("./current-user.js").Author) => boolean, error: Error) => void} As `Outbox.rejectOtherUsers` does. */
+  rejectOtherUsers(isCurrentUser, error) {
+    this.fail(error, ({ author }) => !isCurrentUser(author));
+    for (const question of this.#open.values()) question.author = this.#outbox.author;
   }
 
   receive(frame) {
@@ -464,9 +464,9 @@ export class Questions {
     this.#settle(answer, error === undefined ? null : readRefusal(error, frame), readMessage(frame));
   }
 
-  /** @type {(error: Error, isMeant?: (question: any, key: string) => boolean) => void} Rejects open questions. */
-  fail(error, isMeant = () => true) {
-    for (const [key, question] of this.#open) if (isMeant(question, key)) this.#settle(key, error);
+  /** @type {(error: Error, matches?: (question: any, key: string) => boolean) => void} Rejects open questions. */
+  fail(error, matches = () => true) {
+    for (const [key, question] of this.#open) if (matches(question, key)) this.#settle(key, error);
   }
 
   /**
@@ -475,7 +475,7 @@ export class Questions {
    * @type {(key: string, question: any, store: () => Promise<any>) => Promise<any>}
    */
   #await(key, question, store) {
-    const isRunning = () => !question.isPatient || (question.isStored && this.#isConnected());
+    const isRunning = () => !question.waitsOffline || (question.isStored && this.#isConnected());
     const wait = (ms = question.ms) => {
       const wasRunning = isRunning();
       const end = () => {
@@ -503,15 +503,15 @@ export class Questions {
     if (question === undefined) return;
     this.#open.delete(key);
     clearTimeout(question.timer);
-    if (error === null && question.shown !== SILENT) this.#outbox.keepAnswered(key);
+    if (error === null && question.shown !== INTERNAL) this.#outbox.keepAnswered(key);
     else this.#outbox.forget((other) => other === key);
     if (error === null) question.resolve(answer);
     else question.reject(error);
   }
 }
 
-function newPush(key, message, text, writer) {
-  return { key, message, text, writer, user: undefined, order: undefined, ahead: 0, arrival: 0, attempts: 0, due: null, connection: null, sent: null };
+function newPush(key, message, text, author) {
+  return { key, message, text, author, user: undefined, order: undefined, transferMs: 0, arrivesAt: 0, attempts: 0, due: null, connectionId: null, sent: null };
 }
 
 /** @type {(push: any) => string[] | undefined} Returns the sessions that may have a push. The first ones are the likeliest. */
@@ -521,7 +521,7 @@ function earlierSessions({ was = [], sentIn }) {
 
 function splitKey(key) {
   const dot = key.lastIndexOf(".");
-  return { epoch: key.slice(0, dot), number: Number(key.slice(dot + 1)) };
+  return { runId: key.slice(0, dot), number: Number(key.slice(dot + 1)) };
 }
 
 /** Returns whether a key belongs to a question or an answer, rather than to a numbered push. */

@@ -7,10 +7,10 @@ import { Client } from "./client.js";
 import { Postman } from "./postman.js";
 
 // Our transports for each of atmosphere.js. All others become long polls.
-const LIKE = { websocket: ["websocket"], sse: ["sse", "long-polling"], streaming: ["sse", "long-polling"], none: [] };
+const EQUIVALENT_TRANSPORTS = { websocket: ["websocket"], sse: ["sse", "long-polling"], streaming: ["sse", "long-polling"], none: [] };
 
 // The events of a page that is left.
-const LEAVING = ["beforeunload", "pagehide", "unload"];
+const UNLOAD_EVENTS = ["beforeunload", "pagehide", "unload"];
 
 /** @type {WeakMap<object, Set<() => void>>} The functions that close the plugged clients of each atmosphere.js. */
 const closers = new WeakMap();
@@ -27,7 +27,7 @@ export function plug(/** @type {any} */ atmosphere, /** @type {any} */ request, 
   const onMessage = (/** @type {any} */ responseBody) => call("message", { status: 200, state: "messageReceived", transport: client.transport, request, responseBody });
   const postman = new Postman({ ...rest, onMessage: options.onMessage ?? onMessage });
   const { transport = legacy ? "long-polling" : "websocket", fallbackTransport = legacy ? "streaming" : "none" } = request;
-  const transports = [...new Set([transport, fallbackTransport].flatMap((name) => LIKE[name] ?? "long-polling"))];
+  const transports = [...new Set([transport, fallbackTransport].flatMap((name) => EQUIVALENT_TRANSPORTS[name] ?? "long-polling"))];
   const parameters = () => {
     const headers = { ...(request.authToken && { "X-Atmosphere-Auth": request.authToken }), ...request.headers };
     return Object.fromEntries(Object.entries(headers).map(([name, value]) => [name, typeof value === "function" ? value() : value]));
@@ -66,13 +66,13 @@ export function plug(/** @type {any} */ atmosphere, /** @type {any} */ request, 
   };
   // The library, and many pages, close all connections when the page is left. The next page continues a saved session.
   const closeWithAll = () => {
-    if (!persist || !LEAVING.includes(globalThis.event?.type)) close();
+    if (!persist || !UNLOAD_EVENTS.includes(globalThis.event?.type)) close();
   };
   const open = closedWithAll(atmosphere, legacy ? "unsubscribe" : "closeAll").add(closeWithAll);
 
   return {
     push: (message) => postman.push(message),
-    ask: (message, how) => postman.ask(message, how),
+    ask: (message, options) => postman.ask(message, options),
     pushFleeting: (message) => postman.pushFleeting(message),
     close,
     get pending() {

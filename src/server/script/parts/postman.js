@@ -1,17 +1,17 @@
 // The acknowledged protocol (postman), on any connection. `proto/wire/postman.rs` describes the frames.
 
-import { Channels, ENVELOPE, NEWS, NO_CHANNELS } from "./channels.js";
-import { bodyOf, isTooLong, Progress, randomEpoch, readMessage, sleep } from "./common.js";
+import { Channels, ENVELOPE, NO_CHANNELS, NOTICE_PREFIX } from "./channels.js";
+import { bodyOf, isTooLong, randomId, readMessage, sleep, TransferProgress } from "./common.js";
 import { ConnectionError, TimeoutError } from "./errors.js";
-import { Inbox, Seen } from "./inbox.js";
-import { isNamed, Outbox, Questions, refusal, SILENT } from "./outbox.js";
-import { Owner } from "./owner.js";
+import { DuplicateFilter, Inbox } from "./inbox.js";
+import { INTERNAL, isNamed, Outbox, Questions, refusal } from "./outbox.js";
+import { CurrentUser } from "./current-user.js";
 
 export const VERSION = 1;
 
 // After how long a promise of `onMessage` is reported, because it holds up all messages.
 const CALLBACK_LIMIT_MS = 60_000;
-const ASK_AGAIN_MS = 1000;
+const VERIFY_RETRY_MS = 1000;
 // After so many characters, a node sends a mark at once, unless the last one is stuck in a backlog.
 const MARK_AFTER = 1 << 14;
 const OLD_NODE = "the node is of an earlier version, which answers no questions";
@@ -20,22 +20,22 @@ const SESSION_ENDED = "the session ended before an answer came";
 const TAKEN_OVER = "another page has taken the push over, or has signed out";
 
 /**
- * @typedef {object} Connection What the protocol needs of a client.
- * @property {(text: string, key?: string | null, kind?: string) => boolean} send Returns whether there is a connection.
- * @property {(hello: any) => boolean} [admits] Returns false if it has given the connection up.
- * @property {(parameters: object) => Promise<import("./http.js").Answer>} [postAs] Posts nothing to the session.
+ * @typedef {object} ClientHooks What the protocol needs of a client.
+ * @property {(text: string, key?: string | null, kind?: string) => boolean} trySend Returns whether there is a connection.
+ * @property {(hello: any) => boolean} [tryAccept] Returns false if it has given the connection up.
+ * @property {(parameters: object) => Promise<import("./http.js").HttpResult>} [postAs] Posts nothing to the session.
  * @property {(cluster: { urls: string[], id?: string }) => void} [onCluster]
  * @property {(hello: any, expired: boolean) => () => void} [onHello] Returns what tells the application.
  * @property {(code: number, reason: string) => void} [onClose]
- * @property {(since: number) => void} [onDoubt] A push that was sent then is not acknowledged.
- * @property {() => void} [onHold] A push waits for something that the node must send.
- * @property {() => void} [onStale] The node wants a newer credential.
+ * @property {(since: number) => void} [onAckOverdue] A push that was sent then is not acknowledged.
+ * @property {() => void} [onPushHeld] A push waits for something that the node must send.
+ * @property {() => void} [onCredentialStale] The node wants a newer credential.
  */
 
 /** The protocol, independent of the connection. */
 export class Postman {
-  /** @type {Connection} */
-  wire = { send: () => false };
+  /** @type {ClientHooks} */
+  client = { trySend: () => false };
   session = null;
   node = null;
   /** @type {number | null} How many nodes the cluster has. */
@@ -47,12 +47,12 @@ export class Postman {
   /** The first position received in this session. History pages end here by default. */
   liveSince = null;
   /** Counts connections. Frames received on an earlier connection cannot be confirmed. */
-  connection = 0;
+  connectionId = 0;
   isOpen = false;
   /** Whether the node is of a version without channels. */
   lacksChannels = false;
-  owner = new Owner();
-  progress = new Progress();
+  currentUser = new CurrentUser();
+  progress = new TransferProgress();
   /** True while the application holds up a confirmation. Then the node sends no further mark. */
   #owesConfirmation = false;
   /** @type {string | undefined} The id of the last message, unless a mark has followed it. */
@@ -61,16 +61,16 @@ export class Postman {
   /** The callbacks that were added later, by the name of their option. */
   #listeners = new Map();
   #options;
-  /** @type {import("./storage/store.js").Store | null} */
+  /** @type {import("./storage/store.js").TabStore | null} */
   #store = null;
   /** @type {Error | null} Why the client has last ended. */
   #closed = null;
-  /** @type {string | null | undefined} What the page has last saved, while it takes a slot again. */
+  /** @type {string | null | undefined} What the page has last saved, while it takes a tab store again. */
   #lastSaved = undefined;
   /** The news that were handled. A new connection repeats those that were not confirmed. */
-  #news = new Seen();
+  #notices = new DuplicateFilter();
   /** True if the page has forgotten its user before the store was open. */
-  #isStoreVoid = false;
+  #mustClearStore = false;
   /** Whether the node is of an earlier version, whose handler would see questions and answers as ordinary messages. */
   #isOldNode = false;
 
@@ -79,18 +79,18 @@ export class Postman {
     this.#options = options;
     /** The principals whose presence the application watches. Undefined means everybody. */
     this.watched = options.watch;
-    this.outbox = new Outbox(options, this.owner, {
+    this.outbox = new Outbox(options, this.currentUser, {
       progress: this.progress,
       session: () => (this.isOpen ? this.session : null),
       isJoining: (topic) => this.isOpen && this.channels.isJoining(topic),
-      send: (text, key) => this.isOpen && this.wire.send(text, key),
-      hold: () => this.wire.onHold?.(),
-      doubt: (since) => this.isOpen && this.wire.onDoubt?.(since),
-      tell: (name, push) => push.message !== SILENT && this.tell(name, push),
+      trySend: (text, key) => this.isOpen && this.client.trySend(text, key),
+      onPushHeld: () => this.client.onPushHeld?.(),
+      onAckOverdue: (since) => this.isOpen && this.client.onAckOverdue?.(since),
+      emit: (name, push) => push.message !== INTERNAL && this.emit(name, push),
     });
     this.questions = new Questions(this.outbox, () => this.isOpen);
     this.channels = new Channels(this);
-    this.inbox = new Inbox((item) => this.#handle(item), () => this.save());
+    this.inbox = new Inbox((item) => this.#deliver(item), () => this.save());
   }
 
   /** @type {import("../exosphere.js").Client<any, any>["push"]} */
@@ -98,22 +98,22 @@ export class Postman {
     return this.outbox.push(this.encode(message), { shown: message });
   }
 
-  /** @type {(message: any, options?: { timeout?: number }, how?: import("./outbox.js").How) => Promise<any>} */
-  ask(message, { timeout } = {}, how = { shown: message }) {
+  /** @type {(message: any, askOptions?: { timeout?: number }, options?: import("./outbox.js").PushOptions) => Promise<any>} */
+  ask(message, { timeout } = {}, options = { shown: message }) {
     if (this.#isOldNode) return refusal(new Error(OLD_NODE));
-    const answer = this.questions.ask(this.encode(message), timeout, how).then((said) => this.decode(said));
+    const answer = this.questions.ask(this.encode(message), timeout, options).then((reply) => this.decode(reply));
     // The channel's `onError` has a refusal, too.
-    if (how.gate !== undefined) answer.catch(() => {});
+    if (options.subscription !== undefined) answer.catch(() => {});
     return answer;
   }
 
   /** @type {(message: any, kind?: string) => boolean} On a slow line, a message replaces only an earlier one of its kind. */
   pushFleeting(message, kind) {
     // Nodes of earlier versions treat a fleeting message as a push, so it needs a unique key.
-    const id = `fleeting ${randomEpoch()}`;
+    const id = `fleeting ${randomId()}`;
     const text = JSON.stringify({ id, fleeting: true, ...bodyOf(this.encode(message)) });
     if (isTooLong(text)) throw new RangeError("the message is longer than a node accepts");
-    return this.isOpen && this.wire.send(text, null, kind);
+    return this.isOpen && this.client.trySend(text, null, kind);
   }
 
   /**
@@ -135,8 +135,8 @@ export class Postman {
   }
 
   /** @type {(name: string, ...args: any[]) => void} */
-  tell(name, ...args) {
-    this.channels.path.tell(name, ...args);
+  emit(name, ...args) {
+    this.channels.path.emit(name, ...args);
   }
 
   /** @type {(error: any, message?: any) => undefined} */
@@ -164,7 +164,7 @@ export class Postman {
   }
 
   /** @type {(waits: Promise<unknown>) => Promise<unknown>} Reports a promise of a callback that takes too long. */
-  watch(waits) {
+  reportIfSlow(waits) {
     const report = () => this.fail(new TimeoutError(`a promise of onMessage has held up all messages for ${CALLBACK_LIMIT_MS} ms`));
     /** @type {any} */
     const timer = setTimeout(report, CALLBACK_LIMIT_MS);
@@ -182,28 +182,28 @@ export class Postman {
     if (isMessage && this.#unmarkedLength > MARK_AFTER && !this.#owesConfirmation) this.progress.advance();
     else this.progress.finish();
     if ((frame.id ?? frame.mark) !== undefined) this.#unmarked = frame.id;
-    if (frame.hello !== undefined) this.#greet(frame);
-    else if (frame.cluster !== undefined) this.#count(frame.cluster);
+    if (frame.hello !== undefined) this.#handleHello(frame);
+    else if (frame.cluster !== undefined) this.#handleCluster(frame.cluster);
     else if (frame.id !== undefined || frame.gap !== undefined) {
       const channel = this.channels.of(frame.topic ?? frame.gap);
       // The session's own topic carries the node's answers.
       if (frame.gap?.startsWith("~")) this.channels.reopen();
-      this.inbox.put({ channel, run: channel.run, frame }, frame.id && `${frame.id} ${frame.topic}`);
+      this.inbox.put({ channel, segment: channel.segment, frame }, frame.id && `${frame.id} ${frame.topic}`);
     } else if (frame.fleeting !== undefined) {
-      for (const listener of this.channels.of(frame.fleeting).listeners) listener.flit(frame);
-    } else if (frame.mark !== undefined) this.inbox.put({ ...frame, connection: this.connection, session: this.session });
-    else if (frame.presence !== undefined) this.#see(frame);
+      for (const listener of this.channels.of(frame.fleeting).listeners) listener.handleFleeting(frame);
+    } else if (frame.mark !== undefined) this.inbox.put({ ...frame, connectionId: this.connectionId, session: this.session });
+    else if (frame.presence !== undefined) this.#handlePresence(frame);
     else if (frame.ack !== undefined) this.#acknowledge(frame);
     else if (frame.refused !== undefined) this.outbox.refuse(frame);
-    else if (frame.answer?.startsWith(NEWS)) {
-      if (this.#news.isFirst({ cause: frame.answer, id: randomEpoch() })) this.channels.handleNews(JSON.parse(frame.message));
+    else if (frame.answer?.startsWith(NOTICE_PREFIX)) {
+      if (this.#notices.isFirst({ cause: frame.answer, id: randomId() })) this.channels.handleNotices(JSON.parse(frame.message));
     } else if (frame.answer !== undefined) this.questions.receive(frame);
-    else if (frame.close !== undefined) this.wire.onClose?.(frame.close, frame.reason);
+    else if (frame.close !== undefined) this.client.onClose?.(frame.close, frame.reason);
     // Later versions may send other frames. This one ignores them.
   }
 
   /** @type {(frame: any) => boolean} Lets the application answer a question. Returns false for any other message. */
-  answer(frame) {
+  tryAnswer(frame) {
     if (frame.ask === undefined || this.#options.onQuestion === undefined) return false;
     // The next message does not wait for the answer, which may need input from the user.
     this.#answer(frame.ask, readMessage(frame));
@@ -213,22 +213,22 @@ export class Postman {
   /** Confirms without a mark, because the page or its WebSocket may be gone before the next one. */
   confirmNow() {
     if (this.#unmarked === undefined || !this.inbox.isIdle) return;
-    this.wire.send(JSON.stringify({ confirm: 0, had: this.#unmarked }));
+    this.client.trySend(JSON.stringify({ confirm: 0, had: this.#unmarked }));
     this.#unmarked = undefined;
     this.#unmarkedLength = 0;
   }
 
   /** The connection is lost. */
-  lost() {
+  handleLoss() {
     this.#unmarked = undefined;
     this.isOpen = false;
-    this.connection += 1;
+    this.connectionId += 1;
     this.#owesConfirmation = false;
   }
 
   /** No node can be reached, so nobody else can have signed in. */
   handleOffline() {
-    this.owner.handleOffline();
+    this.currentUser.handleOffline();
     this.outbox.updateStore();
   }
 
@@ -241,34 +241,34 @@ export class Postman {
   /** @param {boolean} forgets The user may be another one now. With `forgets`, the one before is gone for sure. */
   renew(forgets) {
     const hadUser = this.user !== null || this.session !== null;
-    this.lost();
+    this.handleLoss();
     this.inbox.pause();
     this.outbox.reopen();
     // A page that loads before the next hello cannot presume who its user is.
-    this.#store?.shelf.setUser(undefined);
+    this.#store?.namespace.setUser(undefined);
     if (forgets) {
-      this.owner.forget();
+      this.currentUser.forget();
       this.user = null;
-      this.#isStoreVoid = this.#store === null;
+      this.#mustClearStore = this.#store === null;
       this.#reset();
       this.forgetSession();
-      this.#disown(() => false);
+      this.#rejectOtherUsers(() => false);
       this.#store?.clearAll();
       this.save();
       this.channels.handleNewSession();
     } else {
-      this.owner.renew();
+      this.currentUser.renew();
       this.channels.reopen();
     }
-    this.channels.revive();
-    if (forgets && hadUser) this.tell("onUser", null);
+    this.channels.resubscribeEnded();
+    if (forgets && hadUser) this.emit("onUser", null);
   }
 
   /** @param {Error} why */
   close(why) {
     this.#closed = why;
     const store = this.#store;
-    this.lost();
+    this.handleLoss();
     this.#store = null;
     this.#lastSaved = undefined;
     this.inbox.clear();
@@ -279,49 +279,49 @@ export class Postman {
     this.channels.close(why);
   }
 
-  /** @param {import("./storage.js").Slot} slot It takes a moment to open, and the user may leave meanwhile. */
-  awaitSlot(slot) {
+  /** @param {import("./storage.js").TabStorage} storage It takes a moment to open, and the user may leave meanwhile. */
+  awaitStorage(storage) {
     if (this.#lastSaved !== undefined) return;
-    this.owner.restore(undefined, slot.shelf.user);
-    this.outbox.beginDraft(slot);
+    this.currentUser.restore(undefined, storage.namespace.user);
+    this.outbox.beginStaging(storage);
   }
 
-  /** @param {import("./storage.js").Slot} slot It is open now, or never will be. */
-  endDraft({ draft }) {
-    this.outbox.endDraft(draft, new ConnectionError(TAKEN_OVER));
+  /** @param {import("./storage.js").TabStorage} storage It is open now, or never will be. */
+  endStaging({ staging }) {
+    this.outbox.endStaging(staging, new ConnectionError(TAKEN_OVER));
   }
 
-  /** @param {import("./storage.js").Slot} slot Has what earlier pages have stored, and gets all changes from now on. */
-  restore(slot) {
-    const { store } = slot;
-    const { state, shelf } = store;
-    const isVoid = this.#isStoreVoid;
+  /** @param {import("./storage.js").TabStorage} storage Has what earlier pages have stored, and gets all changes from now on. */
+  restore(storage) {
+    const { store } = storage;
+    const { state, namespace } = store;
+    const mustClear = this.#mustClearStore;
     const isFirst = this.#lastSaved === undefined;
-    const isTakenOver = !isVoid && !isFirst && this.#lastSaved !== store.found;
-    this.#isStoreVoid = false;
+    const isTakenOver = !mustClear && !isFirst && this.#lastSaved !== store.found;
+    this.#mustClearStore = false;
     this.#store = store;
-    shelf.onError = (error) => this.fail(error);
-    if (isVoid) {
+    namespace.onError = (error) => this.fail(error);
+    if (mustClear) {
       store.clearAll();
-      shelf.setUser(undefined);
+      namespace.setUser(undefined);
     } else if (isFirst) {
       const { session = null, node = null, position = null, user } = state ?? {};
       Object.assign(this, { session, node, position });
       if (state?.done !== undefined) this.channels.restore(state);
-      this.owner.restore(user, shelf.user);
+      this.currentUser.restore(user, namespace.user);
     }
     // Another page has confirmed messages of the session. The channels go on from their own positions.
     if (isTakenOver) this.session = null;
     this.save();
-    slot.watch(() => this.owner.key, (pushes) => this.#awaitAnswers(this.outbox.adopt(pushes)));
-    this.#awaitAnswers(this.outbox.restore(isVoid ? [] : slot.pushes, store, isTakenOver ? new ConnectionError(TAKEN_OVER) : undefined));
+    storage.watch(() => this.currentUser.key, (pushes) => this.#awaitAnswers(this.outbox.adopt(pushes)));
+    this.#awaitAnswers(this.outbox.restore(mustClear ? [] : storage.pushes, store, isTakenOver ? new ConnectionError(TAKEN_OVER) : undefined));
     if (!isTakenOver) return;
     const { own } = this.channels;
     const position = this.position ?? "";
-    this.inbox.put({ channel: own, run: own.run, frame: { gap: slot.path, from: position, to: state?.position ?? position } });
+    this.inbox.put({ channel: own, segment: own.segment, frame: { gap: storage.path, from: position, to: state?.position ?? position } });
   }
 
-  /** Stops storing, because another page may have the slot now. */
+  /** Stops storing, because another page may have the tab store now. */
   detach() {
     if (this.#store === null) return;
     this.#lastSaved = this.#store.written;
@@ -331,7 +331,7 @@ export class Postman {
 
   save() {
     const { session, node, position } = this;
-    this.#store?.save({ session, node, position, user: this.owner.key, ...this.channels.saved() });
+    this.#store?.save({ session, node, position, user: this.currentUser.key, ...this.channels.saved() });
   }
 
   /** @param {any[]} pushes Sends what other pages have left, and reports the calls and changes that fail. */
@@ -339,100 +339,100 @@ export class Postman {
     for (const push of pushes) {
       if (!isNamed(push.key)) continue;
       // The page that has sent it may have had the answer.
-      const isDoubtful = push.sentIn !== undefined;
+      const mayBeAnswered = push.sentIn !== undefined;
       this.questions.resume(push).catch((error) => {
         const isUnanswered = error instanceof TimeoutError || error.message === SESSION_ENDED;
-        if (error !== this.#closed && !(isDoubtful && isUnanswered)) this.fail(error, this.outbox.messageOf(push));
+        if (error !== this.#closed && !(mayBeAnswered && isUnanswered)) this.fail(error, this.outbox.messageOf(push));
       });
     }
     if (!this.isOpen) return;
-    const { key } = this.owner;
-    const unnamed = pushes.filter(({ user }) => key !== undefined && user !== key).map(({ writer }) => writer);
-    this.#disown((writer) => !unnamed.includes(writer));
+    const { key } = this.currentUser;
+    const unnamed = pushes.filter(({ user }) => key !== undefined && user !== key).map(({ author }) => author);
+    this.#rejectOtherUsers((author) => !unnamed.includes(author));
     this.outbox.transmit();
-    this.#tellOpen();
+    this.#emitOpen();
   }
 
   /** @param {any} frame With `had`, an earlier session has accepted the push, and has got the answer too. */
   #acknowledge(frame) {
-    if (frame.level !== "local") this.channels.handleSafe(frame.ack);
+    if (frame.level !== "local") this.channels.handleReplicated(frame.ack);
     this.outbox.acknowledge(frame);
     if (frame.had) this.questions.fail(new Error(SESSION_ENDED), (_, key) => key === frame.ack);
   }
 
-  #tellOpen() {
+  #emitOpen() {
     for (const callback of this.#listeners.get("onOpen") ?? []) callback();
   }
 
   /** @param {any} hello */
-  #greet(hello) {
+  #handleHello(hello) {
     const { session, node, resumed, user } = hello;
     if (hello.hello !== VERSION) throw new Error(`the node speaks version ${hello.hello} of postman`);
-    if (this.wire.admits?.(hello) === false) return;
-    const { hasChanged, owns } = this.owner.greet(user, resumed);
+    if (this.client.tryAccept?.(hello) === false) return;
+    const { hasChanged, isCurrentUser } = this.currentUser.handleHello(user, resumed);
     const [from, isOther] = [this.node, hasChanged && this.user !== null];
     const expired = this.session !== null && !resumed && !hasChanged;
-    const tellClient = this.wire.onHello?.(hello, expired);
+    const notifyClient = this.client.onHello?.(hello, expired);
     if (resumed && from !== node) this.channels.handleMove(hello.subscribed, !this.isOpen);
     // Nothing is sent until the pushes of others are gone.
-    this.lost();
-    const { connection } = this;
+    this.handleLoss();
+    const { connectionId } = this;
     Object.assign(this, { session, node, user: user ?? this.user, lacksChannels: hello.channels !== true });
     this.#isOldNode = hello.answers !== true;
     if (!resumed) {
       this.position = this.liveSince = null;
-      this.channels.path.seen.beginAgain();
+      this.channels.path.duplicates.resetLive();
     }
     if (hasChanged) this.#reset();
-    if (user !== undefined) this.#store?.shelf.setUser(user);
-    this.#disown(owns);
-    if (isOther) this.tell("onUser", user);
+    if (user !== undefined) this.#store?.namespace.setUser(user);
+    this.#rejectOtherUsers(isCurrentUser);
+    if (isOther) this.emit("onUser", user);
     if (!resumed) {
       this.questions.fail(new Error(SESSION_ENDED), ({ isStored }) => isStored);
       this.outbox.reject(({ isAnswered }) => isAnswered, new Error(SESSION_ENDED));
       this.channels.handleNewSession();
     }
-    if (hasChanged) this.channels.revive();
+    if (hasChanged) this.channels.resubscribeEnded();
     // The handler of an earlier version would take an envelope for a message to the client's own path.
     if (this.lacksChannels) this.outbox.reject(({ text }) => text.includes(`,${ENVELOPE}`), new ConnectionError(NO_CHANNELS));
     if (this.#isOldNode) {
       this.questions.fail(new Error(OLD_NODE));
       this.outbox.forget(isNamed);
     }
-    if (this.connection === connection) this.#count(hello.cluster ?? {});
+    if (this.connectionId === connectionId) this.#handleCluster(hello.cluster ?? {});
     // A callback may have closed or renewed the client.
-    if (this.connection !== connection) return;
+    if (this.connectionId !== connectionId) return;
     this.isOpen = true;
     this.save();
     // Waiting pushes are sent before those that the application makes when it learns of the connection.
-    this.outbox.transmit(connection);
-    this.#clearDoubts(connection);
+    this.outbox.transmit(connectionId);
+    this.#verifyAuthors(connectionId);
     this.channels.sync();
-    if (tellClient !== undefined) tellClient();
-    else if (expired) this.tell("onState", "expired");
-    if (from !== null && from !== node && !hasChanged) this.tell("onMove", { from, to: node });
+    if (notifyClient !== undefined) notifyClient();
+    else if (expired) this.emit("onState", "expired");
+    if (from !== null && from !== node && !hasChanged) this.emit("onMove", { from, to: node });
     if (this.isOpen) this.inbox.resume();
-    this.#tellOpen();
+    this.#emitOpen();
   }
 
-  /** @param {number} connection Asks whose the parameters of doubted writers are. Only the session's user may post to it. */
-  async #clearDoubts(connection) {
-    for (let writer; this.connection === connection && (writer = this.outbox.doubted);) {
-      const { ok, status } = await this.wire.postAs(writer.parameters);
-      if (this.connection === connection && status < 500 && status !== 429) {
-        writer.isDoubted = false;
-        this.#disown((other) => ok || other !== writer);
-        this.outbox.transmit(connection);
-      } else await sleep(ASK_AGAIN_MS);
+  /** @param {number} connectionId Asks whose the parameters of doubted authors are. Only the session's user may post to it. */
+  async #verifyAuthors(connectionId) {
+    for (let author; this.connectionId === connectionId && (author = this.outbox.unverifiedAuthor);) {
+      const { ok, status } = await this.client.postAs(author.parameters);
+      if (this.connectionId === connectionId && status < 500 && status !== 429) {
+        author.isUnverified = false;
+        this.#rejectOtherUsers((other) => ok || other !== author);
+        this.outbox.transmit(connectionId);
+      } else await sleep(VERIFY_RETRY_MS);
     }
   }
 
   /** @param {{ size?: number, urls?: string[], id?: string }} cluster A node of an earlier version says less. */
-  #count({ size = null, urls, id }) {
+  #handleCluster({ size = null, urls, id }) {
     const before = this.nodes;
     this.nodes = size;
-    if (urls !== undefined) this.wire.onCluster?.({ urls, id });
-    if (size !== before && size !== null) this.tell("onNodes", size);
+    if (urls !== undefined) this.client.onCluster?.({ urls, id });
+    if (size !== before && size !== null) this.emit("onNodes", size);
   }
 
   /** Forgets what the user before has read, or was about to. */
@@ -442,15 +442,15 @@ export class Postman {
     this.channels.reset();
   }
 
-  /** @param {(writer: import("./owner.js").Writer) => boolean} owns Rejects the pushes and questions of all others. */
-  #disown(owns) {
+  /** @param {(author: import("./current-user.js").Author) => boolean} isCurrentUser Rejects the pushes and questions of all others. */
+  #rejectOtherUsers(isCurrentUser) {
     const why = new ConnectionError(OTHER_USER);
-    this.outbox.disown(owns, why);
-    this.questions.disown(owns, why);
+    this.outbox.rejectOtherUsers(isCurrentUser, why);
+    this.questions.rejectOtherUsers(isCurrentUser, why);
   }
 
   /** @param {any} frame Only the latest presence matters, so it bypasses the message queue. */
-  #see({ presence: topic, count, people = null, error }) {
+  #handlePresence({ presence: topic, count, people = null, error }) {
     if (error !== undefined) return this.fail(new Error(error));
     const channel = this.channels.of(topic);
     const watched = channel === this.channels.own ? this.watched : undefined;
@@ -459,19 +459,19 @@ export class Postman {
     if (channel.isLeaving || (watched !== undefined && people === null)) return undefined;
     const shown = people?.filter(isWatched) ?? null;
     const presence = (channel.presence = { topic, count: watched === undefined ? count : shown.length, people: shown });
-    return channel.listeners.forEach((listener) => listener.phase === "gone" || listener.see(presence, isWatched));
+    return channel.listeners.forEach((listener) => listener.phase === "gone" || listener.handlePresence(presence, isWatched));
   }
 
   /** @type {(item: any) => Promise<unknown> | undefined} Hands an item to the application. */
-  #handle({ channel, run, frame, mark, position, connection, session }) {
-    if (mark === undefined) return channel.handle(frame, run);
+  #deliver({ channel, segment, frame, mark, position, connectionId, session }) {
+    if (mark === undefined) return channel.handle(frame, segment);
     if (position !== undefined && session === this.session) {
       this.position = position;
       this.liveSince ??= position;
     }
     this.save();
     this.#owesConfirmation = false;
-    if (connection === this.connection) this.wire.send(JSON.stringify({ confirm: mark }));
+    if (connectionId === this.connectionId) this.client.trySend(JSON.stringify({ confirm: mark }));
     return undefined;
   }
 
@@ -479,15 +479,15 @@ export class Postman {
   async #answer(id, question) {
     const { session } = this;
     let name = `answer:${id}`;
-    let said;
+    let reply;
     try {
-      said = this.encode((await this.#options.onQuestion(this.decode(question))) ?? "");
+      reply = this.encode((await this.#options.onQuestion(this.decode(question))) ?? "");
     } catch (error) {
-      [name, said] = [`refusal:${id}`, String(error?.message ?? error)];
+      [name, reply] = [`refusal:${id}`, String(error?.message ?? error)];
     }
     // Only the session that was asked can answer, and it has one user.
-    const writer = { user: this.owner.key, isInSession: true };
-    if (!this.#isOldNode && session === this.session) this.outbox.push(said, { name, writer, overtakes: true }).catch((error) => this.fail(error));
+    const author = { user: this.currentUser.key, isInSession: true };
+    if (!this.#isOldNode && session === this.session) this.outbox.push(reply, { name, author, overtakes: true }).catch((error) => this.fail(error));
   }
 }
 
@@ -496,7 +496,7 @@ export class Postman {
  * @param {string[] | undefined} people
  * @returns {string}
  */
-export function viewed(people) {
+export function encodeWatchList(people) {
   const escape = (/** @type {string} */ unit) => `\\u${unit.charCodeAt(0).toString(16).padStart(4, "0")}`;
   return people === undefined ? "1" : JSON.stringify(people).replace(/[^ -~]/g, escape);
 }

@@ -1,7 +1,7 @@
 // Shared state: connects a copy to its channel, its loads and those who follow it.
 
-import { now, parsed } from "./common.js";
-import { checkRows, Copy, RowClaim, WINDOW_ROWS } from "./state/copy.js";
+import { now, parseOrText } from "./common.js";
+import { checkRows, RowDemand, StateCopy, WINDOW_ROWS } from "./state/copy.js";
 import { ConnectionError, Refusal } from "./errors.js";
 import { allOf, callEach, EventListeners, writeCall } from "./events.js";
 import { refusal } from "./outbox.js";
@@ -11,16 +11,16 @@ const PAGE_ROWS = 50;
 
 /**
  * @typedef {import("../exosphere.js").StateView<any>} View
- * @typedef {{ status: "refused" | "closed", error: Error | null }} End
- * @typedef {(topic: string, load: import("./state/copy.js").Load) => Promise<import("./state/copy.js").Loaded>} Read
- * @typedef {{ reduce: Function, claim: RowClaim, events: EventListeners, ready: Deferred, show: (view: View) => void, fail: (error: any) => undefined, onGap?: Function }} Holder
+ * @typedef {{ status: "refused" | "closed", error: Error | null }} StateEnd
+ * @typedef {(topic: string, load: import("./state/copy.js").Load) => Promise<import("./state/copy.js").Loaded>} StateReader
+ * @typedef {{ reduce: Function, demand: RowDemand, events: EventListeners, ready: Deferred, show: (view: View) => void, fail: (error: any) => undefined, onGap?: Function }} Follower
  */
 
 /** @type {View} */
 const UNLOADED = { state: undefined, confirmed: undefined, version: undefined, status: "loading", error: null, hasOlder: false };
 
 /** The states that a client follows. Followers of one topic with the same reducers share one. */
-export class States {
+export class FollowedStates {
   /** @type {Set<FollowedState>} */
   #all = new Set();
   #postman;
@@ -28,7 +28,7 @@ export class States {
 
   /**
    * @param {import("./postman.js").Postman} postman
-   * @param {Read} read
+   * @param {StateReader} read
    */
   constructor(postman, read) {
     this.#postman = postman;
@@ -45,18 +45,18 @@ export class States {
    */
   follow(topic, reducers, options) {
     const { kind = reducers, rows = PAGE_ROWS } = options;
-    const holder = this.#newHolder(reducerOf(reducers), new RowClaim(checkRows(rows)), options);
+    const follower = this.#newFollower(reducerOf(reducers), new RowDemand(checkRows(rows)), options);
     const known = [...this.#all].find((state) => state.topic === topic && state.kind === kind && !state.hasEnded);
     const followed = known ?? new FollowedState(this.#postman, { topic, kind }, this.#read);
-    const { claim, events, ready } = holder;
+    const { demand, events, ready } = follower;
     // `older` and `shrink` may be the handler of a click.
-    const rowsOf = (/** @type {unknown} */ count) => checkRows(typeof count === "number" ? count : claim.rows);
-    const isOpen = () => followed.holders.has(holder);
+    const rowsOf = (/** @type {unknown} */ count) => checkRows(typeof count === "number" ? count : demand.rows);
+    const isOpen = () => followed.followers.has(follower);
     /** @type {View} */
     const closed = { ...UNLOADED, status: "closed" };
     const changeByName = followed.changeByName.bind(followed);
     this.#all.add(followed);
-    followed.add(holder);
+    followed.add(follower);
     return {
       ready: ready.promise,
       get view() {
@@ -70,20 +70,20 @@ export class States {
       call: followed.call.bind(followed),
       callFleeting: followed.callFleeting.bind(followed),
       on: (name, listener) => events.add(name, listener),
-      older: (count) => (isOpen() ? followed.older(claim, rowsOf(count)) : Promise.resolve()),
-      shrink: (count) => void (isOpen() && followed.shrink(claim, rowsOf(count))),
-      wantRows: (count = PAGE_ROWS) => void (isOpen() && count !== claim.rows && followed.resize(claim, checkRows(count))),
+      older: (count) => (isOpen() ? followed.older(demand, rowsOf(count)) : Promise.resolve()),
+      shrink: (count) => void (isOpen() && followed.shrink(demand, rowsOf(count))),
+      wantRows: (count = PAGE_ROWS) => void (isOpen() && count !== demand.rows && followed.resize(demand, checkRows(count))),
       close: () => {
         ready.resolve();
         events.clear();
-        if (isOpen()) followed.remove(holder);
-        if (followed.holders.size === 0) this.#all.delete(followed);
+        if (isOpen()) followed.remove(follower);
+        if (followed.followers.size === 0) this.#all.delete(followed);
       },
     };
   }
 
-  /** @type {(reduce: Function, claim: RowClaim, options: import("../exosphere.js").StateOptions<any> & { onEvent?: any }) => Holder} */
-  #newHolder(reduce, claim, options) {
+  /** @type {(reduce: Function, demand: RowDemand, options: import("../exosphere.js").StateOptions<any> & { onEvent?: any }) => Follower} */
+  #newFollower(reduce, demand, options) {
     const ready = new Deferred();
     const fail = (/** @type {any} */ error) => {
       try {
@@ -103,15 +103,15 @@ export class States {
         fail(error);
       }
     };
-    return { reduce, claim, events: new EventListeners(options), ready, show, fail, onGap: options.onGap };
+    return { reduce, demand, events: new EventListeners(options), ready, show, fail, onGap: options.onGap };
   }
 }
 
 class FollowedState {
   view = UNLOADED;
-  /** @type {Set<Holder>} */
-  holders = new Set();
-  /** @type {End | null} */
+  /** @type {Set<Follower>} */
+  followers = new Set();
+  /** @type {StateEnd | null} */
   #end = null;
   /** @type {Deferred | null} */
   #paging = null;
@@ -128,7 +128,7 @@ class FollowedState {
   /**
    * @param {import("./postman.js").Postman} postman
    * @param {{ topic: string, kind: unknown }} what
-   * @param {Read} read
+   * @param {StateReader} read
    */
   constructor(postman, { topic, kind }, read) {
     this.#postman = postman;
@@ -139,8 +139,8 @@ class FollowedState {
     this.#channel = postman.channels.subscribe(topic, /** @type {object} */ ({
       lasts: true,
       isRaw: true,
-      onMessage: (/** @type {any} */ text) => this.#hear(parsed(text)),
-      onEvent: (/** @type {any} */ event, /** @type {object} */ info) => this.#tellEvent(event, info),
+      onMessage: (/** @type {any} */ text) => this.#handleMessage(parseOrText(text)),
+      onEvent: (/** @type {any} */ event, /** @type {object} */ info) => this.#emitEvent(event, info),
       onStall: (/** @type {Error} */ error) => this.#handleStall(error),
       onGap: (/** @type {object} */ gap) => this.#handleGap(gap),
       onState: (/** @type {any} */ status, /** @type {Error} */ error) => {
@@ -158,44 +158,44 @@ class FollowedState {
     return this.#end !== null;
   }
 
-  /** @param {Holder} holder */
-  add(holder) {
+  /** @param {Follower} follower */
+  add(follower) {
     const { view } = this;
-    this.holders.add(holder);
+    this.followers.add(follower);
     this.#copy.fillTo(this.#leastRows);
     if (view === UNLOADED) return;
     queueMicrotask(() => {
-      if (this.view === view && this.holders.has(holder)) holder.show(view);
+      if (this.view === view && this.followers.has(follower)) follower.show(view);
       this.#advance();
     });
   }
 
-  /** @param {Holder} holder The last one closes the state. */
-  remove(holder) {
+  /** @param {Follower} follower The last one closes the state. */
+  remove(follower) {
     const kept = this.#keptRows;
-    this.holders.delete(holder);
-    if (this.holders.size === 0) this.#close();
+    this.followers.delete(follower);
+    if (this.followers.size === 0) this.#close();
     else this.#fit(kept);
   }
 
-  /** @type {(change: any, how?: { timeout?: number }) => Promise<any>} */
-  async change(change, how) {
+  /** @type {(change: any, options?: { timeout?: number }) => Promise<any>} */
+  async change(change, options) {
     if (this.#end?.error) throw this.#end.error;
     if (change === undefined) throw new TypeError("a change must be a JSON value");
-    const answering = this.#channel.ask(JSON.stringify(change), how);
+    const answering = this.#channel.ask(JSON.stringify(change), options);
     this.#advance();
-    return parsed(await answering);
+    return parseOrText(await answering);
   }
 
-  /** @type {(name: string, data?: any, how?: { timeout?: number }) => Promise<any>} */
-  async changeByName(name, data, how) {
-    return (await this.change(JSON.parse(writeCall(name, data)), how)) ?? null;
+  /** @type {(name: string, data?: any, options?: { timeout?: number }) => Promise<any>} */
+  async changeByName(name, data, options) {
+    return (await this.change(JSON.parse(writeCall(name, data)), options)) ?? null;
   }
 
-  /** @type {(name: string, data?: any, how?: { timeout?: number }) => Promise<any>} */
-  async call(name, data, how) {
+  /** @type {(name: string, data?: any, options?: { timeout?: number }) => Promise<any>} */
+  async call(name, data, options) {
     if (this.#end?.error) throw this.#end.error;
-    return this.#channel.call(name, data, how);
+    return this.#channel.call(name, data, options);
   }
 
   /** @type {(name: string, data?: any) => boolean} */
@@ -203,29 +203,29 @@ class FollowedState {
     return this.#end === null && this.#channel.callFleeting(name, data);
   }
 
-  /** @type {(claim: RowClaim, rows: number) => Promise<void>} */
-  older(claim, rows) {
+  /** @type {(demand: RowDemand, rows: number) => Promise<void>} */
+  older(demand, rows) {
     const { window, confirmed, room } = this.#copy;
     if (window.hasOlder && room === 0) return refusal(new RangeError(`a window has at most ${WINDOW_ROWS} rows`));
     if (window.cursor === undefined) return Promise.resolve();
     const { promise } = (this.#paging ??= new Deferred());
-    claim.beginPage(confirmed.length + rows);
+    demand.beginPage(confirmed.length + rows);
     this.#copy.fillTo(this.#leastRows);
     this.#copy.pageBack(rows);
     this.#advance();
     return promise;
   }
 
-  /** @type {(claim: RowClaim, rows: number) => void} */
-  shrink(claim, rows) {
-    claim.shrink(rows);
+  /** @type {(demand: RowDemand, rows: number) => void} */
+  shrink(demand, rows) {
+    demand.shrink(rows);
     this.#fit(Infinity);
   }
 
-  /** @type {(claim: RowClaim, rows: number) => void} */
-  resize(claim, rows) {
+  /** @type {(demand: RowDemand, rows: number) => void} */
+  resize(demand, rows) {
     const kept = this.#keptRows;
-    claim.resize(rows);
+    demand.resize(rows);
     this.#fit(kept);
   }
 
@@ -238,11 +238,11 @@ class FollowedState {
   }
 
   get #keptRows() {
-    return Math.max(1, ...[...this.holders].map(({ claim }) => claim.keeps(this.#copy)));
+    return Math.max(1, ...[...this.followers].map(({ demand }) => demand.rowsToKeep(this.#copy)));
   }
 
   get #leastRows() {
-    return Math.max(1, ...[...this.holders].map(({ claim }) => claim.least));
+    return Math.max(1, ...[...this.followers].map(({ demand }) => demand.minRows));
   }
 
   #close() {
@@ -252,8 +252,8 @@ class FollowedState {
   }
 
   #newCopy() {
-    return new Copy((state, change) => {
-      const [{ reduce }] = this.holders;
+    return new StateCopy((state, change) => {
+      const [{ reduce }] = this.followers;
       try {
         return reduce(state, change, { pending: false });
       } catch (error) {
@@ -270,10 +270,10 @@ class FollowedState {
     else this.#advance();
   }
 
-  /** @param {End | null} end Forgets the state. */
+  /** @param {StateEnd | null} end Forgets the state. */
   #restart(end) {
     this.#end = end;
-    for (const { claim } of this.holders) claim.shrink(claim.rows);
+    for (const { demand } of this.followers) demand.shrink(demand.rows);
     this.#copy = this.#newCopy();
     this.#adopted = new WeakSet();
     this.#endPaging(end?.error ?? new ConnectionError("the state is closed, or belongs to another user now"));
@@ -282,16 +282,16 @@ class FollowedState {
   }
 
   /** @param {any} message Other messages than changes and versions are for other listeners. */
-  #hear(message) {
+  #handleMessage(message) {
     if (!Number.isSafeInteger(message?.version) || this.#end !== null) return;
     this.#copy.handleMessage(message);
     this.#advance();
   }
 
   /** @type {(event: import("./events.js").NamedEvent, info: object) => Promise<unknown> | undefined} */
-  #tellEvent(event, info) {
+  #emitEvent(event, info) {
     if (this.#end !== null) return undefined;
-    return allOf([...this.holders].map(({ events, fail }) => events.tell(event, info, fail)));
+    return allOf([...this.followers].map(({ events, fail }) => events.emit(event, info, fail)));
   }
 
   /** @param {object} gap The state loads what it has missed, but listeners do not hear that. */
@@ -299,7 +299,7 @@ class FollowedState {
     if (this.#end !== null) return;
     this.#copy.handleGap();
     this.#advance();
-    for (const { onGap, fail } of [...this.holders]) callEach([onGap], [gap], fail);
+    for (const { onGap, fail } of [...this.followers]) callEach([onGap], [gap], fail);
   }
 
   /** @param {Error} error Why the guard keeps failing. The first load clears it. */
@@ -313,12 +313,12 @@ class FollowedState {
     for (const question of this.#postman.questions.changesOf(this.topic)) {
       if (this.#adopted.has(question)) continue;
       this.#adopted.add(question);
-      const settle = this.#copy.make(JSON.parse(question.change.text));
+      const settle = this.#copy.addOwnChange(JSON.parse(question.change.text));
       const answered = (/** @type {any} */ answer) => {
         settle(Number.isSafeInteger(answer?.version) ? answer.version : -1);
         this.#advance();
       };
-      question.answer.then((/** @type {any} */ text) => answered(parsed(text)), answered);
+      question.answer.then((/** @type {any} */ text) => answered(parseOrText(text)), answered);
     }
   }
 
@@ -332,15 +332,15 @@ class FollowedState {
     const loadAt = (this.#canLoad ? copy.loadAt : undefined) ?? Infinity;
     const next = Math.min(loadAt, arrivalAt);
     if (next !== Infinity) this.#timer = setTimeout(() => (next === loadAt ? this.#load(copy) : this.#advance()), Math.max(0, Math.ceil(next - now())));
-    if (copy.wanted === 0) this.#endPaging();
+    if (copy.wantedRows === 0) this.#endPaging();
     if (loadAt <= now() && copy.version >= 0) this.#load(copy);
     else this.#render(copy);
-    if (this.view.status === "ready" && !this.#isFilling) for (const { ready } of this.holders) ready.resolve();
+    if (this.view.status === "ready" && !this.#isFilling) for (const { ready } of this.followers) ready.resolve();
   }
 
   /** True while the rows that a follower lacks can be expected soon. */
   get #isFilling() {
-    return this.#copy.lacking > 0 && this.#copy.failures === 0 && this.#canLoad;
+    return this.#copy.missingRows > 0 && this.#copy.failures === 0 && this.#canLoad;
   }
 
   /** A load before the node has accepted the channel would miss what is published in between. */
@@ -348,13 +348,13 @@ class FollowedState {
     return this.#postman.isOpen && this.#channel.state === "subscribed";
   }
 
-  /** @param {Copy} copy */
-  #render({ version, confirmed, own, made, failures, room, isPagingRefused }) {
+  /** @param {StateCopy} copy */
+  #render({ version, confirmed, own, ownCount, failures, room, isPagingRefused }) {
     const hasOlder = room > 0 && !isPagingRefused;
-    const revision = `${version} ${made} ${own.length} ${failures} ${hasOlder}`;
+    const revision = `${version} ${ownCount} ${own.length} ${failures} ${hasOlder}`;
     if (version < 0 || (revision === this.#revision && confirmed === this.view.confirmed)) return;
     this.#revision = revision;
-    const [{ reduce }] = this.holders;
+    const [{ reduce }] = this.followers;
     let state = confirmed;
     for (const { change } of own) {
       try {
@@ -366,7 +366,7 @@ class FollowedState {
     this.#show({ state, confirmed, version, status: "ready", error: failures > 0 ? this.view.error : null, hasOlder });
   }
 
-  /** @param {Copy} copy */
+  /** @param {StateCopy} copy */
   async #load(copy) {
     if (!this.#canLoad) return this.#advance();
     const load = copy.beginLoad();
@@ -379,7 +379,7 @@ class FollowedState {
       if (isRefused && !load.isPage) return this.#restart({ status: "refused", error });
       const lasts = copy.handleFailure(error.waitMs ?? 0) || isRefused;
       if (lasts && load.isPage && (isRefused || this.#paging !== null)) {
-        Object.assign(copy, { wanted: 0, failures: 0, isPagingRefused: isRefused });
+        Object.assign(copy, { wantedRows: 0, failures: 0, isPagingRefused: isRefused });
         this.#endPaging(error);
       } else if (lasts && this.view.error === null) {
         this.#show({ ...this.view, error });
@@ -391,7 +391,7 @@ class FollowedState {
 
   /** @param {Error} [error] */
   #endPaging(error) {
-    for (const { claim } of this.holders) claim.endPage(this.#copy.window.start);
+    for (const { demand } of this.followers) demand.endPage(this.#copy.window.start);
     if (error === undefined) this.#paging?.resolve();
     else this.#paging?.reject(error);
     this.#paging = null;
@@ -401,12 +401,12 @@ class FollowedState {
   #show(view) {
     this.view = view;
     // A callback may cause a later view, which all have had then.
-    for (const holder of this.holders) if (this.view === view) holder.show(view);
+    for (const follower of this.followers) if (this.view === view) follower.show(view);
   }
 
   /** @param {any} error */
   #fail(error) {
-    for (const holder of this.holders) holder.fail(error);
+    for (const follower of this.followers) follower.fail(error);
   }
 }
 

@@ -1,9 +1,9 @@
 // The transports. Each connection object is used once.
 
 import { isCrossOrigin, partsOf } from "./address.js";
-import { listen, now, sleep, within } from "./common.js";
-import { closedWith, request, sendFarewell } from "./http.js";
-import { TURN_S, Turns } from "./turns.js";
+import { listen, now, sleep, withTimeout } from "./common.js";
+import { closedWith, request, sendCloseBeacon } from "./http.js";
+import { TabScheduler, TURN_S } from "./tab-scheduler.js";
 
 // The longest body of a POST with several pushes, in characters. A longer push is posted alone.
 const BATCH_LIMIT = 1 << 16;
@@ -22,62 +22,62 @@ const RESTART_MS = 10_000;
 const LONGEST_RESTART_PAUSE_MS = 2000;
 // How many kinds of fleeting messages wait for a POST. Beyond that, the oldest is dropped.
 const FLEETING_KINDS = 32;
-const PROBE_LIMIT_MS = 10_000;
+const WEBSOCKET_PROBE_TIMEOUT_MS = 10_000;
 // Heartbeats that follow each other within this time mean that the node is receiving a long message.
 const RECEIVING_MS = 3000;
 // How often a client shows that it is there while the node's pings are stuck behind a download.
-const BEAT_MS = 10_000;
+const CLIENT_HEARTBEAT_MS = 10_000;
 
 /**
- * @typedef {object} Loss Why a connection or an attempt has ended.
+ * @typedef {object} ConnectionLoss Why a connection or an attempt has ended.
  * @property {number} [code] The close code, if a node has closed it.
  * @property {string} [reason]
  * @property {string} [why] What the application is told.
  * @property {import("./errors.js").Refusal} [refusal] What the application has refused, if it has given a code.
  * @property {string} [origin] Where the node sends the client.
- * @property {boolean} [isClients] True if another node would fare no better.
+ * @property {boolean} [isClientError] True if another node would fare no better.
  * @property {number} [status] The HTTP status, of a node or of a proxy.
  * @property {number} [waitMs] What its `Retry-After` asks for.
- * @property {boolean} [isShared] True if another transport would fare no better.
- * @property {boolean} [isLate] True if the client has given up waiting.
+ * @property {boolean} [affectsAllTransports] True if another transport would fare no better.
+ * @property {boolean} [isTimeout] True if the client has given up waiting.
  *
- * @typedef {object} Hooks
- * @property {() => void} heard The socket, the stream or a poll has brought data.
- * @property {() => void} posted A node has answered a POST.
+ * @typedef {object} ConnectionHooks
+ * @property {() => void} onData The socket, the stream or a poll has brought data.
+ * @property {() => void} onPosted A node has answered a POST.
  * @property {(key: string) => boolean} isSettled Returns true for a question that has had its answer, or was given up.
  * @property {(frame: string) => void} receive
- * @property {(loss: Loss) => void} lost Called once, unless the client has closed the connection first.
- * @property {(loss: Loss) => void} refused A POST was refused, and is tried again.
- * @property {import("./common.js").Progress} progress
- * @property {boolean} isAlone True if the client has no other transport.
- * @property {import("./common.js").Limit} postLimit
+ * @property {(loss: ConnectionLoss) => void} onLoss Called once, unless the client has closed the connection first.
+ * @property {(loss: ConnectionLoss) => void} onRefused A POST was refused, and is tried again.
+ * @property {import("./common.js").TransferProgress} progress
+ * @property {boolean} hasOneTransport True if the client has no other transport.
+ * @property {import("./common.js").AdaptiveTimeout} postTimeout
  * @property {RequestCredentials} [credentials]
  * @property {(headers: Headers) => void} [onHeaders] Gets the headers of each successful stream, poll and POST.
  *
- * @typedef {object} Wire
- * @property {(text: string, key?: string | null, kind?: string) => boolean} send
- * @property {(hello: any) => void} join
+ * @typedef {object} Connection
+ * @property {(text: string, key?: string | null, kind?: string) => boolean} trySend
+ * @property {(hello: any) => void} handleHello
  * @property {(code?: number) => boolean} close With 1000, it ends the session. Returns false if it was closed already.
- * @property {boolean} [isOftenSilent] True if other tabs listen in its place, if an answer shows only once it is complete, or if
+ * @property {boolean} [isUntestable] True if other tabs listen in its place, if an answer shows only once it is complete, or if
  * the application takes long for each request.
- * @property {number} [patienceMs] How long a short POST may take, judging by the last request.
- * @property {() => void} [beat] Shows the node that the client is there.
+ * @property {number} [expectedPostMs] How long a short POST may take, judging by the last request.
+ * @property {() => void} [sendHeartbeat] Shows the node that the client is there.
  *
- * @typedef {(more: object) => string} Address
+ * @typedef {(more: object) => string} UrlBuilder
  */
 
-class Socket {
+class WebSocketConnection {
   #socket;
   /** True if the node announces its close by a frame. A close without one is then a proxy's. */
   #closes = true;
-  #ending = new AbortController();
-  #beatAt = now();
+  #closing = new AbortController();
+  #heartbeatSentAt = now();
 
   /**
-   * @param {Address} address
-   * @param {Hooks} hooks
+   * @param {UrlBuilder} address
+   * @param {ConnectionHooks} hooks
    */
-  constructor(address, { heard, receive, lost, progress, isAlone }) {
+  constructor(address, { onData, receive, onLoss, progress, hasOneTransport }) {
     // With Atmosphere's protocol, the node sends heartbeats on an idle connection.
     const query = { "X-Atmosphere-Framework": "5.0.0", "X-atmo-protocol": "true", "X-Exosphere-Closes": 1, "X-Exosphere-Parts": 1, "X-Exosphere-Patient": 1 };
     let parts = "";
@@ -86,8 +86,8 @@ class Socket {
     this.#socket = new WebSocket(address(query).replace("http", "ws"));
     this.#socket.onmessage = ({ data }) => {
       wasOpen = true;
-      heard();
-      if (progress.isBusy && now() - this.#beatAt > BEAT_MS) this.beat();
+      onData();
+      if (progress.isBusy && now() - this.#heartbeatSentAt > CLIENT_HEARTBEAT_MS) this.sendHeartbeat();
       if (data === "X") {
         if (now() - heartbeatAt < RECEIVING_MS) progress.advance();
         heartbeatAt = now();
@@ -101,9 +101,9 @@ class Socket {
     };
     this.#socket.onclose = async ({ code, reason }) => {
       this.#socket.onclose = null;
-      if (wasOpen || !isAlone) return lost(this.#closes || code === 1005 || code === 1006 ? {} : closedWith(code, reason));
-      const loss = await this.#explain(address({ "X-Atmosphere-Transport": "websocket" }));
-      return this.#ending.signal.aborted || lost(loss);
+      if (wasOpen || !hasOneTransport) return onLoss(this.#closes || code === 1005 || code === 1006 ? {} : closedWith(code, reason));
+      const loss = await this.#diagnoseRefusal(address({ "X-Atmosphere-Transport": "websocket" }));
+      return this.#closing.signal.aborted || onLoss(loss);
     };
     // In Node.js 22, no close event follows the error of an attempt.
     this.#socket.onerror = () => wasOpen || this.#socket.onclose?.(/** @type {CloseEvent} */ ({}));
@@ -112,45 +112,45 @@ class Socket {
   /**
    * Asks again without the upgrade, because a browser hides why a WebSocket was refused. A node that would admit the
    * client answers with 501, and opens no session.
-   * @type {(url: string) => Promise<Loss>}
+   * @type {(url: string) => Promise<ConnectionLoss>}
    */
-  async #explain(url) {
-    const { signal } = this.#ending;
+  async #diagnoseRefusal(url) {
+    const { signal } = this.#closing;
     // The WebSocket has had the cookies. A node that allows all origins answers only without them, which is not final.
     let answer = await request(url, { signal, credentials: "include" });
     if (answer.status === undefined && isCrossOrigin(url) && !signal.aborted) answer = { ...(await request(url, { signal, credentials: "omit" })), code: undefined };
     return answer.ok || answer.status === 501 ? { why: `${partsOf(url).host} answers, but no WebSocket gets through` } : answer;
   }
 
-  /** @type {(address: Address) => Promise<boolean>} Returns whether a WebSocket gets through. It opens no session. */
-  static async probe(address) {
+  /** @type {(address: UrlBuilder) => Promise<boolean>} Returns whether a WebSocket gets through. It opens no session. */
+  static async canConnect(address) {
     let socket;
     const opened = new Promise((resolve, reject) => {
       socket = new WebSocket(address({ "X-Exosphere-Postman": "probe" }).replace("http", "ws"));
       Object.assign(socket, { onopen: resolve, onclose: reject, onerror: reject });
     });
-    return within(opened, PROBE_LIMIT_MS, "a probe").then(() => true, () => false).finally(() => socket?.close());
+    return withTimeout(opened, WEBSOCKET_PROBE_TIMEOUT_MS, "a probe").then(() => true, () => false).finally(() => socket?.close());
   }
 
-  send(text) {
+  trySend(text) {
     if (this.#socket.readyState !== WebSocket.OPEN) return false;
     this.#socket.send(text);
     return true;
   }
 
-  join({ closes = false }) {
+  handleHello({ closes = false }) {
     this.#closes = closes;
   }
 
   /** The node's pings may be stuck behind a long message. */
-  beat() {
-    this.#beatAt = now();
-    this.send("X");
+  sendHeartbeat() {
+    this.#heartbeatSentAt = now();
+    this.trySend("X");
   }
 
   close(code) {
     const wasOpen = this.#socket.readyState === WebSocket.OPEN;
-    this.#ending.abort();
+    this.#closing.abort();
     this.#socket.onmessage = this.#socket.onclose = null;
     this.#socket.close(code);
     return wasOpen;
@@ -161,13 +161,13 @@ class Socket {
  * Requests that form one connection: an event stream or polls bring the node's frames, and POSTs, one
  * after the other, carry the client's. Each may reach another node.
  */
-class Requests {
+class HttpConnection {
   #address;
   #hooks;
-  #ending = new AbortController();
+  #closing = new AbortController();
   // The node's id for the series of requests that form this connection, and how many polls it has answered.
   #series = null;
-  #had = 0;
+  #answeredPolls = 0;
   // Waiting to be posted: the unacknowledged pushes, and the last confirmation.
   #pushes = [];
   #confirmation = null;
@@ -175,32 +175,32 @@ class Requests {
   /** How long a POST with several pushes may be. It shrinks if a proxy refuses one. */
   #batchLimit = BATCH_LIMIT;
   #timer = null;
-  #turns;
+  #scheduler;
   /** Aborts the current poll or event stream. */
   #listening = new AbortController();
   /** Whether that request was aborted before its answer. Then the node begins a new series. */
-  #isCut = false;
+  #wasAborted = false;
   /** The beginning of a line whose end has not arrived. */
-  #rest = "";
+  #partialLine = "";
   /** @type {Map<string | undefined, string>} The latest fleeting message of each kind that is not posted yet. */
   #fleeting = new Map();
-  #isHurrying = false;
+  #isPostingFleeting = false;
   #openedAt = now();
   /** When the last new session began, the pause after it, and whether that is still due. */
   #restart = { at: -Infinity, pauseMs: 0, isDue: false };
   /** Twice what the last short POST has taken. `authenticate` and the guards run for each. */
-  patienceMs = 0;
+  expectedPostMs = 0;
 
   constructor(address, hooks, isStreamed) {
     this.#address = address;
     this.#hooks = hooks;
-    this.#turns = Turns.at(partsOf(address({})).host);
-    this.#listen(isStreamed).catch(() => this.#lose({}));
+    this.#scheduler = TabScheduler.at(partsOf(address({})).host);
+    this.#listen(isStreamed).catch(() => this.#handleLoss({}));
   }
 
   /** Sends a push if `key` is a string, a confirmation if it is undefined, or a fleeting message if it is null. */
-  send(text, key, kind) {
-    if (key === null) this.#hurry(text, kind);
+  trySend(text, key, kind) {
+    if (key === null) this.#postFleeting(text, kind);
     else if (key === undefined) {
       // An object, because confirmations of two series may have the same text.
       this.#confirmation = { text };
@@ -213,77 +213,77 @@ class Requests {
   }
 
   /** Switches to the new series of requests that the node has begun. */
-  join({ series, resumed }) {
+  handleHello({ series, resumed }) {
     if (!resumed) {
       const isDue = now() < this.#restart.at + RESTART_MS;
       this.#restart = { at: now(), pauseMs: isDue ? Math.min(LONGEST_RESTART_PAUSE_MS, 2 * this.#restart.pauseMs + 100) : 0, isDue };
     }
     // A POST passes the guard twice, for reading and for writing.
-    if (this.#series === null) this.patienceMs = 4 * (now() - this.#openedAt);
+    if (this.#series === null) this.expectedPostMs = 4 * (now() - this.#openedAt);
     this.#series = series;
-    this.#had = 0;
-    this.#isCut = false;
+    this.#answeredPolls = 0;
+    this.#wasAborted = false;
     // The old confirmation belongs to the series before.
     this.#confirmation = null;
   }
 
   close(code) {
-    if (this.#isOver) return false;
-    this.#ending.abort();
+    if (this.#isClosed) return false;
+    this.#closing.abort();
     this.#listening.abort();
-    this.#turns?.leave();
+    this.#scheduler?.close();
     clearTimeout(this.#timer);
-    if (code === 1000) sendFarewell(this.#url({ "X-Atmosphere-Transport": "close" }), this.#hooks.credentials);
+    if (code === 1000) sendCloseBeacon(this.#url({ "X-Atmosphere-Transport": "close" }), this.#hooks.credentials);
     return true;
   }
 
-  get isOftenSilent() {
-    return this.#turns?.isScarce || this.patienceMs > SECOND_POST_MS || !TRANSPORTS.sse.isThere();
+  get isUntestable() {
+    return this.#scheduler?.isContended || this.expectedPostMs > SECOND_POST_MS || !TRANSPORTS.sse.isSupported();
   }
 
-  get #isOver() {
-    return this.#ending.signal.aborted;
+  get #isClosed() {
+    return this.#closing.signal.aborted;
   }
 
   async #listen(isStreamed) {
     let keepsTurn = false;
-    while (!this.#isOver) {
+    while (!this.#isClosed) {
       if (this.#restart.isDue) await sleep(this.#restart.pauseMs);
       this.#restart.isDue = false;
-      if (keepsTurn) this.#turns.extend();
-      else await this.#turns?.take(() => this.#endTurn());
+      if (keepsTurn) this.#scheduler.extend();
+      else await this.#scheduler?.awaitTurn(() => this.#endTurn());
       keepsTurn = false;
-      if (this.#isOver) return;
+      if (this.#isClosed) return;
       this.#listening = new AbortController();
-      const isScarce = this.#turns?.isScarce ?? false;
-      const loss = await this.#ask(isStreamed && !isScarce && !this.#isCut ? "sse" : "long-polling", isScarce);
+      const isContended = this.#scheduler?.isContended ?? false;
+      const loss = await this.#readOnce(isStreamed && !isContended && !this.#wasAborted ? "sse" : "long-polling", isContended);
       if (loss === null) continue;
-      if (!this.#listening.signal.aborted) this.#lose(loss);
+      if (!this.#listening.signal.aborted) this.#handleLoss(loss);
       // The node takes no pushes until this tab has asked again. It answers that poll without waiting for a message.
-      keepsTurn = !this.#isCut;
-      this.#isCut = true;
+      keepsTurn = !this.#wasAborted;
+      this.#wasAborted = true;
     }
   }
 
   /** A download keeps the turn. It would begin again in each turn, and never end. */
   #endTurn() {
-    if (this.#rest === "" && !this.#hooks.progress.isBusy) this.#listening.abort();
+    if (this.#partialLine === "" && !this.#hooks.progress.isBusy) this.#listening.abort();
   }
 
-  /** @type {(transport: string, isScarce: boolean) => Promise<Loss | null>} Reads a stream or a poll. Null if a poll may follow. */
-  async #ask(transport, isScarce) {
+  /** @type {(transport: string, isContended: boolean) => Promise<ConnectionLoss | null>} Reads a stream or a poll. Null if a poll may follow. */
+  async #readOnce(transport, isContended) {
     const series = this.#series;
-    const url = this.#url({ "X-Atmosphere-Transport": transport, ...(isScarce && { "X-Heartbeat-Server": TURN_S }), ...(this.#isCut && { "X-Exosphere-Series": null }) });
+    const url = this.#url({ "X-Atmosphere-Transport": transport, ...(isContended && { "X-Heartbeat-Server": TURN_S }), ...(this.#wasAborted && { "X-Exosphere-Series": null }) });
     let frames = 0;
     const { credentials, onHeaders } = this.#hooks;
     const answer = await request(url, { credentials, onHeaders, signal: this.#listening.signal, onPiece: (piece) => (frames += this.#read(piece)) });
-    this.#rest = "";
+    this.#partialLine = "";
     if (!answer.ok) return answer;
     if (frames === 0 && (answer.status === 200 || this.#series === null)) return { why: "the answer is not from a node" };
     if (transport === "sse") return {};
-    this.#hooks.heard();
+    this.#hooks.onData();
     // The node does not count an answer without content.
-    if (frames > 0) this.#had += 1;
+    if (frames > 0) this.#answeredPolls += 1;
     // Another node has answered, and the next poll may reach a third one, which has to know the confirmation.
     const hasMoved = series !== null && series !== this.#series;
     if (hasMoved && this.#confirmation !== null) await Promise.race([this.#post(), sleep(LONGEST_POST_AGAIN_MS)]);
@@ -292,18 +292,18 @@ class Requests {
 
   /**
    * Returns the first answer, or null if the body is outdated when it would be repeated.
-   * @type {(body: string, mayRepeat: boolean, isOutdated?: () => boolean) => Promise<import("./http.js").Answer | null>}
+   * @type {(body: string, mayRepeat: boolean, isOutdated?: () => boolean) => Promise<import("./http.js").HttpResult | null>}
    */
-  async #send(body, mayRepeat, isOutdated = () => false) {
-    const { credentials, postLimit, progress } = this.#hooks;
+  async #postBody(body, mayRepeat, isOutdated = () => false) {
+    const { credentials, postTimeout, progress } = this.#hooks;
     const posting = new AbortController();
-    const unlisten = listen(this.#ending.signal, { abort: () => posting.abort() });
+    const unlisten = listen(this.#closing.signal, { abort: () => posting.abort() });
     let timer;
     const answer = await new Promise((resolve) => {
       const post = async () => {
         const began = now();
-        const own = await request(this.#url({}), { method: "POST", body, credentials, onHeaders: this.#hooks.onHeaders, limit: postLimit, signal: posting.signal });
-        if (own.ok && mayRepeat) this.patienceMs = 2 * (now() - began);
+        const own = await request(this.#url({}), { method: "POST", body, credentials, onHeaders: this.#hooks.onHeaders, timeout: postTimeout, signal: posting.signal });
+        if (own.ok && mayRepeat) this.expectedPostMs = 2 * (now() - began);
         resolve(own);
       };
       const repeatIn = (/** @type {number} */ ms) => {
@@ -315,50 +315,50 @@ class Requests {
         }, ms);
       };
       post();
-      if (mayRepeat) repeatIn(Math.max(SECOND_POST_MS, this.patienceMs));
+      if (mayRepeat) repeatIn(Math.max(SECOND_POST_MS, this.expectedPostMs));
     });
     clearTimeout(timer);
     unlisten();
     posting.abort();
-    if (answer?.endsConnection) this.#lose(answer);
+    if (answer?.endsConnection) this.#handleLoss(answer);
     return answer;
   }
 
   #url(query) {
-    return this.#address({ "X-Exosphere-Series": this.#series && `${this.#series}.${this.#had}`, ...query });
+    return this.#address({ "X-Exosphere-Series": this.#series && `${this.#series}.${this.#answeredPolls}`, ...query });
   }
 
   /** @type {(piece: string) => number} Passes each complete `data:` line on as one frame. Returns how many there were. */
   #read(piece) {
     const lines = piece.split("\n");
-    lines[0] = this.#rest + lines[0];
-    this.#rest = lines.pop();
-    this.#hooks.heard();
+    lines[0] = this.#partialLine + lines[0];
+    this.#partialLine = lines.pop();
+    this.#hooks.onData();
     const events = lines.filter((line) => line.startsWith("data:"));
-    for (const event of events) if (!this.#isOver) this.#hooks.receive(event.slice(5));
-    if (this.#rest.startsWith("data:")) this.#hooks.progress.advance();
+    for (const event of events) if (!this.#isClosed) this.#hooks.receive(event.slice(5));
+    if (this.#partialLine.startsWith("data:")) this.#hooks.progress.advance();
     return events.length;
   }
 
-  /** @param {Loss} loss */
-  #lose(loss) {
-    if (this.#isOver) return;
+  /** @param {ConnectionLoss} loss */
+  #handleLoss(loss) {
+    if (this.#isClosed) return;
     this.close();
-    this.#hooks.lost(loss);
+    this.#hooks.onLoss(loss);
   }
 
   /** Posts a fleeting message. While an earlier one is in flight, only the latest of each kind is queued. */
-  async #hurry(text, kind) {
+  async #postFleeting(text, kind) {
     this.#fleeting.set(kind, text);
     if (this.#fleeting.size > FLEETING_KINDS) this.#fleeting.delete(this.#fleeting.keys().next().value);
-    if (this.#isHurrying) return;
-    this.#isHurrying = true;
-    while (this.#fleeting.size > 0 && !this.#isOver) {
+    if (this.#isPostingFleeting) return;
+    this.#isPostingFleeting = true;
+    while (this.#fleeting.size > 0 && !this.#isClosed) {
       const [[oldest, body]] = this.#fleeting;
       this.#fleeting.delete(oldest);
-      await this.#send(body, false);
+      await this.#postBody(body, false);
     }
-    this.#isHurrying = false;
+    this.#isPostingFleeting = false;
   }
 
   #confirmLater() {
@@ -372,7 +372,7 @@ class Requests {
   #post() {
     this.#posting ??= this.#postAll().finally(() => {
       this.#posting = null;
-      if (this.#confirmation !== null && !this.#isOver) this.#confirmLater();
+      if (this.#confirmation !== null && !this.#isClosed) this.#confirmLater();
     });
     return this.#posting;
   }
@@ -382,17 +382,17 @@ class Requests {
     this.#timer = null;
     let failures = 0;
     do {
-      const refusal = await this.#postSome();
+      const refusal = await this.#postBatch();
       failures = refusal === null ? 0 : failures + 1;
       // The session is gone, or is another user's. A node that lags behind says so for a moment, too.
-      if (refusal?.status === 410 && failures > 2) this.#lose({});
-      if (refusal !== null && failures === POST_FAILURES && !this.#isOver) this.#hooks.refused(refusal);
+      if (refusal?.status === 410 && failures > 2) this.#handleLoss({});
+      if (refusal !== null && failures === POST_FAILURES && !this.#isClosed) this.#hooks.onRefused(refusal);
       if (refusal !== null) await sleep(refusal.waitMs + Math.min(LONGEST_POST_AGAIN_MS, POST_AGAIN_MS * 2 ** failures) * (0.5 + Math.random() / 2));
-    } while (!this.#isOver && this.#pushes.length > 0);
+    } while (!this.#isClosed && this.#pushes.length > 0);
   }
 
-  /** @returns {Promise<Loss | null>} Posts one batch. Null if the node has accepted some. */
-  async #postSome() {
+  /** @returns {Promise<ConnectionLoss | null>} Posts one batch. Null if the node has accepted some. */
+  async #postBatch() {
     // An answered question is not posted again. If its node has died, the next would run it a second time.
     // A subscription would then begin later than its first answer said, and miss the messages in between.
     const isSettled = (/** @type {{ key: string }} */ { key }) => this.#hooks.isSettled(key);
@@ -409,19 +409,19 @@ class Requests {
     const confirmation = length <= this.#batchLimit ? this.#confirmation : null;
     if (confirmation !== null) lines.unshift(confirmation.text);
     if (lines.length === 0) return null;
-    const answer = await this.#send(lines.join("\n"), length < SHORT_POST, () => this.#pushes.slice(0, count).some(isSettled));
-    if (answer === null || this.#isOver) return null;
+    const answer = await this.#postBody(lines.join("\n"), length < SHORT_POST, () => this.#pushes.slice(0, count).some(isSettled));
+    if (answer === null || this.#isClosed) return null;
     const { ok, status, code, text, why = "the answer is not from a node", waitMs = 0 } = answer;
-    if (status === 413 && count > 0) return this.#shrink(count, length);
-    if (code === 1002) this.#lose({ code, why });
-    else if (status >= 400 && status < 410) this.#hooks.refused({ status, why });
+    if (status === 413 && count > 0) return this.#handleTooLarge(count, length);
+    if (code === 1002) this.#handleLoss({ code, why });
+    else if (status >= 400 && status < 410) this.#hooks.onRefused({ status, why });
     // A node's 503 mostly means that the session is moving, which takes a moment.
     if (!ok || /^[^{]/.test(text)) return { status, why, waitMs: code === 1001 && waitMs <= LONGEST_POST_AGAIN_MS ? 0 : waitMs };
-    this.#hooks.posted();
+    this.#hooks.onPosted();
     if (confirmation !== null && this.#confirmation === confirmation) this.#confirmation = null;
     const acknowledged = text.split("\n").filter((line) => line !== "");
     this.#pushes.splice(0, acknowledged.length);
-    for (const line of acknowledged) if (!this.#isOver) this.#hooks.receive(line);
+    for (const line of acknowledged) if (!this.#isClosed) this.#hooks.receive(line);
     return null;
   }
 
@@ -431,7 +431,7 @@ class Requests {
    * @param {number} length Their length together.
    * @returns {null}
    */
-  #shrink(count, length) {
+  #handleTooLarge(count, length) {
     if (count > 1) this.#batchLimit = length / 2;
     else this.#hooks.receive(JSON.stringify({ refused: this.#pushes.shift().key, error: "413: the message is longer than a proxy accepts" }));
     return null;
@@ -443,27 +443,27 @@ export function chooseTransports(asked) {
   const known = /** @type {import("../exosphere.js").Transport[]} */ (Object.keys(TRANSPORTS));
   const unknown = asked?.find((name) => !known.includes(name));
   if (unknown !== undefined) throw new TypeError(`there is no transport "${unknown}", only ${known.join(", ")}`);
-  const transports = (asked ?? known).filter((name) => TRANSPORTS[name].isThere());
+  const transports = (asked ?? known).filter((name) => TRANSPORTS[name].isSupported());
   if (transports.length === 0) throw new TypeError("there is no transport to connect by");
   return transports;
 }
 
 /**
  * The best is first.
- * @type {Record<import("../exosphere.js").Transport, { isThere: () => boolean, open: (address: Address, hooks: Hooks) => Wire, probe?: (address: Address) => Promise<boolean> }>}
+ * @type {Record<import("../exosphere.js").Transport, { isSupported: () => boolean, open: (address: UrlBuilder, hooks: ConnectionHooks) => Connection, canConnect?: (address: UrlBuilder) => Promise<boolean> }>}
  */
 export const TRANSPORTS = {
   websocket: {
-    isThere: () => globalThis.WebSocket !== undefined,
-    open: (address, hooks) => new Socket(address, hooks),
-    probe: Socket.probe,
+    isSupported: () => globalThis.WebSocket !== undefined,
+    open: (address, hooks) => new WebSocketConnection(address, hooks),
+    canConnect: WebSocketConnection.canConnect,
   },
   sse: {
-    isThere: () => globalThis.ReadableStream !== undefined && globalThis.TextDecoder !== undefined,
-    open: (address, hooks) => new Requests(address, hooks, true),
+    isSupported: () => globalThis.ReadableStream !== undefined && globalThis.TextDecoder !== undefined,
+    open: (address, hooks) => new HttpConnection(address, hooks, true),
   },
   "long-polling": {
-    isThere: () => globalThis.fetch !== undefined,
-    open: (address, hooks) => new Requests(address, hooks, false),
+    isSupported: () => globalThis.fetch !== undefined,
+    open: (address, hooks) => new HttpConnection(address, hooks, false),
   },
 };

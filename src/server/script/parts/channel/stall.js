@@ -11,24 +11,24 @@ import { now } from "../common.js";
 const STALL_MS = 3000;
 
 /** Decides when the pushes and calls that wait for one subscription are rejected. */
-export class Stall {
+export class GuardFailures {
   /** True if the node's last answer was to ask again. Unlike the rest, this holds for raw guards too. */
-  isPutOff = false;
-  /** @type {{ refusal: import("../errors.js").Refusal, since: number, connection: number } | null} */
+  isDeferred = false;
+  /** @type {{ refusal: import("../errors.js").Refusal, since: number, connectionId: number } | null} */
   #failure = null;
   #isOverdue = false;
   /** Those who know of this stall. */
-  #told = new WeakSet();
+  #notified = new WeakSet();
   #timer = undefined;
-  #connection;
+  #connectionId;
   #onStall;
 
   /**
-   * @param {() => number} connection Counts the client's connections.
+   * @param {() => number} connectionId Counts the client's connections.
    * @param {(refusal: import("../errors.js").Refusal) => void} onStall Called when the time is up, and for each later failure.
    */
-  constructor(connection, onStall) {
-    this.#connection = connection;
+  constructor(connectionId, onStall) {
+    this.#connectionId = connectionId;
     this.#onStall = onStall;
   }
 
@@ -38,7 +38,7 @@ export class Stall {
 
   /** Why nothing may wait for the subscription. Only a failure on this connection counts: offline, calls wait. */
   get refusal() {
-    return this.#isOverdue && this.#failure.connection === this.#connection() ? this.#failure.refusal : undefined;
+    return this.#isOverdue && this.#failure.connectionId === this.#connectionId() ? this.#failure.refusal : undefined;
   }
 
   /**
@@ -47,10 +47,10 @@ export class Stall {
    * @param {number} askedAt
    */
   handleFailure(refusal, askedAt) {
-    this.isPutOff = true;
+    this.isDeferred = true;
     if (refusal.code === undefined) return;
     const since = this.#failure?.since ?? askedAt;
-    this.#failure = { refusal, since, connection: this.#connection() };
+    this.#failure = { refusal, since, connectionId: this.#connectionId() };
     clearTimeout(this.#timer);
     const left = since + STALL_MS - now();
     if (left > 0) this.#timer = setTimeout(() => this.#expire(), left);
@@ -58,18 +58,18 @@ export class Stall {
   }
 
   /** @type {(listener: object) => boolean} Returns true once for each listener and stall. */
-  isNewsTo(listener) {
-    const isNews = !this.#told.has(listener);
-    this.#told.add(listener);
-    return isNews;
+  tryMarkNotified(listener) {
+    const isFirst = !this.#notified.has(listener);
+    this.#notified.add(listener);
+    return isFirst;
   }
 
   end() {
     clearTimeout(this.#timer);
-    this.isPutOff = false;
+    this.isDeferred = false;
     this.#failure = null;
     this.#isOverdue = false;
-    this.#told = new WeakSet();
+    this.#notified = new WeakSet();
   }
 
   #expire() {

@@ -28,27 +28,27 @@ export class Nodes {
 
   /**
    * Replaces the learned URLs.
-   * @param {string} teller The URL of the node that names them.
+   * @param {string} source The URL of the node that names them.
    * @param {{ urls: string[], id?: string }} cluster
    */
-  learn(teller, { urls, id }) {
-    const named = urls.map((origin) => this.#at(teller, origin));
-    const others = named.filter((url) => url !== null && !this.isOwn(url) && (isLoopback(teller) || !isLoopback(url)));
+  learn(source, { urls, id }) {
+    const named = urls.map((origin) => this.#urlAt(source, origin));
+    const others = named.filter((url) => url !== null && !this.isOwn(url) && (isLoopback(source) || !isLoopback(url)));
     // The clients of a dead node spread over the others.
     others.push(...others.splice(0, Math.random() * others.length));
     this.learned = others.slice(0, LEARNED_LIMIT);
     // During an upgrade, an older node of the same cluster may be the teller.
-    if (id !== undefined || this.isOwn(teller)) this.#clusterId = id;
+    if (id !== undefined || this.isOwn(source)) this.#clusterId = id;
   }
 
   /**
    * Remembers the node to which another one sends the client. Returns its URL, or null if the client may not go there.
-   * @param {string} teller
+   * @param {string} source
    * @param {string | undefined} origin
    * @returns {string | null}
    */
-  learnTarget(teller, origin) {
-    const url = this.#at(teller, origin);
+  learnTarget(source, origin) {
+    const url = this.#urlAt(source, origin);
     if (url !== null && !this.isOwn(url)) this.learned = [...new Set([url, ...this.learned])].slice(0, LEARNED_LIMIT);
     return url;
   }
@@ -64,18 +64,18 @@ export class Nodes {
    * @param {string[]} urls
    * @param {number | undefined} waitMs
    */
-  leaveAlone(urls, waitMs) {
+  setRetryAfter(urls, waitMs) {
     if (!(waitMs > 0)) return;
     for (const url of urls) this.#notBefore.set(url, now() + waitMs);
   }
 
   /** Forgets each `Retry-After`, because it was meant for another credential. */
-  forgetWaits() {
+  clearRetryAfter() {
     this.#notBefore.clear();
   }
 
   /** @type {(url: string) => number} Returns how long a URL must still be left alone. */
-  waitOf(url) {
+  retryAfterOf(url) {
     return Math.max(0, (this.#notBefore.get(url) ?? 0) - now());
   }
 
@@ -96,12 +96,12 @@ export class Nodes {
 
   /**
    * Returns the client's URL at a node that another one has named, or null if the client may not go there.
-   * @param {string} teller
+   * @param {string} source
    * @param {string | undefined} origin
    * @returns {string | null}
    */
-  #at(teller, origin) {
-    const url = destinationOf(teller, origin);
+  #urlAt(source, origin) {
+    const url = destinationOf(source, origin);
     if (url === null) return null;
     return this.own.find((own) => originOf(own) === originOf(url)) ?? (this.#discovers ? url : null);
   }

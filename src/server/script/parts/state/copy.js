@@ -10,14 +10,14 @@ import { now } from "../common.js";
 const OWN_ANSWER_MS = 1000;
 // How long the client waits for a missing change, for further deletions, for further resets, and at most after a failed
 // load. Each client waits up to twice that.
-const HOLE_MS = 500;
+const MISSING_CHANGE_MS = 500;
 const REFILL_MS = 500;
 const RESET_MS = 50;
 const LONGEST_RELOAD_MS = 5000;
 // How many changes wait for a missing one. Beyond that, a load brings them.
 const AHEAD_LIMIT = 10_000;
 // How many of the latest changes are remembered, to recognize one that comes again.
-const LINEAGE_LIMIT = 64;
+const RECENT_CHANGES_LIMIT = 64;
 /** The most rows of a window. Beyond that, the oldest ones leave it. */
 export const WINDOW_ROWS = 5000;
 
@@ -30,41 +30,41 @@ export const WINDOW_ROWS = 5000;
  * @property {boolean} isPage True for an older page.
  * @property {number} count How many rows an older page is to bring.
  * @property {number} version This and the following are the copy's when the load began.
- * @property {number} heard
+ * @property {number} highestVersion
  * @property {number} start
  */
 
 /** Notices that a version is used a second time, because the state was restored or made again. */
-class Lineage {
+class VersionReuseDetector {
   /** Changes above this version may come after a load that contains them. The next load replaces Infinity. */
   floor = Infinity;
   /** @type {Map<number, string>} */
-  #heard = new Map();
+  #recent = new Map();
 
   /** @type {(version: number, text: string, has: number) => boolean} Returns whether a change belongs to another history. */
-  contradicts(version, text, has) {
-    const before = this.#heard.get(version);
+  isReused(version, text, has) {
+    const before = this.#recent.get(version);
     const isOther = before === undefined ? version <= Math.min(has, this.floor) : before !== text;
     if (isOther) {
-      this.#heard.clear();
+      this.#recent.clear();
       this.floor = version;
     }
-    if (this.#heard.set(version, text).size > LINEAGE_LIMIT) {
-      const [oldest] = this.#heard.keys();
-      this.#heard.delete(oldest);
+    if (this.#recent.set(version, text).size > RECENT_CHANGES_LIMIT) {
+      const [oldest] = this.#recent.keys();
+      this.#recent.delete(oldest);
       this.floor = Math.max(this.floor, oldest);
     }
     return isOther;
   }
 }
 
-export class Copy {
+export class StateCopy {
   /** -1 until the first load. */
   version = -1;
   confirmed = undefined;
   window = new RowWindow();
   /** How many older rows are asked for. */
-  wanted = 0;
+  wantedRows = 0;
   /** True if the node has refused the last older page of this connection. */
   isPagingRefused = false;
   failures = 0;
@@ -72,21 +72,21 @@ export class Copy {
   loadAt = 0;
   /** @type {OwnChange[]} */
   own = [];
-  made = 0;
+  ownCount = 0;
   /** The highest version of which the client has heard. */
-  #heard = -1;
+  #highestVersion = -1;
   /** @type {"none" | "gap" | "reset"} Until the next load begins. After a reset, no change fits the state. */
-  #doubt = "reset";
+  #staleness = "reset";
   /** @type {Load | null} */
   #load = null;
   /** @type {Loaded & { count: number } | null} An older page, until the copy has reached its version. */
   #page = null;
   /** @type {number | undefined} When the rows that the window lacks are loaded. */
   #fillAt = undefined;
-  #lineage = new Lineage();
+  #reuseDetector = new VersionReuseDetector();
   /** @type {Map<number, any>} */
   #ahead = new Map();
-  /** @type {{ accept: () => void, until: number, made: number }[]} */
+  /** @type {{ accept: () => void, until: number, ownCount: number }[]} */
   #arrivals = [];
   #apply;
   #rows;
@@ -106,31 +106,31 @@ export class Copy {
   }
 
   /** How many rows the window lacks that a load can bring. */
-  get lacking() {
+  get missingRows() {
     return this.window.hasOlder && !this.isPagingRefused ? Math.max(0, this.#rows - this.confirmed.length) : 0;
   }
 
   /** @param {number} rows Sets how many rows the window has at least. */
   fillTo(rows) {
-    if (rows > this.#rows) this.#hurry();
+    if (rows > this.#rows) this.#loadRowsNow();
     this.#rows = rows;
   }
 
   /** @param {number} rows Asks for so many older rows. */
   pageBack(rows) {
-    this.wanted = Math.max(this.wanted, rows);
-    this.#hurry();
+    this.wantedRows = Math.max(this.wantedRows, rows);
+    this.#loadRowsNow();
   }
 
   /** @type {(change: any) => (version: number) => void} Shows an own change. Returns what takes its answer, which is -1 for none. */
-  make(change) {
+  addOwnChange(change) {
     const before = this.version;
     /** @type {OwnChange} */
-    const own = { change, number: ++this.made };
+    const own = { change, number: ++this.ownCount };
     this.own.push(own);
     return (version) => {
       own.version = version;
-      this.#heard = Math.max(this.#heard, version);
+      this.#highestVersion = Math.max(this.#highestVersion, version);
       if (version >= 0 && version < before) this.#reset();
     };
   }
@@ -139,26 +139,26 @@ export class Copy {
   handleMessage({ version, change, reset }) {
     const text = JSON.stringify(change);
     const isLikeOwn = this.own.some((own) => JSON.stringify(own.change) === text);
-    this.#arrive(isLikeOwn ? Infinity : OWN_ANSWER_MS, () => {
-      this.#heard = Math.max(this.#heard, version);
+    this.#queueArrival(isLikeOwn ? Infinity : OWN_ANSWER_MS, () => {
+      this.#highestVersion = Math.max(this.#highestVersion, version);
       if (reset === true) {
-        this.#lineage = new Lineage();
+        this.#reuseDetector = new VersionReuseDetector();
         this.#reset();
       } else if (change === undefined) {
-        this.#lineage.floor = Math.max(this.#lineage.floor, version);
-        if (version < this.version) this.#distrust();
+        this.#reuseDetector.floor = Math.max(this.#reuseDetector.floor, version);
+        if (version < this.version) this.#markGap();
       } else {
-        if (this.#lineage.contradicts(version, text, this.version)) this.#reset();
+        if (this.#reuseDetector.isReused(version, text, this.version)) this.#reset();
         if ((version > this.version || this.#isHeld) && this.#ahead.size < AHEAD_LIMIT) this.#ahead.set(version, change);
       }
     });
   }
 
   handleGap() {
-    this.#arrive(0, () => {
-      this.#lineage = new Lineage();
+    this.#queueArrival(0, () => {
+      this.#reuseDetector = new VersionReuseDetector();
       // A list may have been made again, up to the same version. Its window is small enough to load in any case.
-      if (this.window.cursor === undefined) this.#distrust();
+      if (this.window.cursor === undefined) this.#markGap();
       else this.#reset();
     });
   }
@@ -166,24 +166,24 @@ export class Copy {
   /** A new connection has another node or credential, so a load that has failed may work now. */
   handleOpen() {
     this.isPagingRefused = false;
-    if (this.failures > 0) this.loadAt = now() + HOLE_MS * Math.random();
+    if (this.failures > 0) this.loadAt = now() + MISSING_CHANGE_MS * Math.random();
   }
 
   /** @returns {Load} Its result must follow. */
   beginLoad() {
     const { version, window: { start } } = this;
     const isPage = !this.#isStale;
-    const count = Math.max(this.wanted, this.lacking);
+    const count = Math.max(this.wantedRows, this.missingRows);
     const rows = isPage ? `,${start - 1},${count}` : `${this.window.hasOlder ? start : ""},,${version < 0 ? this.#rows : WINDOW_ROWS}`;
-    this.#load = { known: isPage || this.#doubt === "reset" ? "none" : version, rows, isPage, count, version, heard: this.#heard, start };
+    this.#load = { known: isPage || this.#staleness === "reset" ? "none" : version, rows, isPage, count, version, highestVersion: this.#highestVersion, start };
     this.#fillAt = undefined;
-    this.#doubt = "none";
+    this.#staleness = "none";
     return this.#load;
   }
 
   /** @param {Loaded} loaded */
   handleLoaded(loaded) {
-    this.#arrive(Infinity, () => {
+    this.#queueArrival(Infinity, () => {
       const load = this.#load;
       this.#load = null;
       this.failures = 0;
@@ -191,7 +191,7 @@ export class Copy {
       else if (loaded.version < this.version || loaded.cursor !== this.window.cursor) this.#reset();
       else if (load.start === this.window.start) {
         this.#page = { ...loaded, count: load.count };
-        this.#heard = Math.max(this.#heard, loaded.version);
+        this.#highestVersion = Math.max(this.#highestVersion, loaded.version);
       }
     });
   }
@@ -201,16 +201,16 @@ export class Copy {
     const { isPage, known } = this.#load;
     const pause = Math.max(waitMs, Math.min(LONGEST_RELOAD_MS, 100 * 2 ** this.failures++));
     this.#load = null;
-    if (!isPage && this.#doubt !== "reset") this.#doubt = known === "none" ? "reset" : "gap";
+    if (!isPage && this.#staleness !== "reset") this.#staleness = known === "none" ? "reset" : "gap";
     this.loadAt = now() + pause * (1 + Math.random());
-    return pause > HOLE_MS;
+    return pause > MISSING_CHANGE_MS;
   }
 
   /** @param {number} rows Keeps only so many of the newest rows, and gives up on older ones. */
   shrink(rows) {
     this.confirmed = this.window.trim(this.confirmed, rows);
     this.#page = null;
-    this.wanted = 0;
+    this.wantedRows = 0;
   }
 
   /** @returns {number} Does all that is due, and returns when an arrival is due next. */
@@ -218,12 +218,12 @@ export class Copy {
     const unanswered = this.own.find(({ version }) => version === undefined)?.number ?? Infinity;
     const arrivals = this.#arrivals;
     this.#applyAhead();
-    while (arrivals.length > 0 && (arrivals[0].made < unanswered || arrivals[0].until <= now())) {
+    while (arrivals.length > 0 && (arrivals[0].ownCount < unanswered || arrivals[0].until <= now())) {
       arrivals.shift().accept();
       this.#applyAhead();
     }
-    this.own = this.own.filter(({ version }) => version === undefined || (this.version < version && version <= this.#heard));
-    this.wanted = Math.min(this.wanted, this.room);
+    this.own = this.own.filter(({ version }) => version === undefined || (this.version < version && version <= this.#highestVersion));
+    this.wantedRows = Math.min(this.wantedRows, this.room);
     this.#planLoad();
     return arrivals[0]?.until ?? Infinity;
   }
@@ -231,64 +231,64 @@ export class Copy {
   #planLoad() {
     const after = (/** @type {number} */ ms) => now() + ms * (1 + Math.random());
     // All followers of a list see a deletion at once, so each waits a while of its own.
-    this.#fillAt = this.lacking > 0 ? this.#fillAt ?? after(REFILL_MS) : undefined;
+    this.#fillAt = this.missingRows > 0 ? this.#fillAt ?? after(REFILL_MS) : undefined;
     if (this.#load !== null) this.loadAt = undefined;
-    else if (this.#isStale) this.loadAt ??= after(this.#doubt === "reset" ? RESET_MS : HOLE_MS);
-    else if (this.wanted > 0) this.loadAt ??= now();
-    else this.loadAt = this.lacking > 0 ? this.loadAt ?? this.#fillAt : undefined;
+    else if (this.#isStale) this.loadAt ??= after(this.#staleness === "reset" ? RESET_MS : MISSING_CHANGE_MS);
+    else if (this.wantedRows > 0) this.loadAt ??= now();
+    else this.loadAt = this.missingRows > 0 ? this.loadAt ?? this.#fillAt : undefined;
   }
 
   /** Somebody waits for older rows, so their load waits for no further deletions. */
-  #hurry() {
+  #loadRowsNow() {
     this.#fillAt = now();
     if (!this.#isStale && this.failures === 0) this.loadAt = undefined;
   }
 
   /** Changes wait for a state that they fit. They also wait for an older page, which must join the window at its own version. */
   get #isHeld() {
-    return this.#doubt === "reset" || this.#load?.known === "none";
+    return this.#staleness === "reset" || this.#load?.known === "none";
   }
 
   get #isStale() {
-    return this.#doubt !== "none" || this.#heard > this.version;
+    return this.#staleness !== "none" || this.#highestVersion > this.version;
   }
 
   /** @type {(waitMs: number, accept: () => void) => void} */
-  #arrive(waitMs, accept) {
-    this.#arrivals.push({ accept, until: now() + waitMs, made: this.made });
+  #queueArrival(waitMs, accept) {
+    this.#arrivals.push({ accept, until: now() + waitMs, ownCount: this.ownCount });
   }
 
-  #distrust() {
-    if (this.#doubt === "none") this.#doubt = "gap";
+  #markGap() {
+    if (this.#staleness === "none") this.#staleness = "gap";
   }
 
   #reset() {
-    this.#doubt = "reset";
+    this.#staleness = "reset";
     this.#ahead.clear();
   }
 
   /** @type {(loaded: Loaded, load: Load) => void} */
   #acceptState(loaded, load) {
     const hasGoneBack = loaded.version < load.version;
-    if (hasGoneBack) this.#lineage = new Lineage();
+    if (hasGoneBack) this.#reuseDetector = new VersionReuseDetector();
     if ("state" in loaded && (load.known === "none" || hasGoneBack || loaded.version > this.version)) {
       this.confirmed = this.window.replace(this.confirmed, loaded, load.start);
       this.version = loaded.version;
       this.#page = null;
       this.#fillAt = now();
     }
-    if (this.#lineage.floor === Infinity) this.#lineage.floor = this.version;
+    if (this.#reuseDetector.floor === Infinity) this.#reuseDetector.floor = this.version;
     this.#applyAhead();
     // The load has all that was committed before it, so a higher version from then was wrong.
-    if (this.#heard === load.heard) this.#heard = this.version;
-    for (const ahead of this.#ahead.keys()) if (ahead <= this.version || ahead > this.#heard) this.#ahead.delete(ahead);
+    if (this.#highestVersion === load.highestVersion) this.#highestVersion = this.version;
+    for (const ahead of this.#ahead.keys()) if (ahead <= this.version || ahead > this.#highestVersion) this.#ahead.delete(ahead);
   }
 
   #applyAhead() {
     while (!this.#isHeld) {
       if (this.#page?.version === this.version) {
         this.confirmed = this.window.trim(this.window.prepend(this.confirmed, this.#page), WINDOW_ROWS);
-        this.wanted = Math.max(0, this.wanted - this.#page.count);
+        this.wantedRows = Math.max(0, this.wantedRows - this.#page.count);
         this.isPagingRefused = false;
         this.#page = null;
       }
@@ -303,7 +303,7 @@ export class Copy {
       }
       this.version += 1;
       if (start !== this.window.start) this.#page = null;
-      if (this.#doubt === "none" && this.failures === 0) this.loadAt = undefined;
+      if (this.#staleness === "none" && this.failures === 0) this.loadAt = undefined;
     }
   }
 }
@@ -349,7 +349,7 @@ class RowWindow {
 }
 
 /** The rows of a list that one follower wants. The window has those of all its followers. */
-export class RowClaim {
+export class RowDemand {
   isPaging = false;
   /** The size of a page, and how many rows the follower wants at first. */
   #rows = 0;
@@ -368,7 +368,7 @@ export class RowClaim {
   }
 
   /** Below so many rows, the window fills again. */
-  get least() {
+  get minRows() {
     return Math.min(this.#rows, this.#newest);
   }
 
@@ -397,8 +397,8 @@ export class RowClaim {
     this.#from = Infinity;
   }
 
-  /** @type {(copy: Copy) => number} Returns how many of the newest rows must stay. */
-  keeps({ confirmed, window: { cursor } }) {
+  /** @type {(copy: StateCopy) => number} Returns how many of the newest rows must stay. */
+  rowsToKeep({ confirmed, window: { cursor } }) {
     if (this.isPaging) return Infinity;
     const paged = cursor === undefined ? [] : confirmed.filter((/** @type {any} */ row) => row[cursor] >= this.#from);
     return Math.max(this.#newest, paged.length);

@@ -1,6 +1,6 @@
 // The IndexedDB that has the pushes of all pages. A browser may close it at any time, as phones do in the background.
 
-/** @typedef {[slot: string, order: number]} PushKey */
+/** @typedef {[store: string, order: number]} PushKey */
 
 export class Database {
   /** @type {IDBDatabase | null} */
@@ -10,17 +10,17 @@ export class Database {
 
   /** @type {(range: IDBKeyRange) => Promise<PushKey[]>} */
   keys(range) {
-    return this.#use("readonly", (pushes) => resultOf(pushes.getAllKeys(range)));
+    return this.#transact("readonly", (pushes) => resultOf(pushes.getAllKeys(range)));
   }
 
   /** @type {(range: IDBKeyRange) => Promise<[PushKey[], any[]]>} Returns keys and their pushes. */
   read(range) {
-    return this.#use("readonly", (pushes) => Promise.all([resultOf(pushes.getAllKeys(range)), resultOf(pushes.getAll(range))]));
+    return this.#transact("readonly", (pushes) => Promise.all([resultOf(pushes.getAllKeys(range)), resultOf(pushes.getAll(range))]));
   }
 
   /** @type {(work: (pushes: IDBObjectStore) => void) => Promise<void>} Calls `work` again if the first try fails. */
   write(work) {
-    return this.#use("readwrite", (pushes, writing) => new Promise((resolve, reject) => {
+    return this.#transact("readwrite", (pushes, writing) => new Promise((resolve, reject) => {
       writing.oncomplete = resolve;
       writing.onabort = () => reject(writing.error ?? new Error("the browser stored nothing"));
       work(pushes);
@@ -35,7 +35,7 @@ export class Database {
    * @param {(pushes: IDBObjectStore, transaction: IDBTransaction) => Promise<any>} work
    * @returns {Promise<any>}
    */
-  async #use(mode, work) {
+  async #transact(mode, work) {
     const run = (/** @type {IDBDatabase} */ database) => {
       const transaction = database.transaction("pushes", mode);
       return work(transaction.objectStore("pushes"), transaction);
@@ -55,13 +55,13 @@ export class Database {
     if (this.#opening === null) {
       const opening = indexedDB.open("exosphere", 1);
       opening.onupgradeneeded = () => opening.result.createObjectStore("pushes");
-      this.#opening = resultOf(opening).then((database) => this.#keep(database)).finally(() => (this.#opening = null));
+      this.#opening = resultOf(opening).then((database) => this.#adoptConnection(database)).finally(() => (this.#opening = null));
     }
     return this.#opening;
   }
 
   /** @type {(database: IDBDatabase) => IDBDatabase} */
-  #keep(database) {
+  #adoptConnection(database) {
     // An open connection would block a page that deletes the database, and all later pages behind that one.
     database.onversionchange = () => {
       if (this.#open === database) this.#open = null;

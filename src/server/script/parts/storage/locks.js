@@ -1,6 +1,6 @@
 // Locks among the pages of one origin. A lock ends with its page.
 
-import { listen, now, randomEpoch, sleep } from "../common.js";
+import { listen, now, randomId, sleep } from "../common.js";
 
 // How long a page waits for objections: usually, and if the last holder has not given the lock back. It may be busy.
 const ELECTION_MS = 150;
@@ -12,13 +12,13 @@ const HOLDER_MS = 3000;
  * @param {number} timeoutMs
  * @returns {Promise<(() => void) | null>}
  */
-export function lock(name, timeoutMs) {
+export function tryLock(name, timeoutMs) {
   if (globalThis.navigator?.locks !== undefined) return webLock(name, timeoutMs);
   if (globalThis.BroadcastChannel !== undefined) return electedLock(name, timeoutMs);
   return Promise.resolve(null);
 }
 
-/** @type {typeof lock} */
+/** @type {typeof tryLock} */
 function webLock(name, timeoutMs) {
   return new Promise((resolve) => {
     const hold = (/** @type {Lock | null} */ taken) => {
@@ -28,12 +28,12 @@ function webLock(name, timeoutMs) {
     const ending = new AbortController();
     // Aborting has no effect once the lock is held.
     if (timeoutMs > 0) setTimeout(() => ending.abort(), timeoutMs);
-    const how = timeoutMs > 0 ? { signal: ending.signal } : { ifAvailable: true };
-    navigator.locks.request(name, how, hold).catch(() => resolve(null));
+    const options = timeoutMs > 0 ? { signal: ending.signal } : { ifAvailable: true };
+    navigator.locks.request(name, options, hold).catch(() => resolve(null));
   });
 }
 
-/** @type {typeof lock} Replaces Web Locks, which an insecure origin lacks. */
+/** @type {typeof tryLock} Replaces Web Locks, which an insecure origin lacks. */
 async function electedLock(name, timeoutMs) {
   const until = now() + timeoutMs;
   for (;;) {
@@ -44,34 +44,34 @@ async function electedLock(name, timeoutMs) {
 
 /**
  * The page that has the lock objects to other claims. Of two claims at the same time, the lower one wins.
- * @type {(name: string) => ReturnType<typeof lock>}
+ * @type {(name: string) => ReturnType<typeof tryLock>}
  */
 async function election(name) {
   const channel = new BroadcastChannel(name);
-  const claim = randomEpoch();
-  const note = `exosphere.held.${name}`;
+  const candidate = randomId();
+  const holderKey = `exosphere.held.${name}`;
   let state = "asking";
   channel.onmessage = ({ data }) => {
-    if (data.claim !== undefined && (state === "taken" || claim < data.claim)) {
+    if (data.claim !== undefined && (state === "taken" || candidate < data.claim)) {
       channel.postMessage({ refused: data.claim });
-    } else if (data.refused === claim || (data.claim < claim && state === "asking")) {
+    } else if (data.refused === candidate || (data.claim < candidate && state === "asking")) {
       state = "refused";
     }
   };
-  channel.postMessage({ claim });
+  channel.postMessage({ claim: candidate });
   const until = now() + HOLDER_MS;
   do await sleep(ELECTION_MS);
-  while (state === "asking" && localStorage.getItem(note) !== null && now() < until);
+  while (state === "asking" && localStorage.getItem(holderKey) !== null && now() < until);
   if (state !== "asking") {
     channel.close();
     return null;
   }
   state = "taken";
-  localStorage.setItem(note, claim);
-  const unnote = () => localStorage.getItem(note) === claim && localStorage.removeItem(note);
-  const unlisten = listen(globalThis, { pagehide: unnote });
+  localStorage.setItem(holderKey, candidate);
+  const clearHolder = () => localStorage.getItem(holderKey) === candidate && localStorage.removeItem(holderKey);
+  const unlisten = listen(globalThis, { pagehide: clearHolder });
   return () => {
-    unnote();
+    clearHolder();
     unlisten();
     channel.close();
   };

@@ -1,9 +1,9 @@
-// What the browser keeps in one slot: the position of a page in localStorage, and its pushes in IndexedDB.
+// What the browser keeps in one tab store: the position of a page in localStorage, and its pushes in IndexedDB.
 //
 // A write to localStorage is complete when the call returns. IndexedDB may lose what a page writes just before the user
 // leaves it. So localStorage has each change of the pushes as well, until IndexedDB has confirmed it.
 
-import { parsed, randomEpoch } from "../common.js";
+import { parseOrText, randomId } from "../common.js";
 
 /**
  * @typedef {object} SavedPush
@@ -16,11 +16,11 @@ import { parsed, randomEpoch } from "../common.js";
  * @property {number} [time] When the user has written it. Released scripts have saved none.
  * @property {string} [sentIn] The last session in which it was sent.
  * @property {string[]} [was] The sessions before that one.
- * @property {number} [order] Its place in the slot.
+ * @property {number} [order] Its place in the tab store.
  */
 
-/** All slots of one `persist` name. */
-export class Shelf {
+/** All tab stores of one `persist` name. */
+export class StorageNamespace {
   /** @type {(error: any) => void} */
   onError = () => {};
 
@@ -38,23 +38,23 @@ export class Shelf {
     return localStorage.getItem(`exosphere.user.${this.name}`) ?? undefined;
   }
 
-  /** The slot that was last saved. Released scripts have numbered theirs, and used the first. */
+  /** The tab store that was last saved. Released scripts have numbered theirs, and used the first. */
   get latest() {
     return localStorage.getItem(`exosphere.latest.${this.name}`) ?? "0";
   }
 
   /** @param {string | undefined} key */
   setUser(key) {
-    this.set(`exosphere.user.${this.name}`, key);
+    this.trySet(`exosphere.user.${this.name}`, key);
   }
 
   /** @param {string} id */
   setLatest(id) {
-    if (this.latest !== id) this.set(`exosphere.latest.${this.name}`, id);
+    if (this.latest !== id) this.trySet(`exosphere.latest.${this.name}`, id);
   }
 
   /** @type {(name: string, text: string | undefined) => boolean} Sets or removes an item. Returns whether that has worked. */
-  set(name, text) {
+  trySet(name, text) {
     try {
       if (text === undefined) localStorage.removeItem(name);
       else localStorage.setItem(name, text);
@@ -65,15 +65,15 @@ export class Shelf {
     }
   }
 
-  /** @returns {string[]} The slots that have a position. */
+  /** @returns {string[]} The tab stores that have a position. */
   withPosition() {
     return this.items("at").map(({ id }) => id);
   }
 
-  /** @returns {Promise<string[]>} The slots that may have pushes. */
+  /** @returns {Promise<string[]>} The tab stores that may have pushes. */
   async withPushes() {
     const unconfirmed = this.items("push").map(({ id }) => id);
-    const confirmed = (await this.database.keys(this.#range)).map(([slot]) => slot.slice(this.name.length + 1));
+    const confirmed = (await this.database.keys(this.#range)).map(([scopedId]) => scopedId.slice(this.name.length + 1));
     return [...new Set([...unconfirmed, ...confirmed])].filter((id) => /^\w+$/.test(id));
   }
 
@@ -97,46 +97,46 @@ export class Shelf {
   }
 }
 
-/** One slot. Only the page that has its lock may use it. */
-export class Store {
-  /** Called if another page has taken the slot over, because it took this one for closed. */
+/** One tab store. Only the page that has its lock may use it. */
+export class TabStore {
+  /** Called if another page has taken the tab store over, because it took this one for closed. */
   onTakenOver = () => {};
   /** @type {string | null} The position as this page has found it, and as it has last written it. */
   found = null;
   written = null;
-  #page = randomEpoch();
+  #page = randomId();
   #order = 0;
   /** @type {Map<number, { push: SavedPush | null }>} The changes that IndexedDB has not confirmed. Null removes a push. */
   #unconfirmed = new Map();
   #isFailing = false;
-  #slot;
+  #scopedId;
 
   /**
-   * @param {Shelf} shelf
+   * @param {StorageNamespace} namespace
    * @param {string} id
    */
-  constructor(shelf, id) {
-    this.shelf = shelf;
+  constructor(namespace, id) {
+    this.namespace = namespace;
     this.id = id;
-    this.#slot = `${shelf.name} ${id}`;
+    this.#scopedId = `${namespace.name} ${id}`;
     this.found = this.written = localStorage.getItem(this.#name);
   }
 
   /** @returns {any} What the page before has saved, if anything. */
   get state() {
-    const state = parsed(this.found);
+    const state = parseOrText(this.found);
     return typeof state === "object" && state !== null ? state : undefined;
   }
 
-  /** True if another page has written to the slot. A sign-out or the user may also have emptied it, which is no takeover. */
+  /** True if another page has written to the tab store. A sign-out or the user may also have emptied it, which is no takeover. */
   get isTakenOver() {
     return ![this.written, null].includes(localStorage.getItem(this.#name));
   }
 
   /** @returns {Promise<SavedPush[]>} The pushes, in the order in which the user has written them. */
   async load() {
-    const mine = (/** @type {string} */ kind) => this.shelf.items(kind).filter(({ id }) => id === this.id);
-    const [keys, values] = await this.shelf.database.read(IDBKeyRange.bound([this.#slot, 0], [this.#slot, Infinity]));
+    const mine = (/** @type {string} */ kind) => this.namespace.items(kind).filter(({ id }) => id === this.id);
+    const [keys, values] = await this.namespace.database.read(IDBKeyRange.bound([this.#scopedId, 0], [this.#scopedId, Infinity]));
     const changes = [...mine("push").map(({ item, order }) => [order, JSON.parse(localStorage.getItem(item))]), ...mine("gone").map(({ order }) => [order, null])];
     const found = new Map(values.map((push, index) => [keys[index][1], push]));
     for (const [order, push] of changes) {
@@ -153,26 +153,26 @@ export class Store {
 
   /** @param {object} state */
   save(state) {
-    if (this.#mayWrite()) this.shelf.setLatest(this.id);
+    if (this.#mayWrite()) this.namespace.setLatest(this.id);
     this.sign(state);
   }
 
-  /** @param {object} state Writes the position, so that an earlier page of this slot notices the takeover. */
+  /** @param {object} state Writes the position, so that an earlier page of this tab store notices the takeover. */
   sign(state) {
     const text = JSON.stringify({ ...state, page: this.#page, savedAt: Date.now() });
-    if (!this.isTakenOver && this.shelf.set(this.#name, text)) this.written = text;
+    if (!this.isTakenOver && this.namespace.trySet(this.#name, text)) this.written = text;
   }
 
   /** @type {(push: SavedPush, order?: number) => number | undefined} Stores a push in its old place, or in a new one, which it returns. */
-  keep(push, order) {
+  put(push, order) {
     if (!this.#mayWrite()) return order;
-    const place = order ?? this.#order++;
-    this.#change(place, push);
-    return place;
+    const assigned = order ?? this.#order++;
+    this.#change(assigned, push);
+    return assigned;
   }
 
   /** @param {number[]} orders */
-  drop(orders) {
+  remove(orders) {
     if (!this.#mayWrite()) return;
     for (const order of orders) this.#change(order, null);
   }
@@ -184,11 +184,11 @@ export class Store {
   /** Removes what all pages have saved. */
   clearAll() {
     this.#unconfirmed.clear();
-    this.shelf.clear();
+    this.namespace.clear();
   }
 
   get #name() {
-    return `exosphere.at.${this.#slot}`;
+    return `exosphere.at.${this.#scopedId}`;
   }
 
   /** @returns {boolean} */
@@ -201,7 +201,7 @@ export class Store {
   /** @type {(order: number, push: SavedPush | null) => Promise<void>} */
   async #change(order, push) {
     const change = { push };
-    const [kept, gone] = ["push", "gone"].map((kind) => `exosphere.${kind}.${this.#slot}.${order}`);
+    const [kept, gone] = ["push", "gone"].map((kind) => `exosphere.${kind}.${this.#scopedId}.${order}`);
     const isLatest = () => this.#unconfirmed.get(order) === change;
     this.#unconfirmed.set(order, change);
     localStorage.removeItem(kept);
@@ -211,12 +211,12 @@ export class Store {
       // There is no space left. IndexedDB has more.
     }
     try {
-      const key = [this.#slot, order];
-      await this.shelf.database.write((pushes) => isLatest() && (push === null ? pushes.delete(key) : pushes.put(push, key)));
+      const key = [this.#scopedId, order];
+      await this.namespace.database.write((pushes) => isLatest() && (push === null ? pushes.delete(key) : pushes.put(push, key)));
       this.#isFailing = false;
       if (isLatest()) localStorage.removeItem(push === null ? gone : kept);
     } catch (error) {
-      if (!this.#isFailing) this.shelf.onError(error);
+      if (!this.#isFailing) this.namespace.onError(error);
       this.#isFailing = true;
     }
     if (isLatest()) this.#unconfirmed.delete(order);
@@ -224,26 +224,26 @@ export class Store {
 }
 
 /**
- * A slot without a position, in localStorage alone. It has the pushes of a page until that has its own slot.
+ * A tab store without a position, in localStorage alone. It has the pushes of a page until that has its own tab store.
  * Other pages adopt them as those of any closed page.
  */
-export class Draft {
-  id = randomEpoch();
+export class StagingStore {
+  id = randomId();
   #order = 0;
-  #shelf;
+  #namespace;
 
-  /** @param {Shelf} shelf */
-  constructor(shelf) {
-    this.#shelf = shelf;
+  /** @param {StorageNamespace} namespace */
+  constructor(namespace) {
+    this.#namespace = namespace;
   }
 
-  /** @type {Store["keep"]} Returns undefined if there is no space. */
-  keep(push, order = this.#order++) {
-    return this.#shelf.set(this.#nameOf(order), JSON.stringify(push)) ? order : undefined;
+  /** @type {TabStore["put"]} Returns undefined if there is no space. */
+  put(push, order = this.#order++) {
+    return this.#namespace.trySet(this.#nameOf(order), JSON.stringify(push)) ? order : undefined;
   }
 
   /** @param {number[]} orders */
-  drop(orders) {
+  remove(orders) {
     for (const order of orders) localStorage.removeItem(this.#nameOf(order));
   }
 
@@ -254,7 +254,7 @@ export class Draft {
 
   /** @type {(order: number) => string} */
   #nameOf(order) {
-    return `exosphere.push.${this.#shelf.name} ${this.id}.${order}`;
+    return `exosphere.push.${this.#namespace.name} ${this.id}.${order}`;
   }
 }
 

@@ -4,23 +4,23 @@ import { now } from "../common.js";
 
 // A connection that breaks sooner than this counts against its transport, which is left after so many in a row.
 export const STABLE_MS = 3000;
-const STRIKES = 5;
+const SHORT_CONNECTIONS_LIMIT = 5;
 // How long a client with a worse transport waits before it tries the better ones.
-const FIRST_CLIMB_MS = 1000;
-const LONGEST_CLIMB_MS = 300_000;
+const FIRST_UPGRADE_MS = 1000;
+const LONGEST_UPGRADE_MS = 300_000;
 
 /** @typedef {import("../../exosphere.js").Transport} Transport */
 
-export class Ladder {
+export class TransportFallback {
   /** The best is first. */
   #transports;
-  #by = 0;
+  #current = 0;
   /** The transport with which a connection begins. Better ones hang or are cut, so trying them first takes long. */
   #first = 0;
   /** How many short connections count against the best transport. */
-  #strikes = 0;
-  #climbMs = FIRST_CLIMB_MS;
-  #climbedAt = -Infinity;
+  #shortConnections = 0;
+  #upgradeIntervalMs = FIRST_UPGRADE_MS;
+  #upgradeTriedAt = -Infinity;
 
   /** @param {Transport[]} transports */
   constructor(transports) {
@@ -28,7 +28,7 @@ export class Ladder {
   }
 
   get transport() {
-    return this.#transports[this.#by];
+    return this.#transports[this.#current];
   }
 
   get hasOneTransport() {
@@ -37,12 +37,12 @@ export class Ladder {
 
   /** The transports that are better than the current one, the best first. */
   get better() {
-    return this.#transports.slice(0, this.#by);
+    return this.#transports.slice(0, this.#current);
   }
 
   /** How long to wait before the better transports are tried. A new connection does not put that off. */
-  get untilClimb() {
-    return Math.max(FIRST_CLIMB_MS, this.#climbedAt + this.#climbMs - now());
+  get upgradeDelayMs() {
+    return Math.max(FIRST_UPGRADE_MS, this.#upgradeTriedAt + this.#upgradeIntervalMs - now());
   }
 
   /**
@@ -50,22 +50,22 @@ export class Ladder {
    * @param {boolean} isLasting True if later connections should not begin with the failed one.
    * @returns {boolean}
    */
-  descend(isLasting) {
-    if (this.#by + 1 === this.#transports.length) return false;
-    this.#by += 1;
-    if (isLasting) this.#first = this.#by;
+  tryFallBack(isLasting) {
+    if (this.#current + 1 === this.#transports.length) return false;
+    this.#current += 1;
+    if (isLasting) this.#first = this.#current;
     return true;
   }
 
   /** Begins with the best transport again. A failure that all of them share says nothing about one. */
   startOver() {
-    this.#by = this.#first = 0;
+    this.#current = this.#first = 0;
   }
 
   /** Forgets all failures, because the network or the credential is another one. */
   reset() {
     this.startOver();
-    this.#trustBest();
+    this.#clearFailures();
   }
 
   /**
@@ -73,16 +73,16 @@ export class Ladder {
    * @param {boolean} isBroken False if a node has closed it.
    * @param {number} lastedMs
    */
-  lose(isBroken, lastedMs) {
-    if (lastedMs < STABLE_MS && isBroken) this.#strike();
-    else if (lastedMs >= STABLE_MS && this.#by === 0) this.#trustBest();
-    this.#by = this.#first;
+  handleLoss(isBroken, lastedMs) {
+    if (lastedMs < STABLE_MS && isBroken) this.#countShortConnection();
+    else if (lastedMs >= STABLE_MS && this.#current === 0) this.#clearFailures();
+    this.#current = this.#first;
   }
 
   /** Notes that the better transports are tried now. Each time, the next wait is longer. */
-  beginClimb() {
-    this.#climbedAt = now();
-    this.#climbMs = Math.min(LONGEST_CLIMB_MS, this.#climbMs * 4);
+  beginUpgrade() {
+    this.#upgradeTriedAt = now();
+    this.#upgradeIntervalMs = Math.min(LONGEST_UPGRADE_MS, this.#upgradeIntervalMs * 4);
   }
 
   /**
@@ -91,26 +91,26 @@ export class Ladder {
    * @returns {boolean}
    */
   isWorthTrying(transport) {
-    return this.#transports.indexOf(transport) >= this.#first || this.#climbMs === LONGEST_CLIMB_MS;
+    return this.#transports.indexOf(transport) >= this.#first || this.#upgradeIntervalMs === LONGEST_UPGRADE_MS;
   }
 
   /** @param {Transport} transport */
-  climbTo(transport) {
-    this.#by = this.#first = this.#transports.indexOf(transport);
+  upgradeTo(transport) {
+    this.#current = this.#first = this.#transports.indexOf(transport);
   }
 
-  #strike() {
-    if (this.#by === 0) {
-      if (++this.#strikes >= STRIKES && this.#transports.length > 1) this.#first = 1;
-    } else if (this.#strikes >= STRIKES) {
+  #countShortConnection() {
+    if (this.#current === 0) {
+      if (++this.#shortConnections >= SHORT_CONNECTIONS_LIMIT && this.#transports.length > 1) this.#first = 1;
+    } else if (this.#shortConnections >= SHORT_CONNECTIONS_LIMIT) {
       // The next transport breaks as well, so the network is to blame.
       this.#first = 0;
-      this.#strikes = -2 * STRIKES;
+      this.#shortConnections = -2 * SHORT_CONNECTIONS_LIMIT;
     }
   }
 
-  #trustBest() {
-    this.#strikes = 0;
-    this.#climbMs = FIRST_CLIMB_MS;
+  #clearFailures() {
+    this.#shortConnections = 0;
+    this.#upgradeIntervalMs = FIRST_UPGRADE_MS;
   }
 }

@@ -1,18 +1,18 @@
 // Notices a credential that nodes accept only once, such as a single-use ticket. Without a WebSocket, a connection is
 // many requests with one credential. The first one then gets in, and the next one gets 401, again and again.
 
-import { STABLE_MS } from "../dialing/ladder.js";
+import { STABLE_MS } from "../dialing/fallback.js";
 
 // After how many such connections in a row the page is told.
-const SPENT_AFTER = 3;
+const SINGLE_USE_AFTER = 3;
 
-export class Tickets {
+export class SingleUseDetector {
   /** How many connections in a row have soon ended with 401. */
   #refused = 0;
 
   /** True if the page has been told. A new connection by requests then counts only once it has lasted. */
-  get areSpent() {
-    return this.#refused >= SPENT_AFTER;
+  get isDetected() {
+    return this.#refused >= SINGLE_USE_AFTER;
   }
 
   /** Handles a credential that has served a further request, or a connection that needs none. */
@@ -22,13 +22,13 @@ export class Tickets {
 
   /**
    * Handles the end of a connection. Returns the loss, with what the page must know.
-   * @param {import("../transports.js").Loss} loss
+   * @param {import("../transports.js").ConnectionLoss} loss
    * @param {number} lastedMs
-   * @returns {import("../transports.js").Loss}
+   * @returns {import("../transports.js").ConnectionLoss}
    */
-  judge(loss, lastedMs) {
+  handleLoss(loss, lastedMs) {
     this.#refused = loss.status === 401 && lastedMs < STABLE_MS ? this.#refused + 1 : 0;
-    if (!this.areSpent) return loss;
+    if (!this.isDetected) return loss;
     const why = "the node accepts each credential only once, but without a WebSocket, one must serve many requests";
     return { ...loss, why, refusal: undefined, waitMs: STABLE_MS };
   }

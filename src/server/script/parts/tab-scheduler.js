@@ -1,6 +1,6 @@
 // Shares the few connections that a browser has to a host among its tabs.
 
-import { listen, now, randomEpoch, sleep } from "./common.js";
+import { listen, now, randomId, sleep } from "./common.js";
 
 // How many tabs may listen to a host at once. A browser's other two connections are for pushes, and for
 // everything else that a page loads.
@@ -27,17 +27,17 @@ const FROZEN_AFTER_MS = 1900;
  * The tabs report to each other whether they listen or wait. These reports may be late: then one tab too
  * many listens for a moment, or one too few.
  */
-export class Turns {
-  #id = randomEpoch();
+export class TabScheduler {
+  #id = randomId();
   #channel;
   #others = new Map();
   #isListening = false;
   /** Since when this tab has been listening or waiting. A new tab is first. */
   #since = 0;
-  #begin = null;
-  #end = null;
-  #saidAt = -Infinity;
-  #isOver = false;
+  #beginTurn = null;
+  #endTurn = null;
+  #broadcastAt = -Infinity;
+  #isClosed = false;
   #unlisten;
 
   /** Returns the scheduler for a host, or null if connections are not scarce or tabs cannot reach each other. */
@@ -45,10 +45,10 @@ export class Turns {
     if (globalThis.BroadcastChannel === undefined || globalThis.location === undefined) return null;
     /** @type {any[]} */
     const [page] = performance.getEntriesByType?.("navigation") ?? [];
-    const isShared = /^h[23]/.test(page?.nextHopProtocol) && host === location.host;
-    if (isShared) return null;
+    const isMultiplexed = /^h[23]/.test(page?.nextHopProtocol) && host === location.host;
+    if (isMultiplexed) return null;
     try {
-      return new Turns(host);
+      return new TabScheduler(host);
     } catch {
       // Firefox throws if it may not store anything.
       return null;
@@ -57,40 +57,40 @@ export class Turns {
 
   constructor(host) {
     this.#channel = new BroadcastChannel(`exosphere turns ${host}`);
-    this.#channel.onmessage = ({ data }) => this.#hear(data);
-    this.#unlisten = listen(globalThis, { pagehide: () => this.#say({ isGone: true }) });
+    this.#channel.onmessage = ({ data }) => this.#handleReport(data);
+    this.#unlisten = listen(globalThis, { pagehide: () => this.#broadcast({ isGone: true }) });
   }
 
   /** Whether there are more tabs than may listen at once. */
-  get isScarce() {
+  get isContended() {
     return this.#others.size >= LISTENERS_LIMIT;
   }
 
   /** Waits until this tab may listen. Calls `end` when it is another tab's turn. */
-  async take(end) {
-    const isNew = this.#end === null;
+  async awaitTurn(end) {
+    const isNew = this.#endTurn === null;
     const began = now();
-    this.#end = end;
+    this.#endTurn = end;
     this.#isListening = false;
     if (!isNew) this.#since = Date.now();
-    this.#say({ isNew });
+    this.#broadcast({ isNew });
     if (isNew) await sleep(ANSWERS_MS);
     await new Promise((resolve) => {
       const again = setInterval(() => {
-        this.#say();
-        for (const other of this.#others.values()) other.isFrozen = now() - other.heard > FROZEN_AFTER_MS;
-        if (this.#isOver || now() - began > LONGEST_WAIT_MS) this.#begin();
-        else this.#look();
+        this.#broadcast();
+        for (const other of this.#others.values()) other.isFrozen = now() - other.reportedAt > FROZEN_AFTER_MS;
+        if (this.#isClosed || now() - began > LONGEST_WAIT_MS) this.#beginTurn();
+        else this.#checkTurn();
       }, TURN_S * 1000);
-      this.#begin = () => {
+      this.#beginTurn = () => {
         clearInterval(again);
-        this.#begin = null;
+        this.#beginTurn = null;
         this.#isListening = true;
         this.#since = Date.now();
-        this.#say();
+        this.#broadcast();
         resolve(null);
       };
-      this.#look();
+      this.#checkTurn();
     });
   }
 
@@ -99,37 +99,37 @@ export class Turns {
     this.#since = Date.now() + RESUMING_MS;
   }
 
-  leave() {
-    this.#say({ isGone: true });
-    this.#isOver = true;
+  close() {
+    this.#broadcast({ isGone: true });
+    this.#isClosed = true;
     this.#channel.close();
     this.#unlisten();
-    this.#begin?.();
+    this.#beginTurn?.();
   }
 
-  #say(more = {}) {
-    this.#saidAt = now();
-    if (!this.#isOver) this.#channel.postMessage({ id: this.#id, isListening: this.#isListening, since: this.#since, ...more });
+  #broadcast(more = {}) {
+    this.#broadcastAt = now();
+    if (!this.#isClosed) this.#channel.postMessage({ id: this.#id, isListening: this.#isListening, since: this.#since, ...more });
   }
 
-  #hear(told) {
-    this.#others.set(told.id, { ...told, heard: now() });
-    for (const [id, { isGone, heard }] of this.#others) {
-      if (isGone || now() - heard > GONE_AFTER_MS) this.#others.delete(id);
+  #handleReport(report) {
+    this.#others.set(report.id, { ...report, reportedAt: now() });
+    for (const [id, { isGone, reportedAt }] of this.#others) {
+      if (isGone || now() - reportedAt > GONE_AFTER_MS) this.#others.delete(id);
     }
-    if (told.isNew || (!told.isListening && now() - this.#saidAt > REPORT_MS)) this.#say();
-    this.#look();
+    if (report.isNew || (!report.isListening && now() - this.#broadcastAt > REPORT_MS)) this.#broadcast();
+    this.#checkTurn();
   }
 
   /** Begins or ends this tab's turn if it is time. */
-  #look() {
+  #checkTurn() {
     const others = [...this.#others.values()].filter(({ isFrozen }) => !isFrozen);
-    if (this.#begin !== null) {
+    if (this.#beginTurn !== null) {
       const isBefore = ({ id, since }) => since < this.#since || (since === this.#since && id < this.#id);
       const before = others.filter((other) => other.isListening || isBefore(other));
-      if (before.length < LISTENERS_LIMIT) this.#begin();
+      if (before.length < LISTENERS_LIMIT) this.#beginTurn();
     } else if (this.#isListening && Date.now() - this.#since >= LONGEST_TURN_MS) {
-      if (others.some(({ isListening }) => !isListening)) this.#end();
+      if (others.some(({ isListening }) => !isListening)) this.#endTurn();
     }
   }
 }

@@ -1,0 +1,59 @@
+// The GETs with which a client reads history and shared states, beside its connection.
+
+import { now, sleep } from "../common.js";
+import { HTTP_TIMEOUT_MS, request } from "../http.js";
+import { CHECK_EVERY_MS } from "./liveness.js";
+
+/**
+ * @typedef {object} HttpReaderHooks
+ * @property {() => import("./phase.js").Phase} phase Returns the client's current phase.
+ * @property {() => boolean} isPaused Returns true while it is not known who the user is.
+ * @property {import("../common.js").AdaptiveTimeout} timeout
+ * @property {(loss: import("../transports.js").ConnectionLoss) => void} abandon
+ * @property {() => void} reconnect
+ */
+
+export class HttpReader {
+  /** When a read has last made the client connect again. */
+  #reconnectedAt = -Infinity;
+  #client;
+  #dialer;
+  #liveness;
+  #hooks;
+
+  /**
+   * @param {{ state: string, error: Error | null }} client
+   * @param {import("../dialing.js").Dialer} dialer
+   * @param {import("./liveness.js").Liveness} liveness
+   * @param {HttpReaderHooks} hooks
+   */
+  constructor(client, dialer, liveness, hooks) {
+    this.#client = client;
+    this.#dialer = dialer;
+    this.#liveness = liveness;
+    this.#hooks = hooks;
+  }
+
+  /** @type {import("../http.js").SessionGet} Waits for a connection first. */
+  async get(query) {
+    const hooks = this.#hooks;
+    for (const until = now() + HTTP_TIMEOUT_MS; hooks.phase().name !== "open" && this.#client.state !== "closed" && now() < until;) await sleep(100);
+    const phase = hooks.phase();
+    const notConnected = { why: this.#client.error?.message ?? "the client is not connected" };
+    if (phase.name !== "open") return { ...notConnected, code: 1000 };
+    const sentAt = now();
+    const answer = await request(phase.address(query), { credentials: phase.credentials, timeout: hooks.timeout });
+    const { ok, status, isFromNode, isTimeout, origin } = answer;
+    // After `renew`, the answer may be for the user before.
+    if (phase !== hooks.phase()) return ok && !hooks.isPaused() ? answer : notConnected;
+    // A node's limit is for reads, but that of a proxy is for connections too.
+    if (!isFromNode) this.#dialer.applyRetryAfter(answer.waitMs, status);
+    // With 410, the browser has the cookie of another user. A read that always fails must not keep the client busy.
+    if ((answer.endsConnection || status === 410) && now() - this.#reconnectedAt > CHECK_EVERY_MS && !(isTimeout && this.#liveness.hasAnswerSince(sentAt))) {
+      this.#reconnectedAt = now();
+      if (isTimeout || origin !== undefined) hooks.abandon(answer);
+      else hooks.reconnect();
+    }
+    return answer;
+  }
+}

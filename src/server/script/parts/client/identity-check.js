@@ -1,0 +1,61 @@
+// Decides whether a client stays at a learned node that has not resumed its session.
+
+import { isCrossOrigin, partsOf } from "../address.js";
+import { now } from "../common.js";
+import { ConnectionError } from "../errors.js";
+
+// How long a client waits for its own URLs before it gives up a session whose cookie does not reach other nodes.
+const BOUND_SESSION_WAIT_MS = 2500;
+const COOKIE_ADVICE = 'If it uses a cookie: that reaches another host only with a Domain, and with credentials: "include"';
+
+export class IdentityCheck {
+  /** True if only requests with the browser's cookie find the session. */
+  #isCookieBound = false;
+  #lostAt = 0;
+  #dialer;
+  #currentUser;
+  #outage;
+
+  /**
+   * @param {import("../dialing.js").Dialer} dialer
+   * @param {import("../current-user.js").CurrentUser} currentUser
+   * @param {import("../errors.js").Outage} outage
+   */
+  constructor(dialer, currentUser, outage) {
+    this.#dialer = dialer;
+    this.#currentUser = currentUser;
+    this.#outage = outage;
+  }
+
+  /** Handles the end of a connection. */
+  handleLoss() {
+    this.#lostAt = now();
+  }
+
+  /** Handles a 401 of a learned node. */
+  handleUnauthorized() {
+    this.#reportMissingCookie({ status: 401 });
+  }
+
+  /** @type {(hello: { resumed: boolean, user?: string, bound?: boolean, cluster?: { id?: string } }) => boolean} */
+  tryAccept({ resumed, user, bound = false, cluster }) {
+    const { url, nodes, isUnverified } = this.#dialer;
+    // A newer node of another cluster would have refused the request.
+    const mayBeOtherCluster = nodes.clusterAt(url) !== undefined && cluster?.id === undefined && !user;
+    // The user may have changed in another tab. A node of this cluster with the same cookies knows that as well as an own one.
+    const isSignedIn = Boolean(user) && cluster?.id !== undefined && nodes.sharesCookies(url);
+    const isUnknown = isUnverified && !isSignedIn && !this.#currentUser.expects(user, nodes.sharesCookies(url));
+    const lacksCookie = isUnverified && this.#isCookieBound && !bound;
+    if (!resumed && (isUnknown || lacksCookie)) this.#reportMissingCookie({});
+    if (!resumed && (mayBeOtherCluster || isUnknown || (lacksCookie && now() - this.#lostAt < BOUND_SESSION_WAIT_MS))) return false;
+    this.#isCookieBound = bound;
+    return true;
+  }
+
+  /** @param {{ status?: number }} details */
+  #reportMissingCookie(details) {
+    const { url } = this.#dialer;
+    // Only pages have cookies.
+    if (isCrossOrigin(url)) this.#outage.report(new ConnectionError(`${partsOf(url).host} does not recognize the client. ${COOKIE_ADVICE}`, details));
+  }
+}

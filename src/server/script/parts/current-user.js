@@ -1,0 +1,134 @@
+// Whose is what a client keeps. Only the node's hello says who the client is, and `renew` is when that may change.
+
+import { now } from "./common.js";
+
+// The key of no user.
+const NOBODY = "?";
+// Calls of `renew` within this time mean one sign-in, unless a connection has failed in between.
+const ONE_SIGN_IN_MS = 3000;
+
+/**
+ * @typedef {object} Author Whoever uses the page from one call of `renew` to the next. Each push names its author.
+ * @property {string} [user] The author's key. Without one, the author is whom the next hello names.
+ * @property {boolean} [isInSession] True if the author has the current session.
+ * @property {boolean} [wasOffline] True if no node could be reached before one named the author.
+ * @property {number} [since]
+ * @property {string} [previousUser] The user before an author whom no node has named.
+ * @property {Record<string, any>} [parameters] Those of the author's last attempt.
+ * @property {boolean} [isUnverified] True until the node has said whose those parameters are. The author's pushes wait.
+ */
+
+export class CurrentUser {
+  /** @type {string | undefined} The user of the session and of all positions. */
+  key = undefined;
+  /** @type {Author} The author of new pushes. */
+  author = { since: now() };
+  /** @type {string | undefined} The last user of any tab. A page that loads offline is probably that user's. */
+  #presumed = undefined;
+  #wasRenewed = false;
+  /** @type {Author["parameters"]} Those of the last hello. */
+  #parameters = undefined;
+
+  /**
+   * @param {string | undefined} key The user of the stored session.
+   * @param {string | undefined} presumed
+   */
+  restore(key, presumed) {
+    this.key ??= key;
+    if (!this.#wasRenewed) this.#presumed = presumed;
+  }
+
+  /** @type {(author: Author) => string | undefined} Returns the key with which a push is stored. */
+  keyOf(author) {
+    const { user, isInSession, previousUser = this.key } = author;
+    if (user === undefined && (isInSession || this.#presumed !== undefined)) return this.#presumed;
+    const isUnnamed = user === undefined || author.previousUser !== undefined;
+    return (isUnnamed && author.wasOffline && hasSameParameters(author, this.#parameters ?? {}) ? previousUser : user) ?? NOBODY;
+  }
+
+  /** @type {(user: string | undefined) => Author} Returns the author of a push that was stored with this key. */
+  static authorOfStored(user) {
+    return { user: user ?? NOBODY, isInSession: user === undefined };
+  }
+
+  renew() {
+    const { author } = this;
+    // No node will ever say who that was.
+    if (author.user === undefined && (author.wasOffline || author.isInSession || now() - author.since > ONE_SIGN_IN_MS)) {
+      Object.assign(author, { user: NOBODY, previousUser: this.key });
+    }
+    if (author.user !== undefined) this.author = { since: now() };
+    this.#presumed = undefined;
+    this.#wasRenewed = true;
+  }
+
+  forget() {
+    this.renew();
+    this.key = undefined;
+    this.author.user = NOBODY;
+    this.author = { since: now() };
+  }
+
+  handleOffline() {
+    this.author.wasOffline = true;
+    this.author.user ??= this.#presumed;
+  }
+
+  /** Handles a 401. Nobody else has signed in, so the user before goes on writing. */
+  handleUnauthorized() {
+    const { author } = this;
+    if (author.user !== undefined) return;
+    // What a page sends as it loads is for whoever signs in.
+    author.user = this.#wasRenewed ? NOBODY : this.#presumed;
+    this.author = { user: (author.wasOffline ? undefined : this.#presumed ?? this.key) ?? NOBODY };
+  }
+
+  /**
+   * Returns whether a hello that does not resume the session names the user whom the page expects.
+   * @param {string | undefined} user
+   * @param {boolean} hasCookies False if a guest may be a user whose cookie is missing.
+   * @returns {boolean}
+   */
+  expects(user, hasCookies) {
+    return user === (this.key ?? user) || (!this.author.isInSession && (Boolean(user) || hasCookies));
+  }
+
+  /**
+   * Handles a hello. Returns whether the user has changed, and which authors are that user.
+   * @param {string | undefined} user Missing if the application authenticates nobody, or if the node is an old one.
+   * @param {boolean} resumed
+   * @returns {{ hasChanged: boolean, isCurrentUser: (author: Author) => boolean }}
+   */
+  handleHello(user, resumed) {
+    const hasChanged = !resumed && user !== undefined && this.key !== undefined && this.key !== user;
+    const { parameters } = this.author;
+    const before = this.#parameters;
+    this.#parameters = parameters;
+    this.key = user ?? this.key;
+    this.author.user ??= user;
+    this.author = { user: user ?? (resumed ? this.key : undefined), isInSession: true, parameters };
+    this.#presumed = undefined;
+    // One user before and after an author whom no node has named was probably that author, too.
+    const isCurrentUser = (/** @type {Author} */ author) => {
+      const isKnown = user === undefined || (author.user ?? user) === user || (resumed && author.isInSession);
+      author.isUnverified = !isKnown && !hasSameParameters(author, before) && !hasSameParameters(author, parameters);
+      return isKnown || author.previousUser === user;
+    };
+    return { hasChanged, isCurrentUser };
+  }
+}
+
+/**
+ * Returns false if a stored push is known to be another user's.
+ * @param {string | undefined} authorOfStored
+ * @param {string | undefined} key
+ * @returns {boolean}
+ */
+export function mayBelongTo(authorOfStored, key) {
+  return [key, NOBODY, undefined].includes(authorOfStored);
+}
+
+/** @type {(author: Author, known: Author["parameters"]) => boolean} Returns false if an author had other parameters, such as another token. */
+function hasSameParameters({ parameters }, known) {
+  return JSON.stringify(parameters ?? known) === JSON.stringify(known);
+}
