@@ -8,7 +8,7 @@ import { connect, ConnectionError } from "./exosphere.mjs";
  * @property {import("./exosphere.js").Client<any, any> | null} client
  * @property {string | null} user
  * @property {UserScope["client"]} identifiedClient The last client that has learned its user.
- * @property {number} generation How many user scopes the client has ended before.
+ * @property {number} generation How many user scopes came before this one.
  * @property {boolean} isOver
  * @property {Write[]} waiting The pushes of all hooks that wait for the client or for an effect, oldest first.
  *
@@ -18,7 +18,7 @@ import { connect, ConnectionError } from "./exosphere.mjs";
 /** @type {import("react").Context<{ client: UserScope["client"], scope: UserScope } | undefined>} */
 const Context = createContext(undefined);
 
-/** @type {WeakMap<object, unknown>} For which value of the prop `user` each client has connected. A client may outlast its provider. */
+/** @type {WeakMap<object, unknown>} The value of the prop `user` for which each client has connected. A client may outlast its provider. */
 const USERS = new WeakMap();
 
 const CALLBACKS = ["onMessage", "onGap", "onFleeting", "onError", "onState", "onMove", "onNodes", "onUser", "onQuestion", "onPresence", "onAckSuccess", "onAckFailed", "onEvent", "parameters"];
@@ -124,7 +124,7 @@ export function usePresence(topic) {
   const { scope } = useProvided();
   const [seen, setSeen] = useState(null);
   const { state, push } = useChannel(topic, { keep: 0, onPresence: (presence) => setSeen({ presence, push }) });
-  // `push` stands for the topic and the user.
+  // `push` changes with the topic and the user, so it identifies both.
   return seen?.push === push && !hasEnded(scope) && state !== "refused" && state !== "closed" ? seen.presence : null;
 }
 
@@ -261,7 +261,10 @@ class TopicBinding {
   }
 }
 
-/** @param {UserScope} scope Sends the pushes that wait, up to the first whose hook has no channel. */
+/**
+ * Sends the pushes that wait, up to the first whose hook has no channel.
+ * @param {UserScope} scope
+ */
 function sendWaiting({ waiting }) {
   while (waiting[0]?.binding.channel) {
     const { binding, send, resolve } = waiting.shift();
@@ -269,12 +272,15 @@ function sendWaiting({ waiting }) {
   }
 }
 
-/** @param {UserScope} scope Sends or rejects all pushes that wait, unless the client is yet to come. */
+/**
+ * Sends or rejects all pushes that wait, unless there is no client yet.
+ * @param {UserScope} scope
+ */
 function flush(scope) {
   const { client, isOver, waiting } = scope;
   if (isOver) for (const { reject } of waiting.splice(0)) reject(new ConnectionError("the client of this channel is gone, or is another user now"));
   sendWaiting(scope);
-  // The components of the others are hidden or gone.
+  // The remaining pushes belong to components that are hidden or unmounted.
   while (client !== null && !scope.isOver && waiting.length > 0) waiting[0].binding.subscribe(client, {}).unsubscribe();
 }
 
@@ -351,7 +357,7 @@ class ScopeCounter {
   };
 }
 
-/** @type {(scope: UserScope) => boolean} Also true before the provider has heard of the next user. */
+/** @type {(scope: UserScope) => boolean} Returns true if a scope is over, even before the provider has learned of the next user. */
 function hasEnded({ isOver, identifiedClient, user }) {
   return isOver || (identifiedClient !== null && identifiedClient.user !== user);
 }

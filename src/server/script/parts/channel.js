@@ -28,16 +28,16 @@ const RENEWED_MS = 30_000;
 /**
  * @typedef {import("./listener.js").Listener} Listener
  *
- * @typedef {object} Segment What a channel has read without a hole.
- * @property {string | null} position Where it began. Null until the node has accepted the channel.
+ * @typedef {object} Segment The frames that a channel has read without a gap.
+ * @property {string | null} position The position at which it began. Null until the node has accepted the channel.
  * @property {OriginProgress} last The last message of each origin since.
  * @property {number} count How many frames it has had.
- * @property {any[]} log The latest of them, while a listener may need them.
+ * @property {any[]} log Its latest frames, while a listener may need them.
  * @property {boolean} [isJoined] True if the application has joined the session to the topic, too.
  * @property {boolean} [hasPausedListener] True if a listener has paused.
- * @property {ReadOffset} [from] The place at which it continues another run.
+ * @property {ReadOffset} [from] The offset at which it continues another segment.
  *
- * @typedef {{ segment: Segment | null, count: number, position: string, last: [string, number][] }} ReadOffset
+ * @typedef {{ segment: Segment | null, count: number, position: string, last: [string, number][] }} ReadOffset How far a listener has read.
  *
  * @typedef {{ wanted: any, listeners: Listener[], count: number, at: number }} SubscribeEntry One entry of a request.
  */
@@ -47,16 +47,16 @@ export class Channel {
   #state = "idle";
   /** @type {Set<Listener>} */
   #listeners = new Set();
-  /** @type {Listener[]} Those that `renew` brings back. */
+  /** @type {Listener[]} The ended listeners that `renew` subscribes again. */
   #ended = [];
   /** @type {Segment} */
   #segment = newSegment();
-  /** The session that was asked to join the topic, and the one that has. */
+  /** The session for which joining the topic was requested, and the session that has joined it. */
   #requestedSession = null;
   #joinedSession = null;
-  /** @type {SubscribeEntry[]} The questions whose answers still count. */
+  /** @type {SubscribeEntry[]} The request entries whose outcomes are still awaited. */
   #entries = [];
-  /** What the node has last said: the topic of "@me", why the client may not push, and if the application has joined. */
+  /** The node's last outcome: the topic of "@me", why the client may not push, and whether the application has joined. */
   #lastOutcome = { name: undefined, readonly: undefined, joined: false };
   #renewedAt = -Infinity;
   #timer = undefined;
@@ -64,7 +64,7 @@ export class Channel {
   #channels;
   /** @type {import("../exosphere.js").Presence | null} */
   presence = null;
-  /** @type {{ offset: ReadOffset, causes: import("./inbox.js").Cause[] } | null} Where the page before has stopped. */
+  /** @type {{ offset: ReadOffset, causes: import("./inbox.js").Cause[] } | null} Where the previous page load has stopped. */
   saved = null;
 
   /**
@@ -98,7 +98,7 @@ export class Channel {
     return this.listeners.some(({ phase }) => phase !== "open");
   }
 
-  /** True if a listener waits for the session to join the topic. It would miss what a push leads to. */
+  /** True if a listener waits for the session to join the topic. It would miss the messages that a push causes now. */
   get isJoining() {
     return !this.isMember && this.isDue;
   }
@@ -117,14 +117,14 @@ export class Channel {
     const { offset } = listener;
     clearTimeout(this.#timer);
     this.#state = "joined";
-    // A page that subscribes again has given the refused channel up.
+    // A page that subscribes again no longer wants its refused listeners back.
     if (!listener.options.lasts) this.#ended = this.#ended.filter(({ options }) => options.lasts);
     if (offset !== null && this.#segment.position === null && this.#requestedSession === null) this.#segment = newSegment(offset);
     const missed = offset === null ? null : this.#framesSince(offset);
     listener.offset = null;
     listener.phase = missed === null ? "new" : "behind";
     this.#listeners.add(listener);
-    // Later, because the caller has no channel yet.
+    // The pause defers delivery, because `subscribe` has not returned the channel yet.
     if (offset !== null) listener.enqueue({ pause: true }, ...(missed ?? [{ gap: this.name, from: offset.position, to: this.#segment.position ?? offset.position }]));
     this.#wake();
   }
@@ -142,8 +142,9 @@ export class Channel {
   }
 
   /**
-   * Passes or rejects the pushes whose listeners the node has decided on. A listener would miss what an earlier push leads to.
-   * @param {Error} [why] Why the channel takes no push.
+   * Releases or rejects the pushes whose subscriptions the node has decided. A push that is sent earlier could cause
+   * messages that its listener misses.
+   * @param {Error} [why] The error for all these pushes, if the channel accepts none.
    */
   flush(why = this.#channels.oldNodeError()) {
     const { outbox } = this.#channels;
@@ -178,7 +179,7 @@ export class Channel {
   }
 
   /**
-   * Returns what the node must be asked. Listeners with different histories get different pages.
+   * Returns this channel's entries for the next request. Listeners with different history sizes get different entries.
    * @param {string} session
    * @returns {SubscribeEntry[]}
    */
@@ -201,7 +202,7 @@ export class Channel {
   }
 
   /**
-   * Applies the node's answer to a question. Returns "renew" if the client needs a newer credential, and "wait" if it
+   * Applies the node's outcome for an entry. Returns "renew" if the client needs a newer credential, and "wait" if it
    * should ask again later.
    * @param {SubscribeEntry} entry
    * @param {any} outcome
@@ -221,7 +222,7 @@ export class Channel {
     const isRefused = error !== undefined && !again;
     if (segment.position === null && (isRefused || position !== undefined)) this.#forwardToPath(isRefused || this.#listeners.size === 0);
     if (isRefused) return void this.end(readRefusal(error, outcome));
-    // A decision that is put off may outlast a further credential.
+    // A deferred decision may outlast another credential, so only a success allows the next renewal.
     if (error === undefined) this.#renewedAt = -Infinity;
     if (position === undefined && error !== undefined) {
       this.guardFailures.handleFailure(readRefusal(error, { ...outcome, temporary: true }), entry.at);
@@ -231,7 +232,7 @@ export class Channel {
     if (position === undefined) return undefined;
     const isFirst = this.#joinedSession !== this.#requestedSession;
     this.#joinedSession = this.#requestedSession;
-    // Without a history, nobody knows what a new session has missed. If messages follow a gap, it has come before them.
+    // If the topic keeps no history, the new session may have missed messages. If messages follow a gap, the gap was already reported.
     if (isFirst && wanted.position !== undefined && !kept && (segment.position !== position || position === wanted.position)) this.#reportGap(wanted.position, position);
     segment.position ??= position;
     const held = this.#framesSince({ segment, count: entry.count })?.filter((frame) => this.#matchesTopic(frame));
@@ -249,7 +250,10 @@ export class Channel {
     return undefined;
   }
 
-  /** @param {Error} why Ends all listeners that have begun. The others ask again, as the node may admit them by now. */
+  /**
+   * Ends all listeners that have begun. The others ask again, because the node may admit them by now.
+   * @param {Error} why
+   */
   revoke(why) {
     const fresh = this.listeners.filter(({ phase }) => phase === "new");
     this.end(why, this.listeners.filter((listener) => !fresh.includes(listener)));
@@ -274,7 +278,7 @@ export class Channel {
     for (const listener of ending) if (listener.phase === "ended") listener.end(why);
   }
 
-  /** @param {Error} [why] Why the pushes that wait are rejected. Without it, they are sent. */
+  /** @param {Error} [why] The error with which waiting pushes are rejected. Without it, they are sent. */
   leave(why) {
     clearTimeout(this.#timer);
     this.#state = this.#requestedSession === null ? "idle" : "leaving";
@@ -297,7 +301,7 @@ export class Channel {
     if (this.#state === "joined" && this.#listeners.size === 0) this.leave();
   }
 
-  /** Notes that the node has taken the session out of the topic. */
+  /** Records that the node has removed the session from the topic. */
   handleLeft() {
     this.#requestedSession = this.#joinedSession = null;
     this.#lastOutcome.joined = false;
@@ -323,14 +327,14 @@ export class Channel {
     for (const listener of this.listeners) listener.setState("subscribing");
   }
 
-  /** Lets the listeners that have ended ask again. */
+  /** Subscribes again for the listeners that have ended. */
   resubscribeEnded() {
     const ended = this.#ended.splice(0);
     for (const listener of ended) this.add(listener);
     for (const listener of ended) listener.setState("subscribing");
   }
 
-  /** Forgets all of the user before. */
+  /** Forgets all data of the previous user. */
   reset() {
     for (const listener of [...this.#listeners, ...this.#ended]) listener.reset();
     if (this.name !== null) for (const listener of this.#listeners) listener.phase = "new";
@@ -348,7 +352,10 @@ export class Channel {
     return position === null && this.#requestedSession === null ? [] : [{ name: this.name, session: this.#requestedSession, isMember: this.#joinedSession !== null, position, last, causes }];
   }
 
-  /** @param {any} saved What `save` has returned, in this version or in `784da0be`. */
+  /**
+   * Restores what `save` has returned, in this version or in `784da0be`. Returns the listeners that were added before.
+   * @param {any} saved
+   */
   restore({ session, isMember = true, position, last, causes = [] }) {
     const offset = { segment: null, count: 0, position, last: last.map((/** @type {[string, number]} */ [key, number]) => [`${key.split(" ")[0]} ${this.name}`, number]) };
     this.#requestedSession = session;
@@ -362,7 +369,10 @@ export class Channel {
     return early;
   }
 
-  /** @param {Refusal} refusal Lets the other channels go on. This one keeps asking. */
+  /**
+   * Rejects the pushes that wait for this channel, so that other channels can send. This channel keeps retrying.
+   * @param {Refusal} refusal
+   */
   #handleStall(refusal) {
     this.#channels.outbox.rejectWaiting(this.name, refusal);
     for (const listener of this.listeners) {
@@ -370,7 +380,7 @@ export class Channel {
     }
   }
 
-  /** @type {(listener: Listener) => boolean} Takes a listener out, and notes where it stops. */
+  /** @type {(listener: Listener) => boolean} Removes a listener, and records its offset. Returns false if it was not in the channel. */
   #tryDetach(listener) {
     if (!this.#listeners.delete(listener)) return false;
     if (listener.phase !== "new") listener.offset = this.#offset();
@@ -388,7 +398,10 @@ export class Channel {
     return { segment, count: segment.count, position: segment.position, last: segment.last.entries() };
   }
 
-  /** @type {(offset: Pick<ReadOffset, "segment" | "count">) => any[] | null} Returns the frames behind a place, if all are kept. */
+  /**
+   * Returns the frames after an offset, or null if some are no longer kept.
+   * @type {(offset: Pick<ReadOffset, "segment" | "count">) => any[] | null}
+   */
   #framesSince({ segment, count }) {
     const { from, log, count: end } = this.#segment;
     const isContinued = from !== undefined && from.segment === segment && from.count <= count;
@@ -396,7 +409,10 @@ export class Channel {
     return missed <= log.length ? log.slice(log.length - missed) : null;
   }
 
-  /** @param {boolean} isOver Gives the path what has come before the node's first answer and is not the channel's. */
+  /**
+   * Gives the client's own path the frames that came before the node's first outcome, and do not belong to this channel.
+   * @param {boolean} isOver
+   */
   #forwardToPath(isOver) {
     const { own } = this.#channels;
     const isForPath = (/** @type {any} */ frame) => (isOver && this.#lastOutcome.joined) || !this.#matchesTopic(frame);
@@ -420,7 +436,7 @@ export class Channel {
   /** @param {number} ms */
   #leaveIn(ms) {
     this.#timer = setTimeout(() => {
-      // The page has given up what it continued. Only a channel that nobody has asked for yet keeps its place.
+      // Drop the saved offset, unless the page has not subscribed to this channel yet.
       if (this.#state !== "dormant") this.saved = null;
       this.leave();
       this.#channels.sync();

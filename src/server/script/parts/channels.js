@@ -1,4 +1,4 @@
-// The channels of a client. `proto/wire/channels.rs` describes what is said.
+// The channels of a client. `proto/wire/channels.rs` describes the requests and their outcomes.
 
 import { Channel } from "./channel.js";
 import { AdaptiveTimeout, bytesOf, fromUtf8, now, parseOrText, readMessage, sleep, toUtf8, withTimeout } from "./common.js";
@@ -9,23 +9,23 @@ import { Listener } from "./listener.js";
 import { INTERNAL, refusal } from "./outbox.js";
 
 const MAGIC = [255, ...toUtf8("exosphere\0")];
-// What a push in an envelope contains as text, and how the keys of a node's news begin.
+// The text by which a push in an envelope is recognized, and the prefix of the keys of a node's notices.
 export const ENVELOPE = '"binary":"/2V4b3NwaGVyZQ';
 export const NOTICE_PREFIX = "ask:0000000000000000.";
 export const NO_CHANNELS = "the node is of an earlier version, which has no channels";
 
-// The first limit of a request, and the longest pause before the next one.
+// The initial timeout of a request, and the longest backoff before the next one.
 const REQUEST_TIMEOUT_MS = 30_000;
 const LONGEST_RETRY_MS = 5000;
-// How many channels are remembered, and to how many one request subscribes.
+// How many channels are remembered, and how many one request subscribes to.
 const CHANNELS_LIMIT = 256;
 const REQUEST_CHANNELS = 32;
 // With more channels than this, none outlasts its last listener.
 const LINGERING_LIMIT = 100;
-// How long a request may be on its way to the peers of a healthy node.
+// How long a healthy node may take to replicate a request to its peers.
 const REPLICATION_MS = 1000;
 
-/** One request at a time tells the node what has changed, so none overtakes another. */
+/** Keeps the node's subscriptions in sync with the listeners. Only one request is in flight, so requests cannot be reordered. */
 export class Channels {
   /** @type {Map<string, Channel>} */
   #all = new Map();
@@ -51,7 +51,7 @@ export class Channels {
     this.path.phase = "open";
   }
 
-  /** Counts the client's connections. */
+  /** A number that grows with each connection of the client. */
   get connectionId() {
     return this.#postman.connectionId;
   }
@@ -63,7 +63,8 @@ export class Channels {
   }
 
   /**
-   * The hooks also pass the options `lasts` and `after`: their channels can be paused, and go on at a bookmark.
+   * Adds a listener to a channel.
+   * The hooks also pass the options `lasts` and `after`: their channels can be paused, and resume at a bookmark.
    * A shared state passes `isRaw`: it reads and writes JSON itself. It also passes `onStall`, and both pass `onEvent`.
    * @param {string} name
    * @param {import("../exosphere.js").ChannelOptions<any>} options
@@ -121,12 +122,15 @@ export class Channels {
     return this.#all.get(name)?.isJoining ?? false;
   }
 
-  /** @returns {Promise<unknown>} Asks the node for nothing, to see whether it answers. */
+  /**
+   * Sends an empty request, to test whether the node answers.
+   * @returns {Promise<unknown>}
+   */
   test() {
     return this.#postman.questions.ask(encodeEnvelope('r{"subscribe":[],"unsubscribe":[]}'), REQUEST_TIMEOUT_MS, { shown: INTERNAL, overtakes: true });
   }
 
-  /** Tells the node what has changed, soon. */
+  /** Schedules a request that sends the changed subscriptions to the node. */
   sync() {
     if (this.#isBusy) return;
     this.#isBusy = true;
@@ -135,7 +139,10 @@ export class Channels {
     queueMicrotask(() => this.#syncNow());
   }
 
-  /** @param {any[]} outcomes What the node says without being asked. */
+  /**
+   * Handles the outcomes that the node sends unasked.
+   * @param {any[]} outcomes
+   */
   handleNotices(outcomes) {
     for (const outcome of outcomes) {
       const { topic, error, refused, failed, renew } = outcome;
@@ -162,13 +169,16 @@ export class Channels {
     for (const channel of [...this.#all.values()]) channel.handleNewSession();
   }
 
-  /** @param {string} key Notes that other nodes have a request. */
+  /**
+   * Records that other nodes have replicated the request with this key.
+   * @param {string} key
+   */
   handleReplicated(key) {
     if (this.#unreplicated?.key === key) this.#unreplicated = null;
   }
 
   /**
-   * Handles a session that goes on at another node. That may lack what only the last one had.
+   * Handles a session that continues at another node, which may lack requests that the last node had not replicated.
    * @param {Record<string, boolean> | undefined} subscribed The topics of the channels that the node knows of, each with
    * whether the application has joined it too. A node of an earlier version does not say.
    * @param {boolean} wasLost
@@ -182,13 +192,13 @@ export class Channels {
     this.#postman.questions.fail(new ConnectionError("the node has changed"), ({ isStored }, key) => isStored && key === unreplicated.key);
   }
 
-  /** Lets the channels that have ended ask again. */
+  /** Subscribes again for the listeners that have ended. */
   resubscribeEnded() {
     this.#closed = null;
     for (const channel of [...this.#all.values()]) channel.resubscribeEnded();
   }
 
-  /** Forgets all of the user before. */
+  /** Forgets all data of the previous user. */
   reset() {
     for (const channel of [this.own, ...this.#all.values()]) channel.reset();
   }
@@ -253,14 +263,14 @@ export class Channels {
   /** @type {(channel: Channel, listener: Listener) => void} */
   #add(channel, listener) {
     const { saved } = channel;
-    // A history takes the place of what an earlier page load has missed.
+    // A listener that asks for history does not resume where an earlier page load has stopped.
     if (saved !== null && listener.history === 0 && listener.start === null) {
       listener.continueAt({ offset: saved.offset, duplicates: new DuplicateFilter(saved.offset.last, saved.causes), start: null, queue: [] });
     }
     channel.add(listener);
   }
 
-  /** @type {(name: string) => Channel} */
+  /** @type {(name: string) => Channel} Returns a channel, and creates it if needed. */
   #channelNamed(name) {
     if (!this.#all.has(name)) {
       if (this.#all.size >= CHANNELS_LIMIT) this.#all.delete([...this.#all.values()].find(({ isIdle }) => isIdle)?.name);
@@ -269,6 +279,7 @@ export class Channels {
     return this.#all.get(name);
   }
 
+  /** Sends one request with the due subscriptions and unsubscriptions, and applies its outcomes. */
   async #syncNow() {
     const postman = this.#postman;
     const all = [...this.#all.values()];
@@ -314,13 +325,13 @@ export class Channels {
   /** @type {(channel: Channel, listener: Listener, options?: { limit?: number, before?: string }) => Promise<any>} */
   async #readOlder(channel, listener, { limit = 50, before = undefined } = {}) {
     checkLimit(limit, 1);
-    // Its own `onMessage` may ask, and its history waits for that.
+    // The listener's own `onMessage` may call this, and `ready` waits for that callback. So wait only if there is no start yet.
     if (listener.start === null || listener.phase === "ended") await this.#untilReady(listener);
     const read = async (/** @type {string} */ end) => {
       for (let wait = 100; ; wait *= 2) {
         const [outcome] = await this.#sendRequest({ subscribe: [{ topic: channel.name, history: limit, before: end }] }).catch((why) => {
           if (why instanceof TimeoutError || why instanceof Refusal || this.#closed !== null || this.#postman.lacksChannels) throw why;
-          // The session or the credential is another one. The listener notices if the user is, too.
+          // The session or the credential has changed. The listener notices if the user has changed too.
           return /** @type {any[]} */ ([{ error: why.message, again: true }]);
         });
         const { error, again, renew, refused, history, code } = outcome;
@@ -344,7 +355,7 @@ export class Channels {
     return page;
   }
 
-  /** @type {(listener: Listener) => Promise<void>} */
+  /** @type {(listener: Listener) => Promise<void>} Waits until a listener is subscribed. The timeout is extended during a long transfer. */
   #untilReady(listener) {
     const { ms } = this.#timeout;
     return withTimeout(listener.ready, ms, listener.name).catch((error) => {
@@ -370,7 +381,10 @@ export class Channels {
   }
 }
 
-/** @type {(all: Channel[]) => Channel[]} A failing guard may take seconds, so it shares no request with a channel that may succeed. */
+/**
+ * Returns the channels of the next request. A failing guard may take seconds, so it shares no request with a channel that may succeed.
+ * @type {(all: Channel[]) => Channel[]}
+ */
 function nextToJoin(all) {
   const due = all.filter(({ isDue }) => isDue);
   return due.every(({ guardFailures }) => guardFailures.isDeferred) ? due : due.filter(({ guardFailures }) => !guardFailures.isFailing);

@@ -4,17 +4,17 @@ import { TimeoutError } from "./errors.js";
 
 // The longest frame that a node accepts, in bytes.
 const FRAME_LIMIT_BYTES = 1 << 20;
-// How much longer anything may take for each character that it carries. So a line of 4 KB a second is fast enough.
+// How much longer a timeout is for each character that is sent. So a network of 4 KB a second is fast enough.
 export const MS_PER_CHARACTER = 0.25;
-// How much a limit grows when it is first hit, how much at most, and how long that lasts.
+// How much a timeout grows when it first expires, how much at most, and how long the extension lasts.
 const FIRST_EXTRA_MS = 15_000;
 const LONGEST_EXTRA_MS = 480_000;
 const GROWN_FOR_MS = 600_000;
-// A transfer that lasts longer than this holds up what is behind it. The line counts as busy for a while after its last piece.
+// A transfer that lasts longer than this delays what is behind it. The connection counts as busy for a while after its last piece.
 const BACKLOG_MS = 500;
 const BUSY_MS = 5000;
 
-/** A time limit that grows each time that it is hit, so that what is only slow succeeds in the end. */
+/** A timeout that grows each time that it expires, so that an operation that is only slow succeeds in the end. */
 export class AdaptiveTimeout {
   #ms;
   #extra = 0;
@@ -35,15 +35,15 @@ export class AdaptiveTimeout {
     this.#until = now() + GROWN_FOR_MS + this.#extra;
   }
 
-  /** Notes that the limit was not hit because of a slow line. */
+  /** Removes the extension, because the network has turned out not to be slow. */
   reset() {
     this.#extra = 0;
   }
 }
 
 /**
- * Notices that the line is busy with a long frame, or with a backlog of messages. What waits behind those is not late.
- * Lively topics on a fast line do not count, because a mark follows their messages soon.
+ * Detects that the connection is busy with a long frame, or with a backlog of messages. What waits behind those is not late.
+ * Busy topics on a fast network do not count, because a mark follows their messages soon.
  */
 export class TransferProgress {
   /** When a long transfer has last advanced. */
@@ -97,7 +97,7 @@ export function readMessage({ message, binary }) {
   return binary === undefined ? message : fromBase64(binary);
 }
 
-/** @type {(text: string) => Uint8Array} Jest's jsdom has no `TextEncoder`. */
+/** @type {(text: string) => Uint8Array} Encodes text as UTF-8, also in Jest's jsdom, which has no `TextEncoder`. */
 export function toUtf8(text) {
   if (typeof TextEncoder !== "undefined") return new TextEncoder().encode(text);
   const letters = encodeURIComponent(text).replace(/%(..)/g, (_, digits) => String.fromCharCode(parseInt(digits, 16)));
@@ -120,7 +120,7 @@ function fromBase64(text) {
   return Uint8Array.from(atob(text), (letter) => letter.charCodeAt(0));
 }
 
-/** 64 random bits that identify one load of a page. */
+/** Returns 64 random bits as hex, such as the run id that prefixes push keys. */
 export function randomId() {
   // They are no secret, so a runtime without `crypto` will do.
   const empty = new Uint8Array(8);
@@ -159,7 +159,7 @@ export function now() {
   return performance.now();
 }
 
-/** @type {(text: any) => any} Returns what a text says as JSON, or else the text itself. */
+/** @type {(text: any) => any} Parses a text as JSON. Returns the text itself if it is not JSON. */
 export function parseOrText(text) {
   try {
     return typeof text === "string" ? JSON.parse(text) : text;

@@ -1,21 +1,21 @@
-// Whose is what a client keeps. Only the node's hello says who the client is, and `renew` is when that may change.
+// Tracks which user a client's session and pushes belong to. Only a node's hello names the user, who may change at `renew`.
 
 import { now } from "./common.js";
 
-// The key of no user.
+// A key that matches no user.
 const NOBODY = "?";
 // Calls of `renew` within this time mean one sign-in, unless a connection has failed in between.
 const ONE_SIGN_IN_MS = 3000;
 
 /**
- * @typedef {object} Author Whoever uses the page from one call of `renew` to the next. Each push names its author.
- * @property {string} [user] The author's key. Without one, the author is whom the next hello names.
+ * @typedef {object} Author The person who uses the page from one call of `renew` to the next. Each push has an author.
+ * @property {string} [user] The author's user key. If it is missing, the next hello supplies it.
  * @property {boolean} [isInSession] True if the author has the current session.
  * @property {boolean} [wasOffline] True if no node could be reached before one named the author.
- * @property {number} [since]
- * @property {string} [previousUser] The user before an author whom no node has named.
- * @property {Record<string, any>} [parameters] Those of the author's last attempt.
- * @property {boolean} [isUnverified] True until the node has said whose those parameters are. The author's pushes wait.
+ * @property {number} [since] When the author began to use the page.
+ * @property {string} [previousUser] The user before this author, if no node has ever named the author.
+ * @property {Record<string, any>} [parameters] The parameters of the author's last attempt.
+ * @property {boolean} [isUnverified] True until the node has confirmed that those parameters are the session's user's. The author's pushes wait.
  */
 
 export class CurrentUser {
@@ -23,10 +23,10 @@ export class CurrentUser {
   key = undefined;
   /** @type {Author} The author of new pushes. */
   author = { since: now() };
-  /** @type {string | undefined} The last user of any tab. A page that loads offline is probably that user's. */
+  /** @type {string | undefined} The last user of any tab. A page that loads offline probably has the same user. */
   #presumed = undefined;
   #wasRenewed = false;
-  /** @type {Author["parameters"]} Those of the last hello. */
+  /** @type {Author["parameters"]} The parameters of the connection that got the last hello. */
   #parameters = undefined;
 
   /**
@@ -51,9 +51,10 @@ export class CurrentUser {
     return { user: user ?? NOBODY, isInSession: user === undefined };
   }
 
+  /** Begins a new author, because the user may have changed. */
   renew() {
     const { author } = this;
-    // No node will ever say who that was.
+    // No node will ever name the previous author.
     if (author.user === undefined && (author.wasOffline || author.isInSession || now() - author.since > ONE_SIGN_IN_MS)) {
       Object.assign(author, { user: NOBODY, previousUser: this.key });
     }
@@ -74,11 +75,11 @@ export class CurrentUser {
     this.author.user ??= this.#presumed;
   }
 
-  /** Handles a 401. Nobody else has signed in, so the user before goes on writing. */
+  /** Handles a 401. No other user has signed in, so new pushes still belong to the previous one. */
   handleUnauthorized() {
     const { author } = this;
     if (author.user !== undefined) return;
-    // What a page sends as it loads is for whoever signs in.
+    // The pushes that a page makes while it loads belong to the user who signs in next.
     author.user = this.#wasRenewed ? NOBODY : this.#presumed;
     this.author = { user: (author.wasOffline ? undefined : this.#presumed ?? this.key) ?? NOBODY };
   }
@@ -108,7 +109,7 @@ export class CurrentUser {
     this.author.user ??= user;
     this.author = { user: user ?? (resumed ? this.key : undefined), isInSession: true, parameters };
     this.#presumed = undefined;
-    // One user before and after an author whom no node has named was probably that author, too.
+    // If the same user comes before and after an author whom no node has named, that author was probably this user.
     const isCurrentUser = (/** @type {Author} */ author) => {
       const isKnown = user === undefined || (author.user ?? user) === user || (resumed && author.isInSession);
       author.isUnverified = !isKnown && !hasSameParameters(author, before) && !hasSameParameters(author, parameters);

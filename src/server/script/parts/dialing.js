@@ -8,30 +8,32 @@ const FIRST_DELAY_MS = 100;
 const LONGEST_DELAY_MS = 4000;
 
 /**
- * A round tries each URL by the best transport, then by the next one, and so on. It begins with the favorite: the node
+ * A round tries each URL with the best transport, then with the next one, and so on. It begins with the preferred URL: the node
  * of the last connection, the target of a drain, or the winner of a `ProbeRace`. Then come the application's URLs.
  *
- * Other learned nodes get one attempt in the first round, while their addresses are fresh, unless their probes are silent.
- * Later they must win a race.
+ * Other learned nodes get one attempt in the first round, while their addresses are fresh, unless their probes time out.
+ * In later rounds, a learned node is tried only if it wins a probe race.
  */
 export class Dialer {
   nodes;
   fallback;
   /** The URL of the current attempt or connection. */
   url;
-  /** @type {{ url: string, transport: import("../exosphere.js").Transport } | null} The last connection. */
+  /** @type {{ url: string, transport: import("../exosphere.js").Transport } | null} The URL and transport of the last connection. */
   last = null;
   /** True if a whole round has failed, and the next one has not begun. */
   hasTriedAll = false;
-  /** @type {string | null} */
+  /** @type {string | null} The URL to try first. */
   #preferred = null;
-  /** The URLs that this transport has failed for, and whether an answer has said that no transport would help. */
+  /** The URLs for which the current transport has failed in this round. */
   #tried = new Set();
+  /** True if an answer has shown that no other transport would help. */
   #skipsOtherTransports = false;
   /** @type {Set<string>} The URLs whose probes have had no answer since the last connection. */
   #unresponsive = new Set();
+  /** True while the learned URLs get attempts without winning a probe race. */
   #triesLearned = true;
-  /** True if the last attempt has failed for the client's credential. Other nodes do not help against that. */
+  /** True if the last attempt has failed because of the client's credential. Other nodes would reject it too. */
   #isCredentialRejected = false;
   #failedRounds = 0;
   /** How many connections in a row were short. */
@@ -48,25 +50,25 @@ export class Dialer {
     this.url = urls[0];
   }
 
-  /** True if a node has named the URL, and the client's credential may not reach it. Then its refusal says nothing. */
+  /** True if the URL is a learned one that the client's credential may not reach. A refusal from it is then not final. */
   get isUnverified() {
     return !this.nodes.isOwn(this.url) && this.url !== this.last?.url;
   }
 
-  /** True for a further node on the machine of the page's own node. */
+  /** True if the URL is another node on the same loopback host as the page's own node. */
   get isLocalPeer() {
     const { nodes, url } = this;
     return !nodes.isOwn(url) && isLoopback(url) && nodes.sharesCookies(url) && !nodes.own.some(isCrossOrigin);
   }
 
-  /** Notes that a node has accepted the client. */
+  /** Records that a node has accepted the client. */
   handleConnected() {
     this.last = { url: this.url, transport: this.fallback.transport };
     this.#resetRounds(this.url);
   }
 
   /**
-   * Handles an attempt that has failed. Returns the delay before the next one.
+   * Handles a failed attempt, and chooses the next URL and transport. Returns the delay before the next attempt.
    * @param {import("./transports.js").ConnectionLoss} loss
    * @returns {number}
    */
@@ -91,7 +93,7 @@ export class Dialer {
   }
 
   /**
-   * Handles the end of a connection. Returns the delay before the next attempt.
+   * Handles the end of an open connection, and chooses the next URL. Returns the delay before the next attempt.
    * @param {import("./transports.js").ConnectionLoss} loss
    * @param {number} lastedMs
    * @returns {number}
@@ -109,7 +111,10 @@ export class Dialer {
     return this.chooseNext(isBroken ? Math.min(1000, backoffMs) : backoffMs);
   }
 
-  /** @param {string} url Notes that a probe has timed out. One that fails otherwise may only lack a credential. */
+  /**
+   * Skips a learned URL whose probe has timed out. A probe that fails in another way may only lack a credential.
+   * @param {string} url
+   */
   handleProbeTimeout(url) {
     this.#unresponsive.add(url);
   }
@@ -117,7 +122,7 @@ export class Dialer {
   /**
    * Makes the winner of a race the next URL.
    * @param {string} url
-   * @param {boolean} blamesTransport
+   * @param {boolean} blamesTransport True if the current transport seems to be blocked, so that the next one is used.
    */
   switchTo(url, blamesTransport) {
     if (url !== this.url) this.nodes.putLast(this.url);
@@ -127,7 +132,7 @@ export class Dialer {
   }
 
   /**
-   * Begins with the best transport again, because the network or the credential is another one.
+   * Starts over with the best transport, because the network or the credential has changed.
    * @param {string | null} preferred
    */
   reset(preferred) {
@@ -137,7 +142,7 @@ export class Dialer {
   }
 
   /**
-   * Chooses the next URL. Returns how long to wait for about `ms`, and until that URL may be tried.
+   * Chooses the URL that may be tried soonest. Returns `ms` with jitter, plus that URL's `Retry-After`.
    * @param {number} ms
    * @returns {number}
    */
@@ -149,14 +154,14 @@ export class Dialer {
     return nodes.retryAfterOf(this.url) * (1 + Math.random() / 10) + Math.min(LONGEST_DELAY_MS, ms) * (0.5 + Math.random() / 2);
   }
 
-  /** @type {(waitMs?: number, status?: number) => void} Leaves the current URL alone for so long. A rate limit is no reason to roam. */
+  /** @type {(waitMs?: number, status?: number) => void} Blocks the current URL for `waitMs`. A rate limit (429) blocks the learned URLs too. */
   applyRetryAfter(waitMs, status) {
     const isLimited = status === 429 && !this.isUnverified;
     this.nodes.setRetryAfter([this.url, ...(isLimited ? this.nodes.learned : [])], waitMs);
   }
 
   /**
-   * Returns the URLs to probe. Between two rounds, the application's need none: each round tries them.
+   * Returns the URLs to probe. Between two rounds, the application's URLs are left out, because each round tries them.
    * @param {boolean} isDialing
    * @returns {string[]}
    */
@@ -166,7 +171,7 @@ export class Dialer {
     return [...new Set(urls)].filter((url) => nodes.retryAfterOf(url) === 0);
   }
 
-  /** The URLs that are left for this transport, in their order. */
+  /** The URLs that the current transport has yet to try, in order. */
   get #candidates() {
     const { nodes } = this;
     const triesLearned = this.#triesLearned && this.fallback.transport === this.last?.transport;

@@ -3,7 +3,7 @@
 // How many causes of one outage are remembered. Beyond that, they are reported again.
 const REPORTED_LIMIT = 64;
 
-/** How much a failure says about an outage. */
+/** How informative each kind of failure is about an outage. The highest rank is shown. */
 export const RANK = { lost: 0, unreachable: 1, learnedNodeRefuses: 2, refused: 3, singleUseCredential: 4 };
 
 /** The node, a guard or a handler has refused something, or the handler has failed. */
@@ -49,15 +49,15 @@ export class ConnectionError extends Error {
   }
 }
 
-/** Why a client is not connected. Reports each cause once: the client keeps trying, because the cause may pass. */
+/** Tracks why a client is not connected. Reports each cause once: the client keeps trying, because the cause may pass. */
 export class Outage {
   /** @type {Error | null} */
   error = null;
   /** How many rounds of attempts have failed. */
   #rounds = 0;
-  /** How much `error` says. */
+  /** The `RANK` of `error`. */
   #rank = -1;
-  /** @type {{ error: Error, rank: number } | null} The failure of this round that says the most. */
+  /** @type {{ error: Error, rank: number } | null} The failure of this round with the highest rank. */
   #best = null;
   /** @type {Error | null} Why a learned node has failed. It is reported after `error`. */
   learnedNodeError = null;
@@ -69,14 +69,20 @@ export class Outage {
     this.#fail = fail;
   }
 
-  /** @type {(error: Error, rank: number) => void} A failure that says less than `error` replaces it only at the end of its round. */
+  /**
+   * Records a failure. One with a lower rank than `error` replaces it only at the end of its round.
+   * @type {(error: Error, rank: number) => void}
+   */
   record(error, rank) {
     if (rank <= (this.#best?.rank ?? -1)) return;
     this.#best = { error, rank };
     if (rank >= this.#rank) this.#showBest();
   }
 
-  /** @param {number} quietRounds How many rounds may fail before that is reported. */
+  /**
+   * Ends a round of attempts. Reports the outage once more than `quietRounds` have failed.
+   * @param {number} quietRounds
+   */
   endRound(quietRounds) {
     if (this.#best !== null) this.#showBest();
     this.#best = null;

@@ -6,7 +6,7 @@ import { parseOrText } from "./common.js";
  * @typedef {object} NamedEvent
  * @property {string} name
  * @property {any} data
- * @property {number} [version] That of the shared state, if the event is a change.
+ * @property {number} [version] The version of the shared state, if the event is a change.
  *
  * @typedef {(error: any) => undefined} ErrorReporter Reports what a callback has thrown.
  */
@@ -17,7 +17,7 @@ export class EventListeners {
   #all = new Set();
   #options;
 
-  /** @param {{ onEvent?: (event: NamedEvent, info: object) => unknown }} options Hooks and shared states hear all names by `onEvent`. */
+  /** @param {{ onEvent?: (event: NamedEvent, info: object) => unknown }} options Hooks and shared states receive all events through `onEvent`. */
   constructor(options) {
     this.#options = options;
   }
@@ -40,7 +40,10 @@ export class EventListeners {
     this.#options = {};
   }
 
-  /** @type {(event: NamedEvent, info: object, fail: ErrorReporter) => Promise<unknown> | undefined} Returns a promise if a listener does. */
+  /**
+   * Calls the listeners of an event. Returns a promise if a listener does.
+   * @type {(event: NamedEvent, info: object, fail: ErrorReporter) => Promise<unknown> | undefined}
+   */
   emit(event, info, fail) {
     const { name, data, version } = event;
     const fullInfo = version === undefined ? info : { ...info, version };

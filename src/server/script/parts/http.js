@@ -23,7 +23,7 @@ const CODE_OF = { 400: 1002, 403: 4403, 410: 1000, 503: 1001 };
  * @typedef {(query: object) => Promise<HttpResult>} SessionGet Makes a GET in the client's session.
  */
 
-/** @type {(url: string, options: RequestOptions) => Promise<HttpResult>} Never rejects. */
+/** @type {(url: string, options: RequestOptions) => Promise<HttpResult>} Makes an HTTP request. Never rejects: the result describes a failure. */
 export async function request(url, { timeout, onPiece, onHeaders, signal, ...init }) {
   const controller = new AbortController();
   const abort = () => controller.abort();
@@ -57,18 +57,24 @@ export async function request(url, { timeout, onPiece, onHeaders, signal, ...ini
   }
 }
 
-/** @type {(url: string, credentials: RequestCredentials | undefined) => void} Posts nothing, also from a page that the user leaves. */
+/**
+ * Sends an empty POST that completes even if the user leaves the page.
+ * @type {(url: string, credentials: RequestCredentials | undefined) => void}
+ */
 export function sendCloseBeacon(url, credentials) {
   // Not all browsers complete a `fetch` of such a page.
   if (!globalThis.navigator?.sendBeacon?.(url)) request(url, { method: "POST", keepalive: true, credentials });
 }
 
-/** @type {(url: string) => string} A browser does not tell a page which of the two it is. */
+/** @type {(url: string) => string} Returns the message for a network error. A browser does not reveal whether the cause was CORS. */
 export function unreachable(url) {
   return `${partsOf(url).host} cannot be reached${isCrossOrigin(url) ? ", or does not allow the page's origin (see Builder::allow_origin)" : ""}`;
 }
 
-/** @type {(code: number | undefined, reason: string | undefined) => import("./transports.js").ConnectionLoss} */
+/**
+ * Returns the loss that a close code and its reason stand for.
+ * @type {(code: number | undefined, reason: string | undefined) => import("./transports.js").ConnectionLoss}
+ */
 export function closedWith(code, reason) {
   return { code, reason, why: reason || `closed with ${code}`, origin: code === 1001 ? /^go to (.*)/.exec(reason)?.[1] : undefined };
 }
@@ -109,7 +115,10 @@ async function fetchWithinOrigin(url, init) {
   return (next.ok && !isWebPage(next)) || next.headers.has("X-Atmosphere-error") ? next : response;
 }
 
-/** @type {(url: string, response: Response, init: RequestInit) => Promise<HttpResult>} */
+/**
+ * Describes a failed response, and what it means for the connection.
+ * @type {(url: string, response: Response, init: RequestInit) => Promise<HttpResult>}
+ */
 async function failureOf(url, response, { method, credentials }) {
   const { host, path } = partsOf(url);
   const { status, headers } = response;

@@ -49,7 +49,7 @@ export class Inbox {
     if (!this.#isBusy) this.#deliverQueued();
   }
 
-  /** Hands nothing more to the application until it is known who the user is. */
+  /** Stops delivery to the application until the user is known. */
   pause() {
     this.isPaused = true;
   }
@@ -94,7 +94,7 @@ export class OriginProgress {
     for (const [name, number] of entries) this.#progress.set(name, number);
   }
 
-  /** Records a message. Returns whether it is newer than the last one of its topic and origin. */
+  /** Records a message. Returns false if it is not newer than the last one of its topic and origin. */
   tryAdvance(frame) {
     const { name, number } = splitId(frame);
     if (number <= (this.#progress.get(name) ?? -1)) return false;
@@ -135,7 +135,10 @@ export class DuplicateFilter {
     return this.isFirst(frame) && this.#isLatest(frame);
   }
 
-  /** @param {string} topic After a gap, the nodes may have lost the latest value, and give lower keys to newer ones. */
+  /**
+   * Forgets a topic's latest value. After a gap, the nodes may have lost it, and give lower sort keys to newer ones.
+   * @param {string} topic
+   */
   forgetValue(topic) {
     this.#values.delete(topic);
   }
@@ -151,7 +154,7 @@ export class DuplicateFilter {
     return this.isFirst(frame);
   }
 
-  /** @type {(ids: string[], topic: string) => void} Takes all before these messages for duplicates. */
+  /** @type {(ids: string[], topic: string) => void} Treats all messages before these ids as duplicates. */
   skipTo(ids, topic) {
     for (const id of ids) this.#progress.tryAdvance({ id: id.replace(/\d+$/, (next) => String(Number(next) - 1)), topic });
   }
@@ -172,7 +175,7 @@ export class DuplicateFilter {
     return first[1] === id || Math.abs(later) >= DUPLICATE_WINDOW_MS;
   }
 
-  /** The latest causes. */
+  /** Returns the latest causes, to be saved for the next page load. */
   causes() {
     return [...this.#causes.values()].slice(-CAUSES_KEPT);
   }

@@ -1,4 +1,4 @@
-// One reader of a channel: a call of `subscribe`, or the client's own callbacks. What it gets depends on no other.
+// One reader of a channel: a call of `subscribe`, or the client's own callbacks. Listeners do not affect each other's messages.
 //
 //           the node agrees          a new session, or `renew`
 //   new ---------------------> open <=========================> behind
@@ -24,14 +24,14 @@ import { DuplicateFilter } from "./inbox.js";
 export class Listener {
   /** @type {"new" | "behind" | "open" | "ended" | "gone"} */
   phase = "new";
-  /** @type {import("../exosphere.js").ChannelState} What the application was last told. */
+  /** @type {import("../exosphere.js").ChannelState} The state that was last reported to the application. */
   state = "subscribing";
-  /** @type {Error | undefined} Why it has last ended. */
+  /** @type {Error | undefined} The error with which the listener last ended. */
   why = undefined;
-  /** @type {import("./channel.js").ReadOffset | null} Where it has stopped, while it is not in its channel. */
+  /** @type {import("./channel.js").ReadOffset | null} Where the listener has stopped, while it is not in its channel. */
   offset = null;
   duplicates = new DuplicateFilter();
-  /** @type {string | null} Where its next older page ends. */
+  /** @type {string | null} The position at which the next older page of history ends. */
   start = null;
   /** @type {import("../exosphere.js").Presence | null} */
   presence = null;
@@ -40,7 +40,7 @@ export class Listener {
   /** @type {Promise<unknown>} The last call of `history`. */
   paging = Promise.resolve();
   #settle = { resolve: () => {}, reject: (/** @type {Error} */ _why) => {} };
-  /** @type {any[]} What waits for a promise of `onMessage`, or of an event's listener. */
+  /** @type {any[]} The items that wait for a promise of `onMessage`, or of an event's listener. */
   #queue = [];
   /** @type {Promise<unknown> | undefined} */
   #busy = undefined;
@@ -50,7 +50,7 @@ export class Listener {
 
   /**
    * @param {import("./postman.js").Postman} postman
-   * @param {string | null} name That of its channel, or null for the client's own path.
+   * @param {string | null} name The channel's name, or null for the client's own path.
    * @param {any} options
    */
   constructor(postman, name, options) {
@@ -74,7 +74,7 @@ export class Listener {
     return { offset: this.offset, duplicates: this.duplicates, start: this.start, queue: this.#queue };
   }
 
-  /** Forgets all that it has had, because the client has another user. */
+  /** Forgets all that the listener has received, because the client has another user. */
   reset() {
     this.continueAt({ offset: null, duplicates: new DuplicateFilter(), start: null, queue: [] });
     this.presence = null;
@@ -90,17 +90,20 @@ export class Listener {
   begin(page, position, held) {
     const older = this.history > 0 ? page.messages.map((/** @type {any} */ frame) => ({ ...frame, history: true })) : [];
     this.start ??= this.history > 0 ? page.start : position;
-    // A gap before the end of a page is none for this listener.
+    // The page covers a gap before its end, so this listener does not report that gap.
     this.#queue.push(...older, { next: page?.next ?? [] }, ...held.filter(({ gap }) => gap === undefined || page === undefined));
   }
 
-  /** Handles the node's consent. The listener is subscribed once it has been given all that waits. */
+  /** Handles the node's acceptance. The listener counts as subscribed once its queue is delivered. */
   open() {
     this.phase = "open";
     this.enqueue({ isReady: true });
   }
 
-  /** @type {(...frames: any[]) => Promise<unknown> | undefined} Returns a promise if the application is not done yet. */
+  /**
+   * Queues and delivers frames. Returns a promise if the application is not done yet.
+   * @type {(...frames: any[]) => Promise<unknown> | undefined}
+   */
   enqueue(...frames) {
     this.#queue.push(...frames);
     return (this.#busy ??= this.#deliverQueued());
@@ -138,14 +141,20 @@ export class Listener {
     this.emit("onPresence", { ...presence, joined, left });
   }
 
-  /** @param {any} frame A fleeting message. */
+  /**
+   * Delivers a fleeting message.
+   * @param {any} frame
+   */
   handleFleeting(frame) {
     const info = { topic: this.name ?? frame.fleeting, ...(frame.sender && { from: frame.sender }) };
     this.#decode(frame, (message) => this.emit("onFleeting", message, info));
     this.#emitEvent(frame, info);
   }
 
-  /** @param {Refusal} refusal Reports that the guard keeps failing. */
+  /**
+   * Reports that the guard keeps failing.
+   * @param {Refusal} refusal
+   */
   reportStall(refusal) {
     if (this.options.onStall === undefined) this.fail(refusal);
     else this.emit("onStall", refusal);
@@ -237,7 +246,10 @@ export class Listener {
     return this.name === null ? frame : { ...frame, topic: this.name };
   }
 
-  /** @type {(frame: any, use: (message: any, raw: any) => any) => any} */
+  /**
+   * Decodes a frame's message, and passes it to `use`. Reports what either throws.
+   * @type {(frame: any, use: (message: any, raw: any) => any) => any}
+   */
   #decode(frame, use) {
     // The second argument of a channel's `onError` means a push.
     const raw = readMessage(frame);
@@ -256,7 +268,7 @@ export class Listener {
   }
 }
 
-/** @type {(frame: { order?: string }) => { order?: string }} A node of an earlier version sends no sort key. */
+/** @type {(frame: { order?: string }) => { order?: string }} Returns a frame's sort key as a field. A node of an earlier version sends none. */
 function orderOf({ order }) {
   return order === undefined ? {} : { order };
 }
@@ -269,7 +281,10 @@ function eventsOf(frames) {
   });
 }
 
-/** @type {(some: import("../exosphere.js").Person[], all: import("../exosphere.js").Person[]) => import("../exosphere.js").Person[]} */
+/**
+ * Returns the people in `all` who are not in `some`.
+ * @type {(some: import("../exosphere.js").Person[], all: import("../exosphere.js").Person[]) => import("../exosphere.js").Person[]}
+ */
 function missingFrom(some, all) {
   const keyOf = (/** @type {import("../exosphere.js").Person} */ { principal, guest }) => (principal === undefined ? `guest ${guest}` : `user ${principal}`);
   const known = new Set(some.map(keyOf));

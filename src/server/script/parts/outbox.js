@@ -16,10 +16,10 @@ const EARLIER_LIMIT = 8;
 const ANSWER_LIMIT_MS = 30_000;
 const ACK_INTERVAL_MS = 5000;
 const LONGEST_ACK_INTERVAL_MS = 60_000;
-// Pushes that may take longer than this on a slow line are an upload.
+// Pushes that may take longer than this on a slow network count as an upload.
 const UPLOAD_MS = 500;
 
-/** Stands for the message of a push that is the client's own business, so that no callback hears of it. */
+/** The placeholder for the message of a push that the client makes for itself. No callback reports such a push. */
 export const INTERNAL = Symbol("silent");
 
 /**
@@ -31,9 +31,9 @@ export const INTERNAL = Symbol("silent");
  * @property {any} [shown] What callbacks get as the message.
  * @property {import("./current-user.js").Author} [author]
  * @property {PendingSubscription} [subscription]
- * @property {boolean} [overtakes] True for what no handler gets. It does not wait behind a gate.
+ * @property {boolean} [overtakes] True for a push that no handler receives. It does not wait for pending subscriptions.
  *
- * @typedef {object} PendingSubscription Holds a push, and so all later ones, until the node has decided on the push's listener.
+ * @typedef {object} PendingSubscription Holds back a push, and so all later ones, until the node has accepted or refused its listener.
  * @property {import("./channel.js").Channel} channel
  * @property {import("./listener.js").Listener} listener
  *
@@ -43,22 +43,23 @@ export const INTERNAL = Symbol("silent");
  * @property {(topic: string | undefined) => boolean} isJoining
  * @property {(text: string, key: string) => boolean} trySend
  * @property {() => void} onPushHeld Called for a new push that cannot be sent yet.
- * @property {(since: number) => void} onAckOverdue
+ * @property {(since: number) => void} onAckOverdue Called if a push that was sent at `since` is not acknowledged in time.
  * @property {(name: string, push: any) => void} emit
  */
 
 /** The pushes that are not acknowledged, in the order in which the application has made them. */
 export class Outbox {
   pushes = [];
-  /** Those that wait at a gate, or behind one. They get their final keys when they pass, because keys are acknowledged in order. */
+  /** The pushes that wait for a subscription, or behind one that does. They get their final keys when released, because keys are acknowledged in order. */
   #held = [];
+  /** The random run id and the last number, for final keys and for the provisional keys of held pushes. */
   #runs = { open: { id: randomId(), number: 0 }, held: { id: randomId(), number: 0 } };
   #interval;
   #currentUser;
   #hooks;
   /** @type {import("./storage/store.js").TabStore | import("./storage/store.js").StagingStore | null} */
   #store = null;
-  /** @type {string | undefined} That of the client. */
+  /** @type {string | undefined} The client's path, saved with each push. */
   #path = undefined;
   #connectionId = 0;
   #timer = null;
@@ -83,7 +84,7 @@ export class Outbox {
     return [...this.pushes, ...this.#held].filter(({ message }) => message !== INTERNAL).length;
   }
 
-  /** @returns {import("./current-user.js").Author | undefined} An author about whom the node must be asked. */
+  /** @returns {import("./current-user.js").Author | undefined} The first author of a waiting push whom the node has yet to verify. */
   get unverifiedAuthor() {
     return [...this.pushes, ...this.#held].find(({ author }) => author.isUnverified)?.author;
   }
@@ -94,8 +95,8 @@ export class Outbox {
   }
 
   /**
-   * Returns how long ago a long transfer has last held up the line.
-   * @param {boolean} countsUploads False for what the node has already.
+   * Returns the time since a long transfer last occupied the connection.
+   * @param {boolean} countsUploads False to ignore uploads, if the node already has the push in question.
    * @returns {number}
    */
   idleMs(countsUploads) {
@@ -125,7 +126,7 @@ export class Outbox {
     acknowledged.catch(() => {});
     if (overtakes) this.#held.unshift(push);
     else this.#held.push(push);
-    // Only a listener that the node has decided on lets the push pass now.
+    // The push can be released now only if the node has already accepted or refused its listener.
     if (subscription !== undefined && !["new", "behind"].includes(subscription.listener.phase)) subscription.channel.flush();
     this.transmit();
     if (this.#held.includes(push)) this.#persist(this.#assignKey(push, this.#runs.held));
@@ -133,13 +134,16 @@ export class Outbox {
     return acknowledged;
   }
 
-  /** @param {(push: any) => boolean} matches Opens the gates of these pushes. */
+  /**
+   * Releases the matching pushes from their pending subscriptions.
+   * @param {(push: any) => boolean} matches
+   */
   release(matches) {
     for (const push of this.#held.filter(matches)) push.subscription = undefined;
     this.transmit();
   }
 
-  /** Sends what was not yet sent on this connection, up to the window's size and the first gate. */
+  /** Sends what was not yet sent on this connection, up to the window's size and the first pending subscription. */
   transmit(connectionId = this.#connectionId) {
     this.#connectionId = connectionId;
     const changed = new Set();
@@ -203,7 +207,7 @@ export class Outbox {
   }
 
   /**
-   * Rejects the pushes of other users, without showing them. The rest are those of the current author from now on.
+   * Rejects the pushes of other users, without revealing their messages. The rest belong to the current author from now on.
    * @param {(author: import("./current-user.js").Author) => boolean} isCurrentUser
    * @param {Error} error
    */
@@ -214,7 +218,7 @@ export class Outbox {
     for (const push of foreign) this.#fail(push, error);
   }
 
-  /** Stores the pushes again whose user is better known now. */
+  /** Stores each push again if its user key has changed. */
   updateStore() {
     for (const push of [...this.pushes, ...this.#held]) if (push.user !== this.#currentUser.keyOf(push.author)) this.#persist(push);
   }
@@ -238,14 +242,20 @@ export class Outbox {
     for (const push of this.#remove(({ key }) => key === frame.refused)) this.#fail(push, readRefusal(frame.error, frame));
   }
 
-  /** @param {import("./storage.js").TabStorage} storage Saves the pushes until the tab store is open. */
+  /**
+   * Saves pushes in the staging store until the tab store is open.
+   * @param {import("./storage.js").TabStorage} storage
+   */
   beginStaging({ staging, path }) {
     this.#store = staging;
     this.#path = path;
     for (const push of [...this.pushes, ...this.#held]) this.#persist(push);
   }
 
-  /** @type {(staging: import("./storage/store.js").StagingStore, why: Error) => void} Rejects the pushes that another page has adopted. */
+  /**
+   * Stops staging. Rejects the pushes that another page has adopted meanwhile.
+   * @type {(staging: import("./storage/store.js").StagingStore, why: Error) => void}
+   */
   endStaging(staging, why) {
     if (this.#store !== staging) return;
     const adopted = this.#remove(({ order }) => order !== undefined && !staging.has(order));
@@ -257,7 +267,7 @@ export class Outbox {
     for (const push of adopted) this.#fail(push, why);
   }
 
-  /** Stops storing, while the page takes a tab store again. */
+  /** Stops storing, while the page reacquires a tab store. */
   detach() {
     this.#store = null;
   }
@@ -268,10 +278,10 @@ export class Outbox {
   }
 
   /**
-   * Goes on with a store. Returns those of its pushes that are new to this page.
+   * Continues with a store. Returns those of its pushes that are new to this page.
    * @param {import("./storage/store.js").SavedPush[]} saved
    * @param {import("./storage/store.js").TabStore} store
-   * @param {Error} [why] Why the pushes are rejected that this page has stored, and that are not there any more.
+   * @param {Error} [why] The error for pushes that this page has stored, and that the store no longer has.
    * @returns {any[]}
    */
   restore(saved, store, why) {
@@ -292,7 +302,7 @@ export class Outbox {
     const known = new Map([...this.pushes, ...this.#held].map((push) => [push.key, push]));
     const adopted = [];
     for (const { key, text, order, user, topic, change, time, sentIn, was } of saved) {
-      // A page that was closed while it moved a push has left two of it.
+      // A page that was closed while it moved a push has left two copies.
       if (known.has(key)) {
         if (known.get(key).order !== order) this.#store.remove([order]);
         continue;
@@ -318,7 +328,7 @@ export class Outbox {
     this.#closed = null;
   }
 
-  /** The pushes that may be under way. In a new session, one to a channel waits until the node has taken that again. */
+  /** The pushes that may be in flight. In a new session, a push to a channel waits until the node has accepted that channel again. */
   get #window() {
     const first = this.pushes.slice(0, WINDOW);
     const held = first.findIndex((push) => this.#waitsForJoin(push));
@@ -330,7 +340,7 @@ export class Outbox {
     return connectionId !== this.#connectionId && this.#hooks.isJoining(topic);
   }
 
-  /** @type {(push: any) => boolean} A node does not accept a push again that a session in `was` has. */
+  /** @type {(push: any) => boolean} Sends a push with `was`, its earlier sessions. A node does not accept it again if one of those has it. */
   #trySend({ key, text, was }) {
     const frame = was === undefined ? text : `${text.slice(0, -1)},"was":${JSON.stringify(was.join(" "))}}`;
     return this.#hooks.trySend(frame === text || isTooLong(frame) ? text : frame, key);
@@ -351,6 +361,7 @@ export class Outbox {
     if (this.#store !== null) push.order = this.#store.put({ key, text, user: push.user, topic, path: this.#path, change, time, sentIn, was }, push.order);
   }
 
+  /** Removes the matching pushes from the queues and the store, and returns them. */
   #remove(matches) {
     const taken = new Set([...this.pushes, ...this.#held].filter(matches));
     if (taken.size === 0) return [];
@@ -383,7 +394,7 @@ export class Outbox {
     const { at } = this.#hooks.progress;
     const waiting = this.#window.filter(({ due }) => due !== null);
     for (const push of waiting) {
-      // Its acknowledgement is behind a transfer, so only the silence since then counts.
+      // The acknowledgement is stuck behind a transfer, so only the time since its last progress counts.
       if (push.due < at + this.#interval) Object.assign(push, { due: at + this.#interval, sent: at + 1 });
     }
     const late = waiting.filter((push) => push.due <= now());
@@ -402,7 +413,7 @@ export class Outbox {
 
 /**
  * The application's questions to the handler, until they are answered. A question is a push with a key of its own.
- * A call or a change without a timeout is kept across a reload. Others are made for their answers.
+ * A call or a change without a timeout is kept across a reload. Other questions are not, because only their answers matter.
  */
 export class Questions {
   #runId = randomId();
@@ -453,7 +464,10 @@ export class Questions {
     return [...this.#open.values()].filter(({ change }) => change?.topic === topic);
   }
 
-  /** @type {(isCurrentUser: (author: import("./current-user.js").Author) => boolean, error: Error) => void} As `Outbox.rejectOtherUsers` does. */
+  /**
+   * Rejects the questions of other users, and gives the rest to the current author.
+   * @type {(isCurrentUser: (author: import("./current-user.js").Author) => boolean, error: Error) => void}
+   */
   rejectOtherUsers(isCurrentUser, error) {
     this.fail(error, ({ author }) => !isCurrentUser(author));
     for (const question of this.#open.values()) question.author = this.#outbox.author;
@@ -470,8 +484,8 @@ export class Questions {
   }
 
   /**
-   * The time of a patient question runs only while a node has it, and can answer. Only a deadline, which is the
-   * application's own, runs while the line is busy.
+   * Registers a question, and times it out. With `waitsOffline`, the time runs only while a node has the question and can answer.
+   * A long transfer extends the timeout, unless the application has set it as a deadline.
    * @type {(key: string, question: any, store: () => Promise<any>) => Promise<any>}
    */
   #await(key, question, store) {
@@ -529,6 +543,7 @@ export function isNamed(key) {
   return key.includes(":");
 }
 
+/** Returns a rejected promise that causes no warning if nobody handles it. */
 export function refusal(error) {
   const refused = Promise.reject(error);
   refused.catch(() => {});

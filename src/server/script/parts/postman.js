@@ -11,8 +11,9 @@ export const VERSION = 1;
 
 // After how long a promise of `onMessage` is reported, because it holds up all messages.
 const CALLBACK_LIMIT_MS = 60_000;
+// The delay before the client asks again whose parameters an author has used.
 const VERIFY_RETRY_MS = 1000;
-// After so many characters, a node sends a mark at once, unless the last one is stuck in a backlog.
+// After this many characters, a node sends a mark at once, unless its last mark is stuck in a backlog.
 const MARK_AFTER = 1 << 14;
 const OLD_NODE = "the node is of an earlier version, which answers no questions";
 const OTHER_USER = "the client is another user now";
@@ -20,16 +21,16 @@ const SESSION_ENDED = "the session ended before an answer came";
 const TAKEN_OVER = "another page has taken the push over, or has signed out";
 
 /**
- * @typedef {object} ClientHooks What the protocol needs of a client.
- * @property {(text: string, key?: string | null, kind?: string) => boolean} trySend Returns whether there is a connection.
- * @property {(hello: any) => boolean} [tryAccept] Returns false if it has given the connection up.
- * @property {(parameters: object) => Promise<import("./http.js").HttpResult>} [postAs] Posts nothing to the session.
+ * @typedef {object} ClientHooks What the protocol needs from its client.
+ * @property {(text: string, key?: string | null, kind?: string) => boolean} trySend Returns false if no connection is open.
+ * @property {(hello: any) => boolean} [tryAccept] Returns false if the client has rejected the hello, and dropped the connection.
+ * @property {(parameters: object) => Promise<import("./http.js").HttpResult>} [postAs] Sends an empty POST to the session, with these parameters.
  * @property {(cluster: { urls: string[], id?: string }) => void} [onCluster]
- * @property {(hello: any, expired: boolean) => () => void} [onHello] Returns what tells the application.
+ * @property {(hello: any, expired: boolean) => () => void} [onHello] Returns a function that reports the new state to the application.
  * @property {(code: number, reason: string) => void} [onClose]
- * @property {(since: number) => void} [onAckOverdue] A push that was sent then is not acknowledged.
- * @property {() => void} [onPushHeld] A push waits for something that the node must send.
- * @property {() => void} [onCredentialStale] The node wants a newer credential.
+ * @property {(since: number) => void} [onAckOverdue] Called if a push that was sent at `since` is not acknowledged in time.
+ * @property {() => void} [onPushHeld] Called if a new push has to wait for a frame from the node.
+ * @property {() => void} [onCredentialStale] Called if the node demands a newer credential.
  */
 
 /** The protocol, independent of the connection. */
@@ -46,7 +47,7 @@ export class Postman {
   position = null;
   /** The first position received in this session. History pages end here by default. */
   liveSince = null;
-  /** Counts connections. Frames received on an earlier connection cannot be confirmed. */
+  /** A number that grows with each connection. Frames received on an earlier connection cannot be confirmed. */
   connectionId = 0;
   isOpen = false;
   /** Whether the node is of a version without channels. */
@@ -63,11 +64,11 @@ export class Postman {
   #options;
   /** @type {import("./storage/store.js").TabStore | null} */
   #store = null;
-  /** @type {Error | null} Why the client has last ended. */
+  /** @type {Error | null} The error with which the client last ended. */
   #closed = null;
-  /** @type {string | null | undefined} What the page has last saved, while it takes a tab store again. */
+  /** @type {string | null | undefined} The position that the page last saved, while it reacquires a tab store. */
   #lastSaved = undefined;
-  /** The news that were handled. A new connection repeats those that were not confirmed. */
+  /** The node's notices that were handled. A new connection repeats those that were not confirmed. */
   #notices = new DuplicateFilter();
   /** True if the page has forgotten its user before the store was open. */
   #mustClearStore = false;
@@ -107,7 +108,10 @@ export class Postman {
     return answer;
   }
 
-  /** @type {(message: any, kind?: string) => boolean} On a slow line, a message replaces only an earlier one of its kind. */
+  /**
+   * Sends a fleeting message, and returns false if not connected. On a slow network, it replaces a queued one of its kind.
+   * @type {(message: any, kind?: string) => boolean}
+   */
   pushFleeting(message, kind) {
     // Nodes of earlier versions treat a fleeting message as a push, so it needs a unique key.
     const id = `fleeting ${randomId()}`;
@@ -117,7 +121,7 @@ export class Postman {
   }
 
   /**
-   * Adds a callback beside that of an option. Returns a function that removes it.
+   * Adds a callback next to the one in the options. Returns a function that removes it.
    * @param {string} name
    * @param {Function} callback
    * @returns {() => void}
@@ -139,7 +143,7 @@ export class Postman {
     this.channels.path.emit(name, ...args);
   }
 
-  /** @type {(error: any, message?: any) => undefined} */
+  /** @type {(error: any, message?: any) => undefined} Reports an error to `onError`, or else to the console. */
   fail(error, message) {
     const callbacks = this.callbacks("onError");
     if (callbacks.length === 0) console.error("exosphere:", error);
@@ -172,7 +176,10 @@ export class Postman {
     return waits.finally(() => clearTimeout(timer));
   }
 
-  /** @param {string} text A frame from a node. Throws if it is none. */
+  /**
+   * Handles a frame from a node. Throws if the text is not a frame.
+   * @param {string} text
+   */
   receive(text) {
     const frame = JSON.parse(text);
     this.#owesConfirmation ||= frame.mark !== undefined;
@@ -210,7 +217,7 @@ export class Postman {
     return true;
   }
 
-  /** Confirms without a mark, because the page or its WebSocket may be gone before the next one. */
+  /** Confirms the last message without waiting for a mark, because the page or its WebSocket may be gone before the next one. */
   confirmNow() {
     if (this.#unmarked === undefined || !this.inbox.isIdle) return;
     this.client.trySend(JSON.stringify({ confirm: 0, had: this.#unmarked }));
@@ -218,7 +225,7 @@ export class Postman {
     this.#unmarkedLength = 0;
   }
 
-  /** The connection is lost. */
+  /** Handles the end of a connection. */
   handleLoss() {
     this.#unmarked = undefined;
     this.isOpen = false;
@@ -226,19 +233,22 @@ export class Postman {
     this.#owesConfirmation = false;
   }
 
-  /** No node can be reached, so nobody else can have signed in. */
+  /** Records that no node can be reached, so no other user can have signed in. */
   handleOffline() {
     this.currentUser.handleOffline();
     this.outbox.updateStore();
   }
 
-  /** Another connection has taken the session over, or it has ended. */
+  /** Forgets the session, because another connection has taken it over, or it has ended. */
   forgetSession() {
     this.session = this.position = null;
     this.save();
   }
 
-  /** @param {boolean} forgets The user may be another one now. With `forgets`, the one before is gone for sure. */
+  /**
+   * Pauses delivery until the next hello, because the user may have changed. With `forgets`, also discards all data of the previous user.
+   * @param {boolean} forgets
+   */
   renew(forgets) {
     const hadUser = this.user !== null || this.session !== null;
     this.handleLoss();
@@ -279,19 +289,28 @@ export class Postman {
     this.channels.close(why);
   }
 
-  /** @param {import("./storage.js").TabStorage} storage It takes a moment to open, and the user may leave meanwhile. */
+  /**
+   * Stages the pushes while the storage opens. That takes a moment, and the user may leave the page meanwhile.
+   * @param {import("./storage.js").TabStorage} storage
+   */
   awaitStorage(storage) {
     if (this.#lastSaved !== undefined) return;
     this.currentUser.restore(undefined, storage.namespace.user);
     this.outbox.beginStaging(storage);
   }
 
-  /** @param {import("./storage.js").TabStorage} storage It is open now, or never will be. */
+  /**
+   * Stops staging, because the storage is open now, or never will be.
+   * @param {import("./storage.js").TabStorage} storage
+   */
   endStaging({ staging }) {
     this.outbox.endStaging(staging, new ConnectionError(TAKEN_OVER));
   }
 
-  /** @param {import("./storage.js").TabStorage} storage Has what earlier pages have stored, and gets all changes from now on. */
+  /**
+   * Continues with what earlier pages have stored, and stores all changes from now on.
+   * @param {import("./storage.js").TabStorage} storage
+   */
   restore(storage) {
     const { store } = storage;
     const { state, namespace } = store;
@@ -334,7 +353,10 @@ export class Postman {
     this.#store?.save({ session, node, position, user: this.currentUser.key, ...this.channels.saved() });
   }
 
-  /** @param {any[]} pushes Sends what other pages have left, and reports the calls and changes that fail. */
+  /**
+   * Sends the pushes that other pages have left, and reports the calls and changes that fail.
+   * @param {any[]} pushes
+   */
   #awaitAnswers(pushes) {
     for (const push of pushes) {
       if (!isNamed(push.key)) continue;
@@ -353,7 +375,10 @@ export class Postman {
     this.#emitOpen();
   }
 
-  /** @param {any} frame With `had`, an earlier session has accepted the push, and has got the answer too. */
+  /**
+   * Handles an acknowledgement. With `had`, an earlier session has accepted the push, and has received the answer too.
+   * @param {any} frame
+   */
   #acknowledge(frame) {
     if (frame.level !== "local") this.channels.handleReplicated(frame.ack);
     this.outbox.acknowledge(frame);
@@ -374,7 +399,7 @@ export class Postman {
     const expired = this.session !== null && !resumed && !hasChanged;
     const notifyClient = this.client.onHello?.(hello, expired);
     if (resumed && from !== node) this.channels.handleMove(hello.subscribed, !this.isOpen);
-    // Nothing is sent until the pushes of others are gone.
+    // Nothing is sent until the pushes of other users are removed.
     this.handleLoss();
     const { connectionId } = this;
     Object.assign(this, { session, node, user: user ?? this.user, lacksChannels: hello.channels !== true });
@@ -415,7 +440,11 @@ export class Postman {
     this.#emitOpen();
   }
 
-  /** @param {number} connectionId Asks whose the parameters of doubted authors are. Only the session's user may post to it. */
+  /**
+   * Checks whether each unverified author is the session's user, by an empty POST with the author's parameters.
+   * Only the session's user may post to it.
+   * @param {number} connectionId
+   */
   async #verifyAuthors(connectionId) {
     for (let author; this.connectionId === connectionId && (author = this.outbox.unverifiedAuthor);) {
       const { ok, status } = await this.client.postAs(author.parameters);
@@ -427,7 +456,10 @@ export class Postman {
     }
   }
 
-  /** @param {{ size?: number, urls?: string[], id?: string }} cluster A node of an earlier version says less. */
+  /**
+   * Records the cluster's size and URLs. A node of an earlier version sends fewer fields.
+   * @param {{ size?: number, urls?: string[], id?: string }} cluster
+   */
   #handleCluster({ size = null, urls, id }) {
     const before = this.nodes;
     this.nodes = size;
@@ -435,21 +467,27 @@ export class Postman {
     if (size !== before && size !== null) this.emit("onNodes", size);
   }
 
-  /** Forgets what the user before has read, or was about to. */
+  /** Forgets what the previous user has read, or was about to read. */
   #reset() {
     this.liveSince = null;
     this.inbox.clear();
     this.channels.reset();
   }
 
-  /** @param {(author: import("./current-user.js").Author) => boolean} isCurrentUser Rejects the pushes and questions of all others. */
+  /**
+   * Rejects the pushes and questions of all authors but the current user.
+   * @param {(author: import("./current-user.js").Author) => boolean} isCurrentUser
+   */
   #rejectOtherUsers(isCurrentUser) {
     const why = new ConnectionError(OTHER_USER);
     this.outbox.rejectOtherUsers(isCurrentUser, why);
     this.questions.rejectOtherUsers(isCurrentUser, why);
   }
 
-  /** @param {any} frame Only the latest presence matters, so it bypasses the message queue. */
+  /**
+   * Passes a presence frame to the listeners. Only the latest presence matters, so it bypasses the inbox.
+   * @param {any} frame
+   */
   #handlePresence({ presence: topic, count, people = null, error }) {
     if (error !== undefined) return this.fail(new Error(error));
     const channel = this.channels.of(topic);
@@ -462,7 +500,7 @@ export class Postman {
     return channel.listeners.forEach((listener) => listener.phase === "gone" || listener.handlePresence(presence, isWatched));
   }
 
-  /** @type {(item: any) => Promise<unknown> | undefined} Hands an item to the application. */
+  /** @type {(item: any) => Promise<unknown> | undefined} Passes an item of the inbox to its channel, or confirms it if it is a mark. */
   #deliver({ channel, segment, frame, mark, position, connectionId, session }) {
     if (mark === undefined) return channel.handle(frame, segment);
     if (position !== undefined && session === this.session) {
@@ -475,7 +513,7 @@ export class Postman {
     return undefined;
   }
 
-  /** @type {(id: string, question: string | Uint8Array) => Promise<void>} If the callback throws, the question is refused. */
+  /** @type {(id: string, question: string | Uint8Array) => Promise<void>} Sends the answer of `onQuestion`, or a refusal if it throws. */
   async #answer(id, question) {
     const { session } = this;
     let name = `answer:${id}`;

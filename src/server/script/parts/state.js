@@ -1,4 +1,4 @@
-// Shared state: connects a copy to its channel, its loads and those who follow it.
+// Shared state: connects a copy to its channel, its loads and its followers.
 
 import { now, parseOrText } from "./common.js";
 import { checkRows, RowDemand, StateCopy, WINDOW_ROWS } from "./state/copy.js";
@@ -36,7 +36,8 @@ export class FollowedStates {
   }
 
   /**
-   * A hook passes `kind`, which stands for its reducers: those are other functions in each render. It calls `wantRows` when
+   * Adds a follower of a topic's state.
+   * A hook passes `kind`, which identifies its reducers: those are other functions in each render. It calls `wantRows` when
    * a render has other `rows`, and `changeByName` because it follows without reducers while its component is hidden.
    * @param {string} topic
    * @param {any} reducers
@@ -170,7 +171,10 @@ class FollowedState {
     });
   }
 
-  /** @param {Follower} follower The last one closes the state. */
+  /**
+   * Removes a follower. The last one closes the state.
+   * @param {Follower} follower
+   */
   remove(follower) {
     const kept = this.#keptRows;
     this.followers.delete(follower);
@@ -229,7 +233,10 @@ class FollowedState {
     this.#fit(kept);
   }
 
-  /** @param {number} before Fits the window to its followers. Drops rows only if they want fewer than so many. */
+  /**
+   * Fits the window to its followers. Drops rows only if they want fewer than `before`.
+   * @param {number} before
+   */
   #fit(before) {
     const kept = this.#keptRows;
     if (kept < before) this.#copy.shrink(kept);
@@ -263,14 +270,17 @@ class FollowedState {
     }, this.#leastRows);
   }
 
-  /** A new connection has another node or credential, so a load that was refused may work now. */
+  /** Retries after a reconnect. The node or the credential may have changed, so a load that was refused may work now. */
   #handleOpen() {
     this.#copy.handleOpen();
     if (this.#end !== null && this.#channel.state === "subscribed") this.#restart(null);
     else this.#advance();
   }
 
-  /** @param {StateEnd | null} end Forgets the state. */
+  /**
+   * Discards the copy. Loads it again, unless `end` says why the state has ended.
+   * @param {StateEnd | null} end
+   */
   #restart(end) {
     this.#end = end;
     for (const { demand } of this.followers) demand.shrink(demand.rows);
@@ -281,7 +291,10 @@ class FollowedState {
     this.#advance();
   }
 
-  /** @param {any} message Other messages than changes and versions are for other listeners. */
+  /**
+   * Applies a change or a version. Ignores other messages, which are for other listeners.
+   * @param {any} message
+   */
   #handleMessage(message) {
     if (!Number.isSafeInteger(message?.version) || this.#end !== null) return;
     this.#copy.handleMessage(message);
@@ -294,7 +307,10 @@ class FollowedState {
     return allOf([...this.followers].map(({ events, fail }) => events.emit(event, info, fail)));
   }
 
-  /** @param {object} gap The state loads what it has missed, but listeners do not hear that. */
+  /**
+   * Reloads the state after a gap, and calls `onGap`. Event listeners do not get the missed changes.
+   * @param {object} gap
+   */
   #handleGap(gap) {
     if (this.#end !== null) return;
     this.#copy.handleGap();
@@ -302,7 +318,10 @@ class FollowedState {
     for (const { onGap, fail } of [...this.followers]) callEach([onGap], [gap], fail);
   }
 
-  /** @param {Error} error Why the guard keeps failing. The first load clears it. */
+  /**
+   * Reports that the guard keeps failing. The first load clears the error.
+   * @param {Error} error
+   */
   #handleStall(error) {
     if (this.view.status === "loading") this.#show({ ...this.view, error });
     this.#fail(error);
@@ -322,7 +341,7 @@ class FollowedState {
     }
   }
 
-  /** Does all that is due, and plans the next call. */
+  /** Applies the due changes, starts a due load, renders the view, and plans the next call. */
   #advance() {
     const copy = this.#copy;
     clearTimeout(this.#timer);
@@ -343,7 +362,7 @@ class FollowedState {
     return this.#copy.missingRows > 0 && this.#copy.failures === 0 && this.#canLoad;
   }
 
-  /** A load before the node has accepted the channel would miss what is published in between. */
+  /** True once the node has accepted the channel. An earlier load would miss what is published in between. */
   get #canLoad() {
     return this.#postman.isOpen && this.#channel.state === "subscribed";
   }
@@ -400,7 +419,7 @@ class FollowedState {
   /** @param {View} view */
   #show(view) {
     this.view = view;
-    // A callback may cause a later view, which all have had then.
+    // A callback may cause a newer view. All followers have then received that one, and must not get this one.
     for (const follower of this.followers) if (this.view === view) follower.show(view);
   }
 

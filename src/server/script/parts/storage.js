@@ -1,6 +1,6 @@
 // Decides what a page continues, and what it sends for pages that are closed.
 //
-// Each open page has a tab store in the browser's storage, and holds its lock.
+// Each open page has its own tab store in the browser's storage, and holds that store's lock.
 //
 // - A position belongs to a tab. A reload continues it. A new tab starts fresh, unless no other page is open: then it
 //   continues the page that was used last.
@@ -15,19 +15,19 @@ import { byTime, StagingStore, StorageNamespace, TabStore } from "./storage/stor
 
 // How long a reloaded page waits for the previous page load to release its lock.
 const RELOAD_TIMEOUT_MS = 1000;
-// How often a page looks at other tab stores while those have pushes. One must be free twice, as its tab may be reloading.
+// How often a page checks other tab stores while those have pushes. A store must be free twice, because its tab may be reloading.
 const ADOPTION_EVERY_MS = 1500;
 // How many positions of closed pages are kept, for tabs that the user opens again.
 const CLOSED_LIMIT = 16;
 
 /** @typedef {import("./storage/store.js").SavedPush} SavedPush */
 
-/** The tab store of this page. */
+/** Acquires a tab store for this page, and adopts the pushes of closed pages. */
 export class TabStorage {
-  /** @type {Promise<unknown>} A page may replace its client at once, and the second one must find the tab store of the first. */
+  /** @type {Promise<unknown>} The last acquisition. A page may replace its client at once, and the second client must find the store of the first. */
   static #acquiring = Promise.resolve();
   static #database = new Database();
-  /** @type {Set<string>} The hints that the clients of this page use. Several clients of one name each have their own. */
+  /** @type {Set<string>} The sessionStorage keys in use, each of which holds the id of a tab store. Clients of one name each have their own key. */
   static #tabKeys = new Set();
   namespace;
   staging;
@@ -36,7 +36,7 @@ export class TabStorage {
   isReleased = false;
   /** @type {TabStore} */
   store;
-  /** @type {SavedPush[]} What earlier pages have left. */
+  /** @type {SavedPush[]} The pushes that earlier pages have left. */
   pushes = [];
   #tabKey;
   #release = () => {};
@@ -44,7 +44,7 @@ export class TabStorage {
   #stagingLock;
   #unlisten = () => {};
   #timer = undefined;
-  /** @type {Set<string>} The other tab stores that were free at the last look. */
+  /** @type {Set<string>} The other tab stores that were free at the last check. */
   #free = new Set();
   /** @type {{ user: () => string | undefined, adopt: (pushes: SavedPush[]) => void } | null} */
   #page = null;
@@ -64,7 +64,10 @@ export class TabStorage {
     TabStorage.#tabKeys.add(this.#tabKey);
   }
 
-  /** @returns {Promise<boolean>} Chooses a tab store, and reads it. False if the browser has no locks, or the page has left meanwhile. */
+  /**
+   * Chooses a tab store, locks it and reads it. Returns false if the browser has no locks, or the page was left meanwhile.
+   * @returns {Promise<boolean>}
+   */
   tryAcquire() {
     const acquiring = TabStorage.#acquiring.then(() => !this.isReleased && this.#tryOpen()).finally(() => this.isReleased && this.#release());
     TabStorage.#acquiring = acquiring.catch(() => {});
@@ -84,12 +87,12 @@ export class TabStorage {
     this.planAdoption();
   }
 
-  /** Looks for the pushes of closed pages soon. */
+  /** Schedules a check for the pushes of closed pages. */
   planAdoption() {
     if (this.#page === null) return;
     this.#timer ??= setTimeout(() => {
       this.#timer = undefined;
-      // Writes report a storage that fails.
+      // A failing storage is reported by the next write.
       this.#adoptFromClosed().catch(() => {});
     }, ADOPTION_EVERY_MS);
   }
@@ -122,10 +125,10 @@ export class TabStorage {
     store.sign(store.state ?? {});
     const found = await store.load();
     this.pushes = found.filter((push) => this.#canSend(push));
-    // The tab has gone on to another path. This tab store's lock must not keep those pushes from their own clients.
+    // The tab has moved to another path. This store's lock must not keep the old path's pushes from their own clients.
     const others = found.filter((push) => !this.#canSend(push));
     if (others.length > 0) move(others, store, new TabStore(namespace, randomId()));
-    // The only page also takes the pushes of other users, so that it reports and removes them.
+    // If no other page is open, this one also adopts the pushes of other users, to report and remove them.
     const shouldAdopt = (/** @type {SavedPush} */ push) => isAlone || mayBelongTo(push.user, store.state?.user ?? namespace.user);
     const ids = (await namespace.withPushes()).filter((id) => id !== store.id && id !== this.staging.id);
     await Promise.all(ids.map((id) => this.#tryWithLock(id, () => this.#adopt(id, shouldAdopt, (pushes) => this.pushes.push(...pushes)))));
@@ -133,7 +136,10 @@ export class TabStorage {
     return true;
   }
 
-  /** @type {(id: string, timeoutMs: number) => Promise<boolean>} Makes a tab store this page's, if it is free. */
+  /**
+   * Locks a tab store, and makes it this page's. Returns false if another page holds it.
+   * @type {(id: string, timeoutMs: number) => Promise<boolean>}
+   */
   async #tryLock(id, timeoutMs) {
     const release = await tryLock(`exosphere ${this.namespace.name} ${id}`, timeoutMs);
     if (release === null) return false;
@@ -189,7 +195,7 @@ export class TabStorage {
     use(move(taken, other, this.store));
   }
 
-  /** @type {(push: SavedPush) => boolean} Any client can push to a channel. */
+  /** @type {(push: SavedPush) => boolean} Returns true if this client can send a push: it is for a channel, or for this client's path. */
   #canSend({ topic, path = this.path }) {
     return topic !== undefined || path === this.path;
   }
@@ -202,7 +208,7 @@ function move(pushes, from, to) {
   return moved;
 }
 
-/** @type {(key: string) => string | null} Storage may be forbidden. Then the tab remembers nothing. */
+/** @type {(key: string) => string | null} Reads an item of sessionStorage. Returns null if it is missing, or if storage is forbidden. */
 function readTabItem(key) {
   try {
     return sessionStorage.getItem(key);

@@ -15,7 +15,7 @@ const RESUMING_MS = 3000;
 // How long a new tab waits for the others to report, and after how long a silent tab counts as closed.
 const ANSWERS_MS = 50;
 const GONE_AFTER_MS = 70_000;
-// While one tab waits, all that run report at least this often. The others lose their turns.
+// While one tab waits, all running tabs report at least this often. A tab that is silent for too long is frozen, and loses its turn.
 const REPORT_MS = 500;
 const FROZEN_AFTER_MS = 1900;
 
@@ -34,7 +34,9 @@ export class TabScheduler {
   #isListening = false;
   /** Since when this tab has been listening or waiting. A new tab is first. */
   #since = 0;
+  /** Starts the turn, while this tab waits for one. */
   #beginTurn = null;
+  /** Aborts this tab's request when its turn is over. */
   #endTurn = null;
   #broadcastAt = -Infinity;
   #isClosed = false;

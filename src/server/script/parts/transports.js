@@ -15,7 +15,7 @@ const LONGEST_POST_AGAIN_MS = 1000;
 // A short POST without an answer is sent again beside the first, as a balancer may have given it to a frozen node.
 const SHORT_POST = 1 << 13;
 const SECOND_POST_MS = 4000;
-// After so many POSTs in a row have failed for a cause that may pass, the application is told.
+// After this many POSTs in a row have failed for a temporary cause, the application gets an error.
 const POST_FAILURES = 15;
 // A poll pauses if a new session has followed another within this time, as when a handler ends each at once.
 const RESTART_MS = 10_000;
@@ -25,29 +25,29 @@ const FLEETING_KINDS = 32;
 const WEBSOCKET_PROBE_TIMEOUT_MS = 10_000;
 // Heartbeats that follow each other within this time mean that the node is receiving a long message.
 const RECEIVING_MS = 3000;
-// How often a client shows that it is there while the node's pings are stuck behind a download.
+// How often a client sends a heartbeat while the node's pings are stuck behind a download.
 const CLIENT_HEARTBEAT_MS = 10_000;
 
 /**
  * @typedef {object} ConnectionLoss Why a connection or an attempt has ended.
  * @property {number} [code] The close code, if a node has closed it.
  * @property {string} [reason]
- * @property {string} [why] What the application is told.
- * @property {import("./errors.js").Refusal} [refusal] What the application has refused, if it has given a code.
- * @property {string} [origin] Where the node sends the client.
- * @property {boolean} [isClientError] True if another node would fare no better.
+ * @property {string} [why] The error message for the application.
+ * @property {import("./errors.js").Refusal} [refusal] The refusal of the server's application, if it has given a code.
+ * @property {string} [origin] The origin to which the node redirects the client.
+ * @property {boolean} [isClientError] True if the cause is in the client, so that another node would fail too.
  * @property {number} [status] The HTTP status, of a node or of a proxy.
- * @property {number} [waitMs] What its `Retry-After` asks for.
- * @property {boolean} [affectsAllTransports] True if another transport would fare no better.
+ * @property {number} [waitMs] The delay that the response's `Retry-After` asks for.
+ * @property {boolean} [affectsAllTransports] True if another transport would fail too.
  * @property {boolean} [isTimeout] True if the client has given up waiting.
  *
  * @typedef {object} ConnectionHooks
- * @property {() => void} onData The socket, the stream or a poll has brought data.
- * @property {() => void} onPosted A node has answered a POST.
+ * @property {() => void} onData Called when the socket, the stream or a poll has received data.
+ * @property {() => void} onPosted Called when a node has answered a POST.
  * @property {(key: string) => boolean} isSettled Returns true for a question that has had its answer, or was given up.
  * @property {(frame: string) => void} receive
  * @property {(loss: ConnectionLoss) => void} onLoss Called once, unless the client has closed the connection first.
- * @property {(loss: ConnectionLoss) => void} onRefused A POST was refused, and is tried again.
+ * @property {(loss: ConnectionLoss) => void} onRefused Called when a POST was refused, and will be retried.
  * @property {import("./common.js").TransferProgress} progress
  * @property {boolean} hasOneTransport True if the client has no other transport.
  * @property {import("./common.js").AdaptiveTimeout} postTimeout
@@ -55,15 +55,15 @@ const CLIENT_HEARTBEAT_MS = 10_000;
  * @property {(headers: Headers) => void} [onHeaders] Gets the headers of each successful stream, poll and POST.
  *
  * @typedef {object} Connection
- * @property {(text: string, key?: string | null, kind?: string) => boolean} trySend
+ * @property {(text: string, key?: string | null, kind?: string) => boolean} trySend Returns false if the connection is not open.
  * @property {(hello: any) => void} handleHello
  * @property {(code?: number) => boolean} close With 1000, it ends the session. Returns false if it was closed already.
  * @property {boolean} [isUntestable] True if other tabs listen in its place, if an answer shows only once it is complete, or if
  * the application takes long for each request.
  * @property {number} [expectedPostMs] How long a short POST may take, judging by the last request.
- * @property {() => void} [sendHeartbeat] Shows the node that the client is there.
+ * @property {() => void} [sendHeartbeat] Shows the node that the client is alive.
  *
- * @typedef {(more: object) => string} UrlBuilder
+ * @typedef {(more: object) => string} UrlBuilder Returns the URL of a request, with these further parameters.
  */
 
 class WebSocketConnection {
@@ -110,13 +110,13 @@ class WebSocketConnection {
   }
 
   /**
-   * Asks again without the upgrade, because a browser hides why a WebSocket was refused. A node that would admit the
+   * Repeats the request without the upgrade, because a browser hides why a WebSocket was refused. A node that would admit the
    * client answers with 501, and opens no session.
    * @type {(url: string) => Promise<ConnectionLoss>}
    */
   async #diagnoseRefusal(url) {
     const { signal } = this.#closing;
-    // The WebSocket has had the cookies. A node that allows all origins answers only without them, which is not final.
+    // The WebSocket has sent the cookies. A node that allows all origins answers only without them, so its refusal is then not final.
     let answer = await request(url, { signal, credentials: "include" });
     if (answer.status === undefined && isCrossOrigin(url) && !signal.aborted) answer = { ...(await request(url, { signal, credentials: "omit" })), code: undefined };
     return answer.ok || answer.status === 501 ? { why: `${partsOf(url).host} answers, but no WebSocket gets through` } : answer;
@@ -142,7 +142,7 @@ class WebSocketConnection {
     this.#closes = closes;
   }
 
-  /** The node's pings may be stuck behind a long message. */
+  /** Sends a heartbeat, because the node's pings may be stuck behind a long message. */
   sendHeartbeat() {
     this.#heartbeatSentAt = now();
     this.trySend("X");
@@ -172,13 +172,13 @@ class HttpConnection {
   #pushes = [];
   #confirmation = null;
   #posting = null;
-  /** How long a POST with several pushes may be. It shrinks if a proxy refuses one. */
+  /** The longest body of a POST with several pushes. It shrinks if a proxy refuses one. */
   #batchLimit = BATCH_LIMIT;
   #timer = null;
   #scheduler;
   /** Aborts the current poll or event stream. */
   #listening = new AbortController();
-  /** Whether that request was aborted before its answer. Then the node begins a new series. */
+  /** True if that request was aborted before its answer. The node then begins a new series. */
   #wasAborted = false;
   /** The beginning of a line whose end has not arrived. */
   #partialLine = "";
@@ -188,7 +188,7 @@ class HttpConnection {
   #openedAt = now();
   /** When the last new session began, the pause after it, and whether that is still due. */
   #restart = { at: -Infinity, pauseMs: 0, isDue: false };
-  /** Twice what the last short POST has taken. `authenticate` and the guards run for each. */
+  /** Twice the duration of the last short POST. `authenticate` and the guards run for each POST. */
   expectedPostMs = 0;
 
   constructor(address, hooks, isStreamed) {
@@ -245,6 +245,7 @@ class HttpConnection {
     return this.#closing.signal.aborted;
   }
 
+  /** Reads streams or polls, one after the other, until the connection closes. */
   async #listen(isStreamed) {
     let keepsTurn = false;
     while (!this.#isClosed) {
@@ -265,12 +266,15 @@ class HttpConnection {
     }
   }
 
-  /** A download keeps the turn. It would begin again in each turn, and never end. */
+  /** Aborts the current request for another tab, unless it is a download. That would restart in each turn, and never end. */
   #endTurn() {
     if (this.#partialLine === "" && !this.#hooks.progress.isBusy) this.#listening.abort();
   }
 
-  /** @type {(transport: string, isContended: boolean) => Promise<ConnectionLoss | null>} Reads a stream or a poll. Null if a poll may follow. */
+  /**
+   * Reads one stream or poll. Returns null if a poll may follow.
+   * @type {(transport: string, isContended: boolean) => Promise<ConnectionLoss | null>}
+   */
   async #readOnce(transport, isContended) {
     const series = this.#series;
     const url = this.#url({ "X-Atmosphere-Transport": transport, ...(isContended && { "X-Heartbeat-Server": TURN_S }), ...(this.#wasAborted && { "X-Exosphere-Series": null }) });
@@ -291,7 +295,7 @@ class HttpConnection {
   }
 
   /**
-   * Returns the first answer, or null if the body is outdated when it would be repeated.
+   * Posts a body, and may repeat it while no answer comes. Returns the first answer, or null if the body is outdated before a repeat.
    * @type {(body: string, mayRepeat: boolean, isOutdated?: () => boolean) => Promise<import("./http.js").HttpResult | null>}
    */
   async #postBody(body, mayRepeat, isOutdated = () => false) {
@@ -384,14 +388,17 @@ class HttpConnection {
     do {
       const refusal = await this.#postBatch();
       failures = refusal === null ? 0 : failures + 1;
-      // The session is gone, or is another user's. A node that lags behind says so for a moment, too.
+      // The session is gone, or belongs to another user. A node with replication lag also answers 410 for a moment.
       if (refusal?.status === 410 && failures > 2) this.#handleLoss({});
       if (refusal !== null && failures === POST_FAILURES && !this.#isClosed) this.#hooks.onRefused(refusal);
       if (refusal !== null) await sleep(refusal.waitMs + Math.min(LONGEST_POST_AGAIN_MS, POST_AGAIN_MS * 2 ** failures) * (0.5 + Math.random() / 2));
     } while (!this.#isClosed && this.#pushes.length > 0);
   }
 
-  /** @returns {Promise<ConnectionLoss | null>} Posts one batch. Null if the node has accepted some. */
+  /**
+   * Posts one batch. Returns the refusal, or null if the next batch may follow at once.
+   * @returns {Promise<ConnectionLoss | null>}
+   */
   async #postBatch() {
     // An answered question is not posted again. If its node has died, the next would run it a second time.
     // A subscription would then begin later than its first answer said, and miss the messages in between.
@@ -438,7 +445,10 @@ class HttpConnection {
   }
 }
 
-/** @type {(asked?: import("../exosphere.js").Transport[]) => import("../exosphere.js").Transport[]} Returns those that this runtime has. */
+/**
+ * Returns the requested transports that this runtime supports.
+ * @type {(asked?: import("../exosphere.js").Transport[]) => import("../exosphere.js").Transport[]}
+ */
 export function chooseTransports(asked) {
   const known = /** @type {import("../exosphere.js").Transport[]} */ (Object.keys(TRANSPORTS));
   const unknown = asked?.find((name) => !known.includes(name));
@@ -449,7 +459,7 @@ export function chooseTransports(asked) {
 }
 
 /**
- * The best is first.
+ * The transports, the best first.
  * @type {Record<import("../exosphere.js").Transport, { isSupported: () => boolean, open: (address: UrlBuilder, hooks: ConnectionHooks) => Connection, canConnect?: (address: UrlBuilder) => Promise<boolean> }>}
  */
 export const TRANSPORTS = {

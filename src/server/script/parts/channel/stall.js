@@ -1,4 +1,4 @@
-// A subscription whose guard keeps failing. All channels share one queue, so what waits for it holds up the others.
+// A subscription whose guard keeps failing. All channels share one outbox, so pushes that wait for it block the others.
 //
 //         the guard fails              3 s after the first request
 //   none -----------------> failing -------------------------------> stalled
@@ -12,19 +12,19 @@ const STALL_MS = 3000;
 
 /** Decides when the pushes and calls that wait for one subscription are rejected. */
 export class GuardFailures {
-  /** True if the node's last answer was to ask again. Unlike the rest, this holds for raw guards too. */
+  /** True if the node's last outcome was "ask again". Unlike the other fields, this also covers raw guards. */
   isDeferred = false;
   /** @type {{ refusal: import("../errors.js").Refusal, since: number, connectionId: number } | null} */
   #failure = null;
   #isOverdue = false;
-  /** Those who know of this stall. */
+  /** The listeners that were notified of this stall. */
   #notified = new WeakSet();
   #timer = undefined;
   #connectionId;
   #onStall;
 
   /**
-   * @param {() => number} connectionId Counts the client's connections.
+   * @param {() => number} connectionId Returns a number that grows with each connection.
    * @param {(refusal: import("../errors.js").Refusal) => void} onStall Called when the time is up, and for each later failure.
    */
   constructor(connectionId, onStall) {
@@ -36,13 +36,13 @@ export class GuardFailures {
     return this.#failure !== null;
   }
 
-  /** Why nothing may wait for the subscription. Only a failure on this connection counts: offline, calls wait. */
+  /** The error for pushes that would wait for a stalled subscription. Only a failure on this connection counts: offline, calls wait. */
   get refusal() {
     return this.#isOverdue && this.#failure.connectionId === this.#connectionId() ? this.#failure.refusal : undefined;
   }
 
   /**
-   * Handles the node's answer to ask again. Only the guard of an `App` gives a code.
+   * Handles the outcome "ask again". Only the guard of an `App` gives a code.
    * @param {import("../errors.js").Refusal} refusal
    * @param {number} askedAt
    */
@@ -57,7 +57,7 @@ export class GuardFailures {
     else this.#expire();
   }
 
-  /** @type {(listener: object) => boolean} Returns true once for each listener and stall. */
+  /** @type {(listener: object) => boolean} Marks a listener as notified of this stall. Returns false if it already was. */
   tryMarkNotified(listener) {
     const isFirst = !this.#notified.has(listener);
     this.#notified.add(listener);

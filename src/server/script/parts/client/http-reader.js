@@ -1,4 +1,4 @@
-// The GETs with which a client reads history and shared states, beside its connection.
+// The GET requests with which a client reads history and shared states, outside its connection.
 
 import { now, sleep } from "../common.js";
 import { HTTP_TIMEOUT_MS, request } from "../http.js";
@@ -7,14 +7,14 @@ import { CHECK_EVERY_MS } from "./liveness.js";
 /**
  * @typedef {object} HttpReaderHooks
  * @property {() => import("./phase.js").Phase} phase Returns the client's current phase.
- * @property {() => boolean} isPaused Returns true while it is not known who the user is.
+ * @property {() => boolean} isPaused Returns true while the user is unknown.
  * @property {import("../common.js").AdaptiveTimeout} timeout
  * @property {(loss: import("../transports.js").ConnectionLoss) => void} abandon
  * @property {() => void} reconnect
  */
 
 export class HttpReader {
-  /** When a read has last made the client connect again. */
+  /** When a read last made the client reconnect. */
   #reconnectedAt = -Infinity;
   #client;
   #dialer;
@@ -34,7 +34,7 @@ export class HttpReader {
     this.#hooks = hooks;
   }
 
-  /** @type {import("../http.js").SessionGet} Waits for a connection first. */
+  /** @type {import("../http.js").SessionGet} Sends a GET, after waiting for an open connection. */
   async get(query) {
     const hooks = this.#hooks;
     for (const until = now() + HTTP_TIMEOUT_MS; hooks.phase().name !== "open" && this.#client.state !== "closed" && now() < until;) await sleep(100);
@@ -44,11 +44,11 @@ export class HttpReader {
     const sentAt = now();
     const answer = await request(phase.address(query), { credentials: phase.credentials, timeout: hooks.timeout });
     const { ok, status, isFromNode, isTimeout, origin } = answer;
-    // After `renew`, the answer may be for the user before.
+    // After `renew`, the answer may be for the previous user.
     if (phase !== hooks.phase()) return ok && !hooks.isPaused() ? answer : notConnected;
-    // A node's limit is for reads, but that of a proxy is for connections too.
+    // A node's rate limit applies only to reads, but a proxy's applies to connections too.
     if (!isFromNode) this.#dialer.applyRetryAfter(answer.waitMs, status);
-    // With 410, the browser has the cookie of another user. A read that always fails must not keep the client busy.
+    // A 410 means that the browser has another user's cookie. A read that always fails must not cause a reconnect loop.
     if ((answer.endsConnection || status === 410) && now() - this.#reconnectedAt > CHECK_EVERY_MS && !(isTimeout && this.#liveness.hasAnswerSince(sentAt))) {
       this.#reconnectedAt = now();
       if (isTimeout || origin !== undefined) hooks.abandon(answer);

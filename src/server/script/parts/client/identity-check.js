@@ -4,7 +4,7 @@ import { isCrossOrigin, partsOf } from "../address.js";
 import { now } from "../common.js";
 import { ConnectionError } from "../errors.js";
 
-// How long a client waits for its own URLs before it gives up a session whose cookie does not reach other nodes.
+// How long a client retries the application's URLs before it gives up a session whose cookie does not reach other nodes.
 const BOUND_SESSION_WAIT_MS = 2500;
 const COOKIE_ADVICE = 'If it uses a cookie: that reaches another host only with a Domain, and with credentials: "include"';
 
@@ -27,7 +27,7 @@ export class IdentityCheck {
     this.#outage = outage;
   }
 
-  /** Handles the end of a connection. */
+  /** Records when the connection ended. */
   handleLoss() {
     this.#lostAt = now();
   }
@@ -37,12 +37,15 @@ export class IdentityCheck {
     this.#reportMissingCookie({ status: 401 });
   }
 
-  /** @type {(hello: { resumed: boolean, user?: string, bound?: boolean, cluster?: { id?: string } }) => boolean} */
+  /**
+   * Returns true if the client may stay at the node of this hello. Reports a cookie that may be missing.
+   * @type {(hello: { resumed: boolean, user?: string, bound?: boolean, cluster?: { id?: string } }) => boolean}
+   */
   tryAccept({ resumed, user, bound = false, cluster }) {
     const { url, nodes, isUnverified } = this.#dialer;
     // A newer node of another cluster would have refused the request.
     const mayBeOtherCluster = nodes.clusterAt(url) !== undefined && cluster?.id === undefined && !user;
-    // The user may have changed in another tab. A node of this cluster with the same cookies knows that as well as an own one.
+    // The user may have changed in another tab. A node of this cluster that gets the same cookies is trusted to report that.
     const isSignedIn = Boolean(user) && cluster?.id !== undefined && nodes.sharesCookies(url);
     const isUnknown = isUnverified && !isSignedIn && !this.#currentUser.expects(user, nodes.sharesCookies(url));
     const lacksCookie = isUnverified && this.#isCookieBound && !bound;
@@ -52,7 +55,10 @@ export class IdentityCheck {
     return true;
   }
 
-  /** @param {{ status?: number }} details */
+  /**
+   * Reports that the cookie may not reach the current URL.
+   * @param {{ status?: number }} details
+   */
   #reportMissingCookie(details) {
     const { url } = this.#dialer;
     // Only pages have cookies.

@@ -1,6 +1,6 @@
 // Notices that an open connection has died without an event.
 //
-// A node sends a heartbeat now and then. When there is reason for doubt, the client does not wait for that: it sends a
+// A node sends periodic heartbeats. If a connection looks dead, the client does not wait for the next one. It sends a
 // test, which is a request that the node answers on the connection.
 
 import { AdaptiveTimeout, now } from "../common.js";
@@ -9,32 +9,32 @@ import { AdaptiveTimeout, now } from "../common.js";
 export const HEARTBEAT_S = 25;
 // After this silence, the heartbeat is overdue, and the client tests the connection.
 const OVERDUE_MS = HEARTBEAT_S * 1000 + 3000;
-// How long a connection may be silent that cannot be tested.
+// How long a connection that cannot be tested may be silent.
 const SILENCE_TIMEOUT_MS = 65_000;
 export const CHECK_EVERY_MS = 5000;
-// How long after a push the client tests a connection that has brought nothing.
+// How long after a push the client tests a connection that has received nothing.
 export const TEST_AFTER_MS = 3000;
 const TEST_TIMEOUT_MS = 5000;
 
 /**
  * @typedef {object} LivenessHooks
- * @property {() => Promise<unknown> | undefined} test Returns the answer, unless the connection cannot be tested.
- * @property {() => number} idleMs Returns how long ago a long transfer has last held up the line.
- * @property {() => void} sendHeartbeat Shows the node that the client is there.
- * @property {() => void} onSilent
+ * @property {() => Promise<unknown> | undefined} test Sends a test, and returns its answer. Returns undefined if the connection cannot be tested.
+ * @property {() => number} idleMs Returns the time since a long transfer last occupied the connection.
+ * @property {() => void} sendHeartbeat Shows the node that the client is alive.
+ * @property {() => void} onSilent Called when the connection counts as dead.
  */
 
 export class Liveness {
-  /** It grows, because on a very slow line one piece of a long message looks like silence. */
+  /** The longest silence. It grows, because on a very slow network one piece of a long message looks like silence. */
   #silenceTimeout = new AdaptiveTimeout(SILENCE_TIMEOUT_MS);
-  /** When the connection has last brought data: by the monotonic clock, and by the wall clock, which runs during system sleep. */
+  /** When the connection last received data: by the monotonic clock, and by the wall clock, which runs during system sleep. */
   #dataAt = 0;
   #dataAtWallClock = 0;
-  /** When a node has last answered anything. A POST has a connection of its own. */
+  /** When a node last answered anything, including a POST, which has its own TCP connection. */
   #answeredAt = 0;
   #isOpen = false;
   #checkTimer = undefined;
-  /** The timer of a doubt, until data arrives. */
+  /** The timer that sends a test, or waits for its answer. Incoming data cancels it. */
   #testTimer = undefined;
   #hooks;
 
@@ -48,7 +48,7 @@ export class Liveness {
     this.#check();
   }
 
-  /** Tests a connection whose limit has grown. A prompt answer shows that the one before was dead, and not slow. */
+  /** Tests the connection if the timeout has grown. A fast answer resets the timeout: the last connection was dead, not slow. */
   resetTimeoutIfFast() {
     const began = now();
     if (!this.#isOpen || this.#extraMs === 0) return;
@@ -61,7 +61,7 @@ export class Liveness {
     this.#cancelTest();
   }
 
-  /** Notes that the connection has brought data. */
+  /** Records that the connection has received data. */
   handleData() {
     this.#dataAt = this.#answeredAt = now();
     this.#dataAtWallClock = Date.now();
@@ -72,12 +72,18 @@ export class Liveness {
     this.#answeredAt = now();
   }
 
-  /** @param {number} since Handles a push that was sent then, and is not acknowledged. */
+  /**
+   * Drops the connection if a push that was sent at `since` is overdue, and no node has answered anything since.
+   * @param {number} since
+   */
   handleLatePush(since) {
     if (this.#isOpen && this.#answeredAt < since && now() - this.#answeredAt >= this.#extraMs) this.#timeOut();
   }
 
-  /** @param {number} ms Tests the connection unless it brings data within this time. */
+  /**
+   * Tests the connection after `ms`, unless it receives data first.
+   * @param {number} ms
+   */
   scheduleTest(ms) {
     if (!this.#isOpen || this.#testTimer !== undefined) return;
     this.#testTimer = setTimeout(() => {
@@ -88,7 +94,7 @@ export class Liveness {
     }, ms);
   }
 
-  /** Tests the connection: at once, unless it has just brought data. */
+  /** Tests the connection at once, or after a delay if it has just received data. */
   test() {
     this.scheduleTest(this.#silenceMs > TEST_AFTER_MS ? 0 : TEST_AFTER_MS);
   }
@@ -98,7 +104,7 @@ export class Liveness {
     return this.#answeredAt > since;
   }
 
-  /** After system sleep, the connection may be dead without any close event. */
+  /** The time since the last data, including system sleep, after which the connection may be dead without a close event. */
   get #silenceMs() {
     return Math.max(now() - this.#dataAt, Date.now() - this.#dataAtWallClock);
   }
@@ -107,9 +113,12 @@ export class Liveness {
     return this.#silenceTimeout.ms - SILENCE_TIMEOUT_MS;
   }
 
-  /** @param {number} since When the test was sent. */
+  /**
+   * Waits for any data after a test that was sent at `since`. Drops the connection if none comes in time.
+   * @param {number} since
+   */
   #awaitData(since) {
-    // A line that brings the answer to a POST is not slow.
+    // If a POST was answered meanwhile, the network is not slow.
     const mayBeSlow = this.#answeredAt < since;
     const left = TEST_TIMEOUT_MS + (mayBeSlow ? this.#extraMs : 0) - Math.min(now() - since, this.#hooks.idleMs());
     if (left > 0) this.#testTimer = setTimeout(() => this.#awaitData(since), Math.min(Math.ceil(left), TEST_TIMEOUT_MS));
@@ -117,6 +126,7 @@ export class Liveness {
     else this.#hooks.onSilent();
   }
 
+  /** Acts on the silence so far: sends a heartbeat, tests the connection or drops it. Then plans the next check. */
   #check() {
     const left = Math.ceil(this.#silenceTimeout.ms - this.#silenceMs);
     const untilOverdue = Math.ceil(OVERDUE_MS - this.#silenceMs);

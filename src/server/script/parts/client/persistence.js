@@ -1,4 +1,4 @@
-// Connects what a client keeps to a tab store in the browser's storage, if the application has asked for `persist`.
+// Connects a client's position and pushes to the browser's storage, if the application has set `persist`.
 
 import { TimeoutError } from "../errors.js";
 import { TabStorage } from "../storage.js";
@@ -21,7 +21,7 @@ export class Persistence {
   }
 
   /**
-   * Takes a tab store, in place of the one that the page may have had. After a failure, the client goes on without one.
+   * Acquires a tab store, in place of the one that the page may have had. After a failure, the client continues without one.
    * @param {string} name
    * @param {string} path
    * @returns {Promise<void>}
@@ -57,7 +57,10 @@ export class Persistence {
   }
 }
 
-/** @type {(acquiring: Promise<boolean>) => Promise<boolean>} Counts single seconds, so that the time does not run while the page is frozen. */
+/**
+ * Rejects if the storage takes too long. Counts single seconds, so that time in a frozen page does not count.
+ * @type {(acquiring: Promise<boolean>) => Promise<boolean>}
+ */
 function withStorageTimeout(acquiring) {
   return new Promise((resolve, reject) => {
     let seconds = 0;

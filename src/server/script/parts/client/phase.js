@@ -10,16 +10,16 @@ export class Phase {
   connection = undefined;
   /** @type {((more: object, parameters?: object) => string) | undefined} Returns the URL of a request of this connection. */
   address = undefined;
-  /** @type {string | null | undefined} Whose presence the connection has asked for. */
+  /** @type {string | null | undefined} The encoded watch list with which the connection was opened. */
   presenceFilter = undefined;
   /** @type {RequestCredentials | undefined} */
   credentials = undefined;
-  /** @type {string | undefined} A session that the node has begun, and that the client does not want. */
+  /** @type {string | undefined} A session that the node has begun and the client has rejected. The close request names it. */
   unwantedSession = undefined;
 
   /**
    * @param {"restoring" | "preparing" | "dialing" | "open" | "waiting" | "ended" | "closed"} name
-   * @param {Partial<Phase>} [inherited] What it takes over from the phase before.
+   * @param {Partial<Phase>} [inherited] The connection of the phase before, if this phase keeps it.
    */
   constructor(name, { connection, address, presenceFilter, credentials } = {}) {
     this.name = name;

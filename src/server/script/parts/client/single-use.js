@@ -1,27 +1,27 @@
 // Notices a credential that nodes accept only once, such as a single-use ticket. Without a WebSocket, a connection is
-// many requests with one credential. The first one then gets in, and the next one gets 401, again and again.
+// many requests with one credential. The first request is then accepted and the next gets 401, on every connection.
 
 import { STABLE_MS } from "../dialing/fallback.js";
 
-// After how many such connections in a row the page is told.
+// After this many such connections in a row, the application gets an error.
 const SINGLE_USE_AFTER = 3;
 
 export class SingleUseDetector {
-  /** How many connections in a row have soon ended with 401. */
+  /** How many connections in a row have ended early with 401. */
   #refused = 0;
 
-  /** True if the page has been told. A new connection by requests then counts only once it has lasted. */
+  /** True if the credential counts as single-use. A new HTTP connection is then reported only once it has lasted. */
   get isDetected() {
     return this.#refused >= SINGLE_USE_AFTER;
   }
 
-  /** Handles a credential that has served a further request, or a connection that needs none. */
+  /** Resets the count, because the credential has served a second request, or the connection needs only one. */
   handleAccepted() {
     this.#refused = 0;
   }
 
   /**
-   * Handles the end of a connection. Returns the loss, with what the page must know.
+   * Counts the end of a connection. Returns the loss, with an explanation and a delay if the credential is single-use.
    * @param {import("../transports.js").ConnectionLoss} loss
    * @param {number} lastedMs
    * @returns {import("../transports.js").ConnectionLoss}

@@ -1,21 +1,22 @@
-// Chooses the transport: falls back when one fails, and climbs to a better one later.
+// Chooses the transport: falls back when one fails, and upgrades to a better one later.
 
 import { now } from "../common.js";
 
-// A connection that breaks sooner than this counts against its transport, which is left after so many in a row.
+// A connection that breaks sooner than this counts against its transport. After this many in a row, the client falls back.
 export const STABLE_MS = 3000;
 const SHORT_CONNECTIONS_LIMIT = 5;
-// How long a client with a worse transport waits before it tries the better ones.
+// How long a client with a fallback transport waits before it tries the better ones: at first, and at most.
 const FIRST_UPGRADE_MS = 1000;
 const LONGEST_UPGRADE_MS = 300_000;
 
 /** @typedef {import("../../exosphere.js").Transport} Transport */
 
 export class TransportFallback {
-  /** The best is first. */
+  /** The available transports, the best first. */
   #transports;
+  /** The index of the transport in use. */
   #current = 0;
-  /** The transport with which a connection begins. Better ones hang or are cut, so trying them first takes long. */
+  /** The index of the transport that each reconnect begins with. Better ones hang or break, so trying them first is slow. */
   #first = 0;
   /** How many short connections count against the best transport. */
   #shortConnections = 0;
@@ -40,13 +41,13 @@ export class TransportFallback {
     return this.#transports.slice(0, this.#current);
   }
 
-  /** How long to wait before the better transports are tried. A new connection does not put that off. */
+  /** How long to wait before the better transports are tried. A reconnect does not restart that wait. */
   get upgradeDelayMs() {
     return Math.max(FIRST_UPGRADE_MS, this.#upgradeTriedAt + this.#upgradeIntervalMs - now());
   }
 
   /**
-   * Goes on to the next transport. Returns false if there is none.
+   * Switches to the next transport. Returns false if there is none.
    * @param {boolean} isLasting True if later connections should not begin with the failed one.
    * @returns {boolean}
    */
@@ -57,12 +58,12 @@ export class TransportFallback {
     return true;
   }
 
-  /** Begins with the best transport again. A failure that all of them share says nothing about one. */
+  /** Starts over with the best transport. If all have failed, the transport was not the cause. */
   startOver() {
     this.#current = this.#first = 0;
   }
 
-  /** Forgets all failures, because the network or the credential is another one. */
+  /** Forgets all failures, because the network or the credential has changed. */
   reset() {
     this.startOver();
     this.#clearFailures();
@@ -79,14 +80,14 @@ export class TransportFallback {
     this.#current = this.#first;
   }
 
-  /** Notes that the better transports are tried now. Each time, the next wait is longer. */
+  /** Records that the better transports are tried now, and lengthens the next wait. */
   beginUpgrade() {
     this.#upgradeTriedAt = now();
     this.#upgradeIntervalMs = Math.min(LONGEST_UPGRADE_MS, this.#upgradeIntervalMs * 4);
   }
 
   /**
-   * Returns whether a transport is worth giving up a connection that works, without a proof that it gets through.
+   * Returns true if the client should drop a working connection to try a transport that it cannot probe.
    * @param {Transport} transport
    * @returns {boolean}
    */

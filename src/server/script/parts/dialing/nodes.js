@@ -1,4 +1,4 @@
-// The URLs that a client knows: the application's own, and those that nodes have named.
+// The URLs that a client knows: the application's own, and those that it has learned from nodes.
 
 import { destinationOf, hostNameOf, isLoopback, originOf } from "../address.js";
 import { now } from "../common.js";
@@ -7,9 +7,9 @@ import { now } from "../common.js";
 const LEARNED_LIMIT = 16;
 
 export class Nodes {
-  /** @type {string[]} A URL that fails goes to the end of its list. */
+  /** @type {string[]} The application's URLs. A URL that fails moves to the end of its list. */
   own;
-  /** @type {string[]} */
+  /** @type {string[]} The URLs that nodes have named. */
   learned = [];
   /** @type {string | undefined} The cluster that has named the learned URLs. A node of an earlier version has no id. */
   #clusterId = undefined;
@@ -34,15 +34,15 @@ export class Nodes {
   learn(source, { urls, id }) {
     const named = urls.map((origin) => this.#urlAt(source, origin));
     const others = named.filter((url) => url !== null && !this.isOwn(url) && (isLoopback(source) || !isLoopback(url)));
-    // The clients of a dead node spread over the others.
+    // Rotate the list at random, so that the clients of a dead node spread over the others.
     others.push(...others.splice(0, Math.random() * others.length));
     this.learned = others.slice(0, LEARNED_LIMIT);
-    // During an upgrade, an older node of the same cluster may be the teller.
+    // During an upgrade, the source may be an older node of the same cluster, which sends no id.
     if (id !== undefined || this.isOwn(source)) this.#clusterId = id;
   }
 
   /**
-   * Remembers the node to which another one sends the client. Returns its URL, or null if the client may not go there.
+   * Remembers the node to which `source` redirects the client. Returns its URL, or null if the client may not go there.
    * @param {string} source
    * @param {string | undefined} origin
    * @returns {string | null}
@@ -60,7 +60,7 @@ export class Nodes {
   }
 
   /**
-   * Leaves URLs alone for so long.
+   * Blocks these URLs for `waitMs`.
    * @param {string[]} urls
    * @param {number | undefined} waitMs
    */
@@ -74,7 +74,7 @@ export class Nodes {
     this.#notBefore.clear();
   }
 
-  /** @type {(url: string) => number} Returns how long a URL must still be left alone. */
+  /** @type {(url: string) => number} Returns the ms that remain of a URL's `Retry-After`. */
   retryAfterOf(url) {
     return Math.max(0, (this.#notBefore.get(url) ?? 0) - now());
   }
@@ -84,12 +84,12 @@ export class Nodes {
     return this.own.includes(url);
   }
 
-  /** @type {(url: string) => string | undefined} Returns the cluster that must be at a URL. Addresses are used again. */
+  /** @type {(url: string) => string | undefined} Returns the cluster id to expect at a learned URL, whose address another cluster may reuse. */
   clusterAt(url) {
     return this.isOwn(url) ? undefined : this.#clusterId;
   }
 
-  /** @type {(url: string) => boolean} Returns whether a browser has the same cookies for a URL as for an own one. */
+  /** @type {(url: string) => boolean} Returns true if a browser sends the same cookies to this URL as to one of the application's. */
   sharesCookies(url) {
     return this.own.some((own) => hostNameOf(own) === hostNameOf(url));
   }

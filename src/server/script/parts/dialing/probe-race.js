@@ -1,21 +1,21 @@
 // Finds a node that answers, so that no attempt waits for the timeout of another (as in RFC 8305).
 //
-// Only one attempt may take the session. So what races are probes: cheap requests without credentials. They run in laps,
-// while an attempt is silent and between two rounds. A node that answers one overtakes the attempt.
+// Only one attempt may take the session, so only probes race: cheap requests without credentials. They are sent in waves,
+// while an attempt is unanswered and between two rounds. A node that answers a probe wins, and gets the next attempt.
 
 import { withQuery } from "../address.js";
 import { now, parseOrText } from "../common.js";
 import { request } from "../http.js";
 
-// How long an attempt is silent before the first lap, and up to half as much again.
+// How long an attempt may be unanswered before the first wave. Jitter adds up to half of that.
 const HEAD_START_MS = 1000;
 const WAVE_MS = 3000;
-// The longest time between two probes of a lap, and between its first and its last.
+// The longest time between two probes of a wave, and between its first and its last.
 const STAGGER_MS = 250;
 const SPREAD_MS = 1500;
 const HTTP_PROBE_TIMEOUT_MS = 2 * WAVE_MS;
-// How long an attempt may at least take at a URL whose node is ready. A balancer may have sent it to a frozen node, a
-// proxy may swallow it, and Firefox delays WebSockets to an address that has failed.
+// The least time that an attempt gets at a URL whose node is ready. A balancer may have sent it to a frozen node, a
+// proxy may drop it, and Firefox delays WebSockets to an address that has failed.
 const MIN_ATTEMPT_MS = 2000;
 // An attempt takes more round trips than a probe.
 const ROUND_TRIPS = 3;
@@ -25,8 +25,8 @@ const ROUND_TRIPS = 3;
  *
  * @typedef {object} Winner
  * @property {string} url
- * @property {number} at When it may overtake at the earliest.
- * @property {boolean} blamesTransport True if the attempt's own URL has answered at once. Then its transport may be to blame.
+ * @property {number} at The earliest time at which it may replace the current attempt.
+ * @property {boolean} blamesTransport True if the attempt's own URL has answered the first wave. The transport may then be blocked.
  */
 
 export class ProbeRace {
@@ -34,7 +34,7 @@ export class ProbeRace {
   #attempt = null;
   /** @type {Winner | null} */
   #winner = null;
-  /** @type {string[]} The URLs that this lap has yet to probe. */
+  /** @type {string[]} The URLs that this wave has yet to probe. */
   #queue = [];
   /** @type {Set<AbortController>} */
   #probes = new Set();
@@ -42,7 +42,7 @@ export class ProbeRace {
   #lastWaveAt = -Infinity;
   /** @type {Map<string, number>} How often each URL has won since the last connection. */
   #wins = new Map();
-  /** How long the attempt for the last connection has taken. */
+  /** How long the last successful attempt took. */
   #lastConnectMs = 0;
   #dialer;
   #onWin;
@@ -59,14 +59,20 @@ export class ProbeRace {
     this.#onSilence = onSilence;
   }
 
-  /** @param {string} url Handles the start of an attempt. */
+  /**
+   * Plans the first wave of probes for an attempt that starts now.
+   * @param {string} url
+   */
   handleAttempt(url) {
     this.#attempt = { url, since: now(), waves: 0, isRefused: false };
     this.#planWave(HEAD_START_MS * (1 + Math.random() / 2));
     this.#setWinner(this.#winner?.url === url ? null : this.#winner);
   }
 
-  /** @param {boolean} isRoundOver Handles an attempt that has failed. */
+  /**
+   * Handles a failed attempt. Probing continues only if the round is over.
+   * @param {boolean} isRoundOver
+   */
   handleFailure(isRoundOver) {
     const failed = this.#attempt?.url;
     this.#attempt = null;
@@ -101,6 +107,7 @@ export class ProbeRace {
     this.#timers.wave = setTimeout(() => this.#startWave(), Math.max(0, ms));
   }
 
+  /** Begins to probe all URLs, and plans the next wave. */
   #startWave() {
     this.#lastWaveAt = now();
     this.#planWave(WAVE_MS);
@@ -111,7 +118,10 @@ export class ProbeRace {
     if (this.#wins.get(this.#attempt?.url) % 2 === 1) this.#probe(this.#attempt.url);
   }
 
-  /** @param {number} staggerMs */
+  /**
+   * Probes the next URL of the wave. The one after it follows in `staggerMs`, or as soon as this probe fails.
+   * @param {number} staggerMs
+   */
   async #probeNext(staggerMs) {
     clearTimeout(this.#timers.stagger);
     const url = this.#queue.shift();
@@ -125,7 +135,10 @@ export class ProbeRace {
     else if (verdict !== "given up") this.#handleProbeAnswer(url, verdict, now() + ROUND_TRIPS * (now() - began), isFirstWave);
   }
 
-  /** @type {(url: string) => Promise<"ready" | "alive" | "failed" | "given up">} */
+  /**
+   * Sends one probe. "alive" means that the URL answers, but not as a node that is ready.
+   * @type {(url: string) => Promise<"ready" | "alive" | "failed" | "given up">}
+   */
   async #probe(url) {
     const { nodes } = this.#dialer;
     const controller = new AbortController();
@@ -144,7 +157,7 @@ export class ProbeRace {
     nodes.setRetryAfter([url], waitMs);
     const body = parseOrText(text);
     if (body?.cluster !== undefined) return body.busy ? "alive" : "ready";
-    // A node of an earlier version knows no probe, and a proxy may want a credential.
+    // A node of an earlier version does not support probes, and a proxy may demand a credential.
     const isAlive = (isFromNode && status === 501) || (nodes.isOwn(url) && status < 500 && status !== 429);
     return isAlive ? "alive" : "failed";
   }
@@ -153,7 +166,7 @@ export class ProbeRace {
    * Handles the answer to a probe.
    * @param {string} url
    * @param {"ready" | "alive"} verdict
-   * @param {number} at
+   * @param {number} at The earliest time at which the URL may replace the current attempt.
    * @param {boolean} isFirstWave
    */
   #handleProbeAnswer(url, verdict, at, isFirstWave) {
@@ -164,14 +177,17 @@ export class ProbeRace {
     else if (this.#winner === null || (isAttemptUrl && this.#winner.url !== url)) this.#setWinner({ url, at, blamesTransport: isAttemptUrl && isFirstWave });
   }
 
-  /** @param {Winner | null} winner */
+  /**
+   * Sets the winner, and plans the switch to it for when the current attempt has had its time.
+   * @param {Winner | null} winner
+   */
   #setWinner(winner) {
     clearTimeout(this.#timers.win);
     this.#winner = winner;
     if (winner === null) return;
     const { url, at, blamesTransport } = winner;
     const wins = this.#wins.get(url) ?? 0;
-    // What is only slow must succeed in the end.
+    // The grace period doubles with repeated wins, so that an attempt that is only slow succeeds in the end.
     const graceMs = (blamesTransport ? Math.max(MIN_ATTEMPT_MS, 2 * this.#lastConnectMs) : HEAD_START_MS) * 2 ** Math.max(0, wins - 1);
     const attempt = this.#attempt;
     const left = attempt === null ? 0 : Math.max(attempt.isRefused ? 0 : at, attempt.since + graceMs) - now();

@@ -6,7 +6,7 @@
 
 import { now } from "../common.js";
 
-// How long a change waits for answers. A load waits until they have come, and so does a change like one of the own.
+// How long an incoming change waits for answers. A load waits until they have come, and so does a change that equals one of the page's own.
 const OWN_ANSWER_MS = 1000;
 // How long the client waits for a missing change, for further deletions, for further resets, and at most after a failed
 // load. Each client waits up to twice that.
@@ -22,16 +22,16 @@ const RECENT_CHANGES_LIMIT = 64;
 export const WINDOW_ROWS = 5000;
 
 /**
- * @typedef {{ version: number, state?: any, cursor?: string, start?: number }} Loaded Without a state, the client had this version.
+ * @typedef {{ version: number, state?: any, cursor?: string, start?: number }} Loaded The result of a load. `state` is missing if the client already had this version.
  * @typedef {{ change: any, number: number, version?: number }} OwnChange It has a version once it is answered.
  * @typedef {object} Load
  * @property {number | "none"} known The version for which the node may leave the state out.
  * @property {string} rows
  * @property {boolean} isPage True for an older page.
  * @property {number} count How many rows an older page is to bring.
- * @property {number} version This and the following are the copy's when the load began.
- * @property {number} highestVersion
- * @property {number} start
+ * @property {number} version The copy's version when the load began.
+ * @property {number} highestVersion The highest known version when the load began.
+ * @property {number} start The window's start when the load began.
  */
 
 /** Notices that a version is used a second time, because the state was restored or made again. */
@@ -41,7 +41,10 @@ class VersionReuseDetector {
   /** @type {Map<number, string>} */
   #recent = new Map();
 
-  /** @type {(version: number, text: string, has: number) => boolean} Returns whether a change belongs to another history. */
+  /**
+   * Records a change. Returns true if its version was already used for another change.
+   * @type {(version: number, text: string, has: number) => boolean}
+   */
   isReused(version, text, has) {
     const before = this.#recent.get(version);
     const isOther = before === undefined ? version <= Math.min(has, this.floor) : before !== text;
@@ -70,12 +73,13 @@ export class StateCopy {
   failures = 0;
   /** @type {number | undefined} When the next load begins. */
   loadAt = 0;
-  /** @type {OwnChange[]} */
+  /** @type {OwnChange[]} The page's own changes that `confirmed` does not contain yet. */
   own = [];
+  /** How many changes the page has made. */
   ownCount = 0;
-  /** The highest version of which the client has heard. */
+  /** The highest version that the client knows to exist. */
   #highestVersion = -1;
-  /** @type {"none" | "gap" | "reset"} Until the next load begins. After a reset, no change fits the state. */
+  /** @type {"none" | "gap" | "reset"} Why the copy needs a load, until that begins. After a reset, no change fits the state. */
   #staleness = "reset";
   /** @type {Load | null} */
   #load = null;
@@ -84,9 +88,9 @@ export class StateCopy {
   /** @type {number | undefined} When the rows that the window lacks are loaded. */
   #fillAt = undefined;
   #reuseDetector = new VersionReuseDetector();
-  /** @type {Map<number, any>} */
+  /** @type {Map<number, any>} The changes that wait for an earlier version, by their versions. */
   #ahead = new Map();
-  /** @type {{ accept: () => void, until: number, ownCount: number }[]} */
+  /** @type {{ accept: () => void, until: number, ownCount: number }[]} The messages and loads that wait for the answers to the page's own changes. */
   #arrivals = [];
   #apply;
   #rows;
@@ -110,19 +114,28 @@ export class StateCopy {
     return this.window.hasOlder && !this.isPagingRefused ? Math.max(0, this.#rows - this.confirmed.length) : 0;
   }
 
-  /** @param {number} rows Sets how many rows the window has at least. */
+  /**
+   * Sets how many rows the window has at least.
+   * @param {number} rows
+   */
   fillTo(rows) {
     if (rows > this.#rows) this.#loadRowsNow();
     this.#rows = rows;
   }
 
-  /** @param {number} rows Asks for so many older rows. */
+  /**
+   * Asks for this many older rows.
+   * @param {number} rows
+   */
   pageBack(rows) {
     this.wantedRows = Math.max(this.wantedRows, rows);
     this.#loadRowsNow();
   }
 
-  /** @type {(change: any) => (version: number) => void} Shows an own change. Returns what takes its answer, which is -1 for none. */
+  /**
+   * Shows a change of the page. Returns a function that takes the version in its answer, or -1 for none.
+   * @type {(change: any) => (version: number) => void}
+   */
   addOwnChange(change) {
     const before = this.version;
     /** @type {OwnChange} */
@@ -163,13 +176,16 @@ export class StateCopy {
     });
   }
 
-  /** A new connection has another node or credential, so a load that has failed may work now. */
+  /** Retries a failed load soon, because a new connection may have another node or credential. */
   handleOpen() {
     this.isPagingRefused = false;
     if (this.failures > 0) this.loadAt = now() + MISSING_CHANGE_MS * Math.random();
   }
 
-  /** @returns {Load} Its result must follow. */
+  /**
+   * Begins a load. The caller must then call `handleLoaded` or `handleFailure`.
+   * @returns {Load}
+   */
   beginLoad() {
     const { version, window: { start } } = this;
     const isPage = !this.#isStale;
@@ -206,14 +222,20 @@ export class StateCopy {
     return pause > MISSING_CHANGE_MS;
   }
 
-  /** @param {number} rows Keeps only so many of the newest rows, and gives up on older ones. */
+  /**
+   * Keeps only this many of the newest rows, and cancels the request for older ones.
+   * @param {number} rows
+   */
   shrink(rows) {
     this.confirmed = this.window.trim(this.confirmed, rows);
     this.#page = null;
     this.wantedRows = 0;
   }
 
-  /** @returns {number} Does all that is due, and returns when an arrival is due next. */
+  /**
+   * Applies the arrivals and changes that are due, and plans the next load. Returns when the next arrival is due.
+   * @returns {number}
+   */
   advance() {
     const unanswered = this.own.find(({ version }) => version === undefined)?.number ?? Infinity;
     const arrivals = this.#arrivals;
@@ -230,7 +252,7 @@ export class StateCopy {
 
   #planLoad() {
     const after = (/** @type {number} */ ms) => now() + ms * (1 + Math.random());
-    // All followers of a list see a deletion at once, so each waits a while of its own.
+    // All followers of a list see a deletion at once, so each waits for a random time.
     this.#fillAt = this.missingRows > 0 ? this.#fillAt ?? after(REFILL_MS) : undefined;
     if (this.#load !== null) this.loadAt = undefined;
     else if (this.#isStale) this.loadAt ??= after(this.#staleness === "reset" ? RESET_MS : MISSING_CHANGE_MS);
@@ -238,13 +260,13 @@ export class StateCopy {
     else this.loadAt = this.missingRows > 0 ? this.loadAt ?? this.#fillAt : undefined;
   }
 
-  /** Somebody waits for older rows, so their load waits for no further deletions. */
+  /** Loads older rows without waiting for further deletions, because a follower waits for them. */
   #loadRowsNow() {
     this.#fillAt = now();
     if (!this.#isStale && this.failures === 0) this.loadAt = undefined;
   }
 
-  /** Changes wait for a state that they fit. They also wait for an older page, which must join the window at its own version. */
+  /** True while changes must wait: for a state that they fit, or for an older page, which must join the window at its own version. */
   get #isHeld() {
     return this.#staleness === "reset" || this.#load?.known === "none";
   }
@@ -279,7 +301,7 @@ export class StateCopy {
     }
     if (this.#reuseDetector.floor === Infinity) this.#reuseDetector.floor = this.version;
     this.#applyAhead();
-    // The load has all that was committed before it, so a higher version from then was wrong.
+    // The load contains all that was committed before it began, so a higher version that was known then was wrong.
     if (this.#highestVersion === load.highestVersion) this.#highestVersion = this.version;
     for (const ahead of this.#ahead.keys()) if (ahead <= this.version || ahead > this.#highestVersion) this.#ahead.delete(ahead);
   }
@@ -355,7 +377,7 @@ export class RowDemand {
   #rows = 0;
   /** How many of the newest rows it wants. */
   #newest = 0;
-  /** The cursor to which it has paged back. A count would lose the rows that its user reads, as new ones come. */
+  /** The cursor to which the follower has paged back. With a count, new rows would push out those that the user is reading. */
   #from = Infinity;
 
   /** @param {number} rows */
@@ -367,7 +389,7 @@ export class RowDemand {
     return this.#rows;
   }
 
-  /** Below so many rows, the window fills again. */
+  /** The number of rows below which the window is filled again. */
   get minRows() {
     return Math.min(this.#rows, this.#newest);
   }
@@ -384,7 +406,10 @@ export class RowDemand {
     this.#newest = Math.max(this.#newest, Math.min(this.#rows, total));
   }
 
-  /** @param {number} start The window's. */
+  /**
+   * Ends paging, and keeps the rows from the window's new `start`.
+   * @param {number} start
+   */
   endPage(start) {
     if (this.isPaging) this.#from = start;
     this.isPaging = false;
@@ -411,7 +436,7 @@ export function checkRows(rows) {
   return rows;
 }
 
-/** @type {(loaded: any, shown: any) => boolean} A reducer may have added `pending: false`. */
+/** @type {(loaded: any, shown: any) => boolean} Returns true if two values are equal, except for a `pending: false` that a reducer has added. */
 function isSameJson(loaded, shown) {
   if (typeof loaded !== "object" || typeof shown !== "object" || loaded === null || shown === null) return loaded === shown;
   if (Array.isArray(loaded) !== Array.isArray(shown) || (Array.isArray(loaded) && loaded.length !== shown.length)) return false;

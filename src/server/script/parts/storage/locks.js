@@ -2,7 +2,7 @@
 
 import { listen, now, randomId, sleep } from "../common.js";
 
-// How long a page waits for objections: usually, and if the last holder has not given the lock back. It may be busy.
+// How long a page waits for objections: usually, and if the last holder has not released the lock, because it may be busy.
 const ELECTION_MS = 150;
 const HOLDER_MS = 3000;
 
@@ -43,7 +43,7 @@ async function electedLock(name, timeoutMs) {
 }
 
 /**
- * The page that has the lock objects to other claims. Of two claims at the same time, the lower one wins.
+ * Tries once to get a lock. Its holder objects to other candidates. Of two candidates at the same time, the lower id wins.
  * @type {(name: string) => ReturnType<typeof tryLock>}
  */
 async function election(name) {

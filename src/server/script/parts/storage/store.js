@@ -33,7 +33,7 @@ export class StorageNamespace {
     this.database = database;
   }
 
-  /** The key of the user whom a node has last named to any tab. */
+  /** The key of the user whom a node last named to any tab. */
   get user() {
     return localStorage.getItem(`exosphere.user.${this.name}`) ?? undefined;
   }
@@ -53,7 +53,7 @@ export class StorageNamespace {
     if (this.latest !== id) this.trySet(`exosphere.latest.${this.name}`, id);
   }
 
-  /** @type {(name: string, text: string | undefined) => boolean} Sets or removes an item. Returns whether that has worked. */
+  /** @type {(name: string, text: string | undefined) => boolean} Sets or removes an item. Reports a failure, and then returns false. */
   trySet(name, text) {
     try {
       if (text === undefined) localStorage.removeItem(name);
@@ -99,7 +99,7 @@ export class StorageNamespace {
 
 /** One tab store. Only the page that has its lock may use it. */
 export class TabStore {
-  /** Called if another page has taken the tab store over, because it took this one for closed. */
+  /** Called if another page has taken this store over, because it considered this page closed. */
   onTakenOver = () => {};
   /** @type {string | null} The position as this page has found it, and as it has last written it. */
   found = null;
@@ -157,7 +157,10 @@ export class TabStore {
     this.sign(state);
   }
 
-  /** @param {object} state Writes the position, so that an earlier page of this tab store notices the takeover. */
+  /**
+   * Writes the position with this page's id, so that an earlier page of this store notices the takeover.
+   * @param {object} state
+   */
   sign(state) {
     const text = JSON.stringify({ ...state, page: this.#page, savedAt: Date.now() });
     if (!this.isTakenOver && this.namespace.trySet(this.#name, text)) this.written = text;
@@ -191,14 +194,17 @@ export class TabStore {
     return `exosphere.at.${this.#scopedId}`;
   }
 
-  /** @returns {boolean} */
+  /**
+   * Returns true unless the store was taken over. In that case, also schedules `onTakenOver`.
+   * @returns {boolean}
+   */
   #mayWrite() {
     const { isTakenOver } = this;
     if (isTakenOver) queueMicrotask(this.onTakenOver);
     return !isTakenOver;
   }
 
-  /** @type {(order: number, push: SavedPush | null) => Promise<void>} */
+  /** @type {(order: number, push: SavedPush | null) => Promise<void>} Writes or removes a push: at once in localStorage, and then in IndexedDB. */
   async #change(order, push) {
     const change = { push };
     const [kept, gone] = ["push", "gone"].map((kind) => `exosphere.${kind}.${this.#scopedId}.${order}`);
@@ -224,8 +230,8 @@ export class TabStore {
 }
 
 /**
- * A tab store without a position, in localStorage alone. It has the pushes of a page until that has its own tab store.
- * Other pages adopt them as those of any closed page.
+ * A tab store without a position, in localStorage alone. It holds a page's pushes until the page has its own tab store.
+ * If the page closes first, other pages adopt them like the pushes of any closed page.
  */
 export class StagingStore {
   id = randomId();
@@ -237,7 +243,7 @@ export class StagingStore {
     this.#namespace = namespace;
   }
 
-  /** @type {TabStore["put"]} Returns undefined if there is no space. */
+  /** @type {TabStore["put"]} Stores a push, and returns its place. Returns undefined if there is no space. */
   put(push, order = this.#order++) {
     return this.#namespace.trySet(this.#nameOf(order), JSON.stringify(push)) ? order : undefined;
   }
