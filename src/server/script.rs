@@ -114,6 +114,7 @@ const PARTS: &[&str] = &[
     include_str!("script/parts/client/http-reader.js"),
     include_str!("script/parts/client/identity-check.js"),
     include_str!("script/parts/client/single-use.js"),
+    include_str!("script/parts/client/renewal.js"),
     include_str!("script/parts/dialing.js"),
     include_str!("script/parts/dialing/nodes.js"),
     include_str!("script/parts/dialing/fallback.js"),

@@ -4,10 +4,10 @@ import { readFileSync } from "node:fs";
 
 const PARTS = [
   "client", "client/persistence", "client/phase", "client/liveness", "client/http-reader", "client/identity-check",
-  "client/single-use", "dialing", "dialing/nodes", "dialing/fallback", "dialing/probe-race", "address", "transports",
-  "tab-scheduler", "postman", "current-user", "channels", "channel", "channel/stall", "listener", "events", "state",
-  "state/reducers", "state/copy", "http", "errors", "outbox", "inbox", "storage/database", "storage/store", "storage/locks",
-  "storage", "common", "plug", "api",
+  "client/single-use", "client/renewal", "dialing", "dialing/nodes", "dialing/fallback", "dialing/probe-race", "address",
+  "transports", "tab-scheduler", "postman", "current-user", "channels", "channel", "channel/stall", "listener", "events",
+  "state", "state/reducers", "state/copy", "http", "errors", "outbox", "inbox", "storage/database", "storage/store",
+  "storage/locks", "storage", "common", "plug", "api",
 ];
 
 const read = (path) => readFileSync(new URL(path, import.meta.url), "utf8").replaceAll("\r", "");

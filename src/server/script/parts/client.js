@@ -1,20 +1,21 @@
 // A client with its own connections. Its state machine has these phases:
 //
-//   restoring -> preparing -> dialing --> open
-//       ^           ^ |         |         |
-//       |           | v         v         v      any --- the node ends the session ---> ended
-//       |           waiting <-------------+      any --- close ---> closed
+//   restoring --> preparing --> dialing --> open
+//       ^           ^ |            |         |
+//       |           | v            v         v      any --- the node ends the session ---> ended
+//       |           waiting <----------------+      any --- close ---> closed
 //       +--- renew --- ended
 //
 // `renew` leads from `waiting`, `dialing` and `open` to `preparing`, and so does a node that wins a race. A page that may have
 // lost its tab store goes back to `restoring`.
 
 import { partsOf, toHttpUrl, topicOf, withQuery } from "./address.js";
-import { Persistence } from "./client/persistence.js";
-import { Phase } from "./client/phase.js";
-import { CHECK_EVERY_MS, HEARTBEAT_S, Liveness, TEST_AFTER_MS } from "./client/liveness.js";
 import { HttpReader } from "./client/http-reader.js";
 import { IdentityCheck } from "./client/identity-check.js";
+import { CHECK_EVERY_MS, HEARTBEAT_S, Liveness, TEST_AFTER_MS } from "./client/liveness.js";
+import { Persistence } from "./client/persistence.js";
+import { Phase } from "./client/phase.js";
+import { Renewal } from "./client/renewal.js";
 import { SingleUseDetector } from "./client/single-use.js";
 import { AdaptiveTimeout, listen, now, withTimeout } from "./common.js";
 import { Dialer } from "./dialing.js";
@@ -26,15 +27,14 @@ import { encodeWatchList, Postman, VERSION } from "./postman.js";
 import { FollowedStates } from "./state.js";
 import { chooseTransports, TRANSPORTS } from "./transports.js";
 
-// The first limits of `parameters` and of an attempt. A node gives a guard 10 s.
+// The initial timeouts of `parameters` and of an attempt. A node gives a guard 10 s.
 const PARAMETERS_TIMEOUT_MS = 10_000;
 const CONNECT_TIMEOUT_MS = 15_000;
+// In a hidden page, a wait up to this long is skipped.
 const SHORT_WAIT_MS = 100;
-// How much later a credential must expire than the one that it replaces.
-const MIN_EXTENSION_MS = 1000;
-// How long a request that the client has given up may still arrive, and take the session from the next one.
+// How long an abandoned request may still reach a node, and take the session from the next connection.
 const LATE_REQUEST_MS = 30_000;
-// How many rounds of attempts may fail before `onError` hears of it: about 5 s if the state has told the page already.
+// How many rounds of attempts may fail before `onError` is called: about 5 s if the state already shows the outage.
 const QUIET_ROUNDS = { connecting: 1, reconnecting: 5, offline: Infinity };
 
 // Close codes after which the client does not reconnect, and the one that means that another connection
@@ -58,24 +58,21 @@ export class Client {
   #reader;
   #singleUse = new SingleUseDetector();
   #phase = new Phase("ended");
-  /** @type {import("../exosphere.js").State} What the application was last told. */
+  /** @type {import("../exosphere.js").State} The state that was last reported to the application. */
   #state = "connecting";
   #timeouts = { parameters: new AdaptiveTimeout(PARAMETERS_TIMEOUT_MS), connect: new AdaptiveTimeout(CONNECT_TIMEOUT_MS), post: new AdaptiveTimeout(HTTP_TIMEOUT_MS) };
   /** @type {Phase | null} The last phase with a connection. */
   #lastOpen = null;
-  /** When the client last gave up a connection that was not known to be broken. */
+  /** When the client last abandoned a connection that was not known to be broken. */
   #abandonedAt = -Infinity;
-  /** The expiry of the last credential that was renewed. */
-  #renewedExpiry = -Infinity;
   #outage = new Outage((error) => this.#postman.fail(error));
   #unlisten = () => {};
-  /** @type {(() => void)[]} Resolves the promises of `renew`. */
-  #renewals = [];
+  #renewal = new Renewal();
 
   /**
    * @param {string | string[]} urls
    * @param {import("../exosphere.js").Options<any, any> & { onHeaders?: (headers: Headers) => void }} options `onHeaders` is for `plug`.
-   * @param {Postman} [postman] That of a plugged client, which goes on by these connections.
+   * @param {Postman} [postman] The protocol state that `plug` has created for this client.
    */
   constructor(urls, options, postman = new Postman(options)) {
     const all = [urls].flat().map(toHttpUrl);
@@ -160,8 +157,7 @@ export class Client {
   renew({ forget = false } = {}) {
     const { name, connection } = this.#phase;
     if (name === "closed") return Promise.resolve();
-    /** @type {Promise<void>} */
-    const renewed = new Promise((resolve) => this.#renewals.push(resolve));
+    const renewed = this.#renewal.wait();
     this.#confirm();
     if (forget) connection?.close(1000);
     // A new cookie may not reach a learned node.
@@ -263,7 +259,7 @@ export class Client {
     if (this.#phase === phase) this.#restore();
   }
 
-  /** Takes a tab store in the browser's storage, in place of the one that the page may have had. Then connects. */
+  /** Acquires a tab store, in place of the one that the page may have had. Then connects. */
   async #restore() {
     const phase = this.#enter("restoring");
     const { persist } = this.#options;
@@ -273,7 +269,10 @@ export class Client {
     if (this.#phase === phase && !this.#persistence.storage?.isReleased) this.#prepare();
   }
 
-  /** @param {boolean} mayReturn Handles a page that the user leaves. */
+  /**
+   * Saves or ends the session when the user leaves the page.
+   * @param {boolean} mayReturn
+   */
   #handlePageHide(mayReturn) {
     this.#confirm();
     this.#postman.save();
@@ -284,6 +283,7 @@ export class Client {
     sendCloseBeacon(this.#lastOpen.address({ "X-Atmosphere-Transport": "close" }), this.#lastOpen.credentials);
   }
 
+  /** Gets the application's parameters, and then dials. */
   async #prepare() {
     if (this.#persistence.storage?.store.isTakenOver) return this.#restore();
     const phase = this.#enter("preparing");
@@ -293,7 +293,7 @@ export class Client {
     return this.#dial(parameters);
   }
 
-  /** @type {(phase: Phase) => Promise<object | null>} Asks the application for the parameters of a connection. */
+  /** @type {(phase: Phase) => Promise<object | null>} Calls the option `parameters`. Returns null if it fails. */
   async #fetchParameters(phase) {
     const timeout = this.#timeouts.parameters;
     try {
@@ -305,7 +305,10 @@ export class Client {
     }
   }
 
-  /** @param {object} parameters */
+  /**
+   * Starts an attempt with the dialer's URL and transport.
+   * @param {object} parameters
+   */
   #dial(parameters) {
     const { url, nodes, fallback: { transport, hasOneTransport, better }, isLocalPeer } = this.#dialer;
     const { credentials = isLocalPeer ? "include" : undefined } = this.#options;
@@ -364,7 +367,7 @@ export class Client {
     if (this.#postman.inbox.isFull && connection === this.#phase.connection) this.#abandon({ code: 1013 });
   }
 
-  /** @type {(hello: any) => boolean} */
+  /** @type {(hello: any) => boolean} Accepts a hello, or ends the node's session and fails the attempt. */
   #tryAccept(hello) {
     if (this.#identityCheck.tryAccept(hello)) return true;
     this.#phase.unwantedSession = hello.session;
@@ -374,10 +377,10 @@ export class Client {
   }
 
   /**
-   * Handles a hello. A connection by requests gets another one from each node that takes it over.
+   * Handles a hello. An HTTP connection gets another one from each node that takes it over.
    * @param {{ series?: string, expires?: number, closes?: boolean, cluster?: { id?: string } }} hello
    * @param {boolean} expired
-   * @returns {() => void} Tells the application.
+   * @returns {() => void} A function that reports the new state to the application.
    */
   #handleHello(hello, expired) {
     this.#phase.connection.handleHello(hello);
@@ -392,7 +395,7 @@ export class Client {
       this.#race.handleConnected();
       this.#liveness.start();
       this.#persistence.storage?.planAdoption();
-      this.#planRenewal(hello.expires);
+      this.#renewal.plan(this.#phase, hello.expires, () => this.#replaceConnection());
       if (this.#dialer.fallback.better.length > 0) this.#planUpgrade();
     }
     const phase = this.#phase;
@@ -403,29 +406,19 @@ export class Client {
       // A poll can lead to a new session while the client stays connected.
       if (expired && this.#state === "connected") this.#postman.emit("onState", "connected");
       if (this.#phase === phase && !this.#singleUse.isDetected) this.#setState("connected");
-      if (this.#phase === phase) this.#settleRenewals();
+      if (this.#phase === phase) this.#renewal.finish();
       this.#updatePresence();
     };
   }
 
-  /** Handles a connection that has lasted, although credentials seemed to be valid only once. */
+  /** Reports a connection as healthy once it has lasted, although the credential seemed to be single-use. */
   #acceptCredential() {
     this.#singleUse.handleAccepted();
     this.#outage.end();
     this.#setState("connected");
   }
 
-  /** @param {number | undefined} left In how many ms the credential expires. */
-  #planRenewal(left) {
-    const expires = now() + left;
-    // If renewing did not extend the expiry, further renewals would only reconnect in a loop.
-    if (left === undefined || expires < this.#renewedExpiry + MIN_EXTENSION_MS) return;
-    this.#phase.after(left * (0.8 + Math.random() / 10), () => {
-      this.#renewedExpiry = expires;
-      this.#replaceConnection();
-    });
-  }
-
+  /** Tries the better transports after a delay, and switches to the first that is worth it. */
   #planUpgrade() {
     const phase = this.#phase;
     const { fallback } = this.#dialer;
@@ -441,7 +434,7 @@ export class Client {
     });
   }
 
-  /** Whose presence the application wants to see, as `encodeWatchList` encodes it. Null for nobody's. */
+  /** The watch list that the application wants, encoded for the node. Null if no callback wants presence. */
   get #presenceFilter() {
     return this.#postman.callbacks("onPresence").length > 0 ? encodeWatchList(this.#postman.watched) : null;
   }
@@ -472,7 +465,7 @@ export class Client {
   }
 
   /**
-   * Goes to the winner of a race, without waiting for the current attempt or pause.
+   * Switches to the winner of a probe race, without waiting for the current attempt or backoff.
    * @param {string} url
    * @param {boolean} blamesTransport
    */
@@ -481,7 +474,10 @@ export class Client {
     if (this.#phase.name !== "preparing") this.#reconnect();
   }
 
-  /** @param {import("./transports.js").ConnectionLoss} loss */
+  /**
+   * Drops a connection that may still work, and counts it as lost.
+   * @param {import("./transports.js").ConnectionLoss} loss
+   */
   #abandon(loss) {
     this.#abandonedAt = now();
     this.#handleLoss(loss);
@@ -504,14 +500,14 @@ export class Client {
       if (postman.callbacks("onState").length === 0) postman.fail(why);
       return;
     }
-    // The other connection keeps the session. Otherwise both would take it from each other for ever.
+    // The other connection keeps the session. Otherwise each would take it from the other forever.
     const isSuperseded = code === SUPERSEDED && now() - this.#abandonedAt > LATE_REQUEST_MS;
     if (code === SUPERSEDED) this.#abandonedAt = -Infinity;
     const error = refusal ?? new ConnectionError(`${loss.why ?? (name === "open" ? "the connection is lost" : unreachable(url))}; trying again`, { code, status: status || undefined });
     const rank = status === undefined ? RANK.unreachable : isUnverified ? RANK.learnedNodeRefuses : RANK.refused;
     this.#outage.record(error, isSingleUse ? RANK.singleUseCredential : name === "open" ? RANK.lost : rank);
     if (isUnverified) this.#outage.learnedNodeError = error;
-    // A series that is broken, or whose credential has expired, is no news for the application.
+    // A broken series (409) or an expired credential (401) on an open connection is routine, so it is not reported.
     if (status < 500 && !isUnverified && !(name === "open" && (status === 401 || status === 409))) this.#outage.report(error);
     if (status === 401 && isUnverified) this.#identityCheck.handleUnauthorized();
     const phase = this.#wait(name === "open" ? dialer.handleLoss(loss, now() - since) : dialer.handleFailure(loss));
@@ -522,23 +518,23 @@ export class Client {
       this.#outage.report(error);
       this.#setState("unauthorized");
     }
-    // An open connection may only have an old credential.
+    // A 401 on an open connection may only mean that its credential has expired.
     if (this.#phase !== phase || (name === "open" && status === 401)) return;
     if (dialer.hasTriedAll) this.#outage.endRound(loss.isClientError ? Infinity : QUIET_ROUNDS[this.#state] ?? QUIET_ROUNDS.reconnecting);
     if (status === 401 && !isUnverified) {
       postman.currentUser.handleUnauthorized();
       postman.outbox.updateStore();
-      this.#settleRenewals();
+      this.#renewal.finish();
       this.#setState("unauthorized", refusal ?? new ConnectionError(loss.why, { status }));
     } else if (name === "open" || loss.isTimeout || dialer.hasTriedAll) {
       if (name === "open") postman.outbox.updateStore();
       else postman.handleOffline();
-      this.#settleRenewals();
+      this.#renewal.finish();
       if (this.#state === "connected") this.#setState(globalThis.navigator?.onLine === false ? "offline" : "reconnecting");
     }
   }
 
-  /** @type {(ms: number) => Phase} */
+  /** @type {(ms: number) => Phase} Dials again after `ms`, or later while the inbox is full. */
   #wait(ms) {
     const phase = this.#enter("waiting");
     const { inbox } = this.#postman;
@@ -554,7 +550,7 @@ export class Client {
     if (this.#phase.name === "waiting") this.#wait(this.#dialer.chooseNext(0));
   }
 
-  /** The browser is online again, perhaps in another network, where the old connection is dead. */
+  /** Reconnects when the browser is online again. The network may have changed, and the old connection is then dead. */
   #handleOnline() {
     const { name } = this.#phase;
     this.#dialer.reset(this.#dialer.last?.url ?? null);
@@ -565,13 +561,9 @@ export class Client {
     if (this.#state === "offline" || name === "open") this.#setState("reconnecting");
   }
 
-  /** Only a WebSocket leaves messages unconfirmed for long. */
+  /** Confirms the received messages now. Only a WebSocket leaves them unconfirmed for long. */
   #confirm() {
     if (this.#phase.connection?.sendHeartbeat !== undefined) this.#postman.confirmNow();
-  }
-
-  #settleRenewals() {
-    for (const resolve of this.#renewals.splice(0)) resolve();
   }
 
   /** @type {(name: "ended" | "closed", why: Error) => void} */
@@ -581,7 +573,7 @@ export class Client {
     const phase = this.#enter(name);
     this.#race.stop();
     this.#unlisten();
-    this.#settleRenewals();
+    this.#renewal.finish();
     this.#outage.error = why;
     this.#persistence.release();
     this.#postman.close(why);
