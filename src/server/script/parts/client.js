@@ -278,8 +278,11 @@ export class Client {
     this.#postman.save();
     // The next page of this tab continues the tab store.
     if (mayReturn) this.#persistence.storage?.release();
+    if (mayReturn || this.#persistence.storage !== null) return;
     // Without `persist`, no later page load could resume the session. Some browsers have closed the connection by now.
-    if (mayReturn || this.#persistence.storage !== null || this.#phase.connection?.close(1000) || this.#lastOpen === null || this.session === null) return;
+    const wasOpen = this.#phase.connection?.isOpen;
+    this.#phase.connection?.close(1000);
+    if (wasOpen || this.#lastOpen === null || this.session === null) return;
     sendCloseBeacon(this.#lastOpen.address({ "X-Atmosphere-Transport": "close" }), this.#lastOpen.credentials);
   }
 

@@ -396,11 +396,11 @@ class FollowedState {
       if (copy !== this.#copy) return undefined;
       const isRefused = error instanceof Refusal && !error.temporary;
       if (isRefused && !load.isPage) return this.#restart({ status: "refused", error });
-      const lasts = copy.handleFailure(error.waitMs ?? 0) || isRefused;
-      if (lasts && load.isPage && (isRefused || this.#paging !== null)) {
+      const isLasting = copy.handleFailure(error.waitMs ?? 0).isLasting || isRefused;
+      if (isLasting && load.isPage && (isRefused || this.#paging !== null)) {
         Object.assign(copy, { wantedRows: 0, failures: 0, isPagingRefused: isRefused });
         this.#endPaging(error);
-      } else if (lasts && this.view.error === null) {
+      } else if (isLasting && this.view.error === null) {
         this.#show({ ...this.view, error });
         this.#fail(error);
       }

@@ -117,7 +117,7 @@ export class TabStorage {
     const previousId = readTabItem(this.#tabKey);
     // A duplicated tab remembers the original tab's tab store, but cannot lock it.
     const isReload = previousId !== null && (await this.#tryLock(previousId, RELOAD_TIMEOUT_MS));
-    const isAlone = !isReload && (await this.#pruneClosed());
+    const isAlone = !isReload && (await this.#pruneClosed()).isAlone;
     const continues = isReload || (isAlone && namespace.withPosition().includes(namespace.latest) && (await this.#tryLock(namespace.latest, RELOAD_TIMEOUT_MS)));
     if (!continues && !(await this.#tryLock(randomId(), 0))) return false;
     const { store } = this;
@@ -148,13 +148,13 @@ export class TabStorage {
     return true;
   }
 
-  /** @returns {Promise<boolean>} Removes the oldest positions of closed pages. Returns whether no other page is open. */
+  /** @type {() => Promise<{ isAlone: boolean }>} Removes the oldest positions of closed pages. `isAlone` is true if no other page is open. */
   async #pruneClosed() {
     const stores = this.namespace.withPosition().map((id) => new TabStore(this.namespace, id));
     const areFree = await Promise.all(stores.map(({ id }) => this.#tryWithLock(id, () => {})));
     const closed = stores.filter((_, at) => areFree[at]).sort((one, other) => (other.state?.savedAt ?? 0) - (one.state?.savedAt ?? 0));
     for (const store of closed.slice(CLOSED_LIMIT)) store.removePosition();
-    return closed.length === stores.length;
+    return { isAlone: closed.length === stores.length };
   }
 
   async #adoptFromClosed() {

@@ -57,7 +57,8 @@ const CLIENT_HEARTBEAT_MS = 10_000;
  * @typedef {object} Connection
  * @property {(text: string, key?: string | null, kind?: string) => boolean} trySend Returns false if the connection is not open.
  * @property {(hello: any) => void} handleHello
- * @property {(code?: number) => boolean} close With 1000, it ends the session. Returns false if it was closed already.
+ * @property {(code?: number) => void} close With 1000, it ends the session.
+ * @property {boolean} isOpen
  * @property {boolean} [isUntestable] True if other tabs listen in its place, if an answer shows only once it is complete, or if
  * the application takes long for each request.
  * @property {number} [expectedPostMs] How long a short POST may take, judging by the last request.
@@ -133,7 +134,7 @@ class WebSocketConnection {
   }
 
   trySend(text) {
-    if (this.#socket.readyState !== WebSocket.OPEN) return false;
+    if (!this.isOpen) return false;
     this.#socket.send(text);
     return true;
   }
@@ -149,11 +150,13 @@ class WebSocketConnection {
   }
 
   close(code) {
-    const wasOpen = this.#socket.readyState === WebSocket.OPEN;
     this.#closing.abort();
     this.#socket.onmessage = this.#socket.onclose = null;
     this.#socket.close(code);
-    return wasOpen;
+  }
+
+  get isOpen() {
+    return this.#socket.readyState === WebSocket.OPEN;
   }
 }
 
@@ -228,13 +231,16 @@ class HttpConnection {
   }
 
   close(code) {
-    if (this.#isClosed) return false;
+    if (this.#isClosed) return;
     this.#closing.abort();
     this.#listening.abort();
     this.#scheduler?.close();
     clearTimeout(this.#timer);
     if (code === 1000) sendCloseBeacon(this.#url({ "X-Atmosphere-Transport": "close" }), this.#hooks.credentials);
-    return true;
+  }
+
+  get isOpen() {
+    return !this.#isClosed;
   }
 
   get isUntestable() {

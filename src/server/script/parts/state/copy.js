@@ -212,14 +212,17 @@ export class StateCopy {
     });
   }
 
-  /** @type {(waitMs: number) => boolean} Plans another try. Returns whether the failure lasts: a node that has just died is no news. */
+  /**
+   * Plans a retry of a failed load. The first few failures are not lasting, because a node may just have died.
+   * @type {(waitMs: number) => { isLasting: boolean }}
+   */
   handleFailure(waitMs) {
     const { isPage, known } = this.#load;
     const pause = Math.max(waitMs, Math.min(LONGEST_RELOAD_MS, 100 * 2 ** this.failures++));
     this.#load = null;
     if (!isPage && this.#staleness !== "reset") this.#staleness = known === "none" ? "reset" : "gap";
     this.loadAt = now() + pause * (1 + Math.random());
-    return pause > MISSING_CHANGE_MS;
+    return { isLasting: pause > MISSING_CHANGE_MS };
   }
 
   /**

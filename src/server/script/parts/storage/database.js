@@ -13,9 +13,10 @@ export class Database {
     return this.#transact("readonly", (pushes) => resultOf(pushes.getAllKeys(range)));
   }
 
-  /** @type {(range: IDBKeyRange) => Promise<[PushKey[], any[]]>} Returns keys and their pushes. */
-  read(range) {
-    return this.#transact("readonly", (pushes) => Promise.all([resultOf(pushes.getAllKeys(range)), resultOf(pushes.getAll(range))]));
+  /** @type {(range: IDBKeyRange) => Promise<{ keys: PushKey[], values: any[] }>} Returns keys and their pushes. */
+  async read(range) {
+    const [keys, values] = await this.#transact("readonly", (pushes) => Promise.all([resultOf(pushes.getAllKeys(range)), resultOf(pushes.getAll(range))]));
+    return { keys, values };
   }
 
   /** @type {(work: (pushes: IDBObjectStore) => void) => Promise<void>} Calls `work` again if the first try fails. */

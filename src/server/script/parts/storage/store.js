@@ -136,7 +136,7 @@ export class TabStore {
   /** @returns {Promise<SavedPush[]>} The pushes, in the order in which the user has written them. */
   async load() {
     const mine = (/** @type {string} */ kind) => this.namespace.items(kind).filter(({ id }) => id === this.id);
-    const [keys, values] = await this.namespace.database.read(IDBKeyRange.bound([this.#scopedId, 0], [this.#scopedId, Infinity]));
+    const { keys, values } = await this.namespace.database.read(IDBKeyRange.bound([this.#scopedId, 0], [this.#scopedId, Infinity]));
     const changes = [...mine("push").map(({ item, order }) => [order, JSON.parse(localStorage.getItem(item))]), ...mine("gone").map(({ order }) => [order, null])];
     const found = new Map(values.map((push, index) => [keys[index][1], push]));
     for (const [order, push] of changes) {
