@@ -24,7 +24,6 @@ mod pauses;
 mod presence;
 mod pushes;
 mod reading;
-mod receipts;
 mod released;
 mod reports;
 mod retirement;
@@ -34,6 +33,7 @@ mod sweep;
 mod takeover;
 #[cfg(test)]
 mod tests;
+mod timers;
 
 use std::{
     sync::Arc,

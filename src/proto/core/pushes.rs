@@ -1,6 +1,7 @@
 //! Accepts the [pushes](crate::proto::pushing::pushes) of clients, acknowledges them, and hands them to handlers.
 
 pub(super) mod posts;
+mod receipts;
 pub(super) mod scheduler;
 pub(super) mod session_end;
 

@@ -6,9 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{
-    Core, CoreEvent, DelayedConfirmation, PushScheduler, Restoration, SessionEnd, Takeover,
-};
+use super::{Core, CoreEvent, DelayedConfirmation, PushScheduler, SessionEnd, Takeover};
 use crate::{
     id::{NodeId, SessionId},
     proto::{
@@ -16,7 +14,6 @@ use crate::{
         Threshold, TopicKey, TopicLog, Topics,
         duties::sweep_timer::{PAUSE, SWEEP_SOON},
         log::topics::Readers,
-        tools::deadlines::earlier,
     },
 };
 
@@ -25,45 +22,6 @@ use crate::{
 const TELL_WITHIN: Duration = Duration::from_secs(5);
 
 impl Core {
-    /// Returns when [`handle_timeout`](Self::handle_timeout) is due.
-    pub fn poll_timeout(&self) -> Option<Instant> {
-        let deadline = self.deadlines.next();
-        let look = self.waits.next_due();
-        let sweep = self.restoring.as_ref().map(Restoration::due).or_else(|| self.sweeps.due());
-        let mut due = earlier(earlier(sweep, deadline), look);
-        due = earlier(earlier(due, self.orphans.due()), self.pushes.next_due());
-        earlier(earlier(due, self.audiences.next_due()), self.next_schedule())
-    }
-
-    /// Does what is due at the time that [`poll_timeout`](Self::poll_timeout) returned.
-    ///
-    /// Calling this early, late or twice does no harm.
-    pub fn handle_timeout(&mut self, now: Instant) {
-        self.publish_due(now);
-        for _ in 0..self.limits.at_once.get() {
-            let Some(session) = self.deadlines.pop_due(now) else { break };
-            let spared_until =
-                self.sync.minority.spares_until(self.peers.liveness.live().len(), now);
-            match spared_until.filter(|_| !self.replica.is_ended(session)) {
-                Some(until) => self
-                    .deadlines
-                    .set(session, until.min(now + self.limits.session_kept.max(SWEEP_SOON))),
-                None => self.close_abandoned(session, now),
-            }
-        }
-        PushScheduler::advance_due(self, now);
-        self.audiences.expire(now);
-        self.audiences.fade(&self.replica, now);
-        self.acknowledge_pushes(now);
-        self.continue_restoration(now);
-        if let Some(after) = self.orphans.take_due(now) {
-            self.adopt_after(after, now);
-        }
-        if self.restoring.is_none() && self.sweeps.take_due(now) {
-            self.sweep(now);
-        }
-    }
-
     /// Schedules a sweep that may find something to drop.
     pub(super) fn schedule_trim(&mut self, now: Instant) {
         let is_urgent = self.limits.slow_consumers == SlowConsumers::Close
@@ -89,7 +47,7 @@ impl Core {
     }
 
     /// Adopts the orphans in the next slice of all sessions.
-    fn adopt_after(&mut self, after: Option<SessionId>, now: Instant) {
+    pub(super) fn adopt_after(&mut self, after: Option<SessionId>, now: Instant) {
         let mut orphans = Vec::new();
         let mut last = after;
         for (steps, session) in self.replica.sessions_after(after).enumerate() {
@@ -152,7 +110,7 @@ impl Core {
         }
     }
 
-    fn sweep(&mut self, now: Instant) {
+    pub(super) fn sweep(&mut self, now: Instant) {
         let stable = self.peers.stable(self.replica.applied());
         self.peers.tails.trim(&stable);
         let kept = self.replica.topics().messages();

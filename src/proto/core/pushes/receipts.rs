@@ -1,7 +1,9 @@
 //! Tells callers how safe a message is, now or [later](crate::proto::Verdict).
 
-use super::Core;
-use crate::{id::MessageId, proto::WatchKey};
+use crate::{
+    id::MessageId,
+    proto::{Core, WatchKey},
+};
 
 impl Core {
     /// Watches a message until every recipient has it or is gone, or until the message is gone.

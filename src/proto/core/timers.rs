@@ -1,0 +1,113 @@
+//! [`Timer`]: the table of all timers of the core.
+//!
+//! Each part of the core keeps its own deadline. The table says where that is, and what runs when it expires.
+
+use std::time::Instant;
+
+use super::{Core, PushScheduler, Restoration};
+use crate::proto::{duties::sweep_timer::SWEEP_SOON, tools::deadlines::earlier};
+
+impl Core {
+    /// Returns when [`handle_timeout`](Self::handle_timeout) is due.
+    pub fn poll_timeout(&self) -> Option<Instant> {
+        Timer::ALL.iter().fold(None, |earliest, timer| earlier(earliest, timer.deadline(self)))
+    }
+
+    /// Does what is due at the time that [`poll_timeout`](Self::poll_timeout) returned.
+    ///
+    /// Calling this early, late or twice does no harm.
+    pub fn handle_timeout(&mut self, now: Instant) {
+        for timer in Timer::ALL {
+            timer.run(self, now);
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Timer {
+    /// Publishes scheduled messages.
+    ScheduledMessages,
+    /// Ends the sessions whose clients have not come back.
+    SessionExpiry,
+    /// Repeats the queries of sessions whose pushes wait for other nodes.
+    Fences,
+    /// Reports the people who have left.
+    Presence,
+    /// Acknowledges the pushes that have waited long enough for a lost peer.
+    Acknowledgements,
+    /// Merges the next slice of a snapshot.
+    Restoration,
+    /// Adopts the next slice of the sessions of dead nodes.
+    Adoption,
+    /// Trims logs, and sends again what peers may have missed. It waits while a snapshot is merged.
+    Sweep,
+}
+
+impl Timer {
+    /// All timers, in the order in which they run.
+    const ALL: [Self; 8] = [
+        Self::ScheduledMessages,
+        Self::SessionExpiry,
+        Self::Fences,
+        Self::Presence,
+        Self::Acknowledgements,
+        Self::Restoration,
+        Self::Adoption,
+        Self::Sweep,
+    ];
+
+    /// Returns when the timer expires, if it is set.
+    #[inline] // The driver asks after each input.
+    fn deadline(self, core: &Core) -> Option<Instant> {
+        match self {
+            Self::ScheduledMessages => core.next_schedule(),
+            Self::SessionExpiry => core.deadlines.next(),
+            Self::Fences => core.waits.next_due(),
+            Self::Presence => core.audiences.next_due(),
+            Self::Acknowledgements => core.pushes.next_due(),
+            Self::Restoration => core.restoring.as_ref().map(Restoration::due),
+            Self::Adoption => core.orphans.due(),
+            Self::Sweep => core.sweeps.due().filter(|_| core.restoring.is_none()),
+        }
+    }
+
+    /// Does the timer's work, as far as that is due.
+    fn run(self, core: &mut Core, now: Instant) {
+        match self {
+            Self::ScheduledMessages => core.publish_due(now),
+            Self::SessionExpiry => expire_sessions(core, now),
+            Self::Fences => PushScheduler::advance_due(core, now),
+            Self::Presence => {
+                core.audiences.expire(now);
+                core.audiences.fade(&core.replica, now);
+            }
+            Self::Acknowledgements => core.acknowledge_pushes(now),
+            Self::Restoration => core.continue_restoration(now),
+            Self::Adoption => {
+                if let Some(after) = core.orphans.take_due(now) {
+                    core.adopt_after(after, now);
+                }
+            }
+            Self::Sweep => {
+                if core.restoring.is_none() && core.sweeps.take_due(now) {
+                    core.sweep(now);
+                }
+            }
+        }
+    }
+}
+
+/// Ends one slice of the sessions whose deadlines have passed. A node in the minority extends the deadlines instead.
+fn expire_sessions(core: &mut Core, now: Instant) {
+    for _ in 0..core.limits.at_once.get() {
+        let Some(session) = core.deadlines.pop_due(now) else { break };
+        let spared_until = core.sync.minority.spares_until(core.peers.liveness.live().len(), now);
+        match spared_until.filter(|_| !core.replica.is_ended(session)) {
+            Some(until) => {
+                let latest = now + core.limits.session_kept.max(SWEEP_SOON);
+                core.deadlines.set(session, until.min(latest));
+            }
+            None => core.close_abandoned(session, now),
+        }
+    }
+}
