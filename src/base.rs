@@ -16,6 +16,8 @@ pub(crate) mod dial;
 #[cfg(feature = "node")]
 pub(crate) mod expiry;
 #[cfg(feature = "node")]
+mod log_throttle;
+#[cfg(feature = "node")]
 pub(crate) mod logging;
 mod on_drop;
 #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "a client reads certificates only"))]
@@ -26,14 +28,12 @@ pub(crate) mod system;
 mod tasks;
 #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "a client reads certificates only"))]
 pub(crate) mod text_encoding;
-#[cfg(feature = "node")]
-mod warning_limiter;
 
 #[cfg(feature = "node")]
 pub(crate) use self::{
+    log_throttle::{LogThrottle, WarningLimiter},
     pem::FileHashes,
     tasks::{Failure, Tasks, message_of},
-    warning_limiter::WarningLimiter,
 };
 pub(crate) use on_drop::OnDrop;
 

@@ -9,7 +9,6 @@ mod event;
 mod fan_out;
 mod filters;
 mod gate;
-mod incidents;
 mod joining;
 mod load;
 mod locked;
@@ -21,6 +20,7 @@ mod socket_queue;
 mod statistics;
 mod store_writer;
 pub(crate) mod traces;
+mod warnings;
 mod watched_files;
 
 pub(crate) use self::{
@@ -32,7 +32,6 @@ pub(crate) use self::{
         GatedMailbox, Granted, GuardedRoute, HeldPage, Intent, REUSED_FOR, RefusedClient,
         Requester, RouteGuards, UserKeys, Visit, counting_topics,
     },
-    incidents::{Incident, Incidents},
     joining::JoinStatus,
     load::{Load, LoadFigures},
     locked::{
@@ -49,6 +48,7 @@ pub(crate) use self::{
     reachability::{FailedLookup, Links, Reachability},
     socket_queue::{QueueClosed, SocketCall, SocketQueue, SocketWrite, Subprotocol},
     store_writer::StoreWriter,
+    warnings::{ActiveWarnings, Incident, Warnings},
     watched_files::{FileKind, WatchedFiles},
 };
 pub use self::{

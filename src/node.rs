@@ -381,8 +381,8 @@ impl Node {
         self.inner.ended.is_cancelled()
     }
 
-    pub(crate) fn incidents(&self) -> &crate::hub::Incidents {
-        self.inner.hub.incidents()
+    pub(crate) fn warnings(&self) -> &crate::hub::Warnings {
+        self.inner.hub.warnings()
     }
 
     pub(crate) fn watched_files(&self) -> &crate::hub::WatchedFiles {

@@ -147,6 +147,7 @@ pub use sessions::{
     },
 };
 pub use time::Time;
+pub(crate) use tools::backoff::Backoff;
 pub use tools::{shared_map::SharedMap, threshold::Threshold};
 
 /// The values in the chapter "Derived values" of `proto-notes.md`, which every version must derive alike.

@@ -294,9 +294,10 @@ impl Session {
             let topic = core.replica().topics().by_name(&topic);
             topic.is_some_and(|topic| topic.log.is_backlogged(crate::base::clock::now()))
         };
-        while self.hub().read(is_backlogged) && self.is_connected() {
-            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
-        }
+        let has_room = || !self.hub().read(is_backlogged) || !self.is_connected();
+        // A backlog that stops moving ends with time alone, which wakes nobody.
+        let recheck = std::time::Duration::from_secs(1);
+        while tokio::time::timeout(recheck, self.hub().until(has_room)).await.is_err() {}
     }
 
     /// Warns once if `name` is the session's path without the leading slash, which is a different topic.

@@ -41,7 +41,7 @@ impl Topic {
         let name = TopicName::parse(name)?;
         if !name.starts_with(['/', '@']) && hub.gate().channels.covers(&format!("/{name}")) {
             let why = format_args!("the channel is /{name}");
-            hub.incidents().note(Incident::TopicName, &name, why);
+            hub.warnings().note(Incident::TopicName, &name, why);
         }
         Ok(Self::new(name, Arc::clone(hub)))
     }
@@ -165,6 +165,12 @@ impl Topic {
     #[cfg(feature = "control")]
     pub(crate) fn is_read(&self) -> bool {
         self.read(|topic| topic.members.values().any(|member| member.until.is_none()))
+    }
+
+    /// Waits until no session reads this topic, as far as this node knows.
+    #[cfg(feature = "control")]
+    pub(crate) async fn until_unread(&self) {
+        self.hub.until(|| !self.is_read()).await;
     }
 
     /// Returns the sessions in this topic, on all nodes, as far as this node knows.

@@ -25,7 +25,7 @@ use crate::{
     cluster::backplane::{Outage, OutageStage},
     hub::Hub,
     id::Seq,
-    proto::{Gap, PAST, Position, Selection, StartAt},
+    proto::{Backoff, Gap, PAST, Position, Selection, StartAt},
     report::BridgeReport,
 };
 
@@ -207,7 +207,7 @@ impl BridgeTask {
 
     /// Connects to the broker, and reconnects with backoff after each failure.
     async fn keep_connected(&self) {
-        let mut pause = FIRST_PAUSE;
+        let mut failures: u32 = 0;
         loop {
             let since = clock::now();
             let error = match AssertUnwindSafe(self.connect()).catch_unwind().await {
@@ -215,9 +215,9 @@ impl BridgeTask {
                 Err(panic) => message_of(&*panic).into(),
             };
             // Connecting alone does not reset the backoff: the same message may fail on every connection.
-            let has_worked = self.handle_lost(&error) || clock::now() - since >= LONGEST_PAUSE;
-            pause = if has_worked { FIRST_PAUSE } else { LONGEST_PAUSE.min(pause * 2) };
-            sleep(pause).await;
+            let has_worked = self.handle_lost(&error) || clock::now() - since >= RECONNECT.longest;
+            failures = if has_worked { 0 } else { failures.saturating_add(1) };
+            sleep(RECONNECT.pause(failures)).await;
         }
     }
 
@@ -270,7 +270,7 @@ impl BridgeTask {
     /// Returns the timeout for the broker's responses. It doubles after each timeout, so that large messages get
     /// through.
     pub(super) fn timeout(&self) -> Duration {
-        TIMEOUT * 2_u32.pow(self.status.lock().timeouts.min(MAX_DOUBLINGS))
+        TIMEOUTS.pause(self.status.lock().timeouts)
     }
 
     /// Returns whether this node has forwarded any message over this bridge.
@@ -412,19 +412,14 @@ fn shorten(position: &mut Position, applied: &Position) {
 /// because a node that has yet to start may have stored their messages.
 const MANY_ORIGINS: usize = Position::MAX_ORIGINS / 2;
 
-/// The initial timeout for a response from the broker.
-const TIMEOUT: Duration = Duration::from_secs(2);
-
-/// How many times the broker timeout `TIMEOUT` may double, which caps it at about a minute.
-const MAX_DOUBLINGS: u32 = 5;
+/// The timeouts for a response from the broker, which grow with each timeout in a row.
+const TIMEOUTS: Backoff = Backoff::from_millis(2_000, 64_000);
 
 /// How often a node releases the held messages that were sent. They are kept that much longer than needed.
 const RENEW_HOLD_EVERY: Duration = Duration::from_secs(1);
 
-/// The pause before a bridge connects again. Each failure in a row doubles it.
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+/// The pauses before a bridge connects again.
+const RECONNECT: Backoff = Backoff::from_millis(100, 5_000);
 
 #[cfg(test)]
 mod tests {

@@ -4,18 +4,18 @@
 
 use std::time::{Duration, Instant};
 
-use crate::proto::dice::Dice;
+use crate::proto::{Backoff, dice::Dice};
 
 /// The waits of a client, which double with each round of its URLs that fails.
 #[derive(Debug)]
-pub(super) struct Backoff {
+pub(super) struct ReconnectBackoff {
     /// How many URLs the application has given.
     urls: usize,
     /// How many attempts have failed since a connection has proved stable.
     failed: usize,
 }
 
-impl Backoff {
+impl ReconnectBackoff {
     /// The first wait, before jitter.
     pub(super) const SHORTEST: Duration = Duration::from_millis(50);
 
@@ -51,7 +51,7 @@ impl Backoff {
     /// Returns the wait after the last failure, which is `longest` at most.
     pub(super) fn wait(&self, longest: Duration, dice: &mut Dice) -> Duration {
         let rounds = u32::try_from(self.failed.saturating_sub(1) / self.urls).unwrap_or(u32::MAX);
-        dice.shorten(Self::SHORTEST.saturating_mul(2_u32.saturating_pow(rounds)).min(longest))
+        dice.shorten(Backoff { first: Self::SHORTEST, longest }.pause(rounds))
     }
 }
 
@@ -118,17 +118,18 @@ mod tests {
 
     #[test]
     fn the_pause_doubles_with_each_round_of_the_urls() {
-        let mut backoff = Backoff::new(3);
+        let mut backoff = ReconnectBackoff::new(3);
         let mut dice = Dice::new(1);
         for round in 0..10 {
             for _ in 0..3 {
                 backoff.handle_failure();
                 let pause = backoff.pause(&mut dice);
-                let longest = (Backoff::SHORTEST * (1 << round)).min(Backoff::LONGEST);
+                let longest =
+                    (ReconnectBackoff::SHORTEST * (1 << round)).min(ReconnectBackoff::LONGEST);
                 assert!((longest / 2..longest).contains(&pause), "{pause:?} in round {round}");
             }
         }
         backoff.handle_success();
-        assert!(backoff.pause(&mut dice) < Backoff::SHORTEST);
+        assert!(backoff.pause(&mut dice) < ReconnectBackoff::SHORTEST);
     }
 }

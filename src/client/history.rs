@@ -18,14 +18,14 @@ use super::{
     shared::Shared,
     subscribing::Channel,
 };
-use crate::proto::{Older, wire::channels::HEADER as CHANNEL};
+use crate::proto::{Backoff, Older, wire::channels::HEADER as CHANNEL};
 
 /// How long a node may be silent.
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
 
-/// How often the client retries a page, and the first delay, which then doubles.
+/// How often the client retries a page, and the pauses in between.
 const RETRIES: u32 = 6;
-const FIRST_PAUSE: Duration = Duration::from_millis(50);
+const BACKOFF: Backoff = Backoff::from_millis(50, 3_200);
 
 /// How a node's 403 begins if it does not know the session as a member, and how often the client retries then. Behind a
 /// balancer, the session may not be replicated to that node yet.
@@ -171,7 +171,7 @@ impl PageReader<'_> {
             if self.shared.read(|machine| machine.owner.is_still(writer)) == Some(false) {
                 return Err(unreachable("the client is another user now"));
             }
-            let mut pause = FIRST_PAUSE * (1 << attempt);
+            let mut pause = BACKOFF.pause(attempt);
             let (page, retries) = match answer {
                 Ok(answer) if answer.status == StatusCode::OK => {
                     (self.accept_page(&answer.body), RETRIES)

@@ -1,6 +1,6 @@
 //! Chooses the node to dial: one of the application's own, or one that the cluster has named.
 //!
-//! The client makes one attempt at a time, in *rounds*, with a [`Backoff`] between them. The first round has the node
+//! The client makes one attempt at a time, in *rounds*, with a [`ReconnectBackoff`] between them. The first round has the node
 //! of the last connection, the own URLs and the learned ones. Later rounds have only the own URLs, and the learned ones
 //! are probed. An address that a drain names or that the [`ProbeRace`] finds is dialed out of turn.
 
@@ -19,7 +19,7 @@ pub(super) use self::{
     connect_timeout::ConnectTimeout,
     race::{ProbeRace, ProbeResult},
 };
-use super::{backoff::Backoff, connector::Address};
+use super::{backoff::ReconnectBackoff, connector::Address};
 use crate::proto::{dice::Dice, wire::postman::ClusterView};
 
 /// The nodes that a client knows.
@@ -36,7 +36,7 @@ pub(super) struct Nodes {
     current: Address,
     /// The node that has last accepted the client.
     accepted: Option<Address>,
-    backoff: Backoff,
+    backoff: ReconnectBackoff,
     search: Search,
     pub(super) race: ProbeRace,
     pub(super) connect_timeout: ConnectTimeout,
@@ -87,8 +87,8 @@ impl Rejection {
     /// Returns the longest wait, if this is about the client and not about the node.
     const fn longest_wait(self) -> Option<Duration> {
         match self.status {
-            401 | 403 => Some(Backoff::LONGEST_REFUSED),
-            429 => Some(Backoff::LONGEST_LIMITED),
+            401 | 403 => Some(ReconnectBackoff::LONGEST_REFUSED),
+            429 => Some(ReconnectBackoff::LONGEST_LIMITED),
             _ => None,
         }
     }
@@ -107,7 +107,7 @@ impl Nodes {
             size: None,
             current: own.first().expect("a client has a URL").clone(),
             accepted: None,
-            backoff: Backoff::new(own.len()),
+            backoff: ReconnectBackoff::new(own.len()),
             search: Search::new(own.iter().cloned().collect(), now),
             race: ProbeRace::new(),
             connect_timeout: ConnectTimeout::default(),
@@ -386,7 +386,7 @@ impl Nodes {
     fn next_round(&mut self, dice: &mut Dice, now: Instant) {
         let Round { from, is_unwelcome, covers_learned, was_hasty, .. } = self.search.round;
         // The time of silent attempts counts as a pause.
-        let paused = (now + self.backoff.pause(dice)).min(from + Backoff::LONGEST);
+        let paused = (now + self.backoff.pause(dice)).min(from + ReconnectBackoff::LONGEST);
         let rested =
             self.own.iter().map(|address| self.search.rests_until(address)).min().flatten();
         let from = if from > now { from } else { paused }.max(rested.unwrap_or(now));

@@ -31,7 +31,7 @@ use crate::{
     base::clock,
     id::{PushKey, SessionId},
     proto::{
-        CloseCode,
+        Backoff, CloseCode,
         wire::postman::{FromClient, FromNode},
     },
 };
@@ -57,13 +57,11 @@ const CONFIRM_WITHIN: Duration = Duration::from_secs(1);
 /// The size limit for a post with several pushes. A larger push is posted alone.
 const BATCH_BYTES: usize = 64 << 10;
 
-/// The delay before the client retries a failed post. It doubles up to `LONGEST_PAUSE`.
-const FIRST_PAUSE: Duration = Duration::from_millis(50);
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+/// The pauses before the client retries a failed post.
+const POST_BACKOFF: Backoff = Backoff::from_millis(50, 1_000);
 
-/// The pause before the next poll if a new session follows another within `RESTART_WITHIN`. It doubles up to the longest.
-const FIRST_RESTART_PAUSE: Duration = Duration::from_millis(100);
-const LONGEST_RESTART_PAUSE: Duration = Duration::from_secs(2);
+/// The pauses before the next poll if a new session follows another within `RESTART_WITHIN`.
+const RESTART_BACKOFF: Backoff = Backoff::from_millis(100, 2_000);
 const RESTART_WITHIN: Duration = Duration::from_secs(10);
 
 const HEARTBEAT: &str = "X-Heartbeat-Server";
@@ -94,7 +92,8 @@ struct Series {
 struct Restarts {
     /// The last session, and since when the client has had it.
     last: Option<(SessionId, Instant)>,
-    pause: Duration,
+    /// How many sessions in a row have ended quickly.
+    in_a_row: u32,
 }
 
 impl Restarts {
@@ -102,11 +101,12 @@ impl Restarts {
         let new = session.filter(|&session| self.last.is_none_or(|(last, _)| last != session))?;
         let (_, since) = self.last.replace((new, now))?;
         if now >= since + RESTART_WITHIN {
-            self.pause = Duration::ZERO;
+            self.in_a_row = 0;
             return None;
         }
-        self.pause = (2 * self.pause).clamp(FIRST_RESTART_PAUSE, LONGEST_RESTART_PAUSE);
-        Some(self.pause)
+        let pause = RESTART_BACKOFF.pause(self.in_a_row);
+        self.in_a_row = self.in_a_row.saturating_add(1);
+        Some(pause)
     }
 }
 
@@ -204,7 +204,7 @@ impl<'a> Polls<'a> {
     pub(super) async fn write(&self) -> ConnectionLoss {
         let mut requests = Requests::new(self.shared, self.endpoint, Purpose::Post);
         let mut unconfirmed = None;
-        let mut pause = FIRST_PAUSE;
+        let mut failures: u32 = 0;
         let mut within = ANSWER_WITHIN;
         loop {
             let Some(post) = self.take(&mut unconfirmed) else {
@@ -222,7 +222,7 @@ impl<'a> Polls<'a> {
                         unconfirmed = None;
                         self.confirmed.notify_waiters();
                     }
-                    pause = FIRST_PAUSE;
+                    failures = 0;
                     self.handle_posted(answer.body.lines());
                 }
                 // This 413 is from a proxy: the client sends no push that exceeds a node's limit.
@@ -248,8 +248,8 @@ impl<'a> Polls<'a> {
                 }
                 Ok(_) | Err(_) => {
                     self.handle_posted([""; 0]);
-                    sleep(pause).await;
-                    pause = (pause * 2).min(LONGEST_PAUSE);
+                    sleep(POST_BACKOFF.pause(failures)).await;
+                    failures = failures.saturating_add(1);
                 }
             }
         }

@@ -42,8 +42,8 @@ use crate::{
 /// How long a node may be silent about a change or a load.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 
-/// How long a client waits for a missing change or after a failed load, before that is spread and doubled.
-const FIRST_PAUSE: Duration = Duration::from_millis(500);
+/// How long a client waits for a missing change, before jitter.
+const MISSING_CHANGE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How long a client tries to load an older page while nothing of it comes. Changes wait meanwhile.
 const PAGE_WITHIN: Duration = Duration::from_secs(25);
@@ -181,7 +181,8 @@ where
         return Err(SubscribeError::TimedOut);
     };
     window.start = start;
-    let follower = Follower::new(version, state, window, rules.apply, spread(FIRST_PAUSE));
+    let follower =
+        Follower::new(version, state, window, rules.apply, spread(MISSING_CHANGE_TIMEOUT));
     let (teller, news) = watch::channel(Ok(follower.revision()));
     let inner = Arc::new(Inner {
         channel: tap.channel.clone(),

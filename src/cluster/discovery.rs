@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, watch};
 use super::{address::Interfaces, network::Network};
 use crate::{
     base::{Tasks, message_of},
-    hub::{Incidents, JoinStatus},
+    hub::{JoinStatus, Warnings},
     id::NodeId,
 };
 
@@ -177,7 +177,7 @@ pub(crate) struct DiscoveryHandle {
     pub(super) discoveries: mpsc::Sender<DiscoveredAddress>,
     /// The live members, including this node.
     pub(super) members: watch::Receiver<BTreeMap<NodeId, SocketAddr>>,
-    pub(super) incidents: Incidents,
+    pub(super) warnings: Warnings,
     pub(super) join_status: Arc<JoinStatus>,
     /// The address at which peers reach this node.
     pub(super) addr: SocketAddr,
@@ -216,7 +216,7 @@ impl DiscoveryHandle {
         let discovery = Self {
             discoveries,
             members: members_seen,
-            incidents: Incidents::default(),
+            warnings: Warnings::default(),
             join_status,
             addr,
             tasks,

@@ -25,7 +25,7 @@ use super::{
 };
 use crate::{
     base::{Tasks, clock},
-    hub::{Hub, Incident, Incidents},
+    hub::{Hub, Incident, Warnings},
     id::NodeId,
     proto::{
         Departure, Lane,
@@ -188,13 +188,13 @@ pub(super) async fn run(
                 connection.close(FAILED.into(), b"failed");
                 return None;
             },
-            Some(ended) = readers.join_next() => handle_end(&connection, ended, hub.incidents()),
+            Some(ended) = readers.join_next() => handle_end(&connection, ended, hub.warnings()),
             Some(ended) = writers.join_next() => {
                 if let Ok(Err(error)) = &ended {
                     debug!(%error, "cannot write to a lane; closing its link");
                     connection.close(MALFORMED.into(), b"a lane ended");
                 }
-                handle_end(&connection, ended, hub.incidents());
+                handle_end(&connection, ended, hub.warnings());
             }
             Ok(stream) = connection.accept_bi() => {
                 let answering = answer(Arc::clone(&local), stream).with_current_subscriber();
@@ -249,7 +249,7 @@ async fn read(
                 Err(refusal @ (gossip::Refusal::Busy | gossip::Refusal::AboutUs)) => {
                     debug!(%refusal, "gossip message dropped");
                 }
-                Err(refusal) => local.hub.incidents().note(Incident::Gossip, peer.short(), refusal),
+                Err(refusal) => local.hub.warnings().note(Incident::Gossip, peer.short(), refusal),
             }
             Ok(())
         }
@@ -281,11 +281,11 @@ async fn read_code(stream: &mut RecvStream) -> Result<Option<u8>, LinkError> {
 fn handle_end(
     connection: &Connection,
     ended: Result<Result<(), LinkError>, tokio::task::JoinError>,
-    incidents: &Incidents,
+    warnings: &Warnings,
 ) {
     match ended {
         Ok(Err(error @ (LinkError::Wire(_) | LinkError::NoHello))) => {
-            incidents.note(Incident::Frame, connection.remote_address(), error);
+            warnings.note(Incident::Frame, connection.remote_address(), error);
             connection.close(MALFORMED.into(), b"malformed");
         }
         Ok(Err(error)) => debug!(%error, "peer stream failed"),

@@ -479,7 +479,7 @@ fn discovery(
     DiscoveryHandle {
         discoveries,
         members: gossip.members(),
-        incidents: hub.incidents().clone(),
+        warnings: hub.warnings().clone(),
         join_status: Arc::clone(hub.join_status()),
         addr,
         tasks: hub.tasks().essential("discovery"),

@@ -103,7 +103,7 @@ async fn look_up(
                     info!(%source, %error, "cannot look up other nodes; trying again")
                 }
                 FailedLookup::Expected => {}
-                FailedLookup::Lasting => discovery.incidents.note(Incident::Lookup, source, error),
+                FailedLookup::Lasting => discovery.warnings.note(Incident::Lookup, source, error),
             }
             return false;
         }

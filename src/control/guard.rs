@@ -90,7 +90,7 @@ fn check(state: &SharedState, request: &mut Request) -> Result<(), Problem> {
     let caller = || slot.map_or_else(|| "a caller".to_owned(), |slot| slot.remote.to_string());
     let hosts = state.hosts.check(request.uri(), request.headers(), local);
     hosts.map_err(|host| {
-        state.node.incidents().note(Incident::Host, "Tower Control", &host);
+        state.node.warnings().note(Incident::Host, "Tower Control", &host);
         let why = format!("host {host:?} is not allowed; `Control::allow_host` adds hosts");
         Problem::new(StatusCode::MISDIRECTED_REQUEST, why)
     })?;
@@ -107,7 +107,7 @@ fn check(state: &SharedState, request: &mut Request) -> Result<(), Problem> {
     let shown = token_of(request, changes)
         .ok_or_else(|| unknown("missing token: send `Authorization: Bearer TOKEN`"))?;
     let token = state.tokens.find(&shown).ok_or_else(|| {
-        state.node.incidents().note(Incident::Token, caller(), &matched);
+        state.node.warnings().note(Incident::Token, caller(), &matched);
         unknown("the token is unknown: each node knows only the tokens that it was given")
     })?;
     let publishes = matched == publisher::PATH && request.method() == Method::POST;

@@ -134,7 +134,7 @@ pub(super) fn router(node: &Node, control: Control, base: &Base, connections: us
             Problem::new(StatusCode::METHOD_NOT_ALLOWED, "the path exists, but not for this method")
         })
         .layer(middleware::from_fn_with_state(
-            (node.client_tasks().clone(), node.incidents().clone()),
+            (node.client_tasks().clone(), node.warnings().clone()),
             throttle::limit,
         ))
         .layer(middleware::from_fn_with_state(node.clone(), refuse_if_ended))

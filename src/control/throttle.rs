@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     base::Tasks,
-    hub::{Incident, Incidents},
+    hub::{Incident, Warnings},
 };
 
 /// Timeout of a request. It is longer than the timeout for answers of peers.
@@ -32,7 +32,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// Lets a request wait in the queue of its token, if it has one, and then answers it within the timeout.
 /// Event streams neither wait nor time out, and the route for backends has its own limits.
 pub(super) async fn limit(
-    State((tasks, incidents)): State<(Tasks, Incidents)>,
+    State((tasks, warnings)): State<(Tasks, Warnings)>,
     request: Request,
     next: Next,
 ) -> Response {
@@ -40,7 +40,7 @@ pub(super) async fn limit(
         return next.run(request).await;
     }
     let refuse = |status, why| {
-        incidents.note(Incident::ControlRequests, status, why);
+        warnings.note(Incident::ControlRequests, status, why);
         Problem::new(status, why)
     };
     let mut permits = None;
@@ -101,7 +101,7 @@ mod tests {
             go_on.notified().await;
             done.notify_one();
         };
-        let limit = middleware::from_fn_with_state((Tasks::default(), Incidents::default()), limit);
+        let limit = middleware::from_fn_with_state((Tasks::default(), Warnings::default()), limit);
         let mut served = Router::new().route("/", post(act)).layer(limit);
         let request = Request::post("/").body(Body::from("what")).unwrap();
         let mut asked = Box::pin(Service::<Request>::call(&mut served, request));

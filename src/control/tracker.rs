@@ -24,7 +24,7 @@ use crate::{
 const MAX_TRACKED: usize = 64;
 
 /// How often to check sessions, and how many each time: at most 16 checks a second.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const CHECK_EVERY: Duration = Duration::from_millis(250);
 const LOOKED_AT: usize = 4;
 
 /// The tracked sessions of a node. Each session's steps are reported as events. A session is checked four
@@ -77,7 +77,7 @@ impl Tracker {
 
     /// Publishes the steps of the tracked sessions to `topic`. Never returns.
     pub(super) async fn run(&self, node: &Node, topic: &Topic) {
-        let mut ticks = tokio::time::interval(LOOK_EVERY);
+        let mut ticks = tokio::time::interval(CHECK_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             while self.tracked.lock().sessions.is_empty() {

@@ -70,13 +70,13 @@ impl TokenFile {
     /// Starts a task that keeps `keyring` in step with the file, until the node ends.
     pub(super) fn watch(self, keyring: Keyring, node: &Node) {
         let mut watch = node.watched_files().watch(FileKind::Tokens, Path::new(&self.path));
-        let incidents = node.incidents().clone();
+        let warnings = node.warnings().clone();
         let watching = async move {
             loop {
                 // Noted at each look, so that the warning stands for as long as the mistake does.
                 let result = self.reload(&keyring).await.map_err(|error| error.to_string());
                 if let Err(why) = &result {
-                    incidents.note(Incident::TokenFile, &self.path, why);
+                    warnings.note(Incident::TokenFile, &self.path, why);
                 }
                 watch.report(result);
                 watch.due().await;

@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// How often one task of a starting node looks how far it is.
-const LOOK_EVERY: Duration = Duration::from_millis(25);
+const ADVANCE_EVERY: Duration = Duration::from_millis(25);
 
 /// Those who wait for a starting node.
 #[derive(Debug)]
@@ -112,7 +112,7 @@ impl Hub {
         let stage = self.with(|core, now| advance_startup(core, search, now));
         match stage {
             Stage::TimedOut(operations) => {
-                self.incidents().note(Incident::CatchingUp, "missing operations", operations);
+                self.warnings().note(Incident::CatchingUp, "missing operations", operations);
             }
             Stage::Done => self.catching_up.is_done.store(true, Ordering::Relaxed),
             Stage::Meeting | Stage::Stranded | Stage::Behind(_) => {}
@@ -159,7 +159,7 @@ impl Hub {
             if is_last_look {
                 return;
             }
-            self.tasks().until_cancelled(tokio::time::sleep(LOOK_EVERY)).await;
+            self.tasks().until_cancelled(tokio::time::sleep(ADVANCE_EVERY)).await;
         }
     }
 

@@ -23,6 +23,10 @@ use crate::base::{Tasks, clock};
 /// How often a task measures how long it waits for the runtime.
 const PROBE_EVERY: Duration = Duration::from_millis(200);
 
+/// After so many probes without work of a client, the node is idle. It then probes less often, until work arrives.
+const IDLE_AFTER_PROBES: u32 = 16;
+const PROBE_IDLE_EVERY: Duration = Duration::from_secs(1);
+
 /// The delay of the runtime from which the node is behind.
 const LATE_FROM: Duration = Duration::from_millis(100);
 
@@ -44,6 +48,9 @@ pub(crate) struct Load {
     /// True while a peer lags far behind: see [`Core::is_ahead`](crate::proto::Core::is_ahead).
     is_ahead: AtomicBool,
     peers_caught_up: Notify,
+    /// True if a client has had work for the node since the last probe.
+    has_work: AtomicBool,
+    work_arrived: Notify,
     turns: Semaphore,
     /// How often a client has waited for a turn.
     waits: AtomicU64,
@@ -70,6 +77,8 @@ impl Load {
             late_at: u64::MAX.into(),
             is_ahead: false.into(),
             peers_caught_up: Notify::new(),
+            has_work: false.into(),
+            work_arrived: Notify::new(),
             turns: Semaphore::new(TURNS),
             waits: 0.into(),
             held: Default::default(),
@@ -89,23 +98,34 @@ impl Load {
         }
     }
 
-    /// Returns whether new work of a client must wait for its [turn](Self::turn).
+    /// Returns whether new work of a client must wait for its [turn](Self::turn). That work also ends an idle time.
     pub(crate) fn is_behind(&self, now: Instant) -> bool {
+        if !self.has_work.load(Relaxed) {
+            self.has_work.store(true, Relaxed);
+            self.work_arrived.notify_one();
+        }
         self.is_ahead.load(Relaxed) || self.nanos(now) >= self.late_at.load(Relaxed)
     }
 
     /// Measures the delay of the caller's runtime, until the node ends.
     async fn probe(&self, tasks: &Tasks) {
         let mut delay = Duration::ZERO;
+        let mut idle_probes: u32 = 0;
         loop {
-            let due = clock::now() + PROBE_EVERY;
+            let is_idle = idle_probes >= IDLE_AFTER_PROBES;
+            let due = clock::now() + if is_idle { PROBE_IDLE_EVERY } else { PROBE_EVERY };
             let late_at = if delay < LATE_FROM { self.nanos(due + LATE_FROM) } else { 0 };
             self.late_at.store(late_at, Relaxed);
-            if tasks.until_cancelled(tokio::time::sleep_until(due.into())).await.is_none() {
-                return self.late_at.store(u64::MAX, Relaxed);
+            tokio::select! {
+                biased;
+                () = tasks.cancelled() => return self.late_at.store(u64::MAX, Relaxed),
+                () = self.work_arrived.notified(), if is_idle => {}
+                () = tokio::time::sleep_until(due.into()) => {}
             }
             let now = clock::now();
             delay = now.saturating_duration_since(due);
+            let is_busy = self.has_work.swap(false, Relaxed) || delay >= LATE_FROM;
+            idle_probes = if is_busy { 0 } else { idle_probes.saturating_add(1) };
             let hold = Duration::from_nanos(self.held[1].swap(0, Relaxed));
             self.probes.lock().add(Longest { delay, hold }, self.waits.load(Relaxed), now);
         }
@@ -254,6 +274,20 @@ mod tests {
         assert_eq!(load.turn().now_or_never(), Some(()));
         sleep(PERIOD * 2).await;
         assert!(!load.figures().is_overloaded && load.figures().longest_delay < LATE_FROM);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_idle_node_probes_once_a_second_until_a_client_has_work() {
+        let load = probed().await;
+        let probes_in = async |seconds| {
+            let before = load.probe_count().unwrap();
+            sleep(Duration::from_secs(seconds)).await;
+            load.probe_count().unwrap() - before
+        };
+        sleep(PERIOD).await;
+        assert_eq!(probes_in(10).await, 10);
+        load.turn().await;
+        assert!(probes_in(2).await >= 10);
     }
 
     #[tokio::test(start_paused = true)]

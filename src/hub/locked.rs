@@ -13,6 +13,7 @@ mod attachment_steps;
 mod awaited;
 mod channel_news;
 mod cluster_view;
+mod conditions;
 mod cork;
 mod counters;
 mod deferred_work;
@@ -41,6 +42,7 @@ use std::{
 use parking_lot::{Mutex, RwLock};
 use rustc_hash::FxHashMap;
 use tokio::sync::{Notify, broadcast, oneshot};
+use tokio_util::task::TaskTracker;
 use tracing::Span;
 
 use super::{
@@ -108,6 +110,7 @@ pub(crate) struct Hub {
     state: Mutex<State>,
     lanes: deferred_work::AllLanes,
     direct_writes: DirectWrites,
+    changes: conditions::ChangeSignal,
     timeout: Notify,
     news: Notify,
     /// Notified when takeovers start waiting for the previous owners of their sessions.
@@ -120,13 +123,13 @@ pub(crate) struct Hub {
     removals: Arc<super::gate::Removals>,
     pub(super) join_status: Arc<JoinStatus>,
     pub(super) catching_up: StartupWaiters,
-    incidents: super::Incidents,
+    warnings: super::Warnings,
     watched_files: super::WatchedFiles,
     public_urls: RwLock<PublicUrls>,
-    /// Each writer of a stream holds a clone.
-    writers: Arc<()>,
-    /// So does each run of a push.
-    runs: Arc<()>,
+    /// The writers of text streams on this node.
+    writers: TaskTracker,
+    /// The pushes whose handlers run on this node.
+    runs: TaskTracker,
     #[cfg(feature = "control")]
     awaited: awaited::LastCount,
     /// The thread that writes the store, if there is one.
@@ -227,6 +230,7 @@ impl Hub {
             }),
             lanes: Default::default(),
             direct_writes: DirectWrites::default(),
+            changes: Default::default(),
             timeout: Notify::new(),
             news: Notify::new(),
             asked: Notify::new(),
@@ -238,10 +242,10 @@ impl Hub {
             removals,
             join_status: Arc::default(),
             catching_up: StartupWaiters::default(),
-            incidents: Default::default(),
+            warnings: Default::default(),
             public_urls: RwLock::default(),
-            writers: Arc::default(),
-            runs: Arc::default(),
+            writers: TaskTracker::new(),
+            runs: TaskTracker::new(),
             #[cfg(feature = "control")]
             awaited: awaited::LastCount::default(),
             store_writer: OnceLock::new(),
@@ -253,8 +257,8 @@ impl Hub {
         self.id
     }
 
-    pub(crate) fn incidents(&self) -> &super::Incidents {
-        &self.incidents
+    pub(crate) fn warnings(&self) -> &super::Warnings {
+        &self.warnings
     }
 
     pub(crate) fn watched_files(&self) -> &super::WatchedFiles {
@@ -452,7 +456,7 @@ impl Hub {
     /// # Cancel safety
     ///
     /// Dropping the future changes nothing.
-    pub(crate) async fn until(&self, is_so: impl Fn(&Core) -> bool) {
+    pub(crate) async fn until_reported(&self, is_so: impl Fn(&Core) -> bool) {
         self.until_state(&self.news, move |state| is_so(&state.core)).await;
     }
 

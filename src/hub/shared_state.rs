@@ -229,7 +229,7 @@ impl ClientLoader<'_> {
         });
         let answer = self.answer(&crowd, need).await;
         match &answer {
-            None => hub.incidents().note(Incident::StateLoads, topic, "a client must ask again"),
+            None => hub.warnings().note(Incident::StateLoads, topic, "a client must ask again"),
             Some(Ok(loaded)) => self.note(loaded),
             Some(Err(_)) => {}
         }
@@ -247,7 +247,7 @@ impl ClientLoader<'_> {
         let permits = match timeout(every.max(CHECK_EVERY), turn.as_mut()).await {
             Ok(permits) => permits,
             Err(_) => {
-                self.hub.incidents().note(Incident::StateChecks, self.topic, "its check is late");
+                self.hub.warnings().note(Incident::StateChecks, self.topic, "its check is late");
                 turn.await
             }
         };
@@ -351,7 +351,7 @@ impl ClientLoader<'_> {
             Some(Err(panic)) => format!("it panicked: {}", message_of(&*panic)),
             None => format!("it did not answer within {LOAD_TIMEOUT:?}"),
         };
-        hub.incidents().note(Incident::State, topic, error);
+        hub.warnings().note(Incident::State, topic, error);
         Err(Denial::for_now(
             RefusalCause::GuardFailed,
             "the state could not be loaded: see the node's log",

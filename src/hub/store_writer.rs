@@ -18,26 +18,25 @@ use std::{
     time::Duration,
 };
 
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tracing::{Span, debug, info, warn};
 
 use super::Hub;
 use crate::{
     base::{clock, logging, message_of},
-    proto::Work,
+    proto::{Backoff, Work},
     store::{DiskStore, Files, Recovered, StoreState},
 };
 
 /// The name of the thread among the essential tasks.
 const TASK: &str = "store";
 
-/// The pause before the disk is tried again after a failure, and the longest pause after further failures.
-const FIRST_PAUSE: Duration = Duration::from_secs(1);
-const LONGEST_PAUSE: Duration = Duration::from_secs(30);
+/// The pauses before the disk is tried again after a failure.
+const BACKOFF: Backoff = Backoff::from_millis(1_000, 30_000);
 
 /// How often the node looks whether a write has returned, and after how many looks the disk counts as stalled.
 /// Counting looks, and not time, keeps a pause of the whole process from counting.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const CHECK_EVERY: Duration = Duration::from_millis(500);
 const STALLED_FROM_LOOKS: u32 = 10;
 
 const STALLED: &str = "a write has not returned for 5 s";
@@ -56,6 +55,8 @@ struct StoreStatus {
     state: watch::Sender<StoreState>,
     /// Rises before and after each batch, so it is odd while the thread writes.
     steps: AtomicU64,
+    /// Wakes the task that watches for stalls.
+    write_began: Notify,
     is_stalled: AtomicBool,
     is_closing: AtomicBool,
     /// True once the thread has released the directory.
@@ -79,6 +80,7 @@ impl StoreWriter {
         let status = Arc::new(StoreStatus {
             state: watch::Sender::new(StoreState::Working),
             steps: AtomicU64::new(0),
+            write_began: Notify::new(),
             is_stalled: AtomicBool::new(false),
             is_closing: AtomicBool::new(false),
             has_ended: watch::Sender::new(false),
@@ -136,10 +138,13 @@ impl StoreWriter {
 
 /// Reports a write that does not return, so that nothing waits for it and operators see it.
 async fn watch_for_stalls(hub: Weak<Hub>, status: Arc<StoreStatus>) {
-    let mut last_step = 0;
+    let mut last_step: u64 = 0;
     let mut looks: u32 = 0;
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        if last_step.is_multiple_of(2) {
+            status.write_began.notified().await;
+        }
+        tokio::time::sleep(CHECK_EVERY).await;
         let Some(hub) = hub.upgrade() else { return };
         let step = status.steps.load(Ordering::Acquire);
         let is_same_write = step % 2 == 1 && step == last_step;
@@ -163,19 +168,20 @@ async fn watch_for_stalls(hub: Weak<Hub>, status: Arc<StoreStatus>) {
 /// Writes until the node has ended or the store is closed.
 fn write(hub: &Weak<Hub>, status: &StoreStatus, mut store: DiskStore<impl Files>) {
     let written = AssertUnwindSafe(|| {
-        let mut pause = FIRST_PAUSE;
+        let mut failures: u32 = 0;
         loop {
             // The disk gets a last try when the store is closed: the operator may just have mended it.
             let is_last_try = status.is_closing.load(Ordering::Acquire);
             let Err(error) = write_all(hub, status, &mut store) else { return };
             if status.state() == StoreState::Working {
-                pause = FIRST_PAUSE;
+                failures = 0;
             }
+            let pause = BACKOFF.pause(failures);
             fail(hub, status, &error, pause);
             if is_last_try || !back_off(hub, status, pause) {
                 return;
             }
-            pause = (2 * pause).min(LONGEST_PAUSE);
+            failures = failures.saturating_add(1);
         }
     });
     let ended = panic::catch_unwind(written);
@@ -243,6 +249,7 @@ fn write_all(
         hub.tasks().expose_thread(TASK);
         let is_closing = status.is_closing.load(Ordering::Acquire);
         status.steps.fetch_add(1, Ordering::AcqRel);
+        status.write_began.notify_one();
         let written = write_batch(&hub, status, store, &mut is_checkpointing);
         status.steps.fetch_add(1, Ordering::AcqRel);
         let is_busy = written?;
@@ -385,7 +392,7 @@ mod tests {
         assert!(!is_durable(&hub, meanwhile).await);
         assert!(matches!(hub.store_writer().unwrap().state(), StoreState::Failed { .. }));
         drop(hang);
-        hub.until(|core| core.durable().is_some()).await;
+        hub.until_reported(|core| core.durable().is_some()).await;
         assert!(is_durable(&hub, meanwhile).await);
         assert_eq!(hub.store_writer().unwrap().state(), StoreState::Working);
     }
@@ -397,7 +404,7 @@ mod tests {
         files.fail_after(0, DiskFault::Full);
         assert!(!is_durable(&hub, publish(&hub)).await);
         files.mend();
-        hub.close_store(LONGEST_PAUSE).await;
+        hub.close_store(BACKOFF.longest).await;
         assert_eq!(hub.store_writer().unwrap().state(), StoreState::Closed);
     }
 

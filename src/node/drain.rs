@@ -8,7 +8,7 @@ use std::{
 };
 
 use futures_util::FutureExt;
-use tokio::time::{sleep, sleep_until, timeout};
+use tokio::time::{sleep, sleep_until, timeout, timeout_at};
 use tracing::{Span, error, info, warn};
 
 use super::{Inner, Node, SHUTDOWN_STEP};
@@ -30,8 +30,8 @@ const MIN_DRAIN: Duration = Duration::from_secs(1);
 /// How long a drain waits at most for clients that it has sent away. That covers the return of a stock client.
 const LONGEST_DEPARTURE: Duration = Duration::from_secs(8);
 
-/// How often a drain checks whether clients are still connected.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// How often a drain counts the open TCP connections. Their permits signal nothing when they are dropped.
+const COUNT_CONNECTIONS_EVERY: Duration = Duration::from_millis(20);
 
 /// How long a drain waits at least for handlers, and a shutdown for silent peers, whatever the pace.
 pub(super) const LEAST_PATIENCE: Duration = Duration::from_secs(10);
@@ -153,11 +153,10 @@ impl Node {
         let left = time_for_streams(pace).saturating_sub(clock::now() - began);
         self.await_departures(began, left.clamp(SHUTDOWN_STEP, LONGEST_DEPARTURE)).await;
         while slots.taken() > 0 && clock::now() - began < MIN_DRAIN {
-            sleep(LOOK_EVERY).await;
+            sleep(COUNT_CONNECTIONS_EVERY).await;
         }
-        while hub.writers() > 0 && clock::now() - began < time_for_streams(pace) {
-            sleep(LOOK_EVERY).await;
-        }
+        let left = time_for_streams(pace).saturating_sub(clock::now() - began);
+        let _ = timeout(left, hub.until_no_writers()).await;
         if let streams @ 1.. = hub.writers() {
             warn!(streams, "drain timed out: streams that are still being written may fail");
         }
@@ -172,15 +171,11 @@ impl Node {
     /// A polling client learns of the drain from its next poll. A stock client counts until it is back at another node.
     async fn await_departures(&self, began: Instant, patience: Duration) {
         let hub = &self.inner.hub;
-        let end = clock::now() + patience;
-        while hub.has_client_from(began) {
-            if clock::now() >= end {
-                return warn!(
-                    clients = hub.attachment_count(),
-                    "drain timed out: some clients are still connected; shutting down anyway"
-                );
-            }
-            sleep(LOOK_EVERY).await;
+        if timeout(patience, hub.until(|| !hub.has_client_from(began))).await.is_err() {
+            warn!(
+                clients = hub.attachment_count(),
+                "drain timed out: some clients are still connected; shutting down anyway"
+            );
         }
     }
 
@@ -189,25 +184,25 @@ impl Node {
     /// The peers may be stopping too, so this node handles what it can. It only begins no push that may not finish.
     async fn finish_pushes(&self, end: Instant) {
         let hub = &self.inner.hub;
-        let until_idle = async |end: Instant| {
-            while (hub.runs() > 0 || hub.read(PushScheduler::any_waits)) && clock::now() < end {
-                sleep(LOOK_EVERY).await;
+        let until_idle = async || {
+            while hub.runs() > 0 || hub.read(PushScheduler::any_waits) {
+                hub.until_no_runs().await;
+                hub.until(|| !hub.read(PushScheduler::any_waits)).await;
             }
         };
-        until_idle(end - LEAST_PATIENCE).await;
+        let _ = timeout_at((end - LEAST_PATIENCE).into(), until_idle()).await;
         hub.with(|core, _| PushScheduler::stop(core));
-        until_idle(end).await;
+        let _ = timeout_at(end.into(), until_idle()).await; // The shutdown warns of what is left.
     }
 
     /// Waits until the exclusive subscriptions have handled their last messages, but only until `end`.
     pub(super) async fn finish_exclusives(&self, end: Instant) {
-        while self.inner.hub.read(Core::is_handling_exclusively) {
-            if clock::now() >= end {
-                return warn!(
-                    "shutdown: an exclusive subscription is still handling a message, so another node will get it again"
-                );
-            }
-            sleep(LOOK_EVERY).await;
+        let hub = &self.inner.hub;
+        let handled = hub.until(|| !hub.read(Core::is_handling_exclusively));
+        if timeout_at(end.into(), handled).await.is_err() {
+            warn!(
+                "shutdown: an exclusive subscription is still handling a message, so another node will get it again"
+            );
         }
     }
 

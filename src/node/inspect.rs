@@ -59,7 +59,7 @@ impl Node {
             links: self.inner.mesh.links(),
             statistics: self.statistics_report(),
             log_filter: self.log_filter(),
-            warnings: self.warnings(),
+            warnings: self.warning_reports(),
             refusals: refusals.counts(),
             recent_refusals: refusals.recent(self.id(), MAX_REFUSALS, |_| true),
             store: self.store_state().map(|state| store(&state)),
@@ -142,7 +142,7 @@ impl Node {
         ClusterReport { licensing, ..cluster }
     }
 
-    fn warnings(&self) -> Vec<WarningReport> {
+    fn warning_reports(&self) -> Vec<WarningReport> {
         let mut warnings = warnings::current(&self.inner.hub);
         let of_license = self.inner.mesh.enforcer().map(|enforcer| enforcer.lock().warnings());
         for (kind, message) in of_license.unwrap_or_default() {

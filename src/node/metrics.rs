@@ -28,7 +28,7 @@ impl Node {
             "incidents_total",
             "What the node has given up, dropped or refused, by the kind of its warning.",
         )
-        .by("kind", self.inner.hub.incidents().totals());
+        .by("kind", self.inner.hub.warnings().totals());
         let is_ready = self.inner.hub.why_unready(&self.inner.clients).is_none();
         page.gauge("ready", "Whether the node passes its health check.").value(u8::from(is_ready));
         self.write_members(&mut page, report.licensing.as_ref());

@@ -107,7 +107,7 @@ pub(super) async fn begin(node: &Node) -> Result<(), StartError> {
 /// Waits until this node has caught up with its peers, for [`CATCH_UP_TIMEOUT`] at most. The gate lets
 /// clients wait for longer.
 async fn catch_up(hub: &Hub) {
-    let caught_up = hub.until(|core| !core.is_restoring() && core.is_caught_up());
+    let caught_up = hub.until_reported(|core| !core.is_restoring() && core.is_caught_up());
     if timeout(CATCH_UP_TIMEOUT, caught_up).await.is_err() {
         debug!("timed out catching up with peers; the node starts anyway");
     }

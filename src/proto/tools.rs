@@ -1,5 +1,6 @@
 //! General data structures, which know nothing of the protocol, and counters for tests.
 
+pub(super) mod backoff;
 pub(super) mod deadlines;
 pub(super) mod id_map;
 pub(super) mod preload;

@@ -138,14 +138,14 @@ impl Feed {
     /// Waits until this node has taken the session over from a live one. A polling client in a busy room could
     /// otherwise move on each time before any node may run its pushes.
     pub(super) async fn finish_move(&self) {
-        let moved = self.hub().until(|core| !core.is_asking(self.session()));
+        let moved = self.hub().until_reported(|core| !core.is_asking(self.session()));
         let _ = tokio::time::timeout(MOVE_TIMEOUT, moved).await;
     }
 
     /// Returns how the client left its previous node, if that node reports it within `NEWS_TIMEOUT`.
     pub(super) async fn parting(&self) -> Option<Parting> {
         let is_told = |core: &Core| !core.is_taking_over(self.session());
-        tokio::time::timeout(NEWS_TIMEOUT, self.hub().until(is_told)).await.ok()?;
+        tokio::time::timeout(NEWS_TIMEOUT, self.hub().until_reported(is_told)).await.ok()?;
         self.hub().with(|core, _| core.parting(self.key()))
     }
 }
@@ -191,7 +191,7 @@ pub(super) async fn catch_up(hub: &Hub, tasks: &Tasks, asked: SessionId) {
     hear_of(hub, tasks, asked).await;
     // Also wait for a snapshot that is being restored: none of its state counts as applied until it is
     // complete.
-    let restored = hub.until(|core| !core.is_restoring());
+    let restored = hub.until_reported(|core| !core.is_restoring());
     wait(tasks, CATCH_UP_TIMEOUT, restored).await;
 }
 
@@ -206,14 +206,14 @@ pub(super) async fn can_tell_of(hub: &Hub, tasks: &Tasks, asked: SessionId) -> b
     let can_tell =
         |core: &Core| is_known(core) || !may_lack_sessions(core, &heard_of, clock::now());
     // Boxed, because each request has this future.
-    Box::pin(wait(tasks, CATCH_UP_TIMEOUT, hub.until(can_tell))).await;
+    Box::pin(wait(tasks, CATCH_UP_TIMEOUT, hub.until_reported(can_tell))).await;
     hub.read(can_tell)
 }
 
 /// Waits until this node has everything that the client has received from other nodes. Otherwise
 /// the client would get it again.
 pub(super) async fn catch_up_with(hub: &Hub, tasks: &Tasks, position: &Position) {
-    wait(tasks, CATCH_UP_TIMEOUT, hub.until(|core| has_reached(core, position))).await;
+    wait(tasks, CATCH_UP_TIMEOUT, hub.until_reported(|core| has_reached(core, position))).await;
 }
 
 /// Returns whether this node has all within `position` that can still come.
@@ -225,7 +225,7 @@ pub(super) fn has_reached(core: &Core, position: &Position) -> bool {
 /// Waits a moment for the operations that this node has heard of.
 pub(super) async fn catch_up_with_peers(hub: &Hub, tasks: &Tasks) {
     let heard_of = hub.with(|core, _| core.heard_of());
-    let news = hub.until(|core| core.replica().applied().includes(&heard_of));
+    let news = hub.until_reported(|core| core.replica().applied().includes(&heard_of));
     wait(tasks, NEWS_TIMEOUT, news).await;
 }
 
@@ -244,11 +244,11 @@ async fn hear_of(hub: &Hub, tasks: &Tasks, asked: SessionId) {
     }
     let unheard_of = async {
         tokio::time::sleep(NEWS_TIMEOUT).await;
-        hub.until(Core::is_caught_up).await;
+        hub.until_reported(Core::is_caught_up).await;
     };
     tokio::select! {
         biased;
-        () = wait(tasks, CATCH_UP_TIMEOUT, hub.until(is_known)) => {}
+        () = wait(tasks, CATCH_UP_TIMEOUT, hub.until_reported(is_known)) => {}
         () = unheard_of => {}
     }
 }

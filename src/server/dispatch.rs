@@ -165,7 +165,7 @@ impl Server {
         if self.tasks.is_cancelled() && parts.method != Method::POST {
             return Err(responses::elsewhere("this node is shutting down; try another node"));
         }
-        self.connect_policy.check(parts, self.hub.incidents())?;
+        self.connect_policy.check(parts, self.hub.warnings())?;
         // A page could not read the refusal of a preflight.
         if parts.method != Method::OPTIONS && self.browser_cookies.cluster_id.is_misdirected(parts)
         {
@@ -530,7 +530,7 @@ impl Server {
     async fn answer_whole(&self, mut poll: LongPoll, negotiation: &Negotiation) -> Answer {
         let place = self.connect_policy.parking.take(1);
         if place.is_none() {
-            self.hub.incidents().note(Incident::Polls, "a plain poll", "answered at once");
+            self.hub.warnings().note(Incident::Polls, "a plain poll", "answered at once");
             poll.hurry();
         }
         let (answer, token) = match (poll.answer(true).await, &negotiation.position) {

@@ -44,7 +44,7 @@ pub(super) use watched::Watched;
 use super::{ConnectionLimit, Tls};
 use crate::{
     base::{Tasks, logging::debug, system::tcp},
-    hub::{Incident, Incidents},
+    hub::{Incident, Warnings},
 };
 
 /// Limits on what any client may ask of the server, before the node knows who it is.
@@ -132,7 +132,7 @@ pub(crate) async fn serve(
             Err(error) => {
                 refused += 1;
                 let pause = ACCEPT_PAUSE.saturating_mul(refused).min(MAX_ACCEPT_PAUSE);
-                slots.incidents.note(Incident::Accept, "the system", error);
+                slots.warnings.note(Incident::Accept, "the system", error);
                 tasks.until_cancelled(tokio::time::sleep(pause)).await;
             }
         }
@@ -159,7 +159,7 @@ pub(crate) fn serve_in_memory(stream: tokio::io::DuplexStream, service: Responde
         idle: connection_limit::IDLE_CONNECTION,
         leaving,
         kept: None,
-        incidents: Incidents::default(),
+        warnings: Warnings::default(),
     };
     tasks
         .spawn(Span::none(), async move { drop(version1::serve(stream, service, &context).await) });
@@ -209,7 +209,7 @@ fn admit(
         idle,
         leaving,
         kept: slots.kept.clone(),
-        incidents: slots.incidents.clone(),
+        warnings: slots.warnings.clone(),
     };
     if let Some(slot) = slots.take(&stream, peer, tls.is_some()) {
         tasks.spawn(span, serve_stream(acceptor, stream, service.for_connection(slot), context));
@@ -240,7 +240,7 @@ struct Context {
     /// Cancelled when the node leaves: each connection then closes after its next response.
     leaving: CancellationToken,
     kept: Option<Arc<connection_limit::KeepAliveLimit>>,
-    incidents: Incidents,
+    warnings: Warnings,
 }
 
 impl Context {
@@ -310,7 +310,7 @@ async fn serve_connection(stream: impl Io, is_http2: bool, service: Responder, c
     match served {
         Some(Ok(())) => {}
         Some(Err(error)) if error.downcast_ref().is_some_and(hyper::Error::is_parse_too_large) => {
-            context.incidents.note(Incident::Head, "a client", error);
+            context.warnings.note(Incident::Head, "a client", error);
         }
         Some(Err(error)) => debug!(%error, "HTTP connection closed with an error"),
         None => debug!("connection closed: node shutdown or idle timeout"),

@@ -11,12 +11,11 @@ use super::Feed;
 use crate::{
     base::clock,
     id::TopicName,
-    proto::{Mark, Position, is_unconfirmed},
+    proto::{Backoff, Mark, Position, is_unconfirmed},
 };
 
-/// The pause before a mark is repeated, which doubles each time.
-const FIRST_REMINDER: Duration = Duration::from_secs(2);
-const LONGEST_REMINDER: Duration = Duration::from_secs(25);
+/// The pauses before a mark is repeated.
+const REMINDERS: Backoff = Backoff::from_millis(2_000, 25_000);
 
 const HURRIED_MARGIN: Duration = Duration::from_millis(6);
 
@@ -82,7 +81,8 @@ pub(super) struct Reminder(Option<OpenMark>);
 struct OpenMark {
     mark: Mark,
     due: Instant,
-    pause: Duration,
+    /// How often the mark was repeated.
+    repeats: u32,
 }
 
 impl Reminder {
@@ -94,14 +94,14 @@ impl Reminder {
         topic: &TopicName,
     ) -> Option<(Mark, Option<Position>)> {
         if let Some((mark, position)) = feed.mark(Some(topic)) {
-            self.plan(mark, FIRST_REMINDER);
+            self.plan(mark, 0);
             return Some((mark, position));
         }
-        let OpenMark { mark, pause, .. } = self.0.take_if(|open| open.due <= clock::now())?;
+        let OpenMark { mark, repeats, .. } = self.0.take_if(|open| open.due <= clock::now())?;
         if !feed.hub().read(|core| is_unconfirmed(core, feed.key(), mark)) {
             return None;
         }
-        self.plan(mark, LONGEST_REMINDER.min(2 * pause));
+        self.plan(mark, repeats.saturating_add(1));
         Some((mark, None))
     }
 
@@ -110,8 +110,8 @@ impl Reminder {
         self.0.as_ref().map(|open| open.due)
     }
 
-    fn plan(&mut self, mark: Mark, pause: Duration) {
-        self.0 = Some(OpenMark { mark, due: clock::now() + pause, pause });
+    fn plan(&mut self, mark: Mark, repeats: u32) {
+        self.0 = Some(OpenMark { mark, due: clock::now() + REMINDERS.pause(repeats), repeats });
     }
 }
 

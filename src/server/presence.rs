@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// How often the presence task of a topic checks whether it still has a client.
-const LOOK_EVERY: Duration = Duration::from_secs(60);
+const CHECK_CLIENTS_EVERY: Duration = Duration::from_secs(60);
 
 /// The answer to a client that may not see who is present.
 pub(crate) const NOT_SHARED: &str = "this route does not share presence: see `Channel::presence`, `App::online` or `Builder::share_presence`";
@@ -151,7 +151,7 @@ async fn show_to_one(
 async fn show_to_all(hub: Arc<Hub>, topic: TopicName, sharing: Arc<PresenceSharing>) {
     let mut following = PresenceFeed::new(Arc::new(hub.presence(Some(&topic))), sharing.listed);
     loop {
-        let change = match timeout(LOOK_EVERY, following.next()).await {
+        let change = match timeout(CHECK_CLIENTS_EVERY, following.next()).await {
             Ok(Some(change)) => Some(change),
             Ok(None) => return,
             Err(_) => None,

@@ -236,9 +236,6 @@ const ENDED_FOR: Duration = Duration::from_secs(5);
 /// The minimum time that a moved connection is kept, to forward late acknowledgements to its new node.
 const MOVED_FOR: Duration = Duration::from_secs(60);
 
-/// How often to check a condition for which the hub wakes no task.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
-
 /// The timeout for each wait on the previous node of a resuming client.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -456,10 +453,7 @@ impl Endpoint {
 
     /// Waits until `is_so` returns true for the core, or for a few seconds.
     async fn wait_until(&self, is_so: impl Fn(&Core) -> bool) {
-        let until = clock::now() + WAIT_TIMEOUT;
-        while !self.hub.with(|core, _| is_so(core)) && clock::now() < until {
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
+        let _ = tokio::time::timeout(WAIT_TIMEOUT, self.hub.until(|| self.hub.read(&is_so))).await;
     }
 
     /// Periodically ends timed-out connections, until the node shuts down.

@@ -62,7 +62,7 @@ pub(super) fn detach_after_return(feed: &Feed) -> bool {
     }
     let waiting = Arc::clone(hub);
     hub.tasks().spawn(Span::current(), async move {
-        let is_back = waiting.until(|core| !is_awaited(core));
+        let is_back = waiting.until_reported(|core| !is_awaited(core));
         waiting.tasks().until_cancelled(timeout(RETURN_WITHIN, is_back)).await;
         waiting.detach(key, Detachment::Lost);
     });

@@ -188,7 +188,7 @@ async fn connect(
 async fn catch_up(hub: &Hub, asked: SessionId, nodes: usize) {
     let is_known = |core: &Core| core.replica().session(asked).is_some();
     let knows_all = |core: &Core| core.is_caught_up() && (nodes == 1 || !core.is_alone());
-    let news = hub.until(|core| is_known(core) || knows_all(core));
+    let news = hub.until_reported(|core| is_known(core) || knows_all(core));
     let _ = timeout(CATCH_UP_TIMEOUT, news).await; // After that, the client begins a new session.
 }
 

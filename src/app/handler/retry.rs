@@ -6,11 +6,11 @@ use super::errors::{HandlerError, NOT_HANDLED};
 use crate::base::with_causes;
 use crate::{
     message::refusal::code::UNAVAILABLE,
-    proto::{Close, CloseCode},
+    proto::{Backoff, Close, CloseCode},
 };
 
-/// The pause before the second run. Each further one is twice as long.
-const FIRST_PAUSE: Duration = Duration::from_millis(250);
+/// The pauses between the runs of a handler.
+const BACKOFF: Backoff = Backoff::from_millis(250, 8_000);
 
 /// How often a handler is run again for one message.
 const MAX_RETRIES: u32 = 6;
@@ -79,7 +79,7 @@ impl Retries {
             return None;
         }
         self.0 += 1;
-        Some(FIRST_PAUSE * (1 << (self.0 - 1)))
+        Some(BACKOFF.pause(self.0 - 1))
     }
 }
 

@@ -300,7 +300,7 @@ impl BoundSession {
         let hub = self.session.hub();
         if hub.read(|core| may_be_ready_elsewhere(core, id)) {
             // Boxed, because this is rare, and the timer would enlarge every call's future.
-            let news = hub.until(|core| !may_be_ready_elsewhere(core, id));
+            let news = hub.until_reported(|core| !may_be_ready_elsewhere(core, id));
             let _ = Box::pin(tokio::time::timeout(READY_ELSEWHERE_TIMEOUT, news)).await;
         }
         let (is_open, known) = hub.read(|core| {

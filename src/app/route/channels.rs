@@ -10,12 +10,10 @@ use std::{
 };
 
 use futures_util::{StreamExt, stream};
+use tokio::time::timeout;
 use tracing::Span;
 
-use super::{
-    bound::BoundSession,
-    reauthorization::{adopt_unrecorded, pauses},
-};
+use super::{bound::BoundSession, reauthorization::adopt_unrecorded};
 use crate::{
     app::{topic::JoinError, users::topic_of},
     base::clock,
@@ -42,9 +40,8 @@ const SEEN_ORIGINS: usize = 256;
 /// For how many channels of a request the guards run side by side. A client can exceed its rates by so many.
 const DECIDED_AT_ONCE: usize = 16;
 
-/// How long an answer that decides nothing waits for earlier pushes, and how often it looks whether they are handled.
+/// How long an answer that decides nothing waits for earlier pushes.
 const UNDECIDED_FOR: Duration = Duration::from_millis(200);
-const LOOK_EVERY: Duration = Duration::from_millis(10);
 
 /// How long the end of a channel waits for the answers to the client's requests.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
@@ -78,10 +75,8 @@ impl BoundSession {
         if let Some(key) =
             earlier.filter(|_| !outcomes.is_empty() && outcomes.iter().all(is_undecided))
         {
-            let end = clock::now() + UNDECIDED_FOR;
-            while clock::now() < end && self.is_open(&key) {
-                tokio::time::sleep(LOOK_EVERY).await;
-            }
+            // After the timeout, the client asks again.
+            let _ = timeout(UNDECIDED_FOR, hub.until(|| !self.is_open(&key))).await;
         }
         let has_pages = outcomes.iter().any(|outcome| outcome.page.is_some());
         let to = if has_pages { Recipients::only([id]) } else { Recipients::Everyone };
@@ -107,10 +102,7 @@ impl BoundSession {
                 let inbox = core.replica().inbox(id);
                 inbox.is_some_and(|inbox| inbox.open().any(|push| push.is_request()))
             };
-            let end = clock::now() + ANSWERED_WITHIN;
-            while clock::now() < end && hub.read(is_answering) {
-                tokio::time::sleep(LOOK_EVERY).await;
-            }
+            let _ = timeout(ANSWERED_WITHIN, hub.until(|| !hub.read(is_answering))).await;
             let reason = refusal.encode();
             // This fails only if the node is leaving.
             let _ = hub
@@ -136,13 +128,14 @@ impl BoundSession {
             Some(known) if known.ready => Some(true),
             _ => core.attachment_of(self.id()).is_none().then_some(false),
         };
-        for pause in pauses() {
-            match self.session.hub().read(is_ready) {
-                Some(is_ready) => return is_ready,
-                None => tokio::time::sleep(pause).await,
-            }
-        }
-        false
+        let hub = self.session.hub();
+        let mut decided = None;
+        hub.until(|| {
+            decided = hub.read(is_ready);
+            decided.is_some()
+        })
+        .await;
+        decided == Some(true)
     }
 
     fn is_open(&self, key: &PushKey) -> bool {

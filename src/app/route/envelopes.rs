@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use super::{
     bound::BoundSession,
     permission_cache::{CachedPermission, PermissionCheck},
-    reauthorization::pauses,
+    reauthorization::GUARD_BACKOFF,
 };
 use crate::{
     base::clock,
@@ -139,7 +139,7 @@ impl BoundSession {
         }
         let mut give_up_at: Option<Instant> = None;
         let mut renewed_by: Option<Instant> = None;
-        for pause in pauses() {
+        for pause in GUARD_BACKOFF.pauses() {
             let case = hub.read(|core| self.case(core, topic, key))?;
             let answer = self.ask_gate(topic, case).await;
             let (phase, kept) =

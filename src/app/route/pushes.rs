@@ -17,9 +17,6 @@ use crate::{
     proto::{Close, Core, Memberships, PushFacts, PushScheduler, wire::channels::Envelope},
 };
 
-/// How often a node looks whether the pushes of a session still wait, so that it still needs the client's request.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-
 /// A push that this node has begun.
 struct StartedPush {
     key: PushKey,
@@ -197,11 +194,7 @@ impl BoundSession {
         let Some(mailbox) = directory.requesters.mailbox(id) else { return };
         self.session.spawn(Span::current(), async move {
             let waits = |core: &Core| PushScheduler::are_held(core, id) || core.is_taking_over(id);
-            let waiting = async {
-                while directory.hub.read(waits) {
-                    tokio::time::sleep(LOOK_EVERY).await;
-                }
-            };
+            let waiting = directory.hub.until(|| !directory.hub.read(waits));
             directory.clients.until_cancelled(waiting).await;
             drop(mailbox);
         });

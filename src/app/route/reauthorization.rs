@@ -23,7 +23,7 @@ use crate::{
     id::{Principal, PushKey, SessionId, TopicName},
     message::{Refusal, refusal::code},
     proto::{
-        AttachmentKey, Choice, Core, Memberships, SessionState,
+        AttachmentKey, Backoff, Choice, Core, Memberships, SessionState,
         wire::channels::{ATTRIBUTE, USERS, WITH_PRESENCE},
     },
     server,
@@ -32,16 +32,10 @@ use crate::{
 /// How long the answer to a client that returns waits for the guards. Slower ones decide while it reads the rest.
 const FIRST_ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The first and the longest pause before a guard that could not decide is asked again.
-const FIRST_PAUSE: Duration = Duration::from_millis(125);
-const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+/// The pauses before a guard that could not decide is asked again.
+pub(super) const GUARD_BACKOFF: Backoff = Backoff::from_millis(125, 2_000);
 
 const NOT_OPEN: &str = "no client may subscribe to this topic: cover it with `Builder::authorize`";
-
-/// Returns the pauses between the attempts to get a guard's decision.
-pub(super) fn pauses() -> impl Iterator<Item = Duration> {
-    std::iter::successors(Some(FIRST_PAUSE), |pause| Some(LONGEST_PAUSE.min(*pause * 2)))
-}
 
 impl ClusterLookup {
     /// Asks the gate about a channel, which a guard must cover.
@@ -120,7 +114,7 @@ impl ClusterLookup {
         let directory = Arc::clone(self);
         self.hub.tasks().spawn(Span::current(), async move {
             let checking = async {
-                for pause in pauses() {
+                for pause in GUARD_BACKOFF.pauses() {
                     if directory.check(session, key, &topic).await {
                         return;
                     }

@@ -129,7 +129,8 @@ impl TextStream {
         if let Some(run) = StreamRun::latest(&self.topic).filter(&is_expected) {
             return Some(run);
         }
-        let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, hub.until(Core::is_caught_up)).await;
+        let _ =
+            tokio::time::timeout(CATCH_UP_TIMEOUT, hub.until_reported(Core::is_caught_up)).await;
         let mut news = self.topic.subscribe(StartAt::Now);
         let now = clock::now();
         let until = hub.read(|core| core.view().stale_until(now)).unwrap_or(now) + NEWS_TIMEOUT;
@@ -146,7 +147,7 @@ impl TextStream {
         let hub = &self.topic.hub;
         let Some(until) = hub.read(|core| core.view().stale_until(clock::now())) else { return };
         let asked = hub.with(ask_peers);
-        let answered = hub.until(|core| have_answered(core, asked));
+        let answered = hub.until_reported(|core| have_answered(core, asked));
         let _ = tokio::time::timeout_at(until.into(), answered).await; // The peers may have died.
     }
 

@@ -387,7 +387,10 @@ impl WriterTask {
     async fn hear_from(&self, peers: usize) {
         let nothing = StreamEntry::new(self.run, EntryKind::Parts(self.parts, Vec::new()));
         let Ok((id, _)) = nothing.publish(&self.topic) else { return };
-        let heard = self.topic.hub.until(|core| core.stored_on(id) >= peers && core.is_caught_up());
+        let heard = self
+            .topic
+            .hub
+            .until_reported(|core| core.stored_on(id) >= peers && core.is_caught_up());
         let _ = tokio::time::timeout(ANSWER_TIMEOUT, heard).await; // A peer may have died.
     }
 

@@ -7,7 +7,7 @@ mod slowness;
 
 use super::*;
 use crate::{
-    client::{backoff::Backoff, nodes::Rejection},
+    client::{backoff::ReconnectBackoff, nodes::Rejection},
     id::{MessageId, PushKey, Seq, TopicName},
     proto::{Close, Level, wire::postman::Subscribed},
 };
@@ -292,7 +292,7 @@ fn a_client_backs_off_when_its_credentials_are_refused() {
         wait = world.now - before;
         world.reject(401);
     }
-    assert!(wait > Backoff::LONGEST, "{wait:?}");
+    assert!(wait > ReconnectBackoff::LONGEST, "{wait:?}");
     assert!(matches!(world.machine.inbox.next(), Some(Event::Interrupted { .. })));
     let refused = Event::Refused { status: 401, reason: "no".to_owned() };
     assert_eq!(world.machine.inbox.next(), Some(refused.clone()));

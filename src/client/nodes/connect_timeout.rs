@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::client::connector::Address;
+use crate::{client::connector::Address, proto::Backoff};
 
 /// The time that attempts get, given how the earlier ones went.
 #[derive(Debug, Default)]
@@ -88,6 +88,6 @@ impl ConnectTimeout {
     }
 
     pub(super) fn doubled(time: Duration, times: u32) -> Duration {
-        time.saturating_mul(2_u32.saturating_pow(times)).min(Self::LONGEST)
+        Backoff { first: time, longest: Self::LONGEST }.pause(times)
     }
 }

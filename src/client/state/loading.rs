@@ -9,19 +9,23 @@ use tokio::time::sleep;
 use tracing::debug;
 
 use super::{
-    ANSWER_WITHIN, FIRST_PAUSE,
+    ANSWER_WITHIN,
     follower::{Loaded, Request},
 };
 use crate::{
     base::clock,
     client::{errors::SubscribeError, requests::HttpReader, subscribing::Channel},
-    proto::wire::{
-        channels::{HEADER, STATE_HEADER},
-        rows::ROWS_HEADER,
+    proto::{
+        Backoff,
+        wire::{
+            channels::{HEADER, STATE_HEADER},
+            rows::ROWS_HEADER,
+        },
     },
 };
 
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+/// The pauses before a failed load is repeated.
+const BACKOFF: Backoff = Backoff::from_millis(125, 5_000);
 
 /// Asks for the version, and for the state unless it has the version `known`. Tries until a node answers or refuses, or
 /// until nothing of the state has come for `within`.
@@ -39,9 +43,11 @@ pub(super) async fn load<S: DeserializeOwned>(
     let left = |reading: &HttpReader<'_>| within.saturating_sub(clock::now() - reading.progressed);
     let refused = |reason: &str| SubscribeError::Refused { reason: reason.to_owned() };
     let mut reading = HttpReader::new(&channel.shared);
-    let mut pause = FIRST_PAUSE / 4;
     let mut failure = None;
-    while !channel.shared.read(|machine| machine.is_ended()) {
+    for pause in BACKOFF.pauses() {
+        if channel.shared.read(|machine| machine.is_ended()) {
+            break;
+        }
         if left(&reading).is_zero() {
             return Err(failure.map_or(SubscribeError::TimedOut, SubscribeError::Denied));
         }
@@ -66,7 +72,6 @@ pub(super) async fn load<S: DeserializeOwned>(
             wait = wait.max(answer.retry_after.unwrap_or_default());
         }
         sleep(spread(wait).min(left(&reading))).await;
-        pause = LONGEST_PAUSE.min(pause * 2);
     }
     Err(SubscribeError::Ended)
 }

@@ -32,6 +32,7 @@ use crate::{
         seeds::FIRST_PORT,
     },
     id::NodeId,
+    proto::Backoff,
 };
 
 /// A datagram on its way to the broker.
@@ -303,7 +304,7 @@ impl UnstartedBackplane {
 async fn run(carrier: Arc<dyn DynCarrier>, line: Arc<BrokerSocket>, mut datagrams: Datagrams) {
     let tasks = datagrams.discovery.tasks.clone();
     let health = Arc::clone(&datagrams.health);
-    let mut pause = FIRST_PAUSE;
+    let mut failures: u32 = 0;
     let mut is_first = true;
     datagrams.discovery.join_status.reachability().handle_backplane(false, clock::now());
     loop {
@@ -316,9 +317,9 @@ async fn run(carrier: Arc<dyn DynCarrier>, line: Arc<BrokerSocket>, mut datagram
         let error = ended.err().unwrap_or_else(|| Failure::from("the carrier has ended"));
         datagrams.discovery.join_status.reachability().handle_backplane(false, clock::now());
         let has_worked = health.handle_lost(&error, is_first);
-        pause = if has_worked { FIRST_PAUSE } else { LONGEST_PAUSE.min(pause * 2) };
+        failures = if has_worked { 0 } else { failures.saturating_add(1) };
         is_first = false;
-        sleep(pause).await;
+        sleep(RECONNECT.pause(failures)).await;
     }
 }
 
@@ -372,10 +373,8 @@ const SILENCE: Duration = Duration::from_secs(12);
 /// How much longer the first announcement may take, because of a silent name server.
 const CONNECTING: Duration = Duration::from_secs(8);
 
-/// The pause before the node connects again. Each failure in a row doubles it.
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+/// The pauses before the node connects again.
+const RECONNECT: Backoff = Backoff::from_millis(100, 1_000);
 
 #[cfg(test)]
 mod tests {

@@ -151,7 +151,7 @@ impl BeaconTask {
                 trace!(%from, %reason, "ignored a beacon of another cluster or version");
                 return;
             }
-            Err(reason) => return self.discovery.incidents.note(Incident::Beacon, from, reason),
+            Err(reason) => return self.discovery.warnings.note(Incident::Beacon, from, reason),
         };
         if beacon.node == self.node {
             return;
@@ -174,7 +174,7 @@ impl BeaconTask {
         let is_lonely = !self.schedule.is_young() && self.is_alone();
         if is_lonely && from.ip().is_loopback() && !self.has_warned {
             self.has_warned = true;
-            self.discovery.incidents.note(Incident::Neighbor, from, reason);
+            self.discovery.warnings.note(Incident::Neighbor, from, reason);
         }
     }
 
@@ -195,7 +195,7 @@ impl BeaconTask {
         if self.rescan_at <= now {
             self.rescan_at = now + RESCAN_EVERY;
             if let Err(error) = self.sockets.rescan() {
-                self.discovery.incidents.note(Incident::Multicast, "interfaces", error);
+                self.discovery.warnings.note(Incident::Multicast, "interfaces", error);
             }
         }
         while let Some(to) = self.answers.poll_transmit(now) {
@@ -214,7 +214,7 @@ impl BeaconTask {
 
     fn broadcast(&self, kind: Kind) {
         if let Err(error) = self.sockets.broadcast(&self.sealed(kind)) {
-            self.discovery.incidents.note(Incident::Multicast, "beacon", error);
+            self.discovery.warnings.note(Incident::Multicast, "beacon", error);
         }
     }
 

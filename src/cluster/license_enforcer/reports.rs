@@ -1,15 +1,13 @@
 //! What the enforcer says to operators: its report, its warnings, the reasons for not being ready, and the log.
 
-use std::{
-    collections::BTreeMap,
-    time::{Duration, Instant, SystemTime},
-};
+use std::time::{Duration, SystemTime};
 
 use tracing::{info, warn};
 
 use super::{LicenseEnforcer, SeatDenial, SeatStatus};
 use crate::{
     base::{clock, day::rfc_3339},
+    hub::ActiveWarnings,
     id::NodeId,
     license::{DAY, IfFull, License, Licenses, OperatorAction, Peak, Validity},
     proto::licensing::{Activity, GRACE, SPARE_FOR},
@@ -186,7 +184,7 @@ impl LicenseEnforcer {
 
     pub(super) fn log_warnings(&mut self) {
         let warnings = self.warnings();
-        self.logged.log_warnings(warnings, clock::now());
+        self.logged.warnings.update(warnings, clock::now());
     }
 }
 
@@ -219,12 +217,20 @@ impl SeatDenial {
 }
 
 /// What the enforcer has logged.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Logged {
     /// The licence in force, the next one, and the node's own if that is passed over.
     licenses: [Option<License>; 3],
-    /// The text of each standing warning, and when it was logged.
-    warnings: BTreeMap<&'static str, (String, Instant)>,
+    warnings: ActiveWarnings,
+}
+
+impl Default for Logged {
+    fn default() -> Self {
+        Self {
+            licenses: Default::default(),
+            warnings: ActiveWarnings::on_change_and_every(WARN_EVERY),
+        }
+    }
 }
 
 impl Logged {
@@ -261,22 +267,6 @@ impl Logged {
                     other.id()
                 );
             }
-        }
-    }
-
-    /// Logs each warning when it begins or changes, once a day after that, and when it ends.
-    fn log_warnings(&mut self, standing: Vec<(&'static str, String)>, now: Instant) {
-        let mut before = std::mem::take(&mut self.warnings);
-        for (kind, text) in standing {
-            let known =
-                before.remove(kind).filter(|(old, at)| *old == text && now < *at + WARN_EVERY);
-            if known.is_none() {
-                warn!(kind, "{text}");
-            }
-            self.warnings.insert(kind, known.unwrap_or((text, now)));
-        }
-        for kind in before.into_keys() {
-            info!(kind, "warning is over");
         }
     }
 }

@@ -362,7 +362,7 @@ async fn a_long_hold_of_the_lock_is_no_death() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     let view = hub.read(|core| core.replica().applied().clone());
-    timeout(TIMEOUT, hub.until(|core| core.has_handed_over(&view))).await.unwrap();
+    timeout(TIMEOUT, hub.until_reported(|core| core.has_handed_over(&view))).await.unwrap();
     for events in &mut events {
         while let Ok(event) = events.try_recv() {
             assert!(matches!(event, crate::proto::MemberEvent::Joined(_)), "{event}");

@@ -20,15 +20,15 @@ pub(super) fn start_renewal(local: Arc<LocalNode>, files: PkiFiles) {
     let mut watch = local.hub.watched_files().watch(FileKind::PeerCertificate, files.certificate());
     local.hub.tasks().clone().spawn_essential("certificate", span, async move {
         let mut in_use = files.stamps();
-        let incidents = local.hub.incidents();
+        let warnings = local.hub.warnings();
         while local.hub.tasks().until_cancelled(watch.due()).await.is_some() {
             let result = renew(&local, &files, &mut in_use);
             if let Err(error) = &result {
                 let causes = successors(error.source(), |&cause| cause.source());
                 let why = causes.last().map(ToString::to_string).unwrap_or_default();
-                incidents.note(Incident::Certificate, why, error);
+                warnings.note(Incident::Certificate, why, error);
             } else if let Some((path, expiry)) = files.first_expiry(UnixTime::now()) {
-                incidents.note(Incident::CertificateExpiry, path.display(), expiry);
+                warnings.note(Incident::CertificateExpiry, path.display(), expiry);
             }
             watch.report(result.map_err(|error| with_causes(&error)));
         }

@@ -41,7 +41,7 @@ pub(super) async fn establish(
     };
     let unacceptable = |error: ConnectionError| {
         refused();
-        hub.incidents().note(Incident::Handshake, addr, explained(error.to_string()));
+        hub.warnings().note(Incident::Handshake, addr, explained(error.to_string()));
     };
     let connected = tokio::time::timeout(DIAL_TIMEOUT, handshake).await;
     match connected.unwrap_or(Err(ConnectionError::TimedOut)) {
@@ -54,7 +54,7 @@ pub(super) async fn establish(
                 if dialed && error.is_stranger() {
                     refused();
                 }
-                hub.incidents().note(Incident::Greeting, addr, error)
+                hub.warnings().note(Incident::Greeting, addr, error)
             }
             // In TLS 1.3, the node that dials has finished its handshake before the other one checks its certificate.
             Err(error) => match connection.close_reason().filter(is_unacceptable) {

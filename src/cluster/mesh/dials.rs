@@ -6,12 +6,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The pause between two dials of one address. Each failure in a row doubles it.
-const FIRST_BACKOFF: Duration = Duration::from_millis(200);
+use crate::proto::Backoff;
 
-/// The longest backoff. The end of a partition must be noticed within two seconds, however long it lasted.
-/// Dialing in vain sends some 3 KB a second.
-const MAX_BACKOFF: Duration = Duration::from_millis(800);
+/// The pauses between two dials of one address. They stay short, because the end of a partition must be noticed within
+/// two seconds, however long it lasted. Dialing in vain sends some 3 KB a second.
+const BACKOFF: Backoff = Backoff::from_millis(200, 800);
 
 /// After this time, a pending dial no longer blocks a new one to a node that announces itself.
 const OVERDUE: Duration = Duration::from_millis(400);
@@ -45,7 +44,7 @@ impl Dials {
             return false;
         }
         let failures = match self.0.get(&addr) {
-            Some(dial) if dial.under_way || now < dial.last + backoff(dial.failures) => {
+            Some(dial) if dial.under_way || now < dial.last + BACKOFF.pause(dial.failures) => {
                 return false;
             }
             Some(dial) => dial.failures,
@@ -82,10 +81,6 @@ impl Dials {
     }
 }
 
-fn backoff(failures: u32) -> Duration {
-    MAX_BACKOFF.min(FIRST_BACKOFF * 2_u32.pow(failures.min(10)))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -96,7 +91,7 @@ mod tests {
         let (addr, start) = (SocketAddr::from(([127, 0, 0, 1], 5701)), clock::now());
         let mut dials = Dials::default();
         assert!(dials.begin(addr, start));
-        assert!(!dials.begin(addr, start + MAX_BACKOFF), "it is under way");
+        assert!(!dials.begin(addr, start + BACKOFF.longest), "it is under way");
         let mut now = start;
         let mut waits = Vec::new();
         for _ in 0..7 {
@@ -118,15 +113,15 @@ mod tests {
         let (addr, start) = (SocketAddr::from(([127, 0, 0, 1], 5701)), clock::now());
         let mut dials = Dials::default();
         assert!(dials.begin(addr, start));
-        dials.handle_announced(addr, start + FIRST_BACKOFF);
-        assert!(!dials.begin(addr, start + FIRST_BACKOFF), "an answer may be on its way");
+        dials.handle_announced(addr, start + BACKOFF.first);
+        assert!(!dials.begin(addr, start + BACKOFF.first), "an answer may be on its way");
         let later = start + OVERDUE;
         dials.handle_announced(addr, later);
         assert!(dials.begin(addr, later));
         (0..9).for_each(|_| dials.end(addr, false, later));
-        assert!(!dials.begin(addr, later + FIRST_BACKOFF));
-        dials.handle_announced(addr, later + FIRST_BACKOFF);
-        assert!(dials.begin(addr, later + FIRST_BACKOFF));
+        assert!(!dials.begin(addr, later + BACKOFF.first));
+        dials.handle_announced(addr, later + BACKOFF.first);
+        assert!(dials.begin(addr, later + BACKOFF.first));
     }
 
     #[test]

@@ -41,7 +41,7 @@ impl Mesh {
                     messages,
                     "shutdown: no peer answers; waiting for one to take the messages that only this node has"
                 );
-                let is_heard = hub.until(|core| !is_silent(core));
+                let is_heard = hub.until_reported(|core| !is_silent(core));
                 if timeout_at(end.into(), is_heard).await.is_ok() {
                     continue;
                 }
@@ -61,7 +61,7 @@ impl Mesh {
             let is_done = |core: &Core| {
                 core.has_handed_over(view) && (patience.is_none() || linked_peers(core).count() > 0)
             };
-            if timeout(step, hub.until(is_done)).await.is_ok() {
+            if timeout(step, hub.until_reported(is_done)).await.is_ok() {
                 return true;
             }
             let has_progress = self.links().iter().any(|link| {

@@ -232,7 +232,7 @@ impl MeshTask {
                 tokio::join!(link::run(Arc::clone(&local), greeted, is_sending, accept), reporting);
             if link::is_closed_with(&connection, ELSEWHERE) {
                 local.hub.join_status().handle_address_taken(clock::now());
-                local.hub.incidents().note(Incident::SameAddress, "this node", local.addr);
+                local.hub.warnings().note(Incident::SameAddress, "this node", local.addr);
             }
             local.note_exclusion(&connection, addr);
             let has_timed_out = connection.close_reason() == Some(ConnectionError::TimedOut);
@@ -375,7 +375,7 @@ impl MeshTask {
                 self.depart(other, Departure::Replaced).await;
             }
         } else if addr == self.local.addr || before.into_iter().any(|peer| self.peers.has(peer)) {
-            self.local.hub.incidents().note(Incident::SameAddress, from, addr);
+            self.local.hub.warnings().note(Incident::SameAddress, from, addr);
             connection.close(ELSEWHERE.into(), b"another is there");
             return false;
         }
@@ -402,7 +402,7 @@ impl MeshTask {
         match HandshakeDecision::of(&incoming, self.handshakes) {
             HandshakeDecision::Accept => {}
             HandshakeDecision::Ignore => {
-                self.local.hub.incidents().note(
+                self.local.hub.warnings().note(
                     Incident::Handshakes,
                     incoming.remote_address(),
                     "ignored",

@@ -16,9 +16,8 @@ use crate::{
 /// forgotten. It is then listed again for as long as its messages are kept.
 const MAX_DESTROYED: usize = 1_024;
 
-/// How long to wait until this node knows that all sessions have left a topic, and how often to check.
+/// How long to wait until this node knows that all sessions have left a topic.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
-const LOOK_EVERY: Duration = Duration::from_millis(5);
 
 /// The broadcasters of a node, without the destroyed ones. A destroyed broadcaster returns once a session
 /// joins it.
@@ -61,11 +60,7 @@ impl Broadcasters {
         let topic = self.find(node, id)?;
         let question = OperatorRequest::Change(NodeChange::EmptyTopic(topic.name().clone()));
         node.ask_all::<()>(&question).await;
-        let is_left = async {
-            while topic.is_read() {
-                tokio::time::sleep(LOOK_EVERY).await;
-            }
-        };
+        let is_left = topic.until_unread();
         // Ignore a timeout: it only means that a session has joined again, or that a node does not answer.
         let _ = tokio::time::timeout(LEAVE_TIMEOUT, is_left).await;
         let mut destroyed = self.destroyed.lock();

@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// How often to look for new messages and to send the events.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const FLUSH_EVERY: Duration = Duration::from_millis(250);
 
 /// Maximum number of events that wait to be sent. At the limit, further events are dropped.
 const MAX_WAITING: usize = 1_000;
@@ -66,7 +66,7 @@ impl Feed {
     pub(in crate::control) async fn run(&self, broadcasters: &Broadcasters, stream: &Topic) {
         let mut events = self.node.events();
         let mut audit = self.node.audit_log().follow();
-        let mut ticks = tokio::time::interval(LOOK_EVERY);
+        let mut ticks = tokio::time::interval(FLUSH_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut waiting = Vec::new();
         let mut is_idle = true;
@@ -75,7 +75,7 @@ impl Feed {
                 event = events.next() => event.map(|event| of_node(broadcasters, &event)),
                 entry = audit.recv() => match entry {
                     Err(RecvError::Lagged(missed)) => {
-                        self.node.incidents().note(Incident::Events, "actions", missed);
+                        self.node.warnings().note(Incident::Events, "actions", missed);
                         continue;
                     }
                     entry => entry.ok().as_ref().map(of_operator),
@@ -96,7 +96,7 @@ impl Feed {
             if waiting.len() > MAX_WAITING {
                 waiting.truncate(MAX_WAITING);
                 if self.counted.lock().await.is_some() {
-                    self.node.incidents().note(
+                    self.node.warnings().note(
                         Incident::Events,
                         "Atmosphere's feed",
                         "its queue is full",

@@ -81,7 +81,7 @@ async fn publish(
 ) -> Result<Json<BackendReceipt>, Problem> {
     let node = &state.node;
     let give_up = |why| {
-        node.incidents().note(Incident::Publish, StatusCode::SERVICE_UNAVAILABLE, why);
+        node.warnings().note(Incident::Publish, StatusCode::SERVICE_UNAVAILABLE, why);
         unavailable(why)
     };
     let _place = state.backends.try_acquire().map_err(|_| give_up("too many calls are waiting"))?;
@@ -90,7 +90,7 @@ async fn publish(
     let trace = trace_of(&request);
     let batch = read_body(request).await.and_then(|body| check_all(&body, node, &publisher));
     let batch = batch.inspect_err(|problem| {
-        node.incidents().note(Incident::PublishRefused, "a call", problem.detail().escape_debug())
+        node.warnings().note(Incident::PublishRefused, "a call", problem.detail().escape_debug())
     })?;
     let hub = Arc::clone(&batch.first().expect("an empty batch is refused").topic.hub);
 

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use super::{Cause, Denial};
 use crate::{
     base::{
-        clock,
+        LogThrottle, clock,
         logging::{info, warn},
     },
     id::{NodeId, Principal, SessionId, TopicName},
@@ -70,10 +70,8 @@ enum Action {
 
 #[derive(Debug, Default)]
 struct Count {
-    total: u64,
-    /// When the last line was logged, and the total at that time.
-    logged: Option<(Instant, u64)>,
-    /// The topics of dropped pushes that were logged since then.
+    throttle: LogThrottle,
+    /// The topics of dropped pushes that were logged in the throttle's current interval.
     topics: Vec<TopicName>,
 }
 
@@ -112,7 +110,7 @@ impl Refusals {
             route: route.as_deref().unwrap_or(NO_ROUTE).to_owned(),
             action: action.name().to_owned(),
             cause: cause.name().to_owned(),
-            total: count.total,
+            total: count.throttle.total(),
         });
         counts.collect()
     }
@@ -204,19 +202,18 @@ impl Record {
 impl Count {
     /// Counts one more. If a log line is due, returns how many there were since the last one.
     fn add(&mut self, dropped_in: Option<&TopicName>, now: Instant) -> Option<u64> {
-        self.total += 1;
-        let recent = self.logged.filter(|&(at, _)| now.saturating_duration_since(at) < LOG_EVERY);
-        let has_room = self.topics.len() < MAX_LOGGED_TOPICS;
-        match recent {
-            None => self.topics.clear(),
-            Some(_) if has_room && dropped_in.is_some_and(|topic| !self.topics.contains(topic)) => {
+        let is_further_topic = self.topics.len() < MAX_LOGGED_TOPICS
+            && dropped_in.is_some_and(|topic| !self.topics.contains(topic));
+        let times = match self.throttle.count(LOG_EVERY, now) {
+            Some(times) => {
+                self.topics.clear();
+                times
             }
-            Some(_) => return None,
-        }
+            None if is_further_topic => self.throttle.take_unlogged(),
+            None => return None,
+        };
         self.topics.extend(dropped_in.cloned());
-        let at = recent.map_or(now, |(at, _)| at);
-        let before = self.logged.replace((at, self.total)).map_or(0, |(_, total)| total);
-        Some(self.total - before)
+        Some(times)
     }
 }
 

@@ -7,6 +7,7 @@ use std::{
 };
 
 use tokio::sync::broadcast;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::{Hub, State};
 use crate::{
@@ -78,23 +79,35 @@ impl Samples {
 
 impl Hub {
     /// Counts a stream that is written here, until the result is dropped.
-    pub(crate) fn count_writer(&self) -> Arc<()> {
-        Arc::clone(&self.writers)
+    pub(crate) fn count_writer(&self) -> TaskTrackerToken {
+        self.writers.token()
     }
 
     /// Returns how many streams are being written here.
     pub(crate) fn writers(&self) -> usize {
-        Arc::strong_count(&self.writers) - 1
+        self.writers.len()
+    }
+
+    /// Waits until no stream is being written here.
+    pub(crate) async fn until_no_writers(&self) {
+        self.writers.close(); // A closed tracker still counts, and wakes `wait` when it is empty.
+        self.writers.wait().await;
     }
 
     /// Counts a run of a push, until the result is dropped.
-    pub(crate) fn begin_run(&self) -> Arc<()> {
-        Arc::clone(&self.runs)
+    pub(crate) fn begin_run(&self) -> TaskTrackerToken {
+        self.runs.token()
     }
 
     /// Returns how many pushes are running on this node.
     pub(crate) fn runs(&self) -> usize {
-        Arc::strong_count(&self.runs) - 1
+        self.runs.len()
+    }
+
+    /// Waits until no push is running on this node.
+    pub(crate) async fn until_no_runs(&self) {
+        self.runs.close();
+        self.runs.wait().await;
     }
 
     /// Returns the counters.

@@ -248,7 +248,9 @@ impl Hub {
                 state.collect_lanes(&mut due);
             }
             value
-        })?;
+        });
+        self.changes.notify();
+        let value = value?;
         // Filters are the application's code, which may block.
         if writer == Writer::Caller && self.filters.let_all_pass() {
             self.direct_writes.try_write(&mut due.writables);

@@ -63,7 +63,7 @@ impl Hub {
             Some(Missing::Operation(id)) => (id.origin, "its operations have not arrived"),
             None => return,
         };
-        self.incidents().note(Incident::PushWait, format_args!("node {}", node.short()), why);
+        self.warnings().note(Incident::PushWait, format_args!("node {}", node.short()), why);
     }
 }
 

@@ -12,7 +12,7 @@ use crate::{
 async fn a_local_publish_does_not_wake_a_task_that_waits_for_peers() {
     let hub = Hub::new(NodeId::from_bits(1), CoreLimits::default(), Tasks::default());
     let (looks, peer) = (Cell::new(0), NodeId::from_bits(2));
-    let waits = hub.until(|core| {
+    let waits = hub.until_reported(|core| {
         looks.set(looks.get() + 1);
         core.is_linked(peer)
     });

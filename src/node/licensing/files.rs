@@ -96,8 +96,8 @@ impl Node {
             loop {
                 watch.due().await;
                 let result = node.reload_license_file(&path, &mut accepted);
-                let incidents = node.inner.hub.incidents();
-                incidents.note_file(Incident::LicenseFile, &path, result.as_ref().err());
+                let warnings = node.inner.hub.warnings();
+                warnings.note_file(Incident::LicenseFile, &path, result.as_ref().err());
                 watch.report(result);
             }
         };

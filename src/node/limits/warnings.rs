@@ -1,24 +1,20 @@
 //! Warnings, in the log and for operators, about limits that are reached or nearly so, about overload, about
 //! missing peers, and about a store that has failed.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
-use tracing::{info, warn};
+use tracing::warn;
 
 use crate::{
-    base::clock,
-    hub::{Hub, LoadFigures},
+    base::{LogThrottle, clock},
+    hub::{ActiveWarnings, Hub, LoadFigures},
     proto::{LimitKind, NearLimit, is_cut_off},
     report::WarningReport,
     store::StoreState,
 };
 
 /// How often the node checks for limits that are near.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const CHECK_EVERY: Duration = Duration::from_secs(5);
 
 /// The shortest time between two equal warnings in the log.
 const WARN_EVERY: Duration = Duration::from_secs(60);
@@ -33,47 +29,36 @@ const OVERLOAD: &str = "overload";
 #[cfg(feature = "control")]
 pub(in crate::node) fn kinds() -> impl Iterator<Item = &'static str> {
     use crate::hub::{Incident, Reachability};
-    let incidents = Incident::ALL.iter().map(|incident| incident.texts().0);
+    let warnings = Incident::ALL.iter().map(|incident| incident.texts().0);
     LimitKind::ALL
         .iter()
         .map(|kind| kind.name())
         .chain([OVERLOAD, STORE])
         .chain(Reachability::KINDS)
         .chain(crate::cluster::LICENSE_WARNINGS)
-        .chain(incidents)
+        .chain(warnings)
 }
 
-/// Logs each standing warning once a minute, and its end, until the node ends.
+/// Logs each active warning once a minute, and its end, until the node ends.
 pub(in crate::node) async fn watch(hub: Arc<Hub>) {
-    let mut logged = Logged::default();
-    let mut announced = BTreeSet::new();
-    let mut evictions = Evictions::default();
-    let mut key_evictions = Evictions::default();
-    while hub.tasks().until_cancelled(tokio::time::sleep(LOOK_EVERY)).await.is_some() {
-        let standing: Vec<_> = standing(&hub).collect();
-        for kind in announced.extract_if(.., |kind| standing.iter().all(|(other, _)| kind != other))
-        {
-            info!(kind, "warning is over");
-        }
-        for (kind, message) in standing {
-            if logged.is_due(kind, clock::now()) {
-                announced.insert(kind);
-                warn!(kind, "{message}");
-            }
-        }
+    let mut active = ActiveWarnings::at_most_every(WARN_EVERY);
+    let mut evictions = LogThrottle::default();
+    let mut key_evictions = LogThrottle::default();
+    while hub.tasks().until_cancelled(tokio::time::sleep(CHECK_EVERY)).await.is_some() {
+        active.update(conditions(&hub).collect(), clock::now());
         let lost = hub.join_status().reachability().take_not_returned(clock::now());
         for node in lost {
             warn!(peer = %node.short(), "a node has died or left while the backplane was away");
         }
         let evicted = hub.read(|core| core.replica().topics().evicted());
-        if let Some(messages) = evictions.take_due(evicted, clock::now()) {
+        if let Some(messages) = evictions.count_up_to(evicted, WARN_EVERY, clock::now()) {
             warn!(
                 messages,
                 "history was dropped to make room: raise `Limits::topics` or `Limits::logs_bytes`, or tighten `Builder::rate_limit`"
             );
         }
         let evicted = hub.read(|core| core.replica().evicted_keys());
-        if let Some(keys) = key_evictions.take_due(evicted, clock::now()) {
+        if let Some(keys) = key_evictions.count_up_to(evicted, WARN_EVERY, clock::now()) {
             warn!(
                 keys,
                 "keys were forgotten before their 10 minutes, so a repeated publish may be delivered twice: raise `Limits::keys` on all nodes"
@@ -89,8 +74,8 @@ pub(in crate::node) fn current(hub: &Hub) -> Vec<WarningReport> {
         node: hub.id().to_string(),
         message,
     };
-    let mut warnings: Vec<_> = standing(hub)
-        .chain(hub.incidents().warnings(clock::now()))
+    let mut warnings: Vec<_> = conditions(hub)
+        .chain(hub.warnings().current(clock::now()))
         .map(|(kind, message)| report(kind, message))
         .collect();
     if let Some(StoreState::Failed { reason }) =
@@ -103,7 +88,7 @@ pub(in crate::node) fn current(hub: &Hub) -> Vec<WarningReport> {
 }
 
 /// Returns the kind and the text of each warning about a limit, the machine's load, or peers.
-fn standing(hub: &Hub) -> impl Iterator<Item = (&'static str, String)> {
+fn conditions(hub: &Hub) -> impl Iterator<Item = (&'static str, String)> {
     let near = hub.with(|core, _| core.view().near_limits());
     let near = near.into_iter().map(|near| (near.kind.name(), sentence(&near)));
     let now = clock::now();
@@ -173,39 +158,6 @@ fn sentence(near: &NearLimit) -> String {
     }
 }
 
-/// How many evicted messages of histories, or keys, were logged, and when.
-#[derive(Debug, Default)]
-struct Evictions(Option<(u64, Instant)>);
-
-impl Evictions {
-    /// Returns how many were evicted since the last warning, if the next one is due.
-    fn take_due(&mut self, evicted: u64, now: Instant) -> Option<u64> {
-        let is_due = self.0.is_none_or(|(_, at)| now.saturating_duration_since(at) >= WARN_EVERY);
-        let more = evicted.saturating_sub(self.0.map_or(0, |(logged, _)| logged));
-        if !is_due || more == 0 {
-            return None;
-        }
-        self.0 = Some((evicted, now));
-        Some(more)
-    }
-}
-
-/// When each kind of limit was logged last.
-#[derive(Debug, Default)]
-struct Logged(BTreeMap<&'static str, Instant>);
-
-impl Logged {
-    /// Returns whether a warning is due to be logged now, and if so, notes the time.
-    fn is_due(&mut self, kind: &'static str, now: Instant) -> bool {
-        let last = self.0.get(&kind);
-        let is_due = last.is_none_or(|&last| now.saturating_duration_since(last) >= WARN_EVERY);
-        if is_due {
-            self.0.insert(kind, now);
-        }
-        is_due
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -214,15 +166,6 @@ mod tests {
         id::{NodeId, TopicName},
         proto::{CoreLimits, Recipients},
     };
-
-    #[test]
-    fn the_warning_for_each_limit_is_logged_at_most_once_a_minute() {
-        let (mut logged, start) = (Logged::default(), clock::now());
-        assert!(logged.is_due("topics", start));
-        assert!(logged.is_due("sessions", start));
-        assert!(!logged.is_due("topics", start + WARN_EVERY - LOOK_EVERY));
-        assert!(logged.is_due("topics", start + WARN_EVERY));
-    }
 
     #[tokio::test(start_paused = true)]
     async fn a_nearly_reached_limit_has_the_same_warning_in_the_log_and_the_report() {

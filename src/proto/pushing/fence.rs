@@ -18,12 +18,11 @@ use std::time::{Duration, Instant};
 
 use crate::{
     id::{Epoch, MessageId, NodeId},
-    proto::{Position, Released, Replica, Stamp, Threshold, replication::peers::Peers},
+    proto::{Backoff, Position, Released, Replica, Stamp, Threshold, replication::peers::Peers},
 };
 
-/// The pause before a query is repeated, which doubles each time. The handover has the first one to arrive.
-const FIRST_PAUSE: Duration = Duration::from_millis(250);
-pub(super) const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+/// The pauses before a query is repeated. The first query waits one pause for the handover.
+pub(super) const QUERY_BACKOFF: Backoff = Backoff::from_millis(250, 2_000);
 
 /// How long reading is held at most.
 const ASK_FOR: Duration = Duration::from_secs(1);
@@ -50,9 +49,9 @@ pub(crate) struct Fence {
     unanswered: Vec<(NodeId, u8)>,
     /// The operations that the answers have named.
     pub(crate) awaited: Position,
-    /// When to ask next, and the pause before that.
+    /// When to query the peers next, and how often they were queried.
     ask_at: Instant,
-    pause: Duration,
+    rounds: u32,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -82,7 +81,7 @@ impl Fence {
             unanswered: Vec::new(),
             awaited: Position::new(),
             ask_at: now,
-            pause: Duration::ZERO,
+            rounds: 0,
         }
     }
 
@@ -95,19 +94,19 @@ impl Fence {
         self.unanswered = peers.liveness.live().map(|node| (node, 0)).collect();
         self.awaited = Position::new();
         self.ask_at = now;
-        self.pause = Duration::ZERO;
+        self.rounds = 0;
     }
 
     /// Lets a handover end the wait, and gives it a moment to arrive.
     pub(crate) fn expect_handover(&mut self, epoch: Epoch) {
         self.handover = Handover::Expected(epoch);
-        self.ask_at += FIRST_PAUSE;
+        self.ask_at += QUERY_BACKOFF.first;
     }
 
     /// Notes that this node has answered a higher claim. It asks only if that claim does not arrive.
     pub(crate) fn give_way(&mut self) {
         self.handover = Handover::None;
-        self.ask_at += FIRST_PAUSE;
+        self.ask_at += QUERY_BACKOFF.first;
     }
 
     /// Takes the handover, if `released` is one. If not, none will come.
@@ -156,9 +155,9 @@ impl Fence {
         if now < self.ask_at {
             return Vec::new();
         }
-        let is_repeated = !self.pause.is_zero();
-        self.pause = (self.pause * 2).clamp(FIRST_PAUSE, LONGEST_PAUSE);
-        self.ask_at = now + self.pause;
+        let is_repeated = self.rounds > 0;
+        self.ask_at = now + QUERY_BACKOFF.pause(self.rounds);
+        self.rounds = self.rounds.saturating_add(1);
         self.unanswered.retain_mut(|(node, detours)| {
             let Some(peer) = peers.get(*node).filter(|peer| peer.linked) else {
                 *detours += 1;

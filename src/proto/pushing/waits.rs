@@ -9,7 +9,7 @@ use std::{
 };
 
 use super::{
-    fence::{Fence, LONGEST_PAUSE, Missing},
+    fence::{Fence, Missing, QUERY_BACKOFF},
     runner::Running,
 };
 use crate::{
@@ -153,7 +153,7 @@ impl Waits {
         }
         let mut wait = self.remove(session)?;
         let mut missing = None;
-        let mut next_look = now + LONGEST_PAUSE;
+        let mut next_look = now + QUERY_BACKOFF.longest;
         if let Some(fence) = &mut wait.fence {
             for to in fence.poll_queries(claim, peers, now) {
                 let query = ClaimQuery::new(to, session, fence.query, claim);

@@ -7,7 +7,7 @@ use std::{
     collections::VecDeque,
     pin::Pin,
     task::{Context, Poll},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use tokio::{sync::oneshot, time::timeout};
@@ -19,7 +19,7 @@ use crate::{
     hub::{AccessPermit, Call, Hub},
     id::{PushKey, SessionId},
     message::Message,
-    proto::{Batch, Close, CloseReason, Entry, Post, Posted, Push, PushOutcome},
+    proto::{Batch, Close, CloseReason, Core, Entry, Post, Posted, Push, PushOutcome},
     server::{
         Feed,
         keyed::{self, AwaitedPushes, Rerun},
@@ -32,11 +32,10 @@ use crate::{
 const RERUN: Rerun = Rerun::AfterTemporaryFailure;
 
 /// How often a stream looks for outcomes whose answers it does not read, because its session has read them before.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const CHECK_EVERY: Duration = Duration::from_millis(100);
 
-/// The first and the longest pause of a `Send` between two looks for its outcome.
-const FIRST_PAUSE: Duration = Duration::from_millis(1);
-const LONGEST_PAUSE: Duration = Duration::from_millis(32);
+/// The pause before a `Send` posts its push again that the session has not taken.
+const REPOST_AFTER: Duration = Duration::from_millis(32);
 
 /// How long a `Send` tries again if its session takes no push, as during a takeover.
 const ACCEPTED_WITHIN: Duration = Duration::from_secs(1);
@@ -165,9 +164,9 @@ impl Outcomes {
             return;
         }
         let alarm =
-            self.alarm.get_or_insert_with(|| ResettableTimer::new(clock::now() + LOOK_EVERY));
+            self.alarm.get_or_insert_with(|| ResettableTimer::new(clock::now() + CHECK_EVERY));
         while let Poll::Ready(now) = alarm.poll(cx) {
-            alarm.set(now + LOOK_EVERY);
+            alarm.set(now + CHECK_EVERY);
         }
     }
 }
@@ -191,22 +190,28 @@ pub(super) async fn send(
     let mut post = Post::new(session, None, vec![(key.clone(), keyed.message.clone())]);
     post.has_unique_keys = facts.has_unique_key;
     store(hub, permit, &post).await?;
-    let mut pause = FIRST_PAUSE;
-    loop {
-        tokio::time::sleep(pause).await;
-        pause = LONGEST_PAUSE.min(2 * pause);
-        let outcome = hub.with(|core, now| {
-            let replica = core.replica();
-            match replica.session(session) {
-                // An incomplete snapshot may have a push's key without its answer.
-                Some(_) if core.is_restoring() => Ok(PushOutcome::Pending),
-                Some(_) => Ok(replica.outcome(session, &key, now)),
-                None => Err(ended(replica.closed(session).map(|closed| closed.reason))),
-            }
-        })?;
-        if outcome != PushOutcome::Pending {
-            return Ok(outcome);
-        }
+    let mut outcome = Ok(PushOutcome::Pending);
+    hub.until(|| {
+        outcome = hub.read(|core| outcome_of(core, session, &key, clock::now()));
+        !matches!(outcome, Ok(PushOutcome::Pending))
+    })
+    .await;
+    outcome
+}
+
+/// Returns what has become of a push so far, or the error for a session that has ended.
+fn outcome_of(
+    core: &Core,
+    session: SessionId,
+    key: &PushKey,
+    now: Instant,
+) -> Result<PushOutcome, Status> {
+    let replica = core.replica();
+    match replica.session(session) {
+        // An incomplete snapshot may have a push's key without its answer.
+        Some(_) if core.is_restoring() => Ok(PushOutcome::Pending),
+        Some(_) => Ok(replica.outcome(session, key, now)),
+        None => Err(ended(replica.closed(session).map(|closed| closed.reason))),
     }
 }
 
@@ -219,11 +224,11 @@ async fn store(hub: &Hub, permit: &AccessPermit, post: &Post) -> Result<(), Stat
             Ok(Posted::Stored(stored)) if !stored.is_empty() => return Ok(()),
             // The handler is behind, which only slows the client down.
             Ok(_) if is_full(hub, post.session) && !hub.tasks().is_cancelled() => {
-                tokio::time::sleep(LONGEST_PAUSE).await;
+                tokio::time::sleep(REPOST_AFTER).await;
                 began = clock::now();
             }
             Ok(_) if clock::now() < began + ACCEPTED_WITHIN => {
-                tokio::time::sleep(LONGEST_PAUSE).await
+                tokio::time::sleep(REPOST_AFTER).await
             }
             Err(_) if clock::now() < began + STORED_WITHIN => patience *= 2,
             _ => {

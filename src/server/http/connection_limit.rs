@@ -17,7 +17,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    hub::{Incident, Incidents},
+    hub::{Incident, Warnings},
     server::poll::poller::Connection,
 };
 
@@ -40,7 +40,7 @@ pub(crate) struct ConnectionLimit {
     refusals: Arc<Semaphore>,
     idle_millis: Arc<AtomicU64>,
     leaving: CancellationToken,
-    pub(super) incidents: Incidents,
+    pub(super) warnings: Warnings,
     pub(super) kept: Option<Arc<KeepAliveLimit>>,
 }
 
@@ -89,9 +89,9 @@ impl ConnectionPermit {
 
 impl ConnectionLimit {
     /// Creates a limit of `connections` connections.
-    pub(crate) fn new(connections: usize, incidents: Incidents) -> Self {
+    pub(crate) fn new(connections: usize, warnings: Warnings) -> Self {
         let slots = Self {
-            incidents,
+            warnings,
             kept: None,
             connections: AdjustableLimit::new(connections),
             refusals: Arc::new(Semaphore::new(MAX_REFUSALS)),
@@ -106,8 +106,8 @@ impl ConnectionLimit {
     /// the idle timeout and the `leave` signal.
     #[cfg(feature = "control")]
     pub(crate) fn for_control(&self, connections: usize) -> Self {
-        let Self { idle_millis, leaving, incidents, .. } = self.clone();
-        let own = Self::new(connections, incidents);
+        let Self { idle_millis, leaving, warnings, .. } = self.clone();
+        let own = Self::new(connections, warnings);
         let kept = KeepAliveLimit {
             connections: own.connections.clone(),
             most: connections / 2,
@@ -159,10 +159,10 @@ impl ConnectionLimit {
             Some(kept) if kept.is_exceeded() => {
                 kept.crowded.notify_one();
                 let what = if permit.is_some() { "an idle one gives way" } else { "refused" };
-                self.incidents.note(Incident::ControlConnections, remote, what);
+                self.warnings.note(Incident::ControlConnections, remote, what);
             }
             None if permit.is_none() => {
-                self.incidents.note(Incident::Connections, remote, "the node is full")
+                self.warnings.note(Incident::Connections, remote, "the node is full")
             }
             _ => {}
         }
@@ -218,7 +218,7 @@ mod tests {
 
     #[test]
     fn the_slots_of_control_share_the_idle_timeout_but_not_the_connection_limit() {
-        let clients = ConnectionLimit::new(2, Incidents::default());
+        let clients = ConnectionLimit::new(2, Warnings::default());
         assert!(clients.idle() > Duration::from_secs(60), "proxies keep connections for less");
         let operators = clients.for_control(1);
         clients.keep_idle(Duration::from_secs(620));

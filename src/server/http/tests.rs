@@ -286,7 +286,7 @@ fn context() -> Context {
         idle: IDLE_CONNECTION,
         leaving,
         kept: None,
-        incidents: Incidents::default(),
+        warnings: Warnings::default(),
     }
 }
 
@@ -477,7 +477,7 @@ async fn a_request_through_a_proxy_gives_its_connection_more_time() {
             idle: SOON,
             leaving: CancellationToken::new(),
             kept: None,
-            incidents: Incidents::default(),
+            warnings: Warnings::default(),
         };
         let service = Responder::new(async |_: Request<Incoming>| Ok(responses::done()));
         let head = format!("GET / HTTP/1.1\r\nHost: a\r\n{header}: 192.0.2.1\r\n\r\n");

@@ -21,7 +21,7 @@ use crate::{
         pem::{PemError, certificates, private_key},
         with_causes,
     },
-    hub::{FileKind, Hub, Incident, Incidents},
+    hub::{FileKind, Hub, Incident, Warnings},
 };
 
 /// The files of a certificate and its key, in PEM format.
@@ -138,11 +138,11 @@ impl Tls {
         let tls = Arc::new(Self { files, in_use });
         let watched = Arc::downgrade(&tls);
         let ending = tasks.clone();
-        let incidents = hub.incidents().clone();
+        let warnings = hub.warnings().clone();
         tasks.spawn(tracing::Span::current(), async move {
             while ending.until_cancelled(watch.due()).await.is_some() {
                 let Some(tls) = watched.upgrade() else { return };
-                watch.report(tls.check(&incidents));
+                watch.report(tls.check(&warnings));
             }
         });
         Ok(tls)
@@ -161,13 +161,13 @@ impl Tls {
     }
 
     /// Reloads the files, and warns of what needs an operator. The error says what is wrong with the files.
-    fn check(&self, incidents: &Incidents) -> Result<(), String> {
+    fn check(&self, warnings: &Warnings) -> Result<(), String> {
         let path = &self.files.certificates;
         let result = self.reload().map_err(|error| with_causes(&error));
-        incidents.note_file(Incident::TlsFile, path, result.as_ref().err());
+        warnings.note_file(Incident::TlsFile, path, result.as_ref().err());
         let lifetimes = self.in_use.lock().lifetimes.clone();
         let expiry = Expiry::first_due(&lifetimes, UnixTime::now());
-        incidents.note_file(Incident::CertificateExpiry, path, expiry);
+        warnings.note_file(Incident::CertificateExpiry, path, expiry);
         // Files that have not changed may have expired since.
         result.and_then(|()| self.files.check_dates(&lifetimes).map_err(|error| error.to_string()))
     }
@@ -210,7 +210,7 @@ mod tests {
         };
         write(2000, 2001);
         let tls = Tls { files: files.clone(), in_use: Mutex::new(files.load().unwrap()) };
-        assert!(tls.check(&Incidents::default()).unwrap_err().contains("has expired"));
+        assert!(tls.check(&Warnings::default()).unwrap_err().contains("has expired"));
         for (from, until, is_taken) in
             [(2000, 2001, false), (3000, 4000, false), (2000, 4000, true)]
         {

@@ -8,7 +8,7 @@ use http::{Response, header, request::Parts};
 use super::{local::PageOfPeer, parameters::check_head};
 use crate::{
     base::{WarningLimiter, clock, logging::warn},
-    hub::{Incident, Incidents, Requester, connection::Transport},
+    hub::{Incident, Requester, Warnings, connection::Transport},
     proto::Holder,
     server::{
         AdjustableLimit, Body, ClusterId, ConnectionPermit, Cookies, Hosts, Origin, Subprotocols,
@@ -170,13 +170,13 @@ impl ConnectPolicy {
     pub(in crate::server) fn check(
         &self,
         request: &Parts,
-        incidents: &Incidents,
+        warnings: &Warnings,
     ) -> Result<(), Response<Body>> {
         check_head(request)?;
         let local = request.extensions.get::<ConnectionPermit>().and_then(|slot| slot.local);
         let checked = self.hosts.check(&request.uri, &request.headers, local);
         checked.map_err(|host| {
-            incidents.note(Incident::Host, "a client", &host);
+            warnings.note(Incident::Host, "a client", &host);
             responses::unknown_host(&host)
         })
     }

@@ -151,7 +151,6 @@ const FORWARDED_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a post waits for room among its session's open pushes, and how often it looks. Then it is answered without
 /// an acknowledgement, which slows its client down and is no error.
 const ROOM_TIMEOUT: Duration = Duration::from_secs(1);
-const LOOK_FOR_ROOM_EVERY: Duration = Duration::from_millis(20);
 
 /// Handles a post of a client that speaks postman: its pushes, and its confirmation.
 ///
@@ -290,10 +289,7 @@ async fn store(
     match tokio::time::timeout(timeout, hub.post(permit, post)).await {
         Ok(proto::Posted::Stored(stored)) => Ok(stored.into_iter().map(FromNode::stored).collect()),
         Ok(_) if has_pushes && is_full(hub, session) => {
-            let end = clock::now() + ROOM_TIMEOUT;
-            while clock::now() < end && is_full(hub, session) {
-                tokio::time::sleep(LOOK_FOR_ROOM_EVERY).await;
-            }
+            let _ = tokio::time::timeout(ROOM_TIMEOUT, hub.until(|| !is_full(hub, session))).await;
             Ok(Vec::new())
         }
         Ok(_) | Err(_) => Err(responses::post_again()),

@@ -278,7 +278,7 @@ impl Endpoint {
         tokio::select! {
             biased;
             answer = answer => answer.ok().flatten().ok_or(Refused),
-            () = self.hub.until(|core| !core.is_linked(node)) => Err(Refused),
+            () = self.hub.until_reported(|core| !core.is_linked(node)) => Err(Refused),
         }
     }
 

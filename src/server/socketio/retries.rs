@@ -4,7 +4,6 @@
 //! `App` can carry an error. So if another handler fails, nothing is acknowledged, and the client's next retry is a new push.
 
 use super::{
-    LOOK_EVERY,
     channel::Channel,
     connection::EngineConnection,
     packet::{self, Sink},
@@ -22,6 +21,9 @@ use crate::{
 /// retry until the key is forgotten too, and the handler would run again.
 const ANSWER_LOST: &str =
     r#"[{"error":"answer_lost","message":"the event was handled, but its answer is not known"}]"#;
+
+/// The pause before an event is pushed again that the core has deferred.
+const RETRY_AFTER: std::time::Duration = std::time::Duration::from_millis(50);
 
 impl EngineConnection {
     /// Pushes a keyed event to the core, retrying while the core defers it. `id` is the acknowledgement id.
@@ -41,7 +43,7 @@ impl EngineConnection {
                 }
                 _ => return,
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(RETRY_AFTER).await;
         }
     }
 }

@@ -51,7 +51,7 @@ fn learned_nodes_are_tried_without_a_pause_once_the_own_have_failed() {
     let mut world = World::told_of(&["http://own0", "http://b"]);
     let start = world.now;
     assert_eq!(world.fail(), ["own0:80", "b:80"]);
-    assert!(world.now - start <= Backoff::SHORTEST);
+    assert!(world.now - start <= ReconnectBackoff::SHORTEST);
     world.greet("ana", true, &["http://b"]);
     world.machine.handle_text(r#"{"cluster":{"size":3,"urls":["http://c"]}}"#, world.now);
     assert_eq!(world.machine.nodes.size(), Some(3));

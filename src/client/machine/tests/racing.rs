@@ -140,7 +140,7 @@ fn prompt_answers_lead_to_no_further_requests() {
 fn a_pause_that_one_address_asks_for_delays_no_other() {
     let mut outage = Outage::new(1, 1);
     let World { machine, now } = &mut outage.world;
-    *now += Backoff::SHORTEST;
+    *now += ReconnectBackoff::SHORTEST;
     machine.poll_dial(*now).unwrap();
     let retry_after = Duration::from_secs(60);
     machine.handle_rejected(

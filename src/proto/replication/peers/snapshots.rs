@@ -12,7 +12,7 @@ use super::Peers;
 use crate::{
     id::{MessageId, NodeId, Seq},
     proto::{
-        Lane, Position, Replica, Threshold,
+        Backoff, Lane, Position, Replica, Threshold,
         replication::{
             peer::{OutgoingSnapshot, Peer},
             snapshot::{IncomingSnapshot, Snapshot},
@@ -21,10 +21,9 @@ use crate::{
     },
 };
 
-/// How long a snapshot may stay unacknowledged before it is sent again. This time doubles with each attempt,
-/// up to `MAX_DOUBLED` times, because a snapshot that is too large for a peer stays too large.
-const SNAPSHOT_AGAIN: Duration = Duration::from_secs(10);
-const MAX_DOUBLED: u32 = 4;
+/// How long a snapshot may stay unacknowledged before it is sent again. This time grows with each attempt, because a
+/// snapshot that is too large for a peer stays too large.
+const RESEND: Backoff = Backoff::from_millis(10_000, 160_000);
 
 /// The minimum rate at which a peer is assumed to restore a snapshot, in bytes per second.
 const TAKEN_OVER_PER_SECOND: u64 = 16 << 20;
@@ -218,7 +217,7 @@ impl OutgoingSnapshot {
     /// Returns how long to wait for the peer to restore a completely sent snapshot, before it is sent again.
     fn timeout(&self) -> Duration {
         let taken_over_in = Duration::from_secs(self.bytes / TAKEN_OVER_PER_SECOND);
-        SNAPSHOT_AGAIN * (1 << self.refused.min(MAX_DOUBLED)) + taken_over_in
+        RESEND.pause(self.refused) + taken_over_in
     }
 }
 

@@ -1,8 +1,13 @@
-//! What a node gives up, drops or refuses. Each kind is counted, logged at most once a minute, and shown as a warning
-//! until a minute has passed without one.
+//! The registry of a node's warnings, which come in two forms:
 //!
-//! Others can cause most of these as often as they like. That must not fill the log, but an operator must see it.
-//! The gate has its own record, of clients that it refuses for a route.
+//! - An [`Incident`] is something that the node has given up, dropped or refused. Each kind is counted, logged at most
+//!   once a minute, and shown as a warning until a minute has passed without one. Others can cause most of these as often
+//!   as they like. That must not fill the log, but an operator must see it.
+//! - A condition, such as a limit that is nearly reached, is a warning for as long as it holds: see [`ActiveWarnings`].
+//!
+//! The gate has its own record, of clients that it refuses for a route. All of them use a [`LogThrottle`].
+
+mod active;
 
 use std::{
     collections::BTreeMap,
@@ -15,9 +20,11 @@ use std::{
 use parking_lot::Mutex;
 
 use crate::base::{
-    clock,
+    LogThrottle, clock,
     logging::{debug, warn},
 };
+
+pub(crate) use active::ActiveWarnings;
 
 /// The least time between two log lines of one kind, and how long a warning outlasts its last incident.
 const WARN_EVERY: Duration = Duration::from_secs(60);
@@ -30,7 +37,7 @@ const MAX_DETAIL_CHARS: usize = 256;
 
 /// How often each incident has happened. Cheap to clone: clones share the counts.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Incidents(Arc<Mutex<BTreeMap<Subject, Count>>>);
+pub(crate) struct Warnings(Arc<Mutex<BTreeMap<Subject, Count>>>);
 
 /// What is counted together. Each of a node's own files has its own count, so that none hides another.
 #[derive(Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -54,13 +61,12 @@ impl Subject {
 
 #[derive(Debug, Default)]
 struct Count {
-    total: u64,
-    /// When the last line was logged, and the total at that time.
-    warned: Option<(Instant, u64)>,
+    throttle: LogThrottle,
+    /// The time and the details of the last incident, until its cause is mended.
     last: Option<(Instant, String)>,
 }
 
-impl Incidents {
+impl Warnings {
     /// Counts an incident, and logs a warning unless there was one within the last minute.
     pub(crate) fn note(&self, incident: Incident, who: impl Display, why: impl Display) {
         let (kind, sentence) = incident.texts();
@@ -87,7 +93,7 @@ impl Incidents {
     }
 
     /// Returns the kind and the text of each current warning.
-    pub(crate) fn warnings(&self, now: Instant) -> Vec<(&'static str, String)> {
+    pub(crate) fn current(&self, now: Instant) -> Vec<(&'static str, String)> {
         let counts = self.0.lock();
         let current = counts.iter().filter_map(|(Subject { incident, .. }, count)| {
             let (kind, sentence) = incident.texts();
@@ -107,7 +113,7 @@ impl Incidents {
         let total = |incident: &Incident| {
             let counts = self.0.lock();
             let of_kind = counts.iter().filter(|(subject, _)| subject.incident == *incident);
-            of_kind.map(|(_, count)| count.total).sum()
+            of_kind.map(|(_, count)| count.throttle.total()).sum()
         };
         Incident::ALL.iter().map(move |incident| (incident.texts().0, total(incident)))
     }
@@ -116,13 +122,8 @@ impl Incidents {
     fn count(&self, subject: Subject, detail: String, now: Instant) -> Option<u64> {
         let mut counts = self.0.lock();
         let count = counts.entry(subject).or_default();
-        count.total += 1;
         count.last = Some((now, detail));
-        if count.warned.is_some_and(|(at, _)| now < at + WARN_EVERY) {
-            return None;
-        }
-        let before = count.warned.replace((now, count.total)).map_or(0, |(_, total)| total);
-        Some(count.total - before)
+        count.throttle.count(WARN_EVERY, now)
     }
 }
 
@@ -200,9 +201,9 @@ mod tests {
 
     #[test]
     fn each_incident_is_logged_at_once_and_then_once_a_minute_with_its_count() {
-        let incidents = Incidents::default();
+        let warnings = Warnings::default();
         let start = clock::now();
-        let count = |incident, at| incidents.count(Subject::new(incident, ""), String::new(), at);
+        let count = |incident, at| warnings.count(Subject::new(incident, ""), String::new(), at);
         assert_eq!(count(Incident::Beacon, start), Some(1));
         assert_eq!(count(Incident::Gossip, start), Some(1));
         for _ in 0..1000 {
@@ -214,23 +215,23 @@ mod tests {
 
     #[test]
     fn a_warning_stands_for_a_minute_after_its_last_incident() {
-        let incidents = Incidents::default();
+        let warnings = Warnings::default();
         let start = clock::now();
         for (who, at) in [("node1", start), ("node2", start + WARN_EVERY / 2)] {
-            incidents.count(Subject::new(Incident::Lookup, who), who.to_owned(), at);
+            warnings.count(Subject::new(Incident::Lookup, who), who.to_owned(), at);
         }
-        assert!(incidents.warnings(start + WARN_EVERY)[0].1.ends_with("(node2)"));
-        assert_eq!(incidents.warnings(start + 2 * WARN_EVERY), []);
+        assert!(warnings.current(start + WARN_EVERY)[0].1.ends_with("(node2)"));
+        assert_eq!(warnings.current(start + 2 * WARN_EVERY), []);
     }
 
     #[test]
     fn each_file_has_its_own_warning_until_it_is_mended() {
-        let incidents = Incidents::default();
+        let warnings = Warnings::default();
         for file in ["site.pem", "node.pem", "site.pem"] {
-            incidents.note(Incident::CertificateExpiry, file, "expires soon");
+            warnings.note(Incident::CertificateExpiry, file, "expires soon");
         }
-        assert_eq!(incidents.warnings(clock::now()).len(), 2);
-        incidents.note_file(Incident::CertificateExpiry, Path::new("site.pem"), None::<&str>);
-        assert_eq!(incidents.warnings(clock::now()).len(), 1);
+        assert_eq!(warnings.current(clock::now()).len(), 2);
+        warnings.note_file(Incident::CertificateExpiry, Path::new("site.pem"), None::<&str>);
+        assert_eq!(warnings.current(clock::now()).len(), 1);
     }
 }

@@ -1,0 +1,81 @@
+//! Keeps a repeated event from filling the log.
+
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+/// The shortest time between two lines of a [`WarningLimiter`].
+const WARN_EVERY: Duration = Duration::from_secs(1);
+
+/// Counts the events of one kind, and decides when the next log line reports them.
+#[derive(Debug, Default)]
+pub(crate) struct LogThrottle {
+    total: u64,
+    /// The total at the last line.
+    logged: u64,
+    /// When the current interval began, with a line.
+    began: Option<Instant>,
+}
+
+impl LogThrottle {
+    /// Counts an event. If the last line is at least `interval` old, returns how many events the next one reports.
+    pub(crate) fn count(&mut self, interval: Duration, now: Instant) -> Option<u64> {
+        self.count_up_to(self.total + 1, interval, now)
+    }
+
+    /// Does the same for events that are counted elsewhere. No line is due unless their `total` has risen since the last.
+    pub(crate) fn count_up_to(
+        &mut self,
+        total: u64,
+        interval: Duration,
+        now: Instant,
+    ) -> Option<u64> {
+        self.total = total;
+        let is_early =
+            self.began.is_some_and(|began| now.saturating_duration_since(began) < interval);
+        if is_early || total <= self.logged {
+            return None;
+        }
+        self.began = Some(now);
+        Some(self.take_unlogged())
+    }
+
+    /// Returns how many events no line has reported, for an extra line. The interval goes on.
+    pub(crate) fn take_unlogged(&mut self) -> u64 {
+        self.total - std::mem::replace(&mut self.logged, self.total)
+    }
+
+    /// Returns how many events there were in all.
+    pub(crate) fn total(&self) -> u64 {
+        self.total
+    }
+}
+
+/// A [`LogThrottle`] that tasks share, for a warning that clients can cause. It allows one line a second.
+#[derive(Debug, Default)]
+pub(crate) struct WarningLimiter(Mutex<LogThrottle>);
+
+impl WarningLimiter {
+    /// Counts a warning. If a line is due, returns how many warnings that line reports.
+    pub(crate) fn count(&self, now: Instant) -> Option<u64> {
+        self.0.lock().count(WARN_EVERY, now)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::clock;
+
+    #[test]
+    fn each_line_reports_the_events_since_the_line_before() {
+        let mut throttle = LogThrottle::default();
+        let start = clock::now();
+        let lines = [0, 1, 2, 10, 11]
+            .map(|tenths| throttle.count(WARN_EVERY, start + WARN_EVERY * tenths / 10));
+        assert_eq!(lines, [Some(1), None, None, Some(3), None]);
+        assert_eq!(throttle.take_unlogged(), 1);
+        assert_eq!(throttle.count_up_to(5, WARN_EVERY, start + WARN_EVERY * 9), None);
+        assert_eq!(throttle.count_up_to(9, WARN_EVERY, start + WARN_EVERY * 9), Some(4));
+    }
+}
