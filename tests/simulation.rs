@@ -1,5 +1,11 @@
 //! A few seeds of the protocol's simulation, for every day. `tests/proto` runs thousands, with optimized code.
 
+#[path = "proto/ceilings.rs"]
+mod ceilings;
+#[path = "proto/excuses.rs"]
+mod excuses;
+#[path = "proto/faults.rs"]
+mod faults;
 #[path = "proto/simulation/sim.rs"]
 #[allow(dead_code, reason = "only the long run adds up what the seeds have seen")]
 mod sim;

@@ -1,12 +1,17 @@
 //! Limits what the excuses of a seeded run may cover, so that none grows unnoticed.
 
+use std::fmt::Debug;
+
 /// With fewer seeds, chance matters too much. Their ceiling is that of so many.
 const FEWEST_SEEDS: u64 = 30;
 
 /// Fails if an excuse has covered more than its ceiling, which is for 100 seeds. An excuse without one may cover nothing.
-pub(crate) fn check(excuse: &str, covered: u64, seeds: u64, ceilings: &[(&str, u64)]) {
-    let per_hundred =
-        ceilings.iter().find(|(name, _)| *name == excuse).map_or(0, |(_, most)| *most);
+/// `excuse` is the name of a variant, because the count may come from another process.
+pub(crate) fn check(excuse: &str, covered: u64, seeds: u64, ceilings: &[(impl Debug, u64)]) {
+    let per_hundred = ceilings
+        .iter()
+        .find(|(known, _)| format!("{known:?}") == excuse)
+        .map_or(0, |(_, most)| *most);
     let most = (per_hundred * seeds.max(FEWEST_SEEDS)).div_ceil(100);
     assert!(
         covered <= most,

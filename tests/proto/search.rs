@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `stories.rs` | the stories |
 //! | `schedule.rs` | the deviations, and the frames at which they strike |
-//! | `rules.rs` | the rules and their excuses |
+//! | `rules.rs` | the rules, and when an excuse applies |
 //!
 //! | variable | effect |
 //! |---|---|
@@ -23,6 +23,8 @@ mod ceilings;
 #[path = "search/client.rs"]
 mod client;
 mod driver;
+mod excuses;
+mod faults;
 #[path = "search/network.rs"]
 mod network;
 #[path = "search/play.rs"]
@@ -38,15 +40,21 @@ mod stories;
 
 use std::{collections::BTreeMap, env, panic};
 
+use excuses::{Ceilings, Excuse, ExcuseCounts};
 use play::Play;
-use rules::{Excuse, Violation};
+use rules::Violation;
 use schedule::{Offer, Schedule};
 use stories::{STORIES, Story};
 
 /// How many pushes each excuse may cover in 10,000 schedules with one deviation, and with up to two.
-const CEILINGS: &[(&str, u64)] = &[("Crash", 2200), ("FalseDeath", 2400), ("SurplusRun", 20)];
-const CEILINGS_OF_PAIRS: &[(&str, u64)] =
-    &[("AllCopiesCrashed", 2), ("Crash", 1500), ("FalseDeath", 3900), ("SurplusRun", 25)];
+const CEILINGS: Ceilings =
+    &[(Excuse::NodeDied, 2200), (Excuse::FalseDeath, 2400), (Excuse::SurplusRun, 20)];
+const CEILINGS_OF_PAIRS: Ceilings = &[
+    (Excuse::AllCopiesCrashed, 2),
+    (Excuse::NodeDied, 1500),
+    (Excuse::FalseDeath, 3900),
+    (Excuse::SurplusRun, 25),
+];
 
 #[test]
 fn every_schedule_keeps_the_rules() {
@@ -69,14 +77,7 @@ fn every_schedule_keeps_the_rules() {
     }
     if only.is_none() && env::var("SCHEDULE").is_err() {
         let ceilings = if deviations > 1 { CEILINGS_OF_PAIRS } else { CEILINGS };
-        for (excuse, covered) in all.excused {
-            ceilings::check(
-                &format!("{excuse:?}"),
-                covered as u64,
-                all.schedules as u64 / 100,
-                ceilings,
-            );
-        }
+        all.excused.check(all.schedules as u64 / 100, ceilings);
     }
 }
 
@@ -111,8 +112,7 @@ fn search(story: &Story, deviations: u64) -> Findings {
 #[derive(Default)]
 struct Findings {
     schedules: usize,
-    /// How many pushes each excuse has covered.
-    excused: BTreeMap<Excuse, usize>,
+    excused: ExcuseCounts,
     failures: Vec<(Schedule, Violation)>,
 }
 
@@ -134,7 +134,7 @@ impl Findings {
         match played.unwrap_or_else(|_| Err(Violation::new("no panic", "see above".to_owned()))) {
             Ok(outcome) => {
                 for (excuse, _) in outcome.excused {
-                    *self.excused.entry(excuse).or_default() += 1;
+                    self.excused.cover(excuse);
                 }
                 outcome.offers
             }
@@ -147,9 +147,7 @@ impl Findings {
 
     fn merge(&mut self, other: Self) {
         self.schedules += other.schedules;
-        for (excuse, pushes) in other.excused {
-            *self.excused.entry(excuse).or_default() += pushes;
-        }
+        self.excused.add(&other.excused);
         self.failures.extend(other.failures);
     }
 

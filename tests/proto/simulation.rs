@@ -12,6 +12,8 @@
 //! | `LINES=n` | prints this many steps of a failed run; 40 by default |
 
 mod ceilings;
+mod excuses;
+mod faults;
 mod seeds;
 #[path = "simulation/sim.rs"]
 mod sim;
@@ -22,15 +24,14 @@ use std::{
     time::Instant,
 };
 
+use excuses::{Ceilings, Excuse};
 use sim::{Failure, Seen, Summary};
 
-/// How many pushes each excuse may cover in 100 seeds.
-const CEILINGS: &[(&str, u64)] = &[
-    ("repeated after a death", 190),
-    ("repeated in a fork", 300),
-    ("reordered after a death", 170),
-    ("reordered in a fork", 90),
-];
+/// How many repeated pushes each excuse may cover in 100 seeds.
+const CEILINGS_OF_REPEATS: Ceilings = &[(Excuse::NodeDied, 190), (Excuse::Fork, 300)];
+
+/// How many pushes that run out of order each excuse may cover in 100 seeds.
+const CEILINGS_OF_REORDERINGS: Ceilings = &[(Excuse::NodeDied, 170), (Excuse::Fork, 90)];
 
 #[expect(clippy::disallowed_methods, reason = "the simulation needs an instant to count from")]
 fn run(seed: u64) -> Result<Summary, Box<Failure>> {
@@ -69,9 +70,8 @@ fn every_promise_is_kept_under_random_faults() {
         panic!("{} of {count} seeds failed, first {failure}", failures.len());
     }
     assert!(seen.lent > 0 || count < 20, "no message was read from a live topic");
-    for (excuse, covered) in seen.excused.counts() {
-        ceilings::check(excuse, covered, count as u64, CEILINGS);
-    }
+    seen.excused_repeats.check(count as u64, CEILINGS_OF_REPEATS);
+    seen.excused_reorderings.check(count as u64, CEILINGS_OF_REORDERINGS);
 }
 
 #[test]

@@ -17,17 +17,27 @@ mod sessions;
 mod site;
 mod story;
 
-use crate::{hold_rules, run_alone, variable};
+use crate::{
+    excuses::{Ceilings, Excuse},
+    hold_rules, run_alone, variable,
+};
 
 const TEST: &str = "channels::rights_once_outcome_and_share_hold_whatever_users_and_nodes_do";
+
+/// How much each excuse may cover in 100 seeds.
+const CEILINGS: Ceilings = &[
+    (Excuse::SessionLostInPartition, 3),
+    (Excuse::SessionExpired, 7),
+    (Excuse::VersionReused, 10),
+    (Excuse::HandledOnBothSides, 3),
+];
 
 #[test]
 fn rights_once_outcome_and_share_hold_whatever_users_and_nodes_do() {
     if let Some(seed) = variable("SEED") {
         return live_here(seed);
     }
-    let ceilings = [("apart", 3), ("expired", 7), ("reused", 10), ("twin", 3)];
-    hold_rules(TEST, 10, story::COUNTED, &ceilings);
+    hold_rules(TEST, 10, story::COUNTED, CEILINGS);
 }
 
 #[test]

@@ -2,13 +2,13 @@
 //!
 //! Method: each seed runs three whole nodes, and one model of each kind of stock client. All nodes publish to the
 //! topics of their sessions. Lines break with data in flight, and nodes are drained, killed and cut off.
-//! `story.rs` draws the actions, `rules.rs` checks what the clients report, and `faults.rs` says what a fault excuses.
+//! `story.rs` draws the actions, `rules.rs` checks what the clients report, and `excusing.rs` says what a fault excuses.
 //!
 //! `SEED=n` runs one seed. `SEEDS=n` and `FIRST=n` choose others than the first 6.
 
 mod atmosphere;
 mod device;
-mod faults;
+mod excusing;
 #[cfg(feature = "grpc")]
 mod grpc;
 mod line;
@@ -18,11 +18,18 @@ mod site;
 mod socketio;
 mod story;
 
-use crate::{hold_rules, simulate, variable};
+use crate::{
+    excuses::{Ceilings, Excuse},
+    hold_rules, simulate, variable,
+};
 
 /// How much each excuse may cover in 100 seeds.
-const CEILINGS: &[(&str, u64)] =
-    &[(faults::CUT_OFF, 600), (faults::DOUBT, 80), (faults::KILLED, 80), (faults::ONLY_COPY, 1100)];
+const CEILINGS: Ceilings = &[
+    (Excuse::CutOff, 600),
+    (Excuse::UnreachablePosition, 80),
+    (Excuse::NodeDied, 80),
+    (Excuse::OnlyCopyLost, 1100),
+];
 
 #[test]
 #[ignore = "full tier: slow"]

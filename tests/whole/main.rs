@@ -33,8 +33,17 @@ mod dice;
 #[cfg(all(feature = "client", feature = "sim", feature = "socketio"))]
 mod doors;
 mod entropy;
-#[cfg(all(feature = "client", feature = "sim"))]
+#[cfg_attr(
+    not(all(feature = "client", feature = "live", feature = "sim", feature = "socketio")),
+    allow(dead_code, reason = "some runs need these features")
+)]
 mod excuses;
+#[cfg(feature = "client")]
+#[cfg_attr(
+    not(all(feature = "client", feature = "live", feature = "sim", feature = "socketio")),
+    allow(dead_code, reason = "some runs need these features")
+)]
+mod faults;
 #[cfg(all(feature = "client", feature = "sim"))]
 mod keys;
 #[cfg(all(feature = "client", feature = "sim"))]
@@ -66,6 +75,7 @@ use std::{
 };
 
 use dice::Dice;
+use excuses::Ceilings;
 use story::Lived;
 use tokio::time::Instant;
 
@@ -205,8 +215,7 @@ fn nodes_agree_and_lose_nothing_after_any_faults() {
 }
 
 /// Runs the seeds of a test that prints its broken rules. Each of `counted` must happen within the `usual` number of seeds.
-/// `ceilings` says how much each excuse may cover in 100 seeds.
-fn hold_rules(test: &str, usual: u64, counted: &[&str], ceilings: &[(&str, u64)]) {
+fn hold_rules(test: &str, usual: u64, counted: &[&str], ceilings: Ceilings) {
     let seeds = variable("SEEDS").unwrap_or(usual);
     let (seen, failed) = for_each_seed(seeds, |seed| run_alone(test, seed, &[]));
     let (excused, seen): (BTreeMap<_, _>, BTreeMap<_, _>) =

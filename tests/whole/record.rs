@@ -4,7 +4,12 @@ use std::{collections::BTreeMap, panic, thread, time::Duration};
 
 use tokio::time::Instant;
 
-use crate::{dice::Dice, entropy, excuses::Excuses, now};
+use crate::{
+    dice::Dice,
+    entropy,
+    excuses::{Excuse, ExcuseCounts},
+    now,
+};
 
 /// What has happened in a run.
 #[derive(Default)]
@@ -13,7 +18,7 @@ pub(crate) struct Steps {
     steps: Vec<String>,
     counts: BTreeMap<&'static str, u64>,
     broken: Vec<String>,
-    pub(crate) excuses: Excuses,
+    pub(crate) excuses: ExcuseCounts,
 }
 
 impl Steps {
@@ -37,9 +42,9 @@ impl Steps {
     }
 
     /// Notes that `subject` has broken a rule, and that an excuse covers it.
-    pub(crate) fn excuse(&mut self, excuse: &'static str, subject: impl ToString, what: String) {
+    pub(crate) fn excuse(&mut self, excuse: Excuse, subject: impl ToString, what: String) {
         let millis = self.now().as_millis();
-        self.steps.push(format!("{millis:7} excused as {excuse}: {what}"));
+        self.steps.push(format!("{millis:7} excused as {excuse:?}: {what}"));
         self.excuses.cover(excuse, subject);
     }
 

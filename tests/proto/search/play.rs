@@ -15,8 +15,9 @@ use exosphere::{
 
 use crate::{
     client::{Client, SESSION, key_of, number_of, room},
+    excuses::Excuse,
     network::{A, Millis, NODES, Network},
-    rules::{Checked, Excuse, Rules, violated},
+    rules::{Checked, Rules, violated},
     schedule::{Offer, Points, Schedule},
     stories::{Step, Story, Transport},
 };

@@ -22,12 +22,14 @@ use std::{
 
 use exosphere::{
     id::{MessageId, NodeId},
-    proto::{Lane, Position, Stamp},
+    proto::{Lane, Stamp},
 };
 
 use crate::{
     client::{SESSION, key_of},
     driver::Wire,
+    excuses::Excuse,
+    faults::FaultLog,
     network::{Fault, Millis, NODES, Network, PAIRS, peers_of, third_of, with_names},
 };
 
@@ -36,19 +38,6 @@ const AT_ONCE: Millis = 1_000;
 
 /// How long the nodes may take to agree, once nothing else is left to do.
 const REST_WITHIN: Millis = 30_000;
-
-#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(crate) enum Excuse {
-    /// Another node runs again what a crashed node had begun, and no survivor within its reach knew the outcome.
-    Crash,
-    /// All nodes that had a push at its acknowledgement have crashed, so it is never handled.
-    AllCopiesCrashed,
-    /// One of two nodes has taken the other for dead. Their runs may conflict until they know of each other's claims,
-    /// but not if both runs began after the reunion.
-    FalseDeath,
-    /// A false death has made a push run twice, and one of the runs has handled it. No push waits for the other run.
-    SurplusRun,
-}
 
 #[derive(Default)]
 pub(crate) struct Rules {
@@ -60,8 +49,7 @@ pub(crate) struct Rules {
     /// The latest claim of each node.
     claims: BTreeMap<NodeId, Stamp>,
     rifts: BTreeMap<(NodeId, NodeId), Rift>,
-    /// For each crashed node, when it crashed and what each node knew then.
-    crashes: BTreeMap<NodeId, (Millis, [(NodeId, Position); 3])>,
+    fault_log: FaultLog<NodeId>,
     /// True once a node has returned from a false death. It may have adopted the session, so the owner must ask it.
     has_returned: bool,
     /// True if a fault lets pushes wait.
@@ -95,7 +83,6 @@ enum Rift {
     Open,
     /// They take each other for alive again. `claims` were their latest claims at that time.
     Healed {
-        at: Millis,
         claims: Vec<Stamp>,
     },
 }
@@ -137,8 +124,8 @@ impl Rules {
             } else {
                 continue;
             };
-            let excuse = if self.has_died_unreported(run, node, network) {
-                Excuse::Crash
+            let excuse = if self.fault_log.has_died_unreported(run.node, run.handled_by, node) {
+                Excuse::NodeDied
             } else if self.are_estranged(node, run.node, run.began_at, network) {
                 Excuse::FalseDeath
             } else if rule == "alone" && self.is_surplus(run) {
@@ -168,21 +155,6 @@ impl Rules {
         self.is_handled(run.number) && self.excused.contains(&(Excuse::FalseDeath, run.number))
     }
 
-    /// Returns whether the node of a run has crashed before any node that has stayed with `node` knew of the run's end.
-    fn has_died_unreported(&self, run: &Run, node: NodeId, network: &Network) -> bool {
-        let Some((crashed_at, views)) = self.crashes.get(&run.node) else { return false };
-        let is_with_node = |other: NodeId| {
-            let has_stayed = match self.rifts.get(&(node.min(other), node.max(other))) {
-                None => true,
-                Some(Rift::Open) => false,
-                Some(Rift::Healed { at, .. }) => at < crashed_at,
-            };
-            has_stayed && !network.has_crashed(other)
-        };
-        let knows = |known: &Position| run.handled_by.is_some_and(|id| known.covers(id));
-        !views.iter().any(|(other, known)| is_with_node(*other) && knows(known))
-    }
-
     /// Records that a handler has returned, which the operation `by` says.
     pub(crate) fn handle_returned(&mut self, by: MessageId, now: Millis) {
         let run = self.runs.iter_mut().rfind(|run| run.node == by.origin);
@@ -194,9 +166,9 @@ impl Rules {
     /// Records the nodes' claims, and who takes whom for dead.
     pub(crate) fn observe(&mut self, network: &Network) {
         for node in NODES {
-            if network.has_crashed(node) {
+            if network.has_crashed(node) && !self.fault_log.has_died(node) {
                 let known = |node| (node, network.core(node).replica().known().clone());
-                self.crashes.entry(node).or_insert_with(|| (network.now, NODES.map(known)));
+                self.fault_log.record_death(node, peers_of(node).map(known).collect(), network.now);
             }
             let claim = network.core(node).replica().session(SESSION).map(|session| session.claim);
             if let Some(claim) = claim.filter(|claim| claim.node == node) {
@@ -207,10 +179,12 @@ impl Rules {
         for (a, b) in PAIRS {
             if network.takes_for_dead(a, b) || network.takes_for_dead(b, a) {
                 self.rifts.insert((a, b), Rift::Open);
+                self.fault_log.record_apart(a, b, network.now);
             } else if let Some(rift @ Rift::Open) = self.rifts.get_mut(&(a, b)) {
                 let claims =
                     [a, b].iter().filter_map(|node| self.claims.get(node)).copied().collect();
-                *rift = Rift::Healed { at: network.now, claims };
+                *rift = Rift::Healed { claims };
+                self.fault_log.record_apart(a, b, network.now);
                 self.has_returned = true;
             }
         }
@@ -287,8 +261,9 @@ impl Rules {
         match self.rifts.get(&(node.min(other), node.max(other))) {
             None => false,
             Some(Rift::Open) => true,
-            Some(Rift::Healed { at, claims }) => {
-                since < *at && !claims.iter().all(|claim| knows(node, claim) && knows(other, claim))
+            Some(Rift::Healed { claims }) => {
+                self.fault_log.apart_at(node, other).is_some_and(|at| since < at)
+                    && !claims.iter().all(|claim| knows(node, claim) && knows(other, claim))
             }
         }
     }

@@ -11,11 +11,11 @@ use exosphere::{
 
 use super::{
     Checked,
-    excuses::Excuse,
     pushed::{Pushed, Pushes},
     violated,
     world::{Happening, World, short},
 };
+use crate::excuses::Excuse;
 
 /// The work of a session's handler on one node, and its progress.
 #[derive(Debug, Default)]
@@ -112,7 +112,7 @@ impl World {
         }
         if let Some(excuse) = excused {
             self.seen.handled_again += 1;
-            self.seen.excused.count_repeated(excuse);
+            self.seen.excused_repeats.cover(excuse);
         }
         self.check_handled_in_order(node, session, &key)?;
         if let Some(pushed) = self.ghost.pushes.get_mut(session, &key) {
@@ -132,12 +132,12 @@ impl World {
         let mut ends = pushed.finished.iter().zip(&pushed.finished_knowing);
         let Some((&end, knew)) = ends.find(|(id, _)| id.origin == self.nodes[other].id) else {
             if self.is_gone(other) {
-                return Some(Excuse::Death);
+                return Some(Excuse::NodeDied);
             }
             return (other != node && self.is_forked(session, other)).then_some(Excuse::Fork);
         };
         if self.rests_on_lost_operations(node, knew) {
-            return Some(Excuse::Death);
+            return Some(Excuse::NodeDied);
         }
         let is_known = self.core(node).replica().known().covers(end);
         self.excuse_for_lacking(node, session, end).filter(|_| !is_known)
@@ -233,7 +233,7 @@ impl World {
             }
         }
         if let Some(excuse) = excused {
-            self.seen.excused.count_reordered(excuse);
+            self.seen.excused_reorderings.cover(excuse);
         }
         Ok(())
     }

@@ -8,7 +8,8 @@ use exosphere::{
     proto::{Entry, Position},
 };
 
-use super::{Checked, excuses::Excuse, ghost::Ghost, violated, world::short};
+use super::{Checked, ghost::Ghost, violated, world::short};
+use crate::excuses::Excuse;
 
 /// The record of one push.
 #[derive(Debug)]

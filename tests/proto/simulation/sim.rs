@@ -49,7 +49,7 @@
 //! | | once the loan has ended, the core knows which messages the reader has read |
 //! | S16 soon | while the live nodes are linked, a client's next push is acknowledged and begins within 5 s |
 //!
-//! `excuses.rs` has the two faults that may repeat or reorder a push.
+//! A death or a fork may repeat or reorder a push. `excusing.rs` decides when.
 //!
 //! These rules are checked when the faults have stopped and the cluster has come to rest:
 //!
@@ -77,7 +77,7 @@
 
 mod blows;
 mod clients;
-mod excuses;
+mod excusing;
 mod explained;
 mod faults;
 mod ghost;
@@ -103,9 +103,10 @@ use std::{fmt, panic, time::Instant};
 
 use exosphere::proto::{Accounting, Tally};
 
-use excuses::Excused;
 use trace::Trace;
 use world::World;
+
+use crate::excuses::ExcuseCounts;
 
 /// The result of a run.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -161,8 +162,10 @@ pub(crate) struct Seen {
     pub(crate) withdrawn: u64,
     /// The longest time for which a push has waited while the live nodes were linked.
     pub(crate) longest_wait_ms: u64,
-    /// Pushes that ran twice or out of order, by their excuses.
-    pub(crate) excused: Excused,
+    /// Pushes that ran twice, by their excuses.
+    pub(crate) excused_repeats: ExcuseCounts,
+    /// Pushes that ran out of order, by their excuses.
+    pub(crate) excused_reorderings: ExcuseCounts,
 }
 
 impl Seen {
@@ -187,7 +190,8 @@ impl Seen {
         self.unheard += other.unheard;
         self.withdrawn += other.withdrawn;
         self.longest_wait_ms = self.longest_wait_ms.max(other.longest_wait_ms);
-        self.excused.add(&other.excused);
+        self.excused_repeats.add(&other.excused_repeats);
+        self.excused_reorderings.add(&other.excused_reorderings);
     }
 
     /// Adds what a node has counted.

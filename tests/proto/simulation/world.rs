@@ -1,7 +1,7 @@
 //! The simulated world: its nodes, its clock, and the planned events.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     hash::{Hash, Hasher},
     sync::Arc,
     time::{Duration, Instant},
@@ -19,7 +19,6 @@ use exosphere::{
 use super::{
     Checked, Seen, Summary,
     clients::{Client, Connection},
-    excuses::Excuses,
     faults::Faults,
     ghost::{End, Ghost},
     gossip::View,
@@ -31,6 +30,7 @@ use super::{
     trace::Trace,
     violated,
 };
+use crate::faults::FaultLog;
 
 /// A time in microseconds since the start.
 pub(super) type Micros = u64;
@@ -133,7 +133,9 @@ pub(super) struct World {
     /// The requests for the fate of messages, by node and key.
     pub(super) asked: BTreeMap<(usize, WatchKey), MessageId>,
     pub(super) ghost: Ghost,
-    pub(super) excuses: Excuses,
+    pub(super) fault_log: FaultLog<usize>,
+    /// For each session, the nodes that were apart from its owner while they had it too.
+    pub(super) forks: BTreeMap<SessionId, BTreeSet<usize>>,
     pub(super) trace: Trace,
     pub(super) seen: Seen,
 }
@@ -162,7 +164,8 @@ impl World {
             topics: ["/a", "/b", "/c"].map(topic).to_vec(),
             asked: BTreeMap::new(),
             ghost: Ghost::default(),
-            excuses: Excuses::default(),
+            fault_log: FaultLog::default(),
+            forks: BTreeMap::new(),
             trace,
             seen: Seen::default(),
         };

@@ -20,6 +20,7 @@ use super::{
     rules::Record,
     site::{Health, Shared},
 };
+use crate::excuses::Excuse;
 
 pub(super) const BOARD: &str = "/board";
 
@@ -229,7 +230,7 @@ fn check_shown(record: &mut Record, device: usize, list: &List) {
     }
     let (version, rows) = list.confirmed();
     if record.board.may_be_mixed(version) {
-        record.excuses.cover("reused", version);
+        record.excuses.cover(Excuse::VersionReused, version);
     } else {
         record.check(false, &format!("state: device {device} has {rows:?} at version {version}"));
     }

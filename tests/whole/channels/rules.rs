@@ -8,13 +8,6 @@
 //! | share | What a greedy user does costs others no message. |
 //! | soon | While its guard works, a subscription is answered within 5 s: see `soon.rs`. |
 //! | session | A client keeps its session unless it is away for as long as that lasts. |
-//!
-//! | excuse | what it allows |
-//! |---|---|
-//! | `twin` | A node that was cut off and a peer have both handled a push. The older pages of a channel that opened in that partition lack it. |
-//! | `expired` | The news of a failed push ends with its session, if the client has left before it could get that news. |
-//! | `apart` | A session ends in a partition or as it heals, if it began in that partition, or if one side saw its client away for too long. |
-//! | `reused` | A list that was restored without an epoch shows a mix: see `board.rs`. |
 
 mod calls;
 
@@ -24,11 +17,13 @@ use exosphere::{NodeId, id::SessionId};
 use tokio::time::Instant;
 
 use super::{
+    CEILINGS,
     sessions::{Cause, Sessions},
     site::{Health, Right, STAFF, millis_since},
 };
 use crate::{
-    excuses::Excuses,
+    excuses::{Excuse, ExcuseCounts},
+    faults::{FaultKind, FaultLog},
     soon::{Moment, SOON, Wait},
 };
 
@@ -54,10 +49,9 @@ pub(super) struct Record {
     pub(super) counts: BTreeMap<&'static str, u64>,
     /// The history of each topic at the end.
     pub(super) kept: BTreeMap<String, BTreeSet<String>>,
-    pub(super) excuses: Excuses,
-    /// The present partition, if there is one.
-    partition: Option<Partition>,
-    healed_at: Option<Millis>,
+    pub(super) excuses: ExcuseCounts,
+    /// The partitions, which come one after the other. No rule asks about a crash.
+    faults: FaultLog<Millis>,
     /// When the last slow call of a guard ends.
     pub(super) slow_until: Millis,
     /// How long nodes remember that a client may push.
@@ -74,13 +68,6 @@ pub(super) struct Record {
     messages: Vec<Published>,
     pushes: BTreeMap<String, Push>,
     readings: Vec<Reading>,
-}
-
-/// A node is cut off from its peers.
-#[derive(Clone, Copy, Eq, PartialEq)]
-struct Partition {
-    node: NodeId,
-    since: Millis,
 }
 
 struct DeviceRecord {
@@ -111,8 +98,8 @@ struct Push {
     at: Millis,
     is_acknowledged: Option<bool>,
     first_handling: Option<Handling>,
-    /// The partition in which both sides have handled it.
-    twin_of: Option<Partition>,
+    /// The start of the partition in which both sides have handled it.
+    twin_of: Option<Millis>,
     is_told: bool,
     /// For a call, whether it has got an answer or an error.
     is_answered: Option<bool>,
@@ -124,7 +111,8 @@ struct Reading {
     topic: String,
     history: usize,
     asked_at: Millis,
-    began_in: Option<Partition>,
+    /// The start of the partition in which it began.
+    began_in: Option<Millis>,
     /// `None` once it is answered, or if the guard has failed meanwhile. The client then pauses between its attempts.
     wait: Option<Wait>,
     confirmed_at: Option<Millis>,
@@ -175,18 +163,23 @@ impl Record {
         });
     }
 
-    pub(super) fn begin_partition(&mut self, node: NodeId) {
-        self.partition = Some(Partition { node, since: self.now() });
+    pub(super) fn begin_partition(&mut self, node: NodeId, machine: usize) {
+        self.faults.begin(FaultKind::CutOff, node, machine, self.now());
     }
 
     pub(super) fn end_partition(&mut self) {
-        self.partition = None;
-        self.healed_at = Some(self.now());
+        self.faults.end(FaultKind::CutOff, self.now());
+    }
+
+    /// Returns the start of the present partition, if there is one.
+    fn apart_since(&self) -> Option<Millis> {
+        self.faults.current().map(|partition| partition.began_at)
     }
 
     /// Looks at a device, once in every tick.
     pub(super) fn watch(&mut self, device: usize, are_linked: bool, is_connected: bool) {
-        let (now, apart_since) = (self.now(), self.partition.map(|partition| partition.since));
+        let now = self.now();
+        let apart_since = self.apart_since();
         self.devices[device].sessions.pass(is_connected, apart_since, now);
         let is_slow = self.health == Health::Slow || self.now() < self.slow_until;
         let moment = Moment::new(are_linked, is_connected).unless(is_slow);
@@ -220,10 +213,11 @@ impl Record {
 
     pub(super) fn expire(&mut self, device: usize, session: SessionId) {
         let now = self.count("expired").now();
-        let is_healing = self.healed_at.is_some_and(|at| now < at + 1_000);
-        match self.devices[device].sessions.expire(self.partition.is_some(), is_healing, now) {
+        let is_healing = self.faults.last_ended_at().is_some_and(|at| now < at + 1_000);
+        let is_apart = self.faults.current().is_some();
+        match self.devices[device].sessions.expire(is_apart, is_healing, now) {
             Cause::Absence => {}
-            Cause::Partition => self.excuses.cover("apart", session),
+            Cause::Partition => self.excuses.cover(Excuse::SessionLostInPartition, session),
             Cause::Unknown => {
                 self.check(false, &format!("session: device {device} loses its session"))
             }
@@ -331,7 +325,7 @@ impl Record {
             topic: topic.to_owned(),
             history,
             asked_at: self.now(),
-            began_in: self.partition,
+            began_in: self.apart_since(),
             wait: Some(Wait::default()),
             confirmed_at: None,
             is_open: true,
@@ -444,10 +438,10 @@ impl Record {
         let push = self.pushes.get_mut(text).unwrap();
         let was_handled = push.first_handling.is_some();
         let first = *push.first_handling.get_or_insert(handling);
-        if let Some(partition) = self.partition
-            && (first.node == partition.node) != (node == partition.node)
+        if let Some(partition) = self.faults.current()
+            && partition.separates(first.node, node)
         {
-            push.twin_of = Some(partition);
+            push.twin_of = Some(partition.began_at);
         }
         let is_first_session = first.session == handling.session;
         let (device, is_there) = (push.device, push.topic == topic);
@@ -472,7 +466,7 @@ impl Record {
         self.check(is_its, &format!("outcome: device {device} is told of {text} in {topic}"));
     }
 
-    fn check_push(&self, text: &str, push: &Push, excuses: &mut Excuses) -> Option<String> {
+    fn check_push(&self, text: &str, push: &Push, excuses: &mut ExcuseCounts) -> Option<String> {
         let Push { device, topic, at, .. } = push;
         let fails = text.ends_with('!');
         let expiry = self.devices[*device].sessions.expiries.iter().find(|expiry| expiry.at >= *at);
@@ -490,7 +484,7 @@ impl Record {
             None => "is never acknowledged",
             Some(false) if push.first_handling.is_some() => "is refused, and handled",
             Some(true) if !is_kept && !is_told && is_untold => {
-                excuses.cover("expired", text);
+                excuses.cover(Excuse::SessionExpired, text);
                 return None;
             }
             Some(true) if !is_kept && !is_told => "is lost in silence",
@@ -508,7 +502,7 @@ impl Record {
 
 /// The rule "once".
 impl Record {
-    fn check_reading(&self, reading: &Reading, excuses: &mut Excuses) -> Option<String> {
+    fn check_reading(&self, reading: &Reading, excuses: &mut ExcuseCounts) -> Option<String> {
         let Reading { device, topic, .. } = reading;
         let received: Vec<_> =
             reading.older.iter().flatten().chain(&reading.received).cloned().collect();
@@ -531,7 +525,7 @@ impl Record {
         let (twins, all): (Vec<_>, Vec<_>) =
             self.messages.iter().filter(is_kept).partition(|message| is_in_no_page(message));
         for twin in twins {
-            excuses.cover("twin", &twin.text);
+            excuses.cover(Excuse::HandledOnBothSides, &twin.text);
         }
         for publisher in all.iter().map(|message| &message.publisher).collect::<BTreeSet<_>>() {
             let own = all.iter().filter(|message| message.publisher == *publisher);
@@ -560,7 +554,7 @@ impl Record {
 /// Returns the rules that a finished run has broken.
 pub(super) fn broken(record: &mut Record) -> Vec<String> {
     let mut excuses = std::mem::take(&mut record.excuses);
-    excuses.list(&["twin", "expired", "apart", "reused"]);
+    excuses.list(CEILINGS);
     let of_nodes = record.messages.iter().filter(|message| message.publisher.starts_with('n'));
     let lost = of_nodes.filter(|message| !record.kept[&message.topic].contains(&message.text));
     let lost = lost.take(1).map(|message| format!("share: {} has lost its history", message.topic));

@@ -302,7 +302,7 @@ impl Story {
         let node = self.below(3);
         self.wait(300, 300);
         self.say("partitions", format!("node {node} is cut off"));
-        self.now(|| self.record.lock().begin_partition(self.cluster.handle(node).node()));
+        self.now(|| self.record.lock().begin_partition(self.cluster.handle(node).node(), node));
         self.cluster.partition(node, (node + 1) % 3);
         self.cluster.partition(node, (node + 2) % 3);
         for device in 0..DEVICES.len() {

@@ -25,6 +25,7 @@ use tracing_subscriber::{EnvFilter, filter::filter_fn, fmt, prelude::*};
 use super::rules::Record;
 use crate::{
     cluster::{Cluster, addr},
+    faults::{Fault, FaultKind, FaultLog},
     now, spawn,
 };
 
@@ -45,30 +46,22 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// The faults of a run, by which its warnings are judged.
 #[derive(Default)]
 pub(super) struct Quiet {
-    faults: Vec<Fault>,
+    /// A fault ends when the cut heals, or when another node starts on the machine.
+    faults: FaultLog<Instant>,
     /// The nodes whose goodbye may have been lost, and when they ended.
     goodbyes: Vec<(NodeId, Instant)>,
     /// From when until when the cluster last had fewer than [`MIN_NODES`].
     too_small: Option<(Instant, Instant)>,
 }
 
-struct Fault {
-    machine: usize,
-    node: NodeId,
-    began: Instant,
-    /// When the cut has healed, or another node has started on the machine.
-    ended: Option<Instant>,
-    is_crash: bool,
-}
-
 impl Quiet {
     pub(super) fn handle_crash(&mut self, machine: usize, node: NodeId) {
-        self.faults.push(Fault { machine, node, began: now(), ended: None, is_crash: true });
+        self.faults.begin(FaultKind::Kill, node, machine, now());
     }
 
     pub(super) fn handle_cut(&mut self, machine: usize, node: NodeId, lasts: Duration) {
-        let ended = Some(now() + lasts);
-        self.faults.push(Fault { machine, node, began: now(), ended, is_crash: false });
+        self.faults.begin(FaultKind::CutOff, node, machine, now());
+        self.faults.end(FaultKind::CutOff, now() + lasts);
     }
 
     pub(super) fn handle_lossy_goodbye(&mut self, node: NodeId) {
@@ -76,9 +69,7 @@ impl Quiet {
     }
 
     pub(super) fn handle_start(&mut self, machine: usize) {
-        for fault in self.faults.iter_mut().filter(|fault| fault.machine == machine) {
-            fault.ended.get_or_insert_with(now);
-        }
+        self.faults.end_all_on(machine, now());
     }
 
     fn handle_size(&mut self, nodes: usize) {
@@ -90,7 +81,7 @@ impl Quiet {
 
     /// Returns what is wrong with a warning, if anything. It has the form of a line of the log.
     fn judge(&self, warning: &str) -> Option<&'static str> {
-        if self.faults.iter().any(|fault| fault.is_crash && fault.is_own(warning)) {
+        if self.faults.deaths().any(|death| is_logged_by(death.node, warning)) {
             return None; // The test shuts a crashed node down, but a killed process logs nothing.
         }
         if warning.contains("secret") || warning.contains("UDP") {
@@ -105,31 +96,30 @@ impl Quiet {
         };
         let is_excused = is_too_small && warning.contains("lower `min_nodes`")
             || self.goodbyes.iter().any(is_lost)
-            || self.faults.iter().any(|fault| fault.excuses(warning));
+            || self.faults.iter().any(|fault| explains(fault, warning));
         (!is_excused).then_some("false warning")
     }
 }
 
-impl Fault {
-    fn is_own(&self, warning: &str) -> bool {
-        warning.contains(&format!("node{{id={}}}", self.node.short()))
-    }
+fn is_logged_by(node: NodeId, warning: &str) -> bool {
+    warning.contains(&format!("node{{id={}}}", node.short()))
+}
 
-    fn excuses(&self, warning: &str) -> bool {
-        let is_kind = |kind: &str| warning.contains(&format!("kind=\"{kind}\""));
-        let is_named = warning.contains(&self.node.short().to_string())
-            || warning.contains(&addr(self.machine).to_string());
-        if self.is_own(warning) || warning.contains("no peer answers; waiting") {
-            self.began.elapsed() < NOTICED_WITHIN
-        } else if !is_named {
-            false
-        } else if is_kind("alone") || is_kind("peers") {
-            self.ended.is_none_or(|ended| ended.elapsed() < NOTICED_WITHIN)
-        } else if is_kind("push_wait") {
-            self.began.elapsed() < NOTICED_WITHIN + INCIDENT_STANDS
-        } else {
-            warning.contains("Members [") && self.began.elapsed() < NOTICED_WITHIN
-        }
+/// Returns whether a fault is a reason for a warning now.
+fn explains(fault: &Fault<Instant>, warning: &str) -> bool {
+    let is_kind = |kind: &str| warning.contains(&format!("kind=\"{kind}\""));
+    let is_named = warning.contains(&fault.node.short().to_string())
+        || warning.contains(&addr(fault.machine).to_string());
+    if is_logged_by(fault.node, warning) || warning.contains("no peer answers; waiting") {
+        fault.began_at.elapsed() < NOTICED_WITHIN
+    } else if !is_named {
+        false
+    } else if is_kind("alone") || is_kind("peers") {
+        fault.ended_at.is_none_or(|ended| ended.elapsed() < NOTICED_WITHIN)
+    } else if is_kind("push_wait") {
+        fault.began_at.elapsed() < NOTICED_WITHIN + INCIDENT_STANDS
+    } else {
+        warning.contains("Members [") && fault.began_at.elapsed() < NOTICED_WITHIN
     }
 }
 

@@ -19,11 +19,9 @@ use exosphere::{MessageId, NodeId, SessionId};
 
 use super::{
     device::Door,
-    faults::{DOUBT, Deed, Faults, ONLY_COPY},
+    excusing::{Deed, excuse_for_missing},
 };
-use crate::record::Steps;
-
-const SOON: Duration = Duration::from_secs(5);
+use crate::{excuses::Excuse, faults::FaultLog, record::Steps, soon::SOON};
 
 /// The longest delay of a client's line. A node has decided on a gap that long before its client reports it.
 pub(super) const LONGEST_DELAY: Duration = Duration::from_millis(150);
@@ -43,7 +41,7 @@ pub(super) enum Target {
 #[derive(Default)]
 pub(super) struct Record {
     pub(super) steps: Steps,
-    pub(super) faults: Faults,
+    pub(super) faults: FaultLog<Duration>,
     clients: Vec<Client>,
     messages: Vec<Published>,
     sends: Vec<KeyedSend>,
@@ -187,7 +185,11 @@ impl Record {
     pub(super) fn lose(&mut self, killed: NodeId, has_survived: impl Fn(MessageId) -> bool) {
         for (number, message) in self.messages.iter().enumerate() {
             if message.id.origin == killed && !has_survived(message.id) {
-                self.steps.excuse(ONLY_COPY, number, format!("message {number} may be lost"));
+                self.steps.excuse(
+                    Excuse::OnlyCopyLost,
+                    number,
+                    format!("message {number} may be lost"),
+                );
                 for client in &mut self.clients {
                     client.owed.remove(&number);
                 }
@@ -224,7 +226,7 @@ impl Record {
         };
         if end <= earlier.at + repeats {
             self.steps.step("repeats", "which its protocol allows");
-        } else if let Some(excuse) = self.faults.hid(earlier, delivery, repeats) {
+        } else if let Some(excuse) = excuse_for_missing(&self.faults, earlier, delivery, repeats) {
             self.steps.excuse(excuse, format!("{door:?} {message}"), format!("{what} again"));
         } else {
             self.steps
@@ -249,8 +251,10 @@ impl Record {
         let what = format!("{door:?} gets a gap from {node}: {gap}");
         let report = Deed { node, at: self.steps.now() };
         let earlier = last_delivery.filter(|_| door == Door::EventSource);
-        match earlier.and_then(|earlier| self.faults.hid(earlier, report, LONGEST_DELAY)) {
-            Some(_) => self.steps.excuse(DOUBT, format!("{report:?}"), what),
+        match earlier
+            .and_then(|earlier| excuse_for_missing(&self.faults, earlier, report, LONGEST_DELAY))
+        {
+            Some(_) => self.steps.excuse(Excuse::UnreachablePosition, format!("{report:?}"), what),
             None => self.steps.check(false, format!("all: {what}")),
         }
     }
@@ -275,7 +279,7 @@ impl Record {
     ) -> Duration {
         let send = &mut self.sends[number];
         // A killed node's tasks go on for a moment, but nobody hears of them.
-        if self.faults.is_killed(node) {
+        if self.faults.has_died(node) {
             return send.takes;
         }
         let client = &mut self.clients[send.client];
@@ -294,7 +298,7 @@ impl Record {
             _ => client.newest_run = Some((number, run)),
         }
         for (earlier, how) in conflicts {
-            match self.faults.hid(earlier, run, Duration::ZERO) {
+            match excuse_for_missing(&self.faults, earlier, run, Duration::ZERO) {
                 Some(excuse) => self.steps.excuse(excuse, number, format!("{what} {how}")),
                 None => self.steps.check(false, format!("one run: {what} {how}")),
             }

@@ -9,9 +9,9 @@ use tokio::time::{Instant, sleep};
 #[cfg(feature = "grpc")]
 use super::grpc;
 use super::{
+    CEILINGS,
     atmosphere::Atmosphere,
     device::{Device, Door},
-    faults::{CUT_OFF, DOUBT, KILLED, ONLY_COPY},
     line::Break,
     plain::{Events, Polls},
     rules::Target,
@@ -21,6 +21,7 @@ use super::{
 use crate::{
     cluster::{Cluster, try_until, until},
     dice::Dice,
+    faults::FaultKind,
     net::Weather,
     now,
 };
@@ -60,7 +61,7 @@ const fn millis(millis: u64) -> Duration {
 pub(super) async fn live(mut dice: Dice) {
     let mut fork = || Dice::new(dice.below(u64::MAX));
     let site = Site::new(Cluster::new(MACHINES, Weather::CALM, fork()));
-    site.record().steps.excuses.list(&[ONLY_COPY, KILLED, CUT_OFF, DOUBT]);
+    site.record().steps.excuses.list(CEILINGS);
     join_all((0..3).map(|machine| site.start(machine))).await;
     until("the nodes meet", PATIENCE, || site.cluster.differs().is_none()).await;
     let devices: Vec<_> = DOORS.iter().map(|&door| start_device(&site, door, fork())).collect();
@@ -226,7 +227,7 @@ impl Story {
         cluster.crash(machine);
         let at = self.site.record().steps.now();
         self.site.record().steps.step("kills", format!("node {node} is killed"));
-        self.site.record().faults.kill(node, at);
+        self.site.record().faults.begin(FaultKind::Kill, node, machine, at);
         // Its last datagrams are under way.
         sleep(millis(10)).await;
         let has = |machine: usize, id: MessageId| {
@@ -246,7 +247,7 @@ impl Story {
         self.is_cut.set(true);
         let at = self.site.record().steps.now();
         self.site.record().steps.step("cuts", format!("node {node} is cut off"));
-        self.site.record().faults.cut_off(node, at);
+        self.site.record().faults.begin(FaultKind::CutOff, node, machine, at);
         sleep(dice.between(millis(500), millis(6_000))).await;
         if dice.happens(200) {
             self.kill(machine).await;
@@ -256,7 +257,7 @@ impl Story {
         self.until_linked().await;
         self.is_cut.set(false);
         let at = self.site.record().steps.now();
-        self.site.record().faults.end_cut(at);
+        self.site.record().faults.end(FaultKind::CutOff, at);
     }
 
     /// Waits until the nodes see each other, and each has what the others had when they did.

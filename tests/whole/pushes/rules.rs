@@ -9,29 +9,24 @@
 //! | users first | A channel opens in its usual time, whatever handlers do. A push can still grant the right to it. |
 //! | told | A client learns of each push that has failed, and can tell a failure from a refusal. |
 //!
-//! `faults.rs` says what the faults of nodes and links excuse. Three excuses follow from what a user does:
-//!
-//! | excuse | what it allows |
-//! |---|---|
-//! | `expired` | A push that was open when its client lost its session runs again in the next one, or ends without news. |
-//! | `token` | A push is dropped, because `authenticate` has refused its token while its client was away and could not renew it. |
-//! | `signout` | A push that was open when its user signed out is dropped unless it was acknowledged, or ends without news. |
+//! `excusing.rs` decides what the faults of nodes and links excuse. An expired session, a refused token and a sign-out
+//! are excuses too.
 
 use std::time::Duration;
 
 use exosphere::{CloseCode, NodeId, Session, SessionId, client::Event};
 
 use super::{
-    faults::{Faults, Kind, Span, Target},
+    CEILINGS,
+    excusing::{Faults, Span, Target},
     site::{SESSION_KEPT, Task},
 };
 use crate::{
+    excuses::Excuse,
+    faults::FaultKind,
     record::Steps,
     soon::{Absence, Moment, SOON, Wait},
 };
-
-const EXCUSES: &[&str] =
-    &["killed", "apart", "passed", "surplus", "stranded", "narrow", "expired", "token", "signout"];
 
 /// How long a channel may take to open, with a slow line, a slow guard and a renewal. Slow handlers take 5 s.
 const USUAL_OPENING: Duration = Duration::from_secs(4);
@@ -151,7 +146,7 @@ impl Record {
         self.openings.len() - 1
     }
 
-    pub(super) fn begin_fault(&mut self, kind: Kind, target: Target) {
+    pub(super) fn begin_fault(&mut self, kind: FaultKind, target: Target) {
         let now = self.steps.now();
         self.steps.step(kind.counted(), format!("{kind:?} of {target:?}"));
         self.faults.begin(kind, target, now);
@@ -164,7 +159,7 @@ impl Record {
 
     pub(super) fn thaw(&mut self) {
         self.steps.step("thaws", "the node thaws");
-        self.faults.thaw(self.steps.now());
+        self.faults.log.last_mut().thawed_at = Some(self.steps.now());
     }
 
     pub(super) fn end_fault(&mut self) {
@@ -174,7 +169,7 @@ impl Record {
                 self.pass(visit, Moment::Unlinked);
             }
         }
-        self.faults.end(self.steps.now());
+        self.faults.log.last_mut().ended_at = Some(self.steps.now());
     }
 
     pub(super) fn refuse_token(&mut self, visit: usize) {
@@ -272,18 +267,18 @@ impl Record {
     }
 
     /// Returns what excuses that a push and its client no longer reach each other.
-    fn parting(&self, push: usize) -> Option<&'static str> {
+    fn parting(&self, push: usize) -> Option<Excuse> {
         let Push { visit, sent_at, .. } = self.pushes[push];
         let Visit { is_signed_out, expiries, .. } = &self.visits[visit];
         if *is_signed_out {
-            Some("signout")
+            Some(Excuse::SignedOut)
         } else {
-            expiries.iter().any(|expiry| *expiry > sent_at).then_some("expired")
+            expiries.iter().any(|expiry| *expiry > sent_at).then_some(Excuse::SessionExpired)
         }
     }
 
     /// Notes that a push has broken a rule, unless there is an excuse.
-    fn blame(&mut self, push: usize, excuse: Option<&'static str>, what: String) {
+    fn blame(&mut self, push: usize, excuse: Option<Excuse>, what: String) {
         match excuse {
             Some(excuse) => self.steps.excuse(excuse, push, what),
             None => self.steps.check(false, what),
@@ -336,7 +331,7 @@ impl Record {
         for (subject, what) in overdue {
             let what = format!("soon: {subject} of visit {visit} {what} within {SOON:?}");
             if self.faults.is_in_narrows(visit) {
-                self.steps.excuse("narrow", subject, what);
+                self.steps.excuse(Excuse::NarrowLink, subject, what);
             } else {
                 self.steps.check(false, what);
             }
@@ -375,9 +370,9 @@ impl Record {
             let is_signed_out = self.visits[self.pushes[push].visit].is_signed_out;
             let what = format!("told: push {push} ends with {is_temporary:?}");
             let excuse = if is_signed_out {
-                Some("signout")
+                Some(Excuse::SignedOut)
             } else {
-                self.has_stale_token(&self.pushes[push]).then_some("token")
+                self.has_stale_token(&self.pushes[push]).then_some(Excuse::TokenRefused)
             };
             self.blame(push, excuse, what);
         }
@@ -389,7 +384,11 @@ impl Record {
             let what = format!("users first: push {push} grants a channel too late");
             let Push { visit, sent_at, .. } = self.pushes[push];
             let is_apart = self.faults.has_split(visit, sent_at, self.steps.now());
-            self.blame(push, self.parting(push).or_else(|| is_apart.then_some("apart")), what);
+            self.blame(
+                push,
+                self.parting(push).or_else(|| is_apart.then_some(Excuse::FalseDeath)),
+                what,
+            );
         }
     }
 
@@ -400,11 +399,11 @@ impl Record {
         }
         let Run { push, visit, span, .. } = self.runs[run];
         let excuse = if self.visits[visit].is_signed_out {
-            Some("signout")
+            Some(Excuse::SignedOut)
         } else if self.visits[visit].is_on_leave {
-            Some("expired")
+            Some(Excuse::SessionExpired)
         } else {
-            self.faults.has_split(visit, span.begin, self.steps.now()).then_some("apart")
+            self.faults.has_split(visit, span.begin, self.steps.now()).then_some(Excuse::FalseDeath)
         };
         self.blame(push, excuse, format!("one run: the client of push {push} does not answer"));
     }
@@ -419,8 +418,9 @@ impl Record {
         }
         let took = self.steps.now() - since;
         let what = format!("visit {visit} opens channel {opening} in {took:?}: {is_open}");
+        // Without a recent fault or absence, a stricter limit than "soon" holds.
         let is_usual = away_at.is_none_or(|at| at < since)
-            && self.faults.is_calm_since(since.saturating_sub(SOON));
+            && self.faults.log.is_calm_since(since.saturating_sub(SOON));
         self.steps.step("opened", &what);
         self.steps
             .check(is_open && (took < USUAL_OPENING || !is_usual), format!("users first: {what}"));
@@ -455,29 +455,29 @@ impl Record {
         self.blame(second.push, excuse, what);
     }
 
-    fn excuse_pair(&self, first: &Run, second: &Run, are_beside: bool) -> Option<&'static str> {
+    fn excuse_pair(&self, first: &Run, second: &Run, are_beside: bool) -> Option<Excuse> {
         let is_killed = |run: &Run| self.faults.has_killed(&run.span);
         let is_repeated = self.runs.iter().any(|run| run.push == second.push && is_killed(run));
         let stored_at = self.pushes[second.push].acknowledged_at;
         let is_stranded = second.push < first.push
             && stored_at.is_some_and(|at| self.faults.has_stranded(first.visit, at, &first.span));
         if first.session != second.session {
-            Some("expired") // The rule "session" judges the expiry itself.
+            Some(Excuse::SessionExpired) // The rule "session" judges the expiry itself.
         } else if !are_beside && is_killed(first) && is_repeated {
-            Some("killed")
+            Some(Excuse::NodeDied)
         } else if self.faults.keeps_apart(&first.span, &second.span, are_beside) {
-            Some("apart")
+            Some(Excuse::FalseDeath)
         } else if first.push == second.push
             && self.faults.has_passed_through(first.visit, &first.span, &second.span)
         {
-            Some("passed")
+            Some(Excuse::HandoverAfterFalseDeath)
         } else if are_beside
             && first.push != second.push
             && self.is_surplus(first, second.span.begin)
         {
-            Some("surplus")
+            Some(Excuse::SurplusRun)
         } else {
-            is_stranded.then_some("stranded")
+            is_stranded.then_some(Excuse::StrandedPush)
         }
     }
 
@@ -513,9 +513,9 @@ impl Record {
             if !push.has_run {
                 let is_signed_out = self.visits[push.visit].is_signed_out;
                 let cause = if is_signed_out && push.acknowledged_at.is_none() {
-                    "signout"
+                    Excuse::SignedOut
                 } else {
-                    "token"
+                    Excuse::TokenRefused
                 };
                 let excuse = (!self.is_due(&push)).then_some(cause);
                 self.blame(number, excuse, format!("one run: push {number} never runs"));
@@ -524,7 +524,7 @@ impl Record {
                 self.blame(number, self.parting(number), what);
             }
         }
-        self.steps.excuses.list(EXCUSES);
+        self.steps.excuses.list(CEILINGS);
         self.steps.conclude();
     }
 }

@@ -7,10 +7,10 @@ use tokio::sync::mpsc::UnboundedSender;
 
 use super::{
     device::{self, Command, Setup},
-    faults::{Kind, Target},
+    excusing::Target,
     site::{self, ROOM, SESSION_KEPT, Shared, Task},
 };
-use crate::{dice::Dice, lines::Line, soon::TICK};
+use crate::{dice::Dice, faults::FaultKind, lines::Line, soon::TICK};
 
 /// What must happen at least once in the usual seeds. Otherwise the runs are too kind.
 pub(super) const COUNTED: &[&str] = &[
@@ -31,17 +31,17 @@ pub(super) const COUNTED: &[&str] = &[
 ];
 
 /// The faults to choose from. Those that make clients move come twice.
-const FAULTS: [Kind; 10] = [
-    Kind::Crash,
-    Kind::BrokenLink,
-    Kind::Freeze,
-    Kind::NarrowLink,
-    Kind::Kill,
-    Kind::LinkReset,
-    Kind::CutOff,
-    Kind::Freeze,
-    Kind::Kill,
-    Kind::CutOff,
+const FAULTS: [FaultKind; 10] = [
+    FaultKind::Crash,
+    FaultKind::BrokenLink,
+    FaultKind::Freeze,
+    FaultKind::NarrowLink,
+    FaultKind::Kill,
+    FaultKind::LinkReset,
+    FaultKind::CutOff,
+    FaultKind::Freeze,
+    FaultKind::Kill,
+    FaultKind::CutOff,
 ];
 
 /// How many actions come before each fault, and after the last.
@@ -295,9 +295,13 @@ impl Story {
 /// The faults of nodes and links.
 impl Story {
     /// A fault comes while handlers have work. The room is busy until all pushes after it have run.
-    fn fail(&mut self, kind: Kind) {
+    fn fail(&mut self, kind: FaultKind) {
         // The only link of two nodes carries each push before its acknowledgement, so no session could avoid it.
-        let kind = if kind == Kind::NarrowLink && self.nodes == 2 { Kind::LinkReset } else { kind };
+        let kind = if kind == FaultKind::NarrowLink && self.nodes == 2 {
+            FaultKind::LinkReset
+        } else {
+            kind
+        };
         self.revive();
         self.next_message = Some(Duration::ZERO);
         for device in 0..DEVICES {
@@ -311,18 +315,18 @@ impl Story {
         let target = Target { node: self.cluster.handle(place).node(), place, peer };
         self.now(|| self.record.lock().begin_fault(kind, target));
         match kind {
-            Kind::Crash => self.crash(place),
-            Kind::Kill => self.kill(place),
-            Kind::Freeze => self.freeze(place),
-            Kind::CutOff => self.cut_off(place),
-            Kind::BrokenLink => self.break_link(target),
-            Kind::LinkReset => self.cluster.reset_link(place, peer),
-            Kind::NarrowLink => self.narrow(target),
+            FaultKind::Crash => self.crash(place),
+            FaultKind::Kill => self.kill(place),
+            FaultKind::Freeze => self.freeze(place),
+            FaultKind::CutOff => self.cut_off(place),
+            FaultKind::BrokenLink => self.break_link(target),
+            FaultKind::LinkReset => self.cluster.reset_link(place, peer),
+            FaultKind::NarrowLink => self.narrow(target),
         }
         self.await_links();
         self.now(|| self.record.lock().end_fault());
         if self.out.is_none() {
-            self.admit(place, if kind == Kind::Crash { SECOND } else { Duration::ZERO });
+            self.admit(place, if kind == FaultKind::Crash { SECOND } else { Duration::ZERO });
         }
 
         for device in 0..DEVICES {
@@ -330,7 +334,7 @@ impl Story {
         }
         let device = self.dice.below(DEVICES as u64) as usize;
         self.command(device, Command::Open);
-        if kind == Kind::Kill {
+        if kind == FaultKind::Kill {
             self.await_death(place);
         }
         self.let_pushes_run(20 * SECOND);
@@ -430,7 +434,7 @@ impl Story {
             }
             self.pass(TICK);
             if self.is_taken_for_dead() {
-                self.record.lock().faults.note_false_death();
+                self.record.lock().faults.log.last_mut().is_false_death = true;
             }
         }
     }

@@ -1,89 +1,12 @@
-//! The faults that may make a push run twice or out of order, and how many pushes each has covered.
-//!
-//! An excuse names one fault, one node and one session, and ends with that fault. It rests on what really happened.
-//! That a node has given up waiting is none.
-
-use std::collections::{BTreeMap, BTreeSet};
+//! Decides whether a death or a fork excuses a push that runs twice or out of order.
 
 use exosphere::{
     id::{MessageId, SessionId},
-    proto::{OpenPush, Position},
+    proto::OpenPush,
 };
 
-use super::{
-    pushed::Pushed,
-    world::{Micros, World},
-};
-
-/// A fault that excuses a push.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Excuse {
-    /// The node that ran or accepted it has died, before a node within reach of the next owner knew the outcome.
-    Death,
-    /// Two live nodes that were apart have both had its session, and do not agree on the owner yet.
-    Fork,
-}
-
-/// How many pushes each excuse has covered.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(crate) struct Excused {
-    repeated_after_a_death: u64,
-    repeated_in_a_fork: u64,
-    reordered_after_a_death: u64,
-    reordered_in_a_fork: u64,
-}
-
-impl Excused {
-    pub(super) fn count_repeated(&mut self, excuse: Excuse) {
-        match excuse {
-            Excuse::Death => self.repeated_after_a_death += 1,
-            Excuse::Fork => self.repeated_in_a_fork += 1,
-        }
-    }
-
-    pub(super) fn count_reordered(&mut self, excuse: Excuse) {
-        match excuse {
-            Excuse::Death => self.reordered_after_a_death += 1,
-            Excuse::Fork => self.reordered_in_a_fork += 1,
-        }
-    }
-
-    /// Returns the counts by name.
-    #[allow(dead_code, reason = "the first seeds, which other tests run too, have no ceilings")]
-    pub(crate) fn counts(&self) -> [(&'static str, u64); 4] {
-        [
-            ("repeated after a death", self.repeated_after_a_death),
-            ("repeated in a fork", self.repeated_in_a_fork),
-            ("reordered after a death", self.reordered_after_a_death),
-            ("reordered in a fork", self.reordered_in_a_fork),
-        ]
-    }
-
-    pub(super) fn add(&mut self, other: &Self) {
-        self.repeated_after_a_death += other.repeated_after_a_death;
-        self.repeated_in_a_fork += other.repeated_in_a_fork;
-        self.reordered_after_a_death += other.reordered_after_a_death;
-        self.reordered_in_a_fork += other.reordered_in_a_fork;
-    }
-}
-
-/// The record of the faults that can excuse a push.
-#[derive(Debug, Default)]
-pub(super) struct Excuses {
-    /// For each session, the nodes that were apart from its owner while they had it too.
-    forks: BTreeMap<SessionId, BTreeSet<usize>>,
-    /// When two nodes were last apart.
-    apart_at: BTreeMap<(usize, usize), Micros>,
-    deaths: BTreeMap<usize, Death>,
-}
-
-/// The moment at which a node has crashed or said goodbye.
-#[derive(Debug)]
-struct Death {
-    at: Micros,
-    /// The other nodes, and what each knew then.
-    survivors: Vec<(usize, Position)>,
-}
+use super::{pushed::Pushed, world::World};
+use crate::excuses::Excuse;
 
 impl World {
     /// Records what the survivors of a node know.
@@ -91,7 +14,7 @@ impl World {
         let known = |other| (other, self.core(other).replica().known().clone());
         let survivors =
             self.alive().into_iter().filter(|&other| other != node).map(known).collect();
-        self.excuses.deaths.entry(node).or_insert(Death { at: self.now, survivors });
+        self.fault_log.record_death(node, survivors, self.now);
     }
 
     /// Records the forks of the sessions that `node` owns.
@@ -100,20 +23,20 @@ impl World {
             if other == node || !self.are_apart(node, other) {
                 continue;
             }
-            self.excuses.apart_at.insert((node.min(other), node.max(other)), self.now);
+            self.fault_log.record_apart(node, other, self.now);
             let sessions = self.core(node).replica().sessions().map(|known| known.id);
             let owned = sessions.filter(|&session| self.owns(node, session));
             let forked: Vec<_> =
                 owned.filter(|&session| self.is_involved(node, other, session)).collect();
             for session in forked {
-                self.excuses.forks.entry(session).or_default().extend([node, other]);
+                self.forks.entry(session).or_default().extend([node, other]);
             }
         }
     }
 
     /// Ends the forks whose nodes are together again, and agree on the session and its pushes.
     pub(super) fn end_forks(&mut self) {
-        let mut forks = std::mem::take(&mut self.excuses.forks);
+        let mut forks = std::mem::take(&mut self.forks);
         forks.retain(|&session, nodes| {
             let (nodes, dead): (Vec<_>, Vec<_>) =
                 nodes.iter().copied().partition(|&node| self.is_alive(node));
@@ -128,17 +51,17 @@ impl World {
                     || dead.iter().any(|&b| self.has_yet_to_learn(a, b, session))
             })
         });
-        self.excuses.forks = forks;
+        self.forks = forks;
     }
 
     /// Returns whether a session is forked, and `node` is one of those that had it.
     pub(super) fn is_forked(&self, session: SessionId, node: usize) -> bool {
-        self.excuses.forks.get(&session).is_some_and(|nodes| nodes.contains(&node))
+        self.forks.get(&session).is_some_and(|nodes| nodes.contains(&node))
     }
 
     /// Returns whether a node has died or said goodbye.
     pub(super) fn is_gone(&self, node: usize) -> bool {
-        self.excuses.deaths.contains_key(&node)
+        self.fault_log.has_died(node)
     }
 
     /// Returns why `node` cannot be expected to have an operation on a session, if there is a reason.
@@ -150,7 +73,7 @@ impl World {
     ) -> Option<Excuse> {
         let origin = self.index_of(id.origin)?;
         if self.has_died_with_its_node(node, id) {
-            Some(Excuse::Death)
+            Some(Excuse::NodeDied)
         } else {
             self.is_forked(session, origin).then_some(Excuse::Fork)
         }
@@ -159,11 +82,7 @@ impl World {
     /// Returns whether the origin of an operation is gone, and none of the nodes that had it then has stayed with `node`.
     pub(super) fn has_died_with_its_node(&self, node: usize, id: MessageId) -> bool {
         let Some(origin) = self.index_of(id.origin) else { return false };
-        let Some(Death { at, survivors }) = self.excuses.deaths.get(&origin) else { return false };
-        !survivors.iter().any(|(other, known)| {
-            let apart_at = self.excuses.apart_at.get(&(node.min(*other), node.max(*other)));
-            known.covers(id) && !self.is_gone(*other) && apart_at.is_none_or(|then| then < at)
-        })
+        self.fault_log.has_died_unreported(origin, Some(id), node)
     }
 
     /// Returns whether one of two live nodes does not take the other for alive, or no third node connects them.

@@ -1,0 +1,69 @@
+//! The excuses of the seeded runs of `Core`s: the cases in which a push may run twice, out of order, or never.
+//!
+//! An excuse names one fault, and ends with that fault. It rests on what really happened: a node that has only stopped
+//! waiting has no excuse.
+
+#![allow(dead_code, reason = "each test uses a part")]
+
+use std::fmt;
+
+use crate::ceilings;
+
+/// A fault that excuses a push.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) enum Excuse {
+    /// The node that ran or accepted the push has died, before a survivor within reach of the next owner knew the outcome.
+    NodeDied,
+    /// All nodes that had the push at its acknowledgement have crashed, so it is never handled.
+    AllCopiesCrashed,
+    /// Two live nodes that were apart have both had the push's session, and do not agree on the owner yet.
+    Fork,
+    /// One of two nodes has taken the other for dead. Their runs may conflict until they know of each other's claims,
+    /// but not if both runs began after the reunion.
+    FalseDeath,
+    /// A false death has made a push run twice, and one of the runs has handled it. No push waits for the other run.
+    SurplusRun,
+}
+
+impl Excuse {
+    const ALL: [Self; 5] =
+        [Self::NodeDied, Self::AllCopiesCrashed, Self::Fork, Self::FalseDeath, Self::SurplusRun];
+}
+
+/// The excuses of one run, each with how many pushes it may cover in 100 seeds. Any other excuse may cover nothing.
+pub(crate) type Ceilings = &'static [(Excuse, u64)];
+
+/// How many pushes each excuse has covered.
+#[derive(Clone, Copy, Default, Eq, PartialEq)]
+pub(crate) struct ExcuseCounts([u64; Excuse::ALL.len()]);
+
+impl ExcuseCounts {
+    /// Counts one more push that an excuse covers.
+    pub(crate) fn cover(&mut self, excuse: Excuse) {
+        self.0[excuse as usize] += 1;
+    }
+
+    pub(crate) fn add(&mut self, other: &Self) {
+        for (own, more) in self.0.iter_mut().zip(other.0) {
+            *own += more;
+        }
+    }
+
+    /// Fails if an excuse has covered more than its ceiling allows for so many seeds.
+    pub(crate) fn check(&self, seeds: u64, ceilings: Ceilings) {
+        for (excuse, covered) in self.used() {
+            ceilings::check(&format!("{excuse:?}"), covered, seeds, ceilings);
+        }
+    }
+
+    fn used(&self) -> impl Iterator<Item = (Excuse, u64)> {
+        let counts = Excuse::ALL.map(|excuse| (excuse, self.0[excuse as usize]));
+        counts.into_iter().filter(|&(_, covered)| covered > 0)
+    }
+}
+
+impl fmt::Debug for ExcuseCounts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_map().entries(self.used()).finish()
+    }
+}
