@@ -43,7 +43,7 @@ use std::{collections::BTreeMap, env, panic};
 use excuses::{Ceilings, Excuse, ExcuseCounts};
 use play::Play;
 use rules::Violation;
-use schedule::{Offer, Schedule};
+use schedule::{Candidate, Schedule};
 use stories::{STORIES, Story};
 
 /// How many pushes each excuse may cover in 10,000 schedules with one deviation, and with up to two.
@@ -91,11 +91,11 @@ fn replay(story: &Story, schedule: &Schedule) -> Findings {
 fn search(story: &Story, deviations: u64) -> Findings {
     let mut findings = Findings::default();
     let plain = Schedule::default();
-    let offers = findings.play(story, &plain, false);
+    let candidates = findings.play(story, &plain, false);
     if deviations > 0 {
-        let branches = seeds::run(0..offers.len() as u64, |index| {
+        let branches = seeds::run(0..candidates.len() as u64, |index| {
             let mut branch = Findings::default();
-            let Offer { deviation, is_minor } = offers[index as usize];
+            let Candidate { deviation, is_minor } = candidates[index as usize];
             let more = if is_minor { 0 } else { deviations - 1 };
             branch.explore(story, &plain.with(deviation), more);
             branch
@@ -119,16 +119,16 @@ struct Findings {
 impl Findings {
     /// Plays a schedule, and all that continue it with up to `more` deviations.
     fn explore(&mut self, story: &Story, schedule: &Schedule, more: u64) {
-        let offers = self.play(story, schedule, false);
+        let candidates = self.play(story, schedule, false);
         if more > 0 {
-            for offer in offers.into_iter().filter(|offer| !offer.is_minor) {
-                self.explore(story, &schedule.with(offer.deviation), more - 1);
+            for candidate in candidates.into_iter().filter(|candidate| !candidate.is_minor) {
+                self.explore(story, &schedule.with(candidate.deviation), more - 1);
             }
         }
     }
 
     /// Plays a schedule. Unless it fails, returns the deviations that could follow.
-    fn play(&mut self, story: &Story, schedule: &Schedule, is_traced: bool) -> Vec<Offer> {
+    fn play(&mut self, story: &Story, schedule: &Schedule, is_traced: bool) -> Vec<Candidate> {
         self.schedules += 1;
         let played = panic::catch_unwind(|| Play::new(story, schedule, is_traced).run());
         match played.unwrap_or_else(|_| Err(Violation::new("no panic", "see above".to_owned()))) {
@@ -136,7 +136,7 @@ impl Findings {
                 for (excuse, _) in outcome.excused {
                     self.excused.cover(excuse);
                 }
-                outcome.offers
+                outcome.candidates
             }
             Err(violation) => {
                 self.failures.push((schedule.clone(), violation));

@@ -25,7 +25,7 @@ use std::{
 };
 
 use excuses::{Ceilings, Excuse};
-use sim::{Failure, Seen, Summary};
+use sim::{EventCounts, Failure, Summary};
 
 /// How many repeated pushes each excuse may cover in 100 seeds.
 const CEILINGS_OF_REPEATS: Ceilings = &[(Excuse::NodeDied, 190), (Excuse::Fork, 300)];
@@ -54,7 +54,7 @@ fn every_promise_is_kept_under_random_faults() {
         Some(run(seed).inspect_err(|_| is_over.store(env::var("ALL").is_err(), Ordering::Relaxed)))
     });
     let count = results.iter().flatten().count();
-    let mut seen = Seen::default();
+    let mut seen = EventCounts::default();
     let mut failures = Vec::new();
     for result in results.into_iter().flatten() {
         match result {

@@ -19,15 +19,15 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{hold_rules, record, variable};
+use crate::{check_seeds, record, variable};
 
 #[test]
 #[ignore = "full tier: slow"]
 fn nothing_vanishes_and_a_returning_node_does_no_harm() {
     const TEST: &str = "absences::nothing_vanishes_and_a_returning_node_does_no_harm";
     match variable("SEED") {
-        Some(seed) => record::live(seed, story::live),
-        None => hold_rules(TEST, 22, story::COUNTED, &[]),
+        Some(seed) => record::run_seed(seed, story::run),
+        None => check_seeds(TEST, 22, story::COUNTED, &[]),
     }
 }
 

@@ -19,7 +19,7 @@ use tokio_tungstenite::tungstenite;
 
 use super::{
     cluster::{Cluster, ROOM},
-    net::Weather,
+    net::NetConditions,
     simulate_isolated, spawn,
 };
 
@@ -101,7 +101,7 @@ async fn a_push_whose_access_is_remembered_allocates_little() {
 #[test]
 fn a_message_in_a_busy_cluster_allocates_little() {
     simulate_isolated(1, async |dice| {
-        let cluster = Cluster::new(3, Weather::CALM, dice);
+        let cluster = Cluster::new(3, NetConditions::CALM, dice);
         cluster.start_all().await;
         let topic = cluster.node(0).topic(ROOM).unwrap();
         for number in 0..2 * MESSAGES {
@@ -121,13 +121,13 @@ thread_local! {
 }
 
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 /// The system's allocator, with a count for each thread.
-struct Counting;
+struct CountingAllocator;
 
 // SAFETY: each method passes its arguments to the system's allocator, which has the same contract.
-unsafe impl GlobalAlloc for Counting {
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         ALLOCATIONS.with(|count| count.set(count.get() + 1));
         unsafe { System.alloc(layout) }

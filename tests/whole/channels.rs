@@ -18,8 +18,9 @@ mod site;
 mod story;
 
 use crate::{
+    check_seeds,
     excuses::{Ceilings, Excuse},
-    hold_rules, run_alone, variable,
+    run_alone, variable,
 };
 
 const TEST: &str = "channels::rights_once_outcome_and_share_hold_whatever_users_and_nodes_do";
@@ -35,9 +36,9 @@ const CEILINGS: Ceilings = &[
 #[test]
 fn rights_once_outcome_and_share_hold_whatever_users_and_nodes_do() {
     if let Some(seed) = variable("SEED") {
-        return live_here(seed);
+        return run_here(seed);
     }
-    hold_rules(TEST, 10, story::COUNTED, CEILINGS);
+    check_seeds(TEST, 10, story::COUNTED, CEILINGS);
 }
 
 #[test]
@@ -47,8 +48,8 @@ fn a_seed_always_gives_the_same_story() {
     assert_ne!(once, other);
 }
 
-fn live_here(seed: u64) {
-    let record = crate::record::live(seed, story::live);
+fn run_here(seed: u64) {
+    let record = crate::record::run_seed(seed, story::run);
     let mut record = record.lock();
     let broken = rules::broken(&mut record);
     if !broken.is_empty() {
@@ -60,5 +61,5 @@ fn live_here(seed: u64) {
     }
     let counts = record.counts.iter().map(|(what, count)| format!("{what}={count}"));
     let counts = counts.chain(record.excuses.counts());
-    println!("\n{}{}", crate::LIVED, counts.collect::<Vec<_>>().join(" "));
+    println!("\n{}{}", crate::SUMMARY_PREFIX, counts.collect::<Vec<_>>().join(" "));
 }

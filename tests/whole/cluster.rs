@@ -20,7 +20,7 @@ use tracing::Instrument;
 
 use super::{
     dice::Dice,
-    net::{Card, Net, Weather},
+    net::{Net, NetConditions, NetworkCard},
     now, spawn,
 };
 
@@ -47,7 +47,7 @@ pub(crate) struct Cluster {
 /// A running machine.
 #[derive(Clone)]
 pub(crate) struct Machine {
-    card: Arc<Card>,
+    card: Arc<NetworkCard>,
     pub(crate) node: Node,
     /// Cancelled when the machine crashes.
     pub(crate) dead: CancellationToken,
@@ -55,7 +55,7 @@ pub(crate) struct Machine {
 
 impl Cluster {
     /// Creates the machines. None of them runs yet.
-    pub(crate) fn new(machines: usize, weather: Weather, dice: Dice) -> Arc<Self> {
+    pub(crate) fn new(machines: usize, conditions: NetConditions, dice: Dice) -> Arc<Self> {
         let dir = tempfile::tempdir().expect("a temporary directory can be created");
         let mut secret = std::fs::OpenOptions::new();
         secret.write(true).create_new(true);
@@ -64,7 +64,7 @@ impl Cluster {
         let mut secret = secret.open(dir.path().join("secret")).expect("the file can be created");
         std::io::Write::write_all(&mut secret, &[7; 32]).expect("the file can be written");
         let seats = Mutex::new(vec![None; machines]);
-        Arc::new(Self { net: Net::new(dice, weather), seats, gaps: Arc::default(), dir })
+        Arc::new(Self { net: Net::new(dice, conditions), seats, gaps: Arc::default(), dir })
     }
 
     /// Starts all machines, one shortly after the other, and waits until all of them are ready.

@@ -20,10 +20,10 @@ use exosphere::{Builder, History, Node, Pace, StreamEnd, StreamEvent};
 
 use self::site::get;
 use super::{
+    check_seeds,
     cluster::{Cluster, until},
     dice::Dice,
-    hold_rules,
-    net::Weather,
+    net::NetConditions,
     now, simulate, simulate_isolated, spawn, variable,
 };
 
@@ -31,14 +31,14 @@ use super::{
 #[ignore = "full tier: slow"]
 fn ready_age_and_gap_hold_through_any_deploys() {
     let Some(seed) = variable("SEED") else {
-        return hold_rules(
+        return check_seeds(
             "deploys::ready_age_and_gap_hold_through_any_deploys",
             6,
             &["replaced", "received", "streams", "pushes"],
             &[],
         );
     };
-    simulate(seed, story::live).lock().unwrap().conclude();
+    simulate(seed, story::run).lock().unwrap().conclude();
 }
 
 const ROOMS: usize = 250;
@@ -50,8 +50,11 @@ fn configure(builder: Builder) -> Builder {
 /// Returns a cluster whose first node has 2.5 MB and a stream, and whose second node has just started.
 async fn deploying(dice: Dice) -> Arc<Cluster> {
     let delay = Duration::from_millis(50);
-    let cluster =
-        Cluster::new(2, Weather { delay: (delay, delay), lost: 10, ..Weather::CALM }, dice);
+    let cluster = Cluster::new(
+        2,
+        NetConditions { delay: (delay, delay), lost: 10, ..NetConditions::CALM },
+        dice,
+    );
     cluster.net.set_bandwidth(250_000);
     cluster.try_start(0, configure).await.unwrap();
     let old = cluster.node(0);
@@ -95,7 +98,7 @@ fn a_node_is_ready_and_answers_for_streams_only_once_it_has_caught_up() {
 #[test]
 fn a_node_that_drains_as_a_partition_ends_hands_over() {
     simulate(4, async |dice| {
-        let cluster = Cluster::new(2, Weather::CALM, dice);
+        let cluster = Cluster::new(2, NetConditions::CALM, dice);
         cluster.try_start(0, configure).await.unwrap();
         let seed = cluster.node(0).addr().to_string();
         cluster.try_start(1, |builder| configure(builder).seed(seed)).await.unwrap();
@@ -151,7 +154,7 @@ fn a_drain_hands_over_while_that_makes_progress_and_waits_for_its_stream() {
 #[test]
 fn an_idle_node_hands_over_what_it_has_from_nodes_that_are_long_gone() {
     simulate_isolated(4, async |dice| {
-        let cluster = Cluster::new(3, Weather::CALM, dice);
+        let cluster = Cluster::new(3, NetConditions::CALM, dice);
         let forgotten_after = Duration::from_secs(5);
         site::start(&cluster, 0, forgotten_after).await;
         cluster.node(0).topic("/kept/a").unwrap().publish("old").await.unwrap();

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::EXCUSED;
+use crate::EXCUSED_PREFIX;
 
 /// A reason why a rule may be broken. An excuse that rests on a fault ends with that fault.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -65,6 +65,8 @@ impl ExcuseCounts {
 
     /// Returns the words for the summary of a run.
     pub(crate) fn counts(&self) -> impl Iterator<Item = String> {
-        self.0.iter().map(|(excuse, covered)| format!("{EXCUSED}{excuse:?}={}", covered.len()))
+        self.0
+            .iter()
+            .map(|(excuse, covered)| format!("{EXCUSED_PREFIX}{excuse:?}={}", covered.len()))
     }
 }

@@ -21,10 +21,10 @@ use exosphere::{
 };
 
 use crate::{
+    check_seeds,
     dice::Dice,
-    hold_rules,
-    lines::Line,
-    record::{self, Steps},
+    lines::Uplink,
+    record::{self, StepLog},
     variable,
 };
 
@@ -36,8 +36,8 @@ const LIFE: Duration = Duration::from_secs(600);
 #[test]
 fn a_key_has_one_lifetime_and_no_restart_hides_a_loss() {
     match variable("SEED") {
-        Some(seed) => record::live(seed, live),
-        None => hold_rules(
+        Some(seed) => record::run_seed(seed, run),
+        None => check_seeds(
             "keys::a_key_has_one_lifetime_and_no_restart_hides_a_loss",
             6,
             &["duplicates", "reuses", "gaps", "outages"],
@@ -48,7 +48,7 @@ fn a_key_has_one_lifetime_and_no_restart_hides_a_loss() {
 
 #[derive(Default)]
 struct Record {
-    steps: Steps,
+    steps: StepLog,
     /// When each new message was published. Its text is its index.
     messages: Vec<Duration>,
     /// Those that a client may take for duplicates, because nodes without stores have forgotten their keys early.
@@ -63,13 +63,13 @@ struct Story {
     record: Arc<Mutex<Record>>,
     nodes: usize,
     has_stores: bool,
-    lines: Vec<Line>,
+    uplinks: Vec<Uplink>,
     /// The latest use of each key, and the ids of the messages that the nodes know.
     keys: BTreeMap<&'static str, (Duration, MessageId)>,
     known: BTreeSet<MessageId>,
 }
 
-fn live(seed: u64, mut dice: Dice) {
+fn run(seed: u64, mut dice: Dice) {
     let (nodes, has_stores) = (dice.pick(&[1, 1, 3]), dice.happens(500));
     let cluster = Cluster::builder(seed)
         .nodes(nodes)
@@ -79,8 +79,8 @@ fn live(seed: u64, mut dice: Dice) {
         .history(NEWS, History { messages: 1_000, kept_for: 100 * LIFE, ..History::default() })
         .start()
         .unwrap();
-    let (record, lines, keys, known) = Default::default();
-    let mut story = Story { dice, cluster, record, nodes, has_stores, lines, keys, known };
+    let (record, uplinks, keys, known) = Default::default();
+    let mut story = Story { dice, cluster, record, nodes, has_stores, uplinks, keys, known };
     story.say("seeds", format!("{nodes} nodes; stores: {has_stores}"));
     story.add_device(false);
     story.add_device(true);
@@ -109,15 +109,15 @@ impl Story {
     }
 
     fn add_device(&mut self, polls: bool) {
-        let line = Line::new(self.cluster.entrance(), Duration::from_millis(5), false);
-        self.lines.push(line.clone());
+        let uplink = Uplink::new(self.cluster.entrance(), Duration::from_millis(5), false);
+        self.uplinks.push(uplink.clone());
         let urls = (1..=self.nodes).map(|port| format!("ws://127.0.0.1:{port}/live"));
         let builder = Client::builder(urls)
             .heartbeat(25 * SECOND)
-            .dial_with(move |port| line.connect(usize::from(port) - 1));
+            .dial_with(move |port| uplink.connect(usize::from(port) - 1));
         let builder = if polls { builder.long_polling_only() } else { builder };
         let (record, has_stores, device) =
-            (Arc::clone(&self.record), self.has_stores, self.lines.len() - 1);
+            (Arc::clone(&self.record), self.has_stores, self.uplinks.len() - 1);
         self.record().devices.push(Default::default());
         self.cluster.run(async {
             let mut client = builder.connect().await.unwrap();
@@ -136,7 +136,7 @@ impl Story {
             3..5 if self.nodes > 1 => {
                 let node = self.any_node();
                 self.say("restarts", format!("node {node} restarts"));
-                self.lines.iter().for_each(|line| line.cut(false));
+                self.uplinks.iter().for_each(|uplink| uplink.cut(false));
                 self.cluster.restart(node);
                 self.cluster.run_for(5 * SECOND);
             }
@@ -148,7 +148,7 @@ impl Story {
 
     /// All nodes stop for a while. The clients may be away meanwhile, and miss messages before and after.
     fn restart_all(&mut self) {
-        self.lines.iter().for_each(|line| line.cut(true));
+        self.uplinks.iter().for_each(|uplink| uplink.cut(true));
         if self.dice.happens(600) {
             self.publish();
         }
@@ -164,7 +164,7 @@ impl Story {
         if self.dice.happens(600) {
             self.publish();
         }
-        self.lines.iter().for_each(Line::mend);
+        self.uplinks.iter().for_each(Uplink::mend);
         self.cluster.run_for(SECOND * self.dice.pick(&[1, 40, 40]));
     }
 

@@ -3,7 +3,7 @@
 mod account;
 mod rules;
 mod site;
-mod year;
+mod story;
 
 use std::time::Duration;
 
@@ -11,31 +11,30 @@ use exosphere::{Builder, Grant, ServeError, SigningKey, StartError};
 use futures_util::{FutureExt, future::join_all};
 
 use super::{
-    cluster::Cluster, deploys::site::get, dice::Dice, hold_rules, isolated, net::Weather, simulate,
-    simulate_isolated, variable,
+    check_seeds, cluster::Cluster, deploys::site::get, dice::Dice, isolated, net::NetConditions,
+    simulate, simulate_isolated, variable,
 };
 
 /// The time limit, after a partition heals, for nodes beyond the licensed number to stop.
 const GIVEN_WAY: Duration = Duration::from_secs(40);
 
-/// Goal: through a customer's year, the customer is served as paid for, an excess ends or is reported, and each report
-/// is true.
+/// Goal: whatever happens to its licences, a customer is served as paid for. An excess ends or is reported, and each
+/// report is true.
 ///
-/// Method: `year.rs` draws licences, mistakes, keys, dates, clocks, rollouts, crashes and partitions from a seed.
-/// `rules.rs` compares the
-/// nodes with the model in `account.rs` after each step. `SEED=n` runs one seed.
+/// Method: `story.rs` draws licences, mistakes, keys, dates, clocks, rollouts, crashes and partitions from a seed.
+/// `rules.rs` compares the nodes with the model in `account.rs` after each step. `SEED=n` runs one seed.
 #[test]
 #[ignore = "full tier: slow"]
-fn a_customer_is_served_as_paid_for_through_any_year() {
+fn a_customer_is_served_as_paid_for_through_any_licence_changes() {
     let Some(seed) = variable("SEED") else {
-        return hold_rules(
-            "licensed::a_customer_is_served_as_paid_for_through_any_year",
+        return check_seeds(
+            "licensed::a_customer_is_served_as_paid_for_through_any_licence_changes",
             6,
             &["installs", "handovers"],
             &[],
         );
     };
-    simulate(seed, year::live).conclude();
+    simulate(seed, story::run).conclude();
 }
 
 /// Configures a node of a vendor's product, with a licence for `nodes` nodes if that is `Some`.
@@ -60,7 +59,7 @@ async fn start(cluster: &Cluster, machine: usize, nodes: Option<u32>) -> Result<
 fn a_licence_given_to_one_node_applies_to_the_whole_cluster() {
     isolated(|| {
         let refused = simulate(1, async |dice: Dice| {
-            let cluster = Cluster::new(10, Weather::CALM, dice);
+            let cluster = Cluster::new(10, NetConditions::CALM, dice);
             let all = (0..9).map(|machine| start(&cluster, machine, (machine == 5).then_some(9)));
             let started = join_all(all).await;
             assert!(started.iter().all(Result::is_ok), "{started:?}");
@@ -78,7 +77,7 @@ fn only_one_of_two_simultaneous_starts_gets_the_last_licence_place() {
     isolated(|| {
         for seed in 0..8 {
             let started = simulate(seed, async |dice: Dice| {
-                let cluster = Cluster::new(3, Weather::CALM, dice);
+                let cluster = Cluster::new(3, NetConditions::CALM, dice);
                 start(&cluster, 0, Some(2)).await.expect("the first node has a place");
                 let both = join_all([1, 2].map(|machine| start(&cluster, machine, None))).await;
                 both.iter().filter(|started| started.is_ok()).count()
@@ -99,7 +98,7 @@ fn the_newest_nodes_stop_if_a_healed_partition_exceeds_the_licence() {
     isolated(|| {
         for seed in 0..4 {
             simulate(seed, async |dice: Dice| {
-                let cluster = Cluster::new(6, Weather::CALM, dice);
+                let cluster = Cluster::new(6, NetConditions::CALM, dice);
                 let first =
                     join_all([0, 1, 2].map(|machine| start(&cluster, machine, Some(4)))).await;
                 assert!(first.iter().all(Result::is_ok), "seed {seed}: {first:?}");
@@ -129,7 +128,7 @@ fn the_newest_nodes_stop_if_a_healed_partition_exceeds_the_licence() {
 #[test]
 fn a_node_that_is_refused_late_was_never_ready_and_does_not_count() {
     simulate_isolated(1, async |dice: Dice| {
-        let cluster = Cluster::new(2, Weather::CALM, dice);
+        let cluster = Cluster::new(2, NetConditions::CALM, dice);
         cluster.net.split(&[0], &[1]);
         for machine in [0, 1] {
             cluster
@@ -157,7 +156,7 @@ fn a_node_that_is_refused_late_was_never_ready_and_does_not_count() {
 #[ignore = "full tier: slow"]
 fn a_node_on_a_spare_seat_is_reported_and_warns_minutes_before_it_stops() {
     simulate_isolated(1, async |dice: Dice| {
-        let cluster = Cluster::new(2, Weather::CALM, dice);
+        let cluster = Cluster::new(2, NetConditions::CALM, dice);
         let mut grant = Grant::new("Example Ltd", 1).unwrap();
         grant.spare_nodes = 1;
         let license = SigningKey::from_bytes([7; 32]).issue(&grant).unwrap();
@@ -184,7 +183,7 @@ fn nodes_that_start_at_once_have_no_warning() {
         for seed in 0..4 {
             simulate(seed, async |dice: Dice| {
                 let delay = (Duration::from_millis(1), Duration::from_millis(150));
-                let cluster = Cluster::new(6, Weather { delay, ..Weather::CALM }, dice);
+                let cluster = Cluster::new(6, NetConditions { delay, ..NetConditions::CALM }, dice);
                 let started =
                     join_all((0..6).map(|machine| start(&cluster, machine, Some(6)))).await;
                 assert!(started.iter().all(Result::is_ok), "seed {seed}: {started:?}");

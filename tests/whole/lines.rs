@@ -1,4 +1,4 @@
-//! The lines between devices and nodes. They delay bytes, and can be cut, abandoned or stalled.
+//! The uplinks between devices and nodes. They delay bytes, and can be cut, abandoned or stalled.
 
 use std::{
     collections::BTreeSet,
@@ -18,9 +18,9 @@ use tokio_util::sync::CancellationToken;
 
 const BUFFER_BYTES: usize = 16 << 10;
 
-/// The line of one device.
+/// The uplink of one device.
 #[derive(Clone)]
-pub(crate) struct Line {
+pub(crate) struct Uplink {
     entrance: Entrance,
     state: Arc<Mutex<State>>,
 }
@@ -39,7 +39,7 @@ struct State {
     /// The nodes that are out of reach.
     barred: BTreeSet<usize>,
     open: Vec<Connection>,
-    /// The nodes that have got a connection since the last call of [`Line::take_nodes`].
+    /// The nodes that have got a connection since the last call of [`Uplink::take_nodes`].
     dialed: BTreeSet<usize>,
 }
 
@@ -64,7 +64,7 @@ impl State {
     }
 }
 
-impl Line {
+impl Uplink {
     pub(crate) fn new(entrance: Entrance, delay: Duration, is_balanced: bool) -> Self {
         let state =
             State { delay, next_node: is_balanced.then_some(0), nodes: 3, ..State::default() };
@@ -84,15 +84,15 @@ impl Line {
         state.open.retain(|connection| !connection.cut.is_cancelled());
         state.open.push(Connection { node, cut: cut.clone(), abandoned: abandoned.clone() });
         state.dialed.insert(node);
-        let line = self.clone();
+        let uplink = self.clone();
         crate::spawn(async move {
             let (from_near, to_near) = split(near);
             let (mut from_far, mut to_far) = split(far);
             tokio::select! {
                 biased;
                 () = cut.cancelled() => {}
-                _ = line.carry(node, from_near, &mut to_far) => {}
-                _ = line.carry(node, &mut from_far, to_near) => {}
+                _ = uplink.carry(node, from_near, &mut to_far) => {}
+                _ = uplink.carry(node, &mut from_far, to_near) => {}
             }
             cut.cancel();
             if abandoned.is_cancelled() {

@@ -7,7 +7,7 @@
 //! | variable | what it does |
 //! |---|---|
 //! | `SEED=n` | runs only this seed, in this process, and prints a summary |
-//! | `STEPS=1` | with `SEED`, prints the steps of a run of pushes, keys or doors, also if it passes |
+//! | `STEPS=1` | with `SEED`, prints the steps of a run of pushes, keys or transports, also if it passes |
 //! | `MACHINES=n` | sets the number of machines |
 //! | `SEEDS=n` | sets the number of seeds; 12 by default |
 //! | `FIRST=n` | sets the first seed; 0 by default |
@@ -30,8 +30,6 @@ mod crowd;
 #[cfg(feature = "client")]
 mod deploys;
 mod dice;
-#[cfg(all(feature = "client", feature = "sim", feature = "socketio"))]
-mod doors;
 mod entropy;
 #[cfg_attr(
     not(all(feature = "client", feature = "live", feature = "sim", feature = "socketio")),
@@ -62,6 +60,8 @@ mod silence;
 mod soon;
 mod story;
 mod timings;
+#[cfg(all(feature = "client", feature = "sim", feature = "socketio"))]
+mod transports;
 
 use std::{
     collections::BTreeMap,
@@ -76,7 +76,7 @@ use std::{
 
 use dice::Dice;
 use excuses::Ceilings;
-use story::Lived;
+use story::Summary;
 use tokio::time::Instant;
 
 /// Number of seeds that run at the same time.
@@ -158,15 +158,15 @@ fn variable(name: &str) -> Option<u64> {
 
 /// Runs a seed in this process. Only the first runtime of a process makes the same random choices each
 /// time.
-fn live_here(seed: u64) -> Result<Lived, String> {
+fn run_here(seed: u64) -> Result<Summary, String> {
     simulate(seed, async |mut dice: Dice| {
         let machines = 3 + dice.below(4);
         let machines = variable("MACHINES").unwrap_or(machines) as usize;
-        story::live(machines, dice).await
+        story::run(machines, dice).await
     })
 }
 
-fn live(seed: u64, variables: &[(&str, &str)]) -> Result<String, String> {
+fn run_cluster(seed: u64, variables: &[(&str, &str)]) -> Result<String, String> {
     run_alone("nodes_agree_and_lose_nothing_after_any_faults", seed, variables)
 }
 
@@ -178,17 +178,17 @@ fn run_alone(test: &str, seed: u64, variables: &[(&str, &str)]) -> Result<String
         .env("SEED", seed.to_string());
     let output = process.envs(variables.iter().copied()).output().unwrap();
     let said = String::from_utf8_lossy(&output.stdout);
-    match said.lines().find_map(|line| line.strip_prefix(LIVED)) {
-        Some(lived) if output.status.success() => Ok(lived.to_owned()),
+    match said.lines().find_map(|line| line.strip_prefix(SUMMARY_PREFIX)) {
+        Some(summary) if output.status.success() => Ok(summary.to_owned()),
         _ => Err(format!("{said}{}", String::from_utf8_lossy(&output.stderr))),
     }
 }
 
 /// The prefix of the line with the summary of a run.
-const LIVED: &str = "lived: ";
+const SUMMARY_PREFIX: &str = "summary: ";
 
 /// The prefix of the counts in such a summary that say how much an excuse has covered.
-const EXCUSED: &str = "excused:";
+const EXCUSED_PREFIX: &str = "excused:";
 
 /// Goal: after any faults all nodes have the same state, and every reader has received what was promised.
 ///
@@ -198,12 +198,12 @@ const EXCUSED: &str = "excused:";
 #[ignore = "full tier: slow"]
 fn nodes_agree_and_lose_nothing_after_any_faults() {
     if let Some(seed) = variable("SEED") {
-        let lived = live_here(seed).unwrap_or_else(|wrong| panic!("seed {seed}: {wrong}"));
-        return println!("\n{LIVED}{lived}");
+        let summary = run_here(seed).unwrap_or_else(|wrong| panic!("seed {seed}: {wrong}"));
+        return println!("\n{SUMMARY_PREFIX}{summary}");
     }
     let seeds = variable("SEEDS").unwrap_or(12);
-    let (seen, failed) = for_each_seed(seeds, |seed| live(seed, &[]));
-    println!("{seeds} lives: {seen:?}");
+    let (seen, failed) = for_each_seed(seeds, |seed| run_cluster(seed, &[]));
+    println!("{seeds} seeds: {seen:?}");
     for (seed, wrong) in &failed {
         println!("seed {seed}: {wrong}");
     }
@@ -215,11 +215,11 @@ fn nodes_agree_and_lose_nothing_after_any_faults() {
 }
 
 /// Runs the seeds of a test that prints its broken rules. Each of `counted` must happen within the `usual` number of seeds.
-fn hold_rules(test: &str, usual: u64, counted: &[&str], ceilings: Ceilings) {
+fn check_seeds(test: &str, usual: u64, counted: &[&str], ceilings: Ceilings) {
     let seeds = variable("SEEDS").unwrap_or(usual);
     let (seen, failed) = for_each_seed(seeds, |seed| run_alone(test, seed, &[]));
     let (excused, seen): (BTreeMap<_, _>, BTreeMap<_, _>) =
-        seen.into_iter().partition(|(what, _)| what.starts_with(EXCUSED));
+        seen.into_iter().partition(|(what, _)| what.starts_with(EXCUSED_PREFIX));
     println!("{seeds} seeds: {seen:?}");
     for (excuse, covered) in &excused {
         println!("{excuse} {covered}");
@@ -237,35 +237,35 @@ fn hold_rules(test: &str, usual: u64, counted: &[&str], ceilings: Ceilings) {
     let missing = counted.iter().find(|what| seen.get(**what).is_none_or(|&n| n == 0));
     assert!(missing.is_none() || seeds < usual, "this never happened: {missing:?}");
     for (excuse, covered) in excused {
-        ceilings::check(&excuse[EXCUSED.len()..], covered, seeds, ceilings);
+        ceilings::check(&excuse[EXCUSED_PREFIX.len()..], covered, seeds, ceilings);
     }
 }
 
 /// Runs this many seeds from `FIRST` on. Returns the totals of their summaries, and the failures.
 fn for_each_seed(
     seeds: u64,
-    live: impl Fn(u64) -> Result<String, String> + Sync,
+    run: impl Fn(u64) -> Result<String, String> + Sync,
 ) -> (BTreeMap<String, u64>, Vec<(u64, String)>) {
     let first = variable("FIRST").unwrap_or(0);
     let next = AtomicU64::new(first);
     let (seen, failed) = (Mutex::new(BTreeMap::new()), Mutex::new(Vec::new()));
-    let live_some = || {
+    let run_some = || {
         while let seed = next.fetch_add(1, Ordering::Relaxed)
             && seed < first + seeds
         {
-            match live(seed) {
-                Ok(lived) => add(&mut seen.lock().unwrap(), &lived),
+            match run(seed) {
+                Ok(summary) => add(&mut seen.lock().unwrap(), &summary),
                 Err(wrong) => failed.lock().unwrap().push((seed, wrong)),
             }
         }
     };
-    thread::scope(|scope| (0..THREADS).for_each(|_| drop(scope.spawn(live_some))));
+    thread::scope(|scope| (0..THREADS).for_each(|_| drop(scope.spawn(run_some))));
     (seen.into_inner().unwrap(), failed.into_inner().unwrap())
 }
 
 /// Adds the counts of a run to the totals.
-fn add(seen: &mut BTreeMap<String, u64>, lived: &str) {
-    for (what, times) in lived.split(' ').filter_map(|word| word.split_once('=')) {
+fn add(seen: &mut BTreeMap<String, u64>, summary: &str) {
+    for (what, times) in summary.split(' ').filter_map(|word| word.split_once('=')) {
         *seen.entry(what.to_owned()).or_default() += times.parse::<u64>().unwrap();
     }
 }
@@ -274,9 +274,9 @@ fn add(seen: &mut BTreeMap<String, u64>, lived: &str) {
 #[test]
 #[ignore = "full tier: slow"]
 fn a_seed_always_gives_the_same_run() {
-    let lives = [0, 0, 1].map(|seed| live(seed, &[]).unwrap());
-    assert_eq!(lives[0], lives[1]);
-    assert_ne!(lives[0], lives[2]);
+    let summaries = [0, 0, 1].map(|seed| run_cluster(seed, &[]).unwrap());
+    assert_eq!(summaries[0], summaries[1]);
+    assert_ne!(summaries[0], summaries[2]);
 }
 
 /// Goal: ten machines form one cluster, and agree although they are split, crash and come back. With `LARGE`
@@ -285,7 +285,7 @@ fn a_seed_always_gives_the_same_run() {
 #[ignore = "full tier: slow"]
 fn a_larger_cluster_agrees_after_splits_and_crashes() {
     let machines = if variable("LARGE").is_some() { "20" } else { "10" };
-    println!("{}", live(20, &[("MACHINES", machines)]).unwrap());
+    println!("{}", run_cluster(20, &[("MACHINES", machines)]).unwrap());
 }
 
 /// Filters out clusters of more than ten machines, unless `LARGE` is set.

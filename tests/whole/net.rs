@@ -21,7 +21,7 @@ use super::{dice::Dice, now};
 
 /// The effects of the network on datagrams.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Weather {
+pub(crate) struct NetConditions {
     /// The shortest and the longest delay. Datagrams arrive in the order in which they were sent, as on a
     /// cable. Otherwise QUIC would take overtaken datagrams for lost ones, and slow down without a reason.
     pub(crate) delay: (Duration, Duration),
@@ -39,7 +39,7 @@ const LATE: Duration = Duration::from_millis(30);
 /// How much a link of limited bandwidth buffers.
 const QUEUE: Duration = Duration::from_millis(100);
 
-impl Weather {
+impl NetConditions {
     /// A quiet local network.
     pub(crate) const CALM: Self = Self {
         delay: (Duration::from_micros(200), Duration::from_micros(1_500)),
@@ -86,7 +86,7 @@ pub(crate) struct Net {
 
 struct State {
     dice: Dice,
-    weather: Weather,
+    conditions: NetConditions,
     /// How long a link takes for each byte, and when each link has sent what it was given.
     per_byte: Duration,
     free: BTreeMap<(usize, usize), Instant>,
@@ -101,11 +101,11 @@ struct State {
 }
 
 impl Net {
-    pub(crate) fn new(dice: Dice, weather: Weather) -> Arc<Self> {
+    pub(crate) fn new(dice: Dice, conditions: NetConditions) -> Arc<Self> {
         let trace = Trace { datagrams: 0, bytes: 0, hash: 0xcbf2_9ce4_8422_2325 };
         let state = State {
             dice,
-            weather,
+            conditions,
             per_byte: Duration::ZERO,
             free: BTreeMap::new(),
             cuts: BTreeSet::new(),
@@ -119,12 +119,12 @@ impl Net {
     }
 
     /// Returns the network card of a machine, for one run of the machine.
-    pub(crate) fn card(self: &Arc<Self>, machine: usize) -> Arc<Card> {
-        Arc::new(Card { net: Arc::clone(self), machine, is_off: Arc::default() })
+    pub(crate) fn card(self: &Arc<Self>, machine: usize) -> Arc<NetworkCard> {
+        Arc::new(NetworkCard { net: Arc::clone(self), machine, is_off: Arc::default() })
     }
 
-    pub(crate) fn set_weather(&self, weather: Weather) {
-        self.state().weather = weather;
+    pub(crate) fn set_conditions(&self, conditions: NetConditions) {
+        self.state().conditions = conditions;
     }
 
     /// Limits each link. One that is more than [`QUEUE`] behind drops datagrams.
@@ -160,7 +160,7 @@ impl Net {
         self.state.lock().expect("no holder of the lock panics")
     }
 
-    fn bind(self: &Arc<Self>, card: &Card, addr: SocketAddr) -> io::Result<Arc<Port>> {
+    fn bind(self: &Arc<Self>, card: &NetworkCard, addr: SocketAddr) -> io::Result<Arc<Port>> {
         let mut state = self.state();
         let mut addr = addr;
         if addr.port() == 0 {
@@ -202,7 +202,7 @@ impl Net {
             }
             *free = now.max(*free) + state.per_byte * datagram.len() as u32;
             let now = *free;
-            let Weather { delay, lost, doubled, late } = state.weather;
+            let NetConditions { delay, lost, doubled, late } = state.conditions;
             let copies =
                 u64::from(!state.dice.happens(lost)) + u64::from(state.dice.happens(doubled));
             for _ in 0..copies {
@@ -228,13 +228,13 @@ impl fmt::Debug for Net {
 
 /// The network card of a machine, from its start until it is switched off.
 #[derive(Debug)]
-pub(crate) struct Card {
+pub(crate) struct NetworkCard {
     net: Arc<Net>,
     machine: usize,
     is_off: Arc<AtomicBool>,
 }
 
-impl Card {
+impl NetworkCard {
     /// Disconnects the machine from the network, and frees its addresses.
     pub(crate) fn switch_off(&self) {
         self.is_off.store(true, Ordering::Relaxed);
@@ -245,7 +245,7 @@ impl Card {
     }
 }
 
-impl Network for Card {
+impl Network for NetworkCard {
     fn bind(&self, addr: SocketAddr) -> io::Result<Arc<dyn Socket>> {
         Ok(self.net.bind(self, addr)?)
     }

@@ -13,8 +13,9 @@ mod site;
 mod story;
 
 use crate::{
+    check_seeds,
     excuses::{Ceilings, Excuse},
-    hold_rules, record, variable,
+    record, variable,
 };
 
 /// How many pushes each excuse may cover in 100 seeds.
@@ -33,8 +34,8 @@ const CEILINGS: Ceilings = &[
 #[test]
 fn each_push_runs_once_and_in_order_wherever_its_client_goes() {
     match variable("SEED") {
-        Some(seed) => record::live(seed, story::live),
-        None => hold_rules(
+        Some(seed) => record::run_seed(seed, story::run),
+        None => check_seeds(
             "pushes::each_push_runs_once_and_in_order_wherever_its_client_goes",
             8,
             story::COUNTED,

@@ -10,7 +10,7 @@ use tower_service::Service;
 use crate::{
     cluster::{Cluster, ROOM, until},
     dice::Dice,
-    net::Weather,
+    net::NetConditions,
     now,
     reader::asks_for,
     simulate, spawn,
@@ -19,7 +19,7 @@ use crate::{
 const SECOND: Duration = Duration::from_secs(1);
 
 async fn two_nodes(dice: Dice) -> Arc<Cluster> {
-    let cluster = Cluster::new(2, Weather::CALM, dice);
+    let cluster = Cluster::new(2, NetConditions::CALM, dice);
     cluster.start_all().await;
     until("the machines form one cluster", SECOND * 5, || cluster.see_each_other(&[0, 1])).await;
     cluster
@@ -28,7 +28,7 @@ async fn two_nodes(dice: Dice) -> Arc<Cluster> {
 /// Delays each datagram by 2 s. The delay grows in steps that no link takes for silence.
 async fn fill_queues(cluster: &Cluster) {
     for delay in (1..=8).map(|step| SECOND * step / 4) {
-        cluster.net.set_weather(Weather { delay: (delay, delay), ..Weather::CALM });
+        cluster.net.set_conditions(NetConditions { delay: (delay, delay), ..NetConditions::CALM });
         sleep(SECOND * 3).await;
     }
 }

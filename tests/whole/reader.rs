@@ -26,11 +26,11 @@ pub(crate) fn asks_for(path: &str) -> request::Builder {
 }
 
 /// A client that reads the topic [`ROOM`].
-pub(crate) struct Reader(Mutex<Seen>);
+pub(crate) struct Reader(Mutex<Received>);
 
 /// The record of what a client has received.
 #[derive(Default)]
-struct Seen {
+struct Received {
     session: Option<SessionId>,
     /// The numbers of the messages from each origin.
     heard: BTreeMap<usize, Vec<u64>>,
@@ -74,7 +74,7 @@ impl Reader {
         self.seen().wrong.clone()
     }
 
-    fn seen(&self) -> MutexGuard<'_, Seen> {
+    fn seen(&self) -> MutexGuard<'_, Received> {
         self.0.lock().expect("no holder of the lock panics")
     }
 

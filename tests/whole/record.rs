@@ -13,7 +13,7 @@ use crate::{
 
 /// What has happened in a run.
 #[derive(Default)]
-pub(crate) struct Steps {
+pub(crate) struct StepLog {
     began: Option<Instant>,
     steps: Vec<String>,
     counts: BTreeMap<&'static str, u64>,
@@ -21,7 +21,7 @@ pub(crate) struct Steps {
     pub(crate) excuses: ExcuseCounts,
 }
 
-impl Steps {
+impl StepLog {
     /// Returns the virtual time since the first step.
     pub(crate) fn now(&mut self) -> Duration {
         self.began.get_or_insert_with(now).elapsed()
@@ -58,17 +58,17 @@ impl Steps {
         }
         let counts = self.counts.iter().map(|(what, count)| format!("{what}={count}"));
         let counts = counts.chain(self.excuses.counts());
-        println!("\n{}{}", crate::LIVED, counts.collect::<Vec<_>>().join(" "));
+        println!("\n{}{}", crate::SUMMARY_PREFIX, counts.collect::<Vec<_>>().join(" "));
     }
 }
 
 /// Runs a story that makes its own runtime, with all random choices from `seed`.
 #[expect(clippy::disallowed_methods, reason = "a new thread has drawn no random numbers yet")]
-pub(crate) fn live<T: Send + 'static>(seed: u64, story: fn(u64, Dice) -> T) -> T {
+pub(crate) fn run_seed<T: Send + 'static>(seed: u64, story: fn(u64, Dice) -> T) -> T {
     crate::start_logging();
-    let live = move || {
+    let run = move || {
         entropy::draw_from(seed);
         story(seed, Dice::new(seed))
     };
-    thread::spawn(live).join().unwrap_or_else(|panic| panic::resume_unwind(panic))
+    thread::spawn(run).join().unwrap_or_else(|panic| panic::resume_unwind(panic))
 }

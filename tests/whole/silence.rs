@@ -9,7 +9,7 @@ use tower_service::Service;
 
 use crate::{
     cluster::{Cluster, ROOM, addr, until},
-    net::Weather,
+    net::NetConditions,
     simulate, variable,
 };
 
@@ -46,7 +46,7 @@ fn nodes_that_start_on_a_split_network_say_so_until_it_heals() {
             let machines = 3 + dice.below(2) as usize;
             let least = 1 + dice.below(3) as usize;
             let sides: Vec<_> = (0..machines).map(|_| dice.below(3)).collect();
-            let cluster = Cluster::new(machines, Weather::CALM, dice);
+            let cluster = Cluster::new(machines, NetConditions::CALM, dice);
             for machine in 0..machines {
                 for other in (0..machines).filter(|other| sides[*other] != sides[machine]) {
                     cluster.net.cut(machine, other);
@@ -87,7 +87,7 @@ fn nodes_that_start_on_a_split_network_say_so_until_it_heals() {
 #[test]
 fn a_node_that_gives_up_on_its_seed_starts_with_a_warning() {
     simulate(1, async |dice| {
-        let cluster = Cluster::new(1, Weather::CALM, dice);
+        let cluster = Cluster::new(1, NetConditions::CALM, dice);
         cluster.try_start(0, |builder| seeded(builder, [NOWHERE])).await.unwrap();
         let node = cluster.node(0);
         assert!(!is_ready(&node).await);
@@ -99,7 +99,7 @@ fn a_node_that_gives_up_on_its_seed_starts_with_a_warning() {
 #[test]
 fn a_node_that_advertises_the_address_of_another_is_never_ready() {
     simulate(4, async |dice| {
-        let cluster = Cluster::new(3, Weather::CALM, dice);
+        let cluster = Cluster::new(3, NetConditions::CALM, dice);
         for (machine, advertised) in [(0, 0), (1, 1), (2, 1)] {
             let build = |builder| seeded(builder, [0]).advertise(addr(advertised));
             cluster.try_start(machine, build).await.unwrap();
@@ -113,7 +113,7 @@ fn a_node_that_advertises_the_address_of_another_is_never_ready() {
 #[test]
 fn a_node_whose_cluster_shrinks_stays_ready_with_a_warning() {
     simulate(2, async |dice| {
-        let cluster = Cluster::new(2, Weather::CALM, dice);
+        let cluster = Cluster::new(2, NetConditions::CALM, dice);
         for machine in [0, 1] {
             cluster.try_start(machine, |builder| builder.min_nodes(2)).await.unwrap();
         }
@@ -127,7 +127,7 @@ fn a_node_whose_cluster_shrinks_stays_ready_with_a_warning() {
 #[test]
 fn a_seed_that_has_left_gives_no_warning_also_on_a_node_that_starts_later() {
     simulate(5, async |dice| {
-        let cluster = Cluster::new(3, Weather::CALM, dice);
+        let cluster = Cluster::new(3, NetConditions::CALM, dice);
         for machine in [0, 1] {
             cluster.try_start(machine, |builder| seeded(builder, 0..2)).await.unwrap();
         }
@@ -144,7 +144,7 @@ fn a_seed_that_has_left_gives_no_warning_also_on_a_node_that_starts_later() {
 #[test]
 fn a_seed_that_advertises_a_closed_network_is_reported_and_is_back_soon_after_a_restart() {
     simulate(3, async |dice| {
-        let cluster = Cluster::new(3, Weather::CALM, dice);
+        let cluster = Cluster::new(3, NetConditions::CALM, dice);
         for machine in [1, 2] {
             cluster.try_start(machine, |builder| seeded(builder, [0])).await.unwrap();
         }

@@ -12,7 +12,7 @@ pub(crate) const TICK: Duration = Duration::from_millis(50);
 
 /// What a tick means for a wait.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Moment {
+pub(crate) enum TickKind {
     /// Two live nodes have no link. The wait begins again once they have one.
     Unlinked,
     /// The client has no connection, or the application works for it. The wait stands still.
@@ -21,7 +21,7 @@ pub(crate) enum Moment {
     Counted,
 }
 
-impl Moment {
+impl TickKind {
     pub(crate) fn new(are_linked: bool, is_connected: bool) -> Self {
         match (are_linked, is_connected) {
             (false, _) => Self::Unlinked,
@@ -43,13 +43,13 @@ pub(crate) struct Wait(Duration);
 
 impl Wait {
     /// Adds a tick. Returns true for the one tick with which the wait becomes too long.
-    pub(crate) fn pass(&mut self, moment: Moment) -> bool {
-        match moment {
-            Moment::Unlinked => self.0 = Duration::ZERO,
-            Moment::Paused => {}
-            Moment::Counted => self.0 += TICK,
+    pub(crate) fn pass(&mut self, tick: TickKind) -> bool {
+        match tick {
+            TickKind::Unlinked => self.0 = Duration::ZERO,
+            TickKind::Paused => {}
+            TickKind::Counted => self.0 += TICK,
         }
-        moment == Moment::Counted && self.0 == SOON + TICK
+        tick == TickKind::Counted && self.0 == SOON + TICK
     }
 }
 

@@ -20,7 +20,7 @@ use std::{
 use super::{
     cluster::{Cluster, ROOM, try_until},
     dice::Dice,
-    net::{Trace, Weather},
+    net::{NetConditions, Trace},
     now,
     reader::Reader,
     spawn,
@@ -38,7 +38,7 @@ const MAX_CRASHES: usize = 3;
 
 /// Counts of the events of one run.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Seen {
+pub(crate) struct EventCounts {
     pub(crate) machines: usize,
     pub(crate) published: u64,
     /// How many of the published messages every reader had to receive.
@@ -53,15 +53,24 @@ pub(crate) struct Seen {
 
 /// The result of a run.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Lived {
-    pub(crate) seen: Seen,
+pub(crate) struct Summary {
+    pub(crate) seen: EventCounts,
     pub(crate) trace: Trace,
 }
 
-impl fmt::Display for Lived {
+impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Seen { machines, published, due, splits, cuts, crashes, leaves, restarts, comebacks } =
-            self.seen;
+        let EventCounts {
+            machines,
+            published,
+            due,
+            splits,
+            cuts,
+            crashes,
+            leaves,
+            restarts,
+            comebacks,
+        } = self.seen;
         write!(
             f,
             "machines={machines} published={published} due={due} splits={splits} cuts={cuts} \
@@ -76,23 +85,23 @@ impl fmt::Display for Lived {
 /// # Errors
 ///
 /// A description of the first violated guarantee.
-pub(crate) async fn live(machines: usize, mut dice: Dice) -> Result<Lived, String> {
-    let weather = match dice.below(3) {
-        0 => Weather::CALM,
-        1 => Weather { lost: 20, doubled: 20, late: 50, ..Weather::CALM },
-        _ => Weather {
+pub(crate) async fn run(machines: usize, mut dice: Dice) -> Result<Summary, String> {
+    let conditions = match dice.below(3) {
+        0 => NetConditions::CALM,
+        1 => NetConditions { lost: 20, doubled: 20, late: 50, ..NetConditions::CALM },
+        _ => NetConditions {
             delay: (Duration::from_millis(1), Duration::from_millis(25)),
             lost: 50,
             doubled: 10,
             late: 100,
         },
     };
-    let cluster = Cluster::new(machines, weather, Dice::new(dice.below(u64::MAX)));
+    let cluster = Cluster::new(machines, conditions, Dice::new(dice.below(u64::MAX)));
     let mut story = Story {
         readers: Vec::new(),
         origins: Vec::new(),
         heal_at: None,
-        seen: Seen { machines, ..Seen::default() },
+        seen: EventCounts { machines, ..EventCounts::default() },
         cluster,
         dice,
     };
@@ -129,7 +138,7 @@ struct Story {
     readers: Vec<Arc<Reader>>,
     origins: Vec<Origin>,
     heal_at: Option<tokio::time::Instant>,
-    seen: Seen,
+    seen: EventCounts,
 }
 
 impl Story {
@@ -263,9 +272,9 @@ impl Story {
     }
 
     /// Ends all faults, and checks what must be true then.
-    async fn end(mut self) -> Result<Lived, String> {
+    async fn end(mut self) -> Result<Summary, String> {
         self.heal();
-        self.cluster.net.set_weather(Weather::CALM);
+        self.cluster.net.set_conditions(NetConditions::CALM);
         if self.dice.happens(500) {
             for machine in self.cluster.down() {
                 self.restart(machine).await;
@@ -276,7 +285,7 @@ impl Story {
         }
         self.seen.comebacks = self.readers.iter().map(|reader| reader.comebacks()).sum();
         self.seen.due = (0..self.origins.len()).map(|origin| self.due(origin).len() as u64).sum();
-        Ok(Lived { seen: self.seen, trace: self.cluster.net.trace() })
+        Ok(Summary { seen: self.seen, trace: self.cluster.net.trace() })
     }
 
     /// Returns the numbers of an origin's messages that every reader must receive.

@@ -7,7 +7,7 @@ use super::{
     crowd::Crowd,
     dice::Dice,
     isolated,
-    net::Weather,
+    net::NetConditions,
     now, simulate, sizes, variable, wall,
 };
 
@@ -31,7 +31,7 @@ const FOUND: Duration = Duration::from_secs(14);
 
 /// Starts this many machines, and waits until they form one cluster.
 async fn form(machines: usize, dice: Dice) -> std::sync::Arc<Cluster> {
-    let cluster = Cluster::new(machines, Weather::CALM, dice);
+    let cluster = Cluster::new(machines, NetConditions::CALM, dice);
     cluster.start_all().await;
     let all: Vec<_> = (0..machines).collect();
     until("the machines form one cluster", TIMEOUT, || cluster.see_each_other(&all)).await;

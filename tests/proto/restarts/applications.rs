@@ -39,7 +39,7 @@ pub(crate) fn are_far_apart(one: Option<Duration>, other: Option<Duration>) -> b
 
 /// What one reader has got.
 #[derive(Default)]
-pub(crate) struct Got {
+pub(crate) struct Received {
     pub(crate) numbers: Vec<u64>,
     pub(crate) has_gap: bool,
 }
@@ -48,7 +48,7 @@ pub(crate) struct Got {
 pub(crate) struct Application {
     /// A subscription to `/news`, what it has read, and the first message that it must read.
     news: SubscriptionKey,
-    pub(crate) got: Got,
+    pub(crate) got: Received,
     pub(crate) due_from: Option<u64>,
     /// The exclusive subscription to `/orders`, and when it begins.
     worker: Option<SubscriptionKey>,
@@ -73,14 +73,14 @@ pub(crate) struct World {
     pub(crate) cancelled: BTreeSet<u64>,
     /// The scheduled messages that may still be cancelled, and when they were scheduled.
     waiting: Vec<(u64, Instant)>,
-    pub(crate) worked: Got,
+    pub(crate) worked: Received,
     /// A client that has only a position, such as an `EventSource`.
     token: Position,
-    pub(crate) by_token: Got,
+    pub(crate) by_token: Received,
     pub(crate) longest_token: usize,
     /// The node and the attachment of the lasting session.
     attached: Option<(usize, AttachmentKey)>,
-    pub(crate) by_session: Got,
+    pub(crate) by_session: Received,
 }
 
 impl World {
@@ -100,12 +100,12 @@ impl World {
             misdated_twins: BTreeSet::new(),
             cancelled: BTreeSet::new(),
             waiting: Vec::new(),
-            worked: Got::default(),
+            worked: Received::default(),
             token: Position::new(),
-            by_token: Got::default(),
+            by_token: Received::default(),
             longest_token: 0,
             attached: None,
-            by_session: Got::default(),
+            by_session: Received::default(),
         };
         (0..3).for_each(|at| world.start(at));
         world.applications[0].works_from = world.nodes.now();
@@ -123,8 +123,13 @@ impl World {
         self.split_at = self.nodes.now();
         let news = self.nodes.core(at).subscribe(Selection::Topic(topic("/news")), &StartAt::Now).0;
         let works_from = self.nodes.now() + self.nodes.dice.millis(0..2) * 7_000;
-        let application =
-            Application { news, got: Got::default(), due_from: None, worker: None, works_from };
+        let application = Application {
+            news,
+            got: Received::default(),
+            due_from: None,
+            worker: None,
+            works_from,
+        };
         match self.applications.get_mut(at) {
             Some(earlier) => *earlier = application,
             None => self.applications.push(application),

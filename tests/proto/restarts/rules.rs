@@ -10,10 +10,10 @@ use exosphere::{
     proto::{CloseReason, HistoryReader, Holder, Older},
 };
 
-use crate::applications::{ALL, Got, World, are_far_apart, number, topic};
+use crate::applications::{ALL, Received, World, are_far_apart, number, topic};
 
 /// The rules that are broken, and how.
-type Broken = BTreeMap<&'static str, String>;
+type BrokenRules = BTreeMap<&'static str, String>;
 
 /// What a node answers about what it keeps.
 #[derive(Debug, PartialEq)]
@@ -28,8 +28,8 @@ struct Answers {
 
 impl World {
     /// Lets the cluster come to rest, lets a further node join, and returns the rules that are broken.
-    pub(crate) fn check(&mut self) -> Broken {
-        let mut broken = Broken::new();
+    pub(crate) fn check(&mut self) -> BrokenRules {
+        let mut broken = BrokenRules::new();
         self.rest(Duration::from_secs(35));
         self.come_back_with_token(0);
         self.check_readers(&mut broken);
@@ -47,8 +47,8 @@ impl World {
         broken
     }
 
-    fn check_readers(&self, broken: &mut Broken) {
-        let mut check = |rule, name, got: &Got, from: u64, may_have_gap: bool| {
+    fn check_readers(&self, broken: &mut BrokenRules) {
+        let mut check = |rule, name, got: &Received, from: u64, may_have_gap: bool| {
             // For nodes that are forgotten, a position has only a time.
             let is_excused = |number| rule == "token" && self.misdated.contains(number);
             let had: BTreeSet<_> = got.numbers.iter().collect();
@@ -70,8 +70,10 @@ impl World {
         }
         // A reader on the other side of a partition may have handled what this one gets a gap for.
         let is_split = self.plan.has_cuts || self.plan.has_pauses;
-        let worked =
-            Got { numbers: self.worked.numbers.clone(), has_gap: self.worked.has_gap && !is_split };
+        let worked = Received {
+            numbers: self.worked.numbers.clone(),
+            has_gap: self.worked.has_gap && !is_split,
+        };
         check("exclusive", "/orders", &worked, 0, false);
         check(
             "token",
@@ -94,7 +96,7 @@ impl World {
         }
     }
 
-    fn check_history(&self, answers: &Answers, broken: &mut Broken) {
+    fn check_history(&self, answers: &Answers, broken: &mut BrokenRules) {
         let Answers { history, last_value, .. } = answers;
         let published = &self.published["/chat"];
         let places: BTreeMap<_, _> = history.iter().zip(0..).collect();

@@ -18,7 +18,7 @@ use crate::{
     excuses::Excuse,
     network::{A, Millis, NODES, Network},
     rules::{Checked, Rules, violated},
-    schedule::{Offer, Points, Schedule},
+    schedule::{Candidate, Points, Schedule},
     stories::{Step, Story, Transport},
 };
 
@@ -57,7 +57,7 @@ struct Handler {
 
 /// The result of a play that has kept all rules.
 pub(crate) struct Outcome {
-    pub(crate) offers: Vec<Offer>,
+    pub(crate) candidates: Vec<Candidate>,
     pub(crate) excused: BTreeSet<(Excuse, u64)>,
 }
 
@@ -95,7 +95,7 @@ impl<'a> Play<'a> {
         if !self.points.is_done() {
             return violated("replay", "the story has fewer points than the schedule".to_owned());
         }
-        Ok(Outcome { offers: self.points.offers, excused: self.rules.excused })
+        Ok(Outcome { candidates: self.points.candidates, excused: self.rules.excused })
     }
 
     /// Does everything that is due in this millisecond.

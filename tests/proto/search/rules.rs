@@ -42,13 +42,13 @@ const REST_WITHIN: Millis = 30_000;
 #[derive(Default)]
 pub(crate) struct Rules {
     /// The pushes, in their order.
-    pushes: Vec<Pushed>,
+    pushes: Vec<PushRecord>,
     runs: Vec<Run>,
     /// The nodes that have had the session, or a request of its client.
     involved: BTreeSet<NodeId>,
     /// The latest claim of each node.
     claims: BTreeMap<NodeId, Stamp>,
-    rifts: BTreeMap<(NodeId, NodeId), Rift>,
+    separations: BTreeMap<(NodeId, NodeId), Separation>,
     fault_log: FaultLog<NodeId>,
     /// True once a node has returned from a false death. It may have adopted the session, so the owner must ask it.
     has_returned: bool,
@@ -60,7 +60,7 @@ pub(crate) struct Rules {
     pub(crate) excused: BTreeSet<(Excuse, u64)>,
 }
 
-struct Pushed {
+struct PushRecord {
     sent_at: Millis,
     /// The nodes that had it when it was acknowledged.
     copies: Option<Vec<NodeId>>,
@@ -79,7 +79,7 @@ struct Run {
 }
 
 /// What is left of the last time that one of two nodes took the other for dead.
-enum Rift {
+enum Separation {
     Open,
     /// They take each other for alive again. `claims` were their latest claims at that time.
     Healed {
@@ -90,7 +90,7 @@ enum Rift {
 impl Rules {
     /// Records a new push.
     pub(crate) fn handle_sent(&mut self, now: Millis) {
-        self.pushes.push(Pushed { sent_at: now, copies: None, is_overtaken: false });
+        self.pushes.push(PushRecord { sent_at: now, copies: None, is_overtaken: false });
     }
 
     pub(crate) fn involve(&mut self, node: NodeId) {
@@ -126,7 +126,7 @@ impl Rules {
             };
             let excuse = if self.fault_log.has_died_unreported(run.node, run.handled_by, node) {
                 Excuse::NodeDied
-            } else if self.are_estranged(node, run.node, run.began_at, network) {
+            } else if self.are_separated(node, run.node, run.began_at, network) {
                 Excuse::FalseDeath
             } else if rule == "alone" && self.is_surplus(run) {
                 Excuse::SurplusRun
@@ -178,12 +178,12 @@ impl Rules {
         }
         for (a, b) in PAIRS {
             if network.takes_for_dead(a, b) || network.takes_for_dead(b, a) {
-                self.rifts.insert((a, b), Rift::Open);
+                self.separations.insert((a, b), Separation::Open);
                 self.fault_log.record_apart(a, b, network.now);
-            } else if let Some(rift @ Rift::Open) = self.rifts.get_mut(&(a, b)) {
+            } else if let Some(separation @ Separation::Open) = self.separations.get_mut(&(a, b)) {
                 let claims =
                     [a, b].iter().filter_map(|node| self.claims.get(node)).copied().collect();
-                *rift = Rift::Healed { claims };
+                *separation = Separation::Healed { claims };
                 self.fault_log.record_apart(a, b, network.now);
                 self.has_returned = true;
             }
@@ -241,7 +241,7 @@ impl Rules {
             return Ok(());
         }
         let is_out_of_reach = |&copy: &NodeId| {
-            network.has_crashed(copy) || self.are_estranged(node, copy, 0, network)
+            network.has_crashed(copy) || self.are_separated(node, copy, 0, network)
         };
         let excuse = if self.is_lost(earlier, network) {
             Excuse::AllCopiesCrashed
@@ -256,12 +256,12 @@ impl Rules {
     }
 
     /// Returns whether a false death excuses that `node` does not know what `other` did at the time `since`.
-    fn are_estranged(&self, node: NodeId, other: NodeId, since: Millis, network: &Network) -> bool {
+    fn are_separated(&self, node: NodeId, other: NodeId, since: Millis, network: &Network) -> bool {
         let knows = |node, claim: &Stamp| claim.is_known_at(network.core(node).replica().known());
-        match self.rifts.get(&(node.min(other), node.max(other))) {
+        match self.separations.get(&(node.min(other), node.max(other))) {
             None => false,
-            Some(Rift::Open) => true,
-            Some(Rift::Healed { claims }) => {
+            Some(Separation::Open) => true,
+            Some(Separation::Healed { claims }) => {
                 self.fault_log.apart_at(node, other).is_some_and(|at| since < at)
                     && !claims.iter().all(|claim| knows(node, claim) && knows(other, claim))
             }

@@ -29,9 +29,9 @@ const ABSENCE: Millis = 4_000;
 const LONG: Millis = 10_000;
 
 /// A kind of deviation: its name, how long it lasts, and its fault at a frame of some wire.
-type Kind = (&'static str, Millis, fn(Wire) -> Fault);
+type DeviationKind = (&'static str, Millis, fn(Wire) -> Fault);
 
-const KINDS: [Kind; 11] = [
+const KINDS: [DeviationKind; 11] = [
     ("late", BRIEF, Fault::Late),
     ("stuck", LONG, Fault::Late),
     ("lost", 0, Fault::Loss),
@@ -54,7 +54,7 @@ pub(crate) struct Deviation {
 
 /// A deviation that could follow a schedule.
 #[derive(Clone, Copy)]
-pub(crate) struct Offer {
+pub(crate) struct Candidate {
     pub(crate) deviation: Deviation,
     pub(crate) is_minor: bool,
 }
@@ -98,14 +98,19 @@ pub(crate) struct Points<'a> {
     /// The frames of the points so far.
     passed: BTreeSet<(Wire, String)>,
     /// The deviations that could follow the schedule's last one.
-    pub(crate) offers: Vec<Offer>,
+    pub(crate) candidates: Vec<Candidate>,
     /// The offers of the latest millisecond.
-    tried: Vec<Tried>,
+    tried: Vec<CandidateFault>,
 }
 
 impl<'a> Points<'a> {
     pub(crate) fn new(schedule: &'a Schedule) -> Self {
-        Self { ahead: &schedule.0, passed: BTreeSet::new(), offers: Vec::new(), tried: Vec::new() }
+        Self {
+            ahead: &schedule.0,
+            passed: BTreeSet::new(),
+            candidates: Vec::new(),
+            tried: Vec::new(),
+        }
     }
 
     /// Notes a frame that is about to arrive. Returns the fault that strikes first, and how long it lasts.
@@ -120,7 +125,7 @@ impl<'a> Points<'a> {
             return None;
         }
         match self.ahead {
-            [] => self.offer(point, wire, frame, now),
+            [] => self.candidate(point, wire, frame, now),
             [next, rest @ ..] if next.point == point => {
                 self.ahead = rest;
                 let (_, lasts, fault_at) = KINDS[next.kind];
@@ -136,7 +141,7 @@ impl<'a> Points<'a> {
         self.ahead.is_empty()
     }
 
-    fn offer(&mut self, point: usize, wire: Wire, frame: &Frame, now: Millis) {
+    fn candidate(&mut self, point: usize, wire: Wire, frame: &Frame, now: Millis) {
         self.tried.retain(|tried| tried.at == now);
         for (kind, (_, lasts, fault_at)) in KINDS.into_iter().enumerate() {
             let fault = fault_at(wire);
@@ -147,17 +152,17 @@ impl<'a> Points<'a> {
                 continue;
             }
             let is_minor = is_minor(fault, lasts, wire.lane);
-            let tried = Tried { at: now, fault, lasts, is_minor, wire };
+            let tried = CandidateFault { at: now, fault, lasts, is_minor, wire };
             if !self.tried.iter().any(|earlier| earlier.covers(&tried)) {
-                self.offers.push(Offer { deviation: Deviation { point, kind }, is_minor });
+                self.candidates.push(Candidate { deviation: Deviation { point, kind }, is_minor });
                 self.tried.push(tried);
             }
         }
     }
 }
 
-/// The fault of an offer.
-struct Tried {
+/// The fault of a candidate.
+struct CandidateFault {
     at: Millis,
     fault: Fault,
     lasts: Millis,
@@ -165,7 +170,7 @@ struct Tried {
     wire: Wire,
 }
 
-impl Tried {
+impl CandidateFault {
     /// Returns whether a later offer of the same millisecond adds nothing to this one.
     fn covers(&self, later: &Self) -> bool {
         let is_same = match self.fault {

@@ -14,11 +14,11 @@ use exosphere::{
 
 use super::{
     Checked,
-    ghost::{Ghost, Published},
+    ground_truth::{GroundTruth, Published},
     links::brief_id,
-    pushers::Run,
-    soon::Waiting,
-    world::{Happening, Micros, Parcel, World, short},
+    push_latency::PendingPushes,
+    pushers::ClientRun,
+    world::{Micros, Packet, PlannedEvent, World, short},
 };
 
 /// A client. It listens to at most one connection.
@@ -26,18 +26,18 @@ use super::{
 pub(super) struct Client {
     pub(super) session: Option<SessionId>,
     pub(super) connection: Option<usize>,
-    pub(super) run: Run,
+    pub(super) run: ClientRun,
     away_until: Micros,
     /// True if another client uses the same session.
     shares: bool,
     /// True if it moves to some node whenever it has nothing else to do, as polls behind a balancer do.
     polls: bool,
-    pub(super) waiting: Waiting,
+    pub(super) waiting: PendingPushes,
 }
 
 impl Client {
-    pub(super) fn new(run: Run, polls: bool) -> Self {
-        let waiting = Waiting::default();
+    pub(super) fn new(run: ClientRun, polls: bool) -> Self {
+        let waiting = PendingPushes::default();
         Self { session: None, connection: None, run, away_until: 0, shares: false, polls, waiting }
     }
 }
@@ -81,7 +81,7 @@ fn holder() -> Holder {
 
 /// The actions of a connected client.
 #[derive(Clone, Copy, Debug)]
-enum Deed {
+enum Action {
     Publish,
     PublishToSome,
     Send,
@@ -99,7 +99,7 @@ enum Deed {
     Schedule,
 }
 
-impl Deed {
+impl Action {
     const ALL: [Self; 15] = [
         Self::Publish,
         Self::PublishToSome,
@@ -122,7 +122,7 @@ impl Deed {
 impl World {
     /// Makes a client do something, and plans its next action.
     pub(super) fn think(&mut self, client: usize) -> Checked {
-        self.plan_within(400, Happening::Think { client });
+        self.plan_within(400, PlannedEvent::Think { client });
         let Some(connection) = self.clients[client].connection else {
             let is_away = self.clients[client].away_until > self.now;
             return match !is_away && self.dice.chance(700) {
@@ -137,8 +137,8 @@ impl World {
         if self.traffic && self.dice.chance(300) {
             self.push(client, connection);
         }
-        let weights = self.faults.deeds;
-        let (true, Some(deed)) = (self.chaos, self.dice.weighted(&weights)) else {
+        let weights = self.faults.action_weights;
+        let (true, Some(chosen)) = (self.chaos, self.dice.weighted(&weights)) else {
             return Ok(());
         };
         let Connection { node, session, server_open: true, .. } = self.connections[connection]
@@ -150,40 +150,40 @@ impl World {
         }
         let topic = self.dice.below(self.topics.len());
         let topic = self.topics[topic].clone();
-        match Deed::ALL[deed] {
-            Deed::Publish => self.publish(node, &topic, Recipients::Everyone),
-            Deed::PublishToSome => {
+        match Action::ALL[chosen] {
+            Action::Publish => self.publish(node, &topic, Recipients::Everyone),
+            Action::PublishToSome => {
                 let to = self.some_recipients(session);
                 self.publish(node, &topic, to)
             }
-            Deed::Send => self.send_to_one(node),
-            Deed::Join => self.join(node, session, &topic),
-            Deed::Leave => self.leave(node, session, &topic),
-            Deed::Disconnect => {
+            Action::Send => self.send_to_one(node),
+            Action::Join => self.join(node, session, &topic),
+            Action::Leave => self.leave(node, session, &topic),
+            Action::Disconnect => {
                 self.disconnect(connection);
                 Ok(())
             }
-            Deed::Reattach => self.attach(client),
-            Deed::Close => self.close(node, connection),
-            Deed::Push => {
+            Action::Reattach => self.attach(client),
+            Action::Close => self.close(node, connection),
+            Action::Push => {
                 for _ in 0..self.dice.between(1, 4) {
                     self.push(client, connection);
                 }
                 Ok(())
             }
-            Deed::Share => self.share(client),
-            Deed::Withdraw => self.withdraw(node, session, &topic),
-            Deed::PublishOnce => self.publish_once(node, &topic),
-            Deed::Schedule => self.schedule(node, &topic),
-            Deed::GoAway => {
+            Action::Share => self.share(client),
+            Action::Withdraw => self.withdraw(node, session, &topic),
+            Action::PublishOnce => self.publish_once(node, &topic),
+            Action::Schedule => self.schedule(node, &topic),
+            Action::GoAway => {
                 self.clients[client].away_until = self.now + self.dice.between(1, 12) * 1_000_000;
                 if self.dice.chance(300) {
-                    self.clients[client].run = Run::new(&mut self.dice);
+                    self.clients[client].run = ClientRun::new(&mut self.dice);
                 }
                 self.disconnect(connection);
                 Ok(())
             }
-            Deed::Burst => {
+            Action::Burst => {
                 for _ in 0..self.dice.between(5, 40) {
                     self.publish(node, &topic, Recipients::Everyone)?;
                 }
@@ -203,7 +203,7 @@ impl World {
         let is_empty = batch.is_empty();
         let session = self.connections[connection].session;
         for entry in &batch.entries {
-            self.ghost.check_left(session, entry.id(), self.core(node).replica())?;
+            self.truth.check_left(session, entry.id(), self.core(node).replica())?;
             self.check_withdrawn(node, session, entry.id())?;
         }
         let mark =
@@ -213,8 +213,8 @@ impl World {
         }
         let acknowledged = self.take_acknowledgements(connection, batch.acknowledged)?;
         if !is_empty || mark.is_some() {
-            let parcel = Parcel { entries: batch.entries, gaps: batch.gaps, mark, acknowledged };
-            self.write(connection, parcel);
+            let packet = Packet { entries: batch.entries, gaps: batch.gaps, mark, acknowledged };
+            self.write(connection, packet);
         }
         self.after(node)
     }
@@ -235,7 +235,7 @@ impl World {
             live.finish(loan, &mut batch);
         }
         let Batch { entries, gaps, .. } = batch;
-        self.write(connection, Parcel { entries, gaps, mark: None, acknowledged: Vec::new() });
+        self.write(connection, Packet { entries, gaps, mark: None, acknowledged: Vec::new() });
         Ok(())
     }
 
@@ -248,48 +248,48 @@ impl World {
         self.take_back(connection);
         if let mark @ Some(_) = self.core_mut(node).mark(key) {
             let (entries, gaps, acknowledged) = Default::default();
-            self.write(connection, Parcel { entries, gaps, mark, acknowledged });
+            self.write(connection, Packet { entries, gaps, mark, acknowledged });
         }
         self.after(node)
     }
 
-    fn write(&mut self, connection: usize, parcel: Parcel) {
+    fn write(&mut self, connection: usize, packet: Packet) {
         let arrives = self.now + self.dice.between(200, 30_000);
         let arrives_at = &mut self.connections[connection].arrives_at;
         *arrives_at = arrives.max(*arrives_at);
         let delay = *arrives_at - self.now;
-        self.plan(delay, Happening::Deliver { connection, parcel });
+        self.plan(delay, PlannedEvent::Deliver { connection, packet });
     }
 
     /// Delivers what a server wrote, if the client still listens to the connection.
-    pub(super) fn deliver(&mut self, connection: usize, parcel: Parcel) -> Checked {
+    pub(super) fn deliver(&mut self, connection: usize, packet: Packet) -> Checked {
         let Connection { session, client_open: true, deaf, .. } = self.connections[connection]
         else {
             return Ok(());
         };
-        self.hear_acknowledged(connection, &parcel.acknowledged);
-        for gap in parcel.gaps {
+        self.hear_acknowledged(connection, &packet.acknowledged);
+        for gap in packet.gaps {
             self.seen.gaps += 1;
             self.say(|| format!("session {} receives a gap: {gap:?}", short(session)));
-            self.ghost.told(session, gap);
+            self.truth.told(session, gap);
         }
-        for entry in &parcel.entries {
+        for entry in &packet.entries {
             self.seen.received += 1;
-            let topic = self.ghost.published.get(&entry.id()).map(|it| it.topic.clone());
+            let topic = self.truth.published.get(&entry.id()).map(|it| it.topic.clone());
             let (who, id) = (short(session), brief_id(entry.id()));
             self.say(|| format!("session {who} receives {id} of {topic:?}"));
             self.show(connection, entry)?;
             self.check_received_once(session, entry)?;
-            self.ghost.receive(session, entry)?;
+            self.truth.receive(session, entry)?;
         }
-        let Some(mark) = parcel.mark else {
+        let Some(mark) = packet.mark else {
             return Ok(());
         };
         if deaf {
             self.connections[connection].unsaid = Some(mark);
         } else {
             let late = self.faults.late + 1;
-            self.plan_within(late, Happening::Confirm { connection, mark });
+            self.plan_within(late, PlannedEvent::Confirm { connection, mark });
         }
         Ok(())
     }
@@ -335,14 +335,14 @@ impl World {
     pub(super) fn hear_again(&mut self, connection: usize) {
         self.connections[connection].deaf = false;
         if let Some(mark) = self.connections[connection].unsaid.take() {
-            self.plan_within(100, Happening::Confirm { connection, mark });
+            self.plan_within(100, PlannedEvent::Confirm { connection, mark });
         }
     }
 
     pub(super) fn plan_read(&mut self, connection: usize) {
         let state = &mut self.connections[connection];
         if state.server_open && !std::mem::replace(&mut state.reading, true) {
-            self.plan_within(20, Happening::Read { connection });
+            self.plan_within(20, PlannedEvent::Read { connection });
         }
     }
 
@@ -366,8 +366,8 @@ impl World {
             format!("client {client} attaches {how} to n{node} as {}, #{number}", short(session))
         });
         self.seen.resumed += u64::from(attached.resumed);
-        if self.ghost.closed.contains(&session) {
-            self.ghost.revived.insert(session);
+        if self.truth.closed.contains(&session) {
+            self.truth.revived.insert(session);
         }
         self.connections.push(Connection {
             node,
@@ -430,7 +430,7 @@ impl World {
         self.connections[connection].client_open = false;
         if !(self.chaos && self.dice.chance(self.faults.never_closed)) {
             let late = self.dice.chance(self.faults.half_open);
-            self.plan_within(if late { 6_000 } else { 100 }, Happening::Detach { connection });
+            self.plan_within(if late { 6_000 } else { 100 }, PlannedEvent::Detach { connection });
         }
     }
 
@@ -439,7 +439,7 @@ impl World {
         for connection in 0..self.connections.len() {
             if self.connections[connection].server_open && !self.connections[connection].client_open
             {
-                self.plan_within(100, Happening::Detach { connection });
+                self.plan_within(100, PlannedEvent::Detach { connection });
             }
         }
     }
@@ -462,7 +462,7 @@ impl World {
 
     fn publish(&mut self, node: usize, topic: &TopicName, to: Recipients) -> Checked {
         let known = self.core(node).replica().known().clone();
-        let promises = self.ghost.promises(topic, &to, &known);
+        let promises = self.truth.promises(topic, &to, &known);
         let message = self.some_message();
         let now = self.instant();
         let published = self.core_mut(node).publish(topic, to.clone(), message.clone(), now);
@@ -470,7 +470,7 @@ impl World {
         self.say(|| format!("n{node} publishes {} in {topic} for {to:?}", brief_id(id)));
         let topic = topic.clone();
         let published = Published { topic, to, message, promises, known, cause: None };
-        self.ghost.published.insert(id, published);
+        self.truth.published.insert(id, published);
         self.ask(node, id);
         self.after(node)
     }
@@ -486,10 +486,10 @@ impl World {
         let sent = self.core_mut(node).send(session, message.clone(), None, now);
         let id = sent.expect("the session exists");
         self.say(|| format!("n{node} sends {} to {}", brief_id(id), short(session)));
-        let promises = vec![Ghost::private_promise(session, claim)];
+        let promises = vec![GroundTruth::private_promise(session, claim)];
         let (topic, to) = (TopicName::private(session), Recipients::Everyone);
         let published = Published { topic, to, message, promises, known, cause: None };
-        self.ghost.published.insert(id, published);
+        self.truth.published.insert(id, published);
         self.ask(node, id);
         self.after(node)
     }
@@ -512,7 +512,7 @@ impl World {
         joined.expect("the session exists, and there are few topics");
         if self.core(node).replica().applied().covers(at) {
             self.say(|| format!("session {} joins {topic} on n{node}", short(session)));
-            self.ghost.step((session, topic), (at, stamp), true, before);
+            self.truth.step((session, topic), (at, stamp), true, before);
         }
         self.after(node)
     }
@@ -532,7 +532,7 @@ impl World {
             let at = MessageId::new(at.origin, seq);
             let stamp = Stamp::new(stamp.epoch, at.origin, seq);
             self.say(|| format!("session {} leaves {topic} on n{node}", short(session)));
-            self.ghost.step((session, topic), (at, stamp), false, before);
+            self.truth.step((session, topic), (at, stamp), false, before);
         }
         self.after(node)
     }
@@ -544,7 +544,7 @@ impl World {
         if self.core(node).replica().session(session).is_none() {
             return Ok(());
         }
-        self.ghost.closed.insert(session);
+        self.truth.closed.insert(session);
         let now = self.instant();
         if self.dice.chance(500) {
             self.say(|| format!("the client of session {} closes it", short(session)));
@@ -558,7 +558,7 @@ impl World {
         awake.retain(|&node| self.is_awake(node) && knows(node));
         let node = self.dice.pick(&awake).unwrap_or(node);
         self.say(|| format!("n{node} closes session {}", short(session)));
-        self.ghost.cut_off.insert(session);
+        self.truth.cut_off.insert(session);
         self.core_mut(node).close(session, CloseReason::Application, now);
         self.after(node)
     }

@@ -5,7 +5,7 @@ use exosphere::{
     proto::OpenPush,
 };
 
-use super::{pushed::Pushed, world::World};
+use super::{push_records::PushRecord, world::World};
 use crate::excuses::Excuse;
 
 impl World {
@@ -99,7 +99,7 @@ impl World {
 
     /// Returns whether `dead` has finished a push of a session, and a survivor has yet to tell `node` of that.
     fn has_yet_to_learn(&self, node: usize, dead: usize, session: SessionId) -> bool {
-        let mut finished = self.ghost.pushes.of(session).flat_map(|push| &push.finished);
+        let mut finished = self.truth.pushes.of(session).flat_map(|push| &push.finished);
         finished.any(|&id| {
             self.index_of(id.origin) == Some(dead)
                 && !self.core(node).replica().known().covers(id)
@@ -115,12 +115,12 @@ impl World {
     fn is_involved(&self, node: usize, other: usize, session: SessionId) -> bool {
         let (replica, origin) = (self.core(node).replica(), self.core(other).id());
         let is_news = |id: &MessageId| id.origin == origin && !replica.known().covers(*id);
-        let has_news = |push: &Pushed| push.accepted.iter().chain(&push.finished).any(is_news);
+        let has_news = |push: &PushRecord| push.accepted.iter().chain(&push.finished).any(is_news);
         let has_begun = |push: &OpenPush| {
-            self.ghost.pushes.all[&(session, push.key.clone())].begun.contains(&other)
+            self.truth.pushes.all[&(session, push.key.clone())].begun.contains(&other)
         };
         self.owns(other, session) && replica.owner(session) != Some(origin)
             || replica.inbox(session).is_some_and(|inbox| inbox.open().any(has_begun))
-            || self.ghost.pushes.of(session).any(has_news)
+            || self.truth.pushes.of(session).any(has_news)
     }
 }

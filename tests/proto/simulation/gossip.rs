@@ -5,7 +5,7 @@
 
 use super::{
     Checked,
-    world::{Happening, Micros, World},
+    world::{Micros, PlannedEvent, World},
 };
 
 /// How often nodes update what they believe of each other.
@@ -27,7 +27,7 @@ pub(super) struct View {
 impl World {
     /// Updates what all nodes believe of each other, and their links.
     pub(super) fn tick(&mut self) -> Checked {
-        self.plan(TICK, Happening::Tick);
+        self.plan(TICK, PlannedEvent::Tick);
         self.tend_links()?;
         let group = self.groups();
         self.give_up();
@@ -42,7 +42,7 @@ impl World {
             }
         }
         self.end_forks();
-        self.check_soon()
+        self.check_push_latency()
     }
 
     /// Returns whether one of two nodes wrongly believes that the other is dead.
@@ -80,7 +80,7 @@ impl World {
     fn give_up(&mut self) {
         let is_long = |died: Micros| self.now - died >= 9_000_000;
         let gone = self.nodes.iter().filter(|node| node.died_at.is_some_and(is_long));
-        self.ghost.given_up.extend(gone.map(|node| node.id));
+        self.truth.given_up.extend(gone.map(|node| node.id));
     }
 
     fn believe(&mut self, node: usize, other: usize, live: bool) -> Checked {
@@ -89,7 +89,7 @@ impl World {
             format!("n{node} believes that n{other} is {}", ["dead", "alive"][live as usize])
         });
         if !live && self.is_alive(other) {
-            self.ghost.split = true;
+            self.truth.split = true;
             self.seen.suspected += 1;
         }
         match live {

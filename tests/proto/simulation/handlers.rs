@@ -11,15 +11,15 @@ use exosphere::{
 
 use super::{
     Checked,
-    pushed::{Pushed, Pushes},
+    push_records::{PushRecord, Pushes},
     violated,
-    world::{Happening, World, short},
+    world::{PlannedEvent, World, short},
 };
 use crate::excuses::Excuse;
 
 /// The work of a session's handler on one node, and its progress.
 #[derive(Debug, Default)]
-pub(super) struct Desk {
+pub(super) struct HandlerState {
     /// How many pushes wait for the handler, including the current one.
     waiting: usize,
     /// The push that it handles, and its next step.
@@ -28,7 +28,7 @@ pub(super) struct Desk {
     is_slow: bool,
 }
 
-impl Desk {
+impl HandlerState {
     /// Returns whether the handler itself is the reason why the next push waits.
     pub(super) fn is_busy(&self) -> bool {
         self.step.is_some() || self.is_slow
@@ -38,9 +38,9 @@ impl Desk {
 impl World {
     /// Queues a push for a node's handler.
     pub(super) fn queue_push(&mut self, node: usize, session: SessionId) {
-        let desk = self.nodes[node].desks.entry(session).or_default();
-        desk.waiting += 1;
-        if desk.waiting == 1 {
+        let handler = self.nodes[node].handlers.entry(session).or_default();
+        handler.waiting += 1;
+        if handler.waiting == 1 {
             self.plan_handling(node, session);
         }
     }
@@ -50,14 +50,14 @@ impl World {
         if !self.is_alive(node) {
             return Ok(());
         }
-        let Some(desk) = self.nodes[node].desks.get(&session) else {
+        let Some(handler) = self.nodes[node].handlers.get(&session) else {
             return Ok(());
         };
-        let next = match desk.step.clone() {
+        let next = match handler.step.clone() {
             None if self.is_gone(node) => None, // It has said goodbye.
             None => self.begin(node, session)?.map(|key| (key, 0)),
             Some((key, index)) => {
-                let effects = Pushes::effects_of(self.ghost.pushes.number_of(session, &key));
+                let effects = Pushes::effects_of(self.truth.pushes.number_of(session, &key));
                 match index.cmp(&effects) {
                     Ordering::Less => self.publish_effect(node, session, &key, index)?,
                     Ordering::Equal => self.reply(node, session, &key, index)?,
@@ -66,11 +66,11 @@ impl World {
                 (index <= effects).then_some((key, index + 1))
             }
         };
-        let desk = self.nodes[node].desks.entry(session).or_default();
-        desk.waiting -= usize::from(next.is_none());
-        desk.step = next;
-        match desk.waiting == 0 {
-            true => drop(self.nodes[node].desks.remove(&session)),
+        let handler = self.nodes[node].handlers.entry(session).or_default();
+        handler.waiting -= usize::from(next.is_none());
+        handler.step = next;
+        match handler.waiting == 0 {
+            true => drop(self.nodes[node].handlers.remove(&session)),
             false => self.plan_handling(node, session),
         }
         self.after(node)
@@ -78,9 +78,9 @@ impl World {
 
     fn plan_handling(&mut self, node: usize, session: SessionId) {
         let is_slow = self.chaos && self.dice.chance(self.faults.slow_handler);
-        self.nodes[node].desks.entry(session).or_default().is_slow = is_slow;
+        self.nodes[node].handlers.entry(session).or_default().is_slow = is_slow;
         let slowest = if is_slow { 4_000 } else { 30 };
-        self.plan_within(slowest, Happening::Handle { node, session });
+        self.plan_within(slowest, PlannedEvent::Handle { node, session });
     }
 
     /// Passes the next push to a handler, if there is one.
@@ -96,7 +96,7 @@ impl World {
         self.seen.handled += 1;
         self.say(|| format!("n{node} starts the handler of {key} of {}", short(session)));
         let text = |what: &str| format!("n{node} handles {key} of {}, {what}", short(session));
-        let Some(pushed) = self.ghost.pushes.all.get(&(session, key.clone())) else {
+        let Some(pushed) = self.truth.pushes.all.get(&(session, key.clone())) else {
             violated("S7 names", text("which nobody pushed"))?;
             return Ok(None);
         };
@@ -115,7 +115,7 @@ impl World {
             self.seen.excused_repeats.cover(excuse);
         }
         self.check_handled_in_order(node, session, &key)?;
-        if let Some(pushed) = self.ghost.pushes.get_mut(session, &key) {
+        if let Some(pushed) = self.truth.pushes.get_mut(session, &key) {
             pushed.begun.push(node);
         }
         Ok(Some(key))
@@ -127,7 +127,7 @@ impl World {
         node: usize,
         other: usize,
         session: SessionId,
-        pushed: &Pushed,
+        pushed: &PushRecord,
     ) -> Option<Excuse> {
         let mut ends = pushed.finished.iter().zip(&pushed.finished_knowing);
         let Some((&end, knew)) = ends.find(|(id, _)| id.origin == self.nodes[other].id) else {
@@ -160,7 +160,7 @@ impl World {
         key: &PushKey,
         index: u32,
     ) -> Checked {
-        let run = self.ghost.pushes.all[&(session, key.clone())].run;
+        let run = self.truth.pushes.all[&(session, key.clone())].run;
         let topic = self.topics[(run % 3) as usize].clone();
         let cause = Cause::new(session, key.clone(), index);
         let message = Message::text(format!("{key} led to {index}"));
@@ -173,12 +173,12 @@ impl World {
             .inbox(session)
             .is_some_and(|inbox| inbox.open().any(|push| push.key == *key));
         let to = Recipients::Everyone;
-        let promises = self.ghost.promises(&topic, &to, &known);
+        let promises = self.truth.promises(&topic, &to, &known);
         let (given, now) = (Some(cause.clone()), self.instant());
         let core = self.core_mut(node);
         let published = core.publish_because(&topic, to.clone(), message.clone(), given, now);
         let id = published.expect("the message is small and has few recipients");
-        let knew = self.ghost.pushes.knows_effect(&cause, &known);
+        let knew = self.truth.pushes.knows_effect(&cause, &known);
         if id.origin == own && id.seq >= fresh.seq {
             self.say(|| format!("n{node} publishes {id} in {topic} because of {key}, {index}"));
             if knew && is_open {
@@ -186,7 +186,7 @@ impl World {
                 return violated("S2 once", text);
             }
             self.seen.published += 1;
-            self.ghost.effect(id, cause, topic, (message, promises, known));
+            self.truth.effect(id, cause, topic, (message, promises, known));
         } else if !knew {
             return violated("S7 names", format!("n{node} takes {id} for {key}, {index}"));
         }
@@ -209,7 +209,7 @@ impl World {
         session: SessionId,
         key: &PushKey,
     ) -> Checked {
-        let (now, pushes) = (self.instant(), &self.ghost.pushes);
+        let (now, pushes) = (self.instant(), &self.truth.pushes);
         let Some(inbox) = self.core(node).replica().inbox(session) else { return Ok(()) };
         let this = &pushes.all[&(session, key.clone())];
         let mut excused = None;
@@ -255,8 +255,8 @@ impl World {
         if id.origin == own && id.seq >= fresh.seq {
             self.seen.published += 1;
             let topic = exosphere::id::TopicName::private(session);
-            let promises = vec![super::ghost::Ghost::private_promise(session, claim)];
-            self.ghost.effect(id, cause, topic, (message, promises, known));
+            let promises = vec![super::ground_truth::GroundTruth::private_promise(session, claim)];
+            self.truth.effect(id, cause, topic, (message, promises, known));
         }
         Ok(())
     }
@@ -274,7 +274,7 @@ impl World {
         let knew = self.core(node).replica().known().clone();
         self.core_mut(node).finish_push(session, key, now);
         self.say(|| format!("n{node}'s handler of {key} of {} returns", short(session)));
-        if is_open && let Some(pushed) = self.ghost.pushes.get_mut(session, key) {
+        if is_open && let Some(pushed) = self.truth.pushes.get_mut(session, key) {
             pushed.finished.push(fresh);
             pushed.finished_knowing.push(knew);
         }
@@ -287,7 +287,7 @@ impl World {
         let now = self.instant();
         let alive = self.alive();
         let mut fallen = Vec::new();
-        for ((session, key), pushed) in &self.ghost.pushes.all {
+        for ((session, key), pushed) in &self.truth.pushes.all {
             let has = |core: &exosphere::proto::Core| {
                 core.replica().inbox(*session).is_some_and(|inbox| inbox.has(key, now))
             };
@@ -298,11 +298,11 @@ impl World {
             }
         }
         for ((session, key), is_last) in fallen {
-            let Some(pushed) = self.ghost.pushes.get_mut(session, &key) else { continue };
+            let Some(pushed) = self.truth.pushes.get_mut(session, &key) else { continue };
             pushed.died += 1;
             pushed.lost = is_last;
             // A node that has closed the session holds no copy any more.
-            let is_closed = self.ghost.closed.contains(&session);
+            let is_closed = self.truth.closed.contains(&session);
             if is_last && !is_closed && pushed.died < pushed.copies.unwrap_or(0) {
                 let text = format!("{key} of {} died with n{node}: {pushed:?}", short(session));
                 return violated("S1 kept", text);
@@ -331,7 +331,7 @@ impl World {
                 }
             }
         }
-        for ((session, key), pushed) in &self.ghost.pushes.all {
+        for ((session, key), pushed) in &self.truth.pushes.all {
             let has = |&node: &usize| {
                 Some((node, self.core(node).replica().inbox(*session)?.has(key, now)))
             };
@@ -348,9 +348,14 @@ impl World {
         Ok(())
     }
 
-    fn check_push_handled(&self, session: SessionId, key: &PushKey, pushed: &Pushed) -> Checked {
+    fn check_push_handled(
+        &self,
+        session: SessionId,
+        key: &PushKey,
+        pushed: &PushRecord,
+    ) -> Checked {
         // Only the application drops pushes with their session.
-        let is_over = self.ghost.cut_off.contains(&session);
+        let is_over = self.truth.cut_off.contains(&session);
         if pushed.copies.is_none() || pushed.lost || is_over {
             return Ok(());
         }
@@ -362,17 +367,17 @@ impl World {
         // others.
         let mut homes = self.connections.iter().filter(|c| c.session == session).map(|c| c.node);
         let first = homes.next();
-        let is_sure = !self.ghost.split && !self.ghost.bereft && homes.all(|n| Some(n) == first);
-        if self.ghost.closed.contains(&session) && !is_sure {
+        let is_sure = !self.truth.split && !self.truth.bereft && homes.all(|n| Some(n) == first);
+        if self.truth.closed.contains(&session) && !is_sure {
             return Ok(());
         }
         for index in 0..Pushes::effects_of(pushed.number) {
             let cause = Cause::new(session, key.clone(), index);
-            let effects = self.ghost.pushes.effects.get(&cause);
+            let effects = self.truth.pushes.effects.get(&cause);
             // Messages on their way when their node died may have arrived after all.
             let has_come =
                 |id| self.alive().iter().any(|&n| self.core(n).replica().known().covers(id));
-            let is_left = |id: &MessageId| !self.ghost.has_perished(*id) || has_come(*id);
+            let is_left = |id: &MessageId| !self.truth.has_perished(*id) || has_come(*id);
             if !effects.is_some_and(|effects| effects.iter().any(is_left)) {
                 return violated("S1 kept", text(&format!("effect {index} is gone")));
             }

@@ -9,7 +9,7 @@ use exosphere::{
 
 use super::{
     Checked,
-    ghost::{Ghost, Published},
+    ground_truth::{GroundTruth, Published},
     violated,
     world::{SECOND, World, short},
 };
@@ -25,12 +25,12 @@ impl World {
         let known = self.core(node).replica().known().clone();
         let (own, next) = (self.core(node).id(), self.core(node).replica().applied());
         let fresh = MessageId::new(own, next.get(own));
-        let promises = self.ghost.promises(topic, &to, &known);
+        let promises = self.truth.promises(topic, &to, &known);
         let (given, now) = (Some(cause.clone()), self.instant());
         let core = self.core_mut(node);
         let published = core.publish_because(topic, to.clone(), message.clone(), given, now);
         let id = published.expect("the message is small and has few recipients");
-        let earlier = self.ghost.keyed.entry(cause.clone()).or_default();
+        let earlier = self.truth.keyed.entry(cause.clone()).or_default();
         if id.origin != own || id.seq < fresh.seq {
             self.seen.repeated += 1;
             return match earlier.contains(&id) {
@@ -47,7 +47,7 @@ impl World {
         self.say(|| format!("n{node} publishes {id} for {key}"));
         let (topic, cause) = (topic.clone(), Some(cause));
         let published = Published { topic, to, message, promises, known, cause };
-        self.ghost.published.insert(id, published);
+        self.truth.published.insert(id, published);
         self.after(node)
     }
 
@@ -55,9 +55,9 @@ impl World {
     pub(super) fn check_received_once(&self, session: SessionId, entry: &Entry) -> Checked {
         let mut homes = self.connections.iter().filter(|c| c.session == session).map(|c| c.node);
         let first = homes.next();
-        let received = self.ghost.received.get(&session);
+        let received = self.truth.received.get(&session);
         let has = |twin: &MessageId| received.is_some_and(|received| received.has(*twin));
-        match self.ghost.twins(entry.id()).find(has) {
+        match self.truth.twins(entry.id()).find(has) {
             Some(twin) if homes.all(|home| Some(home) == first) => {
                 let text = format!("{} gets {} and {twin}", short(session), entry.id());
                 violated("S2 once", text)
@@ -67,7 +67,7 @@ impl World {
     }
 }
 
-impl Ghost {
+impl GroundTruth {
     /// Returns the other messages that were published with the same key.
     pub(super) fn twins(&self, id: MessageId) -> impl Iterator<Item = MessageId> {
         let cause = self.published.get(&id).and_then(|published| published.cause.as_ref());

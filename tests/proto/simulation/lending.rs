@@ -7,7 +7,7 @@ use exosphere::proto::{Batch, Budget, LiveTopic};
 
 use super::{
     Checked, violated,
-    world::{Happening, World},
+    world::{PlannedEvent, World},
 };
 
 impl World {
@@ -33,7 +33,7 @@ impl World {
         let state = &mut self.connections[connection];
         let is_lent = state.loan.is_some();
         if is_lent && !std::mem::replace(&mut state.is_mark_planned, true) {
-            self.plan_within(1_500, Happening::Mark { connection });
+            self.plan_within(1_500, PlannedEvent::Mark { connection });
         }
         is_lent
     }

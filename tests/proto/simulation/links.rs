@@ -12,7 +12,7 @@ use exosphere::{
 
 use super::{
     Checked, violated,
-    world::{FrameParcel, Happening, Micros, World},
+    world::{Micros, PeerPacket, PlannedEvent, World},
 };
 
 /// The flow control window: how many unread bytes a wire accepts.
@@ -37,7 +37,7 @@ pub(super) struct Wire {
     reports_at: Option<Micros>,
     free_at: [Micros; 4],
     /// Frames that wait until the direction is open, or the other end is up.
-    stalled: VecDeque<FrameParcel>,
+    stalled: VecDeque<PeerPacket>,
 }
 
 impl Wire {
@@ -48,7 +48,7 @@ impl Wire {
 
 /// The links between two nodes, in both directions.
 #[derive(Debug, Default)]
-pub(super) struct Pair {
+pub(super) struct LinkPair {
     generation: u64,
     shaking_until: Micros,
 }
@@ -122,26 +122,26 @@ impl World {
     }
 
     /// Delivers a frame.
-    pub(super) fn arrive(&mut self, from: usize, to: usize, parcel: FrameParcel) -> Checked {
+    pub(super) fn arrive(&mut self, from: usize, to: usize, packet: PeerPacket) -> Checked {
         if !self.is_alive(to) {
             return Ok(());
         }
         let end = &self.wires[&(to, from)];
         let (is_early, is_mine) =
-            (end.generation < parcel.generation, end.generation == parcel.generation);
+            (end.generation < packet.generation, end.generation == packet.generation);
         let way = &self.wires[&(from, to)];
         if is_early || !way.stalled.is_empty() || !self.is_open(from, to) {
             let way = self.wires.get_mut(&(from, to)).expect("there is a wire each way");
-            way.stalled.push_back(parcel);
+            way.stalled.push_back(packet);
             return Ok(());
         }
         if !end.up || !(is_mine || self.faults.stale) {
             return Ok(());
         }
-        let Ok(frame) = Frame::decode(&parcel.bytes) else {
+        let Ok(frame) = Frame::decode(&packet.bytes) else {
             return violated("S7 names", format!("n{from} sent n{to} an invalid frame"));
         };
-        self.say(|| format!("n{from} -> n{to} {:?} {}", parcel.lane, describe(&frame)));
+        self.say(|| format!("n{from} -> n{to} {:?} {}", packet.lane, describe(&frame)));
         if matches!(frame, Frame::Snapshot { .. }) {
             self.seen.snapshot_parts += 1;
         }
@@ -202,7 +202,7 @@ impl World {
             self.pause_wire(node, peer, pause);
             return false;
         }
-        let waiting: usize = wire.stalled.iter().map(|parcel| parcel.bytes.len()).sum();
+        let waiting: usize = wire.stalled.iter().map(|packet| packet.bytes.len()).sum();
         if waiting > WINDOW_BYTES {
             self.pause_wire(node, peer, 100_000);
             return false;
@@ -244,14 +244,14 @@ impl World {
         let wire = self.wires.get_mut(&(node, peer)).expect("there is a wire each way");
         if wire.reports_at.is_none_or(|planned| at < planned) {
             wire.reports_at = Some(at);
-            self.plan(pause, Happening::Pump { node });
+            self.plan(pause, PlannedEvent::Pump { node });
         }
     }
 
     fn pause_wire(&mut self, node: usize, peer: usize, pause: Micros) {
         let wire = self.wires.get_mut(&(node, peer)).expect("there is a wire each way");
         wire.ready_at = self.now + pause;
-        self.plan(pause, Happening::Pump { node });
+        self.plan(pause, PlannedEvent::Pump { node });
     }
 
     fn send(&mut self, from: usize, to: usize, lane: Lane, frame: &Encoded) {
@@ -283,10 +283,10 @@ impl World {
             due = due.max(wire.free_at[at]);
             wire.free_at[at] = due;
         }
-        let parcel = FrameParcel { generation: wire.generation, lane, bytes: frame.to_bytes() };
+        let packet = PeerPacket { generation: wire.generation, lane, bytes: frame.to_bytes() };
         for copy in 0..copies {
             let delay = due - self.now + copy * 40_000;
-            self.plan(delay, Happening::Frame { from, to, parcel: parcel.clone() });
+            self.plan(delay, PlannedEvent::Frame { from, to, packet: packet.clone() });
         }
     }
 
@@ -315,7 +315,7 @@ impl World {
         for (node, peer) in [(a, b), (b, a)] {
             let have = self.core(peer).replica().applied().clone();
             let slowest = self.dice.pick(&[20, 200, 1_500]).unwrap_or(20);
-            self.plan_within(slowest, Happening::LinkUp { node, peer, generation, have });
+            self.plan_within(slowest, PlannedEvent::LinkUp { node, peer, generation, have });
         }
     }
 
@@ -324,12 +324,12 @@ impl World {
         let ready = self.wires[&(to, from)].generation;
         let way = self.wires.get_mut(&(from, to)).expect("there is a wire each way");
         let stalled = std::mem::take(&mut way.stalled);
-        for parcel in stalled {
-            match parcel.generation <= ready {
-                true => self.plan(0, Happening::Frame { from, to, parcel }),
+        for packet in stalled {
+            match packet.generation <= ready {
+                true => self.plan(0, PlannedEvent::Frame { from, to, packet }),
                 false => {
                     let way = self.wires.get_mut(&(from, to)).expect("there is a wire each way");
-                    way.stalled.push_back(parcel);
+                    way.stalled.push_back(packet);
                 }
             }
         }

@@ -26,10 +26,10 @@ const MAX_HELD_REPORTS: usize = 200;
 
 /// The state of a node at its last check.
 #[derive(Debug, Default)]
-pub(super) struct Looked {
+pub(super) struct LastCheck {
     applied: Position,
     acknowledged: Acknowledged,
-    logs: BTreeMap<TopicName, LookedLog>,
+    logs: BTreeMap<TopicName, CheckedLog>,
 }
 
 /// When each session joined each topic, and what it has acknowledged there.
@@ -37,7 +37,7 @@ type Acknowledged = BTreeMap<(SessionId, TopicName), (Stamp, Position)>;
 
 /// The messages of a topic, and the end of its log, which shows whether they have changed.
 #[derive(Debug, Default)]
-struct LookedLog {
+struct CheckedLog {
     end: Cursor,
     ids: Vec<MessageId>,
 }
@@ -45,19 +45,19 @@ struct LookedLog {
 impl World {
     /// Checks everything that must always hold for one node.
     pub(super) fn check_node(&mut self, node: usize) -> Checked {
-        let looked = std::mem::take(&mut self.nodes[node].looked);
-        let (applied, looked) = (looked.applied.clone(), looked);
+        let last_check = std::mem::take(&mut self.nodes[node].last_check);
+        let (applied, last_check) = (last_check.applied.clone(), last_check);
         self.check_applied_goes_forward(node, &applied)?;
-        let acknowledged = self.check_acknowledged(node, &looked.acknowledged)?;
+        let acknowledged = self.check_acknowledged(node, &last_check.acknowledged)?;
         let mut dropped = Vec::new();
-        let logs = self.check_trimmed(node, looked.logs, &mut dropped)?;
+        let logs = self.check_trimmed(node, last_check.logs, &mut dropped)?;
         self.note_stranded(node, &dropped);
         self.check_memory(node)?;
         self.check_accounts(node)?;
         self.check_home(node)?;
         self.note_forks(node);
         let applied = self.core(node).replica().applied().clone();
-        self.nodes[node].looked = Looked { applied, acknowledged, logs };
+        self.nodes[node].last_check = LastCheck { applied, acknowledged, logs };
         Ok(())
     }
 
@@ -122,11 +122,11 @@ impl World {
             }
         }
         for (origin, next) in new.iter() {
-            for (id, published) in self.ghost.range(origin, old.get(origin), next) {
+            for (id, published) in self.truth.range(origin, old.get(origin), next) {
                 let promise = published.promises.iter().find(|p| p.session == *session);
                 if published.topic == *topic
-                    && promise.is_some_and(|promise| self.ghost.is_due(id, promise))
-                    && !self.ghost.has(*session, id)
+                    && promise.is_some_and(|promise| self.truth.is_due(id, promise))
+                    && !self.truth.has(*session, id)
                 {
                     let text = format!("{} counts {id} as received, by {}", who(), brief(new));
                     return violated("S4 acknowledged", text);
@@ -140,24 +140,24 @@ impl World {
     fn check_trimmed(
         &self,
         node: usize,
-        mut before: BTreeMap<TopicName, LookedLog>,
+        mut before: BTreeMap<TopicName, CheckedLog>,
         dropped: &mut Vec<MessageId>,
-    ) -> Result<BTreeMap<TopicName, LookedLog>, super::Violation> {
+    ) -> Result<BTreeMap<TopicName, CheckedLog>, super::Violation> {
         let mut now = BTreeMap::new();
         for (_, topic) in self.core(node).replica().topics().iter() {
-            let mut looked = before.remove(&topic.name).unwrap_or_default();
-            if (looked.end, looked.ids.len()) != (topic.log.end(), topic.log.len()) {
+            let mut last_check = before.remove(&topic.name).unwrap_or_default();
+            if (last_check.end, last_check.ids.len()) != (topic.log.end(), topic.log.len()) {
                 let ids: Vec<_> = topic.log.iter().map(|entry| entry.id()).collect();
                 let left: BTreeSet<_> = ids.iter().collect();
-                for &id in looked.ids.iter().filter(|id| !left.contains(id)) {
+                for &id in last_check.ids.iter().filter(|id| !left.contains(id)) {
                     self.check_drop(node, id, Some(&topic.log))?;
                     dropped.push(id);
                 }
-                looked = LookedLog { end: topic.log.end(), ids };
+                last_check = CheckedLog { end: topic.log.end(), ids };
             }
-            now.insert(topic.name.clone(), looked);
+            now.insert(topic.name.clone(), last_check);
         }
-        for id in before.into_values().flat_map(|looked| looked.ids) {
+        for id in before.into_values().flat_map(|last_check| last_check.ids) {
             self.check_drop(node, id, None)?;
             dropped.push(id);
         }
@@ -172,13 +172,13 @@ impl World {
             return Ok(());
         }
         let known = self.core(node).replica().known();
-        let Some(published) = self.ghost.published.get(&id) else {
+        let Some(published) = self.truth.published.get(&id) else {
             return violated("S7 names", format!("n{node} had {id}, which nobody published"));
         };
         for promise in &published.promises {
             if known.covers(promise.by)
-                && self.ghost.is_due(id, promise)
-                && !self.ghost.has(promise.session, id)
+                && self.truth.is_due(id, promise)
+                && !self.truth.has(promise.session, id)
             {
                 let (topic, session) = (&published.topic, short(promise.session));
                 let text = format!("n{node}: {id} of {topic}, {session} lacks it: {ending:?}");
@@ -193,7 +193,7 @@ impl World {
         let mut stranded = Vec::new();
         let known = self.core(node).replica().known();
         for id in dropped {
-            let promises = self.ghost.published.get(id).map_or(&[][..], |it| &it.promises);
+            let promises = self.truth.published.get(id).map_or(&[][..], |it| &it.promises);
             for promise in promises.iter().filter(|promise| !known.covers(promise.by)) {
                 let source = self.index_of(promise.by.origin);
                 if source.is_none_or(|other| other != node && !self.views[&(node, other)].live) {
@@ -201,7 +201,7 @@ impl World {
                 }
             }
         }
-        self.ghost.stranded.extend(stranded);
+        self.truth.stranded.extend(stranded);
     }
 
     /// Checks rule S10: every queue, log and map keeps to its limit.

@@ -14,7 +14,7 @@ use super::{
     Checked,
     clients::Connection,
     violated,
-    world::{Happening, Micros, SECOND, World, short},
+    world::{Micros, PlannedEvent, SECOND, World, short},
 };
 
 /// Maximum number of unacknowledged pushes of a client.
@@ -31,7 +31,7 @@ const REMEMBERED: usize = 1_024;
 
 /// One run of a client program, from its start to its restart: its pushes, and its data for removing duplicates.
 #[derive(Debug)]
-pub(super) struct Run {
+pub(super) struct ClientRun {
     name: u64,
     /// True if its pushes are numbered, false if they have arbitrary names.
     counted: bool,
@@ -46,7 +46,7 @@ pub(super) struct Run {
     causes: VecDeque<(Cause, MessageId)>,
 }
 
-impl Run {
+impl ClientRun {
     pub(super) fn new(dice: &mut Dice) -> Self {
         Self {
             name: dice.roll(),
@@ -134,12 +134,12 @@ impl World {
 
     fn send_push(&mut self, client: usize, connection: usize, number: u64, key: PushKey) {
         let (session, run) = (self.connections[connection].session, self.clients[client].run.name);
-        self.ghost.pushes.send(session, &key, (run, number), &message_of(&key));
+        self.truth.pushes.send(session, &key, (run, number), &message_of(&key));
         let arrives = self.now + self.dice.between(200, 30_000);
         let pushes_at = &mut self.connections[connection].pushes_at;
         *pushes_at = arrives.max(*pushes_at);
         let delay = *pushes_at - self.now;
-        self.plan(delay, Happening::Push { connection, key });
+        self.plan(delay, PlannedEvent::Push { connection, key });
     }
 
     /// Delivers a push, if the connection is still open for the server.
@@ -172,7 +172,7 @@ impl World {
                     if !before {
                         self.say(|| format!("n{node} accepts {key} of {}", short(session)));
                         self.check_accepted_in_order(connection, &key)?;
-                        let pushed = self.ghost.pushes.get_mut(session, &key);
+                        let pushed = self.truth.pushes.get_mut(session, &key);
                         pushed.into_iter().for_each(|pushed| pushed.accepted.push(id));
                     }
                 }
@@ -187,7 +187,7 @@ impl World {
     fn check_accepted_in_order(&mut self, connection: usize, key: &PushKey) -> Checked {
         let now = self.instant();
         let Connection { session, node, .. } = self.connections[connection];
-        let (pushes, inbox) = (&self.ghost.pushes, self.core(node).replica().inbox(session));
+        let (pushes, inbox) = (&self.truth.pushes, self.core(node).replica().inbox(session));
         let this = &pushes.all[&(session, key.clone())];
         let mut excused = None;
         for (_, earlier) in pushes.runs[&(session, this.run)].range(..this.number) {
@@ -203,7 +203,7 @@ impl World {
                 }
             }
         }
-        if let Some(pushed) = self.ghost.pushes.get_mut(session, key) {
+        if let Some(pushed) = self.truth.pushes.get_mut(session, key) {
             pushed.overtook = pushed.overtook.or(excused);
         }
         Ok(())
@@ -243,7 +243,7 @@ impl World {
         let is_late = |died: Micros| died + NOTICED_WITHIN > self.now;
         let unnoticed = self.nodes.iter().filter(|node| node.died_at.is_some_and(is_late)).count();
         let was_paused = self.nodes[node].paused_until + NOTICED_WITHIN > self.now;
-        let is_over = was_paused || self.ghost.closed.contains(&session);
+        let is_over = was_paused || self.truth.closed.contains(&session);
         let wanted = match self.faults.limits.durability {
             Durability::Replicated(wanted) => {
                 let live = |other: &usize| {
@@ -262,7 +262,7 @@ impl World {
             );
             return violated("S1 kept", text);
         }
-        if let Some(pushed) = self.ghost.pushes.get_mut(session, key) {
+        if let Some(pushed) = self.truth.pushes.get_mut(session, key) {
             (pushed.copies, pushed.died) = (Some(nodes), nodes.saturating_sub(stored));
         }
         Ok(())
@@ -287,12 +287,12 @@ impl World {
         }
         let have = run.have.entry((entry.topic().clone(), id.origin)).or_default();
         if id.seq < *have {
-            let promised = self.ghost.published[&id].promises.iter();
+            let promised = self.truth.published[&id].promises.iter();
             let is_due = promised
                 .filter(|promise| promise.session == session)
-                .any(|promise| self.ghost.is_due(id, promise));
+                .any(|promise| self.truth.is_due(id, promise));
             // A message that the session received in an earlier run of the client is not new either.
-            let is_new = !run.shown.contains(&id) && !self.ghost.has(session, id);
+            let is_new = !run.shown.contains(&id) && !self.truth.has(session, id);
             return match is_new && is_due {
                 true => violated("S2 once", format!("{} removes {id}, a new one", short(session))),
                 false => Ok(()),
@@ -304,7 +304,7 @@ impl World {
             return Ok(());
         };
         if let Some((_, first)) = run.causes.iter().find(|(known, _)| known == cause) {
-            let same = self.ghost.published[first].message == *entry.message();
+            let same = self.truth.published[first].message == *entry.message();
             return match same {
                 true => Ok(()),
                 false => violated("S2 once", format!("{first} and {id} are different")),

@@ -63,10 +63,10 @@ impl World {
             }
             Verdict::Settled(Some(Ending::Acknowledged)) => {
                 let known = self.core(node).replica().known();
-                for promise in &self.ghost.published[&id].promises {
+                for promise in &self.truth.published[&id].promises {
                     if known.covers(promise.by)
-                        && self.ghost.is_due(id, promise)
-                        && !self.ghost.has(promise.session, id)
+                        && self.truth.is_due(id, promise)
+                        && !self.truth.has(promise.session, id)
                     {
                         let session = short(promise.session);
                         let text = format!("n{node} says that all have {id}: {session} lacks it");

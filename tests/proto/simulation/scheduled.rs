@@ -8,7 +8,7 @@ use exosphere::{
 
 use super::{
     Checked,
-    ghost::Published,
+    ground_truth::Published,
     violated,
     world::{Micros, World},
 };
@@ -35,7 +35,7 @@ impl World {
         let name = self.dice.below(30).to_string();
         let (own, known) = (self.core(node).id(), self.core(node).replica().known().clone());
         let accepted = MessageId::new(own, known.get(own));
-        let same = self.ghost.scheduled.iter_mut();
+        let same = self.truth.scheduled.iter_mut();
         // If the node does not know of another message with this name, either of the two may win.
         let mut is_replaced = false;
         for older in same.filter(|it| it.topic == *topic && it.name == name) {
@@ -43,7 +43,7 @@ impl World {
             is_replaced |= !known.covers(older.accepted);
         }
         let (now, delay) = (self.instant(), self.dice.millis(0..4_000));
-        let text = format!("later {}", self.ghost.scheduled.len());
+        let text = format!("later {}", self.truth.scheduled.len());
         let core = self.core_mut(node);
         if accepted.seq.get().is_multiple_of(7) {
             core.cancel_later(topic, &name, now).expect("the node is not leaving");
@@ -54,7 +54,7 @@ impl World {
             assert_eq!(by, Ok(accepted), "the message is small, and few wait");
         }
         self.say(|| format!("n{node} will publish {text:?} in {delay:?}, by {accepted}"));
-        self.ghost.scheduled.push(Scheduled {
+        self.truth.scheduled.push(Scheduled {
             accepted,
             topic: topic.clone(),
             name,
@@ -84,10 +84,10 @@ impl World {
             let cause = entry.cause().expect("it has a key").clone();
             self.note_scheduled(node, &known, id, &message, &cause)?;
             let (topic, to) = (entry.topic().clone(), Recipients::Everyone);
-            let promises = self.ghost.promises(&topic, &to, &known);
+            let promises = self.truth.promises(&topic, &to, &known);
             let (known, cause) = (known.clone(), Some(cause));
             let published = Published { topic, to, message, promises, known, cause };
-            self.ghost.published.insert(id, published);
+            self.truth.published.insert(id, published);
             self.seen.published += 1;
         }
         Ok(())
@@ -103,7 +103,7 @@ impl World {
     ) -> Checked {
         let text = message.as_text().unwrap_or_default();
         self.say(|| format!("n{node} publishes {text:?} as {id}"));
-        let mut all = self.ghost.scheduled.iter_mut();
+        let mut all = self.truth.scheduled.iter_mut();
         let Some(scheduled) = all.find(|it| it.text == text) else {
             return violated("S7 names", format!("n{node} publishes {text:?}, never scheduled"));
         };
@@ -113,7 +113,7 @@ impl World {
         if self.now < scheduled.due {
             return violated("S2 once", format!("{text:?} is published too early"));
         }
-        let earlier = self.ghost.keyed.entry(cause.clone()).or_default();
+        let earlier = self.truth.keyed.entry(cause.clone()).or_default();
         if let Some(first) = earlier.iter().find(|first| known.covers(**first)) {
             let text = format!("n{node} publishes {text:?} as {id}, and knows {first}");
             return violated("S2 once", text);
@@ -124,7 +124,7 @@ impl World {
 
     /// Checks rule L7: every message was published, unless it was lost with all nodes that knew of it.
     pub(super) fn check_scheduled(&self) -> Checked {
-        for it in &self.ghost.scheduled {
+        for it in &self.truth.scheduled {
             let is_known = |node| self.core(node).replica().known().covers(it.accepted);
             if it.cause.is_none() && !it.is_replaced && self.alive().into_iter().any(is_known) {
                 return violated("L7 scheduled", format!("{:?} is never published", it.text));

@@ -73,27 +73,27 @@
 //!
 //! A message is promised to a session if the node that published it had applied the session's join. The
 //! promise can end, for example with the session, or with the last node that had the message or the join.
-//! `ghost.rs` lists all the ways, at the function that decides whether a promise still stands.
+//! `ground_truth.rs` lists all the ways, at the function that decides whether a promise still stands.
 
-mod blows;
 mod clients;
 mod excusing;
-mod explained;
-mod faults;
-mod ghost;
+mod explanations;
+mod fault_injection;
+mod fault_rates;
+mod final_checks;
 mod gossip;
+mod ground_truth;
 mod handlers;
 mod keyed;
 mod lending;
 mod links;
 mod oracle;
-mod present;
-mod pushed;
+mod presence;
+mod push_latency;
+mod push_records;
 mod pushers;
 mod receipts;
 mod scheduled;
-mod settled;
-mod soon;
 mod subscribers;
 mod trace;
 mod withdrawals;
@@ -117,13 +117,13 @@ pub(crate) struct Summary {
     /// The number of events.
     pub(crate) steps: u64,
     /// How often the important events happened.
-    pub(crate) seen: Seen,
+    pub(crate) seen: EventCounts,
 }
 
 /// How often important events happened. A simulation without them proves little.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
-pub(crate) struct Seen {
+pub(crate) struct EventCounts {
     /// Published messages.
     pub(crate) published: u64,
     /// Messages that were published again with the same key, and counted once.
@@ -168,7 +168,7 @@ pub(crate) struct Seen {
     pub(crate) excused_reorderings: ExcuseCounts,
 }
 
-impl Seen {
+impl EventCounts {
     /// Adds the counts of another run.
     pub(crate) fn add(&mut self, other: &Self) {
         self.published += other.published;

@@ -13,9 +13,9 @@ use exosphere::{
 
 use super::{
     Checked,
-    ghost::Published,
+    ground_truth::Published,
     violated,
-    world::{Happening, World},
+    world::{PlannedEvent, World},
 };
 
 /// An application on one node, and what it has read.
@@ -33,7 +33,7 @@ impl World {
     /// Schedules a node's application to read soon, or so late that its unread messages would be dropped.
     pub(super) fn plan_listening(&mut self, node: usize) {
         let is_slow = self.chaos && self.dice.chance(100);
-        self.plan_within(if is_slow { 5_000 } else { 200 }, Happening::Listen { node });
+        self.plan_within(if is_slow { 5_000 } else { 200 }, PlannedEvent::Listen { node });
     }
 
     /// Makes the application on a node read, for the first time or again.
@@ -65,7 +65,7 @@ impl World {
                 }
                 other => unreachable!("the simulation does not know {other:?}"),
             };
-            if !position.includes(&subscriber.position) && !self.ghost.bereft {
+            if !position.includes(&subscriber.position) && !self.truth.bereft {
                 return violated("S6 forward", format!("a subscription of n{node} went back"));
             }
             subscriber.position = position;
@@ -128,7 +128,7 @@ impl World {
     fn check_read(&self, node: usize, subscriber: &Subscriber, entry: &Entry) -> Checked {
         let id = entry.id();
         let text = |what: &str| format!("a subscription of n{node} reads {id}, {what}");
-        let Some(published) = self.ghost.published.get(&id) else {
+        let Some(published) = self.truth.published.get(&id) else {
             return violated("S7 names", text("which nobody published"));
         };
         if published.message != *entry.message() || published.topic != self.topics[0] {
@@ -138,7 +138,7 @@ impl World {
             return violated("S0 recipients", text("which is for some sessions only"));
         }
         let has = |id: &MessageId| subscriber.got.contains(id);
-        if has(&id) || self.ghost.twins(id).any(|twin| has(&twin)) {
+        if has(&id) || self.truth.twins(id).any(|twin| has(&twin)) {
             return violated("S14 history", text("which it has read before"));
         }
         let later = subscriber.got.range(id..).next().filter(|later| later.origin == id.origin);
@@ -174,12 +174,12 @@ impl World {
                     || subscriber.told.iter().any(is_in)
                     || subscriber.from.covers(id)
                     || self.had_died(id.origin, node)
-                    || self.ghost.withdrawn.contains_key(&id)
+                    || self.truth.withdrawn.contains_key(&id)
             };
-            for (&id, published) in self.ghost.published.iter().filter(is_due) {
+            for (&id, published) in self.truth.published.iter().filter(is_due) {
                 let cause = published.cause.as_ref();
-                let effects = cause.and_then(|cause| self.ghost.pushes.effects.get(cause));
-                let same = effects.into_iter().flatten().copied().chain(self.ghost.twins(id));
+                let effects = cause.and_then(|cause| self.truth.pushes.effects.get(cause));
+                let same = effects.into_iter().flatten().copied().chain(self.truth.twins(id));
                 if !same.chain([id]).any(has) {
                     let text = format!("a subscription of n{node} has never read {id}");
                     return violated("S14 history", text);

@@ -34,7 +34,7 @@ impl World {
         withdrawn.expect("the message is kept, and there are few sessions");
         self.say(|| format!("n{node} withdraws {id} of {topic} from {from:?}"));
         if self.core(node).replica().applied().covers(at) {
-            self.ghost.withdrawn.entry(id).or_default().push((at, from));
+            self.truth.withdrawn.entry(id).or_default().push((at, from));
         }
         self.after(node)
     }
@@ -48,7 +48,7 @@ impl World {
         id: MessageId,
     ) -> Checked {
         let known = self.core(node).replica().known();
-        let mut withdrawn = self.ghost.withdrawn.get(&id).into_iter().flatten();
+        let mut withdrawn = self.truth.withdrawn.get(&id).into_iter().flatten();
         match withdrawn.any(|(at, from)| known.covers(*at) && from.include(session)) {
             true => {
                 let text = format!("{} is sent {id}, which was withdrawn", short(session));

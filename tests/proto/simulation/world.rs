@@ -17,15 +17,15 @@ use exosphere::{
 };
 
 use super::{
-    Checked, Seen, Summary,
+    Checked, EventCounts, Summary,
     clients::{Client, Connection},
-    faults::Faults,
-    ghost::{End, Ghost},
+    fault_rates::FaultRates,
     gossip::View,
-    handlers::Desk,
-    links::{Pair, Wire},
-    oracle::Looked,
-    pushers::Run,
+    ground_truth::{GroundTruth, SessionEnd},
+    handlers::HandlerState,
+    links::{LinkPair, Wire},
+    oracle::LastCheck,
+    pushers::ClientRun,
     subscribers::Subscriber,
     trace::Trace,
     violated,
@@ -43,14 +43,14 @@ const REST_WITHIN: Micros = 90 * SECOND;
 
 /// A planned event.
 #[derive(Debug)]
-pub(super) enum Happening {
-    Blow,
+pub(super) enum PlannedEvent {
+    Fault,
     Confirm { connection: usize, mark: Mark },
-    Deliver { connection: usize, parcel: Parcel },
+    Deliver { connection: usize, packet: Packet },
     Depart { node: usize },
     Detach { connection: usize },
     Farewell { node: usize },
-    Frame { from: usize, to: usize, parcel: FrameParcel },
+    Frame { from: usize, to: usize, packet: PeerPacket },
     Handle { node: usize, session: SessionId },
     HangUp { connection: usize },
     Listen { node: usize },
@@ -67,7 +67,7 @@ pub(super) enum Happening {
 
 /// The data that a server writes to a client.
 #[derive(Debug)]
-pub(super) struct Parcel {
+pub(super) struct Packet {
     pub(super) entries: Vec<Arc<Entry>>,
     pub(super) gaps: Vec<Gap>,
     pub(super) mark: Option<Mark>,
@@ -77,7 +77,7 @@ pub(super) struct Parcel {
 
 /// A frame that a node writes to a peer.
 #[derive(Clone, Debug)]
-pub(super) struct FrameParcel {
+pub(super) struct PeerPacket {
     pub(super) generation: u64,
     pub(super) lane: Lane,
     pub(super) bytes: Bytes,
@@ -95,7 +95,7 @@ pub(super) struct Node {
     pub(super) paused_until: Micros,
     pub(super) started_at: Micros,
     pub(super) died_at: Option<Micros>,
-    pub(super) desks: BTreeMap<SessionId, Desk>,
+    pub(super) handlers: BTreeMap<SessionId, HandlerState>,
     /// The application that reads a topic on this node.
     pub(super) subscriber: Option<Subscriber>,
     /// Who is in the first topic, as this node sees it.
@@ -105,7 +105,7 @@ pub(super) struct Node {
     /// How many messages its connections have read.
     pub(super) given: u64,
     timer: Micros,
-    pub(super) looked: Looked,
+    pub(super) last_check: LastCheck,
 }
 
 /// The whole state of a simulation.
@@ -114,36 +114,36 @@ pub(super) struct World {
     start: Instant,
     pub(super) now: Micros,
     pub(super) dice: Dice,
-    pub(super) faults: Faults,
+    pub(super) faults: FaultRates,
     /// True if faults happen now.
     pub(super) chaos: bool,
     /// True if clients push and move, although the faults have stopped.
     pub(super) traffic: bool,
     /// True if nodes lend their readers.
     pub(super) lends: bool,
-    happenings: BTreeMap<(Micros, u64), Happening>,
-    next_happening: u64,
+    planned_events: BTreeMap<(Micros, u64), PlannedEvent>,
+    next_event_number: u64,
     pub(super) nodes: Vec<Node>,
     pub(super) wires: BTreeMap<(usize, usize), Wire>,
-    pub(super) pairs: BTreeMap<(usize, usize), Pair>,
+    pub(super) pairs: BTreeMap<(usize, usize), LinkPair>,
     pub(super) views: BTreeMap<(usize, usize), View>,
     pub(super) clients: Vec<Client>,
     pub(super) connections: Vec<Connection>,
     pub(super) topics: Vec<TopicName>,
     /// The requests for the fate of messages, by node and key.
     pub(super) asked: BTreeMap<(usize, WatchKey), MessageId>,
-    pub(super) ghost: Ghost,
+    pub(super) truth: GroundTruth,
     pub(super) fault_log: FaultLog<usize>,
     /// For each session, the nodes that were apart from its owner while they had it too.
     pub(super) forks: BTreeMap<SessionId, BTreeSet<usize>>,
     pub(super) trace: Trace,
-    pub(super) seen: Seen,
+    pub(super) seen: EventCounts,
 }
 
 impl World {
     pub(super) fn new(seed: u64, start: Instant, trace: Trace) -> Self {
         let mut dice = Dice::new(seed);
-        let faults = Faults::draw(&mut dice);
+        let faults = FaultRates::draw(&mut dice);
         let topic = |name| TopicName::parse(name).expect("the name is valid");
         let mut world = Self {
             start,
@@ -153,8 +153,8 @@ impl World {
             chaos: true,
             traffic: false,
             lends: seed % 2 == 1,
-            happenings: BTreeMap::new(),
-            next_happening: 0,
+            planned_events: BTreeMap::new(),
+            next_event_number: 0,
             nodes: Vec::new(),
             wires: BTreeMap::new(),
             pairs: BTreeMap::new(),
@@ -163,22 +163,22 @@ impl World {
             connections: Vec::new(),
             topics: ["/a", "/b", "/c"].map(topic).to_vec(),
             asked: BTreeMap::new(),
-            ghost: Ghost::default(),
+            truth: GroundTruth::default(),
             fault_log: FaultLog::default(),
             forks: BTreeMap::new(),
             trace,
-            seen: Seen::default(),
+            seen: EventCounts::default(),
         };
         for _ in 0..world.dice.between(3, 5) {
             world.start_node();
         }
         for client in 0..world.dice.between(4, 6) as usize {
-            let run = Run::new(&mut world.dice);
+            let run = ClientRun::new(&mut world.dice);
             let polls = world.dice.chance(world.faults.polling);
             world.clients.push(Client::new(run, polls));
-            world.plan_within(500, Happening::Think { client });
+            world.plan_within(500, PlannedEvent::Think { client });
         }
-        world.plan(0, Happening::Tick);
+        world.plan(0, PlannedEvent::Tick);
         world
     }
 
@@ -186,7 +186,7 @@ impl World {
     pub(super) fn play(&mut self) -> Checked {
         for _ in 0..self.dice.between(1, 2) {
             self.chaos = true;
-            self.plan_within(2_000, Happening::Blow);
+            self.plan_within(2_000, PlannedEvent::Fault);
             let until = self.now + self.dice.between(6, 14) * SECOND;
             self.run_until(until)?;
             self.calm_down()?;
@@ -220,15 +220,15 @@ impl World {
     }
 
     /// Plans an event after `delay` microseconds.
-    pub(super) fn plan(&mut self, delay: Micros, happening: Happening) {
-        self.happenings.insert((self.now + delay, self.next_happening), happening);
-        self.next_happening += 1;
+    pub(super) fn plan(&mut self, delay: Micros, planned_event: PlannedEvent) {
+        self.planned_events.insert((self.now + delay, self.next_event_number), planned_event);
+        self.next_event_number += 1;
     }
 
     /// Plans an event at a random time within this many milliseconds.
-    pub(super) fn plan_within(&mut self, millis: u64, happening: Happening) {
+    pub(super) fn plan_within(&mut self, millis: u64, planned_event: PlannedEvent) {
         let delay = self.dice.between(0, millis * 1_000);
-        self.plan(delay, happening);
+        self.plan(delay, planned_event);
     }
 
     pub(super) fn say(&mut self, words: impl FnOnce() -> String) {
@@ -268,13 +268,13 @@ impl World {
         let core = Some(core);
         let node = self.nodes.len();
         for other in 0..node {
-            self.pairs.insert((other, node), Pair::default());
+            self.pairs.insert((other, node), LinkPair::default());
             for way in [(other, node), (node, other)] {
                 self.wires.insert(way, Wire::default());
                 self.views.insert(way, View::default());
             }
         }
-        let looked = Looked::default();
+        let last_check = LastCheck::default();
         self.nodes.push(Node {
             id,
             core,
@@ -282,15 +282,15 @@ impl World {
             paused_until: 0,
             started_at: self.now,
             died_at: None,
-            desks: BTreeMap::new(),
+            handlers: BTreeMap::new(),
             subscriber: None,
             audience,
             live: BTreeMap::new(),
             given: 0,
             timer: Micros::MAX,
-            looked,
+            last_check,
         });
-        self.plan_within(4_000, Happening::Listen { node });
+        self.plan_within(4_000, PlannedEvent::Listen { node });
         self.say(|| format!("n{node} starts as {id}"));
     }
 
@@ -301,7 +301,7 @@ impl World {
             return Ok(());
         };
         self.nodes[node].died_at = Some(self.now);
-        self.nodes[node].desks.clear();
+        self.nodes[node].handlers.clear();
         self.seen.died += 1;
         self.seen.count(&core.accounting());
         self.asked.retain(|&(asked, _), _| asked != node);
@@ -309,11 +309,11 @@ impl World {
         for other in self.alive() {
             left.merge(self.core(other).replica().known());
         }
-        self.ghost.bury(node, core.replica().applied(), &left);
+        self.truth.bury(node, core.replica().applied(), &left);
         for connection in 0..self.connections.len() {
             if self.connections[connection].node == node {
                 self.connections[connection].server_open = false;
-                self.plan_within(1_500, Happening::HangUp { connection });
+                self.plan_within(1_500, PlannedEvent::HangUp { connection });
             }
         }
         self.check_deaths(node, &core)
@@ -325,13 +325,13 @@ impl World {
     }
 
     pub(super) fn run_until(&mut self, until: Micros) -> Checked {
-        while let Some(next) = self.happenings.first_entry()
+        while let Some(next) = self.planned_events.first_entry()
             && next.key().0 <= until
         {
-            let ((time, _), happening) = next.remove_entry();
+            let ((time, _), planned_event) = next.remove_entry();
             self.now = time;
-            self.trace.step(time, &happening);
-            self.happen(happening)?;
+            self.trace.step(time, &planned_event);
+            self.run_event(planned_event)?;
         }
         self.now = until;
         Ok(())
@@ -358,7 +358,7 @@ impl World {
             let due = due.saturating_duration_since(self.start).as_micros() as Micros;
             if due < self.nodes[node].timer {
                 self.nodes[node].timer = due;
-                self.plan(due.saturating_sub(self.now), Happening::Timer { node });
+                self.plan(due.saturating_sub(self.now), PlannedEvent::Timer { node });
             }
         }
         self.check_verdicts(node)?;
@@ -366,74 +366,74 @@ impl World {
     }
 
     /// Returns the node that must be awake for an event, if there is one.
-    fn place_of(&self, happening: &Happening) -> Option<usize> {
-        match happening {
-            Happening::Confirm { connection, .. }
-            | Happening::Detach { connection }
-            | Happening::Mark { connection }
-            | Happening::Push { connection, .. }
-            | Happening::Read { connection } => Some(self.connections[*connection].node),
-            Happening::Farewell { node }
-            | Happening::Handle { node, .. }
-            | Happening::LinkUp { node, .. }
-            | Happening::Listen { node }
-            | Happening::Pump { node }
-            | Happening::Timer { node } => Some(*node),
-            Happening::Frame { to, .. } => Some(*to),
+    fn place_of(&self, planned_event: &PlannedEvent) -> Option<usize> {
+        match planned_event {
+            PlannedEvent::Confirm { connection, .. }
+            | PlannedEvent::Detach { connection }
+            | PlannedEvent::Mark { connection }
+            | PlannedEvent::Push { connection, .. }
+            | PlannedEvent::Read { connection } => Some(self.connections[*connection].node),
+            PlannedEvent::Farewell { node }
+            | PlannedEvent::Handle { node, .. }
+            | PlannedEvent::LinkUp { node, .. }
+            | PlannedEvent::Listen { node }
+            | PlannedEvent::Pump { node }
+            | PlannedEvent::Timer { node } => Some(*node),
+            PlannedEvent::Frame { to, .. } => Some(*to),
             _ => None,
         }
     }
 
-    fn happen(&mut self, happening: Happening) -> Checked {
-        if let Some(node) = self.place_of(&happening)
+    fn run_event(&mut self, planned_event: PlannedEvent) -> Checked {
+        if let Some(node) = self.place_of(&planned_event)
             && self.nodes[node].paused_until > self.now
         {
-            self.plan(self.nodes[node].paused_until - self.now, happening);
+            self.plan(self.nodes[node].paused_until - self.now, planned_event);
             return Ok(());
         }
-        match happening {
-            Happening::Blow => self.blow(),
-            Happening::Confirm { connection, mark } => self.confirm(connection, mark),
-            Happening::Deliver { connection, parcel } => self.deliver(connection, parcel),
-            Happening::Depart { node } => self.end_node(node),
-            Happening::Detach { connection } => self.detach(connection),
-            Happening::Farewell { node } => {
+        match planned_event {
+            PlannedEvent::Fault => self.inject_fault(),
+            PlannedEvent::Confirm { connection, mark } => self.confirm(connection, mark),
+            PlannedEvent::Deliver { connection, packet } => self.deliver(connection, packet),
+            PlannedEvent::Depart { node } => self.end_node(node),
+            PlannedEvent::Detach { connection } => self.detach(connection),
+            PlannedEvent::Farewell { node } => {
                 if self.is_alive(node) {
                     self.pump(node);
                     self.note_death(node);
                     self.say_goodbye(node);
                     // Peers that receive the goodbye consider the node dead, and no longer wait for its
                     // operations.
-                    self.ghost.bereft = true;
+                    self.truth.bereft = true;
                 }
                 Ok(())
             }
-            Happening::Frame { from, to, parcel } => self.arrive(from, to, parcel),
-            Happening::Handle { node, session } => self.handle(node, session),
-            Happening::HangUp { connection } => {
+            PlannedEvent::Frame { from, to, packet } => self.arrive(from, to, packet),
+            PlannedEvent::Handle { node, session } => self.handle(node, session),
+            PlannedEvent::HangUp { connection } => {
                 self.hang_up(connection);
                 Ok(())
             }
-            Happening::LinkUp { node, peer, generation, have } => {
+            PlannedEvent::LinkUp { node, peer, generation, have } => {
                 self.link_up(node, peer, generation, have)
             }
-            Happening::Listen { node } => self.listen(node),
-            Happening::Mark { connection } => self.mark_late(connection),
-            Happening::Pump { node } => {
+            PlannedEvent::Listen { node } => self.listen(node),
+            PlannedEvent::Mark { connection } => self.mark_late(connection),
+            PlannedEvent::Pump { node } => {
                 if self.is_alive(node) {
                     self.pump(node);
                 }
                 Ok(())
             }
-            Happening::Push { connection, key } => self.pushed(connection, key),
-            Happening::Read { connection } => self.read(connection),
-            Happening::Start => {
+            PlannedEvent::Push { connection, key } => self.pushed(connection, key),
+            PlannedEvent::Read { connection } => self.read(connection),
+            PlannedEvent::Start => {
                 self.start_node();
                 Ok(())
             }
-            Happening::Think { client } => self.think(client),
-            Happening::Tick => self.tick(),
-            Happening::Timer { node } => self.timer(node),
+            PlannedEvent::Think { client } => self.think(client),
+            PlannedEvent::Tick => self.tick(),
+            PlannedEvent::Timer { node } => self.timer(node),
         }
     }
 
@@ -456,7 +456,7 @@ impl World {
                     self.say(|| format!("n{node} ends connection {connection}: {why:?}"));
                     self.connections[connection].server_open = false;
                     self.take_back(connection);
-                    self.plan_within(100, Happening::HangUp { connection });
+                    self.plan_within(100, PlannedEvent::HangUp { connection });
                     if why == Ended::Superseded {
                         return self.check_superseded(connection);
                     }
@@ -496,15 +496,15 @@ impl World {
         let raced =
             self.alive().iter().any(|other| is_later(other) || (is_abandoned && is_there(other)));
         if is_abandoned {
-            self.ghost.closed.insert(id);
-        } else if !self.ghost.closed.contains(&id) {
+            self.truth.closed.insert(id);
+        } else if !self.truth.closed.contains(&id) {
             let text = format!("n{node} ended session {id}: {reason:?}, but nobody closed it");
             return violated("S8 one home", text);
         }
         let (core, known) = (self.core(node), self.core(node).replica().known().clone());
         let last = known.get(core.id()).get().saturating_sub(1);
         let at = MessageId::new(core.id(), Seq::new(last));
-        self.ghost.ends.entry(id).or_default().push(End { node, at, known, raced });
+        self.truth.ends.entry(id).or_default().push(SessionEnd { node, at, known, raced });
         Ok(())
     }
 
@@ -546,11 +546,11 @@ pub(super) fn short(session: SessionId) -> String {
     format!("{:04x}", session.to_bits() & 0xffff)
 }
 
-impl Hash for Happening {
+impl Hash for PlannedEvent {
     fn hash<H: Hasher>(&self, state: &mut H) {
         std::mem::discriminant(self).hash(state);
         match self {
-            Self::Blow | Self::Start | Self::Tick => {}
+            Self::Fault | Self::Start | Self::Tick => {}
             Self::Depart { node }
             | Self::Farewell { node }
             | Self::Listen { node }
@@ -564,11 +564,11 @@ impl Hash for Happening {
             Self::Handle { node, session } => (node, session.to_bits()).hash(state),
             Self::Push { connection, key } => (connection, key).hash(state),
             Self::Confirm { connection, mark } => (connection, mark.get()).hash(state),
-            Self::Deliver { connection, parcel } => {
-                (connection, parcel.gaps.len(), &parcel.acknowledged).hash(state);
-                parcel.entries.iter().for_each(|entry| entry.id().hash(state));
+            Self::Deliver { connection, packet } => {
+                (connection, packet.gaps.len(), &packet.acknowledged).hash(state);
+                packet.entries.iter().for_each(|entry| entry.id().hash(state));
             }
-            Self::Frame { from, to, parcel } => (from, to, &parcel.bytes[..]).hash(state),
+            Self::Frame { from, to, packet } => (from, to, &packet.bytes[..]).hash(state),
             Self::LinkUp { node, peer, generation, have } => {
                 (node, peer, generation, have).hash(state);
             }

@@ -61,7 +61,7 @@ impl Application {
 
 /// A planned event.
 #[derive(Eq, Ord, PartialEq, PartialOrd)]
-enum Happening {
+enum PlannedEvent {
     /// Two nodes can reach each other again.
     Link { a: NodeId, b: NodeId },
     /// A node takes another one for dead, if there is no link.
@@ -73,7 +73,7 @@ pub(crate) struct Cluster {
     dice: Dice,
     driver: Driver,
     applications: BTreeMap<NodeId, Application>,
-    happenings: BTreeSet<(Instant, Happening)>,
+    planned_events: BTreeSet<(Instant, PlannedEvent)>,
     count: u64,
     topic: TopicName,
     /// The text of each scheduled message, and the operation that accepted it.
@@ -91,7 +91,7 @@ impl Cluster {
             dice: Dice::new(seed),
             driver: Driver::new(),
             applications: BTreeMap::new(),
-            happenings: BTreeSet::new(),
+            planned_events: BTreeSet::new(),
             count: 0,
             topic,
             later: Vec::new(),
@@ -141,7 +141,7 @@ impl Cluster {
         core.set_history(vec![(all, History::default())], self.driver.now);
         let audience = core.enter_audience(Some(&self.topic), self.driver.now);
         for other in self.driver.nodes() {
-            self.plan(0..200, Happening::Link { a: id, b: other });
+            self.plan(0..200, PlannedEvent::Link { a: id, b: other });
         }
         let topic = Selection::Topic(self.topic.clone());
         let (worker, _) =
@@ -211,7 +211,7 @@ impl Cluster {
             _ if a < b && self.driver.is_linked(a, b) => {
                 self.cuts += 1;
                 self.cut(a, b);
-                self.plan(100..3_000, Happening::Link { a, b });
+                self.plan(100..3_000, PlannedEvent::Link { a, b });
             }
             _ => {}
         }
@@ -221,8 +221,8 @@ impl Cluster {
         self.dice.pick(&self.driver.nodes()).expect("some node is alive")
     }
 
-    fn plan(&mut self, millis: std::ops::Range<u64>, happening: Happening) {
-        self.happenings.insert((self.driver.now + self.dice.millis(millis), happening));
+    fn plan(&mut self, millis: std::ops::Range<u64>, planned_event: PlannedEvent) {
+        self.planned_events.insert((self.driver.now + self.dice.millis(millis), planned_event));
     }
 
     /// Links two nodes, if both are alive and have no link.
@@ -237,19 +237,19 @@ impl Cluster {
         self.driver.cut(a, b);
         let noticed_at = self.driver.now + NOTICED_AFTER;
         for (node, of) in [(a, b), (b, a)] {
-            self.happenings.insert((noticed_at, Happening::Death { node, of }));
+            self.planned_events.insert((noticed_at, PlannedEvent::Death { node, of }));
         }
     }
 
     fn step(&mut self) {
         self.driver.now += STEP;
         let now = self.driver.now;
-        let due: Vec<_> = self.happenings.extract_if(.., |(at, _)| *at <= now).collect();
-        for (at, happening) in due {
+        let due: Vec<_> = self.planned_events.extract_if(.., |(at, _)| *at <= now).collect();
+        for (at, planned_event) in due {
             self.driver.deliver_due(at);
-            match happening {
-                Happening::Link { a, b } => self.link(a, b),
-                Happening::Death { node, of } => self.driver.declare_dead(node, of),
+            match planned_event {
+                PlannedEvent::Link { a, b } => self.link(a, b),
+                PlannedEvent::Death { node, of } => self.driver.declare_dead(node, of),
             }
         }
         self.driver.deliver_due(now);

@@ -3,8 +3,8 @@
 use exosphere::client::Client;
 use tokio::sync::mpsc;
 
-use super::site::{BROKEN, PATH, ROOM, Shared, text_of};
-use crate::lines::Line;
+use super::site::{BROKEN, PATH, ROOM, SharedRecord, text_of};
+use crate::lines::Uplink;
 
 /// What a user does.
 #[derive(Debug)]
@@ -15,20 +15,20 @@ pub(super) enum Command {
 }
 
 pub(super) struct Device {
-    pub(super) line: Line,
+    pub(super) uplink: Uplink,
     pub(super) commands: mpsc::UnboundedSender<Command>,
 }
 
 /// Connects a user, first to the node `home`, and subscribes to the room.
 pub(super) async fn start(
     user: usize,
-    line: Line,
+    uplink: Uplink,
     (home, nodes): (usize, usize),
     polls: bool,
-    record: Shared,
+    record: SharedRecord,
 ) -> Device {
     let url = |node| format!("ws://127.0.0.1:{}{PATH}", 1 + (home + node) % nodes);
-    let dialer = line.clone();
+    let dialer = uplink.clone();
     let mut builder = Client::builder((0..nodes).map(url))
         .header("user", user.to_string())
         .report_failures()
@@ -70,5 +70,5 @@ pub(super) async fn start(
             });
         }
     });
-    Device { line, commands }
+    Device { uplink, commands }
 }

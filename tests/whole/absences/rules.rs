@@ -14,15 +14,15 @@ use std::{collections::BTreeSet, time::Duration};
 
 use exosphere::{NodeId, client::Event};
 
-use super::site::{BROKEN, Task, push_in};
-use crate::record::Steps;
+use super::site::{BROKEN, HandlerAction, push_in};
+use crate::record::StepLog;
 
 const MOST_SESSIONS: usize = 8;
 const MOST_SESSIONS_WITHIN: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(super) struct Record {
-    pub(super) steps: Steps,
+    pub(super) steps: StepLog,
     pub(super) users: Vec<User>,
     pushes: Vec<Push>,
     /// The node that has thawed last, and when.
@@ -48,7 +48,7 @@ impl User {
 }
 
 struct Push {
-    task: Task,
+    task: HandlerAction,
     is_acknowledged: bool,
     handled_at: Option<Duration>,
     is_told: bool,
@@ -56,7 +56,7 @@ struct Push {
 
 impl Record {
     /// Returns the number of a new push.
-    pub(super) fn send(&mut self, user: usize, task: Task) -> usize {
+    pub(super) fn send(&mut self, user: usize, task: HandlerAction) -> usize {
         let number = self.pushes.len();
         self.steps.step("pushes", format!("user {user} sends push {number}: {task:?}"));
         self.pushes.push(Push { task, is_acknowledged: false, handled_at: None, is_told: false });
@@ -67,7 +67,7 @@ impl Record {
         self.pushes[push].is_acknowledged = true;
     }
 
-    pub(super) fn begin_run(&mut self, push: usize, node: NodeId) -> Task {
+    pub(super) fn begin_run(&mut self, push: usize, node: NodeId) -> HandlerAction {
         self.steps.step("runs", format!("node {node} begins push {push}"));
         let Push { task, handled_at, .. } = self.pushes[push];
         let is_stale = self.thawed.is_some_and(|(thawed, at)| {

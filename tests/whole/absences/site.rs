@@ -26,7 +26,7 @@ pub(super) const BROKEN: &str = "/room/broken";
 
 /// What a handler does.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Task {
+pub(super) enum HandlerAction {
     Work(Duration),
     Panic,
     /// It outlasts the time limit of an `App`.
@@ -44,9 +44,9 @@ pub(super) struct Setup {
 
 /// The record, as all parts of a run share it.
 #[derive(Clone, Default)]
-pub(super) struct Shared(Arc<Mutex<Record>>);
+pub(super) struct SharedRecord(Arc<Mutex<Record>>);
 
-impl Shared {
+impl SharedRecord {
     pub(super) fn lock(&self) -> MutexGuard<'_, Record> {
         self.0.lock().unwrap()
     }
@@ -54,9 +54,9 @@ impl Shared {
     async fn work(&self, push: usize, node: NodeId) {
         let task = self.lock().begin_run(push, node);
         match task {
-            Task::Work(time) => sleep(time).await,
-            Task::Panic => resume_unwind(Box::new("a bug")),
-            Task::Hang => sleep(Duration::from_secs(40)).await,
+            HandlerAction::Work(time) => sleep(time).await,
+            HandlerAction::Panic => resume_unwind(Box::new("a bug")),
+            HandlerAction::Hang => sleep(Duration::from_secs(40)).await,
         }
         self.lock().end_run(push);
     }
@@ -72,7 +72,7 @@ impl Shared {
     }
 }
 
-pub(super) fn start(seed: u64, setup: Setup, record: &Shared) -> Cluster {
+pub(super) fn start(seed: u64, setup: Setup, record: &SharedRecord) -> Cluster {
     let mut builder = Cluster::builder(seed).nodes(setup.nodes);
     if setup.has_short_journals {
         builder = builder.core_limits(|limits| limits.tail.stable_ops = 0);
@@ -81,24 +81,25 @@ pub(super) fn start(seed: u64, setup: Setup, record: &Shared) -> Cluster {
     builder.start().unwrap()
 }
 
-fn app(record: &Shared) -> App<Shared> {
-    let sign_in = async |State(record): State<Shared>, headers: HeaderMap| {
+fn app(record: &SharedRecord) -> App<SharedRecord> {
+    let sign_in = async |State(record): State<SharedRecord>, headers: HeaderMap| {
         let user = record.user_of(&headers);
         user.map_or_else(|| live::refuse("unauthorized", "signed out"), |user| Ok(Some(user)))
     };
-    let member = async |State(record): State<Shared>, user: Principal| {
+    let member = async |State(record): State<SharedRecord>, user: Principal| {
         if record.is_member(&user) { Ok(Allow::write()) } else { live::refuse("no", "no member") }
     };
-    let work = async |State(record): State<Shared>, caller: Caller, Data(push): Data<usize>| {
-        record.work(push, caller.cluster().node()).await;
-        live::Result::<()>::Ok(())
-    };
+    let work =
+        async |State(record): State<SharedRecord>, caller: Caller, Data(push): Data<usize>| {
+            record.work(push, caller.cluster().node()).await;
+            live::Result::<()>::Ok(())
+        };
     App::with_state(record.clone())
         .sign_in(sign_in)
         .channel("/room/{name}", Channel::new(member).on("work", work))
 }
 
-fn raw(builder: Builder, record: &Shared) -> Builder {
+fn raw(builder: Builder, record: &SharedRecord) -> Builder {
     let [signs, guards, paths, rooms] = [(); 4].map(|()| record.clone());
     let unauthorized =
         || Response::builder().status(StatusCode::UNAUTHORIZED).body(Bytes::new()).unwrap();
@@ -106,17 +107,17 @@ fn raw(builder: Builder, record: &Shared) -> Builder {
         .authenticate(move |request| {
             ready(signs.user_of(&request.headers).map(Some).ok_or_else(unauthorized))
         })
-        .route(PATH, move || Worker(paths.clone()))
-        .route("/room/{name}", move || Worker(rooms.clone()))
+        .route(PATH, move || PushHandler(paths.clone()))
+        .route("/room/{name}", move || PushHandler(rooms.clone()))
         .authorize("/room/{name}", move |access: Access| {
             let is_member = guards.is_member(access.principal().unwrap());
             ready(if is_member { Ok(()) } else { Err(Refusal::new("no member")) })
         })
 }
 
-struct Worker(Shared);
+struct PushHandler(SharedRecord);
 
-impl Handler for Worker {
+impl Handler for PushHandler {
     async fn subscribed(&self, session: &Session) {
         if session.path().as_str() == BROKEN {
             resume_unwind(Box::new("a bug"));

@@ -7,9 +7,9 @@ use tokio::time::timeout;
 
 use super::{
     device::{self, Command, Device},
-    site::{self, ROOM, Setup, Shared, Task},
+    site::{self, HandlerAction, ROOM, Setup, SharedRecord},
 };
-use crate::{dice::Dice, lines::Line};
+use crate::{dice::Dice, lines::Uplink};
 
 /// What must happen at least once in the usual seeds.
 pub(super) const COUNTED: &[&str] =
@@ -52,18 +52,18 @@ struct Story {
     dice: Dice,
     setup: Setup,
     cluster: Cluster,
-    record: Shared,
+    record: SharedRecord,
     devices: Vec<Device>,
     published: usize,
 }
 
-pub(super) fn live(seed: u64, mut dice: Dice) {
+pub(super) fn run(seed: u64, mut dice: Dice) {
     let turn = seed as usize / 2 % EPISODES.len();
     let episode = EPISODES[turn];
     // Of two nodes, neither is the majority.
     let nodes = if turn == EPISODES.len() - 1 { 2 } else { 3 };
     let setup = Setup { nodes, is_app: seed % 2 == 1, has_short_journals: dice.happens(600) };
-    let record = Shared::default();
+    let record = SharedRecord::default();
     let cluster = site::start(seed, setup, &record);
     let mut story = Story { dice, setup, cluster, record, devices: Vec::new(), published: 0 };
     story.say("seeds", format!("{setup:?}"));
@@ -134,17 +134,17 @@ impl Story {
     fn add_user(&mut self, home: Option<usize>) -> usize {
         let user = self.devices.len();
         self.record.lock().users.push(Default::default());
-        let line = Line::new(self.cluster.entrance(), MILLI, home.is_none());
-        line.balance_requests(self.setup.nodes);
+        let uplink = Uplink::new(self.cluster.entrance(), MILLI, home.is_none());
+        uplink.balance_requests(self.setup.nodes);
         let polls = home.is_none() || self.dice.happens(300);
         self.say("users", format!("user {user} is at {home:?}, and polls: {polls}"));
         let place = (home.unwrap_or(0), self.setup.nodes);
-        let starting = device::start(user, line, place, polls, self.record.clone());
+        let starting = device::start(user, uplink, place, polls, self.record.clone());
         self.devices.push(self.cluster.run(starting));
         user
     }
 
-    fn push(&self, user: usize, task: Task) -> usize {
+    fn push(&self, user: usize, task: HandlerAction) -> usize {
         let push = self.now(|| self.record.lock().send(user, task));
         self.devices[user].commands.send(Command::PushToRoom(push)).unwrap();
         push
@@ -218,21 +218,21 @@ impl Story {
         self.endure(time - 9 * SECOND, &all);
         for user in 0..=self.setup.nodes {
             for _ in 0..4 {
-                self.push(user, Task::Work(3 * SECOND));
+                self.push(user, HandlerAction::Work(3 * SECOND));
             }
         }
         self.pass(2 * SECOND);
         // This client is gone at the healing, so its node has no reason to claim its session back.
-        let leaver = self.dice.happens(300).then(|| self.devices[lone].line.clone());
-        if let Some(line) = &leaver {
-            line.cut(true);
+        let leaver = self.dice.happens(300).then(|| self.devices[lone].uplink.clone());
+        if let Some(uplink) = &leaver {
+            uplink.cut(true);
         }
         self.pass(SECOND);
         self.say("healings", "the partition heals".to_owned());
         self.cluster.heal();
         self.pass(20 * SECOND);
-        if let Some(line) = &leaver {
-            line.mend();
+        if let Some(uplink) = &leaver {
+            uplink.mend();
             self.pass(15 * SECOND); // The client learns of a loss only once it is back.
         }
         for &user in others.iter().filter(|_| others.len() > 1 && time <= BEYOND_A_SESSION) {
@@ -246,18 +246,18 @@ impl Story {
     fn freeze(&mut self, time: Duration) {
         self.say("freezes", format!("node 0 dies, and node 1 freezes for {time:?}"));
         for _ in 0..3 {
-            self.push(0, Task::Work(2 * SECOND));
+            self.push(0, HandlerAction::Work(2 * SECOND));
         }
         self.pass(500 * MILLI);
-        for Device { line, .. } in &self.devices {
-            line.bar(0, true);
+        for Device { uplink, .. } in &self.devices {
+            uplink.bar(0, true);
         }
         self.cluster.crash(0);
         self.pass(300 * MILLI);
         self.cluster.freeze(1);
-        for Device { line, .. } in &self.devices {
-            line.abandon(1);
-            line.bar(1, true);
+        for Device { uplink, .. } in &self.devices {
+            uplink.abandon(1);
+            uplink.bar(1, true);
         }
         self.endure(30 * SECOND, &[2]);
         // The session may be closed, and even forgotten, when its former owner returns.
@@ -274,9 +274,9 @@ impl Story {
         self.cluster.thaw(1);
         self.cluster.restart(0);
         self.pass(20 * SECOND);
-        for Device { line, .. } in &self.devices {
-            line.bar(0, false);
-            line.bar(1, false);
+        for Device { uplink, .. } in &self.devices {
+            uplink.bar(0, false);
+            uplink.bar(1, false);
         }
         let expiries: usize = self.record.lock().users.iter().map(|user| user.expiries.len()).sum();
         self.check(expiries == 0, "return: the thaw has ended a session".to_owned());
@@ -297,9 +297,9 @@ impl Story {
         let user = self.any_member();
         self.say("backlogs", format!("user {user} is ahead of its handler"));
         let before = self.record.lock().users[user].interruptions;
-        self.push(user, Task::Hang);
+        self.push(user, HandlerAction::Hang);
         for _ in 0..100 {
-            self.push(user, Task::Work(10 * MILLI));
+            self.push(user, HandlerAction::Work(10 * MILLI));
         }
         self.let_pushes_run();
         let is_connected = self.record.lock().users[user].interruptions == before;
@@ -316,18 +316,18 @@ impl Story {
             let knows = self.record.lock().users[user].knows_of_broken_channel;
             self.check(knows, format!("told: user {user} hears nothing of the broken channel"));
         }
-        self.push(user, Task::Work(SECOND));
-        self.push(user, Task::Panic);
-        let behind = self.push(user, Task::Work(MILLI));
+        self.push(user, HandlerAction::Work(SECOND));
+        self.push(user, HandlerAction::Panic);
+        let behind = self.push(user, HandlerAction::Work(MILLI));
         self.let_pushes_run();
         let is_handled = self.record.lock().is_handled(behind);
         self.check(is_handled, format!("local: a panic has cost push {behind}"));
         // This panic ends the session. A balancer may take the client's next poll to a node that has no last words for it.
         if !self.setup.is_app && user != self.setup.nodes {
-            self.push(user, Task::Work(SECOND));
-            let push = self.now(|| self.record.lock().send(user, Task::Panic));
+            self.push(user, HandlerAction::Work(SECOND));
+            let push = self.now(|| self.record.lock().send(user, HandlerAction::Panic));
             self.devices[user].commands.send(Command::PushToPath(push)).unwrap();
-            self.push(user, Task::Work(MILLI));
+            self.push(user, HandlerAction::Work(MILLI));
         }
     }
 

@@ -17,7 +17,7 @@ use futures_util::{
 
 use super::{
     board::{self, BOARD, Row},
-    site::{self, Right, Shared},
+    site::{self, Right, SharedRecord},
 };
 
 pub(super) const SAID: Event<String> = Event::new("said");
@@ -26,7 +26,7 @@ pub(super) const WRITTEN: Event<Row> = Event::new("written");
 /// How long nodes remember the answer of a guard by default.
 pub(super) const REMEMBERED: Duration = Duration::from_secs(10);
 
-pub(super) fn app(record: &Shared, history: History, is_shared: bool) -> App<Shared> {
+pub(super) fn app(record: &SharedRecord, history: History, is_shared: bool) -> App<SharedRecord> {
     let load = move |State(record), rows: Rows| board::load(record, rows, is_shared);
     App::with_state(record.clone())
         .sign_in(sign_in)
@@ -41,7 +41,7 @@ async fn sign_in(headers: HeaderMap) -> Result<Option<Principal>> {
 }
 
 async fn member(
-    State(record): State<Shared>,
+    State(record): State<SharedRecord>,
     user: Principal,
     Path(id): Path<String>,
 ) -> Result<Allow> {
@@ -49,11 +49,15 @@ async fn member(
     allow(&record, &user, &format!("/project/{id}"))
 }
 
-async fn vip(State(record): State<Shared>, user: Principal, Path(id): Path<u8>) -> Result<Allow> {
+async fn vip(
+    State(record): State<SharedRecord>,
+    user: Principal,
+    Path(id): Path<u8>,
+) -> Result<Allow> {
     allow(&record, &user, &format!("/vip/{id}"))
 }
 
-fn allow(record: &Shared, user: &Principal, topic: &str) -> Result<Allow> {
+fn allow(record: &SharedRecord, user: &Principal, topic: &str) -> Result<Allow> {
     match record.lock().right(user.as_str(), topic) {
         Right::None => refuse("members_only", "Only members may enter."),
         Right::Read => Ok(Allow::read()),
@@ -63,7 +67,7 @@ fn allow(record: &Shared, user: &Principal, topic: &str) -> Result<Allow> {
 
 /// Emits a text, and answers with it. For some texts it fails or panics.
 async fn say(
-    State(record): State<Shared>,
+    State(record): State<SharedRecord>,
     user: Principal,
     room: Topic,
     caller: Caller,
@@ -83,13 +87,13 @@ async fn say(
     Ok(text)
 }
 
-async fn write(State(record): State<Shared>, Data(row): Data<Row>) -> Result<Changed> {
+async fn write(State(record): State<SharedRecord>, Data(row): Data<Row>) -> Result<Changed> {
     let (version, row) = board::write(&record, row.item).await?;
     Ok(Changed::new(version, WRITTEN, row))
 }
 
 /// Makes a call, and records its result.
-pub(super) async fn call(channel: client::Channel, text: String, record: Shared) {
+pub(super) async fn call(channel: client::Channel, text: String, record: SharedRecord) {
     let mut calling = Box::pin(channel.call::<String>("say", text.clone()));
     match (&mut calling).now_or_never() {
         Some(Err(error)) if error.code() != Some("unavailable") => {

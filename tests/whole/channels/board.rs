@@ -18,7 +18,7 @@ use tokio::time::sleep;
 use super::{
     app::WRITTEN,
     rules::Record,
-    site::{Health, Shared},
+    site::{GuardHealth, SharedRecord},
 };
 use crate::excuses::Excuse;
 
@@ -165,7 +165,7 @@ fn is_window(list: &List, (version, rows): &(u64, Vec<Row>)) -> bool {
 }
 
 pub(super) async fn change(
-    record: Shared,
+    record: SharedRecord,
     session: Session,
     message: Message,
 ) -> Result<(), HandlerError> {
@@ -175,7 +175,7 @@ pub(super) async fn change(
 }
 
 /// An item decides whether it is refused, and how long after its commit it is published, if at all.
-pub(super) async fn write(record: &Shared, item: u64) -> Result<(u64, Row), HandlerError> {
+pub(super) async fn write(record: &SharedRecord, item: u64) -> Result<(u64, Row), HandlerError> {
     if item.is_multiple_of(7) {
         return Err(Refusal::new("not this one").into());
     }
@@ -189,7 +189,7 @@ pub(super) async fn write(record: &Shared, item: u64) -> Result<(u64, Row), Hand
 }
 
 pub(super) async fn load(
-    record: Shared,
+    record: SharedRecord,
     wanted: Rows,
     is_shared: bool,
 ) -> Result<Versioned, HandlerError> {
@@ -197,8 +197,8 @@ pub(super) async fn load(
     let (version, rows) = record.lock().count(what).board.now.clone();
     let health = record.lock().health;
     match health {
-        Health::Works => sleep(Duration::from_millis(20)).await,
-        Health::Slow => sleep(Duration::from_secs(2)).await,
+        GuardHealth::Works => sleep(Duration::from_millis(20)).await,
+        GuardHealth::Slow => sleep(Duration::from_secs(2)).await,
         _ => return Err("the database is away".into()),
     }
     let rows = rows.iter().rev().filter(|row| (wanted.first..=wanted.last).contains(&row.n));
@@ -210,7 +210,7 @@ pub(super) async fn load(
 pub(super) async fn watch(
     device: usize,
     following: impl Future<Output = Result<List, SubscribeError>>,
-    record: Shared,
+    record: SharedRecord,
 ) {
     let Ok(mut list) = following.await else { return }; // The database was away for too long.
     record.lock().count("followers").board.lists[device] = Some(list.clone());

@@ -12,7 +12,7 @@ use exosphere::{
 };
 use futures_util::future::join_all;
 
-use crate::lines::Line;
+use crate::lines::Uplink;
 use crate::{entropy, isolated};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -26,7 +26,7 @@ struct Database {
 }
 
 /// The state of `/state/own` is its user's name, and that of the others is the same for all.
-fn start(database: &Arc<Mutex<Database>>) -> (Cluster, Line) {
+fn start(database: &Arc<Mutex<Database>>) -> (Cluster, Uplink) {
     entropy::draw_from(1); // Clients draw their backoff from the system.
     let database = Arc::clone(database);
     let load = move |access: Access| {
@@ -72,18 +72,18 @@ fn start(database: &Arc<Mutex<Database>>) -> (Cluster, Line) {
         .core_limits(|limits| limits.session_kept = 8 * SECOND)
         .start()
         .unwrap();
-    let line = Line::new(cluster.entrance(), Duration::from_millis(1), true);
-    (cluster, line)
+    let uplink = Uplink::new(cluster.entrance(), Duration::from_millis(1), true);
+    (cluster, uplink)
 }
 
 async fn follow(
-    line: &Line,
+    uplink: &Uplink,
     user: usize,
     topic: &str,
 ) -> Result<(Client, SharedState<String, ()>), SubscribeError> {
-    let line = line.clone();
+    let uplink = uplink.clone();
     let builder = Client::builder(["ws://127.0.0.1:1/live"]).header("user", user.to_string());
-    let client = builder.dial_with(move |_| line.connect(0)).connect().await.unwrap();
+    let client = builder.dial_with(move |_| uplink.connect(0)).connect().await.unwrap();
     let state = client.follow(topic, |_, ()| {}).await?;
     Ok((client, state))
 }
@@ -93,11 +93,12 @@ fn a_crowd_that_returns_causes_few_loads() {
     isolated(|| {
         let size = crate::variable("CLIENTS").unwrap_or(200) as usize;
         let database = Arc::default();
-        let (cluster, line) = start(&database);
-        let crowd = cluster.run(join_all((0..size).map(|user| follow(&line, user, "/state/all"))));
+        let (cluster, uplink) = start(&database);
+        let crowd =
+            cluster.run(join_all((0..size).map(|user| follow(&uplink, user, "/state/all"))));
         // A node checks the version every 10 s, and loads at most five times a second while clients come.
         for (away, missed, most) in [(1, 1, 3), (12, 0, 140), (12, 1, 140)] {
-            line.cut(true);
+            uplink.cut(true);
             cluster.run_for(away * SECOND);
             let version = database.lock().unwrap().version + missed;
             *database.lock().unwrap() = Database { version, ..Database::default() };
@@ -111,7 +112,7 @@ fn a_crowd_that_returns_causes_few_loads() {
                     )
                     .unwrap();
             }
-            line.mend();
+            uplink.mend();
             cluster.run_for(9 * SECOND);
             let loads = database.lock().unwrap().loads;
             println!(
@@ -129,8 +130,8 @@ fn a_crowd_that_returns_causes_few_loads() {
 fn each_user_gets_an_own_state_from_few_loads_at_once() {
     isolated(|| {
         let database = Arc::default();
-        let (cluster, line) = start(&database);
-        let crowd = cluster.run(join_all((0..90).map(|user| follow(&line, user, "/state/own"))));
+        let (cluster, uplink) = start(&database);
+        let crowd = cluster.run(join_all((0..90).map(|user| follow(&uplink, user, "/state/own"))));
         for (user, followed) in crowd.iter().enumerate() {
             assert_eq!(followed.as_ref().unwrap().1.state(), user.to_string());
         }
@@ -142,8 +143,8 @@ fn each_user_gets_an_own_state_from_few_loads_at_once() {
 fn a_burst_of_invalidations_causes_one_load_at_a_time_and_misses_nothing() {
     isolated(|| {
         let database = Arc::default();
-        let (cluster, line) = start(&database);
-        let (_client, count) = cluster.run(follow(&line, 0, "/state/heavy-count")).unwrap();
+        let (cluster, uplink) = start(&database);
+        let (_client, count) = cluster.run(follow(&uplink, 0, "/state/heavy-count")).unwrap();
         for version in 1..=100 {
             database.lock().unwrap().version = version;
             cluster.run(cluster.topic(1, "/state/heavy-count").unwrap().invalidate()).unwrap();
@@ -161,15 +162,16 @@ fn a_burst_of_invalidations_causes_one_load_at_a_time_and_misses_nothing() {
 fn checks_that_fall_behind_delay_no_user() {
     isolated(|| {
         let database = Arc::default();
-        let (cluster, line) = start(&database);
+        let (cluster, uplink) = start(&database);
         let topics: Vec<_> = (0..200).map(|number| format!("/state/heavy-{number}")).collect();
         let _crowd = cluster.run(join_all(
-            topics.iter().enumerate().map(|(user, topic)| follow(&line, user, topic)),
+            topics.iter().enumerate().map(|(user, topic)| follow(&uplink, user, topic)),
         ));
         cluster.run_for(20 * SECOND);
         assert!(database.lock().unwrap().running >= 8);
-        let fresh = cluster
-            .run(async { tokio::time::timeout(SECOND / 5, follow(&line, 0, "/state/all")).await });
+        let fresh = cluster.run(async {
+            tokio::time::timeout(SECOND / 5, follow(&uplink, 0, "/state/all")).await
+        });
         assert!(fresh.unwrap().is_ok());
         assert!(database.lock().unwrap().most_at_once <= 3 * 16);
     });
@@ -179,8 +181,8 @@ fn checks_that_fall_behind_delay_no_user() {
 fn a_state_ends_once_its_check_is_refused() {
     isolated(|| {
         let database = Arc::default();
-        let (cluster, line) = start(&database);
-        let (_client, mut state) = cluster.run(follow(&line, 0, "/state/doomed")).unwrap();
+        let (cluster, uplink) = start(&database);
+        let (_client, mut state) = cluster.run(follow(&uplink, 0, "/state/doomed")).unwrap();
         database.lock().unwrap().version = 1;
         let ended = cluster.run(async { tokio::time::timeout(12 * SECOND, state.changed()).await });
         assert!(ended.unwrap().unwrap_err().to_string().contains("it was deleted"));
@@ -191,8 +193,8 @@ fn a_state_ends_once_its_check_is_refused() {
 fn a_state_that_is_deleted_between_two_checks_is_loaded_again() {
     isolated(|| {
         let database = Arc::default();
-        let (cluster, line) = start(&database);
-        let (_client, state) = cluster.run(follow(&line, 0, "/state/all")).unwrap();
+        let (cluster, uplink) = start(&database);
+        let (_client, state) = cluster.run(follow(&uplink, 0, "/state/all")).unwrap();
         cluster.run_for(11 * SECOND);
         cluster
             .run(cluster.topic(1, "/state/all").unwrap().publish(Message::change(1, ()).unwrap()))
@@ -208,14 +210,14 @@ fn a_state_that_is_deleted_between_two_checks_is_loaded_again() {
 fn a_state_that_cannot_be_had_is_refused_with_its_reason() {
     isolated(|| {
         let database = Arc::default();
-        let (cluster, line) = start(&database);
+        let (cluster, uplink) = start(&database);
         for (topic, reason, loads) in [
             ("/state/secret", "members only", 0),
             ("/other", "`Builder::state`", 0),
             ("/state/deleted", "no such board", 1),
             ("/state/number", "another type", 2),
         ] {
-            let error = cluster.run(follow(&line, 0, topic)).unwrap_err().to_string();
+            let error = cluster.run(follow(&uplink, 0, topic)).unwrap_err().to_string();
             assert!(error.contains(reason), "{error}");
             assert_eq!(database.lock().unwrap().loads, loads);
         }
@@ -226,12 +228,12 @@ fn a_state_that_cannot_be_had_is_refused_with_its_reason() {
 fn a_user_follows_a_database_that_goes_back_although_others_are_refused() {
     isolated(|| {
         let database = Arc::default();
-        let (cluster, line) = start(&database);
-        let others = cluster.run(join_all((1..25).map(|user| follow(&line, user, "/state/all"))));
+        let (cluster, uplink) = start(&database);
+        let others = cluster.run(join_all((1..25).map(|user| follow(&uplink, user, "/state/all"))));
         for (client, _) in others.iter().flatten() {
             cluster.run(client.subscribe("/state/picky").into_future()).unwrap();
         }
-        let (_client, state) = cluster.run(follow(&line, 0, "/state/picky")).unwrap();
+        let (_client, state) = cluster.run(follow(&uplink, 0, "/state/picky")).unwrap();
         for version in [5, 2] {
             database.lock().unwrap().version = version;
             cluster.run_for(12 * SECOND);
@@ -243,14 +245,14 @@ fn a_user_follows_a_database_that_goes_back_although_others_are_refused() {
 #[test]
 fn a_load_that_hangs_for_some_users_delays_others_only_briefly() {
     isolated(|| {
-        let (cluster, line) = start(&Arc::default());
+        let (cluster, uplink) = start(&Arc::default());
         cluster.run(async {
         let later = async {
             tokio::time::sleep(SECOND).await;
-            tokio::time::timeout(3 * SECOND, follow(&line, 0, "/state/slow")).await
+            tokio::time::timeout(3 * SECOND, follow(&uplink, 0, "/state/slow")).await
         };
         tokio::select! {
-            _ = join_all((1..4).map(|user| follow(&line, user, "/state/slow"))) => unreachable!("these hang"),
+            _ = join_all((1..4).map(|user| follow(&uplink, user, "/state/slow"))) => unreachable!("these hang"),
             followed = later => assert!(followed.unwrap().is_ok()),
         }
     });

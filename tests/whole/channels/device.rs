@@ -1,4 +1,4 @@
-//! A user's device: the Rust client on a line. It records all that its application sees.
+//! A user's device: the Rust client on an uplink. It records all that its application sees.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -25,9 +25,9 @@ use super::{
     app::{self, text_of},
     board::{self, List},
     rules::Paging,
-    site::{ARCHIVE, STAFF, Shared, USERS},
+    site::{ARCHIVE, STAFF, SharedRecord, USERS},
 };
-use crate::{lines::Line, soon::TICK};
+use crate::{lines::Uplink, soon::TICK};
 
 /// What a user does.
 #[derive(Debug)]
@@ -50,8 +50,8 @@ type Subscribed = (&'static str, Result<Channel, SubscribeError>);
 pub(super) struct Device {
     number: usize,
     user: &'static str,
-    record: Shared,
-    line: Line,
+    record: SharedRecord,
+    uplink: Uplink,
     client: Client,
     /// The channels, or `None` while the node has not answered.
     channels: BTreeMap<&'static str, Option<Channel>>,
@@ -65,11 +65,11 @@ impl Device {
     pub(super) async fn start(
         (number, user): (usize, &'static str),
         polls: bool,
-        line: &Line,
-        record: &Shared,
+        uplink: &Uplink,
+        record: &SharedRecord,
     ) -> mpsc::UnboundedSender<Command> {
         let urls = (0..3).map(|node| format!("ws://127.0.0.1:{}/live", 1 + (number + node) % 3));
-        let dialer = line.clone();
+        let dialer = uplink.clone();
         let dial = move |port: u16| dialer.connect(usize::from(port) - 1);
         let mut builder = Client::builder(urls).header("user", user).dial_with(dial);
         if polls {
@@ -89,7 +89,7 @@ impl Device {
             number,
             user,
             record: record.clone(),
-            line: line.clone(),
+            uplink: uplink.clone(),
             client,
             channels,
             subscribing,
@@ -117,7 +117,7 @@ impl Device {
 
     fn watch(&self) {
         let is_connected = self.client.state() == ConnectionState::Connected;
-        self.record.lock().watch(self.number, self.line.are_nodes_linked(), is_connected);
+        self.record.lock().watch(self.number, self.uplink.are_nodes_linked(), is_connected);
     }
 
     fn topic(&self, name: &str) -> String {
@@ -223,9 +223,9 @@ impl Device {
 }
 
 /// Reads all older messages of a channel, three at a time.
-async fn page_back(channel: Channel, paging: Paging, record: Shared) {
+async fn page_back(channel: Channel, paging: Paging, record: SharedRecord) {
     let (mut texts, mut before) = (Vec::new(), None);
-    // A page fails if the line is down, or the user has lost the channel.
+    // A page fails if the uplink is down, or the user has lost the channel.
     while let Ok(page) = channel.history(before.as_deref(), 3).await {
         let older = page.messages.iter().map(|older| text_of(&older.message));
         texts.splice(..0, older);
@@ -237,8 +237,8 @@ async fn page_back(channel: Channel, paging: Paging, record: Shared) {
 }
 
 /// Reads a session's messages for a second by a plain event stream, and returns their texts.
-pub(super) async fn read_plainly(line: &Line, user: &str, session: SessionId) -> Vec<String> {
-    let Ok(mut stream) = line.connect(0) else { return Vec::new() };
+pub(super) async fn read_plainly(uplink: &Uplink, user: &str, session: SessionId) -> Vec<String> {
+    let Ok(mut stream) = uplink.connect(0) else { return Vec::new() };
     let request = format!(
         "GET /live HTTP/1.1\r\nHost: 127.0.0.1\r\nAccept: text/event-stream\r\nuser: {user}\r\n\
          X-Atmosphere-tracking-id: {session}\r\n\r\n"
@@ -248,13 +248,13 @@ pub(super) async fn read_plainly(line: &Line, user: &str, session: SessionId) ->
     let _ = timeout(Duration::from_secs(1), stream.read_to_end(&mut bytes)).await;
     let text = String::from_utf8_lossy(&bytes);
     text.lines()
-        .filter_map(|line| Some(text_of(&line.strip_prefix("data:")?.trim().to_owned().into())))
+        .filter_map(|uplink| Some(text_of(&uplink.strip_prefix("data:")?.trim().to_owned().into())))
         .collect()
 }
 
 /// Asks for more than all logs can hold, as pages of history or as answers of the handler, and reads nothing.
-pub(super) async fn be_greedy(line: &Line, wants_pages: bool) {
-    let Ok(stream) = line.connect(0) else { return };
+pub(super) async fn be_greedy(uplink: &Uplink, wants_pages: bool) {
+    let Ok(stream) = uplink.connect(0) else { return };
     let mut request = "ws://127.0.0.1/live".into_client_request().unwrap();
     for (name, value) in [("user", "greedy"), ("x-exosphere-postman", "1")] {
         request.headers_mut().insert(name, value.parse().unwrap());

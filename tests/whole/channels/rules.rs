@@ -18,13 +18,13 @@ use tokio::time::Instant;
 
 use super::{
     CEILINGS,
-    sessions::{Cause, Sessions},
-    site::{Health, Right, STAFF, millis_since},
+    sessions::{ExpiryCause, Sessions},
+    site::{GuardHealth, Right, STAFF, millis_since},
 };
 use crate::{
     excuses::{Excuse, ExcuseCounts},
     faults::{FaultKind, FaultLog},
-    soon::{Moment, SOON, Wait},
+    soon::{SOON, TickKind, Wait},
 };
 
 /// Milliseconds of virtual time since the beginning of the run.
@@ -41,7 +41,7 @@ const DECIDING: Millis = 6_000;
 pub(super) struct Record {
     pub(super) began: Option<Instant>,
     pub(super) is_app: bool,
-    pub(super) health: Health,
+    pub(super) health: GuardHealth,
     /// When the guard last stopped failing.
     failed_until: Option<Millis>,
     pub(super) board: super::board::Board,
@@ -67,7 +67,7 @@ pub(super) struct Record {
     /// In the order in which they were published.
     messages: Vec<Published>,
     pushes: BTreeMap<String, Push>,
-    readings: Vec<Reading>,
+    readings: Vec<SubscriptionRecord>,
 }
 
 struct DeviceRecord {
@@ -79,7 +79,7 @@ struct DeviceRecord {
 
 /// A run of a handler.
 #[derive(Clone, Copy)]
-struct Handling {
+struct HandlerRun {
     session: SessionId,
     node: NodeId,
     at: Millis,
@@ -97,7 +97,7 @@ struct Push {
     topic: String,
     at: Millis,
     is_acknowledged: Option<bool>,
-    first_handling: Option<Handling>,
+    first_handling: Option<HandlerRun>,
     /// The start of the partition in which both sides have handled it.
     twin_of: Option<Millis>,
     is_told: bool,
@@ -106,7 +106,7 @@ struct Push {
 }
 
 /// One subscription of a device, from the call to its end.
-struct Reading {
+struct SubscriptionRecord {
     device: usize,
     topic: String,
     history: usize,
@@ -147,8 +147,8 @@ impl Record {
         }
     }
 
-    pub(super) fn set_health(&mut self, health: Health) {
-        if matches!(self.health, Health::RefusesForNow | Health::Panics) {
+    pub(super) fn set_health(&mut self, health: GuardHealth) {
+        if matches!(self.health, GuardHealth::RefusesForNow | GuardHealth::Panics) {
             self.failed_until = Some(self.now());
         }
         self.health = health;
@@ -181,15 +181,17 @@ impl Record {
         let now = self.now();
         let apart_since = self.apart_since();
         self.devices[device].sessions.pass(is_connected, apart_since, now);
-        let is_slow = self.health == Health::Slow || self.now() < self.slow_until;
-        let moment = Moment::new(are_linked, is_connected).unless(is_slow);
+        let is_slow = self.health == GuardHealth::Slow || self.now() < self.slow_until;
+        let tick = TickKind::new(are_linked, is_connected).unless(is_slow);
         let mut overdue = Vec::new();
         for reading in self.readings.iter_mut().filter(|reading| reading.device == device) {
-            if !reading.is_open || matches!(self.health, Health::RefusesForNow | Health::Panics) {
+            if !reading.is_open
+                || matches!(self.health, GuardHealth::RefusesForNow | GuardHealth::Panics)
+            {
                 reading.wait = None;
             }
             if let Some(wait) = &mut reading.wait
-                && wait.pass(moment)
+                && wait.pass(tick)
             {
                 overdue.push(reading.topic.clone());
             }
@@ -216,9 +218,9 @@ impl Record {
         let is_healing = self.faults.last_ended_at().is_some_and(|at| now < at + 1_000);
         let is_apart = self.faults.current().is_some();
         match self.devices[device].sessions.expire(is_apart, is_healing, now) {
-            Cause::Absence => {}
-            Cause::Partition => self.excuses.cover(Excuse::SessionLostInPartition, session),
-            Cause::Unknown => {
+            ExpiryCause::Absence => {}
+            ExpiryCause::Partition => self.excuses.cover(Excuse::SessionLostInPartition, session),
+            ExpiryCause::Unknown => {
                 self.check(false, &format!("session: device {device} loses its session"))
             }
         }
@@ -314,13 +316,13 @@ impl Record {
 
 /// Subscriptions.
 impl Record {
-    fn open(&mut self, device: usize, topic: &str) -> Option<&mut Reading> {
+    fn open(&mut self, device: usize, topic: &str) -> Option<&mut SubscriptionRecord> {
         let mut open = self.readings.iter_mut().filter(|reading| reading.is_open);
         open.find(|reading| reading.device == device && reading.topic == topic)
     }
 
     pub(super) fn begin_reading(&mut self, device: usize, topic: &str, history: usize) {
-        self.readings.push(Reading {
+        self.readings.push(SubscriptionRecord {
             device,
             topic: topic.to_owned(),
             history,
@@ -368,12 +370,13 @@ impl Record {
     }
 
     pub(super) fn begin_paging(&self, device: usize, topic: &str) -> Paging {
-        let is_it = |reading: &Reading| reading.device == device && reading.topic == topic;
+        let is_it =
+            |reading: &SubscriptionRecord| reading.device == device && reading.topic == topic;
         Paging(self.readings.iter().rposition(is_it).unwrap(), self.now())
     }
 
     pub(super) fn end_paging(&mut self, Paging(index, since): Paging, texts: Vec<String>) {
-        let Reading { device, ref topic, .. } = self.readings[index];
+        let SubscriptionRecord { device, ref topic, .. } = self.readings[index];
         let may = self.has_had(device, topic, since, Right::Read);
         let what = format!("device {device} reads the pages of {topic}: {texts:?}");
         self.count("pages").step(what.clone());
@@ -432,7 +435,7 @@ impl Record {
         topic: &str,
         (session, node): (SessionId, NodeId),
     ) -> bool {
-        let handling = Handling { session, node, at: self.now() };
+        let handling = HandlerRun { session, node, at: self.now() };
         self.count("handled").step(format!("the handler of {topic} gets {text} of {user}"));
         let is_fleeting = text.starts_with('~');
         let push = self.pushes.get_mut(text).unwrap();
@@ -502,8 +505,12 @@ impl Record {
 
 /// The rule "once".
 impl Record {
-    fn check_reading(&self, reading: &Reading, excuses: &mut ExcuseCounts) -> Option<String> {
-        let Reading { device, topic, .. } = reading;
+    fn check_reading(
+        &self,
+        reading: &SubscriptionRecord,
+        excuses: &mut ExcuseCounts,
+    ) -> Option<String> {
+        let SubscriptionRecord { device, topic, .. } = reading;
         let received: Vec<_> =
             reading.older.iter().flatten().chain(&reading.received).cloned().collect();
         let broken = |what: String| Some(format!("once: device {device} in {topic} {what}"));

@@ -20,7 +20,7 @@ pub(super) struct Expiry {
 }
 
 #[derive(Clone, Copy, Eq, PartialEq)]
-pub(super) enum Cause {
+pub(super) enum ExpiryCause {
     Absence,
     Partition,
     Unknown,
@@ -45,13 +45,13 @@ impl Sessions {
     }
 
     /// Records a new session, and returns why the last one may have ended.
-    pub(super) fn expire(&mut self, is_apart: bool, is_healing: bool, now: Millis) -> Cause {
+    pub(super) fn expire(&mut self, is_apart: bool, is_healing: bool, now: Millis) -> ExpiryCause {
         let cause = if self.absence.take_expiry(SESSION_KEPT) {
-            Cause::Absence
+            ExpiryCause::Absence
         } else if self.is_at_risk && (is_apart || is_healing) {
-            Cause::Partition
+            ExpiryCause::Partition
         } else {
-            Cause::Unknown
+            ExpiryCause::Unknown
         };
         self.expiries.push(Expiry { left_at: self.left_at, at: now });
         self.is_at_risk = is_apart;

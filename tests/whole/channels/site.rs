@@ -49,7 +49,7 @@ pub(super) enum Right {
 
 /// How the guard of projects behaves.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(super) enum Health {
+pub(super) enum GuardHealth {
     #[default]
     Works,
     Slow,
@@ -59,18 +59,18 @@ pub(super) enum Health {
 
 /// The record, as all parts of a run share it.
 #[derive(Clone, Default)]
-pub(super) struct Shared(Arc<Mutex<Record>>);
+pub(super) struct SharedRecord(Arc<Mutex<Record>>);
 
-impl Shared {
+impl SharedRecord {
     pub(super) fn lock(&self) -> MutexGuard<'_, Record> {
         self.0.lock().unwrap()
     }
 }
 
-pub(super) fn start(seed: u64, record: &Shared) -> Cluster {
+pub(super) fn start(seed: u64, record: &SharedRecord) -> Cluster {
     let history = History { messages: 1_000, ..History::default() };
     let builder = Cluster::builder(seed)
-        .route("/live", || Live)
+        .route("/live", || ConnectionHandler)
         .authorize(ARCHIVE, async |_| Ok(()))
         .history(BOARD, History { messages: [1, 2, 1_000][seed as usize % 3], ..history })
         .core_limits(|limits| {
@@ -89,7 +89,7 @@ pub(super) fn start(seed: u64, record: &Shared) -> Cluster {
     cluster
 }
 
-fn add_raw_routes(builder: Builder, seed: u64, record: &Shared) -> Builder {
+fn add_raw_routes(builder: Builder, seed: u64, record: &SharedRecord) -> Builder {
     let [signs, guards, projects, vips, changes, loads] = [(); 6].map(|()| record.clone());
     let mut builder = builder
         .authenticate(move |request| {
@@ -128,22 +128,22 @@ fn sign_in(record: &Record, name: &str) -> Option<Principal> {
 }
 
 /// Waits, fails or panics as the guard of projects does now.
-pub(super) async fn reach_database(record: &Shared) -> Result<(), Refusal> {
+pub(super) async fn reach_database(record: &SharedRecord) -> Result<(), Refusal> {
     let health = record.lock().health;
     match health {
-        Health::Works => {}
-        Health::Slow => {
+        GuardHealth::Works => {}
+        GuardHealth::Slow => {
             let until = record.lock().now() + 2_500;
             record.lock().slow_until = until;
             sleep(Duration::from_millis(2_500)).await;
         }
-        Health::RefusesForNow => return Err(Refusal::temporary("the database is away")),
-        Health::Panics => panic::resume_unwind(Box::new("the database is away")),
+        GuardHealth::RefusesForNow => return Err(Refusal::temporary("the database is away")),
+        GuardHealth::Panics => panic::resume_unwind(Box::new("the database is away")),
     }
     Ok(())
 }
 
-async fn members_only(record: Shared, access: Access) -> Result<(), Refusal> {
+async fn members_only(record: SharedRecord, access: Access) -> Result<(), Refusal> {
     reach_database(&record).await?;
     // As a guard does that reads a cookie.
     if !access.request().headers.contains_key("user") {
@@ -157,9 +157,9 @@ async fn members_only(record: Shared, access: Access) -> Result<(), Refusal> {
 }
 
 /// Where clients connect. It answers each message with a large one.
-struct Live;
+struct ConnectionHandler;
 
-impl Handler for Live {
+impl Handler for ConnectionHandler {
     async fn ready(&self, session: &Session) -> Result<(), Close> {
         if session.principal().is_some_and(|user| user.as_str() == USERS[0]) {
             session.join(STAFF).await?;
@@ -175,7 +175,7 @@ impl Handler for Live {
 
 /// Publishes what clients push. It fails for some messages, as if its database were away.
 struct Room {
-    record: Shared,
+    record: SharedRecord,
     is_vip: bool,
 }
 

@@ -8,9 +8,9 @@ use tokio::sync::mpsc::UnboundedSender;
 use super::{
     app::{SAID, text_of},
     device::{self, Command, Device},
-    site::{self, ARCHIVE, Health, Right, SESSION_KEPT, STAFF, Shared, TOPICS, USERS},
+    site::{self, ARCHIVE, GuardHealth, Right, SESSION_KEPT, STAFF, SharedRecord, TOPICS, USERS},
 };
-use crate::{dice::Dice, lines::Line};
+use crate::{dice::Dice, lines::Uplink};
 
 /// What must happen at least once in 50 seeds. Otherwise the runs are too kind.
 pub(super) const COUNTED: &[&str] = &[
@@ -48,20 +48,20 @@ const CHANNELS: [&str; 4] = [TOPICS[0], TOPICS[1], TOPICS[2], "@me"];
 struct Story {
     dice: Dice,
     cluster: Cluster,
-    record: Shared,
-    devices: Vec<(Line, UnboundedSender<Command>)>,
-    /// The line of requests that no device makes.
-    other_line: Line,
+    record: SharedRecord,
+    devices: Vec<(Uplink, UnboundedSender<Command>)>,
+    /// The uplink of requests that no device makes.
+    other_uplink: Uplink,
     /// How often each node has started.
     starts: [usize; 3],
 }
 
-pub(super) fn live(seed: u64, dice: Dice) -> Shared {
-    let record = Shared::default();
+pub(super) fn run(seed: u64, dice: Dice) -> SharedRecord {
+    let record = SharedRecord::default();
     let cluster = site::start(seed, &record);
-    let other_line = Line::new(cluster.entrance(), Duration::from_millis(1), true);
+    let other_uplink = Uplink::new(cluster.entrance(), Duration::from_millis(1), true);
     let devices = Vec::new();
-    let mut story = Story { dice, cluster, record, devices, other_line, starts: [0; 3] };
+    let mut story = Story { dice, cluster, record, devices, other_uplink, starts: [0; 3] };
     story.begin();
     for _ in 0..STEPS {
         story.step();
@@ -102,12 +102,12 @@ impl Story {
         self.cluster.run(archive.publish("x".repeat(20 << 10))).unwrap();
         for (number, user) in DEVICES.into_iter().enumerate() {
             let delay = Duration::from_millis(self.dice.pick(&[1, 1, 20, 150]));
-            let line = Line::new(self.cluster.entrance(), delay, self.dice.happens(500));
+            let uplink = Uplink::new(self.cluster.entrance(), delay, self.dice.happens(500));
             let polls = self.dice.happens(300);
-            let started = Device::start((number, user), polls, &line, &self.record);
+            let started = Device::start((number, user), polls, &uplink, &self.record);
             let commands = self.cluster.run(started);
             self.say("devices", format!("device {number} of {user}: polls {polls}, {delay:?}"));
-            self.devices.push((line, commands));
+            self.devices.push((uplink, commands));
             for name in CHANNELS {
                 if self.dice.happens(850) {
                     self.command(number, Command::Subscribe(name, 0));
@@ -129,7 +129,7 @@ impl Story {
             79..82 => self.return_plainly(device),
             82..84 => self.reconnect(device, SESSION_KEPT.as_millis() as u64 + 1_500),
             84..93 => {
-                use Health::{Panics, RefusesForNow, Slow, Works};
+                use GuardHealth::{Panics, RefusesForNow, Slow, Works};
                 let health = self.dice.pick(&[Works, Works, Works, Slow, RefusesForNow, Panics]);
                 self.say("guards", format!("the guard: {health:?}"));
                 self.now(|| self.record.lock().set_health(health));
@@ -139,7 +139,7 @@ impl Story {
             _ => {
                 let wants_pages = self.dice.happens(500);
                 self.say("greedy", format!("a greedy user asks; for pages: {wants_pages}"));
-                self.cluster.run(device::be_greedy(&self.other_line, wants_pages));
+                self.cluster.run(device::be_greedy(&self.other_uplink, wants_pages));
             }
         }
         let longest = self.dice.pick(&[0, 30, 400]);
@@ -266,7 +266,7 @@ impl Story {
         self.wait(400, 400);
         self.publish();
         let session = self.record.lock().session_of(device);
-        let reading = device::read_plainly(&self.other_line, DEVICES[device], session);
+        let reading = device::read_plainly(&self.other_uplink, DEVICES[device], session);
         for text in self.cluster.run(reading) {
             self.now(|| self.record.lock().check_read(device, &text));
         }
@@ -275,8 +275,8 @@ impl Story {
     }
 
     fn bar(&self, node: usize, is_barred: bool) {
-        for line in self.devices.iter().map(|(line, _)| line).chain([&self.other_line]) {
-            line.bar(node, is_barred);
+        for uplink in self.devices.iter().map(|(uplink, _)| uplink).chain([&self.other_uplink]) {
+            uplink.bar(node, is_barred);
         }
     }
 
@@ -329,7 +329,7 @@ impl Story {
         }
         let device = self.below(DEVICES.len());
         let (user, topic) = (DEVICES[device], TOPICS[0]);
-        self.now(|| self.record.lock().set_health(Health::Works));
+        self.now(|| self.record.lock().set_health(GuardHealth::Works));
         self.now(|| self.record.lock().set_right(user, topic, Right::Write));
         self.command(device, Command::Subscribe(topic, 0));
         self.wait(2_000, 2_000);
@@ -366,7 +366,7 @@ impl Story {
     /// The faults stop. A last message shows whether each channel is alive.
     fn finish(&mut self) {
         self.say("ends", "the faults stop".to_owned());
-        self.now(|| self.record.lock().set_health(Health::Works));
+        self.now(|| self.record.lock().set_health(GuardHealth::Works));
         self.wait(12_000, 12_000);
         self.publish();
         self.wait(3_000, 3_000);

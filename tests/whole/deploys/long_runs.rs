@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::site::{self, MACHINES};
-use crate::{cluster::Cluster, dice::Dice, net::Weather, now, simulate, spawn};
+use crate::{cluster::Cluster, dice::Dice, net::NetConditions, now, simulate, spawn};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -19,8 +19,8 @@ async fn start(cluster: &Cluster, machine: usize) {
     site::until_ready(&cluster.node(machine)).await;
 }
 
-async fn three(weather: Weather, dice: Dice) -> Arc<Cluster> {
-    let cluster = Cluster::new(MACHINES, weather, dice);
+async fn three(conditions: NetConditions, dice: Dice) -> Arc<Cluster> {
+    let cluster = Cluster::new(MACHINES, conditions, dice);
     for machine in 0..3 {
         start(&cluster, machine).await;
     }
@@ -34,7 +34,8 @@ fn messages_stay_fast_on_lossy_links_after_thirty_restarts_at_scale() {
     simulate(1, async |dice| {
         let delay = SECOND / 10;
         let cluster =
-            three(Weather { delay: (delay, delay), lost: 10, ..Weather::CALM }, dice).await;
+            three(NetConditions { delay: (delay, delay), lost: 10, ..NetConditions::CALM }, dice)
+                .await;
         let began = now();
         let delays = Arc::new(Mutex::new(Vec::new()));
         for number in 0..180 {
@@ -93,7 +94,7 @@ fn memory_levels_off_within_a_day_of_restarts_at_scale() {
         (heap.uordblks + heap.hblkhd) >> 10
     }
     let day = async |dice| {
-        let cluster = three(Weather::CALM, dice).await;
+        let cluster = three(NetConditions::CALM, dice).await;
         let mut clients = std::collections::VecDeque::new();
         let mut sizes = Vec::new();
         for hour in 0..crate::variable("HOURS").unwrap_or(24) as usize {

@@ -45,7 +45,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 /// The faults of a run, by which its warnings are judged.
 #[derive(Default)]
-pub(super) struct Quiet {
+pub(super) struct WarningRule {
     /// A fault ends when the cut heals, or when another node starts on the machine.
     faults: FaultLog<Instant>,
     /// The nodes whose goodbye may have been lost, and when they ended.
@@ -54,7 +54,7 @@ pub(super) struct Quiet {
     too_small: Option<(Instant, Instant)>,
 }
 
-impl Quiet {
+impl WarningRule {
     pub(super) fn handle_crash(&mut self, machine: usize, node: NodeId) {
         self.faults.begin(FaultKind::Kill, node, machine, now());
     }
@@ -129,7 +129,7 @@ pub(super) fn watch(cluster: &Arc<Cluster>, record: &Arc<Mutex<Record>>) {
     let is_wanted =
         |of: &Metadata<'_>| *of.level() <= if of.is_span() { Level::INFO } else { Level::WARN };
     let warnings = fmt::layer().without_time().with_ansi(false);
-    let warnings = warnings.with_writer(move || Lines(lines.clone()));
+    let warnings = warnings.with_writer(move || LogWriter(lines.clone()));
     let log = tracing_subscriber::registry()
         .with(warnings.with_filter(filter_fn(is_wanted)))
         .with(fmt::layer().with_test_writer().with_filter(EnvFilter::from_default_env()));
@@ -164,9 +164,9 @@ fn standing(cluster: &Cluster) -> Vec<String> {
 }
 
 /// Passes on each line of a log.
-struct Lines(mpsc::Sender<String>);
+struct LogWriter(mpsc::Sender<String>);
 
-impl io::Write for Lines {
+impl io::Write for LogWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let _ = self.0.send(String::from_utf8_lossy(line).trim().to_owned()); // The run may be over.
         Ok(line.len())

@@ -16,10 +16,10 @@ use std::{
 use exosphere::{Message, Node, client::Event};
 use tokio::time::Instant;
 
-use super::{quiet::Quiet, site::BRIEF};
+use super::{quiet::WarningRule, site::BRIEF};
 use crate::{
     now,
-    soon::{Moment, SOON, Wait},
+    soon::{SOON, TickKind, Wait},
 };
 
 /// How long a small message may take to reach all nodes, and by how much a node may misjudge an age.
@@ -33,17 +33,17 @@ pub(super) struct Record {
     broken: Vec<String>,
     /// The topic and the time of each message. Its text begins with its index.
     messages: Vec<(String, Instant)>,
-    readings: BTreeMap<(usize, String), Reading>,
+    readings: BTreeMap<(usize, String), SubscriptionRecord>,
     /// The devices that were away for so long that their sessions may expire.
     pub(super) long_away: BTreeSet<usize>,
     /// True from the start of a node until it is ready.
     pub(super) is_node_starting: bool,
     /// The wait of each device that has an open push.
     waits: BTreeMap<usize, Wait>,
-    pub(super) quiet: Quiet,
+    pub(super) quiet: WarningRule,
 }
 
-struct Reading {
+struct SubscriptionRecord {
     asked_at: Instant,
     confirmed_at: Instant,
     received: BTreeSet<usize>,
@@ -71,8 +71,12 @@ impl Record {
     }
 
     pub(super) fn subscribe(&mut self, device: usize, topic: &str, asked_at: Instant) {
-        let reading =
-            Reading { asked_at, confirmed_at: now(), received: BTreeSet::new(), last_gap: None };
+        let reading = SubscriptionRecord {
+            asked_at,
+            confirmed_at: now(),
+            received: BTreeSet::new(),
+            last_gap: None,
+        };
         self.readings.insert((device, topic.to_owned()), reading);
     }
 
@@ -87,8 +91,8 @@ impl Record {
 
     /// Looks at a device, once in every tick.
     pub(super) fn watch(&mut self, device: usize, is_connected: bool) {
-        let moment = Moment::new(!self.is_node_starting, is_connected);
-        if self.waits.get_mut(&device).is_some_and(|wait| wait.pass(moment)) {
+        let tick = TickKind::new(!self.is_node_starting, is_connected);
+        if self.waits.get_mut(&device).is_some_and(|wait| wait.pass(tick)) {
             self.check(false, &format!("soon: a push of device {device} waits for over {SOON:?}"));
         }
     }
@@ -189,7 +193,7 @@ impl Record {
             panic!("\n{}\nbroken: {}", self.steps.join("\n"), self.broken.join("\nbroken: "));
         }
         let counts = self.counts.iter().map(|(what, count)| format!("{what}={count}"));
-        println!("\n{}{}", crate::LIVED, counts.collect::<Vec<_>>().join(" "));
+        println!("\n{}{}", crate::SUMMARY_PREFIX, counts.collect::<Vec<_>>().join(" "));
     }
 }
 

@@ -21,7 +21,7 @@ use super::site::{self, SESSION_KEPT};
 use crate::{
     cluster::{Cluster, addr, until},
     dice::Dice,
-    net::Weather,
+    net::NetConditions,
     simulate,
 };
 
@@ -29,7 +29,7 @@ const MACHINES: usize = 3;
 const ROOM: &str = "/room/1";
 const SOON: Duration = Duration::from_secs(5);
 
-/// The application's database, and the page's line.
+/// The application's database, and the page's uplink.
 #[derive(Default)]
 struct State {
     runs: Vec<Run>,
@@ -58,8 +58,9 @@ struct Site {
 }
 
 impl Site {
-    async fn start(weather: Weather, dice: Dice) -> Self {
-        let site = Self { cluster: Cluster::new(MACHINES, weather, dice), state: Arc::default() };
+    async fn start(conditions: NetConditions, dice: Dice) -> Self {
+        let site =
+            Self { cluster: Cluster::new(MACHINES, conditions, dice), state: Arc::default() };
         for machine in 0..MACHINES {
             let configure = |builder| site.configure(builder, machine);
             site.cluster.try_start(machine, configure).await.unwrap();
@@ -187,7 +188,7 @@ fn pushes_to_a_channel_begin_soon_on_the_next_node_wherever_their_page_is() {
 }
 
 async fn lose_node(page: Page, has_left: bool, is_drained: bool, dice: Dice) {
-    let site = Site::start(Weather::CALM, dice).await;
+    let site = Site::start(NetConditions::CALM, dice).await;
     let client = site.connect("ana").await;
     let room = client.subscribe(ROOM).await.unwrap();
     for text in ["hang", "last"] {
@@ -218,7 +219,7 @@ async fn lose_node(page: Page, has_left: bool, is_drained: bool, dice: Dice) {
 #[test]
 fn the_next_node_ends_a_session_that_its_client_has_closed() {
     simulate(2, async |dice| {
-        let site = Site::start(Weather::CALM, dice).await;
+        let site = Site::start(NetConditions::CALM, dice).await;
         let client = site.connect("ana").await;
         let session = client.session();
         client.push("hang").await.unwrap();
@@ -232,7 +233,7 @@ fn the_next_node_ends_a_session_that_its_client_has_closed() {
 #[test]
 fn a_node_that_shuts_down_leaves_a_push_that_waits_for_its_retry_to_the_next_node() {
     simulate(2, async |dice| {
-        let site = Site::start(Weather::CALM, dice).await;
+        let site = Site::start(NetConditions::CALM, dice).await;
         let client = site.connect("ana").await;
         for text in ["retry", "second", "last"] {
             client.push(text).await.unwrap();
@@ -260,7 +261,7 @@ fn the_next_node_drops_the_push_of_a_sender_who_may_not_write() {
     for sender in [Stranger, JoinedByApplication, Reader, Removed, RefusedByGuard] {
         println!("{sender:?}");
         simulate(3, async |dice| {
-            let site = Site::start(Weather::CALM, dice).await;
+            let site = Site::start(NetConditions::CALM, dice).await;
             let client = site.connect("ana").await;
             client.push("hang").await.unwrap();
             deny(&site, &client, sender).await;
@@ -306,7 +307,8 @@ async fn deny(site: &Site, client: &Client, sender: Sender) {
 fn a_page_does_not_get_past_authenticate_by_moving() {
     simulate(4, async |dice| {
         let delay = Duration::from_millis(100);
-        let site = Site::start(Weather { delay: (delay, delay), ..Weather::CALM }, dice).await;
+        let site =
+            Site::start(NetConditions { delay: (delay, delay), ..NetConditions::CALM }, dice).await;
         let client = site.connect("ana").await;
         let room = client.subscribe(ROOM).await.unwrap();
         client.push("slow").await.unwrap();
@@ -322,12 +324,12 @@ fn a_page_does_not_get_past_authenticate_by_moving() {
     });
 }
 
-/// Method: the handler cuts the line before the acknowledgement is written, until the session has expired.
+/// Method: the handler cuts the uplink before the acknowledgement is written, until the session has expired.
 #[test]
 fn a_push_keeps_its_id_in_a_later_session() {
     for user in ["ana", "guest"] {
         simulate(5, async |dice| {
-            let site = Site::start(Weather::CALM, dice).await;
+            let site = Site::start(NetConditions::CALM, dice).await;
             let client = site.connect(user).await;
             let session = client.session();
             client.push("first").await.unwrap();

@@ -80,17 +80,17 @@ pub(super) async fn until_ready(node: &Node) {
     panic!("\nbroken: ready: a node is never ready: {:?}", get(node, "/healthz").await);
 }
 
-/// Connects a client that tries all machines, ready or not. Its line is down while `line` returns a cancelled token.
+/// Connects a client that tries all machines, ready or not. Its uplink is down while `uplink` returns a cancelled token.
 pub(super) async fn connect(
     cluster: &Arc<Cluster>,
     number: usize,
-    line: impl Fn() -> CancellationToken + Send + Sync + 'static,
+    uplink: impl Fn() -> CancellationToken + Send + Sync + 'static,
 ) -> Client {
     let urls =
         (0..MACHINES).map(|at| format!("ws://127.0.0.1:{}/live", 1 + (number + at) % MACHINES));
     let cluster = Arc::clone(cluster);
     let dial = move |port: u16| match cluster.machine(usize::from(port) - 1) {
-        Some(machine) if !line().is_cancelled() => Ok(serve(machine, line())),
+        Some(machine) if !uplink().is_cancelled() => Ok(serve(machine, uplink())),
         _ => Err(io::ErrorKind::ConnectionRefused.into()),
     };
     Client::builder(urls)

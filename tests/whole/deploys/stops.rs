@@ -13,12 +13,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::site;
 use crate::{
+    check_seeds,
     cluster::{Cluster, addr, try_until},
     dice::Dice,
-    hold_rules,
-    net::Weather,
+    net::NetConditions,
     now,
-    record::Steps,
+    record::StepLog,
     simulate, simulate_isolated, spawn, variable,
 };
 
@@ -29,7 +29,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// The steps of a run. For each client, how often a handler has begun or ended.
 #[derive(Default)]
 struct Runs {
-    steps: Steps,
+    steps: StepLog,
     events: [usize; CLIENTS],
 }
 
@@ -71,7 +71,7 @@ fn each_push_runs_once_through_drains() {
     match variable("SEED") {
         Some(seed) => simulate(seed, drain_under_pushes).lock().unwrap().steps.conclude(),
         None => {
-            hold_rules("deploys::stops::each_push_runs_once_through_drains", 4, &["drains"], &[])
+            check_seeds("deploys::stops::each_push_runs_once_through_drains", 4, &["drains"], &[])
         }
     }
 }
@@ -79,8 +79,8 @@ fn each_push_runs_once_through_drains() {
 async fn drain_under_pushes(mut dice: Dice) -> Arc<Mutex<Runs>> {
     let runs = Arc::<Mutex<Runs>>::default();
     let delay = Duration::from_millis(dice.pick(&[1, 20, 100]));
-    let weather = Weather { delay: (delay / 2, delay), ..Weather::CALM };
-    let cluster = Cluster::new(site::MACHINES, weather, Dice::new(dice.below(u64::MAX)));
+    let conditions = NetConditions { delay: (delay / 2, delay), ..NetConditions::CALM };
+    let cluster = Cluster::new(site::MACHINES, conditions, Dice::new(dice.below(u64::MAX)));
     let nodes = dice.pick(&[2, 3]);
     for machine in 0..nodes {
         start(&cluster, machine, &runs).await;
@@ -116,7 +116,7 @@ async fn stop_in_silence(
     silence: Duration,
     is_drain: bool,
 ) -> (Result<(), ServeError>, Duration, usize) {
-    let (cluster, runs) = (Cluster::new(2, Weather::CALM, dice), Arc::default());
+    let (cluster, runs) = (Cluster::new(2, NetConditions::CALM, dice), Arc::default());
     let (peer, node) = (start(&cluster, 0, &runs).await, start(&cluster, 1, &runs).await);
     cluster.net.cut(0, 1);
     cluster.net.cut(1, 0);
@@ -155,7 +155,7 @@ fn the_last_node_of_a_young_cluster_waits_for_no_peer_that_has_left() {
     simulate_isolated(1, async |_| {
         for millis in (0..1_000).step_by(100) {
             let (cluster, runs) =
-                (Cluster::new(2, Weather::CALM, Dice::new(millis)), Arc::default());
+                (Cluster::new(2, NetConditions::CALM, Dice::new(millis)), Arc::default());
             start(&cluster, 0, &runs).await;
             let last = start(&cluster, 1, &runs).await;
             sleep(Duration::from_millis(millis)).await;

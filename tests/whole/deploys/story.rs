@@ -20,7 +20,7 @@ use super::{
 use crate::{
     cluster::{Cluster, try_until},
     dice::Dice,
-    net::Weather,
+    net::NetConditions,
     now,
     soon::TICK,
     spawn,
@@ -39,18 +39,19 @@ struct Story {
     forget_dead_after: Duration,
     /// True if the links lose datagrams, by chance or because they are narrow enough to overflow.
     may_lose_datagrams: bool,
-    /// The line of each device, and since when it is down.
-    lines: Vec<(Arc<Mutex<CancellationToken>>, Option<Instant>)>,
+    /// The uplink of each device, and since when it is down.
+    uplinks: Vec<(Arc<Mutex<CancellationToken>>, Option<Instant>)>,
     /// The id of the stream's latest run.
     run: Option<String>,
 }
 
-pub(super) async fn live(mut dice: Dice) -> Arc<Mutex<Record>> {
+pub(super) async fn run(mut dice: Dice) -> Arc<Mutex<Record>> {
     let delay = Duration::from_millis(dice.pick(&[1, 20, 50, 100]));
     let lost = dice.pick(&[0, 10]);
     let bandwidth = dice.pick(&[250_000, 1_000_000, 5_000_000]);
-    let weather = Weather { delay: (delay, delay + delay / 10), lost, ..Weather::CALM };
-    let cluster = Cluster::new(MACHINES, weather, Dice::new(dice.below(1 << 32)));
+    let conditions =
+        NetConditions { delay: (delay, delay + delay / 10), lost, ..NetConditions::CALM };
+    let cluster = Cluster::new(MACHINES, conditions, Dice::new(dice.below(1 << 32)));
     cluster.net.set_bandwidth(bandwidth);
     let forget_dead_after = SECOND * dice.pick(&[15, 600]);
     let mut story = Story {
@@ -59,7 +60,7 @@ pub(super) async fn live(mut dice: Dice) -> Arc<Mutex<Record>> {
         record: Arc::default(),
         forget_dead_after,
         may_lose_datagrams: lost > 0 || bandwidth == 250_000,
-        lines: Vec::new(),
+        uplinks: Vec::new(),
         run: None,
     };
     let setting = format!(
@@ -145,7 +146,7 @@ impl Story {
     async fn step(&mut self) {
         let machine = self.any_machine();
         let nodes = self.cluster.running().len();
-        let device = self.dice.below(self.lines.len() as u64) as usize;
+        let device = self.dice.below(self.uplinks.len() as u64) as usize;
         match self.dice.below(12) {
             0..3 => {
                 self.add_node().await;
@@ -160,7 +161,7 @@ impl Story {
                 self.record().quiet.handle_crash(machine, self.cluster.node(machine).id());
                 self.cluster.crash(machine);
             }
-            6..9 => self.set_away(device, self.lines[device].1.is_none()),
+            6..9 => self.set_away(device, self.uplinks[device].1.is_none()),
             9 => sleep(SESSION_KEPT + 2 * SECOND).await,
             _ => {}
         }
@@ -188,11 +189,11 @@ impl Story {
     }
 
     async fn add_device(&mut self) {
-        let device = self.lines.len();
-        let line = Arc::<Mutex<CancellationToken>>::default();
-        self.lines.push((Arc::clone(&line), None));
+        let device = self.uplinks.len();
+        let uplink = Arc::<Mutex<CancellationToken>>::default();
+        self.uplinks.push((Arc::clone(&uplink), None));
         let client =
-            site::connect(&self.cluster, device, move || line.lock().unwrap().clone()).await;
+            site::connect(&self.cluster, device, move || uplink.lock().unwrap().clone()).await;
         let inbox = format!("@user/{device}");
         for (name, topic) in CHANNELS.map(|name| (name, name)).into_iter().chain([("@me", &*inbox)])
         {
@@ -207,12 +208,12 @@ impl Story {
 
     fn set_away(&mut self, device: usize, is_away: bool) {
         self.record().step("absences", &format!("device {device} is away: {is_away}"));
-        let (line, since) = &mut self.lines[device];
+        let (uplink, since) = &mut self.uplinks[device];
         if is_away {
-            line.lock().unwrap().cancel();
+            uplink.lock().unwrap().cancel();
             *since = Some(now());
         } else if let Some(since) = since.take() {
-            *line.lock().unwrap() = CancellationToken::new();
+            *uplink.lock().unwrap() = CancellationToken::new();
             // The client pauses between its attempts.
             if since.elapsed() > SESSION_KEPT / 4 {
                 self.record.lock().unwrap().long_away.insert(device);
@@ -240,11 +241,11 @@ impl Story {
             sleep(3 * SECOND).await;
             self.cluster.net.heal();
         }
-        for (line, _) in self.lines.iter().filter(|(_, away)| away.is_none()) {
-            std::mem::take(&mut *line.lock().unwrap()).cancel();
+        for (uplink, _) in self.uplinks.iter().filter(|(_, away)| away.is_none()) {
+            std::mem::take(&mut *uplink.lock().unwrap()).cancel();
         }
         self.publish(old[0]).await;
-        if self.lines.len() == new {
+        if self.uplinks.len() == new {
             self.add_device().await;
         }
         let ready = async {
@@ -298,7 +299,7 @@ impl Story {
     }
 
     async fn finish(&mut self) {
-        for device in 0..self.lines.len() {
+        for device in 0..self.uplinks.len() {
             self.set_away(device, false);
         }
         let machine = self.any_machine();

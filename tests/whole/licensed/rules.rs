@@ -1,4 +1,4 @@
-//! The rules that a customer's year must keep.
+//! The rules that a run with licences must keep.
 //!
 //! | rule | |
 //! |---|---|
@@ -22,7 +22,7 @@ use crate::now;
 const SETTLES_WITHIN: Duration = Duration::from_secs(20);
 
 /// What a run knows, and the nodes must agree with.
-pub(super) struct Facts<'a> {
+pub(super) struct Expectations<'a> {
     pub(super) site: &'a Site,
     pub(super) account: &'a Account,
     pub(super) published: usize,
@@ -32,7 +32,7 @@ pub(super) struct Facts<'a> {
     pub(super) has_crashed: bool,
 }
 
-impl Facts<'_> {
+impl Expectations<'_> {
     /// Waits until all rules hold. Returns one that is still broken after the time for that.
     pub(super) async fn settle(&self) -> Result<(), String> {
         let began = now();

@@ -49,10 +49,10 @@ pub(super) struct Template {
 }
 
 impl Template {
-    fn configure(&self, builder: Builder, listed: Listed) -> Builder {
+    fn configure(&self, builder: Builder, listed: PodList) -> Builder {
         let keys: Vec<_> = (1..=self.version).map(|number| key(number).public_key()).collect();
         let mut builder = builder
-            .discover(Discovery::own(Names { listed, delay: self.lookup }))
+            .discover(Discovery::own(NameService { listed, delay: self.lookup }))
             .min_nodes(self.min_nodes)
             .authorize("*", async |_| Ok(()))
             .history("/kept/*", History { messages: 1_000, ..History::default() })
@@ -66,14 +66,14 @@ impl Template {
 }
 
 /// The pods that exist, ready or not.
-type Listed = Arc<Mutex<Vec<usize>>>;
+type PodList = Arc<Mutex<Vec<usize>>>;
 
-struct Names {
-    listed: Listed,
+struct NameService {
+    listed: PodList,
     delay: Duration,
 }
 
-impl Discover for Names {
+impl Discover for NameService {
     async fn addresses(&self) -> Result<Vec<SocketAddr>, Box<dyn Error + Send + Sync>> {
         sleep(self.delay).await;
         Ok(self.listed.lock().unwrap().iter().map(|&pod| addr(pod)).collect())
@@ -83,7 +83,7 @@ impl Discover for Names {
 #[derive(Clone)]
 pub(super) struct Site {
     pub(super) cluster: Arc<Cluster>,
-    listed: Listed,
+    listed: PodList,
     /// The template of each pod that was ever started.
     templates: Arc<Mutex<Vec<Template>>>,
     /// How many pods have stopped for lack of a seat.

@@ -8,14 +8,14 @@ use exosphere::{
 };
 use tokio::{sync::mpsc, time::interval};
 
-use super::site::{PATH, ROOM, Shared, Task};
-use crate::{lines::Line, soon::TICK};
+use super::site::{HandlerAction, PATH, ROOM, SharedRecord};
+use crate::{lines::Uplink, soon::TICK};
 
 /// How a device connects.
 #[derive(Clone)]
 pub(super) struct Setup {
-    pub(super) line: Line,
-    /// How long the line takes in each direction.
+    pub(super) uplink: Uplink,
+    /// How long the uplink takes in each direction.
     pub(super) delay: Duration,
     pub(super) nodes: usize,
     pub(super) polls: bool,
@@ -28,12 +28,12 @@ pub(super) enum Command {
     /// Pushes to the channel, or else to the path of the connection.
     Push {
         wait: Duration,
-        task: Task,
+        task: HandlerAction,
         is_to_channel: bool,
     },
     Ask {
         wait: Duration,
-        task: Task,
+        task: HandlerAction,
     },
     /// Subscribes to a further channel, and leaves it again.
     Open,
@@ -42,8 +42,8 @@ pub(super) enum Command {
 
 struct Device {
     visit: usize,
-    record: Shared,
-    line: Line,
+    record: SharedRecord,
+    uplink: Uplink,
     client: Client,
     room: Channel,
 }
@@ -51,14 +51,14 @@ struct Device {
 /// Signs in. Returns the number of that visit, and where its commands go.
 pub(super) async fn start(
     setup: Setup,
-    record: &Shared,
+    record: &SharedRecord,
 ) -> (usize, mpsc::UnboundedSender<Command>) {
-    let Setup { line, nodes, polls, token_life, .. } = setup;
+    let Setup { uplink, nodes, polls, token_life, .. } = setup;
     let visit = record.lock().sign_in();
     let urls =
         (0..nodes).map(|node| format!("ws://127.0.0.1:{}{PATH}", 1 + (visit + node) % nodes));
     let clock = record.clone();
-    let dialer = line.clone();
+    let dialer = uplink.clone();
     let mut builder = Client::builder(urls)
         .header_with("token", move || {
             format!("{visit} {}", (clock.lock().steps.now() + token_life).as_millis())
@@ -72,7 +72,7 @@ pub(super) async fn start(
     let client = builder.connect().await.unwrap();
     let room = client.subscribe(ROOM).await.unwrap();
     let (commands, received) = mpsc::unbounded_channel();
-    crate::spawn(Device { visit, record: record.clone(), line, client, room }.run(received));
+    crate::spawn(Device { visit, record: record.clone(), uplink, client, room }.run(received));
     (visit, commands)
 }
 
@@ -96,10 +96,10 @@ impl Device {
         let is_connected = self.client.state() == ConnectionState::Connected;
         let mut record = self.record.lock();
         let now = record.steps.now();
-        for place in self.line.take_nodes() {
+        for place in self.uplink.take_nodes() {
             record.faults.see(self.visit, place, now);
         }
-        record.watch(self.visit, self.line.are_nodes_linked(), is_connected);
+        record.watch(self.visit, self.uplink.are_nodes_linked(), is_connected);
     }
 
     async fn obey(&self, command: Command) {
@@ -122,7 +122,7 @@ impl Device {
                         return;
                     }
                     record.lock().acknowledge(push);
-                    if task == Task::Grant {
+                    if task == HandlerAction::Grant {
                         let channel = granted.await;
                         let is_refused = matches!(channel, Err(SubscribeError::Refused { .. }));
                         record.lock().check_grant(push, is_refused);

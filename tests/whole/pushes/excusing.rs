@@ -17,7 +17,7 @@ const SPREAD: Duration = Duration::from_millis(300);
 
 /// Where a fault strikes.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Target {
+pub(super) struct FaultTarget {
     pub(super) node: NodeId,
     /// The index of that node.
     pub(super) place: usize,
@@ -27,7 +27,7 @@ pub(super) struct Target {
 
 /// One run of a handler.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Span {
+pub(super) struct RunSpan {
     pub(super) node: NodeId,
     /// When the node took the push up. That is before the run's begin if the run is a retry.
     pub(super) since: Duration,
@@ -38,7 +38,7 @@ pub(super) struct Span {
     pub(super) idle_since: Duration,
 }
 
-impl Span {
+impl RunSpan {
     /// Returns whether a fault has kept the node from knowing what the other side did, when it took the push up.
     fn is_blinded_by(&self, fault: &Fault<Duration>) -> bool {
         let taken_at = self.since.saturating_sub(SPREAD);
@@ -59,7 +59,7 @@ impl Span {
 
 /// The sessions that one fault has affected.
 struct Exposure {
-    target: Target,
+    target: FaultTarget,
     /// The visits that have been at each node during the fault, as `(visit, place)`.
     guests: BTreeSet<(usize, usize)>,
     /// When each visit was first at the fault's node after the end.
@@ -84,7 +84,7 @@ pub(super) struct Faults {
 
 /// What happens.
 impl Faults {
-    pub(super) fn begin(&mut self, kind: FaultKind, target: Target, now: Duration) {
+    pub(super) fn begin(&mut self, kind: FaultKind, target: FaultTarget, now: Duration) {
         let mut guests = BTreeSet::new();
         for (&visit, places) in &self.seen_at {
             // A session stays at its last node while its client is away.
@@ -111,14 +111,14 @@ impl Faults {
 /// The excuses.
 impl Faults {
     /// Returns whether a run's node has died before its peers knew of the run's end.
-    pub(super) fn has_killed(&self, run: &Span) -> bool {
+    pub(super) fn has_killed(&self, run: &RunSpan) -> bool {
         self.log.deaths().any(|death| death.node == run.node && !run.is_known_by(death.began_at))
     }
 
     /// Returns whether a false death has kept the node of `second` from knowing of `first`.
     ///
     /// A run that was under way when the nodes were linked again cannot be stopped, so later pushes may run beside it.
-    pub(super) fn keeps_apart(&self, first: &Span, second: &Span, are_beside: bool) -> bool {
+    pub(super) fn keeps_apart(&self, first: &RunSpan, second: &RunSpan, are_beside: bool) -> bool {
         self.false_deaths().any(|(fault, _)| {
             fault.separates(first.node, second.node)
                 && fault.began_at <= second.begin
@@ -131,7 +131,12 @@ impl Faults {
 
     /// Returns whether `second` began beside `first`, after the session had passed through a node that took the runner of
     /// `first` for dead. That node may begin a push itself then, so it hands the right over without naming `first`.
-    pub(super) fn has_passed_through(&self, visit: usize, first: &Span, second: &Span) -> bool {
+    pub(super) fn has_passed_through(
+        &self,
+        visit: usize,
+        first: &RunSpan,
+        second: &RunSpan,
+    ) -> bool {
         let are_beside =
             first.begin <= second.begin && first.end.is_none_or(|end| second.begin < end);
         are_beside
@@ -145,7 +150,7 @@ impl Faults {
     }
 
     /// Returns whether a false death has kept a push from the node that began `later`, a run of a later push.
-    pub(super) fn has_stranded(&self, visit: usize, stored_at: Duration, later: &Span) -> bool {
+    pub(super) fn has_stranded(&self, visit: usize, stored_at: Duration, later: &RunSpan) -> bool {
         self.false_deaths().any(|(fault, exposure)| {
             exposure.has_had(visit)
                 && fault.overlaps(stored_at, stored_at)

@@ -18,17 +18,17 @@ use exosphere::{CloseCode, NodeId, Session, SessionId, client::Event};
 
 use super::{
     CEILINGS,
-    excusing::{Faults, Span, Target},
-    site::{SESSION_KEPT, Task},
+    excusing::{FaultTarget, Faults, RunSpan},
+    site::{HandlerAction, SESSION_KEPT},
 };
 use crate::{
     excuses::Excuse,
     faults::FaultKind,
-    record::Steps,
-    soon::{Absence, Moment, SOON, Wait},
+    record::StepLog,
+    soon::{Absence, SOON, TickKind, Wait},
 };
 
-/// How long a channel may take to open, with a slow line, a slow guard and a renewal. Slow handlers take 5 s.
+/// How long a channel may take to open, with a slow uplink, a slow guard and a renewal. Slow handlers take 5 s.
 const USUAL_OPENING: Duration = Duration::from_secs(4);
 
 /// The longest pause before a retry of these handlers.
@@ -36,21 +36,21 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
 pub(super) struct Record {
-    pub(super) steps: Steps,
+    pub(super) steps: StepLog,
     pub(super) visits: Vec<Visit>,
     pub(super) faults: Faults,
     /// True while a death goes unnoticed for longer than on a real network. That time is no wait of the nodes' making.
     pub(super) is_detector_late: bool,
     pushes: Vec<Push>,
     runs: Vec<Run>,
-    openings: Vec<Opening>,
+    openings: Vec<OpeningChannel>,
 }
 
 /// One sign-in of a device.
 #[derive(Default)]
 pub(super) struct Visit {
     pub(super) is_signed_out: bool,
-    /// True while the story keeps its line down, until its session has expired.
+    /// True while the story keeps its uplink down, until its session has expired.
     pub(super) is_on_leave: bool,
     absence: Absence,
     /// When the client last had no connection.
@@ -67,7 +67,7 @@ pub(super) struct Visit {
 struct Push {
     visit: usize,
     wait: Duration,
-    task: Task,
+    task: HandlerAction,
     is_question: bool,
     sent_at: Duration,
     acknowledged_at: Option<Duration>,
@@ -84,13 +84,13 @@ struct Run {
     push: usize,
     visit: usize,
     session: SessionId,
-    span: Span,
+    span: RunSpan,
     /// True if the handler has asked for another run.
     wants_more: bool,
 }
 
 /// A subscription to a further channel.
-struct Opening {
+struct OpeningChannel {
     visit: usize,
     since: Duration,
     /// `None` once the client has the answer.
@@ -113,7 +113,7 @@ impl Record {
         &mut self,
         visit: usize,
         wait: Duration,
-        task: Task,
+        task: HandlerAction,
         is_question: bool,
     ) -> usize {
         let sent_at = self.steps.now();
@@ -142,11 +142,11 @@ impl Record {
     /// Returns the number of a new opening.
     pub(super) fn begin_opening(&mut self, visit: usize) -> usize {
         let since = self.steps.now();
-        self.openings.push(Opening { visit, since, wait: Some(Wait::default()) });
+        self.openings.push(OpeningChannel { visit, since, wait: Some(Wait::default()) });
         self.openings.len() - 1
     }
 
-    pub(super) fn begin_fault(&mut self, kind: FaultKind, target: Target) {
+    pub(super) fn begin_fault(&mut self, kind: FaultKind, target: FaultTarget) {
         let now = self.steps.now();
         self.steps.step(kind.counted(), format!("{kind:?} of {target:?}"));
         self.faults.begin(kind, target, now);
@@ -166,7 +166,7 @@ impl Record {
         self.steps.step("linked", "the live nodes are linked");
         for visit in 0..self.visits.len() {
             if self.faults.is_in_narrows(visit) {
-                self.pass(visit, Moment::Unlinked);
+                self.pass(visit, TickKind::Unlinked);
             }
         }
         self.faults.log.last_mut().ended_at = Some(self.steps.now());
@@ -206,7 +206,7 @@ impl Record {
         push: usize,
         node: NodeId,
         session: &Session,
-    ) -> (usize, Duration, Task) {
+    ) -> (usize, Duration, HandlerAction) {
         let Push { visit, wait, task, .. } = self.pushes[push];
         self.steps.step("runs", format!("node {node} begins push {push} of visit {visit}"));
         let is_senders = session.principal().is_some_and(|user| user.as_str() == visit.to_string());
@@ -222,10 +222,10 @@ impl Record {
         let idle_since = ends.max().unwrap_or_default();
         let earlier_runs = self.runs.iter().filter(|run| run.push == push).count();
         let task = match task {
-            Task::Retry(times) => Task::Retry(times.saturating_sub(earlier_runs)),
+            HandlerAction::Retry(times) => HandlerAction::Retry(times.saturating_sub(earlier_runs)),
             task => task,
         };
-        let span = Span { node, since, begin, end: None, idle_since };
+        let span = RunSpan { node, since, begin, end: None, idle_since };
         self.runs.push(Run { push, visit, session: session.id(), span, wants_more: false });
         (self.runs.len() - 1, wait, task)
     }
@@ -297,14 +297,14 @@ impl Record {
         if !is_connected {
             self.visits[visit].away_at = Some(self.steps.now());
         }
-        self.pass(visit, Moment::new(are_linked, is_connected && !self.is_detector_late));
+        self.pass(visit, TickKind::new(are_linked, is_connected && !self.is_detector_late));
     }
 
     /// Adds a tick to all waits of a visit.
-    fn pass(&mut self, visit: usize, moment: Moment) {
-        let moment = moment.unless(self.steps.now() < self.visits[visit].busy_until);
+    fn pass(&mut self, visit: usize, tick: TickKind) {
+        let tick = tick.unless(self.steps.now() < self.visits[visit].busy_until);
         let is_running = self.runs.iter().any(|run| run.visit == visit && run.span.end.is_none());
-        let of_pushes = moment.unless(is_running);
+        let of_pushes = tick.unless(is_running);
         let mut overdue = Vec::new();
         for number in 0..self.pushes.len() {
             if self.pushes[number].visit != visit || self.has_stale_token(&self.pushes[number]) {
@@ -323,7 +323,7 @@ impl Record {
         for (number, opening) in self.openings.iter_mut().enumerate() {
             if opening.visit == visit
                 && let Some(wait) = &mut opening.wait
-                && wait.pass(moment)
+                && wait.pass(tick)
             {
                 overdue.push((format!("channel {number}"), "does not open"));
             }
@@ -362,8 +362,8 @@ impl Record {
         self.steps.step("told", format!("the client of push {push} is told {is_temporary:?}"));
         self.pushes[push].is_told = true;
         let expected = match self.pushes[push].task {
-            Task::Fail => Some(true),
-            Task::Refuse => Some(false),
+            HandlerAction::Fail => Some(true),
+            HandlerAction::Refuse => Some(false),
             _ => None,
         };
         if is_temporary != expected {
@@ -410,9 +410,9 @@ impl Record {
 
     pub(super) fn end_opening(&mut self, opening: usize, is_open: bool) {
         self.openings[opening].wait = None;
-        let Opening { visit, since, .. } = self.openings[opening];
+        let OpeningChannel { visit, since, .. } = self.openings[opening];
         let Visit { is_signed_out, is_on_leave, away_at, .. } = self.visits[visit];
-        // The client gives a subscription up if its line is down for 30 s.
+        // The client gives a subscription up if its uplink is down for 30 s.
         if is_signed_out || is_on_leave && !self.visits[visit].absence.is_over() {
             return;
         }
@@ -519,7 +519,9 @@ impl Record {
                 };
                 let excuse = (!self.is_due(&push)).then_some(cause);
                 self.blame(number, excuse, format!("one run: push {number} never runs"));
-            } else if matches!(push.task, Task::Fail | Task::Refuse) && !push.is_told {
+            } else if matches!(push.task, HandlerAction::Fail | HandlerAction::Refuse)
+                && !push.is_told
+            {
                 let what = format!("told: push {number} fails in silence");
                 self.blame(number, self.parting(number), what);
             }

@@ -23,7 +23,7 @@ pub(super) const SESSION_KEPT: Duration = Duration::from_secs(40);
 
 /// What a handler does after its wait.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Task {
+pub(super) enum HandlerAction {
     Publish,
     Fail,
     Refuse,
@@ -36,22 +36,27 @@ pub(super) enum Task {
 
 /// The record, as all parts of a run share it.
 #[derive(Clone, Default)]
-pub(super) struct Shared(Arc<Mutex<Record>>);
+pub(super) struct SharedRecord(Arc<Mutex<Record>>);
 
-impl Shared {
+impl SharedRecord {
     pub(super) fn lock(&self) -> MutexGuard<'_, Record> {
         self.0.lock().unwrap()
     }
 }
 
-pub(super) fn start(seed: u64, nodes: usize, guard_time: Duration, record: &Shared) -> Cluster {
+pub(super) fn start(
+    seed: u64,
+    nodes: usize,
+    guard_time: Duration,
+    record: &SharedRecord,
+) -> Cluster {
     let [signs, guards, grants, paths, rooms] = [(); 5].map(|()| record.clone());
     Cluster::builder(seed)
         .nodes(nodes)
         .core_limits(|limits| limits.session_kept = SESSION_KEPT)
         .authenticate(move |request| std::future::ready(sign_in(&signs, &request)))
-        .route(PATH, move || Worker(paths.clone()))
-        .route("/room/{name}", move || Worker(rooms.clone()))
+        .route(PATH, move || PushHandler(paths.clone()))
+        .route("/room/{name}", move || PushHandler(rooms.clone()))
         .authorize("/room/{name}", move |access: Access| {
             let visit = access.principal().unwrap().as_str().parse().unwrap();
             guards.lock().occupy(visit, guard_time);
@@ -71,7 +76,7 @@ pub(super) fn start(seed: u64, nodes: usize, guard_time: Duration, record: &Shar
 
 /// A token is the number of a device's sign-in, and the milliseconds at which it expires.
 #[expect(clippy::result_large_err, reason = "`authenticate` returns this")]
-fn sign_in(record: &Shared, request: &Parts) -> Result<Option<Principal>, Response<Bytes>> {
+fn sign_in(record: &SharedRecord, request: &Parts) -> Result<Option<Principal>, Response<Bytes>> {
     let (visit, until) = request.headers["token"].to_str().unwrap().split_once(' ').unwrap();
     let mut record = record.lock();
     let number: usize = visit.parse().unwrap();
@@ -83,26 +88,26 @@ fn sign_in(record: &Shared, request: &Parts) -> Result<Option<Principal>, Respon
     Err(Response::builder().status(StatusCode::UNAUTHORIZED).body(Bytes::new()).unwrap())
 }
 
-struct Worker(Shared);
+struct PushHandler(SharedRecord);
 
-impl Handler for Worker {
+impl Handler for PushHandler {
     async fn message(&self, session: &Session, message: Message) -> Result<(), Close> {
         let push = message.as_text().unwrap().parse().unwrap();
         let node = session.cluster().node();
         let (run, wait, task) = self.0.lock().begin_run(push, node, session);
         sleep(wait).await;
         let result = match task {
-            Task::Fail => Err(HandlerError::from("the database is away").into()),
-            Task::Refuse => Err(Refusal::new("no").into()),
-            Task::Retry(1..) => Err(Retry::because("the database is away").into()),
-            Task::AskClient => {
+            HandlerAction::Fail => Err(HandlerError::from("the database is away").into()),
+            HandlerAction::Refuse => Err(Refusal::new("no").into()),
+            HandlerAction::Retry(1..) => Err(Retry::because("the database is away").into()),
+            HandlerAction::AskClient => {
                 let answer = session.ask("sure?", Duration::from_secs(20)).await;
                 self.0.lock().check_answer(run, answer.is_ok());
                 Ok(())
             }
             _ => session.topic().publish(message).await.map(drop).map_err(Close::from),
         };
-        self.0.lock().end_run(run, matches!(task, Task::Retry(1..)));
+        self.0.lock().end_run(run, matches!(task, HandlerAction::Retry(1..)));
         result
     }
 }

@@ -7,10 +7,10 @@ use tokio::sync::mpsc::UnboundedSender;
 
 use super::{
     device::{self, Command, Setup},
-    excusing::Target,
-    site::{self, ROOM, SESSION_KEPT, Shared, Task},
+    excusing::FaultTarget,
+    site::{self, HandlerAction, ROOM, SESSION_KEPT, SharedRecord},
 };
-use crate::{dice::Dice, faults::FaultKind, lines::Line, soon::TICK};
+use crate::{dice::Dice, faults::FaultKind, lines::Uplink, soon::TICK};
 
 /// What must happen at least once in the usual seeds. Otherwise the runs are too kind.
 pub(super) const COUNTED: &[&str] = &[
@@ -62,7 +62,7 @@ const NARROW_BYTES: u32 = 5_000;
 struct Story {
     dice: Dice,
     cluster: Cluster,
-    record: Shared,
+    record: SharedRecord,
     nodes: usize,
     devices: Vec<(Setup, usize, UnboundedSender<Command>)>,
     /// The node that is frozen, or that was killed and has not started again.
@@ -71,8 +71,8 @@ struct Story {
     next_message: Option<Duration>,
 }
 
-pub(super) fn live(seed: u64, mut dice: Dice) {
-    let record = Shared::default();
+pub(super) fn run(seed: u64, mut dice: Dice) {
+    let record = SharedRecord::default();
     let nodes = dice.pick(&[2, 3, 3, 3]);
     let guard_time = MILLI * dice.pick(&[0, 20, 200]);
     let cluster = site::start(seed, nodes, guard_time, &record);
@@ -145,14 +145,15 @@ impl Story {
     /// The first device always polls behind a balancer.
     fn add_device(&mut self, device: usize) {
         let delay = MILLI * self.dice.pick(&[1, 1, 20, 100]);
-        let line = Line::new(self.cluster.entrance(), delay, device == 0 || self.dice.happens(700));
-        line.balance_requests(self.nodes);
+        let uplink =
+            Uplink::new(self.cluster.entrance(), delay, device == 0 || self.dice.happens(700));
+        uplink.balance_requests(self.nodes);
         if let Some(node) = self.out {
-            line.bar(node, true);
+            uplink.bar(node, true);
         }
         let polls = device == 0 || self.dice.happens(300);
         let token_life = MILLI * self.dice.pick(&[4_000, 3_600_000]);
-        let setup = Setup { line, delay, nodes: self.nodes, polls, token_life };
+        let setup = Setup { uplink, delay, nodes: self.nodes, polls, token_life };
         let (visit, commands) = self.cluster.run(device::start(setup.clone(), &self.record));
         self.say(
             "devices",
@@ -185,7 +186,7 @@ impl Story {
     }
 
     fn push(&mut self, device: usize) {
-        use Task::{AskClient, Fail, Grant, Publish, Refuse, Retry};
+        use HandlerAction::{AskClient, Fail, Grant, Publish, Refuse, Retry};
         let wait = MILLI * self.dice.pick(&[0, 0, 5, 50, 50, 600, 600, 5_000]);
         let task = self.dice.pick(&[
             Publish,
@@ -215,35 +216,36 @@ impl Story {
     /// Pushes something that its handler publishes at once.
     fn push_briefly(&mut self, device: usize) {
         let is_to_channel = self.dice.happens(700);
-        let push = Command::Push { wait: Duration::ZERO, task: Task::Publish, is_to_channel };
+        let push =
+            Command::Push { wait: Duration::ZERO, task: HandlerAction::Publish, is_to_channel };
         self.command(device, push);
     }
 
     /// Cuts a device's connections. Their ends may never reach the nodes.
     fn cut(&mut self, device: usize) {
-        let (Setup { line, .. }, visit, _) = &self.devices[device];
+        let (Setup { uplink, .. }, visit, _) = &self.devices[device];
         if self.dice.happens(400) {
             self.say("abandoned", format!("the line of visit {visit} is cut in silence"));
             for node in 0..self.nodes {
-                line.abandon(node);
+                uplink.abandon(node);
             }
         } else {
             self.say("cuts", format!("the line of visit {visit} is cut"));
-            line.cut(false);
+            uplink.cut(false);
         }
     }
 
-    /// A device loses its line before a push is acknowledged, and returns after its session has expired.
+    /// A device loses its uplink before a push is acknowledged, and returns after its session has expired.
     fn go_on_leave(&mut self, device: usize) {
         self.let_pushes_run(20 * SECOND);
-        let (Setup { line, delay, .. }, visit, _) = self.devices[device].clone();
+        let (Setup { uplink, delay, .. }, visit, _) = self.devices[device].clone();
         self.push_briefly(device);
         self.pass(delay + 2 * MILLI);
         self.say("leaves", format!("the line of visit {visit} is down for long"));
         self.record.lock().visits[visit].is_on_leave = true;
-        line.cut(true);
+        uplink.cut(true);
         self.cluster.run_for(SESSION_KEPT + 5 * SECOND);
-        line.mend();
+        uplink.mend();
         self.cluster.run_for(6 * SECOND); // The client pauses between its attempts.
     }
 
@@ -312,7 +314,7 @@ impl Story {
 
         let place = self.any_node();
         let peer = (place + 1 + self.dice.below(self.nodes as u64 - 1) as usize) % self.nodes;
-        let target = Target { node: self.cluster.handle(place).node(), place, peer };
+        let target = FaultTarget { node: self.cluster.handle(place).node(), place, peer };
         self.now(|| self.record.lock().begin_fault(kind, target));
         match kind {
             FaultKind::Crash => self.crash(place),
@@ -373,8 +375,8 @@ impl Story {
     }
 
     fn freeze(&mut self, node: usize) {
-        for line in self.lines() {
-            line.stall(Some(node));
+        for uplink in self.uplinks() {
+            uplink.stall(Some(node));
         }
         self.cluster.freeze(node);
         self.out = Some(node);
@@ -383,8 +385,8 @@ impl Story {
         self.now(|| self.record.lock().thaw());
         self.cluster.thaw(node);
         self.out = None;
-        for line in self.lines() {
-            line.stall(None);
+        for uplink in self.uplinks() {
+            uplink.stall(None);
         }
     }
 
@@ -397,7 +399,7 @@ impl Story {
         self.cluster.heal();
     }
 
-    fn break_link(&mut self, target: Target) {
+    fn break_link(&mut self, target: FaultTarget) {
         self.cluster.cut(target.place, target.peer);
         if self.dice.happens(700) {
             self.cluster.cut(target.peer, target.place);
@@ -408,7 +410,7 @@ impl Story {
     }
 
     /// More waits for one direction of a link than it carries during the fault.
-    fn narrow(&mut self, target: Target) {
+    fn narrow(&mut self, target: FaultTarget) {
         self.cluster.narrow(target.place, target.peer, NARROW_BYTES);
         self.publish(target.place, ROOM, "x".repeat(10 * NARROW_BYTES as usize));
         self.endure(7 * SECOND);
@@ -457,27 +459,27 @@ impl Story {
     /// All clients leave a node, and the ends of their connections never reach it.
     fn abandon(&self, node: usize) {
         self.say("abandoned", format!("the clients leave node {node} in silence"));
-        for line in self.lines() {
-            line.abandon(node);
+        for uplink in self.uplinks() {
+            uplink.abandon(node);
         }
         self.bar(node);
     }
 
     fn bar(&self, node: usize) {
-        for line in self.lines() {
-            line.bar(node, true);
+        for uplink in self.uplinks() {
+            uplink.bar(node, true);
         }
     }
 
     /// Lets clients reach a node again, after the time that it needs to catch up.
     fn admit(&mut self, node: usize, after: Duration) {
         self.pass(after);
-        for line in self.lines() {
-            line.bar(node, false);
+        for uplink in self.uplinks() {
+            uplink.bar(node, false);
         }
     }
 
-    fn lines(&self) -> impl Iterator<Item = &Line> {
-        self.devices.iter().map(|(setup, ..)| &setup.line)
+    fn uplinks(&self) -> impl Iterator<Item = &Uplink> {
+        self.devices.iter().map(|(setup, ..)| &setup.uplink)
     }
 }

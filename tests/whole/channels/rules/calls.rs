@@ -2,7 +2,7 @@
 
 use exosphere::client::CallError;
 
-use super::{DECIDING, Health, Millis, Push, Record, Right};
+use super::{DECIDING, GuardHealth, Millis, Push, Record, Right};
 
 /// How long a node may use a raw guard's answer again for fleeting messages.
 const REUSE: Millis = 5_000;
@@ -47,7 +47,7 @@ impl Record {
 
     /// Returns whether the guard of a topic has failed since shortly before a call.
     fn has_guard_failed(&self, topic: &str, called_at: Millis) -> bool {
-        let fails = matches!(self.health, Health::RefusesForNow | Health::Panics);
+        let fails = matches!(self.health, GuardHealth::RefusesForNow | GuardHealth::Panics);
         let has_failed = self.failed_until.is_some_and(|until| until + DECIDING >= called_at);
         topic.starts_with("/project") && (fails || has_failed)
     }

@@ -6,7 +6,7 @@ use http::Request;
 use tokio_tungstenite::tungstenite::Message;
 
 use super::{
-    device::{Device, Door, Model, next_bytes, take_framed},
+    device::{ClientKind, Device, Model, next_bytes, take_framed},
     site::PATH,
 };
 
@@ -65,7 +65,7 @@ impl Atmosphere {
 impl Model for Atmosphere {
     async fn converse(&mut self, device: &Device) -> Option<()> {
         self.buffer.clear();
-        if device.door == Door::AtmosphereWebSocket {
+        if device.client_kind == ClientKind::AtmosphereWebSocket {
             self.read_websocket(device).await
         } else {
             self.read_response(device).await

@@ -6,11 +6,11 @@ use std::{num::NonZeroUsize, time::Duration};
 use exosphere::proto::dice::Dice;
 use exosphere::proto::{CoreLimits, Durability, History, LogLimits, TailLimits};
 
-use super::blows::Blow;
+use super::fault_injection::FaultKind;
 
 /// The faults of one simulation. A rate of zero means never.
 #[derive(Clone, Debug)]
-pub(super) struct Faults {
+pub(super) struct FaultRates {
     /// Of a thousand frames, how many are lost although the link stays up.
     pub(super) drop: u64,
     /// Of a thousand frames, how many arrive twice.
@@ -23,8 +23,8 @@ pub(super) struct Faults {
     pub(super) stale: bool,
     /// How long a side of a link waits for more data to write, in milliseconds.
     pub(super) coalesce: u64,
-    /// The weights of the faults of nodes and links, in the order of `Blow::ALL`.
-    pub(super) blows: [u64; 9],
+    /// The weights of the faults of nodes and links, in the order of `FaultKind::ALL`.
+    pub(super) fault_weights: [u64; 9],
     /// Maximum time between two of these faults, in milliseconds.
     pub(super) every: u64,
     /// Maximum duration of a cut, in milliseconds.
@@ -39,8 +39,8 @@ pub(super) struct Faults {
     pub(super) deaf: u64,
     /// Maximum time that a client takes to confirm, in milliseconds.
     pub(super) late: u64,
-    /// The weights of what clients do, in the order of `Deed::ALL`.
-    pub(super) deeds: [u64; 15],
+    /// The weights of what clients do, in the order of `Action::ALL`.
+    pub(super) action_weights: [u64; 15],
     /// Of a thousand steps of a handler, how many take long.
     pub(super) slow_handler: u64,
     /// How much of each topic is kept for later readers, if anything is.
@@ -49,7 +49,7 @@ pub(super) struct Faults {
     pub(super) limits: CoreLimits,
 }
 
-impl Faults {
+impl FaultRates {
     pub(super) fn draw(dice: &mut Dice) -> Self {
         let per_frame = |dice: &mut Dice, most| match dice.chance(250) {
             true => dice.between(1, most),
@@ -66,7 +66,7 @@ impl Faults {
             delay: per_frame(dice, 100),
             stale: dice.chance(200),
             coalesce: dice.between(0, 40),
-            blows: Blow::ALL.map(|_| often(dice, 400, 10)),
+            fault_weights: FaultKind::ALL.map(|_| often(dice, 400, 10)),
             every: dice.between(500, 4_000),
             longest_cut: dice.pick(&[1_000, 4_000, 8_000, 26_000]).unwrap_or(4_000),
             half_open: often(dice, 400, 600),
@@ -74,7 +74,7 @@ impl Faults {
             polling: often(dice, 500, 600),
             deaf: often(dice, 300, 300),
             late: dice.pick(&[0, 30, 300, 3_000]).unwrap_or(0),
-            deeds: [
+            action_weights: [
                 40,                   // Publish
                 often(dice, 600, 10), // PublishToSome
                 often(dice, 600, 10), // Send

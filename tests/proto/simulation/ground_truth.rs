@@ -12,7 +12,7 @@ use exosphere::{
     proto::{Entry, Gap, Membership, Position, Recipients, Replica, Stamp},
 };
 
-use super::{Checked, pushed::Pushes, scheduled::Scheduled, violated};
+use super::{Checked, push_records::Pushes, scheduled::Scheduled, violated};
 
 /// A published message, and the sessions to which it was promised.
 #[derive(Debug)]
@@ -39,7 +39,7 @@ pub(super) struct Promise {
 
 /// A session's join or leave.
 #[derive(Debug)]
-struct Step {
+struct JoinOrLeave {
     at: MessageId,
     stamp: Stamp,
     joined: bool,
@@ -63,7 +63,7 @@ impl Received {
 
 /// The end of a session, as a node reported it to a handler.
 #[derive(Debug)]
-pub(super) struct End {
+pub(super) struct SessionEnd {
     pub(super) node: usize,
     /// The last operation of that node.
     pub(super) at: MessageId,
@@ -75,20 +75,20 @@ pub(super) struct End {
 
 /// The messages that a session has read and that handlers published for pushes, by topic and by run of the pushing
 /// client. Each item names the push and the message, in the order in which they were first read.
-type Read = BTreeMap<(TopicName, SessionId, u64), Vec<((u64, u32), Cause, MessageId)>>;
+type ReadsByRun = BTreeMap<(TopicName, SessionId, u64), Vec<((u64, u32), Cause, MessageId)>>;
 
 /// The record of one simulation.
 #[derive(Debug, Default)]
-pub(super) struct Ghost {
+pub(super) struct GroundTruth {
     pub(super) published: BTreeMap<MessageId, Published>,
-    steps: BTreeMap<(TopicName, SessionId), Vec<Step>>,
+    steps: BTreeMap<(TopicName, SessionId), Vec<JoinOrLeave>>,
     pub(super) received: BTreeMap<SessionId, Received>,
     pub(super) pushes: Pushes,
     /// The messages that were published with each key.
     pub(super) keyed: BTreeMap<Cause, Vec<MessageId>>,
     /// The messages that nodes were to publish later.
     pub(super) scheduled: Vec<Scheduled>,
-    pub(super) read: BTreeMap<SessionId, Read>,
+    pub(super) read: BTreeMap<SessionId, ReadsByRun>,
     /// Nodes that died so long ago that no node waits for their operations any more.
     pub(super) given_up: BTreeSet<NodeId>,
     /// Sessions that the application closed, even if they had open pushes.
@@ -97,7 +97,7 @@ pub(super) struct Ghost {
     pub(super) closed: BTreeSet<SessionId>,
     /// Sessions that continued after they were closed, on a node that did not know of it.
     pub(super) revived: BTreeSet<SessionId>,
-    pub(super) ends: BTreeMap<SessionId, Vec<End>>,
+    pub(super) ends: BTreeMap<SessionId, Vec<SessionEnd>>,
     /// Messages that a node dropped although a session was to receive them. The node did not know of the
     /// session, because it could not see the node that did.
     pub(super) stranded: BTreeSet<(MessageId, SessionId)>,
@@ -111,7 +111,7 @@ pub(super) struct Ghost {
     pub(super) bereft: bool,
 }
 
-impl Ghost {
+impl GroundTruth {
     /// Records that `session` joined or left `topic` with the operation `at`.
     pub(super) fn step(
         &mut self,
@@ -121,7 +121,7 @@ impl Ghost {
         position: Position,
     ) {
         let steps = self.steps.entry((topic.clone(), session)).or_default();
-        steps.push(Step { at, stamp, joined, position });
+        steps.push(JoinOrLeave { at, stamp, joined, position });
     }
 
     /// Records that a handler published a message because of a push.
@@ -147,7 +147,7 @@ impl Ghost {
     ) -> Vec<Promise> {
         let from = (topic.clone(), SessionId::from_bits(0));
         let of_topic = self.steps.range(from..).take_while(|((name, _), _)| name == topic);
-        let promise = |session: SessionId, steps: &[Step]| {
+        let promise = |session: SessionId, steps: &[JoinOrLeave]| {
             let heard = steps.iter().filter(|step| known.covers(step.at));
             let last = heard.max_by_key(|step| step.stamp)?;
             let is_due = last.joined && to.include(session);

@@ -20,7 +20,7 @@ const LINKED_WITHIN: Micros = 30 * SECOND;
 
 /// The pushes of one client that wait to be acknowledged and to begin, and since when.
 #[derive(Debug, Default)]
-pub(super) struct Waiting([Option<(PushKey, Micros)>; 2]);
+pub(super) struct PendingPushes([Option<(PushKey, Micros)>; 2]);
 
 impl World {
     /// Lets clients push and move without faults, for long enough that a wait shows.
@@ -39,7 +39,7 @@ impl World {
         Ok(())
     }
 
-    pub(super) fn check_soon(&mut self) -> Checked {
+    pub(super) fn check_push_latency(&mut self) -> Checked {
         let is_whole = self.is_whole();
         for client in 0..self.clients.len() {
             let next = if is_whole { self.next_pushes(client) } else { [None, None] };
@@ -71,7 +71,7 @@ impl World {
         let (node, session) =
             (self.connections[connection].node, self.connections[connection].session);
         let is_busy = |other: &usize| {
-            self.nodes[*other].desks.get(&session).is_some_and(|desk| desk.is_busy())
+            self.nodes[*other].handlers.get(&session).is_some_and(|handler| handler.is_busy())
         };
         if !self.is_alive(node) || self.is_shared(session) || self.alive().iter().any(is_busy) {
             return [None, None];

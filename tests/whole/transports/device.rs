@@ -16,9 +16,9 @@ use tokio_tungstenite::{WebSocketStream, client_async, tungstenite::client::Into
 use tokio_util::sync::DropGuard;
 
 use super::{
-    line::{Ends, Line},
     rules::Record,
     site::Site,
+    uplink::{Ends, Uplink},
 };
 use crate::{cluster::Machine, dice::Dice, spawn};
 
@@ -27,7 +27,7 @@ const MOVED_POLLS: u64 = 150;
 
 /// A kind of stock client.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Door {
+pub(super) enum ClientKind {
     /// It acknowledges positions, also reads `@me`, and sends on its stream.
     #[cfg(feature = "grpc")]
     GrpcStream,
@@ -58,8 +58,8 @@ pub(super) trait Model: Send + 'static {
 #[derive(Clone)]
 pub(super) struct Device {
     pub(super) number: usize,
-    pub(super) door: Door,
-    pub(super) line: Line,
+    pub(super) client_kind: ClientKind,
+    pub(super) uplink: Uplink,
     /// Notified when the user has something new to send.
     pub(super) wrote: Arc<Notify>,
     site: Site,
@@ -78,11 +78,11 @@ pub(super) struct Connection {
 }
 
 impl Device {
-    pub(super) fn new(site: &Site, door: Door, delay: Duration, dice: Dice) -> Self {
-        let number = site.record().add_client(door, delay);
+    pub(super) fn new(site: &Site, client_kind: ClientKind, delay: Duration, dice: Dice) -> Self {
+        let number = site.record().add_client(client_kind, delay);
         let balancer = Arc::new(Mutex::new(Balancer { dice, last: None }));
-        let line = Line::new(delay);
-        Self { number, door, line, wrote: Arc::default(), site: site.clone(), balancer }
+        let uplink = Uplink::new(delay);
+        Self { number, client_kind, uplink, wrote: Arc::default(), site: site.clone(), balancer }
     }
 
     /// Runs a client, which reconnects to any ready node.
@@ -154,18 +154,18 @@ impl Device {
         &self,
         serve: fn(&Machine, DuplexStream),
     ) -> Option<(DuplexStream, Connection)> {
-        if !self.line.is_up() {
+        if !self.uplink.is_up() {
             return None;
         }
         let machine = self.site.cluster.machine(self.choose()?)?;
-        let Ends { device, node, guard } = self.line.connect(machine.dead.clone());
+        let Ends { device, node, guard } = self.uplink.connect(machine.dead.clone());
         serve(&machine, node);
         Some((device, Connection { node: machine.node.id(), _guard: guard }))
     }
 
     /// Adds a step that no rule judges.
     pub(super) fn note(&self, what: String) {
-        self.record().steps.step("notes", format!("{:?} {what}", self.door));
+        self.record().steps.step("notes", format!("{:?} {what}", self.client_kind));
     }
 
     fn choose(&self) -> Option<usize> {

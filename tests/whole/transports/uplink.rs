@@ -1,4 +1,4 @@
-//! The line of one device. It delays bytes in both directions, and loses those in flight when it breaks.
+//! The uplink of one device. It delays bytes in both directions, and loses those in flight when it breaks.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard},
@@ -18,15 +18,15 @@ use crate::{now, spawn};
 
 const BUFFER_BYTES: usize = 16 << 10;
 
-/// A shorter write of a node holds at most one message, so [`Break::WithinWrite`] waits for a longer one.
+/// A shorter write of a node holds at most one message, so [`BreakKind::WithinWrite`] waits for a longer one.
 const LONG_WRITE_BYTES: usize = 200;
 
 /// The most round trips that any protocol needs until a returning client reads again. They are no wait in a node.
 const RECONNECT_ROUND_TRIPS: u32 = 4;
 
-/// How a line breaks.
+/// How an uplink breaks.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Break {
+pub(super) enum BreakKind {
     /// Both ends learn of it at once.
     Reset,
     /// Only the device learns of it. What the node writes from then on is lost.
@@ -36,14 +36,14 @@ pub(super) enum Break {
 }
 
 #[derive(Clone)]
-pub(super) struct Line {
+pub(super) struct Uplink {
     /// The delay in each direction.
     pub(super) delay: Duration,
     state: Arc<Mutex<State>>,
 }
 
 struct State {
-    /// Until when the device is still reconnecting after a break, at the speed of this line.
+    /// Until when the device is still reconnecting after a break, at the speed of this uplink.
     recovers_at: Instant,
     /// The break that waits for a long write.
     thousandths: Option<usize>,
@@ -61,7 +61,7 @@ pub(super) struct Ends {
     pub(super) guard: DropGuard,
 }
 
-impl Line {
+impl Uplink {
     pub(super) fn new(delay: Duration) -> Self {
         let (cut, unnoticed) = Default::default();
         let state =
@@ -76,7 +76,7 @@ impl Line {
         let cut = self.state().cut.child_token();
         let unnoticed = self.state().unnoticed.clone();
         let guard = cut.clone().drop_guard();
-        let line = self.clone();
+        let uplink = self.clone();
         spawn(async move {
             let (from_near, to_near) = split(near);
             let (mut from_far, mut to_far) = split(far);
@@ -84,8 +84,8 @@ impl Line {
                 biased;
                 () = dead.cancelled() => {}
                 () = cut.cancelled() => {}
-                () = line.carry(from_near, &mut to_far, |_| None) => {}
-                () = line.carry(&mut from_far, to_near, |bytes| line.break_within(bytes)) => {}
+                () = uplink.carry(from_near, &mut to_far, |_| None) => {}
+                () = uplink.carry(&mut from_far, to_near, |bytes| uplink.break_within(bytes)) => {}
             }
             if unnoticed.is_cancelled() {
                 dead.run_until_cancelled(copy(&mut from_far, &mut sink())).await;
@@ -95,22 +95,22 @@ impl Line {
     }
 
     /// Breaks all connections, and allows no new one for `away`.
-    pub(super) fn interrupt(&self, how: Break, away: Duration) {
+    pub(super) fn interrupt(&self, how: BreakKind, away: Duration) {
         let mut state = self.state();
         match how {
-            Break::WithinWrite(thousandths) => {
+            BreakKind::WithinWrite(thousandths) => {
                 state.thousandths = Some(thousandths);
                 return;
             }
-            Break::Unnoticed => std::mem::take(&mut state.unnoticed).cancel(),
-            Break::Reset => {}
+            BreakKind::Unnoticed => std::mem::take(&mut state.unnoticed).cancel(),
+            BreakKind::Reset => {}
         }
         state.down_until = now() + away;
         state.recovers_at = state.down_until + 2 * RECONNECT_ROUND_TRIPS * self.delay;
         std::mem::take(&mut state.cut).cancel();
     }
 
-    /// Returns whether the line has been up for long enough to reconnect on it.
+    /// Returns whether the uplink has been up for long enough to reconnect on it.
     pub(super) fn has_recovered(&self) -> bool {
         self.state().recovers_at <= now()
     }
@@ -119,7 +119,7 @@ impl Line {
         self.state().down_until <= now()
     }
 
-    /// Returns how many bytes of a write arrive, if the line breaks within it.
+    /// Returns how many bytes of a write arrive, if the uplink breaks within it.
     fn break_within(&self, bytes: usize) -> Option<usize> {
         let mut state = self.state();
         let thousandths = state.thousandths.take_if(|_| bytes >= LONG_WRITE_BYTES)?;

@@ -8,12 +8,12 @@ use exosphere::{
     proto::{Entry, Position},
 };
 
-use super::{Checked, ghost::Ghost, violated, world::short};
+use super::{Checked, ground_truth::GroundTruth, violated, world::short};
 use crate::excuses::Excuse;
 
 /// The record of one push.
 #[derive(Debug)]
-pub(super) struct Pushed {
+pub(super) struct PushRecord {
     /// The run of the client that sent it, and its number in that run.
     pub(super) run: u64,
     pub(super) number: u64,
@@ -39,7 +39,7 @@ pub(super) struct Pushed {
 /// All pushes and their effects.
 #[derive(Debug, Default)]
 pub(super) struct Pushes {
-    pub(super) all: BTreeMap<(SessionId, PushKey), Pushed>,
+    pub(super) all: BTreeMap<(SessionId, PushKey), PushRecord>,
     /// The messages that were published for each cause, in order.
     pub(super) effects: BTreeMap<Cause, Vec<MessageId>>,
     /// The pushes of each run in each session, by number.
@@ -55,7 +55,7 @@ impl Pushes {
         (run, number): (u64, u64),
         message: &Message,
     ) {
-        self.all.entry((session, key.clone())).or_insert_with(|| Pushed {
+        self.all.entry((session, key.clone())).or_insert_with(|| PushRecord {
             run,
             number,
             message: message.clone(),
@@ -71,12 +71,12 @@ impl Pushes {
         self.runs.entry((session, run)).or_default().insert(number, key.clone());
     }
 
-    pub(super) fn get_mut(&mut self, session: SessionId, key: &PushKey) -> Option<&mut Pushed> {
+    pub(super) fn get_mut(&mut self, session: SessionId, key: &PushKey) -> Option<&mut PushRecord> {
         self.all.get_mut(&(session, key.clone()))
     }
 
     /// Returns the pushes of a session.
-    pub(super) fn of(&self, session: SessionId) -> impl Iterator<Item = &Pushed> {
+    pub(super) fn of(&self, session: SessionId) -> impl Iterator<Item = &PushRecord> {
         let from = self.all.range((session, PushKey::Counted { epoch: 0, number: 0 })..);
         from.take_while(move |((of, _), _)| *of == session).map(|(_, pushed)| pushed)
     }
@@ -111,7 +111,7 @@ impl Pushes {
     }
 }
 
-impl Ghost {
+impl GroundTruth {
     /// Checks rule S3: a session reads the effects of a client's pushes in the order of the pushes. An
     /// earlier effect must be read first if it was promised to the session, and if the node that published
     /// the later one knew it. There are exceptions:

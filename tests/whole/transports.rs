@@ -1,7 +1,7 @@
 //! Goal: the clients of other protocols get the guarantees of our own, as far as their protocols can.
 //!
 //! Method: each seed runs three whole nodes, and one model of each kind of stock client. All nodes publish to the
-//! topics of their sessions. Lines break with data in flight, and nodes are drained, killed and cut off.
+//! topics of their sessions. Uplinks break with data in flight, and nodes are drained, killed and cut off.
 //! `story.rs` draws the actions, `rules.rs` checks what the clients report, and `excusing.rs` says what a fault excuses.
 //!
 //! `SEED=n` runs one seed. `SEEDS=n` and `FIRST=n` choose others than the first 6.
@@ -11,16 +11,17 @@ mod device;
 mod excusing;
 #[cfg(feature = "grpc")]
 mod grpc;
-mod line;
 mod plain;
 mod rules;
 mod site;
 mod socketio;
 mod story;
+mod uplink;
 
 use crate::{
+    check_seeds,
     excuses::{Ceilings, Excuse},
-    hold_rules, simulate, variable,
+    simulate, variable,
 };
 
 /// How much each excuse may cover in 100 seeds.
@@ -33,9 +34,14 @@ const CEILINGS: Ceilings = &[
 
 #[test]
 #[ignore = "full tier: slow"]
-fn every_door_keeps_the_guarantees() {
+fn every_transport_keeps_the_guarantees() {
     match variable("SEED") {
-        Some(seed) => simulate(seed, story::live),
-        None => hold_rules("doors::every_door_keeps_the_guarantees", 6, story::COUNTED, CEILINGS),
+        Some(seed) => simulate(seed, story::run),
+        None => check_seeds(
+            "transports::every_transport_keeps_the_guarantees",
+            6,
+            story::COUNTED,
+            CEILINGS,
+        ),
     }
 }

@@ -9,7 +9,7 @@ use exosphere::{
 
 use super::{
     Checked,
-    ghost::End,
+    ground_truth::SessionEnd,
     links::brief,
     violated,
     world::{World, short},
@@ -17,7 +17,7 @@ use super::{
 
 /// A key for comparing the states of nodes: a session, one of its topics (empty for the session's own record), and
 /// that entry's fields as text.
-type Known = (String, String, String);
+type StateKey = (String, String, String);
 
 impl World {
     /// Checks everything that must hold after the faults.
@@ -79,7 +79,8 @@ impl World {
             return Ok(());
         };
         for (node, states) in known {
-            let absent = |from: &BTreeMap<Known, Position>, of: &BTreeMap<Known, Position>| {
+            let absent = |from: &BTreeMap<StateKey, Position>,
+                          of: &BTreeMap<StateKey, Position>| {
                 of.keys().find(|known| !from.contains_key(known)).cloned()
             };
             if let Some(known) = absent(&states, &expected) {
@@ -109,7 +110,7 @@ impl World {
             let own = core.replica().sessions().filter(|s| s.claim.node == core.id());
             let own: BTreeSet<_> = own.map(|session| short(session.id)).collect();
             for (known, has) in told.iter().filter(|(known, _)| own.contains(&known.0)) {
-                let is_behind = |(_, states): &&(usize, BTreeMap<Known, Position>)| {
+                let is_behind = |(_, states): &&(usize, BTreeMap<StateKey, Position>)| {
                     !states.get(known).is_some_and(|here| here.includes(has))
                 };
                 if let Some((node, _)) = states.iter().find(is_behind) {
@@ -126,10 +127,10 @@ impl World {
         let known = |session| {
             self.alive().iter().any(|&node| self.core(node).replica().session(session).is_some())
         };
-        for (&id, published) in &self.ghost.published {
+        for (&id, published) in &self.truth.published {
             for promise in &published.promises {
-                if self.ghost.is_due(id, promise)
-                    && !self.ghost.has(promise.session, id)
+                if self.truth.is_due(id, promise)
+                    && !self.truth.has(promise.session, id)
                     && known(promise.session)
                 {
                     let (topic, session) = (&published.topic, short(promise.session));
@@ -168,7 +169,7 @@ impl World {
     fn check_counts(&self) -> Checked {
         for node in self.alive() {
             let core = self.core(node);
-            let all = self.ghost.range(core.id(), Seq::FIRST, Seq::new(u64::MAX)).count() as u64;
+            let all = self.truth.range(core.id(), Seq::FIRST, Seq::new(u64::MAX)).count() as u64;
             let Accounting { stored, published, .. } = core.accounting();
             if published.accepted != all || stored.pending + published.pending > 0 {
                 let text = format!("n{node} published {all}: {:?}", core.accounting());
@@ -210,22 +211,22 @@ impl World {
     /// - Two nodes that did not know of each other ended the session. For example, its client closed it on
     ///   the new node, and the application on the old one.
     fn check_ends(&self) -> Checked {
-        for (session, ends) in &self.ghost.ends {
-            let is_again = |end: &End| {
+        for (session, ends) in &self.truth.ends {
+            let is_again = |end: &SessionEnd| {
                 ends.iter().any(|first| {
                     first.at != end.at && !first.raced && end.known.includes(&first.known)
                 })
             };
-            let is_sure = !self.ghost.split && !self.ghost.revived.contains(session);
+            let is_sure = !self.truth.split && !self.truth.revived.contains(session);
             if is_sure && ends.iter().any(is_again) {
                 let text = format!("{} ended more than once: {ends:?}", short(*session));
                 return violated("L5 over", text);
             }
         }
-        for &session in &self.ghost.closed {
-            let is_told = self.ghost.ends.get(&session).is_some_and(|ends| !ends.is_empty());
-            let is_sure = !self.ghost.split && !self.ghost.bereft;
-            if !is_told && is_sure && !self.ghost.revived.contains(&session) {
+        for &session in &self.truth.closed {
+            let is_told = self.truth.ends.get(&session).is_some_and(|ends| !ends.is_empty());
+            let is_sure = !self.truth.split && !self.truth.bereft;
+            if !is_told && is_sure && !self.truth.revived.contains(&session) {
                 return violated("L5 over", format!("no handler was told that {session} is over"));
             }
         }
@@ -234,7 +235,7 @@ impl World {
 
     /// Returns the part of a node's state that must be the same on all nodes, with the positions of
     /// sessions.
-    fn states(&self, node: usize) -> BTreeMap<Known, Position> {
+    fn states(&self, node: usize) -> BTreeMap<StateKey, Position> {
         let replica = self.core(node).replica();
         let stamp =
             |stamp: Stamp| format!("{}@{}-{}", stamp.epoch, &stamp.node.short()[..4], stamp.seq);

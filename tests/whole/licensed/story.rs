@@ -1,4 +1,4 @@
-//! What happens in a customer's year.
+//! What happens in a run: a customer's licences, rollouts and faults, over months.
 
 use std::{
     sync::{Arc, Mutex},
@@ -10,10 +10,10 @@ use tokio::time::{sleep, timeout_at};
 
 use super::{
     account::{Account, DAY, calendar},
-    rules::Facts,
+    rules::Expectations,
     site::{MACHINES, Site, TOPIC, Template},
 };
-use crate::{cluster::Cluster, dice::Dice, net::Weather, now, record::Steps, spawn};
+use crate::{cluster::Cluster, dice::Dice, net::NetConditions, now, record::StepLog, spawn};
 
 const STEPS: usize = 4;
 const SECOND: Duration = Duration::from_secs(1);
@@ -21,12 +21,12 @@ const SECOND: Duration = Duration::from_secs(1);
 /// A broken rule ends the run.
 type Outcome = Result<(), String>;
 
-struct Year {
+struct Story {
     dice: Dice,
     site: Site,
     account: Account,
     template: Template,
-    steps: Steps,
+    steps: StepLog,
     published: usize,
     has_crashed: bool,
     most_ready: Arc<Mutex<usize>>,
@@ -34,10 +34,14 @@ struct Year {
     seen: Arc<Mutex<Vec<String>>>,
 }
 
-pub(super) async fn live(mut dice: Dice) -> Steps {
+pub(super) async fn run(mut dice: Dice) -> StepLog {
     let delay = Duration::from_millis(dice.pick(&[1, 1, 20]));
-    let weather = Weather { delay: (delay, delay * 2), lost: dice.pick(&[0, 10]), ..Weather::CALM };
-    let site = Site::new(Cluster::new(MACHINES, weather, Dice::new(dice.below(1 << 32))));
+    let conditions = NetConditions {
+        delay: (delay, delay * 2),
+        lost: dice.pick(&[0, 10]),
+        ..NetConditions::CALM
+    };
+    let site = Site::new(Cluster::new(MACHINES, conditions, Dice::new(dice.below(1 << 32))));
     let mut account = Account::new();
     let license = dice.happens(850).then(|| account.issue_trial(&mut dice));
     let template = Template {
@@ -48,22 +52,22 @@ pub(super) async fn live(mut dice: Dice) -> Steps {
         lookup: Duration::ZERO,
         clock_error: 0,
     };
-    let mut year = Year {
+    let mut story = Story {
         dice,
         site,
         account,
         template,
-        steps: Steps::default(),
+        steps: StepLog::default(),
         published: 0,
         has_crashed: false,
         most_ready: Arc::default(),
         seen: Arc::default(),
     };
-    spawn(count_ready(year.site.clone(), Arc::clone(&year.most_ready)));
-    if let Err(broken) = year.live().await {
-        year.steps.check(false, broken);
+    spawn(count_ready(story.site.clone(), Arc::clone(&story.most_ready)));
+    if let Err(broken) = story.run().await {
+        story.steps.check(false, broken);
     }
-    year.steps
+    story.steps
 }
 
 async fn count_ready(site: Site, most: Arc<Mutex<usize>>) {
@@ -89,8 +93,8 @@ async fn watch(mut client: Client, seen: Arc<Mutex<Vec<String>>>) {
     }
 }
 
-impl Year {
-    async fn live(&mut self) -> Outcome {
+impl Story {
+    async fn run(&mut self) -> Outcome {
         self.start_all().await?;
         for _ in 0..STEPS {
             match self.dice.below(21) {
@@ -131,7 +135,7 @@ impl Year {
         sleep(SECOND).await;
         let most_ready = self.site.pods().len().max(*self.most_ready.lock().unwrap());
         let Self { ref site, ref account, published, has_crashed, .. } = *self;
-        Facts { site, account, published, most_ready, has_crashed }.settle().await
+        Expectations { site, account, published, most_ready, has_crashed }.settle().await
     }
 
     async fn publish(&mut self, pod: usize) {

@@ -8,7 +8,7 @@
 //! | one run | A keyed send is handled once, in its client's order, with a `push_id()`. |
 //! | outcome | Its client gets the handler's true answer or refusal. |
 //! | session | A client keeps its session. |
-//! | soon | A message or an outcome takes at most 5 s, counted while the line is up and the nodes are linked. |
+//! | soon | A message or an outcome takes at most 5 s, counted while the uplink is up and the nodes are linked. |
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,12 +18,12 @@ use std::{
 use exosphere::{MessageId, NodeId, SessionId};
 
 use super::{
-    device::Door,
-    excusing::{Deed, excuse_for_missing},
+    device::ClientKind,
+    excusing::{NodeAction, excuse_for_missing},
 };
-use crate::{excuses::Excuse, faults::FaultLog, record::Steps, soon::SOON};
+use crate::{excuses::Excuse, faults::FaultLog, record::StepLog, soon::SOON};
 
-/// The longest delay of a client's line. A node has decided on a gap that long before its client reports it.
+/// The longest delay of a client's uplink. A node has decided on a gap that long before its client reports it.
 pub(super) const LONGEST_DELAY: Duration = Duration::from_millis(150);
 
 /// Where a message is published.
@@ -40,7 +40,7 @@ pub(super) enum Target {
 
 #[derive(Default)]
 pub(super) struct Record {
-    pub(super) steps: Steps,
+    pub(super) steps: StepLog,
     pub(super) faults: FaultLog<Duration>,
     clients: Vec<Client>,
     messages: Vec<Published>,
@@ -48,28 +48,28 @@ pub(super) struct Record {
 }
 
 struct Client {
-    door: Door,
+    client_kind: ClientKind,
     delay: Duration,
     session: Option<SessionId>,
     inbox_session: Option<String>,
     /// The node of its connection.
     node: Option<NodeId>,
     /// Its last delivery, which has given it its position.
-    last_delivery: Option<Deed>,
+    last_delivery: Option<NodeAction>,
     /// When each of its connections has ended.
     ends: Vec<Duration>,
-    /// The time during which its line was up and the nodes were linked.
+    /// The time during which its uplink was up and the nodes were linked.
     clock: Duration,
     /// The messages that it has yet to get, each with the `clock` of its publishing.
     owed: BTreeMap<usize, Duration>,
     /// The last delivery of each message, and the number of its connection.
-    received: BTreeMap<usize, (Deed, usize)>,
+    received: BTreeMap<usize, (NodeAction, usize)>,
     newest: BTreeMap<(NodeId, Target), usize>,
     /// Its sends without an outcome, and the `clock` since which the first of them is the first.
     unanswered: BTreeSet<usize>,
     waits_since: Duration,
     /// The newest of its sends that has run.
-    newest_run: Option<(usize, Deed)>,
+    newest_run: Option<(usize, NodeAction)>,
 }
 
 struct Published {
@@ -83,39 +83,42 @@ struct Published {
 struct KeyedSend {
     client: usize,
     takes: Duration,
-    runs: Vec<(Deed, Option<String>)>,
+    runs: Vec<(NodeAction, Option<String>)>,
 }
 
 impl Client {
     /// Returns whether the guarantees cover the messages of `target` for the client with this number.
     fn reads(&self, number: usize, target: Target) -> bool {
-        let is_socket_io = matches!(self.door, Door::SocketIoWebSocket | Door::SocketIoPolling);
+        let is_socket_io =
+            matches!(self.client_kind, ClientKind::SocketIoWebSocket | ClientKind::SocketIoPolling);
         match target {
             Target::Path => !is_socket_io,
             Target::Namespace => is_socket_io,
             // A new session resumes only the topic of its path.
-            Target::Joined => self.door != Door::EventSource,
+            Target::Joined => self.client_kind != ClientKind::EventSource,
             Target::Session(client) | Target::Inbox(client) => client == number,
         }
     }
 
     /// Returns how long before the end of a connection a message may have come that comes again.
     fn repeats(&self) -> Option<Duration> {
-        match self.door {
+        match self.client_kind {
             // A ping waits for the pong before it, and its own pong is under way too.
-            Door::AtmosphereWebSocket => Some(Duration::from_millis(750) + 3 * self.delay),
-            Door::AtmosphereStreaming => Some(Duration::from_secs(32)),
+            ClientKind::AtmosphereWebSocket => Some(Duration::from_millis(750) + 3 * self.delay),
+            ClientKind::AtmosphereStreaming => Some(Duration::from_secs(32)),
             _ => None,
         }
     }
 }
 
 impl Record {
-    pub(super) fn add_client(&mut self, door: Door, delay: Duration) -> usize {
-        self.steps
-            .step("clients", format!("{door:?} is client {}, {delay:?} away", self.clients.len()));
+    pub(super) fn add_client(&mut self, client_kind: ClientKind, delay: Duration) -> usize {
+        self.steps.step(
+            "clients",
+            format!("{client_kind:?} is client {}, {delay:?} away", self.clients.len()),
+        );
         self.clients.push(Client {
-            door,
+            client_kind,
             delay,
             session: None,
             inbox_session: None,
@@ -136,15 +139,15 @@ impl Record {
     /// Notes that a node has named the client's session.
     pub(super) fn connect(&mut self, client: usize, session: &str, node: NodeId) {
         let client = &mut self.clients[client];
-        let door = client.door;
+        let client_kind = client.client_kind;
         if client.node.replace(node) != Some(node) {
-            self.steps.step("connections", format!("{door:?} is at {node}"));
+            self.steps.step("connections", format!("{client_kind:?} is at {node}"));
         }
         let session = session.parse().unwrap();
         let is_kept = client.session.replace(session).is_none_or(|earlier| earlier == session);
         self.steps.check(
-            is_kept || door == Door::EventSource,
-            format!("session: {door:?} has a new one"),
+            is_kept || client_kind == ClientKind::EventSource,
+            format!("session: {client_kind:?} has a new one"),
         );
     }
 
@@ -161,7 +164,7 @@ impl Record {
         let client = &mut self.clients[client];
         if client.node.take().is_some() {
             client.ends.push(self.steps.now());
-            self.steps.step("disconnects", format!("{:?} is disconnected", client.door));
+            self.steps.step("disconnects", format!("{:?} is disconnected", client.client_kind));
         }
     }
 
@@ -201,13 +204,13 @@ impl Record {
         let message = number_in(text);
         let Published { id, target, .. } = self.messages[message];
         let client = &mut self.clients[number];
-        let door = client.door;
-        let delivery = Deed { node, at: self.steps.now() };
+        let client_kind = client.client_kind;
+        let delivery = NodeAction { node, at: self.steps.now() };
         client.last_delivery = Some(delivery);
-        if door == Door::EventSource && target == Target::Joined {
+        if client_kind == ClientKind::EventSource && target == Target::Joined {
             return;
         }
-        let what = format!("{door:?} gets message {message} of {target:?} from {node}");
+        let what = format!("{client_kind:?} gets message {message} of {target:?} from {node}");
         self.steps.step("deliveries", &what);
         self.steps.check(client.reads(number, target), format!("all: {what}, which is for others"));
         client.owed.remove(&message);
@@ -227,7 +230,11 @@ impl Record {
         if end <= earlier.at + repeats {
             self.steps.step("repeats", "which its protocol allows");
         } else if let Some(excuse) = excuse_for_missing(&self.faults, earlier, delivery, repeats) {
-            self.steps.excuse(excuse, format!("{door:?} {message}"), format!("{what} again"));
+            self.steps.excuse(
+                excuse,
+                format!("{client_kind:?} {message}"),
+                format!("{what} again"),
+            );
         } else {
             self.steps
                 .check(false, format!("once: {what} again, {:?} before a break", end - earlier.at));
@@ -247,10 +254,10 @@ impl Record {
 
     /// Judges a gap. A new session gets one if its position names what only an unreachable node has.
     pub(super) fn report_gap(&mut self, client: usize, gap: &str, node: NodeId) {
-        let Client { door, last_delivery, .. } = self.clients[client];
-        let what = format!("{door:?} gets a gap from {node}: {gap}");
-        let report = Deed { node, at: self.steps.now() };
-        let earlier = last_delivery.filter(|_| door == Door::EventSource);
+        let Client { client_kind, last_delivery, .. } = self.clients[client];
+        let what = format!("{client_kind:?} gets a gap from {node}: {gap}");
+        let report = NodeAction { node, at: self.steps.now() };
+        let earlier = last_delivery.filter(|_| client_kind == ClientKind::EventSource);
         match earlier
             .and_then(|earlier| excuse_for_missing(&self.faults, earlier, report, LONGEST_DELAY))
         {
@@ -262,7 +269,7 @@ impl Record {
     /// Gives a client something to send, whose handler `takes` that long.
     pub(super) fn write(&mut self, number: usize, takes: Duration) {
         let client = &mut self.clients[number];
-        self.steps.step("sends", format!("{:?} has send {}", client.door, self.sends.len()));
+        self.steps.step("sends", format!("{:?} has send {}", client.client_kind, self.sends.len()));
         if client.unanswered.is_empty() {
             client.waits_since = client.clock;
         }
@@ -283,11 +290,11 @@ impl Record {
             return send.takes;
         }
         let client = &mut self.clients[send.client];
-        let what = format!("send {number} of {:?} runs on {node}", client.door);
+        let what = format!("send {number} of {:?} runs on {node}", client.client_kind);
         self.steps.step("runs", &what);
         let has_id = push_id.is_some() && send.runs.iter().all(|(_, earlier)| *earlier == push_id);
         self.steps.check(has_id, format!("one run: {what} as {push_id:?}"));
-        let run = Deed { node, at: self.steps.now() };
+        let run = NodeAction { node, at: self.steps.now() };
         let mut conflicts: Vec<_> =
             send.runs.iter().map(|(earlier, _)| (*earlier, "again")).collect();
         match client.newest_run {
@@ -310,7 +317,7 @@ impl Record {
     pub(super) fn answer(&mut self, number: usize, is_true: bool, outcome: &str) {
         let send = &self.sends[number];
         let client = &mut self.clients[send.client];
-        let what = format!("send {number} of {:?} has the outcome {outcome}", client.door);
+        let what = format!("send {number} of {:?} has the outcome {outcome}", client.client_kind);
         self.steps.step("outcomes", &what);
         self.steps.check(is_true && !send.runs.is_empty(), format!("outcome: {what}"));
         if client.unanswered.first() == Some(&number) {
@@ -322,26 +329,32 @@ impl Record {
     /// Counts time in which nothing kept a client from being served.
     pub(super) fn pass(&mut self, client: usize, time: Duration) {
         let client = &mut self.clients[client];
-        let door = client.door;
+        let client_kind = client.client_kind;
         client.clock += time;
         let is_due = |since: Duration| (SOON..SOON + time).contains(&(client.clock - since));
         if let Some((message, _)) =
             client.owed.first_key_value().filter(|(_, since)| is_due(**since))
         {
             // A message that never comes breaks another rule too, which `conclude` names.
-            self.steps.check(false, format!("soon: {door:?} waits for message {message}"));
+            self.steps.check(false, format!("soon: {client_kind:?} waits for message {message}"));
         }
         if let Some(send) = client.unanswered.first().filter(|_| is_due(client.waits_since)) {
-            self.steps.check(false, format!("soon: {door:?} waits for the outcome of send {send}"));
+            self.steps.check(
+                false,
+                format!("soon: {client_kind:?} waits for the outcome of send {send}"),
+            );
         }
     }
 
     /// Checks that nothing is missing in the end. Prints the counts, or fails with the steps.
     pub(super) fn conclude(&mut self) {
-        for Client { door, owed, unanswered, .. } in &self.clients {
-            self.steps.check(owed.is_empty(), format!("all: {door:?} lacks {:?}", owed.keys()));
+        for Client { client_kind, owed, unanswered, .. } in &self.clients {
             self.steps
-                .check(unanswered.is_empty(), format!("outcome: {door:?} lacks {unanswered:?}"));
+                .check(owed.is_empty(), format!("all: {client_kind:?} lacks {:?}", owed.keys()));
+            self.steps.check(
+                unanswered.is_empty(),
+                format!("outcome: {client_kind:?} lacks {unanswered:?}"),
+            );
         }
         self.steps.conclude();
     }

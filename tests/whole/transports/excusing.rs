@@ -1,4 +1,4 @@
-//! Decides what a kill or a partition excuses. A drain and a broken line excuse nothing.
+//! Decides what a kill or a partition excuses. A drain and a broken uplink excuse nothing.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ const NEWS_TAKE: Duration = Duration::from_millis(600);
 
 /// What a node did for one session, and when.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Deed {
+pub(super) struct NodeAction {
     pub(super) node: NodeId,
     pub(super) at: Duration,
 }
@@ -23,8 +23,8 @@ pub(super) struct Deed {
 /// `report_takes` is how long the node of `earlier` may have had to wait for its client.
 pub(super) fn excuse_for_missing(
     faults: &FaultLog<Duration>,
-    earlier: Deed,
-    later: Deed,
+    earlier: NodeAction,
+    later: NodeAction,
     report_takes: Duration,
 ) -> Option<Excuse> {
     if earlier.node == later.node {

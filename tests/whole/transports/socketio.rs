@@ -13,7 +13,7 @@ use tokio::{
 use tokio_tungstenite::tungstenite::Message;
 
 use super::{
-    device::{Device, Door, Model},
+    device::{ClientKind, Device, Model},
     site::NAMESPACE,
 };
 use crate::now;
@@ -45,7 +45,7 @@ impl Model for SocketIo {
         let (arrived, incoming) = unbounded_channel();
         let (outgoing, unsent) = unbounded_channel();
         let carry = async {
-            if device.door == Door::SocketIoWebSocket {
+            if device.client_kind == ClientKind::SocketIoWebSocket {
                 carry_on_websocket(device, arrived, unsent).await;
             } else {
                 carry_on_polls(device, arrived, unsent).await;
@@ -139,7 +139,7 @@ impl SocketIo {
             }
             _ => record
                 .steps
-                .check(false, format!("session: {:?} is sent away: {packet}", device.door)),
+                .check(false, format!("session: {:?} is sent away: {packet}", device.client_kind)),
         }
     }
 }

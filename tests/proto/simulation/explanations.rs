@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use exosphere::{
     id::{MessageId, SessionId},
-    proto::{Explanation, Outcome, Testimony, What},
+    proto::{DeliveryFacts, Explanation, Outcome, What},
 };
 
 use super::{
@@ -18,8 +18,8 @@ use super::{
 impl World {
     /// Checks rule S13 for every message and every session.
     pub(super) fn check_explained(&self) -> Checked {
-        let sessions: BTreeSet<_> = self.ghost.received.keys().copied().collect();
-        for &id in self.ghost.published.keys() {
+        let sessions: BTreeSet<_> = self.truth.received.keys().copied().collect();
+        for &id in self.truth.published.keys() {
             for &session in &sessions {
                 self.check_explanation(id, session)?;
             }
@@ -28,18 +28,18 @@ impl World {
     }
 
     fn check_explanation(&self, id: MessageId, session: SessionId) -> Checked {
-        if self.ghost.twins(id).next().is_some() {
+        if self.truth.twins(id).next().is_some() {
             return Ok(()); // A session gets one of the duplicates, and nodes differ in which.
         }
         let (explanation, testimonies) = self.explain(id, session);
-        let got = self.ghost.received[&session].has(id);
+        let got = self.truth.received[&session].has(id);
         let is_wrong = match explanation.outcome {
             Outcome::JoinedLater
             | Outcome::LeftBefore
             | Outcome::NeverJoined
             | Outcome::NotAddressed => {
                 let is_given = explanation.steps.iter().any(|step| step.what == What::Given);
-                (got && is_given) || self.ghost.is_promised(session, id)
+                (got && is_given) || self.truth.is_promised(session, id)
             }
             Outcome::Acknowledged => !got,
             _ => false,
@@ -55,8 +55,8 @@ impl World {
     }
 
     /// Returns the explanation that all nodes give together.
-    fn explain(&self, id: MessageId, session: SessionId) -> (Explanation, Vec<Testimony>) {
-        let topic = &self.ghost.published[&id].topic;
+    fn explain(&self, id: MessageId, session: SessionId) -> (Explanation, Vec<DeliveryFacts>) {
+        let topic = &self.truth.published[&id].topic;
         let testify = |node: usize| self.core(node).view().testify(id, session, Some(topic), |_| 0);
         let testimonies: Vec<_> = self.alive().into_iter().map(testify).collect();
         (Explanation::of(id, session, &testimonies, Vec::new()), testimonies)

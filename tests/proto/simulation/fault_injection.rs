@@ -2,12 +2,12 @@
 
 use super::{
     Checked,
-    world::{Happening, SECOND, World},
+    world::{PlannedEvent, SECOND, World},
 };
 
 /// A fault of a node or a link.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Blow {
+pub(super) enum FaultKind {
     Crash,
     Cut,
     CutOneWay,
@@ -19,7 +19,7 @@ pub(super) enum Blow {
     Suspect,
 }
 
-impl Blow {
+impl FaultKind {
     pub(super) const ALL: [Self; 9] = [
         Self::Crash,
         Self::Cut,
@@ -41,34 +41,34 @@ const MOST: usize = 5;
 
 impl World {
     /// Causes a random fault, and plans the next one.
-    pub(super) fn blow(&mut self) -> Checked {
+    pub(super) fn inject_fault(&mut self) -> Checked {
         if !self.chaos {
             return Ok(());
         }
         let most = self.faults.every;
-        self.plan_within(most, Happening::Blow);
-        let weights = self.faults.blows;
-        let Some(blow) = self.dice.weighted(&weights) else {
+        self.plan_within(most, PlannedEvent::Fault);
+        let weights = self.faults.fault_weights;
+        let Some(kind) = self.dice.weighted(&weights) else {
             return Ok(());
         };
         let alive = self.alive();
         let (Some(a), Some(b)) = (self.dice.pick(&alive), self.dice.pick(&alive)) else {
             return Ok(());
         };
-        let blow = Blow::ALL[blow];
+        let kind = FaultKind::ALL[kind];
         let is_last = alive.len() <= FEWEST;
-        match blow {
-            Blow::Crash if !is_last => return self.crash(a),
-            Blow::Pause => self.pause_node(a),
-            Blow::Leave if !is_last && self.is_awake(a) => return self.leave_cluster(a),
-            Blow::Partition => self.partition(&alive),
-            Blow::Cut if a != b => self.cut(&[(a, b), (b, a)]),
-            Blow::CutOneWay if a != b => self.cut(&[(a, b)]),
-            Blow::Reset if a != b && self.wires[&(a, b)].up && self.is_awake(a) => {
+        match kind {
+            FaultKind::Crash if !is_last => return self.crash(a),
+            FaultKind::Pause => self.pause_node(a),
+            FaultKind::Leave if !is_last && self.is_awake(a) => return self.leave_cluster(a),
+            FaultKind::Partition => self.partition(&alive),
+            FaultKind::Cut if a != b => self.cut(&[(a, b), (b, a)]),
+            FaultKind::CutOneWay if a != b => self.cut(&[(a, b)]),
+            FaultKind::Reset if a != b && self.wires[&(a, b)].up && self.is_awake(a) => {
                 return self.link_down(a, b);
             }
-            Blow::Slow if a != b => self.slow_down(a, b),
-            Blow::Suspect if a != b => self.suspect(a, b, &alive),
+            FaultKind::Slow if a != b => self.slow_down(a, b),
+            FaultKind::Suspect if a != b => self.suspect(a, b, &alive),
             _ => {}
         }
         Ok(())
@@ -100,20 +100,20 @@ impl World {
             if self.connections[connection].node == node && self.connections[connection].server_open
             {
                 self.detach(connection)?;
-                self.plan_within(200, Happening::HangUp { connection });
+                self.plan_within(200, PlannedEvent::HangUp { connection });
             }
         }
         // The node waits only for a fixed time. Operations that it has not sent by then are lost, as in a
         // crash.
-        self.plan(300_000, Happening::Farewell { node });
-        self.plan(400_000, Happening::Depart { node });
+        self.plan(300_000, PlannedEvent::Farewell { node });
+        self.plan(400_000, PlannedEvent::Depart { node });
         self.plan_successor();
         Ok(())
     }
 
     fn plan_successor(&mut self) {
         if self.alive().len() <= MOST {
-            self.plan_within(4_000, Happening::Start);
+            self.plan_within(4_000, PlannedEvent::Start);
         }
     }
 

@@ -1,4 +1,4 @@
-//! One seed: the traffic, the breaks of lines and the faults of nodes, which all go on at the same time.
+//! One seed: the traffic, the breaks of uplinks and the faults of nodes, which all go on at the same time.
 
 use std::{cell::Cell, time::Duration};
 
@@ -11,37 +11,37 @@ use super::grpc;
 use super::{
     CEILINGS,
     atmosphere::Atmosphere,
-    device::{Device, Door},
-    line::Break,
+    device::{ClientKind, Device},
     plain::{Events, Polls},
     rules::Target,
     site::{JOINED, MACHINES, NAMESPACE, PATH, Site},
     socketio::SocketIo,
+    uplink::BreakKind,
 };
 use crate::{
     cluster::{Cluster, try_until, until},
     dice::Dice,
     faults::FaultKind,
-    net::Weather,
+    net::NetConditions,
     now,
 };
 
 /// What must happen within the usual number of seeds.
 pub(super) const COUNTED: &[&str] = &["breaks", "drains", "kills", "cuts", "outcomes", "repeats"];
 
-const DOORS: &[Door] = &[
+const CLIENT_KINDS: &[ClientKind] = &[
     #[cfg(feature = "grpc")]
-    Door::GrpcStream,
+    ClientKind::GrpcStream,
     #[cfg(feature = "grpc")]
-    Door::GrpcSubscribe,
-    Door::SocketIoWebSocket,
-    Door::SocketIoPolling,
-    Door::EventSource,
-    Door::EventStream,
-    Door::Poll,
-    Door::FramedPoll,
-    Door::AtmosphereWebSocket,
-    Door::AtmosphereStreaming,
+    ClientKind::GrpcSubscribe,
+    ClientKind::SocketIoWebSocket,
+    ClientKind::SocketIoPolling,
+    ClientKind::EventSource,
+    ClientKind::EventStream,
+    ClientKind::Poll,
+    ClientKind::FramedPoll,
+    ClientKind::AtmosphereWebSocket,
+    ClientKind::AtmosphereStreaming,
 ];
 
 /// How long the traffic lasts. No fault begins in its last seconds.
@@ -58,13 +58,14 @@ const fn millis(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-pub(super) async fn live(mut dice: Dice) {
+pub(super) async fn run(mut dice: Dice) {
     let mut fork = || Dice::new(dice.below(u64::MAX));
-    let site = Site::new(Cluster::new(MACHINES, Weather::CALM, fork()));
+    let site = Site::new(Cluster::new(MACHINES, NetConditions::CALM, fork()));
     site.record().steps.excuses.list(CEILINGS);
     join_all((0..3).map(|machine| site.start(machine))).await;
     until("the nodes meet", PATIENCE, || site.cluster.differs().is_none()).await;
-    let devices: Vec<_> = DOORS.iter().map(|&door| start_device(&site, door, fork())).collect();
+    let devices: Vec<_> =
+        CLIENT_KINDS.iter().map(|&client_kind| start_device(&site, client_kind, fork())).collect();
     let has_session = |device: &Device| device.record().session(device.number).is_some();
     until("each client has a session", PATIENCE, || devices.iter().all(has_session)).await;
     // A node knows of a join only a moment later.
@@ -76,7 +77,7 @@ pub(super) async fn live(mut dice: Dice) {
             biased;
             story.publish(fork()),
             story.write(fork()),
-            story.break_lines(fork()),
+            story.break_uplinks(fork()),
             story.fail_nodes(fork()),
         );
         try_until(PATIENCE, || story.site.record().is_complete()).await;
@@ -91,22 +92,27 @@ pub(super) async fn live(mut dice: Dice) {
     story.site.record().conclude();
 }
 
-fn start_device(site: &Site, door: Door, mut dice: Dice) -> Device {
-    // With one message for each round trip, a longer line could not keep up.
-    let longest = if door == Door::Poll { millis(15) } else { super::rules::LONGEST_DELAY };
-    let device = Device::new(site, door, dice.between(millis(2), longest), dice);
-    match door {
+fn start_device(site: &Site, client_kind: ClientKind, mut dice: Dice) -> Device {
+    // With one message for each round trip, a longer uplink could not keep up.
+    let longest =
+        if client_kind == ClientKind::Poll { millis(15) } else { super::rules::LONGEST_DELAY };
+    let device = Device::new(site, client_kind, dice.between(millis(2), longest), dice);
+    match client_kind {
         #[cfg(feature = "grpc")]
-        Door::GrpcStream => device.run(grpc::Streamer::new()),
+        ClientKind::GrpcStream => device.run(grpc::Streamer::new()),
         #[cfg(feature = "grpc")]
-        Door::GrpcSubscribe => {
+        ClientKind::GrpcSubscribe => {
             device.run(grpc::Subscriber::new());
             crate::spawn(grpc::keep_sending(device.clone()));
         }
-        Door::SocketIoWebSocket | Door::SocketIoPolling => device.run(SocketIo::default()),
-        Door::EventSource | Door::EventStream => device.run(Events::default()),
-        Door::Poll | Door::FramedPoll => device.run(Polls::default()),
-        Door::AtmosphereWebSocket | Door::AtmosphereStreaming => device.run(Atmosphere::new()),
+        ClientKind::SocketIoWebSocket | ClientKind::SocketIoPolling => {
+            device.run(SocketIo::default())
+        }
+        ClientKind::EventSource | ClientKind::EventStream => device.run(Events::default()),
+        ClientKind::Poll | ClientKind::FramedPoll => device.run(Polls::default()),
+        ClientKind::AtmosphereWebSocket | ClientKind::AtmosphereStreaming => {
+            device.run(Atmosphere::new())
+        }
     }
     device
 }
@@ -147,7 +153,9 @@ impl Story {
             Target::Inbox(client) if self.site.record().has_inbox(client) => {
                 format!("@user/{client}")
             }
-            Target::Session(client) if self.devices[client].door != Door::EventSource => {
+            Target::Session(client)
+                if self.devices[client].client_kind != ClientKind::EventSource =>
+            {
                 let session = self.site.record().session(client)?;
                 return node.locate(session)?.send(text).await.ok();
             }
@@ -158,10 +166,12 @@ impl Story {
 
     /// Gives keyed sends to the clients whose protocols have keys.
     async fn write(&self, mut dice: Dice) {
-        let has_keys = |device: &&Device| match device.door {
+        let has_keys = |device: &&Device| match device.client_kind {
             #[cfg(feature = "grpc")]
-            Door::GrpcStream | Door::GrpcSubscribe => true,
-            door => matches!(door, Door::SocketIoWebSocket | Door::SocketIoPolling),
+            ClientKind::GrpcStream | ClientKind::GrpcSubscribe => true,
+            client_kind => {
+                matches!(client_kind, ClientKind::SocketIoWebSocket | ClientKind::SocketIoPolling)
+            }
         };
         let senders: Vec<_> = self.devices.iter().filter(has_keys).collect();
         while now() < self.end {
@@ -176,16 +186,19 @@ impl Story {
         }
     }
 
-    /// Breaks each line about every 3 s.
-    async fn break_lines(&self, mut dice: Dice) {
+    /// Breaks each uplink about every 3 s.
+    async fn break_uplinks(&self, mut dice: Dice) {
         let devices: Vec<_> = self.devices.iter().collect();
         while now() < self.end {
             let device = dice.pick(&devices);
-            let within = Break::WithinWrite(dice.below(1_000) as usize);
-            let how = dice.pick(&[Break::Reset, Break::Unnoticed, within]);
+            let within = BreakKind::WithinWrite(dice.below(1_000) as usize);
+            let how = dice.pick(&[BreakKind::Reset, BreakKind::Unnoticed, within]);
             let away = millis(dice.pick(&[0, 0, 0, 1_500]));
-            device.record().steps.step("breaks", format!("{:?} has a break: {how:?}", device.door));
-            device.line.interrupt(how, away);
+            device
+                .record()
+                .steps
+                .step("breaks", format!("{:?} has a break: {how:?}", device.client_kind));
+            device.uplink.interrupt(how, away);
             sleep(dice.between(millis(10), millis(600))).await;
         }
     }
@@ -281,7 +294,7 @@ impl Story {
         loop {
             sleep(TICK).await;
             if !self.is_cut.get() && cluster.see_each_other(&cluster.running()) {
-                for device in self.devices.iter().filter(|device| device.line.has_recovered()) {
+                for device in self.devices.iter().filter(|device| device.uplink.has_recovered()) {
                     device.record().pass(device.number, TICK);
                 }
             }

@@ -3,7 +3,7 @@
 use http::{Request, Response, request};
 
 use super::{
-    device::{Device, Door, Model, next_bytes, take_framed},
+    device::{ClientKind, Device, Model, next_bytes, take_framed},
     site::PATH,
 };
 
@@ -43,12 +43,12 @@ impl Model for Events {
         let request = self.0.request("Last-Event-ID").header("Accept", "text/event-stream");
         let (mut response, connection) = device.request(request, String::new()).await?;
         let status = response.status();
-        let stops = device.door == Door::EventSource && status != 200;
+        let stops = device.client_kind == ClientKind::EventSource && status != 200;
         device.record().steps.check(!stops, format!("session: an EventSource stops at {status}"));
         // A node that takes no client now answers with an empty stream, so that an `EventSource` tries again.
         let session = header(&response, TRACKING_ID).filter(|_| status == 200)?;
         device.record().connect(device.number, &session, connection.node);
-        if device.door == Door::EventStream {
+        if device.client_kind == ClientKind::EventStream {
             self.0.session = Some(session);
         }
         let mut buffer = String::new();
@@ -80,7 +80,7 @@ pub(super) struct Polls(Resumption);
 
 impl Model for Polls {
     async fn converse(&mut self, device: &Device) -> Option<()> {
-        let is_framed = device.door == Door::FramedPoll;
+        let is_framed = device.client_kind == ClientKind::FramedPoll;
         loop {
             // The first poll returns at once, so that the client has a session before the traffic begins.
             let transport = if self.0.session.is_some() { "long-polling" } else { "polling" };
