@@ -202,7 +202,7 @@ mutate 'nobody waits for what an operation follows' replication/dependencies.rs 
 mutate 'a takeover says nothing of what it follows' replication/dependencies.rs \
   's/if \*followed >= next/if true || *followed >= next/'
 mutate 'a fence waits for no operation' pushing/fence.rs \
-  's/replica\.missing\(&self\.awaited\)/replica.missing(&Position::new())/'
+  's/\.missing\(&self\.awaited\)/.missing(&Position::new())/'
 mutate 'every node tells the handler' core/pushes/scheduler.rs \
   's/if core\.replica\.owner\(\*session\) != Some\(core\.id\) \|\|/if/; s/\n\s+&& known\.claim\.node == core\.id\n\s+&& !core\.is_taking_over\(\*session\)//'
 mutate 'a handover names no running push' core/takeover.rs \
@@ -223,13 +223,13 @@ mutate 'a weak claim ends a connection for good' sessions/connection_claim.rs \
   's/is_away \|\| !is_weak &&/is_away ||/' \
   a_request_that_waited_for_a_frozen_node_does_not_end_the_newer_connection
 mutate 'a request that has waited counts as new' core/reading.rs \
-  's/waited >= Evidence::OLD_AFTER/$& && false/' \
+  's/waited >= ConnectionClaim::OLD_AFTER/$& && false/' \
   a_request_that_waited_for_its_node_to_catch_up_does_not_end_the_newer_connection
 mutate 'the handler is told again after each takeover' pushing/inbox.rs \
   's/push\.runner = Some\(runner\);//' \
   a_node_that_has_a_session_again_continues_with_the_first_open_push
 mutate 'a push is accepted as often as it comes' pushing/inbox.rs \
-  's/if self\.has\(key, now\) \{\n\s+return false;/if self.has(key, now) \&\& false {\n            return false;/; s/self\.runs\.get\(epoch\)\.is_some_and\(\|run\| run\.has\(\*number\)\)/{ let _ = number; self.runs.get(epoch).is_none() \&\& false }/'
+  's/if self\.has\(key, now\) \{\n\s+return false;/if self.has(key, now) \&\& false {\n            return false;/; s/self\.runs\.get\(run_id\)\.is_some_and\(\|run\| run\.has\(\*number\)\)/{ let _ = number; self.runs.get(run_id).is_none() \&\& false }/'
 mutate 'a message with a known key is published again' replica/apply.rs \
   's/Some\(key\) => self\.keys\.get\(topic, key, now\),/Some(key) => self.keys.get(topic, key, now).filter(|_| false),/'
 mutate 'both messages with one key are delivered' replica.rs \
@@ -262,7 +262,7 @@ mutate 'a node that catches up is not in doubt' replication/sync_state.rs \
   's/self\.backlogs\.iter\(\)\.any\(has_more\)/self.backlogs.iter().take(0).any(has_more)/' \
   a_node_that_returns_begins_no_push_that_its_peers_have_handled
 mutate 'a session expires on a node that catches up' core/sweep.rs \
-  's/Turns::of\(self, session\)\.ask_if_in_doubt\(now\);//' \
+  's/PushScheduler::of\(self, session\)\.ask_if_in_doubt\(now\);//' \
   a_node_that_catches_up_asks_its_peers_before_a_session_expires
 mutate 'a push of another node raises no fence' core/pushes/scheduler.rs \
   's/\.is_some_and\(is_foreign\)/$& && false/' \
@@ -334,9 +334,9 @@ whole pushes:: 'one run' 'a new owner does not wait for the runner' proto/pushin
 whole pushes:: 'one run' 'a sign-out drops open pushes' proto/core/pushes/session_end.rs \
   's/if !is_elsewhere && core\.is_idle\(\*session\) \{/if true {/'
 whole pushes:: 'users first' 'requests wait for handlers' app/route.rs \
-  's/\{ Queue::Requests \} else/{ Queue::Handler } else/'
+  's/let queue = if matches!\(call, Call::Request\)/$& \&\& false/'
 whole pushes:: 'users first' 'a refusal does not wait for earlier pushes' app/route/channels.rs \
-  's/Turns::last_before\(core, id, &question\)/$&.filter(|_| false)/'
+  's/PushScheduler::last_before\(core, id, &question\)/$&.filter(|_| false)/'
 whole pushes:: told 'a failure looks like a refusal' hub/gate/codes.rs \
   's/matches!\(self\.code, CloseCode::Internal \| CloseCode::TryAgainLater\)/false/'
 whole keys:: 'one lifetime' 'the key of an old message starts its life again' proto/log/published_keys.rs \
@@ -349,27 +349,27 @@ whole keys:: gap 'a second restart is not noticed' proto/replica/resuming.rs \
   's/let is_missed = is_adrift/let is_missed = false/'
 
 script once 'a message that comes again is new' inbox.js \
-  's/if \(!this\.#marks\.advance\(frame\)\) return false;//'
+  's/if \(!this\.#progress\.tryAdvance\(frame\)\) return false;//'
 script once 'a key is kept for ever' inbox.js \
   's/595_000/Infinity/'
 script outcome 'a push is not sent on the next connection' outbox.js \
-  's/push\.connection === connection\) continue/push.connection !== null) continue/'
+  's/push\.connectionId === connectionId\) continue/push.connectionId !== null) continue/'
 script order 'a push overtakes one that waits for its channel' outbox.js \
-  's/if \(overtakes\) this/if (gate === undefined) this/'
+  's/if \(overtakes\) this/if (subscription === undefined) this/'
 script state 'a change is applied across a hole' state/copy.js \
   's/this\.#ahead\.set\(version, /this.#ahead.set(this.version + 1, /'
 script state 'an older page joins at another version' state/copy.js \
   's/this\.#page\?\.version === this\.version/this.#page/'
 script owner 'the next user sends the pushes of the one before' postman.js \
-  's/this\.#disown\(owns\);//'
+  's/this\.#rejectOtherUsers\(isCurrentUser\);//'
 script soon 'other nodes are not learned' dialing/nodes.js \
   's/this\.learned = others\.slice\(0, LEARNED_LIMIT\);//'
 script reason 'the cause of a loss is dropped' errors.js \
-  's/if \(rank <= this\.#rank\) return;/return;/'
+  's/if \(rank <= \(this\.#best\?\.rank \?\? -1\)\) return;/return;/'
 script recovery 'Retry-After is ignored' dialing/nodes.js \
   's/if \(!\(waitMs > 0\)\) return;/return;/'
-script soon 'an attempt waits for its timeout' dialing/race.js \
-  's/this\.#win\(url, wasThere\);//'
+script soon 'an attempt waits for its timeout' dialing/probe-race.js \
+  's/this\.#onWin\(url, blamesTransport\);//'
 script written 'a push is accepted again in a later session' outbox.js \
   's/was: earlierSessions\(push\), //'
 script written 'nobody adopts the pushes of a closed page' storage.js \

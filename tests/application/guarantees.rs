@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-const DOORS: &str = "every_door_keeps_the_guarantees";
+const DOORS: &str = "every_transport_keeps_the_guarantees";
 const CHANNELS: &str = "rights_once_outcome_and_share_hold_whatever_users_and_nodes_do";
 const GRPC_KEYS: &str =
     "a_keyed_message_is_handled_once_and_each_retry_gets_its_outcome_on_any_node";
