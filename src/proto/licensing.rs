@@ -148,11 +148,11 @@ pub enum SeatState {
 #[derive(Debug)]
 pub struct Licensing {
     own: NodeId,
-    allowance: SeatLimit,
+    seat_limit: SeatLimit,
     /// True if the node goes to standby, instead of being refused, when the licence has no free place.
     waits: bool,
-    claim: SeatRequest,
-    standing: SeatState,
+    request: SeatRequest,
+    seat_state: SeatState,
     /// When the node began to look for others, or to join.
     since: Instant,
     /// True while the node has not found its cluster.
@@ -177,7 +177,7 @@ struct Excess {
 
 #[derive(Debug)]
 struct OtherNode {
-    place: Option<Seniority>,
+    seniority: Option<Seniority>,
     /// The limit that the node says it keeps to.
     limit: u32,
     /// When the node disappeared, if it is gone.
@@ -199,13 +199,19 @@ impl OtherNode {
 impl Licensing {
     /// Creates the state of node `own`, which starts at `now`. `started` is the same moment by the
     /// node's clock, in milliseconds since 1970.
-    pub fn new(own: NodeId, allowance: SeatLimit, waits: bool, started: u64, now: Instant) -> Self {
+    pub fn new(
+        own: NodeId,
+        seat_limit: SeatLimit,
+        waits: bool,
+        started: u64,
+        now: Instant,
+    ) -> Self {
         Self {
             own,
-            allowance,
+            seat_limit,
             waits,
-            claim: SeatRequest::new(started),
-            standing: SeatState::Discovering,
+            request: SeatRequest::new(started),
+            seat_state: SeatState::Discovering,
             since: now,
             is_searching: false,
             is_expecting: false,
@@ -217,8 +223,8 @@ impl Licensing {
     }
 
     /// Replaces the limits from now on.
-    pub fn set_allowance(&mut self, allowance: SeatLimit) {
-        self.allowance = allowance;
+    pub fn set_allowance(&mut self, seat_limit: SeatLimit) {
+        self.seat_limit = seat_limit;
     }
 
     /// Sets whether there are members whose claims may still come. On a busy machine, gossip can take longer than
@@ -239,9 +245,9 @@ impl Licensing {
 
     /// Gives up this node's place, and its wish for one.
     pub fn release(&mut self) {
-        if !matches!(self.standing, SeatState::Refused { .. } | SeatState::Exceeded { .. }) {
-            self.claim.seq = 0;
-            self.standing = SeatState::Released;
+        if !matches!(self.seat_state, SeatState::Refused { .. } | SeatState::Exceeded { .. }) {
+            self.request.seq = 0;
+            self.seat_state = SeatState::Released;
         }
     }
 
@@ -262,8 +268,8 @@ impl Licensing {
     ) {
         let own = self.own;
         let knew_nobody = self.others.is_empty();
-        for (&node, claim) in live.iter().filter(|&(&node, _)| node != own) {
-            self.hear(node, claim);
+        for (&node, request) in live.iter().filter(|&(&node, _)| node != own) {
+            self.note_request(node, request);
         }
         // Restart the timer at the first contact, so that there is time to hear of all other nodes.
         if knew_nobody && !self.others.is_empty() && !self.is_decided() {
@@ -280,28 +286,28 @@ impl Licensing {
     /// Takes the steps that are due. Call it after each change of the members, and several times a
     /// second.
     pub fn handle_timeout(&mut self, now: Instant) {
-        self.forget(now);
-        self.judge(now);
+        self.forget_lost_nodes(now);
+        self.mark_nodes_over_limit(now);
         let active = self.rank();
-        let spare = if now < self.found_at + SPARE_WITHIN { self.allowance.spare } else { 0 };
-        let may_join = active < self.allowance.joining.get().saturating_add(spare);
-        let is_patient = self.is_expecting && now < self.found_at + TIMEOUT;
+        let spare = if now < self.found_at + SPARE_WITHIN { self.seat_limit.spare } else { 0 };
+        let may_join = active < self.seat_limit.joining.get().saturating_add(spare);
+        let awaits_members = self.is_expecting && now < self.found_at + TIMEOUT;
         let probation = if self.has_rival { CONTESTED_PROBATION } else { PROBATION };
-        match self.standing {
+        match self.seat_state {
             SeatState::Discovering | SeatState::Joining if self.is_searching => self.found_at = now,
-            SeatState::Discovering | SeatState::Joining if is_patient => {}
+            SeatState::Discovering | SeatState::Joining if awaits_members => {}
             SeatState::Discovering if now >= self.since + LOOK => self.join(now),
             // Decide only after the probation: a node that ranked before this one may give up until then.
             SeatState::Joining if now >= self.since + probation => {
                 if may_join {
-                    self.standing = SeatState::Active
+                    self.seat_state = SeatState::Active
                 } else {
                     self.give_up(SeatState::Refused { active }, active)
                 }
             }
             SeatState::Standby { .. } if may_join => self.join(now),
-            SeatState::Standby { .. } => self.standing = SeatState::Standby { active },
-            SeatState::Active => self.stay(active, now),
+            SeatState::Standby { .. } => self.seat_state = SeatState::Standby { active },
+            SeatState::Active => self.check_active_seat(active, now),
             _ => {}
         }
     }
@@ -313,17 +319,17 @@ impl Licensing {
 
     /// Returns what this node announces to all others. Only the `handle_*` methods change it.
     pub fn claim(&self) -> &SeatRequest {
-        &self.claim
+        &self.request
     }
 
     /// Returns this node's state.
     pub fn standing(&self) -> SeatState {
-        self.standing
+        self.seat_state
     }
 
     /// Returns whether this node is active over the limit, and so will give up its place.
     pub fn is_over(&self) -> bool {
-        self.standing == SeatState::Active && self.over.is_some()
+        self.seat_state == SeatState::Active && self.over.is_some()
     }
 
     /// Returns when this node must give up its place, if it has a spare seat.
@@ -344,45 +350,46 @@ impl Licensing {
     }
 
     fn is_decided(&self) -> bool {
-        !matches!(self.standing, SeatState::Discovering | SeatState::Joining)
+        !matches!(self.seat_state, SeatState::Discovering | SeatState::Joining)
     }
 
-    fn hear(&mut self, node: NodeId, claim: &SeatRequest) {
-        self.claim.highest = self.claim.highest.max(claim.highest);
-        if self.claim.seq == 0 {
-            self.claim.lineage = self.claim.lineage.min(claim.lineage);
+    fn note_request(&mut self, node: NodeId, request: &SeatRequest) {
+        self.request.highest = self.request.highest.max(request.highest);
+        if self.request.seq == 0 {
+            self.request.lineage = self.request.lineage.min(request.lineage);
         }
-        let unknown = OtherNode { place: None, limit: 0, gone_since: None, over_since: None };
+        let unknown = OtherNode { seniority: None, limit: 0, gone_since: None, over_since: None };
         let other = self.others.entry(node).or_insert(unknown);
-        other.place = claim.place(node);
+        other.seniority = request.seniority(node);
         other.gone_since = None;
     }
 
     fn join(&mut self, now: Instant) {
         // A node that has started long ago, or whose clock is behind, must not rank before those that have a place.
         // Lost nodes count if no live one has a place: they may be beyond a partition.
-        let placed = self.others.values().filter_map(|other| Some((other.is_live(), other.place?)));
-        if let Some((_, last)) = placed.max() {
-            self.claim.lineage = last.lineage;
+        let ranked =
+            self.others.values().filter_map(|other| Some((other.is_live(), other.seniority?)));
+        if let Some((_, last)) = ranked.max() {
+            self.request.lineage = last.lineage;
         }
-        let seq = (self.claim.highest + 1).min(SeatRequest::MAX_NUMBER);
-        (self.claim.seq, self.claim.highest) = (seq, seq);
-        (self.standing, self.since) = (SeatState::Joining, now);
+        let seq = (self.request.highest + 1).min(SeatRequest::MAX_NUMBER);
+        (self.request.seq, self.request.highest) = (seq, seq);
+        (self.seat_state, self.since) = (SeatState::Joining, now);
     }
 
     /// Drops the node's claim, because no place is free. A node that does not wait then has the standing `end`.
     fn give_up(&mut self, end: SeatState, active: u32) {
-        self.claim.seq = 0;
-        self.standing = if self.waits { SeatState::Standby { active } } else { end };
+        self.request.seq = 0;
+        self.seat_state = if self.waits { SeatState::Standby { active } } else { end };
     }
 
-    fn stay(&mut self, active: u32, now: Instant) {
-        let Some(beyond) = active.checked_sub(self.allowance.staying.get()) else {
+    fn check_active_seat(&mut self, active: u32, now: Instant) {
+        let Some(beyond) = active.checked_sub(self.seat_limit.staying.get()) else {
             self.over = None;
             return;
         };
         let over = self.over.get_or_insert(Excess { since: now, uncovered_since: None });
-        let is_uncovered = beyond >= self.allowance.spare;
+        let is_uncovered = beyond >= self.seat_limit.spare;
         over.uncovered_since = is_uncovered.then(|| over.uncovered_since.unwrap_or(now));
         if now >= over.since + SPARE_FOR || over.uncovered_since.is_some_and(|at| now >= at + GRACE)
         {
@@ -394,38 +401,39 @@ impl Licensing {
     /// Returns how many live nodes rank before this one, as far as it knows. A node without a place
     /// ranks behind all others.
     fn rank(&self) -> u32 {
-        let own = self.claim.place(self.own);
+        let own = self.request.seniority(self.own);
         let live = self.others.values().filter(|other| other.is_live());
-        let places = live.filter_map(|other| other.place);
-        let before = places.filter(|&place| own.is_none_or(|own| place < own));
+        let seniorities = live.filter_map(|other| other.seniority);
+        let before = seniorities.filter(|&seniority| own.is_none_or(|own| seniority < own));
         u32::try_from(before.count()).unwrap_or(u32::MAX)
     }
 
     /// Records which nodes are over the limit. Only an active node does so: it has waited long
     /// enough to hear of all others.
-    fn judge(&mut self, now: Instant) {
-        if self.standing != SeatState::Active {
+    fn mark_nodes_over_limit(&mut self, now: Instant) {
+        if self.seat_state != SeatState::Active {
             for other in self.others.values_mut() {
                 other.over_since = None;
             }
             return;
         }
         let live = self.others.values().filter(|other| other.is_live());
-        let mut places: Vec<_> = live.filter_map(|other| other.place).collect();
-        places.extend(self.claim.place(self.own));
-        places.sort_unstable();
-        let own_limit = self.allowance.staying.get().saturating_add(self.allowance.spare);
+        let mut seniorities: Vec<_> = live.filter_map(|other| other.seniority).collect();
+        seniorities.extend(self.request.seniority(self.own));
+        seniorities.sort_unstable();
+        let own_limit = self.seat_limit.staying.get().saturating_add(self.seat_limit.spare);
         for other in self.others.values_mut() {
             let most = usize::try_from(own_limit.max(other.limit)).unwrap_or(usize::MAX);
-            let before = |place: Seniority| places.partition_point(|&other| other < place);
-            let is_over = other.place.is_some_and(|place| before(place) >= most);
+            let before =
+                |seniority: Seniority| seniorities.partition_point(|&other| other < seniority);
+            let is_over = other.seniority.is_some_and(|seniority| before(seniority) >= most);
             let counts = other.is_live() || other.is_refused(now);
             let since = other.over_since.unwrap_or(now);
             other.over_since = (is_over && counts).then_some(since);
         }
     }
 
-    fn forget(&mut self, now: Instant) {
+    fn forget_lost_nodes(&mut self, now: Instant) {
         self.others.retain(|_, other| {
             let remembered_for = if other.is_refused(now) { REFUSED_FOR } else { LOST_FOR };
             let is_recent = |gone| now.saturating_duration_since(gone) < remembered_for;

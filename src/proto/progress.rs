@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_report_never_claims_more_than_was_acknowledged() {
+    fn a_report_never_covers_more_than_was_acknowledged() {
         let acknowledged: Vec<_> = (0..100).collect();
         let report = report(&acknowledged).unwrap();
         assert_eq!(report.behind.len(), Report::MAX_BEHIND);

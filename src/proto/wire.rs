@@ -161,11 +161,11 @@ impl<'a> Header<'a> {
     fn read_session(&mut self) -> Result<SessionState, WireError> {
         let mut state: SessionState = self.read()?;
         state.attributes = self.read().unwrap_or_default();
-        let Some((claims,)) = self.read_further::<(Option<String>,)>() else { return Ok(state) };
+        let Some((claims,)) = self.read_optional::<(Option<String>,)>() else { return Ok(state) };
         if let Some((principal, claims)) = state.session.holder.principal.as_mut().zip(claims) {
             principal.set_claims_json(claims);
         }
-        let (choices,) = self.read_further::<(Vec<u8>,)>().unwrap_or_default();
+        let (choices,) = self.read_optional::<(Vec<u8>,)>().unwrap_or_default();
         for ((_, member), bits) in state.memberships.iter_mut().zip(choices) {
             member.choice = Choice::from_bits(bits);
         }
@@ -173,7 +173,7 @@ impl<'a> Header<'a> {
     }
 
     /// Reads an optional header array that earlier versions do not write. Returns `None` if it is absent.
-    fn read_further<T: Deserialize<'a>>(&mut self) -> Option<T> {
+    fn read_optional<T: Deserialize<'a>>(&mut self) -> Option<T> {
         T::deserialize(&mut self.0).ok()
     }
 }

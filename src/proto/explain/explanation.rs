@@ -98,17 +98,15 @@ impl Explanation {
         all_facts: &[DeliveryFacts],
         unanswered: Vec<NodeId>,
     ) -> Self {
-        let owner = all_facts.iter().find(|witness| witness.owner == Some(witness.node));
-        let evidence = CollectedFacts { message, all: all_facts, unanswered: &unanswered, owner };
-        let (outcome, sentence) = evidence.decide();
-        let mut steps: Vec<_> =
-            all_facts.iter().flat_map(|witness| witness.steps.clone()).collect();
+        let owner = all_facts.iter().find(|facts| facts.owner == Some(facts.node));
+        let collected = CollectedFacts { message, all: all_facts, unanswered: &unanswered, owner };
+        let (outcome, sentence) = collected.decide();
+        let mut steps: Vec<_> = all_facts.iter().flat_map(|facts| facts.steps.clone()).collect();
         steps.sort_by_key(|step| step.at_ms);
-        let keeps = |witness: &&DeliveryFacts| witness.kept == Kept::Still;
-        let mut kept_on: Vec<_> =
-            all_facts.iter().filter(keeps).map(|witness| witness.node).collect();
+        let keeps = |facts: &&DeliveryFacts| facts.kept == Kept::Still;
+        let mut kept_on: Vec<_> = all_facts.iter().filter(keeps).map(|facts| facts.node).collect();
         kept_on.sort_unstable();
-        let topic = all_facts.iter().find_map(|witness| witness.topic.clone());
+        let topic = all_facts.iter().find_map(|facts| facts.topic.clone());
         Self { message, session, outcome, sentence, topic, kept_on, steps, unanswered }
     }
 }
@@ -135,36 +133,38 @@ impl CollectedFacts<'_> {
         if self.has_step(What::Withheld) {
             return (Outcome::NotAddressed, sentence::FILTERED.to_owned());
         }
-        if let Some(told) = self.all.iter().find(|witness| has(witness, What::Gap { over: true })) {
-            return self.gone(told);
+        if let Some(reported) =
+            self.all.iter().find(|facts| has_event(facts, What::Gap { over: true }))
+        {
+            return self.decide_after_gap(reported);
         }
-        if !self.all.iter().any(is_heard) {
-            return self.unheard();
+        if !self.all.iter().any(has_had_message) {
+            return self.decide_unheard();
         }
         // A delivery proves that the session was in the topic: the delivering node knew of the join and
         // of no leave, whatever other nodes know.
         let is_given = self.has_step(What::Given);
         let in_topic = if is_given { InTopic::In } else { self.in_topic() };
         let was_elsewhere = matches!(in_topic, InTopic::Never | InTopic::Behind | InTopic::Left);
-        let is_not_for_it = self.all.iter().any(|witness| witness.is_for == Some(false));
-        let is_taken_back = self
-            .all
-            .iter()
-            .any(|witness| witness.is_withdrawn || witness.kept == Kept::Ended(WITHDRAWN));
+        let is_not_for_it = self.all.iter().any(|facts| facts.is_for == Some(false));
+        let is_withdrawn_anywhere =
+            self.all.iter().any(|facts| facts.is_withdrawn || facts.kept == Kept::Ended(WITHDRAWN));
         match in_topic {
             // A delivered message was addressed to the session. If it no longer is, it was withdrawn.
-            _ if is_given && (is_taken_back || is_not_for_it) => self.withdrawn(is_given),
-            _ if is_taken_back && !was_elsewhere => self.withdrawn(is_given),
-            _ if is_not_for_it && !is_taken_back => self.certain(Outcome::NotAddressed),
+            _ if is_given && (is_withdrawn_anywhere || is_not_for_it) => {
+                self.decide_withdrawn(is_given)
+            }
+            _ if is_withdrawn_anywhere && !was_elsewhere => self.decide_withdrawn(is_given),
+            _ if is_not_for_it && !is_withdrawn_anywhere => self.certain(Outcome::NotAddressed),
             InTopic::Never | InTopic::Behind | InTopic::Left if self.is_contradicted() => {
                 self.unknown_membership()
             }
             InTopic::Never => self.certain(Outcome::NeverJoined),
             InTopic::Behind => self.certain(Outcome::JoinedLater),
-            InTopic::Left if self.came_back() => self.unknown_membership(),
+            InTopic::Left if self.may_have_rejoined() => self.unknown_membership(),
             InTopic::Left => self.certain(Outcome::LeftBefore),
-            _ if self.is_over() => self.over(),
-            InTopic::In => self.owed(),
+            _ if self.is_over() => self.decide_for_ended_session(),
+            InTopic::In => self.decide_for_member(),
             InTopic::Unknown => self.unknown_membership(),
         }
     }
@@ -172,28 +172,28 @@ impl CollectedFacts<'_> {
     /// Returns whether a session that left before the message may have rejoined in time for it. That is so if the
     /// session also left after the message, or if its position is past the message and no later join explains
     /// that.
-    fn came_back(&self) -> bool {
-        let is_past = self.all.iter().any(|witness| witness.is_past);
-        self.has_step(What::Left { before: false }) || (is_past && !self.joined_anew())
+    fn may_have_rejoined(&self) -> bool {
+        let is_past = self.all.iter().any(|facts| facts.is_past);
+        self.has_step(What::Left { before: false }) || (is_past && !self.has_joined_again())
     }
 
     /// Returns whether any node reports that the session was in the topic, whatever others
     /// remember.
     fn is_contradicted(&self) -> bool {
-        self.all.iter().any(|witness| witness.seat == InTopic::In)
+        self.all.iter().any(|facts| facts.seat == InTopic::In)
     }
 
     /// Decides the outcome when no node that answered has or remembers the message.
-    fn unheard(&self) -> Decision {
-        let origin = self.all.iter().find(|witness| witness.node == self.message.origin);
-        let is_lost = |witness: &&DeliveryFacts| witness.is_lost && witness.seat == InTopic::In;
-        let is_gone = self.all.iter().all(|witness| !witness.origin_lives);
-        let knows_origin = |witness: &DeliveryFacts| witness.knows_origin;
-        if self.all.iter().filter(is_lost).any(|witness| !witness.is_past) {
+    fn decide_unheard(&self) -> Decision {
+        let origin = self.all.iter().find(|facts| facts.node == self.message.origin);
+        let is_lost = |facts: &&DeliveryFacts| facts.is_lost && facts.seat == InTopic::In;
+        let is_gone = self.all.iter().all(|facts| !facts.origin_lives);
+        let knows_origin = |facts: &DeliveryFacts| facts.knows_origin;
+        if self.all.iter().filter(is_lost).any(|facts| !facts.is_past) {
             self.certain(Outcome::Gap)
-        } else if self.all.iter().any(|witness| is_lost(&witness)) {
-            self.unknown(sentence::HAD_OR_TOLD)
-        } else if self.all.iter().any(|witness| witness.kept == Kept::Forgotten) {
+        } else if self.all.iter().any(|facts| is_lost(&facts)) {
+            self.unknown(sentence::HAD_OR_GAP)
+        } else if self.all.iter().any(|facts| facts.kept == Kept::Forgotten) {
             self.unknown(sentence::FORGOTTEN)
         } else if origin.is_some() {
             self.unknown(sentence::NO_SUCH)
@@ -208,16 +208,16 @@ impl CollectedFacts<'_> {
 
     /// Returns the session's membership. The owner's testimony counts first.
     fn in_topic(&self) -> InTopic {
-        let told =
+        let reported =
             self.owner.map(|owner| owner.seat).filter(|in_topic| *in_topic != InTopic::Unknown);
         let best = [InTopic::In, InTopic::Left, InTopic::Behind, InTopic::Never];
-        let first = |in_topic: &InTopic| self.all.iter().any(|witness| witness.seat == *in_topic);
-        told.or_else(|| best.into_iter().find(first)).unwrap_or(InTopic::Unknown)
+        let first = |in_topic: &InTopic| self.all.iter().any(|facts| facts.seat == *in_topic);
+        reported.or_else(|| best.into_iter().find(first)).unwrap_or(InTopic::Unknown)
     }
 
     /// Decides the outcome of a message that was taken back from the session.
-    fn withdrawn(&self, is_given: bool) -> Decision {
-        let is_past = self.all.iter().any(|witness| witness.is_past);
+    fn decide_withdrawn(&self, is_given: bool) -> Decision {
+        let is_past = self.all.iter().any(|facts| facts.is_past);
         match is_given {
             true => (Outcome::Withdrawn, sentence::TAKEN_BACK_LATE.to_owned()),
             false if !is_past || self.remembers_given() => self.certain(Outcome::Withdrawn),
@@ -226,7 +226,7 @@ impl CollectedFacts<'_> {
     }
 
     /// Decides the outcome for a session that has ended.
-    fn over(&self) -> Decision {
+    fn decide_for_ended_session(&self) -> Decision {
         if self.has_step(What::Given) {
             (Outcome::Closed, sentence::ENDED_UNCONFIRMED.to_owned())
         } else if self.remembers_given() {
@@ -238,55 +238,51 @@ impl CollectedFacts<'_> {
 
     /// Returns whether all nodes that had the message remember to which sessions they gave it.
     fn remembers_given(&self) -> bool {
-        self.all.iter().all(|witness| witness.remembers_given || witness.stored_ms.is_none())
+        self.all.iter().all(|facts| facts.remembers_given || facts.stored_ms.is_none())
     }
 
     /// Returns whether the session has ended and no node knows an owner of it.
     fn is_over(&self) -> bool {
-        self.all.iter().all(|witness| witness.owner.is_none())
-            && self.all.iter().any(|witness| witness.closed.is_some())
+        self.all.iter().all(|facts| facts.owner.is_none())
+            && self.all.iter().any(|facts| facts.closed.is_some())
     }
 
     /// Decides the outcome for a session that was in the topic and was not notified of a gap.
-    fn owed(&self) -> Decision {
-        let is_kept = self.all.iter().any(|witness| witness.kept == Kept::Still);
+    fn decide_for_member(&self) -> Decision {
+        let is_kept = self.all.iter().any(|facts| facts.kept == Kept::Still);
         let owner = self.owner;
-        let is_past = owner.map_or_else(
-            || self.all.iter().any(|witness| witness.is_past),
-            |witness| witness.is_past,
-        );
+        let is_past =
+            owner.map_or_else(|| self.all.iter().any(|facts| facts.is_past), |facts| facts.is_past);
         let loss = self.all.iter().find_map(loss_of);
-        let is_certain = owner.is_some_and(|owner| self.has_all_of(owner));
-        let is_let_pass =
-            self.all.iter().all(|witness| witness.remembers_withheld) || self.has_step(What::Given);
+        let is_certain = owner.is_some_and(|owner| self.has_complete_history(owner));
+        let is_not_withheld =
+            self.all.iter().all(|facts| facts.remembers_withheld) || self.has_step(What::Given);
         match (is_past, loss) {
             // The owner never had the message. A node unaware of the session may have dropped it.
-            (true, _) if owner.is_some_and(|witness| !is_heard(witness)) => {
-                self.unknown(sentence::HAD_OR_TOLD)
+            (true, _) if owner.is_some_and(|facts| !has_had_message(facts)) => {
+                self.unknown(sentence::HAD_OR_GAP)
             }
-            (true, _) if !is_let_pass => self.unknown(sentence::HAD_OR_FILTERED),
+            (true, _) if !is_not_withheld => self.unknown(sentence::HAD_OR_FILTERED),
             (true, _) if is_certain => self.certain(Outcome::Acknowledged),
             // A node that is gone may have sent the session a gap, which also advances its position.
             (true, None)
-                if self.all.iter().any(|witness| witness.is_lost) || self.misses_an_owner() =>
+                if self.all.iter().any(|facts| facts.is_lost) || self.misses_an_owner() =>
             {
-                self.unknown(sentence::HAD_OR_TOLD)
+                self.unknown(sentence::HAD_OR_GAP)
             }
-            (true, None) if !self.joined_anew() && self.is_vouched_for() => {
+            (true, None) if !self.has_joined_again() && self.was_session_known() => {
                 self.certain(Outcome::Acknowledged)
             }
             (true, None) => self.unknown(sentence::HAD_OR_JOINED),
-            (true, Some(_)) => self.unknown(sentence::HAD_OR_TOLD),
+            (true, Some(_)) => self.unknown(sentence::HAD_OR_GAP),
             (false, _)
-                if owner.is_some_and(|witness| witness.is_given && witness.kept == Kept::Still) =>
+                if owner.is_some_and(|facts| facts.is_given && facts.kept == Kept::Still) =>
             {
                 self.certain(Outcome::Delivered)
             }
-            (false, _) if owner.is_some_and(|witness| witness.is_lost) => {
-                self.certain(Outcome::Gap)
-            }
+            (false, _) if owner.is_some_and(|facts| facts.is_lost) => self.certain(Outcome::Gap),
             (false, Some(loss)) if !is_kept || owner.is_some_and(has_ended) => self.certain(loss),
-            (false, _) if is_kept => self.on_its_way(),
+            (false, _) if is_kept => self.decide_in_flight(),
             // A node dropped the message as acknowledged, unaware of this session or of what it lacks.
             (false, _) if owner.is_some() => self.certain(Outcome::Gap),
             (false, _) => self.unknown(sentence::OWNER_UNKNOWN),
@@ -295,22 +291,22 @@ impl CollectedFacts<'_> {
 
     /// Returns whether the session's delivery history is complete since the message was stored:
     /// each node that owned the session since then reports that it remembers everything.
-    fn has_all_of(&self, owner: &DeliveryFacts) -> bool {
-        let is_told =
-            |node| self.all.iter().any(|witness| witness.node == node && witness.is_complete);
+    fn has_complete_history(&self, owner: &DeliveryFacts) -> bool {
+        let is_complete_on =
+            |node| self.all.iter().any(|facts| facts.node == node && facts.is_complete);
         let mut others = self.other_owners();
-        owner.is_complete && !joined_behind(owner) && others.all(is_told)
+        owner.is_complete && !may_have_joined_later(owner) && others.all(is_complete_on)
     }
 
     /// Returns whether any owner of the session since the message was stored has sent no testimony.
     fn misses_an_owner(&self) -> bool {
-        self.other_owners().any(|node| self.all.iter().all(|witness| witness.node != node))
+        self.other_owners().any(|node| self.all.iter().all(|facts| facts.node != node))
     }
 
     /// Returns the nodes from which or to which the session has moved since any node stored the message.
     fn other_owners(&self) -> impl Iterator<Item = NodeId> {
-        let stored_ms = self.all.iter().filter_map(|witness| witness.stored_ms).min();
-        let steps = self.all.iter().flat_map(|witness| &witness.steps);
+        let stored_ms = self.all.iter().filter_map(|facts| facts.stored_ms).min();
+        let steps = self.all.iter().flat_map(|facts| &facts.steps);
         steps.filter(move |step| Some(step.at_ms) >= stored_ms).filter_map(|step| match step.what {
             What::Adopted { from } | What::Attached { from: Some(from), .. } => Some(from),
             What::Claimed { by } => Some(by),
@@ -321,18 +317,18 @@ impl CollectedFacts<'_> {
     /// Returns whether a node had the message while it knew that the session was in the topic, or the session has
     /// not moved since the message was stored. Otherwise a node that did not know the session may have dropped
     /// the message.
-    fn is_vouched_for(&self) -> bool {
-        let knew_both = |witness: &DeliveryFacts| is_heard(witness) && witness.seat == InTopic::In;
+    fn was_session_known(&self) -> bool {
+        let knew_both = |facts: &DeliveryFacts| has_had_message(facts) && facts.seat == InTopic::In;
         self.all.iter().any(knew_both) || self.other_owners().next().is_none()
     }
 
     /// Returns whether the session joined again, perhaps after the message. Such a join alone can put the
     /// session's position past the message.
-    fn joined_anew(&self) -> bool {
-        self.all.iter().any(joined_behind)
+    fn has_joined_again(&self) -> bool {
+        self.all.iter().any(may_have_joined_later)
     }
 
-    fn on_its_way(&self) -> Decision {
+    fn decide_in_flight(&self) -> Decision {
         let Some(owner) = self.owner else {
             return self.unknown(sentence::OWNER_UNKNOWN);
         };
@@ -349,18 +345,17 @@ impl CollectedFacts<'_> {
 
     /// Decides the outcome when the client was notified that the message is gone. The node that
     /// notified it knows why.
-    fn gone(&self, told: &DeliveryFacts) -> Decision {
-        let loss = loss_of(told).or_else(|| self.all.iter().find_map(loss_of));
+    fn decide_after_gap(&self, reported: &DeliveryFacts) -> Decision {
+        let loss = loss_of(reported).or_else(|| self.all.iter().find_map(loss_of));
         self.certain(loss.unwrap_or(Outcome::Gap))
     }
 
     /// Decides the outcome when the session's membership is not known.
     fn unknown_membership(&self) -> Decision {
-        let is_known =
-            self.all.iter().any(|witness| witness.owner.is_some() || witness.closed.is_some());
+        let is_known = self.all.iter().any(|facts| facts.owner.is_some() || facts.closed.is_some());
         match is_known {
             false => self.unknown(sentence::NO_SESSION),
-            true if self.all.iter().any(|witness| witness.is_past) => {
+            true if self.all.iter().any(|facts| facts.is_past) => {
                 self.unknown(sentence::HAD_OR_JOINED)
             }
             true => self.unknown(sentence::NOT_REMEMBERED),
@@ -368,7 +363,7 @@ impl CollectedFacts<'_> {
     }
 
     fn has_step(&self, what: What) -> bool {
-        self.all.iter().any(|witness| has(witness, what))
+        self.all.iter().any(|facts| has_event(facts, what))
     }
 
     fn certain(&self, outcome: Outcome) -> Decision {
@@ -380,17 +375,17 @@ impl CollectedFacts<'_> {
     }
 }
 
-fn has(facts: &DeliveryFacts, what: What) -> bool {
+fn has_event(facts: &DeliveryFacts, what: What) -> bool {
     facts.steps.iter().any(|step| step.what == what)
 }
 
-fn joined_behind(facts: &DeliveryFacts) -> bool {
+fn may_have_joined_later(facts: &DeliveryFacts) -> bool {
     let is_behind = |step: &Step| matches!(step.what, What::Joined { behind: Some(true) | None });
     facts.steps.iter().any(is_behind)
 }
 
 /// Returns whether the node had the message and remembers it.
-fn is_heard(facts: &DeliveryFacts) -> bool {
+fn has_had_message(facts: &DeliveryFacts) -> bool {
     matches!(facts.kept, Kept::Ended(_) | Kept::Still)
 }
 

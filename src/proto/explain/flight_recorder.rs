@@ -148,7 +148,7 @@ impl FlightRecorder {
             self.counted.given += messages.len() as u64;
         }
         for (id, at) in messages {
-            self.deliver(Delivery::new(DeliveryKind::Given, session, id, mark, at));
+            self.record_delivery(Delivery::new(DeliveryKind::Given, session, id, mark, at));
         }
     }
 
@@ -163,7 +163,7 @@ impl FlightRecorder {
         }
         let at = self.micros();
         for id in messages {
-            self.deliver(Delivery::new(DeliveryKind::Withheld, session, id, (0, 0), at));
+            self.record_delivery(Delivery::new(DeliveryKind::Withheld, session, id, (0, 0), at));
         }
     }
 
@@ -180,7 +180,7 @@ impl FlightRecorder {
         }
         let at = self.micros();
         let nothing = MessageId::new(NodeId::from_bits(0), Seq::FIRST);
-        self.deliver(Delivery::new(DeliveryKind::Confirmed, session, nothing, mark, at));
+        self.record_delivery(Delivery::new(DeliveryKind::Confirmed, session, nothing, mark, at));
     }
 
     /// Counts a connected client that read so slowly that the log dropped its unread messages.
@@ -188,7 +188,7 @@ impl FlightRecorder {
         self.counted.slow += u64::from(self.is_counting);
     }
 
-    fn deliver(&mut self, delivery: Delivery) {
+    fn record_delivery(&mut self, delivery: Delivery) {
         let forgotten = push_within(&mut self.deliveries, self.limits.deliveries, delivery);
         if let Some(forgotten) = forgotten.filter(|_| self.began.is_some()) {
             let at = Some(forgotten.at_micros);

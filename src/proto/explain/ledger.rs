@@ -63,7 +63,7 @@ pub(crate) struct Ledger {
     /// The messages for whose ending a caller waits.
     pub(crate) watched: BTreeSet<MessageId>,
     /// The watched messages that have ended, until [`take_watched_ends`](Self::take_watched_ends) takes them.
-    news: Vec<(MessageId, Ending)>,
+    watched_ends: Vec<(MessageId, Ending)>,
     /// The time of the last event.
     now: Option<Instant>,
     /// The queue of node events for the application.
@@ -85,7 +85,7 @@ impl Ledger {
             ended: VecDeque::new(),
             skipped: Position::new(),
             watched: BTreeSet::new(),
-            news: Vec::new(),
+            watched_ends: Vec::new(),
             now: None,
             events: EventQueue::default(),
             discarded: None,
@@ -135,10 +135,10 @@ impl Ledger {
             self.unsure.end(how);
         }
         if how != Ending::Acknowledged {
-            self.events.drop_one(entry.topic(), how);
+            self.events.count_drop(entry.topic(), how);
         }
         if self.watched.remove(&id) {
-            self.news.push((id, how));
+            self.watched_ends.push((id, how));
         }
         if let Some(line) = self.lines.get_mut(id) {
             (line.ending, line.ended) = (Some(how), self.now);
@@ -194,7 +194,7 @@ impl Ledger {
 
     /// Takes the watched messages that have ended.
     pub(crate) fn take_watched_ends(&mut self) -> Vec<(MessageId, Ending)> {
-        std::mem::take(&mut self.news)
+        std::mem::take(&mut self.watched_ends)
     }
 
     /// Returns whether this node published the message.

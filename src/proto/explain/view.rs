@@ -167,21 +167,22 @@ impl<'a> View<'a> {
             NearLimit::new(LimitKind::Sessions, sessions, limits.sessions),
             NearLimit::new(LimitKind::Topics, topics, limits.topics),
         ];
-        let of_peers = self.peers.iter().flat_map(|(peer, state)| {
-            let snapshot = state.arriving.as_ref();
+        let of_peers = self.peers.iter().flat_map(|(peer, peer_state)| {
+            let snapshot = peer_state.arriving.as_ref();
             let arriving = snapshot.map(|snapshot| {
                 NearLimit::new(LimitKind::SnapshotIn, snapshot.bytes, limits.snapshot_bytes())
             });
-            let refused = state.offer.as_ref().filter(|offer| {
-                offer.refused >= REFUSED && !offer.is_within(&state.have, self.replica)
+            let refused = peer_state.offer.as_ref().filter(|offer| {
+                offer.refused >= REFUSED && !offer.is_within(&peer_state.have, self.replica)
             });
             let refused = refused.map(|offer| {
                 let bytes = usize::try_from(offer.bytes).unwrap_or(usize::MAX).max(1);
                 NearLimit::new(LimitKind::SnapshotOut, bytes, bytes)
             });
-            let has = state.have.get(self.id);
-            let awaits = state.offer.as_ref().is_some_and(|offer| offer.view.get(self.id) > has);
-            let tail = self.peers.tails.get(self.id).filter(|_| state.linked && !awaits);
+            let has = peer_state.have.get(self.id);
+            let awaits =
+                peer_state.offer.as_ref().is_some_and(|offer| offer.view.get(self.id) > has);
+            let tail = self.peers.tails.get(self.id).filter(|_| peer_state.linked && !awaits);
             let unconfirmed = tail.map(|tail| {
                 let behind = tail.next().since(has).unwrap_or(0);
                 let behind = usize::try_from(behind).unwrap_or(usize::MAX);

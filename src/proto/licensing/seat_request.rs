@@ -65,7 +65,7 @@ impl SeatRequest {
     }
 
     /// Returns the place that this claim gives `node`, if it has one.
-    pub(super) fn place(&self, node: NodeId) -> Option<Seniority> {
+    pub(super) fn seniority(&self, node: NodeId) -> Option<Seniority> {
         self.has_place().then_some(Seniority { lineage: self.lineage, seq: self.seq, node })
     }
 
@@ -76,11 +76,11 @@ impl SeatRequest {
         let seq = number()?;
         let highest = number()?;
         let held: Result<_, _> = parts.take(Self::MAX_HELD + 1).map(str::parse).collect();
-        let claim = Self { lineage, seq, highest, held: held.ok()? };
+        let request = Self { lineage, seq, highest, held: held.ok()? };
         let is_sound = seq <= highest && lineage.max(highest) <= Self::MAX_NUMBER;
-        let is_short = claim.held.len() <= Self::MAX_HELD;
+        let is_short = request.held.len() <= Self::MAX_HELD;
         // Only the canonical encoding of a claim is valid.
-        (is_sound && is_short && claim.to_string() == text).then_some(claim)
+        (is_sound && is_short && request.to_string() == text).then_some(request)
     }
 }
 
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_claim_has_only_one_valid_spelling() {
+    fn a_seat_request_has_only_one_valid_spelling() {
         let a = "00000000000000aa";
         let b = "00000000000000bb";
         for text in ["5,0,0", "1795277526000,3,27", &format!("5,1,2,{a},{b}")] {
@@ -132,14 +132,14 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_with_the_maximum_of_reserved_places_has_a_short_encoding() {
+    fn a_seat_request_with_the_maximum_of_reserved_seats_has_a_short_encoding() {
         let held = |count| (0..count).map(NodeId::from_bits).collect();
         let (lineage, most) = (SeatRequest::MAX_NUMBER, SeatRequest::MAX_HELD as u64);
-        let mut claim = SeatRequest { lineage, seq: lineage, highest: lineage, held: held(most) };
-        let text = claim.to_string();
+        let mut request = SeatRequest { lineage, seq: lineage, highest: lineage, held: held(most) };
+        let text = request.to_string();
         assert!(text.len() <= 600, "{}", text.len());
-        assert_eq!(text.parse::<SeatRequest>(), Ok(claim.clone()));
-        claim.held = held(most + 1);
-        assert_eq!(claim.to_string().parse::<SeatRequest>(), Err(InvalidSeatRequest));
+        assert_eq!(text.parse::<SeatRequest>(), Ok(request.clone()));
+        request.held = held(most + 1);
+        assert_eq!(request.to_string().parse::<SeatRequest>(), Err(InvalidSeatRequest));
     }
 }

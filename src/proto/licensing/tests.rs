@@ -30,7 +30,7 @@ struct World {
     dice: Dice,
     start: Instant,
     now: u64,
-    allowance: SeatLimit,
+    seat_limit: SeatLimit,
     machines: Vec<Machine>,
     split: bool,
 }
@@ -38,9 +38,9 @@ struct World {
 impl World {
     fn new(seed: u64, limit: u32) -> Self {
         let limit = NonZeroU32::new(limit).unwrap();
-        let allowance = SeatLimit::new(limit, limit);
+        let seat_limit = SeatLimit::new(limit, limit);
         let (start, machines) = (start(), Vec::new());
-        Self { dice: Dice::new(seed), start, now: 0, allowance, machines, split: false }
+        Self { dice: Dice::new(seed), start, now: 0, seat_limit, machines, split: false }
     }
 
     fn instant(&self) -> Instant {
@@ -59,7 +59,7 @@ impl World {
     fn join_as(&mut self, waits: bool) -> usize {
         let own = NodeId::from_bits(self.dice.roll());
         let started = 1_000_000 + self.now + self.dice.between(0, 19);
-        let licensing = Licensing::new(own, self.allowance, waits, started, self.instant());
+        let licensing = Licensing::new(own, self.seat_limit, waits, started, self.instant());
         self.machines.push(Machine {
             licensing,
             said: Vec::new(),
@@ -108,7 +108,7 @@ impl World {
             let Machine { licensing, said, is_honest, .. } = &mut self.machines[at];
             licensing.handle_members(&live, |node| left.contains(&node), now);
             let any = SeatLimit::new(NonZeroU32::MAX, NonZeroU32::MAX);
-            licensing.set_allowance(if *is_honest { self.allowance } else { any });
+            licensing.set_allowance(if *is_honest { self.seat_limit } else { any });
             licensing.handle_timeout(now);
             said.push(licensing.claim().clone());
         }
@@ -195,7 +195,7 @@ fn a_late_node_is_refused_and_learns_how_many_are_active() {
 }
 
 #[test]
-fn a_newcomer_that_has_started_earlier_takes_no_place_from_an_active_node() {
+fn a_newcomer_that_has_started_earlier_takes_no_seat_from_an_active_node() {
     let mut world = World::new(1, 2);
     world.join();
     world.join();
@@ -203,14 +203,14 @@ fn a_newcomer_that_has_started_earlier_takes_no_place_from_an_active_node() {
     let late = world.join();
     let own = world.machines[late].licensing.own;
     world.machines[late].licensing =
-        Licensing::new(own, world.allowance, false, 1, world.instant());
+        Licensing::new(own, world.seat_limit, false, 1, world.instant());
     world.run(60_000);
     assert_eq!(world.active(), BTreeSet::from([0, 1]));
     assert_eq!(world.standing(late), SeatState::Refused { active: 2 });
 }
 
 #[test]
-fn a_place_is_free_once_its_node_has_left_died_or_released_it() {
+fn a_seat_is_free_once_its_node_has_left_died_or_released_it() {
     let release = |world: &mut World, at: usize| world.machines[at].licensing.release();
     for free in [World::leave, World::kill, release] {
         let mut world = World::new(2, 2);
@@ -228,7 +228,7 @@ fn a_place_is_free_once_its_node_has_left_died_or_released_it() {
 #[test]
 fn a_node_has_a_spare_seat_for_ten_minutes_and_then_waits_for_a_regular_one() {
     let mut world = World::new(2, 1);
-    world.allowance.spare = 1;
+    world.seat_limit.spare = 1;
     world.join();
     world.run(5_000);
     let spare = world.stand_by();
@@ -251,12 +251,12 @@ fn a_node_has_a_spare_seat_for_ten_minutes_and_then_waits_for_a_regular_one() {
 #[test]
 fn nodes_that_give_way_together_do_not_refuse_each_other() {
     let mut world = World::new(2, 1);
-    world.allowance.joining = NonZeroU32::MAX;
+    world.seat_limit.joining = NonZeroU32::MAX;
     for _ in 0..3 {
         world.stand_by();
         world.run(3_000);
     }
-    world.allowance.joining = NonZeroU32::MIN;
+    world.seat_limit.joining = NonZeroU32::MIN;
     world.run(60_000);
     assert_eq!(world.active(), BTreeSet::from([0]));
     for machine in &world.machines {
@@ -279,7 +279,7 @@ fn peers_tolerate_a_node_within_the_limit_that_it_announces() {
 }
 
 #[test]
-fn only_one_standby_node_takes_a_place_that_becomes_free() {
+fn only_one_standby_node_takes_a_seat_that_becomes_free() {
     for leaves in [true, false] {
         let mut world = World::new(3, 2);
         world.join();
@@ -332,7 +332,7 @@ fn an_expired_licence_keeps_active_nodes_and_admits_a_node_only_to_an_empty_clus
         world.join();
     }
     world.run(5_000);
-    world.allowance = SeatLimit { joining: NonZeroU32::MIN, ..world.allowance };
+    world.seat_limit = SeatLimit { joining: NonZeroU32::MIN, ..world.seat_limit };
     let late = world.join();
     world.run(100_000);
     assert_eq!(world.active(), BTreeSet::from([0, 1, 2]));
@@ -416,7 +416,7 @@ fn the_limit_holds_while_nodes_join_die_and_are_partitioned() {
 }
 
 #[test]
-fn a_node_waits_for_the_claims_of_members_that_it_knows_of_but_not_for_ever() {
+fn a_node_waits_for_the_seat_requests_of_known_members_until_a_timeout() {
     let (one, begin) = (SeatLimit::new(NonZeroU32::MIN, NonZeroU32::MIN), start());
     let at = |seconds| begin + Duration::from_secs(seconds);
     let mut first = Licensing::new(NodeId::from_bits(1), one, false, 1, begin);
@@ -450,5 +450,5 @@ fn a_standby_that_has_heard_a_wrong_clock_ranks_behind_the_node_that_it_has_lost
         standby.handle_timeout(now);
     }
     assert_eq!(standby.standing(), SeatState::Active);
-    assert!(standby.claim().place(waiting) > seated.place(serving));
+    assert!(standby.claim().seniority(waiting) > seated.seniority(serving));
 }

@@ -21,9 +21,9 @@ pub struct Usage {
 
 impl Usage {
     /// Notes how many nodes serve now.
-    pub fn observe(&mut self, used: u32, allowance: SeatLimit, now: Instant) {
-        let seats = allowance.joining.get();
-        let most = seats.saturating_add(allowance.spare);
+    pub fn observe(&mut self, used: u32, seat_limit: SeatLimit, now: Instant) {
+        let seats = seat_limit.joining.get();
+        let most = seats.saturating_add(seat_limit.spare);
         self.used = used;
         self.beyond_seats = (used > seats).then(|| self.beyond_seats.unwrap_or(now));
         self.beyond_spare = (used > most).then(|| self.beyond_spare.unwrap_or(now));

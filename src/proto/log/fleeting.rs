@@ -58,9 +58,9 @@ impl Fleeting {
 /// Returns the name of an event, or nothing for any other message.
 fn name_of(message: &Message) -> &[u8] {
     /// Longer than any name of an event, even with escapes.
-    const LOOKED_AT: usize = 400;
+    const MAX_SCANNED_BYTES: usize = 400;
     let Some(rest) = message.as_bytes().strip_prefix(b"[\"") else { return &[] };
-    let end = rest.iter().take(LOOKED_AT).position(|&byte| byte == b'"');
+    let end = rest.iter().take(MAX_SCANNED_BYTES).position(|&byte| byte == b'"');
     &rest[..end.unwrap_or(0)]
 }
 

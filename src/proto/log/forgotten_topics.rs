@@ -18,7 +18,7 @@ pub(crate) struct ForgottenTopics {
     topics: BTreeMap<TopicName, (u64, DropPositions)>,
     /// The topics, in the order in which they were forgotten.
     order: BTreeMap<u64, TopicName>,
-    turn: u64,
+    serial: u64,
     pub(crate) horizons: Horizons,
 }
 
@@ -32,9 +32,9 @@ impl ForgottenTopics {
             return;
         }
         self.take(topic);
-        self.topics.insert(topic.clone(), (self.turn, gone));
-        self.order.insert(self.turn, topic.clone());
-        self.turn += 1;
+        self.topics.insert(topic.clone(), (self.serial, gone));
+        self.order.insert(self.serial, topic.clone());
+        self.serial += 1;
         if Threshold::ForgottenTopics.note(self.order.len() > Self::MAX)
             && let Some((_, first)) = self.order.pop_first()
             && let Some((_, gone)) = self.topics.remove(&first)
@@ -47,10 +47,10 @@ impl ForgottenTopics {
 
     /// Removes and returns the drop positions of a topic that is being opened.
     pub(crate) fn take(&mut self, topic: &TopicName) -> DropPositions {
-        let Some((turn, gone)) = self.topics.remove(topic) else {
+        let Some((serial, gone)) = self.topics.remove(topic) else {
             return DropPositions::default();
         };
-        self.order.remove(&turn);
+        self.order.remove(&serial);
         gone
     }
 
@@ -74,10 +74,10 @@ impl ForgottenTopics {
     /// Forgets an origin of which no message is left.
     pub(crate) fn forget(&mut self, origin: NodeId) {
         let order = &mut self.order;
-        self.topics.retain(|_, (turn, gone)| {
+        self.topics.retain(|_, (serial, gone)| {
             gone.forget(origin);
             if gone.is_nothing() {
-                order.remove(turn);
+                order.remove(serial);
             }
             !gone.is_nothing()
         });

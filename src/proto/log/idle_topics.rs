@@ -13,7 +13,7 @@ pub(crate) struct IdleTopics {
     order: BTreeMap<u64, TopicKey>,
     /// For each listed topic, by its key: its place in `order`, and the end of its log at that time.
     listed: Vec<Option<(u64, Cursor)>>,
-    turn: u64,
+    serial: u64,
 }
 
 impl IdleTopics {
@@ -27,15 +27,15 @@ impl IdleTopics {
             return;
         }
         self.remove(topic);
-        self.turn += 1;
-        self.listed[topic.0] = Some((self.turn, end));
-        self.order.insert(self.turn, topic);
+        self.serial += 1;
+        self.listed[topic.0] = Some((self.serial, end));
+        self.order.insert(self.serial, topic);
     }
 
     /// Removes a topic that has a session now, or was closed.
     pub(crate) fn remove(&mut self, topic: TopicKey) {
-        if let Some((turn, _)) = self.listed.get_mut(topic.0).and_then(Option::take) {
-            self.order.remove(&turn);
+        if let Some((serial, _)) = self.listed.get_mut(topic.0).and_then(Option::take) {
+            self.order.remove(&serial);
         }
     }
 

@@ -117,22 +117,22 @@ fn split_text(mut rest: &str) -> (String, &str) {
 fn matches(pieces: &[Piece], text: &str) -> bool {
     let mut at = pieces;
     let mut rest = text;
-    let mut again: Option<(&[Piece], &str)> = None;
+    let mut backtrack: Option<(&[Piece], &str)> = None;
     loop {
-        match take(at, rest) {
+        match match_prefix(at, rest) {
             Some((after, left)) if after.is_empty() && left.is_empty() => return true,
             Some((after, left)) if let Some(Piece::Any) = after.first() => {
                 (at, rest) = (&after[1..], left);
                 if at.is_empty() {
                     return true;
                 }
-                again = Some((at, rest));
+                backtrack = Some((at, rest));
             }
             _ => {
-                let Some((pieces, from)) = again else { return false };
+                let Some((pieces, from)) = backtrack else { return false };
                 let Some(first) = from.chars().next() else { return false };
                 (at, rest) = (pieces, &from[first.len_utf8()..]);
-                again = Some((at, rest));
+                backtrack = Some((at, rest));
             }
         }
     }

@@ -139,13 +139,13 @@ impl PublishedKeys {
         self.begun.get_or_insert(now);
         let clock = self.clock(Some(now));
         let until = clock.saturating_add(KEPT_FOR.checked_sub(age).filter(|left| !left.is_zero())?);
-        let is_twin = |known: &KnownKey| {
+        let is_duplicate = |known: &KnownKey| {
             let apart = known.time.zip(time).map(|(one, other)| one.abs_diff(other));
             let apart = apart.unwrap_or_default().max(known.until.abs_diff(until));
             apart < TWINS_WITHIN && clock < known.until
         };
         match self.known.get(&place).copied() {
-            Some(known) if known.id == id || is_twin(&known) => {}
+            Some(known) if known.id == id || is_duplicate(&known) => {}
             Some(known) if known.until > until => return None,
             earlier => {
                 if let Some(earlier) = earlier {
@@ -164,9 +164,9 @@ impl PublishedKeys {
 
     fn age(&self, known: &KnownKey, now: Option<Instant>) -> Duration {
         let today = now.filter(|_| known.came_late).and_then(|now| self.calendar.at(now));
-        let by_day = today.zip(known.time).map(|(today, time)| today.saturating_sub(time));
+        let by_calendar = today.zip(known.time).map(|(today, time)| today.saturating_sub(time));
         let left = known.until.saturating_sub(self.clock(now));
-        KEPT_FOR.saturating_sub(left).max(by_day.unwrap_or_default())
+        KEPT_FOR.saturating_sub(left).max(by_calendar.unwrap_or_default())
     }
 
     fn clock(&self, now: Option<Instant>) -> Duration {

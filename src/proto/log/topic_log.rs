@@ -126,7 +126,7 @@ impl TopicLog {
         self.version.note(entry.message().as_bytes());
         let unshared = Arc::make_mut(&mut entry);
         unshared.is_value = self.has_last_value && unshared.to.include_application();
-        self.place(unshared, now);
+        self.track_order(unshared, now);
         if entry.is_past {
             self.past_end = self.past_end.max(entry.time.seq().next());
         }
@@ -136,7 +136,7 @@ impl TopicLog {
         self.bytes += entry.cost();
         ledger.push(&entry);
         self.entries.push_back((now, entry));
-        self.keep_limits(ledger);
+        self.enforce_limits(ledger);
     }
 
     /// Takes a message back from the sessions in `from`. The entry keeps its place, so that readers
@@ -166,7 +166,7 @@ impl TopicLog {
         ledger.replace(entry, &narrowed);
         *entry = Arc::new(narrowed);
         self.withdrawn.insert(id, from);
-        self.keep_limits(ledger);
+        self.enforce_limits(ledger);
         true
     }
 
@@ -205,12 +205,12 @@ impl TopicLog {
     pub(in crate::proto) fn set_limits(&mut self, limits: LogLimits, ledger: &mut Ledger) -> bool {
         let before = self.entries.len();
         self.limits = limits;
-        self.keep_limits(ledger);
+        self.enforce_limits(ledger);
         self.entries.len() < before
     }
 
     /// Drops the oldest messages until the log keeps to its limits.
-    fn keep_limits(&mut self, ledger: &mut Ledger) {
+    fn enforce_limits(&mut self, ledger: &mut Ledger) {
         let (messages, bytes) = self.capacity();
         while Threshold::TopicMessages.note(self.entries.len() > messages) {
             self.lose(Ending::Dropped(DropCause::TopicMessages), ledger);
@@ -230,13 +230,13 @@ impl TopicLog {
     }
 
     /// Returns whether the oldest message is within the limits of the history.
-    fn is_history(&self, now: Instant) -> bool {
+    fn is_oldest_in_history(&self, now: Instant) -> bool {
         let History { messages, bytes, .. } = self.history;
-        self.entries.len() <= messages && self.bytes <= bytes && self.is_young(now)
+        self.entries.len() <= messages && self.bytes <= bytes && self.is_oldest_young(now)
     }
 
     /// Returns whether there is an oldest message, and the history would keep it judging by its age.
-    fn is_young(&self, now: Instant) -> bool {
+    fn is_oldest_young(&self, now: Instant) -> bool {
         !self.entries.is_empty() && self.history_ends().is_none_or(|end| now < end)
     }
 
@@ -246,7 +246,7 @@ impl TopicLog {
         let newest = self.entries.back();
         let is_old =
             |(stored, _): &(Instant, _)| now.saturating_duration_since(*stored) >= UNREAD_FOR;
-        self.is_history(now) && newest.is_some_and(is_old) && !self.is_sort_due()
+        self.is_oldest_in_history(now) && newest.is_some_and(is_old) && !self.is_sort_due()
     }
 
     /// Drops messages that all readers and nodes have, even from the history and before [`LogLimits::floor`],
@@ -289,11 +289,13 @@ impl TopicLog {
     ) -> bool {
         let before = self.entries.len();
         let first_of_history = self.first_of_history();
-        while !self.is_history(now)
+        while !self.is_oldest_in_history(now)
             && let Some((_, entry)) = self.entries.front()
-            && let Some(age) = self.waited(now)
+            && let Some(age) = self.wait_of_oldest(now)
         {
-            if first_of_history.is_some_and(|first| entry.rank() >= first) && self.is_young(now) {
+            if first_of_history.is_some_and(|first| entry.rank() >= first)
+                && self.is_oldest_young(now)
+            {
                 break; // An earlier message must go first, and is not sorted yet.
             }
             let is_settled = settled.is_none_or(|settled| settled.covers(entry.place()));
@@ -319,8 +321,9 @@ impl TopicLog {
 
     /// Returns whether the oldest message may be dropped, if everybody has it.
     pub fn is_trim_due(&self, now: Instant) -> bool {
-        let is_old = self.waited(now) >= Some(self.limits.floor.min(self.limits.unread_for));
-        (is_old || self.is_crowded()) && !self.is_history(now)
+        let is_old =
+            self.wait_of_oldest(now) >= Some(self.limits.floor.min(self.limits.unread_for));
+        (is_old || self.is_crowded()) && !self.is_oldest_in_history(now)
     }
 
     /// Returns whether the log is more than half full.

@@ -5,7 +5,7 @@
 //! 1. `names` lists each topic in `slots`, and `private` counts the private ones.
 //! 2. `due` has every topic that was changed since its last check, that keeps messages, or that a session
 //!    is leaving. The others, however many they are, have nothing to trim and need not be closed.
-//! 3. A topic that keeps messages for later readers only is in `resting` instead, until its oldest message
+//! 3. A topic that keeps messages for later readers only is in `history_only` instead, until its oldest message
 //!    is too old.
 
 mod fair_share;
@@ -44,7 +44,7 @@ use index::{NameCache, TopicSet};
 pub struct Topics {
     slots: Slab<TopicState>,
     names: BTreeMap<TopicName, TopicKey>,
-    guesses: NameCache,
+    name_cache: NameCache,
     /// How many topics are private.
     private: usize,
     /// The topics to check.
@@ -52,11 +52,11 @@ pub struct Topics {
     /// The topic that was checked last, in a round of checks that is under way.
     checked: Option<TopicKey>,
     /// The topics that keep only history.
-    resting: BTreeMap<TopicKey, HistoryOnlyTopic>,
-    /// The sums of the message counts in `resting`.
-    rested: (u64, u64),
+    history_only: BTreeMap<TopicKey, HistoryOnlyTopic>,
+    /// The sums of the message counts in `history_only`.
+    history_only_counts: (u64, u64),
     /// When to check each resting topic again.
-    rousing: BTreeSet<(Instant, TopicKey)>,
+    history_expiries: BTreeSet<(Instant, TopicKey)>,
     /// The history limits by topic pattern. The first match wins.
     history: Vec<(Pattern, History)>,
     /// The topics whose latest message each new reader gets.
@@ -78,12 +78,12 @@ impl Topics {
         Self {
             slots: Slab::new(),
             names: BTreeMap::new(),
-            guesses: NameCache::default(),
+            name_cache: NameCache::default(),
             private: 0,
             due: TopicSet::default(),
-            resting: BTreeMap::new(),
-            rested: (0, 0),
-            rousing: BTreeSet::new(),
+            history_only: BTreeMap::new(),
+            history_only_counts: (0, 0),
+            history_expiries: BTreeSet::new(),
             checked: None,
             history: Vec::new(),
             latest: Vec::new(),
@@ -98,11 +98,11 @@ impl Topics {
 
     /// Returns the topic `name`, and creates it if there is none.
     pub fn open(&mut self, name: &TopicName) -> TopicKey {
-        if let Some(key) = self.guess(name) {
+        if let Some(key) = self.cached_key(name) {
             return key;
         }
         let key = self.names.get(name).copied().unwrap_or_else(|| self.create(name));
-        self.guesses.note(name, key);
+        self.name_cache.note(name, key);
         key
     }
 
@@ -114,7 +114,7 @@ impl Topics {
         if name.private_session().is_none() {
             self.opened += 1;
             self.ledger.events.tell(|| NodeEvent::TopicOpened(name.clone()));
-            self.note_use(key);
+            self.update_idle_order(key);
         }
         self.private += usize::from(name.private_session().is_some());
         self.change(key);
@@ -124,8 +124,8 @@ impl Topics {
     /// Takes the next topic to check, or returns `None` at the end of a round. The caller must
     /// [settle](Self::settle) it afterwards.
     pub(in crate::proto) fn next_due(&mut self, now: Instant) -> Option<TopicKey> {
-        if let Some(&(_, key)) = self.rousing.first().filter(|(due, _)| *due <= now) {
-            self.rouse(key);
+        if let Some(&(_, key)) = self.history_expiries.first().filter(|(due, _)| *due <= now) {
+            self.remove_history_only(key);
             return Some(key);
         }
         self.checked = self.due.after(self.checked).next();
@@ -144,7 +144,7 @@ impl Topics {
 
     /// Returns whether any topic keeps only history, which may be old.
     pub(in crate::proto) fn has_resting(&self) -> bool {
-        !self.resting.is_empty()
+        !self.history_only.is_empty()
     }
 
     /// Sets the topics whose latest message each new reader gets.
@@ -184,31 +184,33 @@ impl Topics {
     /// be dropped or a session may still depart.
     pub(in crate::proto) fn settle(&mut self, key: TopicKey, now: Instant) {
         self.close_idle(key);
-        self.note_use(key);
+        self.update_idle_order(key);
         let Some(topic) = self.try_get(key).filter(|topic| topic.awaits_time()) else {
             return;
         };
         if topic.is_being_left() || !topic.log.is_at_rest(now) {
             self.change(key);
-        } else if !self.due.contains(key) && !self.resting.contains_key(&key) {
+        } else if !self.due.contains(key) && !self.history_only.contains_key(&key) {
             let Accounting { stored, published } = topic.log.accounting();
             let counts = (stored.pending, published.pending);
             let until = topic.log.history_ends();
-            self.rousing.extend(until.map(|until| (until, key)));
-            self.resting.insert(key, HistoryOnlyTopic { counts, until });
-            self.rested = (self.rested.0 + counts.0, self.rested.1 + counts.1);
+            self.history_expiries.extend(until.map(|until| (until, key)));
+            self.history_only.insert(key, HistoryOnlyTopic { counts, until });
+            self.history_only_counts =
+                (self.history_only_counts.0 + counts.0, self.history_only_counts.1 + counts.1);
         }
     }
 
-    /// Removes a topic from `resting`, and its messages from the sums.
-    fn rouse(&mut self, key: TopicKey) {
+    /// Removes a topic from `history_only`, and its messages from the sums.
+    fn remove_history_only(&mut self, key: TopicKey) {
         if let Some(HistoryOnlyTopic { counts: (stored, published), until }) =
-            self.resting.remove(&key)
+            self.history_only.remove(&key)
         {
             if let Some(until) = until {
-                self.rousing.remove(&(until, key));
+                self.history_expiries.remove(&(until, key));
             }
-            self.rested = (self.rested.0 - stored, self.rested.1 - published);
+            self.history_only_counts =
+                (self.history_only_counts.0 - stored, self.history_only_counts.1 - published);
         }
     }
 
@@ -217,7 +219,7 @@ impl Topics {
             let topic = self.slots.remove(key.0);
             self.due.remove(key);
             self.idle.remove(key);
-            self.rouse(key);
+            self.remove_history_only(key);
             self.names.remove(&topic.name);
             self.forgotten.remember(&topic.name, topic.log.gone);
             if topic.name.private_session().is_none() {
@@ -368,7 +370,7 @@ impl Topics {
             return;
         }
         let logs = self.due.after(None).filter_map(|key| Some(&self.try_get(key)?.log));
-        let kept = logs.fold(self.rested, |(stored, published), log| {
+        let kept = logs.fold(self.history_only_counts, |(stored, published), log| {
             let Accounting { stored: all, published: own } = log.accounting();
             (stored + all.pending, published + own.pending)
         });
@@ -421,7 +423,7 @@ impl Topics {
     /// Returns the topic at `key`, to be changed, and schedules a check.
     fn change(&mut self, key: TopicKey) -> (&mut TopicState, &mut Ledger) {
         if !self.due.contains(key) {
-            self.rouse(key);
+            self.remove_history_only(key);
             self.due.insert(key);
         }
         let topic = self.slots.get_mut(key.0).expect("a key in use is of an open topic");
@@ -447,11 +449,11 @@ impl Topics {
 
     /// Does the same as [`find`](Self::find) for a name that may be invalid.
     pub(in crate::proto) fn find_text(&self, name: &str) -> Option<TopicKey> {
-        self.guess(name).or_else(|| self.names.get(name).copied())
+        self.cached_key(name).or_else(|| self.names.get(name).copied())
     }
 
-    fn guess(&self, name: &str) -> Option<TopicKey> {
-        let key = self.guesses.get(name)?;
+    fn cached_key(&self, name: &str) -> Option<TopicKey> {
+        let key = self.name_cache.get(name)?;
         (*self.slots.get(key.0)?.name == *name).then_some(key)
     }
 

@@ -211,9 +211,9 @@ mod tests {
 
     #[test]
     fn an_announcement_reads_back_as_written() {
-        for told in [announcement(), Announcement::default()] {
-            assert_eq!(told.check(), Ok(()));
-            assert_eq!(read(&told.entries()), told);
+        for announced in [announcement(), Announcement::default()] {
+            assert_eq!(announced.check(), Ok(()));
+            assert_eq!(read(&announced.entries()), announced);
         }
         assert_eq!(read(&[]), Announcement::default());
     }
@@ -221,14 +221,14 @@ mod tests {
     #[test]
     fn invalid_entries_are_ignored() {
         let long = "x".repeat(49);
-        let told = [
+        let announced = [
             (Announcement::PROTOCOL, "2-1".to_owned()),
             (Announcement::STATE, "of a later version".to_owned()),
             (Announcement::ROLE, "two words".to_owned()),
             (Announcement::TAGS, format!("a=b c {long}=1 d=\n e=f= g=h")),
             (Announcement::URL, "https://a.example/path".to_owned()),
         ];
-        let read = read(&told);
+        let read = read(&announced);
         assert_eq!((read.protocol, read.state), (ProtocolRange::OURS, MemberState::Active));
         assert_eq!((read.role, read.url), (None, None));
         assert_eq!(read.tags.into_keys().collect::<Vec<_>>(), ["a", "g"]);

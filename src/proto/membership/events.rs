@@ -25,7 +25,7 @@ pub(in crate::proto) struct EventQueue {
     missed: u64,
     drops: Vec<(TopicName, Ending, u64)>,
     /// When drops were last reported.
-    told: Option<Instant>,
+    drops_reported_at: Option<Instant>,
 }
 
 impl EventQueue {
@@ -46,13 +46,14 @@ impl EventQueue {
     }
 
     /// Counts a message that was dropped before all sessions had it.
-    pub(in crate::proto) fn drop_one(&mut self, topic: &TopicName, ending: Ending) {
+    pub(in crate::proto) fn count_drop(&mut self, topic: &TopicName, ending: Ending) {
         if !self.is_followed {
             return;
         }
-        let is_it = |(of, how, _): &&mut (TopicName, Ending, u64)| of == topic && *how == ending;
+        let is_same_kind =
+            |(of, how, _): &&mut (TopicName, Ending, u64)| of == topic && *how == ending;
         let is_full = self.drops.len() >= MAX_KINDS;
-        match self.drops.iter_mut().find(is_it) {
+        match self.drops.iter_mut().find(is_same_kind) {
             Some((.., count)) => *count += 1,
             None if is_full => {
                 if let Some((_, _, count)) = self.drops.last_mut() {
@@ -70,21 +71,21 @@ impl EventQueue {
 
     /// Takes the events that are due.
     pub(in crate::proto) fn poll(&mut self, now: Instant) -> Vec<NodeEvent> {
-        let mut told = std::mem::take(&mut self.waiting);
-        let is_due = |told| now.saturating_duration_since(told) >= GATHER_FOR;
-        if self.has_drops() && self.told.is_none_or(is_due) {
-            self.told = Some(now);
+        let mut events = std::mem::take(&mut self.waiting);
+        let is_due = |last| now.saturating_duration_since(last) >= GATHER_FOR;
+        if self.has_drops() && self.drops_reported_at.is_none_or(is_due) {
+            self.drops_reported_at = Some(now);
             let drops = self.drops.drain(..);
-            told.extend(drops.map(|(topic, ending, messages)| NodeEvent::Dropped {
+            events.extend(drops.map(|(topic, ending, messages)| NodeEvent::Dropped {
                 topic,
                 ending,
                 messages,
             }));
         }
         if self.missed > 0 {
-            told.push(NodeEvent::Missed(std::mem::take(&mut self.missed)));
+            events.push(NodeEvent::Missed(std::mem::take(&mut self.missed)));
         }
-        told
+        events
     }
 
     #[inline]
@@ -170,25 +171,25 @@ mod tests {
     #[test]
     fn drops_of_one_second_are_reported_together() {
         let (mut news, begin) = (EventQueue::default(), start());
-        news.drop_one(&topic(0), Ending::Expired);
+        news.count_drop(&topic(0), Ending::Expired);
         assert!(!news.has_drops(), "no application follows");
         news.set_followed(true);
-        news.drop_one(&topic(0), Ending::Expired);
+        news.count_drop(&topic(0), Ending::Expired);
         let of = |number, messages| {
             let (topic, ending) = (topic(number), Ending::Expired);
             NodeEvent::Dropped { topic, ending, messages }
         };
         assert_eq!(news.poll(begin), [of(0, 1)]);
         for _ in 0..1_000 {
-            news.drop_one(&topic(0), Ending::Expired);
+            news.count_drop(&topic(0), Ending::Expired);
         }
         for number in 1..100 {
-            news.drop_one(&topic(number), Ending::Expired);
+            news.count_drop(&topic(number), Ending::Expired);
         }
         assert!(news.poll(begin + GATHER_FOR / 2).is_empty());
-        let told = news.poll(begin + GATHER_FOR);
-        assert_eq!((told.len(), &told[0]), (MAX_KINDS, &of(0, 1_000)));
-        assert_eq!(told[MAX_KINDS - 1], of(63, 1 + 36), "the rest counts for the last");
+        let events = news.poll(begin + GATHER_FOR);
+        assert_eq!((events.len(), &events[0]), (MAX_KINDS, &of(0, 1_000)));
+        assert_eq!(events[MAX_KINDS - 1], of(63, 1 + 36), "the rest counts for the last");
         assert!(!news.has_drops());
     }
 
@@ -198,8 +199,8 @@ mod tests {
         news.set_followed(true);
         let opened = || NodeEvent::TopicOpened(topic(0));
         (0..MAX_WAITING + 7).for_each(|_| news.tell(opened));
-        let told = news.poll(start());
-        assert_eq!((told.len(), told.last()), (MAX_WAITING + 1, Some(&NodeEvent::Missed(7))));
+        let events = news.poll(start());
+        assert_eq!((events.len(), events.last()), (MAX_WAITING + 1, Some(&NodeEvent::Missed(7))));
         news.tell(opened);
         news.set_followed(false);
         news.set_followed(true);

@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_that_see_each_other_agree_on_who_does_what() {
+    fn nodes_that_see_each_other_agree_on_the_assignment_of_duties() {
         let views = [1, 2, 3].map(|own| {
             let mut liveness = Liveness::new(node(own));
             for other in [1, 2, 3].into_iter().filter(|&other| other != own) {

@@ -53,17 +53,17 @@ impl PublicUrls {
         self.size = members.len();
         self.urls.clear();
         for member in members[at + 1..].iter().chain(&members[..=at]) {
-            let told = member.announcement();
+            let announced = member.announcement();
             let is_here = self.is_one_machine || share_a_machine(member, &members[at]);
-            let local = told.local_url.as_ref().filter(|_| is_here);
+            let local = announced.local_url.as_ref().filter(|_| is_here);
             if member.state() == MemberState::Active {
-                self.urls.extend(told.url.as_ref().or(local).cloned());
+                self.urls.extend(announced.url.as_ref().or(local).cloned());
             }
-            let ports = told.url.iter().chain(local).filter_map(|url| loopback_port(url));
+            let ports = announced.url.iter().chain(local).filter_map(|url| loopback_port(url));
             if member.this {
                 self.own_ports.extend(ports.clone());
             }
-            for port in ports.chain(told.page_ports.iter().copied().filter(|_| is_here)) {
+            for port in ports.chain(announced.page_ports.iter().copied().filter(|_| is_here)) {
                 if self.page_ports.len() < MAX_PAGE_PORTS {
                     self.page_ports.insert(port);
                 }
@@ -156,10 +156,10 @@ mod tests {
 
     fn member(number: u8, machine: u8, change: impl FnOnce(&mut Announcement)) -> Member {
         let local_url = Some(format!("http://127.0.0.1:800{number}"));
-        let mut told = Announcement { local_url, ..Announcement::default() };
-        change(&mut told);
+        let mut announced = Announcement { local_url, ..Announcement::default() };
+        change(&mut announced);
         let addr = ([10, 0, 0, machine], u16::from(number)).into();
-        Member::new(NodeId::from_bits(number.into()), addr, Some(told.into()))
+        Member::new(NodeId::from_bits(number.into()), addr, Some(announced.into()))
     }
 
     fn beside(others: impl IntoIterator<Item = Member>) -> PublicUrls {
@@ -169,12 +169,12 @@ mod tests {
     }
 
     #[test]
-    fn only_who_has_dialed_this_node_learns_loopback_urls_of_this_machine() {
+    fn only_a_client_that_has_dialed_this_node_learns_loopback_urls() {
         let urls = beside([
             member(2, 1, |_| {}),
-            member(3, 1, |told| told.state = MemberState::Draining),
+            member(3, 1, |announced| announced.state = MemberState::Draining),
             member(4, 2, |_| {}),
-            member(5, 2, |told| told.url = Some("https://e.example".into())),
+            member(5, 2, |announced| announced.url = Some("https://e.example".into())),
         ]);
         let seen = |dialed| urls.view(urls.location(dialed)).unwrap().urls.join(" ");
         assert_eq!(
@@ -203,7 +203,7 @@ mod tests {
     fn a_page_outlives_its_node_also_on_nodes_that_start_later() {
         let mut urls = beside([member(2, 1, |_| {}), member(3, 2, |_| {})]);
         urls.handle_roster(&Roster::new(member(1, 1, |_| {}), []));
-        let later = beside([member(4, 1, |told| told.page_ports = urls.page_ports())]);
+        let later = beside([member(4, 1, |announced| announced.page_ports = urls.page_ports())]);
         assert!(later.is_page_of_peer("http://localhost:8002"));
         for stranger in ["http://localhost:8003", "http://a.example:8002", "null"] {
             assert!(!later.is_page_of_peer(stranger));

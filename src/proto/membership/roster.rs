@@ -22,7 +22,7 @@ pub struct Member {
 }
 
 /// The announcement that is assumed for a node until its own arrives.
-static UNTOLD: Announcement = Announcement {
+static DEFAULT_ANNOUNCEMENT: Announcement = Announcement {
     protocol: ProtocolRange::OURS,
     state: MemberState::Active,
     role: None,
@@ -45,7 +45,7 @@ impl Member {
     }
 
     pub(super) fn announcement(&self) -> &Announcement {
-        self.announcement.as_deref().unwrap_or(&UNTOLD)
+        self.announcement.as_deref().unwrap_or(&DEFAULT_ANNOUNCEMENT)
     }
 
     /// Returns the node's state.

@@ -39,7 +39,7 @@ const BUSY_AFTER: u8 = 3;
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum ConfirmationMode {
     Prompt,
-    Patient,
+    Delayed,
     /// Prompt until the next mark, and then patient again.
     Hurried,
 }
@@ -57,7 +57,7 @@ pub(in crate::proto) struct Attachment {
     /// The positions that `last_mark` confirms, while that mark is outstanding.
     marked: Option<Vec<(TopicKey, Position)>>,
     last_mark: Mark,
-    confirming: ConfirmationMode,
+    confirmation_mode: ConfirmationMode,
     /// How many messages the outstanding mark covers, and how many were handed out after it.
     marked_messages: u64,
     unmarked_messages: u64,
@@ -110,15 +110,15 @@ pub enum Parting {
 }
 
 impl Attachment {
-    pub(in crate::proto) fn new(session: SessionId, evidence: ConnectionClaim) -> Self {
+    pub(in crate::proto) fn new(session: SessionId, claim: ConnectionClaim) -> Self {
         Self {
             session,
-            evidence,
+            evidence: claim,
             readers: SmallVec::new(),
             first: 0,
             marked: None,
             last_mark: Mark::default(),
-            confirming: ConfirmationMode::Prompt,
+            confirmation_mode: ConfirmationMode::Prompt,
             marked_messages: 0,
             unmarked_messages: 0,
             unmarked: false,
@@ -145,14 +145,18 @@ impl Attachment {
     /// Adds a reader for `topic` that starts at the client's acknowledged position. If the topic
     /// has a reader already, updates it from `member`. Returns true if the reader is held from now on.
     pub(in crate::proto) fn follow(&mut self, topic: TopicKey, member: &Membership) -> bool {
-        let gate = if member.is_gated() { ReadPermission::Held } else { ReadPermission::NotAsked };
+        let permission =
+            if member.is_gated() { ReadPermission::Held } else { ReadPermission::NotRequired };
         match self.readers.iter().position(|reader| reader.topic == topic) {
             Some(at) => {
                 let reader = &mut self.readers[at];
-                let before = reader.gate;
+                let before = reader.permission;
                 let is_back = reader.until.is_some() && member.until.is_none();
-                if before != ReadPermission::Agreed || gate == ReadPermission::NotAsked || is_back {
-                    reader.gate = gate;
+                if before != ReadPermission::Granted
+                    || permission == ReadPermission::NotRequired
+                    || is_back
+                {
+                    reader.permission = permission;
                 }
                 if reader.until != member.until {
                     self.first = at; // Its last messages come before the news of its end.
@@ -164,7 +168,7 @@ impl Attachment {
                 if !reader.is_rewound {
                     reader.log.given.merge(&member.acknowledged);
                 }
-                reader.gate == ReadPermission::Held && before != ReadPermission::Held
+                reader.permission == ReadPermission::Held && before != ReadPermission::Held
             }
             None => {
                 self.readers.reserve_exact(1); // `push` would double the memory.
@@ -172,31 +176,33 @@ impl Attachment {
                     topic,
                     log: LogReader::new(member.acknowledged.clone()),
                     until: member.until.clone(),
-                    is_told: false,
+                    has_client_position: false,
                     is_rewound: false,
                     is_lent: false,
-                    gate,
+                    permission,
                 });
-                gate == ReadPermission::Held
+                permission == ReadPermission::Held
             }
         }
     }
 
     /// Lets the reader of `topic` go on, because the gate has agreed.
     pub(in crate::proto) fn agree(&mut self, topic: TopicKey) {
-        let is_it =
-            |reader: &&mut Reader| reader.topic == topic && reader.gate == ReadPermission::Held;
-        if let Some(reader) = self.readers.iter_mut().find(is_it) {
-            reader.gate = ReadPermission::Agreed;
+        let is_held_reader = |reader: &&mut Reader| {
+            reader.topic == topic && reader.permission == ReadPermission::Held
+        };
+        if let Some(reader) = self.readers.iter_mut().find(is_held_reader) {
+            reader.permission = ReadPermission::Granted;
         }
     }
 
     /// Holds the readers to which the gate had agreed, and returns their topics.
     pub(in crate::proto) fn hold_all(&mut self) -> Vec<TopicKey> {
         let mut held = Vec::new();
-        for reader in self.readers.iter_mut().filter(|reader| reader.gate == ReadPermission::Agreed)
+        for reader in
+            self.readers.iter_mut().filter(|reader| reader.permission == ReadPermission::Granted)
         {
-            reader.gate = ReadPermission::Held;
+            reader.permission = ReadPermission::Held;
             held.push(reader.topic);
         }
         held
@@ -206,7 +212,7 @@ impl Attachment {
     pub(in crate::proto) fn held(&self) -> impl Iterator<Item = TopicKey> {
         self.readers
             .iter()
-            .filter(|reader| reader.gate == ReadPermission::Held)
+            .filter(|reader| reader.permission == ReadPermission::Held)
             .map(|reader| reader.topic)
     }
 
@@ -245,21 +251,21 @@ impl Attachment {
     /// Records that the client has reported how far it has read `topic`.
     pub(in crate::proto) fn set_told(&mut self, topic: TopicKey) {
         let readers = self.readers.iter_mut().filter(|reader| reader.topic == topic);
-        readers.for_each(|reader| reader.is_told = true);
+        readers.for_each(|reader| reader.has_client_position = true);
     }
 
     /// Lets the connection read `topic` from its client's position, whatever the session has acknowledged.
     pub(in crate::proto) fn rewind(&mut self, topic: TopicKey, position: Position) {
         if let Some(reader) = self.readers.iter_mut().find(|reader| reader.topic == topic) {
             reader.log = LogReader::new(position);
-            reader.is_told = true;
+            reader.has_client_position = true;
             reader.is_rewound = true;
         }
     }
 
     /// Returns whether the client has reported how far it has read any topic.
     pub(in crate::proto) fn has_told(&self) -> bool {
-        self.readers.iter().any(|reader| reader.is_told)
+        self.readers.iter().any(|reader| reader.has_client_position)
     }
 
     pub(in crate::proto) fn topics(&self) -> impl Iterator<Item = TopicKey> {
@@ -269,7 +275,8 @@ impl Attachment {
     /// Returns whether a fleeting message is for this client. `topic` is `None` for a direct message.
     pub(in crate::proto) fn is_recipient(&self, topic: Option<TopicKey>, entry: &Entry) -> bool {
         let reads = |topic| {
-            let mut open = self.readers.iter().filter(|reader| reader.gate != ReadPermission::Held);
+            let mut open =
+                self.readers.iter().filter(|reader| reader.permission != ReadPermission::Held);
             open.any(|reader| reader.topic == topic && reader.until.is_none())
         };
         topic.is_none_or(reads) && entry.to().include(self.session)
@@ -298,13 +305,13 @@ impl Attachment {
         self.readers.iter().any(|reader| !reader.log.given.includes(topic(reader.topic).log.lost()))
     }
 
-    /// Adds the next messages to `batch`, up to `budget`. If `only_told` is set, reads only the
+    /// Adds the next messages to `batch`, up to `budget`. If `only_reported` is set, reads only the
     /// topics in which the client has reported its position.
     pub(in crate::proto) fn read<'a>(
         &mut self,
         topic: impl Fn(TopicKey) -> &'a TopicState,
         budget: Budget,
-        only_told: bool,
+        only_reported: bool,
         batch: &mut Batch,
     ) {
         let mut left = budget;
@@ -316,7 +323,9 @@ impl Attachment {
         }
         for at in (0..count).map(|step| (self.first + step) % count) {
             let reader = &mut self.readers[at];
-            if only_told && !reader.is_told || reader.gate == ReadPermission::Held {
+            if only_reported && !reader.has_client_position
+                || reader.permission == ReadPermission::Held
+            {
                 continue;
             }
             debug_assert!(!reader.is_lent, "the driver takes a reader back before it reads");
@@ -351,26 +360,26 @@ impl Attachment {
         self.marked_messages = std::mem::take(&mut self.unmarked_messages);
         (self.unmarked, self.skipped) = (false, false);
         self.streak.1 = 0;
-        if self.confirming == ConfirmationMode::Hurried {
-            self.confirming = ConfirmationMode::Patient;
+        if self.confirmation_mode == ConfirmationMode::Hurried {
+            self.confirmation_mode = ConfirmationMode::Delayed;
         }
         Some(self.last_mark)
     }
 
     pub(in crate::proto) fn allow_patience(&mut self) {
-        self.confirming = ConfirmationMode::Patient;
+        self.confirmation_mode = ConfirmationMode::Delayed;
     }
 
     /// Ends the patience until the next mark. Returns false if there is nothing to confirm.
     pub(in crate::proto) fn hurry(&mut self) -> bool {
         if self.unmarked {
-            self.confirming = ConfirmationMode::Hurried;
+            self.confirmation_mode = ConfirmationMode::Hurried;
         }
         self.unmarked
     }
 
     pub(in crate::proto) fn is_patient(&self) -> bool {
-        self.confirming == ConfirmationMode::Patient
+        self.confirmation_mode == ConfirmationMode::Delayed
     }
 
     pub(in crate::proto) fn is_leaving_any(&self) -> bool {
@@ -388,7 +397,7 @@ impl Attachment {
 
     /// Returns the reader of `topic` as a live topic keeps it, and what it was given. Returns `None` unless the
     /// attachment waits for news, stays in the topic, and has read all of `log`.
-    pub(in crate::proto) fn to_lend(
+    pub(in crate::proto) fn lendable_reader(
         &self,
         key: AttachmentKey,
         topic: TopicKey,
@@ -398,9 +407,9 @@ impl Attachment {
         let has_all = reader.log.cursor == log.end() && reader.log.given.includes(log.lost());
         let (session, mark, from) = (self.session, self.last_mark, reader.log.cursor);
         let lent = LentReader { key, session, mark, from, next: from, is_interrupted: false };
-        let is_open = reader.until.is_none() && reader.gate != ReadPermission::Held;
-        let is_fit = self.waiting && has_all && is_open && !self.is_lent();
-        is_fit.then_some((lent, &reader.log.given))
+        let is_open = reader.until.is_none() && reader.permission != ReadPermission::Held;
+        let may_lend = self.waiting && has_all && is_open && !self.is_lent();
+        may_lend.then_some((lent, &reader.log.given))
     }
 
     /// Records that the reader of `topic` was lent.

@@ -36,7 +36,7 @@ struct Readers {
 #[derive(Debug, Default)]
 pub(crate) struct Attachments {
     /// The attachments, each with the generation of its key.
-    slots: Slab<(u64, Attachment)>,
+    entries: Slab<(u64, Attachment)>,
     generation: u64,
     by_session: BTreeMap<SessionId, AttachmentKey>,
     /// By the index of their topic.
@@ -49,13 +49,9 @@ pub(crate) struct Attachments {
 
 impl Attachments {
     /// Adds an attachment for a session that has none, and that this node claimed in `epoch`.
-    pub(crate) fn insert(
-        &mut self,
-        session: SessionId,
-        evidence: ConnectionClaim,
-    ) -> AttachmentKey {
+    pub(crate) fn insert(&mut self, session: SessionId, claim: ConnectionClaim) -> AttachmentKey {
         self.generation += 1;
-        let index = self.slots.insert((self.generation, Attachment::new(session, evidence)));
+        let index = self.entries.insert((self.generation, Attachment::new(session, claim)));
         let key = AttachmentKey { index, generation: self.generation };
         self.by_session.insert(session, key);
         key
@@ -63,7 +59,7 @@ impl Attachments {
 
     pub(crate) fn remove(&mut self, key: AttachmentKey) {
         if self.get(key).is_some() {
-            let (_, attachment) = self.slots.remove(key.index);
+            let (_, attachment) = self.entries.remove(key.index);
             self.by_session.remove(&attachment.session);
             for topic in attachment.topics() {
                 self.remove_reader(topic, key);
@@ -77,16 +73,16 @@ impl Attachments {
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.slots.len()
+        self.entries.len()
     }
 
     pub(crate) fn get(&self, key: AttachmentKey) -> Option<&Attachment> {
-        let (generation, attachment) = self.slots.get(key.index)?;
+        let (generation, attachment) = self.entries.get(key.index)?;
         (*generation == key.generation).then_some(attachment)
     }
 
     pub(crate) fn get_mut(&mut self, key: AttachmentKey) -> Option<&mut Attachment> {
-        let (generation, attachment) = self.slots.get_mut(key.index)?;
+        let (generation, attachment) = self.entries.get_mut(key.index)?;
         (*generation == key.generation).then_some(attachment)
     }
 
@@ -117,7 +113,7 @@ impl Attachments {
     /// for the gate from now on.
     pub(crate) fn follow(&mut self, session: SessionId, topic: TopicKey, topics: &Topics) -> bool {
         let Some(key) = self.key_of(session) else { return false };
-        let (_, attachment) = &mut self.slots[key.index];
+        let (_, attachment) = &mut self.entries[key.index];
         match topics.try_get(topic).and_then(|topic| topic.members.get(&session)) {
             Some(member) => {
                 let is_held = attachment.follow(topic, member);
@@ -131,7 +127,7 @@ impl Attachments {
             }
             None => {
                 self.recall(session);
-                self.slots[key.index].1.unfollow(topic);
+                self.entries[key.index].1.unfollow(topic);
                 self.remove_reader(topic, key);
                 false
             }
@@ -177,7 +173,7 @@ impl Attachments {
 
     /// Updates the positions of all attachments after origins were retired.
     pub(crate) fn retire(&mut self, retired: &Retired<'_>) {
-        let mut rest = self.slots.iter_mut().map(|(_, (_, attachment))| attachment).peekable();
+        let mut rest = self.entries.iter_mut().map(|(_, (_, attachment))| attachment).peekable();
         while rest.peek().is_some() {
             let batch: Vec<_> = rest.by_ref().take(preload::BATCH).collect();
             for attachment in &batch {
@@ -204,7 +200,7 @@ impl Attachments {
     /// Wakes a session's attachment, whatever it waits for.
     pub(crate) fn wake_session(&mut self, session: SessionId) {
         if let Some(key) = self.key_of(session) {
-            self.slots[key.index].1.waiting = false;
+            self.entries[key.index].1.waiting = false;
             self.wakes.push(key);
         }
     }
@@ -212,7 +208,7 @@ impl Attachments {
     /// Wakes the readers of a topic whose log has changed.
     pub(crate) fn wake_readers(&mut self, topic: TopicKey) {
         for &key in self.readers.get(topic.0).into_iter().flat_map(|readers| &readers.direct) {
-            if mem::take(&mut self.slots[key.index].1.waiting) {
+            if mem::take(&mut self.entries[key.index].1.waiting) {
                 self.wakes.push(key);
             }
         }
@@ -236,9 +232,9 @@ impl Attachments {
         waiter: W,
     ) -> Option<Loan> {
         self.get(key)?;
-        let (_, attachment) = &mut self.slots[key.index];
+        let (_, attachment) = &mut self.entries[key.index];
         let readers = self.readers.get_mut(live.topic.0)?;
-        let (reader, sent) = attachment.to_lend(key, live.topic, log)?;
+        let (reader, sent) = attachment.lendable_reader(key, live.topic, log)?;
         let loan = live.admit(reader, sent, waiter)?;
         attachment.lend(live.topic);
         readers.direct.remove(&key);

@@ -40,7 +40,7 @@ const KEPT: Duration = Duration::from_secs(10 * 60);
 pub(crate) struct Bookmark {
     path: TopicName,
     /// The further entries with which the client has connected.
-    had: Position,
+    at_connect: Position,
     /// The further entries of now, each with the time of its last change, the latest last.
     further: VecDeque<(NodeId, Seq, Instant)>,
     /// How many messages of other topics the client has been sent.
@@ -59,7 +59,7 @@ impl Bookmark {
     pub(crate) fn new(path: TopicName, token: &Position, known: &Position, now: Instant) -> Self {
         let mut bookmark = Self {
             path,
-            had: Position::new(),
+            at_connect: Position::new(),
             further: VecDeque::new(),
             count: count_of(token),
             marked: Position::new(),
@@ -68,23 +68,28 @@ impl Bookmark {
             if is_further(origin, next) {
                 bookmark.advance(origin, next, now);
             } else if origin != PAST && next > known.get(origin) {
-                bookmark.advance(mix(origin, &bookmark.path), Seq::new(next.get() | FURTHER), now);
+                bookmark.advance(
+                    origin_in_topic(origin, &bookmark.path),
+                    Seq::new(next.get() | FURTHER),
+                    now,
+                );
             }
         }
-        bookmark.had = bookmark.further_part();
+        bookmark.at_connect = bookmark.further_part();
         bookmark
     }
 
     /// Removes the messages that the client has, and notes the others as sent. A new session has joined its other
     /// topics afresh, so it gets all of their messages, such as a last value.
     pub(crate) fn send(&mut self, entries: &mut Vec<Arc<Entry>>, is_resumed: bool, now: Instant) {
-        if self.had != Position::new() {
+        if self.at_connect != Position::new() {
             let may_have = |entry: &Entry| is_resumed || *entry.topic() == self.path;
-            entries.retain(|entry| !(may_have(entry) && self.had.covers(place_of(entry))));
+            entries
+                .retain(|entry| !(may_have(entry) && self.at_connect.covers(further_id_of(entry))));
         }
         for entry in entries {
             if *entry.topic() != self.path {
-                let place = place_of(entry);
+                let place = further_id_of(entry);
                 self.advance(place.origin, place.seq.next(), now);
                 self.count += 1;
             }
@@ -128,7 +133,7 @@ impl Bookmark {
         if *entry.topic() == self.path {
             token.retreat(entry.place());
         } else {
-            token.retreat(place_of(entry));
+            token.retreat(further_id_of(entry));
             token.retreat(MessageId::new(
                 COUNT,
                 Seq::new(count_of(token).saturating_sub(1) | FURTHER),
@@ -162,14 +167,14 @@ fn count_of(token: &Position) -> u64 {
     token.get(COUNT).get() & MAX_COUNT
 }
 
-fn mix(origin: NodeId, topic: &TopicName) -> NodeId {
+fn origin_in_topic(origin: NodeId, topic: &TopicName) -> NodeId {
     NodeId::from_bits(origin.to_bits() ^ hash(topic.as_str()))
 }
 
 /// Returns the place of a message among the further entries.
-fn place_of(entry: &Entry) -> MessageId {
+fn further_id_of(entry: &Entry) -> MessageId {
     let MessageId { origin, seq } = entry.id();
-    MessageId::new(mix(origin, entry.topic()), Seq::new(seq.get() | FURTHER))
+    MessageId::new(origin_in_topic(origin, entry.topic()), Seq::new(seq.get() | FURTHER))
 }
 
 #[cfg(test)]

@@ -117,11 +117,11 @@ impl<W: Clone> LiveTopic<W> {
             return false;
         }
         let unread = self.messages.range(reader.next.since(self.start)..);
-        let is_usual = unread.clone().all(|LiveMessage { entry, at, .. }| {
+        let is_fast_path = unread.clone().all(|LiveMessage { entry, at, .. }| {
             left.spend(entry);
             left.has_room() && entry.to().include(reader.session) && now <= *at + MAX_AGE
         });
-        if !is_usual {
+        if !is_fast_path {
             return false;
         }
         (batch.more, batch.is_partial, batch.is_late) = (false, false, false);

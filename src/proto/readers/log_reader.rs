@@ -30,7 +30,7 @@ pub(crate) enum Relevance {
 #[derive(Debug)]
 pub(crate) struct Next<'a> {
     pub(crate) entry: &'a Arc<Entry>,
-    pub(crate) meaning: Relevance,
+    pub(crate) relevance: Relevance,
     after: Cursor,
 }
 
@@ -54,7 +54,7 @@ impl LogReader {
         let is_known = self.given.covers(entry.place());
         Some(Next {
             entry,
-            meaning: if is_known { Relevance::Known } else { Relevance::of_new(entry) },
+            relevance: if is_known { Relevance::Known } else { Relevance::of_new(entry) },
             after,
         })
     }
@@ -63,7 +63,7 @@ impl LogReader {
     #[inline]
     pub(crate) fn take(&mut self, next: &Next<'_>, topic: &TopicName) -> Option<Gap> {
         self.cursor = next.after;
-        if next.meaning == Relevance::Gap {
+        if next.relevance == Relevance::Gap {
             return Some(self.jump(topic, |given| given.pass(next.entry.place())));
         }
         self.given.pass(next.entry.place());

@@ -163,7 +163,7 @@ impl Subscriptions {
         if let Some(subscription) = self.all.get_mut(&key)
             && let Some(exclusive) = &mut subscription.exclusive
         {
-            (exclusive.is_ours, exclusive.is_first) = (false, false);
+            (exclusive.is_active_reader, exclusive.is_unrecorded) = (false, false);
             // It may have begun before it knew the record, and have skipped what the other one has not read.
             exclusive.has_read &= !subscription.is_from_now;
             subscription.gaps.clear();
@@ -183,7 +183,7 @@ impl Subscriptions {
         if before.has_read {
             from.merge(&before.handled);
         }
-        if !before.is_first || before.handled != from {
+        if !before.is_unrecorded || before.handled != from {
             let is_waiting = subscription.is_waiting;
             *subscription = Subscription::new(
                 subscription.topics.clone(),
@@ -223,7 +223,7 @@ impl Subscriptions {
     /// Returns the handled position of an exclusive subscription, if it is the active reader.
     pub(in crate::proto) fn reading_from(&self, key: SubscriptionKey) -> Option<&Position> {
         let exclusive = self.all.get(&key)?.exclusive.as_ref()?;
-        exclusive.is_ours.then_some(&exclusive.handled)
+        exclusive.is_active_reader.then_some(&exclusive.handled)
     }
 
     /// Returns the handled position of an exclusive subscription, whether it is the active reader or not.
@@ -234,7 +234,8 @@ impl Subscriptions {
     /// Stops delivering to an exclusive subscription. Returns `None` if it is not the active reader.
     pub(in crate::proto) fn finish(&mut self, key: SubscriptionKey) -> Option<Vec<Reading>> {
         let subscription = self.all.get_mut(&key)?;
-        let exclusive = subscription.exclusive.as_mut().filter(|exclusive| exclusive.is_ours)?;
+        let exclusive =
+            subscription.exclusive.as_mut().filter(|exclusive| exclusive.is_active_reader)?;
         exclusive.handled.clone_from(&subscription.given);
         exclusive.is_handling = false;
         subscription.is_waiting = true;
@@ -244,7 +245,7 @@ impl Subscriptions {
     /// Returns whether the application is handling a message of an exclusive subscription.
     pub(in crate::proto) fn are_handling(&self) -> bool {
         let mut exclusives = self.all.values().filter_map(|one| one.exclusive.as_ref());
-        exclusives.any(|exclusive| exclusive.is_ours && exclusive.is_handling)
+        exclusives.any(|exclusive| exclusive.is_active_reader && exclusive.is_handling)
     }
 
     /// Returns whether a subscriber waits for more, which implies that it has handled everything.
@@ -272,7 +273,7 @@ impl Subscriptions {
             let is_waiting = subscription
                 .exclusive
                 .as_ref()
-                .is_some_and(|lease| !lease.is_ours && !lease.is_first);
+                .is_some_and(|lease| !lease.is_active_reader && !lease.is_unrecorded);
             if subscription.topics.includes(topic) && !is_waiting {
                 subscription.missing.push((topic.clone(), before.clone()));
                 if std::mem::take(&mut subscription.is_waiting) {
@@ -391,7 +392,7 @@ impl Subscriptions {
 
     fn wake(&mut self, key: SubscriptionKey) {
         let reads = |subscription: &&mut Subscription| {
-            subscription.exclusive.as_ref().is_none_or(|exclusive| exclusive.is_ours)
+            subscription.exclusive.as_ref().is_none_or(|exclusive| exclusive.is_active_reader)
         };
         let subscription = self.all.get_mut(&key).filter(reads);
         if subscription.is_some_and(|subscription| std::mem::take(&mut subscription.is_waiting)) {

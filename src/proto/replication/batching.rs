@@ -46,7 +46,7 @@ pub(crate) struct Batching {
 
 impl Batching {
     /// Returns whether a new operation waits for the next beat, for the peers that do not need it now.
-    pub(crate) fn hold(&mut self, bytes: usize, now: Instant) -> bool {
+    pub(crate) fn try_hold(&mut self, bytes: usize, now: Instant) -> bool {
         let paced_until = self.paced_until.map_or(now, |until| until.max(now)) + BUSY_EVERY;
         self.paced_until = Some(paced_until.min(now + BUSY_AHEAD * 2));
         let (due, before) = self.waiting.unwrap_or_else(|| (self.beat_after(now), 0));
@@ -102,7 +102,7 @@ pub(crate) struct Coalescing {
 
 impl Coalescing {
     /// Returns whether a new message waits until [`due`](Self::due).
-    pub(crate) fn hold(&mut self, topic: &TopicName, now: Instant) -> bool {
+    pub(crate) fn try_hold(&mut self, topic: &TopicName, now: Instant) -> bool {
         let Some((then, before)) = self.last.replace((now, topic.clone())) else { return false };
         self.changes = self.changes.saturating_add(u32::from(before != *topic));
         if self.due.is_some() {
@@ -145,9 +145,9 @@ mod tests {
         for (per_second, is_busy) in [(10, false), (100, false), (500, true)] {
             let (mut batching, start) = (Batching::default(), start());
             let times = (0..per_second).map(|at| start + Duration::from_secs(1) * at / per_second);
-            let held: Vec<_> = times.map(|now| batching.hold(1, now)).collect();
+            let held: Vec<_> = times.map(|now| batching.try_hold(1, now)).collect();
             assert_eq!([held[9], held[held.len() - 1]], [false, is_busy], "{per_second}");
-            assert!(!batching.hold(1, start + Duration::from_secs(3)), "it is quiet again");
+            assert!(!batching.try_hold(1, start + Duration::from_secs(3)), "it is quiet again");
             assert_eq!(batching.operations_at(), None);
         }
     }
@@ -162,7 +162,7 @@ mod tests {
                 now += Duration::from_millis(pause_ms);
                 coalescing.take_due(now);
                 let topic = TopicName::parse(&format!("/{}", number % topics)).unwrap();
-                held += u32::from(coalescing.hold(&topic, now));
+                held += u32::from(coalescing.try_hold(&topic, now));
                 assert!(coalescing.due().is_none_or(|due| due <= now + COALESCE_FOR));
             }
             assert_eq!(held, expected, "{topics} topics, every {pause_ms} ms");
@@ -175,7 +175,7 @@ mod tests {
     #[test]
     fn a_large_batch_does_not_wait_for_its_beat() {
         let (mut batching, now) = (Batching::default(), start());
-        let held: Vec<_> = (0..108).map(|_| batching.hold(10 << 10, now)).collect();
+        let held: Vec<_> = (0..108).map(|_| batching.try_hold(10 << 10, now)).collect();
         assert_eq!(held[100..], [true, true, true, false, true, true, true, false]);
     }
 
@@ -186,7 +186,7 @@ mod tests {
         let later = start + BEAT * 3 + BEAT / 3;
         assert!(batching.take_reports(later));
         assert!(!batching.take_reports(later));
-        while !batching.hold(1, later + BEAT / 3) {}
+        while !batching.try_hold(1, later + BEAT / 3) {}
         assert_eq!(batching.operations_at(), Some(start + BEAT * 4));
         assert_eq!(batching.reports_at(), Some(start + BEAT * 4));
     }

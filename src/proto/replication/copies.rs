@@ -83,7 +83,7 @@ impl Copies {
 
 impl Unplaced {
     /// Returns the peers that keep the copies. `ring` has the linked peers with their round trips, the successor first.
-    pub(super) fn keepers(
+    pub(super) fn choose_peers(
         &self,
         ring: impl Iterator<Item = (NodeId, Duration)> + Clone,
     ) -> Vec<NodeId> {
@@ -92,13 +92,13 @@ impl Unplaced {
         let limit = longest.unwrap_or_default() * 2 + NEAR_WITHIN;
         let near_readers =
             ring.filter(|(node, round_trip)| *round_trip <= limit && self.readers.contains(node));
-        let mut keepers = Vec::new();
+        let mut chosen = Vec::new();
         for (node, _) in near_readers.chain(successors) {
-            if keepers.len() < self.copies && !keepers.contains(&node) {
-                keepers.push(node);
+            if chosen.len() < self.copies && !chosen.contains(&node) {
+                chosen.push(node);
             }
         }
-        keepers
+        chosen
     }
 }
 
@@ -112,7 +112,7 @@ pub(crate) struct RoundTrip {
 
 impl RoundTrip {
     /// Notes that the operations before `end` are sent now, with a request to confirm them.
-    pub(super) fn handle_asked(&mut self, end: Seq, now: Instant) {
+    pub(super) fn handle_confirmation_requested(&mut self, end: Seq, now: Instant) {
         self.timed.get_or_insert((end, now));
     }
 
@@ -150,7 +150,7 @@ mod tests {
         ] {
             let nodes = |ids: Vec<u64>| ids.into_iter().map(node).collect::<Vec<_>>();
             let unplaced = Unplaced { copies, readers: nodes(readers), message: None };
-            assert_eq!(unplaced.keepers(ring.into_iter()), nodes(expected), "{unplaced:?}");
+            assert_eq!(unplaced.choose_peers(ring.into_iter()), nodes(expected), "{unplaced:?}");
         }
     }
 }

@@ -55,7 +55,7 @@ pub(crate) type DeferredOperations = VecDeque<(MessageId, Op, Encoded, Instant)>
 pub(crate) struct Dependencies {
     /// For each origin, the latest dependency that this node's journal has recorded.
     followed: BTreeMap<NodeId, Seq>,
-    put_off: BTreeMap<NodeId, DeferredOperations>,
+    deferred: BTreeMap<NodeId, DeferredOperations>,
     doubts: BTreeMap<NodeId, DoubtedOperations>,
 }
 
@@ -81,7 +81,7 @@ impl Dependencies {
         dead_kept: Duration,
         now: Instant,
     ) -> bool {
-        if self.put_off.get(&id.origin).is_some_and(|waiting| !waiting.is_empty()) {
+        if self.deferred.get(&id.origin).is_some_and(|waiting| !waiting.is_empty()) {
             return true;
         }
         let &Op::Follows { after } = op else { return false };
@@ -94,11 +94,12 @@ impl Dependencies {
         let is_forgotten = is_dead_for(dead_kept.max(GIVE_UP_AFTER));
         // A new node would start the wait anew, and hold up every journal that has gone on meanwhile.
         // A peer that has the dependency has given nothing up, even if it is taken for dead.
-        let has_gone_on = |(node, peer): (NodeId, &Peer)| {
+        let has_skipped_dependency = |(node, peer): (NodeId, &Peer)| {
             let has_dependency = node == after.origin || peer.have.covers(after);
             node != id.origin && peer.linked && peer.have.covers(id) && !has_dependency
         };
-        let is_given_up = !peers.liveness.is_live(after.origin) && peers.iter().any(has_gone_on);
+        let is_given_up =
+            !peers.liveness.is_live(after.origin) && peers.iter().any(has_skipped_dependency);
         let is_lost = (is_dead_for(GIVE_UP_AFTER) || is_given_up) && !is_coming;
         !(replica.is_retired(after.origin)
             || Threshold::DependencyTime.note(is_forgotten || is_lost))
@@ -106,7 +107,7 @@ impl Dependencies {
 
     /// Postpones an operation until its dependency arrives. An operation that is out of order is ignored.
     pub(crate) fn put_off(&mut self, id: MessageId, op: Op, encoded: Encoded, now: Instant) {
-        let waiting = self.put_off.entry(id.origin).or_default();
+        let waiting = self.deferred.entry(id.origin).or_default();
         let is_next = waiting.back().is_none_or(|(last, ..)| last.seq.next() == id.seq);
         if is_next && !Threshold::PostponedOperations.note(waiting.len() >= MAX_PUT_OFF) {
             waiting.push_back((id, op, encoded, now));
@@ -115,7 +116,7 @@ impl Dependencies {
 
     /// Requests the dependencies that are late. Otherwise one narrow link would hold up every journal that follows its own.
     pub(crate) fn pull_late(&self, peers: &mut Peers, replica: &Replica, now: Instant) {
-        for (&origin, waiting) in &self.put_off {
+        for (&origin, waiting) in &self.deferred {
             if let Some(&(_, Op::Follows { after }, _, since)) = waiting.front()
                 && now >= since + PULL_AFTER
                 && peers.get(origin).is_some_and(|peer| peer.linked && peer.have.covers(after))
@@ -128,18 +129,18 @@ impl Dependencies {
 
     /// Returns whether operations of an origin are postponed.
     pub(crate) fn puts_off(&self, origin: NodeId) -> bool {
-        self.put_off.contains_key(&origin)
+        self.deferred.contains_key(&origin)
     }
 
     /// Returns whether operations of any origin are postponed.
     pub(crate) fn puts_off_any(&self) -> bool {
-        !self.put_off.is_empty()
+        !self.deferred.is_empty()
     }
 
     /// Returns the origins of all dependencies of postponed operations, not only of the first in each queue. So
     /// the timeouts for these origins run concurrently.
     pub(crate) fn waited_for(&self) -> impl Iterator<Item = NodeId> {
-        self.put_off.values().flatten().filter_map(|(_, op, ..)| match op {
+        self.deferred.values().flatten().filter_map(|(_, op, ..)| match op {
             Op::Follows { after } => Some(after.origin),
             _ => None,
         })
@@ -147,25 +148,25 @@ impl Dependencies {
 
     /// Returns the origins whose operations are postponed.
     pub(crate) fn origins(&self) -> Vec<NodeId> {
-        self.put_off.keys().copied().collect()
+        self.deferred.keys().copied().collect()
     }
 
     /// Takes the postponed operations of an origin, to try them again.
     pub(crate) fn take(&mut self, origin: NodeId) -> DeferredOperations {
-        self.put_off.remove(&origin).unwrap_or_default()
+        self.deferred.remove(&origin).unwrap_or_default()
     }
 
     /// Takes back the operations that must still wait.
     pub(crate) fn put_back(&mut self, origin: NodeId, waiting: DeferredOperations) {
         if !waiting.is_empty() {
-            self.put_off.insert(origin, waiting);
+            self.deferred.insert(origin, waiting);
         }
     }
 
     /// Drops what is kept for an origin that is dead and forgotten.
     pub(crate) fn forget(&mut self, origin: NodeId) {
         self.followed.remove(&origin);
-        self.put_off.remove(&origin);
+        self.deferred.remove(&origin);
         for doubt in self.doubts.values_mut() {
             doubt.missing.forget(origin);
         }

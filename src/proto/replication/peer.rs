@@ -77,7 +77,7 @@ pub(in crate::proto) struct Peer {
     /// The topics in which receipts of the peer wait. `None` for a peer of an earlier version, which does not say so.
     pub(in crate::proto) awaits: Option<BTreeSet<TopicName>>,
     /// What the peer was last told that this node needs.
-    pub(in crate::proto) told_needs: Option<bool>,
+    pub(in crate::proto) announced_needs: Option<bool>,
     /// How much of this node's journal the peer had stored at the last retransmission check.
     pub(in crate::proto) stored_before: Option<Seq>,
     /// The journals that are sent to the peer, each with the next operation to send: this node's

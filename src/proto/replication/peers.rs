@@ -276,10 +276,10 @@ impl Peers {
 
     /// Queues a request or an answer for a peer.
     pub(crate) fn push_control(&mut self, peer: NodeId, frame: Encoded) {
-        if let Some(state) = self.all.get_mut(&peer)
-            && state.control.len() < MAX_CONTROL
+        if let Some(peer_state) = self.all.get_mut(&peer)
+            && peer_state.control.len() < MAX_CONTROL
         {
-            state.control.push_back(frame);
+            peer_state.control.push_back(frame);
             self.lanes_due.insert((Lane::Control, Some(peer)));
         }
     }
@@ -326,10 +326,10 @@ impl Peers {
 
     /// Returns when the lane of progress must be polled for a peer, if anything waits.
     pub(crate) fn progress_due(&self, peer: NodeId, may_report: bool) -> Option<Instant> {
-        let state = self.all.get(&peer).filter(|peer| peer.linked)?;
-        let are_due = may_report && state.awaits_reports();
+        let peer_state = self.all.get(&peer).filter(|peer| peer.linked)?;
+        let are_due = may_report && peer_state.awaits_reports();
         let reports = self.batching.reports_at().filter(|_| are_due);
-        reports.into_iter().chain(state.timer(&self.batching)).min()
+        reports.into_iter().chain(peer_state.timer(&self.batching)).min()
     }
 
     /// Takes the confirmation and the reports that are due for a peer.
@@ -339,17 +339,17 @@ impl Peers {
         replica: &Replica,
         now: Instant,
     ) -> Vec<Encoded> {
-        let Some(state) = self.all.get_mut(&peer) else {
+        let Some(peer_state) = self.all.get_mut(&peer) else {
             return Vec::new();
         };
         let mut frames = Vec::new();
-        let is_late = state.have_at.is_some_and(|due| due <= now);
-        let is_confirmed = std::mem::take(&mut state.confirmation_due);
-        let is_due = std::mem::take(&mut state.have_due);
+        let is_late = peer_state.have_at.is_some_and(|due| due <= now);
+        let is_confirmed = std::mem::take(&mut peer_state.confirmation_due);
+        let is_due = std::mem::take(&mut peer_state.have_due);
         if is_due || is_late {
-            state.have_at = None;
+            peer_state.have_at = None;
             // A peer that has not retired an origin yet must learn that this node has all of it.
-            let is_whole = is_due && state.needs_all.is_some();
+            let is_whole = is_due && peer_state.needs_all.is_some();
             frames.push(Encoded::have(if is_whole { replica.known() } else { replica.applied() }));
         } else if is_confirmed {
             let stored = (peer, replica.applied().get(peer));
@@ -357,8 +357,8 @@ impl Peers {
                 &[stored, (self.own, self.batching.urgent)].into_iter().collect(),
             ));
         }
-        if !state.report_lane.is_busy && !state.reports.is_empty() {
-            frames.extend(std::mem::take(&mut state.reports).into_values());
+        if !peer_state.report_lane.is_busy && !peer_state.reports.is_empty() {
+            frames.extend(std::mem::take(&mut peer_state.reports).into_values());
         }
         frames
     }

@@ -84,7 +84,7 @@ pub(in crate::proto) struct Recorder {
     waiting: Vec<Encoded>,
     waiting_bytes: usize,
     /// True if records were dropped since the last checkpoint was taken, or none was taken yet.
-    is_broken: bool,
+    has_gap: bool,
     /// True if the disk has failed and is not being retried yet.
     is_suspended: bool,
     checkpoint: Option<OpenCheckpoint>,
@@ -106,20 +106,20 @@ pub(in crate::proto) struct Recorder {
 #[derive(Clone, Copy, Debug)]
 struct OpenCheckpoint {
     /// True if the records before the checkpoint have a gap, which it closes.
-    mends: bool,
+    closes_gap: bool,
     /// The point that is durable once the checkpoint is stored.
     up_to: Recorded,
 }
 
 impl Recorder {
     pub(in crate::proto) fn new() -> Self {
-        Self { is_broken: true, ..Self::default() }
+        Self { has_gap: true, ..Self::default() }
     }
 
     /// Adds a record.
     pub(in crate::proto) fn push(&mut self, record: Encoded) {
         self.count += 1;
-        if self.is_broken {
+        if self.has_gap {
             return; // The next checkpoint will contain it.
         }
         self.waiting_bytes += record.cost();
@@ -133,7 +133,7 @@ impl Recorder {
     /// Notes a change that only a checkpoint can store, because no record describes it.
     pub(in crate::proto) fn interrupt(&mut self) {
         self.count += 1;
-        self.is_broken = true;
+        self.has_gap = true;
         (self.waiting, self.waiting_bytes) = (Vec::new(), 0);
     }
 
@@ -164,7 +164,7 @@ impl Recorder {
         at_most: usize,
         now: Instant,
     ) -> Vec<TopicKey> {
-        if self.is_broken {
+        if self.has_gap {
             return Vec::new();
         }
         let is_due = self.round.is_empty() && self.next_progress.is_none_or(|due| due <= now);
@@ -195,13 +195,13 @@ impl Recorder {
         let records = std::mem::take(&mut self.waiting);
         self.waiting_bytes = 0;
         self.recorded_bytes += records.iter().map(|record| record.len() as u64).sum::<u64>();
-        // If later records were dropped (`is_broken`), storing these makes nothing durable. Only the next
+        // If later records were dropped (`has_gap`), storing these makes nothing durable. Only the next
         // checkpoint does.
-        let now = Recorded { journal, count: self.count };
-        let up_to = if self.is_broken { Recorded::default() } else { now };
+        let current = Recorded { journal, count: self.count };
+        let up_to = if self.has_gap { Recorded::default() } else { current };
         let checkpoint = is_checkpoint_due.then(|| {
-            let mends = std::mem::take(&mut self.is_broken);
-            self.checkpoint = Some(OpenCheckpoint { mends, up_to: now });
+            let closes_gap = std::mem::take(&mut self.has_gap);
+            self.checkpoint = Some(OpenCheckpoint { closes_gap, up_to: current });
             self.recorded_bytes = 0;
             self.topics.clear();
             checkpoint()
@@ -216,7 +216,7 @@ impl Recorder {
             return;
         }
         match &mut self.checkpoint {
-            Some(OpenCheckpoint { mends: true, up_to: then }) => *then = up_to.max(*then),
+            Some(OpenCheckpoint { closes_gap: true, up_to: then }) => *then = up_to.max(*then),
             _ => self.durable = up_to.max(self.durable),
         }
     }
@@ -247,12 +247,12 @@ impl Recorder {
 
     fn is_checkpoint_due(&self) -> bool {
         let every = CHECKPOINT_EVERY_BYTES.max(2 * self.checkpoint_bytes);
-        self.checkpoint.is_none() && (self.is_broken || self.recorded_bytes >= every)
+        self.checkpoint.is_none() && (self.has_gap || self.recorded_bytes >= every)
     }
 
     fn check(&self) {
         debug_assert!(self.waiting_bytes <= MAX_WAITING_BYTES);
-        debug_assert!(!self.is_broken || self.waiting.is_empty());
+        debug_assert!(!self.has_gap || self.waiting.is_empty());
     }
 }
 

@@ -109,7 +109,7 @@ impl Snapshot {
             closed: replica.closed_parts(have).into_iter(),
             logs: logs.into(),
             messages,
-            rest: rest_of(replica, now).into_iter(),
+            rest: trailing_parts(replica, now).into_iter(),
         }
     }
 
@@ -128,7 +128,7 @@ impl Snapshot {
             self.begin_session(&known);
         }
         let part = self.next.pop_front().or_else(|| self.closed.next());
-        part.or_else(|| self.next_of_logs()).or_else(|| self.rest.next())
+        part.or_else(|| self.next_log_part()).or_else(|| self.rest.next())
     }
 
     fn begin_session(&mut self, known: &KnownSession) {
@@ -152,7 +152,7 @@ impl Snapshot {
         self.next.extend(open.map(|push| SnapshotPart::Push { session, push }));
     }
 
-    fn next_of_logs(&mut self) -> Option<SnapshotPart> {
+    fn next_log_part(&mut self) -> Option<SnapshotPart> {
         loop {
             let log = self.logs.front_mut()?;
             if let Some(before) = log.lost.take() {
@@ -183,7 +183,7 @@ impl Iterator for Snapshot {
 const KEYS_IN_PART: usize = 1_000;
 
 /// Returns the parts with the keys of published messages.
-fn keys_of(replica: &Replica, now: Option<Instant>) -> Vec<SnapshotPart> {
+fn key_parts(replica: &Replica, now: Option<Instant>) -> Vec<SnapshotPart> {
     let mut parts: Vec<SnapshotPart> = Vec::new();
     for ((of, key), id, age) in replica.keys.iter(now) {
         match parts.last_mut() {
@@ -204,7 +204,7 @@ fn keys_of(replica: &Replica, now: Option<Instant>) -> Vec<SnapshotPart> {
 }
 
 /// Returns the parts that follow the messages.
-fn rest_of(replica: &Replica, now: Option<Instant>) -> Vec<SnapshotPart> {
+fn trailing_parts(replica: &Replica, now: Option<Instant>) -> Vec<SnapshotPart> {
     let lost = replica.topics().forgotten_lost();
     let lost =
         lost.map(|(topic, lost)| SnapshotPart::Lost { topic: topic.clone(), before: lost.clone() });
@@ -246,7 +246,7 @@ fn rest_of(replica: &Replica, now: Option<Instant>) -> Vec<SnapshotPart> {
         .chain(last)
         .chain(withdrawn)
         .chain(closures)
-        .chain(keys_of(replica, now))
+        .chain(key_parts(replica, now))
         .chain(records)
         .chain(replica.records().forgotten_part())
         .chain([mark, end])
@@ -323,12 +323,12 @@ impl IncomingSnapshot {
         mut self,
         now: Instant,
     ) -> (Position, BTreeMap<u32, SnapshotPart>) {
-        let under_way = now.saturating_duration_since(self.begun);
+        let transit_time = now.saturating_duration_since(self.begun);
         for part in self.parts.values_mut() {
             match part {
-                SnapshotPart::Message { entry, .. } => Arc::make_mut(entry).add_age(under_way),
+                SnapshotPart::Message { entry, .. } => Arc::make_mut(entry).add_age(transit_time),
                 SnapshotPart::Keys { ages, .. } => {
-                    ages.iter_mut().for_each(|age| *age += under_way)
+                    ages.iter_mut().for_each(|age| *age += transit_time)
                 }
                 _ => {}
             }

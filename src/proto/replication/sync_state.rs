@@ -31,7 +31,7 @@ use minority::Minority;
 use startup::Startup;
 
 /// A node stood still if its timers did not run for so long. Peers take longer to declare it dead.
-const STILL_FROM: Duration = Duration::from_millis(1_100);
+const PAUSE_AFTER: Duration = Duration::from_millis(1_100);
 
 /// How long a node that stood still waits for its peers. By then it has new links, or takes them for dead.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -93,7 +93,7 @@ impl SyncState {
     /// Forgets the backlogs that this node has applied, and those of retired nodes.
     pub(crate) fn forget_backlogs(&mut self, replica: &Replica) {
         self.backlogs
-            .retain(|&peer, backlog| is_lacking(backlog, replica) && !replica.is_retired(peer));
+            .retain(|&peer, backlog| lacks_backlog(backlog, replica) && !replica.is_retired(peer));
     }
 
     /// Counts the node as behind, for a while.
@@ -120,7 +120,7 @@ impl SyncState {
         replica: &Replica,
         now: Instant,
     ) -> Freshness {
-        let has_more = |(&peer, backlog)| liveness.is_live(peer) && is_lacking(backlog, replica);
+        let has_more = |(&peer, backlog)| liveness.is_live(peer) && lacks_backlog(backlog, replica);
         if self.startup.is_behind() {
             Freshness::Starting
         } else if self.is_waiting() || self.has_unnoticed_pause(now) {
@@ -183,12 +183,12 @@ impl SyncState {
 
     /// Returns how long that pause was. Its first moments count as running, so that the timeouts of a node that keeps stalling still end.
     fn unnoticed_pause(&self, now: Instant) -> Option<Duration> {
-        let pause = now.saturating_duration_since(self.awake_at?).checked_sub(STILL_FROM)?;
+        let pause = now.saturating_duration_since(self.awake_at?).checked_sub(PAUSE_AFTER)?;
         (!pause.is_zero()).then_some(pause)
     }
 }
 
-fn is_lacking(backlog: &Option<Position>, replica: &Replica) -> bool {
+fn lacks_backlog(backlog: &Option<Position>, replica: &Replica) -> bool {
     backlog.as_ref().is_none_or(|backlog| !replica.knows(backlog))
 }
 
@@ -207,15 +207,15 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_stood_still_is_behind_even_before_its_timers_run() {
+    fn a_paused_node_is_behind_even_before_its_timers_run() {
         let mut sync = SyncState::default();
         let began = start();
         assert_eq!(sync.handle_awake(true, began), None);
         assert_eq!(freshness(&sync, began), Freshness::Current);
 
-        let now = began + 3 * STILL_FROM;
+        let now = began + 3 * PAUSE_AFTER;
         assert_eq!(freshness(&sync, now), Freshness::Behind);
-        assert_eq!(sync.handle_awake(false, now), Some(2 * STILL_FROM));
+        assert_eq!(sync.handle_awake(false, now), Some(2 * PAUSE_AFTER));
         sync.wait_for(Awaited::Answers(id(1, 0)), now);
         assert!(!sync.poll_caught_up(false, now));
         assert_eq!(freshness(&sync, now), Freshness::Behind);
@@ -226,14 +226,14 @@ mod tests {
     }
 
     #[test]
-    fn only_a_node_that_stood_still_and_lacks_a_backlog_is_returning() {
-        let (mut sync, now) = (SyncState::default(), start() + 3 * STILL_FROM);
+    fn only_a_node_that_was_paused_and_lacks_a_backlog_is_returning() {
+        let (mut sync, now) = (SyncState::default(), start() + 3 * PAUSE_AFTER);
         let mut liveness = Liveness::new(node(1));
         liveness.handle_live(node(2));
         let replica = Replica::new(node(1), LogLimits::default());
         sync.handle_link(node(2), &Position::from_iter([(node(2), id(2, 3).seq)]));
         assert!(!sync.is_returning(&liveness, &replica, now));
-        sync.handle_awake(true, now - 3 * STILL_FROM);
+        sync.handle_awake(true, now - 3 * PAUSE_AFTER);
         sync.handle_awake(true, now);
         assert!(sync.is_returning(&liveness, &replica, now));
         sync.handle_link(node(2), &Position::new());

@@ -138,7 +138,7 @@ mod tests {
     use crate::proto::dice::Dice;
 
     #[test]
-    fn it_has_what_a_tree_has_and_keeps_nothing_of_what_is_removed() {
+    fn the_map_behaves_like_a_btree_map_and_frees_removed_entries() {
         let mut dice = Dice::new(1);
         let mut map = IdMap::new();
         let mut tree = BTreeMap::new();

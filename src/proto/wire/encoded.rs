@@ -95,7 +95,7 @@ impl Encoded {
         let Fleeting { from, entry } = message;
         let sender = entry.sender().map(|(_, principal)| (principal,));
         let head = Head::new(kind::FLEETING).array(&(entry.topic(), entry.to(), from));
-        head.message_and(entry.message(), sender)
+        head.message_and_array(entry.message(), sender)
     }
 
     /// Encodes the frame that announces that this node leaves.
@@ -247,7 +247,7 @@ impl Encoded {
                 let kept = (entry.time != Time::NONE).then_some(kept);
                 let entry = entry.unemptied();
                 let fields = (topic, entry.id(), entry.to(), entry.cause());
-                head(kind::SNAPSHOT_MESSAGE).array(&fields).message_and(entry.message(), kept)
+                head(kind::SNAPSHOT_MESSAGE).array(&fields).message_and_array(entry.message(), kept)
             }
         }
     }
@@ -523,16 +523,16 @@ impl Head {
 
     /// Ends a frame whose payload is a message.
     fn message(self, message: &Message) -> Encoded {
-        self.message_and(message, None::<()>)
+        self.message_and_array(message, None::<()>)
     }
 
     /// Ends a frame whose payload is a pushed message.
     fn push(self, message: &Message, facts: PushFacts) -> Encoded {
-        self.message_and(message, facts.bits().map(|bits| (bits,)))
+        self.message_and_array(message, facts.bits().map(|bits| (bits,)))
     }
 
     /// Ends a frame whose payload is a message. `further` is an array that follows the trace, or nil in its place.
-    fn message_and(mut self, message: &Message, further: Option<impl Serialize>) -> Encoded {
+    fn message_and_array(mut self, message: &Message, further: Option<impl Serialize>) -> Encoded {
         if message.trace().is_some() || further.is_some() {
             self = self.array(&message.trace());
         }

@@ -128,28 +128,28 @@ impl Frame {
             .ok_or(WireError::Malformed)?;
         let mut header = Header::new(&bytes[PREFIX_BYTES..payload_start]);
         let payload = bytes.slice(payload_start..);
-        let text = flags & flag::TEXT != 0;
+        let is_text = flags & flag::TEXT != 0;
         if flags & flag::OPERATION != 0 {
             let (origin, seq) = header.read()?;
             let encoded = Encoded::from_bytes(bytes, payload.len());
-            let op = read_op(kind, &mut header, payload, text)?;
+            let op = read_op(kind, &mut header, payload, is_text)?;
             Ok(Self::Operation { id: MessageId::new(origin, seq), op, encoded })
         } else {
-            Self::read_plain(kind, &mut header, payload, text)
+            Self::read_non_operation(kind, &mut header, payload, is_text)
         }
     }
 
-    fn read_plain(
+    fn read_non_operation(
         kind: u8,
         header: &mut Header<'_>,
         payload: Bytes,
-        text: bool,
+        is_text: bool,
     ) -> Result<Self, WireError> {
         Ok(match kind {
             kind::HELLO => Self::Hello(header.read()?),
             kind::HAVE => Self::Have(header.read::<(Position,)>()?.0),
             kind::REPORT => Self::Report(header.read()?),
-            kind::FLEETING => Self::Fleeting(read_fleeting(header, payload, text)?),
+            kind::FLEETING => Self::Fleeting(read_fleeting(header, payload, is_text)?),
             kind::TICK => Self::Tick(header.read()?),
             kind::GOODBYE => Self::Goodbye,
             kind::ANSWERS_QUERIES => Self::AnswersQueries,
@@ -174,7 +174,7 @@ impl Frame {
                     header.read::<(_, _, Option<(_, u64)>, _)>()?;
                 let confirmed = confirmed.map(|(series, mark)| (series, Mark::new(mark)));
                 let pushes = read_pushes(header, payload)?;
-                let (has_unique_keys,) = header.read_further().unwrap_or_default();
+                let (has_unique_keys,) = header.read_optional().unwrap_or_default();
                 let post = Post::new(session, confirmed, pushes);
                 Self::Post { number, post: Post { is_done, has_unique_keys, ..post } }
             }
@@ -184,16 +184,16 @@ impl Frame {
             }
             kind::RELEASED => {
                 let released = header.read()?;
-                let (awaited,) = header.read_further().unwrap_or_default();
-                let running = header.read_further().unwrap_or_default();
-                let left_out = header.read_further().unwrap_or_default();
+                let (awaited,) = header.read_optional().unwrap_or_default();
+                let running = header.read_optional().unwrap_or_default();
+                let left_out = header.read_optional().unwrap_or_default();
                 Self::Released(Released { awaited, running, left_out, ..released })
             }
             kind::SNAPSHOT_SESSION..=kind::SNAPSHOT_PUSH
             | kind::SNAPSHOT_WITHDRAWN
             | kind::SNAPSHOT_CLOSURE => {
                 let (number, index) = header.read()?;
-                let part = read_part(kind, header, payload, text)?;
+                let part = read_part(kind, header, payload, is_text)?;
                 Self::Snapshot { number, index, part }
             }
             _ => Self::Unknown,
@@ -201,11 +201,16 @@ impl Frame {
     }
 }
 
-fn read_op(kind: u8, header: &mut Header<'_>, payload: Bytes, text: bool) -> Result<Op, WireError> {
+fn read_op(
+    kind: u8,
+    header: &mut Header<'_>,
+    payload: Bytes,
+    is_text: bool,
+) -> Result<Op, WireError> {
     Ok(match kind {
         kind::ACCEPTED => {
             let (session, key) = header.read()?;
-            let (message, facts) = read_pushed(header, payload, text)?;
+            let (message, facts) = read_pushed(header, payload, is_text)?;
             Op::accepting(session, key, message, facts)
         }
         kind::ATTRIBUTE_SET => {
@@ -224,7 +229,7 @@ fn read_op(kind: u8, header: &mut Header<'_>, payload: Bytes, text: bool) -> Res
         }
         kind::JOINED => {
             let (session, epoch, topic, from) = header.read()?;
-            match header.read_further().map(|(bits,)| Choice::from_bits(bits)) {
+            match header.read_optional().map(|(bits,)| Choice::from_bits(bits)) {
                 Some(choice) => Op::Chosen { session, epoch, topic, from, choice },
                 None => Op::Joined { session, epoch, topic, from },
             }
@@ -235,9 +240,9 @@ fn read_op(kind: u8, header: &mut Header<'_>, payload: Bytes, text: bool) -> Res
         }
         kind::PUBLISHED => {
             let (topic, to, cause) = header.read()?;
-            let (mut message, time) = read_message_and(header, payload, text)?;
+            let (mut message, time) = read_message_and_array(header, payload, is_text)?;
             if time.is_some() {
-                (message.age_ms,) = header.read_further().unwrap_or_default();
+                (message.age_ms,) = header.read_optional().unwrap_or_default();
             }
             let (time,) = time.unwrap_or((Time::NONE,));
             Op::Published { topic, to, message: time.stamp(message), cause }
@@ -245,7 +250,7 @@ fn read_op(kind: u8, header: &mut Header<'_>, payload: Bytes, text: bool) -> Res
         kind::SESSION_CLAIMED => Op::SessionClaimed(header.read_session()?),
         kind::SESSION_CLOSED => {
             let (session, owner, reason) = header.read()?;
-            Op::closing(session, owner, reason, header.read_further().map(|(knew,)| knew))
+            Op::closing(session, owner, reason, header.read_optional().map(|(knew,)| knew))
         }
         kind::SESSION_DETACHED => {
             let (session, epoch, why) = header.read::<(_, _, u8)>()?;
@@ -285,34 +290,36 @@ fn read_part(
     kind: u8,
     header: &mut Header<'_>,
     payload: Bytes,
-    text: bool,
+    is_text: bool,
 ) -> Result<SnapshotPart, WireError> {
     Ok(match kind {
         kind::SNAPSHOT_SESSION => SnapshotPart::Session(header.read_session()?),
         kind::SNAPSHOT_CLOSED => {
             let (session, closed) = header.read()?;
-            let (knew, handled) = header.read_further().unzip();
+            let (knew, handled) = header.read_optional().unzip();
             SnapshotPart::closing(session, closed, knew, handled.unwrap_or_default())
         }
         kind::SNAPSHOT_LOST => {
             let (topic, before) = header.read()?;
             // Each newer kind of part appends an array, so earlier versions decode an empty `Lost` part.
-            let Some(keys) = header.read_further() else {
+            let Some(keys) = header.read_optional() else {
                 return Ok(SnapshotPart::Lost { topic, before });
             };
-            let Some(Passed(before, last)) = header.read_further() else {
+            let Some(Passed(before, last)) = header.read_optional() else {
                 let (ages, _) = payload.as_chunks();
                 let ages =
                     ages.iter().map(|&ms| Duration::from_millis(u32::from_be_bytes(ms).into()));
                 return Ok(SnapshotPart::Keys { topic, keys, ages: ages.collect() });
             };
             if let Some(id) = last {
-                return Ok(match header.read_further::<Vec<_>>().filter(|last| !last.is_empty()) {
-                    Some(last) => SnapshotPart::Dropped { topic, last },
-                    None => SnapshotPart::LastDropped { topic, id },
-                });
+                return Ok(
+                    match header.read_optional::<Vec<_>>().filter(|last| !last.is_empty()) {
+                        Some(last) => SnapshotPart::Dropped { topic, last },
+                        None => SnapshotPart::LastDropped { topic, id },
+                    },
+                );
             }
-            let Some((name, number, by, age, is_set)) = header.read_further() else {
+            let Some((name, number, by, age, is_set)) = header.read_optional() else {
                 return Ok(SnapshotPart::Passed { topic, before });
             };
             SnapshotPart::Record { name, number, by, age, value: bool::then_some(is_set, payload) }
@@ -328,19 +335,19 @@ fn read_part(
         kind::SNAPSHOT_END => SnapshotPart::End { view: header.read::<(_,)>()?.0 },
         kind::SNAPSHOT_INBOX => {
             let (session, mut memory): (_, InboxMemory) = header.read()?;
-            memory.ages = header.read_further().unwrap_or_default();
+            memory.ages = header.read_optional().unwrap_or_default();
             memory.answers = read_answers(header, payload)?;
             SnapshotPart::Inbox { session, memory }
         }
         kind::SNAPSHOT_PUSH => {
             let (session, key, id, effects) = header.read()?;
-            let (message, facts) = read_pushed(header, payload, text)?;
+            let (message, facts) = read_pushed(header, payload, is_text)?;
             let push = OpenPush { facts, effects, ..OpenPush::new(key, id, message) };
             SnapshotPart::Push { session, push }
         }
         _ => {
             let (topic, id, to, cause) = header.read::<(TopicName, _, _, _)>()?;
-            let (message, kept) = read_message_and(header, payload, text)?;
+            let (message, kept) = read_message_and_array(header, payload, is_text)?;
             let mut entry = Entry::new(id, topic.clone(), to, message).caused_by(cause);
             let is_duplicate;
             (entry.time, entry.age, entry.is_past, is_duplicate) = kept.unwrap_or_default();
@@ -360,10 +367,10 @@ fn read_pushes(
     mut payload: Bytes,
 ) -> Result<Vec<(PushKey, Message)>, WireError> {
     let pushes =
-        header.read::<Vec<(PushKey, bool, usize)>>()?.into_iter().map(|(key, text, len)| {
+        header.read::<Vec<(PushKey, bool, usize)>>()?.into_iter().map(|(key, is_text, len)| {
             let is_there = len <= payload.len();
             let message = is_there.then(|| payload.split_to(len)).ok_or(WireError::Malformed)?;
-            Ok((key, read_message(message, text)?))
+            Ok((key, read_message(message, is_text)?))
         });
     let pushes = pushes.collect::<Result<_, _>>()?;
     if payload.is_empty() { Ok(pushes) } else { Err(WireError::Malformed) }
@@ -371,13 +378,13 @@ fn read_pushes(
 
 /// Reads the answers that an inbox keeps. The payload holds their messages, one after another.
 fn read_answers(header: &mut Header<'_>, mut payload: Bytes) -> Result<Vec<KeptAnswer>, WireError> {
-    let list: Vec<(PushKey, u32, bool, usize)> = header.read_further().unwrap_or_default();
+    let list: Vec<(PushKey, u32, bool, usize)> = header.read_optional().unwrap_or_default();
     let mut answers = Vec::new();
-    for (key, index, text, len) in list {
+    for (key, index, is_text, len) in list {
         if len > payload.len() {
             return Err(WireError::Malformed);
         }
-        let message = read_message(payload.split_to(len), text)?;
+        let message = read_message(payload.split_to(len), is_text)?;
         answers.extend(Answer::of_index(index).map(|kind| KeptAnswer { key, kind, message }));
     }
     Ok(answers)
@@ -387,9 +394,9 @@ fn read_answers(header: &mut Header<'_>, mut payload: Bytes) -> Result<Vec<KeptA
 fn read_pushed(
     header: &mut Header<'_>,
     payload: Bytes,
-    text: bool,
+    is_text: bool,
 ) -> Result<(Message, PushFacts), WireError> {
-    let (message, bits) = read_message_and(header, payload, text)?;
+    let (message, bits) = read_message_and_array(header, payload, is_text)?;
     let (bits,) = bits.unwrap_or_default();
     Ok((message, PushFacts::from_bits(bits)))
 }
@@ -397,10 +404,11 @@ fn read_pushed(
 fn read_fleeting(
     header: &mut Header<'_>,
     payload: Bytes,
-    text: bool,
+    is_text: bool,
 ) -> Result<Fleeting, WireError> {
     let (topic, to, from): (_, _, Option<SessionId>) = header.read()?;
-    let (message, sender) = read_message_and::<(Option<Principal>,)>(header, payload, text)?;
+    let (message, sender) =
+        read_message_and_array::<(Option<Principal>,)>(header, payload, is_text)?;
     Ok(match from.zip(sender) {
         Some((from, (principal,))) => {
             Fleeting::signed((from, principal.as_ref()), topic, to, message)
@@ -410,21 +418,21 @@ fn read_fleeting(
 }
 
 /// Reads the message that fills the payload, and the array that follows its trace.
-fn read_message_and<'a, T: Deserialize<'a>>(
+fn read_message_and_array<'a, T: Deserialize<'a>>(
     header: &mut Header<'a>,
     payload: Bytes,
-    text: bool,
+    is_text: bool,
 ) -> Result<(Message, Option<T>), WireError> {
-    let message = read_message(payload, text)?;
-    Ok(match header.read_further() {
-        Some(Some(trace)) => (message.traced(trace), header.read_further()),
-        Some(None) => (message, header.read_further()),
+    let message = read_message(payload, is_text)?;
+    Ok(match header.read_optional() {
+        Some(Some(trace)) => (message.traced(trace), header.read_optional()),
+        Some(None) => (message, header.read_optional()),
         None => (message, None),
     })
 }
 
-fn read_message(payload: Bytes, text: bool) -> Result<Message, WireError> {
-    if text {
+fn read_message(payload: Bytes, is_text: bool) -> Result<Message, WireError> {
+    if is_text {
         Message::from_utf8(payload).map_err(|_| WireError::Malformed)
     } else {
         Ok(Message::binary(payload))

@@ -10,7 +10,7 @@ pub(super) const FORGOTTEN: &str = "what became of the message: each node rememb
      dropped, and this one is older or never existed";
 pub(super) const HAD_OR_JOINED: &str =
     "when the session joined: it has the message, was notified of a gap, or joined after it";
-pub(super) const HAD_OR_TOLD: &str =
+pub(super) const HAD_OR_GAP: &str =
     "if the session has the message, or was notified that it is gone";
 pub(super) const HAD_OR_FILTERED: &str = "if the session has the message, or a filter withheld it";
 pub(super) const HAD_OR_OVER: &str =

@@ -122,7 +122,7 @@ impl View<'_> {
             && !self.flight_recorder.of(query.session).any(|event| is_vague(&event.happened));
         match self.in_topic_by_events(query, is_complete) {
             InTopic::Unknown => {}
-            told => return told,
+            recorded => return recorded,
         }
         let open = query.key.map(|key| self.replica.topics().get(key));
         let place = open.map_or(query.message, |open| self.replica.place_of(open, query.message));
@@ -214,24 +214,27 @@ impl View<'_> {
     /// Returns the remembered events on the way of a message to a session.
     fn steps(&self, query: Query<'_>, calendar: impl Fn(Instant) -> u64) -> Vec<Step> {
         let mut steps = Vec::new();
-        let mut tell = |at, what| steps.push((at, what));
+        let mut add_step = |at, what| steps.push((at, what));
         if let Some(line) = self.replica.topics().ledger.line(query.message) {
             let is_own = query.message.origin == self.id;
-            tell(line.stored, if is_own { What::Accepted } else { What::Stored });
+            add_step(line.stored, if is_own { What::Accepted } else { What::Stored });
             if let (Some(at), Some(ending)) = (line.ended, line.ending) {
-                tell(at, What::Ended(ending));
+                add_step(at, What::Ended(ending));
             }
         }
         for event in self.flight_recorder.of(query.session) {
-            if let Some(what) = what(&event.happened, query) {
-                tell(event.at, what);
+            if let Some(what) = step_for_message(&event.happened, query) {
+                add_step(event.at, what);
             }
         }
         if let Some(delivered) = self.flight_recorder.delivered(query.session, query.message) {
-            tell(delivered.given, if delivered.is_withheld { What::Withheld } else { What::Given });
+            add_step(
+                delivered.given,
+                if delivered.is_withheld { What::Withheld } else { What::Given },
+            );
             let confirmed = delivered.confirmed.filter(|_| !delivered.is_withheld);
             if let Some(at) = confirmed {
-                tell(at, What::Confirmed);
+                add_step(at, What::Confirmed);
             }
         }
         steps.sort_by_key(|&(at, _)| at);
@@ -248,7 +251,10 @@ impl View<'_> {
 }
 
 /// Returns what an event of a session means for a message, if it concerns that message.
-fn what(happened: &SessionEvent, Query { message, topic: wanted, .. }: Query<'_>) -> Option<What> {
+fn step_for_message(
+    happened: &SessionEvent,
+    Query { message, topic: wanted, .. }: Query<'_>,
+) -> Option<What> {
     match happened {
         SessionEvent::Step(what) => Some(*what),
         SessionEvent::Joined { topic, from } if Some(topic) == wanted => {

@@ -27,7 +27,7 @@ pub(super) struct Order {
     /// The time after the last message of each origin.
     ends: Position,
     /// True if the log may not be sorted.
-    is_mixed: bool,
+    may_be_unsorted: bool,
     /// How many entries of a history have each cause, by the cause's hash.
     causes: BTreeMap<u64, u32>,
     /// How many entries have the same hash as an earlier one.
@@ -108,7 +108,7 @@ impl TopicLog {
 
     /// Counts an entry that is about to be appended. Gives it a time if it has none, or one that contradicts the
     /// order of its origin.
-    pub(super) fn place(&mut self, entry: &mut Entry, now: Instant) {
+    pub(super) fn track_order(&mut self, entry: &mut Entry, now: Instant) {
         let origin = entry.id.origin;
         if entry.time == Time::NONE
             || !entry.is_past && entry.time.seq() < self.order.ends.get(origin)
@@ -123,7 +123,7 @@ impl TopicLog {
         if self.order.latest.is_none_or(|(latest, _)| latest < entry.time) {
             self.order.latest = Some((entry.time, now.checked_sub(entry.age).unwrap_or(now)));
         } else {
-            self.order.is_mixed |=
+            self.order.may_be_unsorted |=
                 self.entries.back().is_some_and(|(_, last)| last.rank() > entry.rank());
         }
         if let Some(cause) = entry.cause().filter(|_| self.history.messages > 0) {
@@ -166,13 +166,13 @@ impl TopicLog {
     }
 
     /// Returns whether the log may not be sorted.
-    pub(super) fn is_mixed(&self) -> bool {
-        self.order.is_mixed
+    pub(super) fn may_be_unsorted(&self) -> bool {
+        self.order.may_be_unsorted
     }
 
     /// Returns whether this is a history that is not known to be sorted.
     pub(in crate::proto) fn is_sort_due(&self) -> bool {
-        self.order.is_mixed && self.history.messages > 0
+        self.order.may_be_unsorted && self.history.messages > 0
     }
 
     /// Sorts the first entries, as far as `read` covers them. No reader needs them, so its cursor may pass any of
@@ -180,10 +180,10 @@ impl TopicLog {
     pub(in crate::proto) fn sort(&mut self, read: Option<&Position>) -> usize {
         let is_read = |entry: &&Arc<Entry>| read.is_none_or(|read| read.covers(entry.place()));
         let count = self.iter().take_while(is_read).count();
-        if self.order.is_mixed {
+        if self.order.may_be_unsorted {
             let entries = self.entries.make_contiguous();
             entries[..count].sort_by_key(|(_, entry)| entry.rank());
-            self.order.is_mixed = !entries.is_sorted_by_key(|(_, entry)| entry.rank());
+            self.order.may_be_unsorted = !entries.is_sorted_by_key(|(_, entry)| entry.rank());
         }
         count
     }
@@ -204,7 +204,7 @@ impl TopicLog {
 
     /// Returns the history, the latest message first. Of messages with one cause, it has only the first.
     pub(crate) fn latest_first(&self) -> Box<dyn Iterator<Item = Arc<Entry>> + '_> {
-        if !self.order.is_mixed && self.order.repeats == 0 {
+        if !self.order.may_be_unsorted && self.order.repeats == 0 {
             return Box::new(self.iter().rev().map(Entry::unemptied));
         }
         // The time of the first message with each cause, and whether this node has emptied all of them so far.
@@ -232,9 +232,11 @@ impl TopicLog {
     /// Returns the place of the entry that gives a reader the latest message.
     pub(in crate::proto) fn last_value(&self) -> Option<MessageId> {
         self.latest_first().filter(|latest| latest.to.include_application()).find_map(|latest| {
-            let is_it = |entry: &&Arc<Entry>| entry.id == latest.id && !entry.to.are_none();
-            let is_twin = |entry: &&Arc<Entry>| entry.cause == latest.cause && !entry.to.are_none();
-            let entry = self.iter().rev().find(is_it).or_else(|| self.iter().rev().find(is_twin));
+            let is_latest = |entry: &&Arc<Entry>| entry.id == latest.id && !entry.to.are_none();
+            let is_duplicate =
+                |entry: &&Arc<Entry>| entry.cause == latest.cause && !entry.to.are_none();
+            let entry =
+                self.iter().rev().find(is_latest).or_else(|| self.iter().rev().find(is_duplicate));
             entry.map(|entry| entry.place())
         })
     }

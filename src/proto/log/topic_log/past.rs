@@ -55,7 +55,7 @@ impl TopicLog {
         }
         let summary = &self.order.summary;
         end <= summary.end
-            && !self.is_mixed()
+            && !self.may_be_unsorted()
             && read().is_none_or(|read| read.includes(&summary.position))
     }
 
@@ -79,9 +79,9 @@ impl TopicLog {
     /// Returns the other origins with kept or lost messages that the past would pass at the retirement of `origin`.
     /// A position that does not name one of them would then cover its messages.
     pub(in crate::proto) fn origins_before(&self, origin: NodeId) -> BTreeSet<NodeId> {
-        let Some(passed) = self.passed_by(origin) else { return BTreeSet::new() };
+        let Some(passed) = self.times_passed_by(origin) else { return BTreeSet::new() };
         let kept = self.iter().map(|entry| (entry.id, entry.time));
-        let kept = kept.take_while(|(_, time)| time.seq() < passed.end || self.is_mixed());
+        let kept = kept.take_while(|(_, time)| time.seq() < passed.end || self.may_be_unsorted());
         let lost = self.gone.last.iter().filter(|&(id, _)| self.lost().get(id.origin) > Seq::FIRST);
         let earlier = kept.chain(lost).filter(|(_, time)| passed.contains(&time.seq()));
         earlier.map(|(id, _)| id.origin).filter(|&other| other != origin).collect()
@@ -89,14 +89,14 @@ impl TopicLog {
 
     /// Returns at least the [`origins_before`](Self::origins_before) `origin`. It looks at no entry.
     pub(in crate::proto) fn possibly_before(&self, origin: NodeId) -> impl Iterator<Item = NodeId> {
-        let passes_any = self.passed_by(origin).is_some();
+        let passes_any = self.times_passed_by(origin).is_some();
         let lost = self.lost().iter().map(|(other, _)| other);
         self.order.origins().chain(lost).filter(move |&other| passes_any && other != origin)
     }
 
     /// Returns whether the retirement of `origin` would forget lost messages, or let the past grow.
     pub(in crate::proto) fn is_changed_by(&self, origin: NodeId) -> bool {
-        self.lost().get(origin) > Seq::FIRST || self.passed_by(origin).is_some()
+        self.lost().get(origin) > Seq::FIRST || self.times_passed_by(origin).is_some()
     }
 
     /// Returns whether a position covers all lost messages, and names each origin with messages outside the past.
@@ -106,7 +106,7 @@ impl TopicLog {
     }
 
     /// Returns the times that the past of a history would pass at the retirement of `origin`, if there are any.
-    fn passed_by(&self, origin: NodeId) -> Option<Range<Seq>> {
+    fn times_passed_by(&self, origin: NodeId) -> Option<Range<Seq>> {
         if self.history.messages == 0 {
             return None;
         }
@@ -167,14 +167,15 @@ impl TopicLog {
         let is_found =
             || self.entries.binary_search_by_key(&entry.rank(), |(_, kept)| kept.rank()).is_ok();
         entry.time.seq() < self.past_end
-            && (is_found() || self.is_mixed() && self.find(entry.id).is_some())
+            && (is_found() || self.may_be_unsorted() && self.find(entry.id).is_some())
     }
 
     /// Returns the place of a kept message in positions.
     pub(in crate::proto) fn place_of(&self, id: MessageId) -> MessageId {
         let has_past = self.past_end > Seq::FIRST;
-        let may_be_past =
-            |entry: &&Arc<Entry>| entry.time.seq() < self.past_end || has_past && self.is_mixed();
+        let may_be_past = |entry: &&Arc<Entry>| {
+            entry.time.seq() < self.past_end || has_past && self.may_be_unsorted()
+        };
         let found = self.iter().take_while(may_be_past).find(|entry| entry.id == id);
         found.map_or(id, |entry| entry.place())
     }
@@ -190,8 +191,9 @@ impl TopicLog {
         let named = position.clone();
         let is_named = |entry: &Entry| named.get(entry.id.origin) > Seq::FIRST;
         // The other node has retired these origins, and this one has not yet.
-        let may_be_earlier =
-            |entry: &&Arc<Entry>| entry.time.seq() < past || past > Seq::FIRST && self.is_mixed();
+        let may_be_earlier = |entry: &&Arc<Entry>| {
+            entry.time.seq() < past || past > Seq::FIRST && self.may_be_unsorted()
+        };
         for entry in self.iter().take_while(may_be_earlier) {
             let origin = entry.id.origin;
             if entry.time.seq() < past

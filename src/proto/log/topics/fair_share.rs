@@ -47,7 +47,7 @@ impl Topics {
     }
 
     /// Updates a topic's place among those that give way.
-    pub(super) fn note_use(&mut self, key: TopicKey) {
+    pub(super) fn update_idle_order(&mut self, key: TopicKey) {
         match self.slots.get(key.0) {
             Some(topic) if topic.members.is_empty() && topic.name.private_session().is_none() => {
                 self.idle.note(key, topic.log.end());
@@ -68,7 +68,7 @@ impl Topics {
             }
             let settled = (readers.settled)(key, topic);
             if settled.is_some_and(|had| topic.log.iter().any(|entry| !had.covers(entry.place()))) {
-                self.note_use(key);
+                self.update_idle_order(key);
                 skipped += 1;
                 continue;
             }

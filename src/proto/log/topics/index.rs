@@ -13,22 +13,22 @@ pub(super) struct NameCache(Vec<u32>);
 
 impl NameCache {
     /// How many places there are for each topic. Then few names share one.
-    const PLACES_EACH: usize = 8;
+    const BUCKETS_EACH: usize = 8;
 
     pub(super) fn note(&mut self, name: &str, key: TopicKey) {
-        let places = (key.0 + 1) * Self::PLACES_EACH;
-        if self.0.len() < places {
-            self.0 = vec![0; places.next_power_of_two()];
+        let buckets = (key.0 + 1) * Self::BUCKETS_EACH;
+        if self.0.len() < buckets {
+            self.0 = vec![0; buckets.next_power_of_two()];
         }
-        let place = self.place(name);
-        self.0[place] = key.0 as u32;
+        let bucket = self.bucket(name);
+        self.0[bucket] = key.0 as u32;
     }
 
     pub(super) fn get(&self, name: &str) -> Option<TopicKey> {
-        self.0.get(self.place(name)).map(|&index| TopicKey(index as usize))
+        self.0.get(self.bucket(name)).map(|&index| TopicKey(index as usize))
     }
 
-    fn place(&self, name: &str) -> usize {
+    fn bucket(&self, name: &str) -> usize {
         FxBuildHasher.hash_one(name) as usize & self.0.len().wrapping_sub(1)
     }
 }

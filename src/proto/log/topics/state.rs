@@ -43,7 +43,7 @@ impl TopicState {
             return false;
         };
         let has = |id| !member.lacks(id);
-        let was_told = |(origin, lost): (_, Seq)| {
+        let has_passed_gap = |(origin, lost): (_, Seq)| {
             member.acknowledged.get(origin) >= lost.min(until.get(origin))
         };
         let is_for = |entry: &Entry| {
@@ -51,7 +51,7 @@ impl TopicState {
                 || self.log.is_missed_duplicate(entry, session, (&member.acknowledged, until))
         };
         until.iter().all(|(origin, next)| origin == PAST || applied.get(origin) >= next)
-            && self.log.lost().iter().all(was_told)
+            && self.log.lost().iter().all(has_passed_gap)
             && self.log.iter().all(|entry| has(entry.place()) || !is_for(entry))
     }
 

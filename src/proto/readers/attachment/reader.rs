@@ -21,22 +21,22 @@ pub(super) struct Reader {
     pub(super) until: Option<Position>,
     /// True if the client has reported its own position in this topic, so no other node knows that position
     /// better.
-    pub(super) is_told: bool,
+    pub(super) has_client_position: bool,
     /// True if the client's own position counts, even if the session has acknowledged more.
     pub(super) is_rewound: bool,
     /// True while the reader is in a [`LiveTopic`](crate::proto::LiveTopic). `log` lags behind then.
     pub(super) is_lent: bool,
-    pub(super) gate: ReadPermission,
+    pub(super) permission: ReadPermission,
 }
 
 /// Whether a connection may read a topic.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum ReadPermission {
     /// The application has chosen the topic.
-    NotAsked,
+    NotRequired,
     /// The client has chosen it, and reads nothing until the gate has agreed.
     Held,
-    Agreed,
+    Granted,
 }
 
 impl Reader {
@@ -79,22 +79,22 @@ impl Reader {
                     self.log.leave_out(&next); // The session may join again and then need this message.
                     continue;
                 }
-                if next.meaning == Relevance::Message
+                if next.relevance == Relevance::Message
                     && topic.log.is_missed_duplicate(entry, session, (&self.log.given, until))
                 {
-                    next.meaning = Relevance::Gap;
+                    next.relevance = Relevance::Gap;
                 }
             }
-            if next.meaning == Relevance::Gap && batch.entries.len() > given {
+            if next.relevance == Relevance::Gap && batch.entries.len() > given {
                 batch.more = true; // A batch lists gaps first, so this gap must wait for the next batch.
                 break;
             }
             // A client that has subscribed after the first copy cannot know the second for one.
-            let is_repeated = self.gate == ReadPermission::Agreed
+            let is_repeated = self.permission == ReadPermission::Granted
                 && topic.log.repeats(entry, session, &self.log.given);
             if let Some(gap) = self.log.take(&next, &topic.name) {
                 batch.gaps.push(gap);
-            } else if next.meaning == Relevance::Message
+            } else if next.relevance == Relevance::Message
                 && entry.to().include(session)
                 && !is_repeated
             {

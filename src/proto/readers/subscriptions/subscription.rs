@@ -59,9 +59,9 @@ pub(super) struct Exclusivity {
     /// The position up to which the application has handled all messages, on any node.
     pub(super) handled: Position,
     /// True if this subscription is the active reader.
-    pub(super) is_ours: bool,
+    pub(super) is_active_reader: bool,
     /// True until the cluster has a record of it. Until then, the subscription is still at its start position.
-    pub(super) is_first: bool,
+    pub(super) is_unrecorded: bool,
     /// True if this subscription has been the reader, so that `handled` is what it has confirmed itself.
     pub(super) has_read: bool,
     /// True while the application has a message that it has not confirmed.
@@ -70,11 +70,23 @@ pub(super) struct Exclusivity {
 
 impl Exclusivity {
     pub(super) fn waiting(handled: Position) -> Self {
-        Self { handled, is_ours: false, is_first: true, has_read: false, is_handling: false }
+        Self {
+            handled,
+            is_active_reader: false,
+            is_unrecorded: true,
+            has_read: false,
+            is_handling: false,
+        }
     }
 
     pub(super) fn reading(handled: Position) -> Self {
-        Self { handled, is_ours: true, is_first: false, has_read: true, is_handling: false }
+        Self {
+            handled,
+            is_active_reader: true,
+            is_unrecorded: false,
+            has_read: true,
+            is_handling: false,
+        }
     }
 }
 
@@ -174,8 +186,8 @@ impl Subscription {
     }
 
     pub(super) fn read(&mut self, replica: &Replica, mut left: Budget) -> Vec<Reading> {
-        if let Some(Exclusivity { handled, is_ours, .. }) = &mut self.exclusive {
-            if !*is_ours {
+        if let Some(Exclusivity { handled, is_active_reader, .. }) = &mut self.exclusive {
+            if !*is_active_reader {
                 self.is_waiting = true;
                 return Vec::new();
             }
@@ -183,7 +195,7 @@ impl Subscription {
             handled.clone_from(&self.given);
             left.messages = left.messages.min(1);
         }
-        let read = self.read_on(replica, left);
+        let read = self.read_items(replica, left);
         if let Some(exclusive) = &mut self.exclusive {
             exclusive.is_handling = read.iter().any(|one| matches!(one, Reading::Message { .. }));
             if read.is_empty() {
@@ -193,7 +205,7 @@ impl Subscription {
         read
     }
 
-    fn read_on(&mut self, replica: &Replica, mut left: Budget) -> Vec<Reading> {
+    fn read_items(&mut self, replica: &Replica, mut left: Budget) -> Vec<Reading> {
         let (topics, applied) = (replica.topics(), replica.applied());
         for (topic, mut before) in std::mem::take(&mut self.missing) {
             before.forget(PAST); // Those were gone long before.
@@ -267,8 +279,8 @@ impl Subscription {
             && let Some(mut next) = reader.log.peek(&topic.log)
         {
             let entry = next.entry;
-            if next.meaning == Relevance::Known && self.is_from_before_joining(entry) {
-                next.meaning = Relevance::of_new(entry);
+            if next.relevance == Relevance::Known && self.is_from_before_joining(entry) {
+                next.relevance = Relevance::of_new(entry);
             }
             if is_last {
                 self.given.pass(entry.place());
@@ -278,10 +290,10 @@ impl Subscription {
                 read.push(Reading::Missed { gap, position: self.given.clone() });
                 continue;
             }
-            let is_due = next.meaning == Relevance::Message && entry.to().include_application();
+            let is_due = next.relevance == Relevance::Message && entry.to().include_application();
             // Publish keys need no check here: the node has already deduplicated those messages.
             let cause = entry.cause().filter(|cause| cause.published_key().is_none());
-            if is_due && self.causes.remember(cause) {
+            if is_due && self.causes.try_remember(cause) {
                 left.spend(entry);
                 let position = self.given.clone();
                 read.push(Reading::Message { entry: Arc::clone(entry), position });
@@ -301,7 +313,7 @@ impl Subscription {
     pub(super) fn holds(&self, topic: TopicKey) -> Option<&Position> {
         match &self.exclusive {
             // The record of the subscription holds its messages.
-            Some(exclusive) if !exclusive.is_ours && !exclusive.is_first => None,
+            Some(exclusive) if !exclusive.is_active_reader && !exclusive.is_unrecorded => None,
             Some(exclusive) => Some(&exclusive.handled),
             None => self.lacks(topic),
         }
@@ -320,13 +332,13 @@ impl Subscription {
         self.round.remove(&key);
         self.grown.remove(&key);
         self.cursors.remove(&key);
-        let is_news = from.is_some();
+        let is_new = from.is_some();
         self.gaps.extend(from.map(|from| {
             let mut to = from.clone();
             topic.log.gone.skip_missing(&mut to);
             Gap { topic: topic.name.clone(), from, to }
         }));
-        is_news
+        is_new
     }
 
     /// Updates the positions after origins were retired.
@@ -334,7 +346,7 @@ impl Subscription {
         if self
             .exclusive
             .as_ref()
-            .is_some_and(|exclusive| !exclusive.is_ours && !exclusive.is_first)
+            .is_some_and(|exclusive| !exclusive.is_active_reader && !exclusive.is_unrecorded)
         {
             return; // It may lack their messages. Its position is translated when its turn comes.
         }
@@ -368,10 +380,10 @@ impl RecentCauses {
     const MAX: usize = 1_024;
 
     /// Remembers a cause. Returns false if it was known. `None` always counts as new.
-    fn remember(&mut self, cause: Option<&Cause>) -> bool {
+    fn try_remember(&mut self, cause: Option<&Cause>) -> bool {
         let Some(cause) = cause else { return true };
-        let is_news = self.known.insert(cause.clone());
-        if is_news {
+        let is_new = self.known.insert(cause.clone());
+        if is_new {
             self.order.push_back(cause.clone());
         }
         if self.order.len() > Self::MAX
@@ -379,6 +391,6 @@ impl RecentCauses {
         {
             self.known.remove(&first);
         }
-        is_news
+        is_new
     }
 }

@@ -36,7 +36,7 @@ impl Peers {
         if *round % 2 == 1 && topics.len() <= replica.topics().len() {
             topics.extend(unsettled);
         }
-        self.send_around(&Encoded::have(replica.applied()));
+        self.send_via_third_node(&Encoded::have(replica.applied()));
     }
 
     /// Sends the next reports of the round, on about `at_most` members.
@@ -51,12 +51,12 @@ impl Peers {
             let Some(topic) = self.detours.topics.pop_if(|_| members < at_most) else { return };
             members += replica.topics().try_get(topic).map_or(0, |topic| topic.members.len());
             if let Some(report) = report_on(topic) {
-                self.send_around(&Encoded::report(&report));
+                self.send_via_third_node(&Encoded::report(&report));
             }
         }
     }
 
-    fn send_around(&mut self, frame: &Encoded) {
+    fn send_via_third_node(&mut self, frame: &Encoded) {
         let linked = self.linked();
         let Some(&via) = linked.iter().cycle().nth(self.detours.round % linked.len().max(1)) else {
             return;

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Peers, Source, snapshots::up_to};
+use super::{Peers, Source, snapshots::frames_up_to};
 use crate::{
     id::{MessageId, NodeId, Seq, TopicName},
     proto::{
@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// The most sessions that are scanned to find the nodes that read a topic. With more, all nodes count.
-const MAX_LOOKED_AT: usize = 16;
+const MAX_SCANNED_SESSIONS: usize = 16;
 
 /// How long a peer that lags behind may confirm nothing, and still slow this node's clients. After that it is left
 /// behind, and will need a snapshot.
@@ -48,12 +48,12 @@ impl Peers {
             return;
         }
         let is_first = self.batching.operations_at().is_none();
-        if linked <= copies.max(1) || !op.may_wait() || !self.batching.hold(bytes, now) {
+        if linked <= copies.max(1) || !op.may_wait() || !self.batching.try_hold(bytes, now) {
             return self.send_batch();
         }
         let mut unplaced = Unplaced { copies: copies.max(1), readers: Vec::new(), message: None };
         if let Op::Published { topic, .. } = op {
-            let mut readers = self.readers_of(topic, MAX_LOOKED_AT, replica);
+            let mut readers = self.readers_of(topic, MAX_SCANNED_SESSIONS, replica);
             for (&node, peer) in &self.all {
                 if peer.linked && peer.needs_all == Some(true) && !readers.contains(&node) {
                     readers.push(node);
@@ -137,12 +137,12 @@ impl Peers {
     pub(in crate::proto) fn is_ahead(&self, applied: &Position, now: Instant) -> bool {
         self.slowest.is_some_and(|slowest| {
             let end = applied.get(self.own);
-            end.since(slowest) > Some(self.max_lag()) && self.has_lagging(end, now)
+            end.since(slowest) > Some(self.max_lag()) && self.has_lagging_peer(end, now)
         })
     }
 
     /// Returns whether a peer is far behind `end`, still confirms operations, and waits for no snapshot.
-    fn has_lagging(&self, end: Seq, now: Instant) -> bool {
+    fn has_lagging_peer(&self, end: Seq, now: Instant) -> bool {
         let max_lag = self.max_lag();
         self.all.values().any(|peer| {
             let stored = peer.have.get(self.own);
@@ -154,9 +154,10 @@ impl Peers {
 
     /// Tells the peers whether this node needs every message at once, unless they know.
     pub(in crate::proto) fn tell_needs(&mut self, all_messages: bool) {
-        let is_news = |peer: &mut Peer| peer.told_needs.replace(all_messages) != Some(all_messages);
+        let has_changed =
+            |peer: &mut Peer| peer.announced_needs.replace(all_messages) != Some(all_messages);
         for node in self.linked() {
-            if self.all.get_mut(&node).is_some_and(is_news) {
+            if self.all.get_mut(&node).is_some_and(has_changed) {
                 self.push_control(node, Encoded::needs(all_messages));
             }
         }
@@ -178,24 +179,24 @@ impl Peers {
     /// whose own link does not deliver them. Returns whether this node lacks any.
     pub(in crate::proto) fn pull_missing(&mut self, replica: &Replica, now: Instant) -> bool {
         let mut asked = Vec::new();
-        for (&peer, state) in self.all.iter().filter(|(_, state)| state.linked) {
-            for (origin, next) in state.have.iter() {
-                let lacked = replica.applied().get(origin);
-                if next > lacked && origin != self.own && !replica.is_retired(origin) {
-                    asked.push((origin, lacked, peer));
+        for (&peer, peer_state) in self.all.iter().filter(|(_, peer_state)| peer_state.linked) {
+            for (origin, next) in peer_state.have.iter() {
+                let first_missing = replica.applied().get(origin);
+                if next > first_missing && origin != self.own && !replica.is_retired(origin) {
+                    asked.push((origin, first_missing, peer));
                 }
             }
         }
         let is_missing = !asked.is_empty();
-        for (origin, lacked, peer) in asked {
-            let (since, before) = *self.pulls.entry(origin).or_insert((now, lacked));
+        for (origin, first_missing, peer) in asked {
+            let (since, before) = *self.pulls.entry(origin).or_insert((now, first_missing));
             let is_direct = self.is_linked(origin);
             let waited = now.saturating_duration_since(since) >= PULL_AGAIN;
-            if lacked > before {
-                self.pulls.insert(origin, (now, lacked)); // The missing operations are arriving.
+            if first_missing > before {
+                self.pulls.insert(origin, (now, first_missing)); // The missing operations are arriving.
             } else if waited || (since == now && !is_direct) {
-                self.pulls.insert(origin, (now, lacked));
-                self.push_control(peer, Encoded::pull(origin, lacked));
+                self.pulls.insert(origin, (now, first_missing));
+                self.push_control(peer, Encoded::pull(origin, first_missing));
             }
         }
         is_missing
@@ -203,8 +204,8 @@ impl Peers {
 
     /// Notes that a peer asks for the operations of `origin`, from `from` on.
     pub(in crate::proto) fn handle_pull(&mut self, peer: NodeId, origin: NodeId, from: Seq) {
-        if let Some(state) = self.all.get_mut(&peer) {
-            state.sending.insert(origin, from);
+        if let Some(peer_state) = self.all.get_mut(&peer) {
+            peer_state.sending.insert(origin, from);
             self.lanes_due.insert((Lane::Journal, Some(peer)));
         }
     }
@@ -228,7 +229,7 @@ impl Peers {
             let end = replica.known().get(origin);
             let tail = self.tails.get(origin);
             let is_newcomer =
-                next == Seq::FIRST && self.journal_is_not_enough(peer, origin, source);
+                next == Seq::FIRST && self.is_journal_insufficient(peer, origin, source);
             let is_missing = tail.and_then(|tail| tail.get(next)).is_none();
             if next < end && (is_missing || is_newcomer) {
                 self.offer_snapshot(peer, MessageId::new(origin, next), source, now);
@@ -252,26 +253,29 @@ impl Peers {
                 sending.insert(origin, next);
             }
         }
-        let state = &self.all[&peer];
-        let sent =
-            state.sending.get(&self.own).filter(|&&sent| self.needs_confirmation(state, sent));
+        let peer_state = &self.all[&peer];
+        let sent = peer_state
+            .sending
+            .get(&self.own)
+            .filter(|&&sent| self.needs_confirmation(peer_state, sent));
         let asked = sent.copied();
-        let state = self.all.get_mut(&peer).expect("the peer is linked");
+        let peer_state = self.all.get_mut(&peer).expect("the peer is linked");
         if let Some(asked) = asked {
-            state.asked = asked;
+            peer_state.asked = asked;
             if !frames.is_empty() {
-                state.round_trip.handle_asked(asked, now);
+                peer_state.round_trip.handle_confirmation_requested(asked, now);
             }
             frames.push(Encoded::confirm());
         }
         // Posts have their own byte limit, so that posts and operations cannot starve each other.
-        frames.extend(up_to(limit_bytes, || {
-            state.posted.pop_front().or_else(|| state.handed_on.pop())
+        frames.extend(frames_up_to(limit_bytes, || {
+            peer_state.posted.pop_front().or_else(|| peer_state.handed_on.pop())
         }));
         if bytes < limit_bytes {
             let mut left = Budget { messages: usize::MAX, bytes: limit_bytes };
-            frames
-                .extend(state.fleeting.take(&mut left).map(|message| Encoded::fleeting(&message)));
+            frames.extend(
+                peer_state.fleeting.take(&mut left).map(|message| Encoded::fleeting(&message)),
+            );
         }
         frames
     }
@@ -293,7 +297,8 @@ impl Peers {
         let Some(unplaced) = self.copies.take_unplaced() else { return };
         let ring = self.all.range(self.own..).chain(self.all.range(..self.own));
         let linked = ring.filter(|(_, peer)| peer.linked);
-        for node in unplaced.keepers(linked.map(|(&node, peer)| (node, peer.round_trip.get()))) {
+        for node in unplaced.choose_peers(linked.map(|(&node, peer)| (node, peer.round_trip.get())))
+        {
             match &unplaced.message {
                 None => self.wake(Lane::Journal, Some(node)),
                 Some(_) if unplaced.readers.contains(&node) => {}
@@ -306,7 +311,7 @@ impl Peers {
     fn send_message(&mut self, node: NodeId, topic: &TopicName, now: Instant) {
         let peer = self.all.get_mut(&node).expect("the peer is linked");
         let has_timer = peer.coalescing.due().is_some();
-        if peer.needs_all != Some(false) || !peer.coalescing.hold(topic, now) {
+        if peer.needs_all != Some(false) || !peer.coalescing.try_hold(topic, now) {
             self.wake(Lane::Journal, Some(node));
         } else if !has_timer {
             self.wake(Lane::Progress, Some(node));

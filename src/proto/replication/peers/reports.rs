@@ -69,32 +69,32 @@ impl Peers {
         self.lanes_due.insert((Lane::Progress, None));
     }
 
-    /// Builds progress reports for all peers, if the peer `asking` is due to get some. All peers get the same
+    /// Builds progress reports for all peers, if the peer `polled_peer` is due to get some. All peers get the same
     /// reports. New links get those on about `at_most` members.
     pub(crate) fn make_reports(
         &mut self,
-        asking: NodeId,
+        polled_peer: NodeId,
         topics: &Topics,
         at_most: usize,
         mut report_on: impl FnMut(TopicKey) -> Option<Report>,
         now: Instant,
     ) {
-        let has_any = self.all.get(&asking).is_some_and(Peer::awaits_reports);
+        let has_any = self.all.get(&polled_peer).is_some_and(Peer::awaits_reports);
         if !has_any || !self.batching.take_reports(now) {
             return;
         }
         let mut make = |topic| report_on(topic).map(|report| Encoded::report(&report));
         let changed = take(&mut self.reporting.changed);
         self.reporting.fresh.extend(&changed);
-        let news: BTreeMap<_, _> =
+        let changed_reports: BTreeMap<_, _> =
             changed.into_iter().filter_map(|topic| Some((topic, make(topic)?))).collect();
         let mut others = BTreeMap::new();
         for (&node, peer) in &mut self.all {
             let has_changes = take(&mut peer.has_changes);
             if has_changes && peer.reports.is_empty() {
-                peer.reports = news.clone();
+                peer.reports = changed_reports.clone();
             } else if has_changes {
-                peer.reports.extend(news.clone());
+                peer.reports.extend(changed_reports.clone());
             }
             // A new link gets reports on all topics, in batches: a million members at once would take seconds.
             let mut members = 0;
@@ -103,11 +103,11 @@ impl Peers {
             {
                 members += 1 + topics.try_get(topic).map_or(0, |topic| topic.members.len());
                 let other = || others.entry(topic).or_insert_with(|| make(topic)).clone();
-                if let Some(report) = news.get(&topic).cloned().or_else(other) {
+                if let Some(report) = changed_reports.get(&topic).cloned().or_else(other) {
                     peer.reports.insert(topic, report);
                 }
             }
-            if node != asking && !peer.reports.is_empty() {
+            if node != polled_peer && !peer.reports.is_empty() {
                 self.lanes_due.insert((Lane::Progress, Some(node)));
             }
         }

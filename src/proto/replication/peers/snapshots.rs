@@ -26,7 +26,7 @@ use crate::{
 const RESEND: Backoff = Backoff::from_millis(10_000, 160_000);
 
 /// The minimum rate at which a peer is assumed to restore a snapshot, in bytes per second.
-const TAKEN_OVER_PER_SECOND: u64 = 16 << 20;
+const RESTORED_BYTES_PER_SECOND: u64 = 16 << 20;
 
 /// The donor's timeout: this base, plus `DONOR_TIMEOUT_EACH` per session, plus time for the messages' bytes.
 const DONOR_TIMEOUT: Duration = Duration::from_secs(2);
@@ -53,22 +53,22 @@ pub(in crate::proto) struct Source<'a> {
 
 impl Peers {
     /// Returns whether `peer`, which has nothing of the journal of `origin`, also needs what no journal holds.
-    pub(super) fn journal_is_not_enough(
+    pub(super) fn is_journal_insufficient(
         &self,
         peer: NodeId,
         origin: NodeId,
         source: Source<'_>,
     ) -> bool {
         let Source { replica, has_schedules, .. } = source;
-        let state = &self.all[&peer];
-        if origin == self.own && state.had_operations_first {
+        let peer_state = &self.all[&peer];
+        if origin == self.own && peer_state.had_operations_first {
             return false;
         }
         // Sessions and reports still refer to the operations of forgotten origins.
         let lacks_origins = replica.has_retired();
         // No journal has the ages of scheduled messages. Earlier versions need those of histories, too.
         let lacks_ages = (has_schedules || replica.topics().has_resting())
-            && state.have.iter().all(|(origin, _)| origin == peer);
+            && peer_state.have.iter().all(|(origin, _)| origin == peer);
         // Only their own node reports how far clients have read. The peer does not reach it, and it may be dead.
         let lacks_reports = origin != self.own && replica.owners().any(|owner| owner == origin);
         lacks_origins || lacks_ages || lacks_reports
@@ -85,29 +85,29 @@ impl Peers {
         if source.is_restoring {
             return; // This node's own state is incomplete.
         }
-        if lacked.seq == Seq::FIRST && self.leaves_to_donor(peer, source, now) {
+        if lacked.seq == Seq::FIRST && self.is_waiting_for_donor(peer, source, now) {
             return;
         }
-        let state = self.all.get_mut(&peer).expect("a snapshot is for a linked peer");
+        let peer_state = self.all.get_mut(&peer).expect("a snapshot is for a linked peer");
         let mut refused = 0;
-        if let Some(offer) = state.offer.as_ref().filter(|offer| offer.view.covers(lacked)) {
+        if let Some(offer) = peer_state.offer.as_ref().filter(|offer| offer.view.covers(lacked)) {
             let waits = now.saturating_duration_since(offer.since) < offer.timeout();
-            if state.snapshot.is_some() || waits {
+            if peer_state.snapshot.is_some() || waits {
                 return;
             }
             Threshold::SnapshotTime.cross();
             refused = offer.refused + 1;
         }
         self.snapshots_made += 1;
-        state.snapshot =
-            Some(Snapshot::new(source.replica, self.snapshots_made, &state.have, Some(now)));
+        peer_state.snapshot =
+            Some(Snapshot::new(source.replica, self.snapshots_made, &peer_state.have, Some(now)));
         let view = source.replica.known().clone();
-        state.offer = Some(OutgoingSnapshot { view, since: now, bytes: 0, refused });
+        peer_state.offer = Some(OutgoingSnapshot { view, since: now, bytes: 0, refused });
         self.lanes_due.insert((Lane::Snapshot, Some(peer)));
     }
 
     /// Returns whether it is still the turn of another node to send a snapshot to the new node `peer`.
-    fn leaves_to_donor(&self, peer: NodeId, source: Source<'_>, now: Instant) -> bool {
+    fn is_waiting_for_donor(&self, peer: NodeId, source: Source<'_>, now: Instant) -> bool {
         let sessions = source.replica.session_count();
         let topics = source.replica.topics();
         if sessions + topics.messages() <= source.at_once {
@@ -119,9 +119,9 @@ impl Peers {
             self.all.range(..self.own).filter(|&(&id, other)| id != peer && can_donate(other));
         let timeout = DONOR_TIMEOUT
             + DONOR_TIMEOUT_EACH * u32::try_from(sessions).unwrap_or(u32::MAX)
-            + Duration::from_secs(topics.bytes() as u64 / TAKEN_OVER_PER_SECOND);
-        let own_turn = timeout * earlier.count() as u32;
-        self.all[&peer].linked_at.is_some_and(|since| now < since + own_turn)
+            + Duration::from_secs(topics.bytes() as u64 / RESTORED_BYTES_PER_SECOND);
+        let own_delay = timeout * earlier.count() as u32;
+        self.all[&peer].linked_at.is_some_and(|since| now < since + own_delay)
     }
 
     /// Adds a part to a peer's snapshot, and returns whether that is complete. All snapshots that are arriving
@@ -136,7 +136,8 @@ impl Peers {
         now: Instant,
     ) -> bool {
         let others = self.iter().filter(|&(other, _)| other != peer);
-        let others = others.filter_map(|(_, state)| Some(state.arriving.as_ref()?.kept_bytes()));
+        let others =
+            others.filter_map(|(_, peer_state)| Some(peer_state.arriving.as_ref()?.kept_bytes()));
         let limit_bytes = limit_bytes.saturating_sub(others.sum());
         let arriving = &mut self.all.entry(peer).or_default().arriving;
         let is_first = arriving.as_ref().is_none_or(|older| older.number < number);
@@ -194,7 +195,10 @@ impl Peers {
 }
 
 /// Returns the next frames, about `limit_bytes` of them.
-pub(super) fn up_to(limit_bytes: usize, mut next: impl FnMut() -> Option<Encoded>) -> Vec<Encoded> {
+pub(super) fn frames_up_to(
+    limit_bytes: usize,
+    mut next: impl FnMut() -> Option<Encoded>,
+) -> Vec<Encoded> {
     let mut frames = Vec::new();
     let mut bytes = 0;
     while bytes < limit_bytes
@@ -216,8 +220,8 @@ impl OutgoingSnapshot {
 
     /// Returns how long to wait for the peer to restore a completely sent snapshot, before it is sent again.
     fn timeout(&self) -> Duration {
-        let taken_over_in = Duration::from_secs(self.bytes / TAKEN_OVER_PER_SECOND);
-        RESEND.pause(self.refused) + taken_over_in
+        let restore_time = Duration::from_secs(self.bytes / RESTORED_BYTES_PER_SECOND);
+        RESEND.pause(self.refused) + restore_time
     }
 }
 
@@ -228,7 +232,7 @@ impl Peer {
         limit_bytes: usize,
         now: Instant,
     ) -> Vec<Encoded> {
-        let frames = up_to(limit_bytes, || self.snapshot.as_mut()?.next());
+        let frames = frames_up_to(limit_bytes, || self.snapshot.as_mut()?.next());
         self.snapshot.take_if(|snapshot| snapshot.left() == 0);
         if let Some(offer) = self.offer.as_mut().filter(|_| !frames.is_empty()) {
             offer.since = now;

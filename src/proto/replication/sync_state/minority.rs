@@ -40,7 +40,7 @@ impl Minority {
 
     /// Notes that a node is about to join the `live` peers. If it is none of the lost ones, it replaces one.
     pub(crate) fn handle_found(&mut self, peer: NodeId, live: usize, kept: Duration, now: Instant) {
-        if let Some(until) = self.held_until(live, now) {
+        if let Some(until) = self.minority_until(live, now) {
             self.grace_until = Some(until.min(now + kept));
         }
         self.lost.remove(self.lost.iter().position(|&(lost, _)| lost == peer).unwrap_or(0));
@@ -54,14 +54,14 @@ impl Minority {
 
     /// Returns until when a node with so many `live` peers lets no session expire.
     pub(crate) fn spares_until(&self, live: usize, now: Instant) -> Option<Instant> {
-        self.held_until(live, now).or_else(|| self.grace_until.filter(|until| now < *until))
+        self.minority_until(live, now).or_else(|| self.grace_until.filter(|until| now < *until))
     }
 
     pub(crate) fn has_just_lost_peer(&self, now: Instant) -> bool {
         self.last_lost_at.is_some_and(|then| now < then + CUT_OFF_FOR)
     }
 
-    fn held_until(&self, live: usize, now: Instant) -> Option<Instant> {
+    fn minority_until(&self, live: usize, now: Instant) -> Option<Instant> {
         let &(_, until) = self.lost.back().filter(|_| self.lost.len() > live + 1)?;
         (!Threshold::MinorityTime.note(until <= now)).then_some(until)
     }

@@ -89,32 +89,32 @@ pub(crate) enum Stage {
 
 impl Startup {
     /// Goes on as far as the node's knowledge allows.
-    pub(in crate::proto) fn advance(&mut self, known: &StartupFacts, now: Instant) -> Stage {
-        self.is_too_small = known.search.is_too_small;
+    pub(in crate::proto) fn advance(&mut self, facts: &StartupFacts, now: Instant) -> Stage {
+        self.is_too_small = facts.search.is_too_small;
         loop {
             self.state = match &mut self.state {
                 State::Done => return Stage::Done,
-                State::Meeting { peers, .. } if known.peers > *peers => {
-                    State::Behind(Round::new(1, known, now))
+                State::Meeting { peers, .. } if facts.peers > *peers => {
+                    State::Behind(Round::new(1, facts, now))
                 }
                 State::Meeting { until, peers } => {
-                    *peers = known.peers; // Another node may take the place of one that is lost.
+                    *peers = facts.peers; // Another node may take the place of one that is lost.
                     if now < *until.get_or_insert(now + MEETS_WITHIN) {
                         return Stage::Meeting;
                     }
-                    if known.search.is_going_on {
+                    if facts.search.is_going_on {
                         return Stage::Stranded;
                     }
                     State::Done
                 }
-                State::Behind(round) => match round.lacks(known, now) {
+                State::Behind(round) => match round.missing_operations(facts, now) {
                     Some(lacks) if round.is_late(now) => {
-                        self.state = State::Meeting { until: Some(now), peers: known.peers };
+                        self.state = State::Meeting { until: Some(now), peers: facts.peers };
                         return Stage::TimedOut(lacks);
                     }
                     Some(lacks) => return Stage::Behind(lacks),
                     None if now >= round.since + SHORT_ROUND && round.number < MAX_ROUNDS => {
-                        State::Behind(Round::new(round.number + 1, known, now))
+                        State::Behind(Round::new(round.number + 1, facts, now))
                     }
                     None => State::Meeting { until: None, peers: round.peers },
                 },
@@ -139,29 +139,29 @@ impl Default for State {
 }
 
 impl Round {
-    fn new(number: u32, known: &StartupFacts, now: Instant) -> Self {
+    fn new(number: u32, facts: &StartupFacts, now: Instant) -> Self {
         Self {
-            target: known.heard_of.clone(),
-            peers: known.peers,
+            target: facts.heard_of.clone(),
+            peers: facts.peers,
             number,
             since: now,
             offered_at: now,
         }
     }
 
-    fn lacks(&mut self, known: &StartupFacts, now: Instant) -> Option<u64> {
+    fn missing_operations(&mut self, facts: &StartupFacts, now: Instant) -> Option<u64> {
         // A peer that is left may be behind itself, so the target stays.
         let is_coming =
-            |(origin, next)| known.applied.get(origin) < Ord::min(next, known.heard_of.get(origin));
-        if known.is_restoring || self.target.iter().any(is_coming) {
+            |(origin, next)| facts.applied.get(origin) < Ord::min(next, facts.heard_of.get(origin));
+        if facts.is_restoring || self.target.iter().any(is_coming) {
             self.offered_at = now;
         }
         let operations = self
             .target
             .iter()
-            .filter_map(|(origin, next)| next.since(known.applied.get(origin)))
+            .filter_map(|(origin, next)| next.since(facts.applied.get(origin)))
             .sum();
-        (operations > 0 || known.is_restoring).then_some(operations)
+        (operations > 0 || facts.is_restoring).then_some(operations)
     }
 
     fn is_late(&self, now: Instant) -> bool {
@@ -183,14 +183,14 @@ mod tests {
         let began = start();
         let mut startup = Startup::default();
         steps.map(|(second, peers, heard_of, applied)| {
-            let known = StartupFacts {
+            let facts = StartupFacts {
                 applied: at(applied),
                 peers,
                 heard_of: at(heard_of),
                 is_restoring: false,
                 search: Search::default(),
             };
-            match startup.advance(&known, began + Duration::from_secs(second)) {
+            match startup.advance(&facts, began + Duration::from_secs(second)) {
                 Stage::Behind(operations) => Some(operations),
                 _ => None,
             }
@@ -206,13 +206,13 @@ mod tests {
             (10, 1, 145, 140),
             (11, 1, 900, 140),
         ];
-        assert_eq!(lacks(steps), [Some(100), Some(40), Some(40), None, None]);
+        assert_eq!(missing_operations(steps), [Some(100), Some(40), Some(40), None, None]);
     }
 
     #[test]
     fn a_node_that_loses_its_links_stays_behind_for_a_while() {
         assert_eq!(
-            lacks([(0, 1, 100, 0), (9, 0, 0, 10), (15, 0, 0, 10)]),
+            missing_operations([(0, 1, 100, 0), (9, 0, 0, 10), (15, 0, 0, 10)]),
             [Some(100), Some(90), None]
         );
     }
@@ -220,14 +220,14 @@ mod tests {
     #[test]
     fn a_node_that_is_left_with_a_peer_that_lacks_as_much_stays_behind_for_a_while() {
         assert_eq!(
-            lacks([(0, 2, 100, 0), (9, 1, 10, 10), (15, 1, 10, 10)]),
+            missing_operations([(0, 2, 100, 0), (9, 1, 10, 10), (15, 1, 10, 10)]),
             [Some(100), Some(90), None]
         );
     }
 
     #[test]
     fn a_node_waits_for_a_second_peer_unless_that_comes_late() {
-        assert_eq!(lacks([(0, 1, 0, 0), (1, 2, 100, 0)]), [None, Some(100)]);
-        assert_eq!(lacks([(0, 1, 0, 0), (5, 1, 0, 0), (6, 2, 100, 0)]), [None; 3]);
+        assert_eq!(missing_operations([(0, 1, 0, 0), (1, 2, 100, 0)]), [None, Some(100)]);
+        assert_eq!(missing_operations([(0, 1, 0, 0), (5, 1, 0, 0), (6, 2, 100, 0)]), [None; 3]);
     }
 }
