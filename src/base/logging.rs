@@ -98,14 +98,14 @@ macro_rules! quiet_trace {
 pub(crate) use quiet_trace as trace;
 
 impl PanicGuard {
-    fn ask<T>(&self, otherwise: T, ask: impl FnOnce(&Dispatch) -> T) -> T {
-        catch_unwind(AssertUnwindSafe(|| ask(&self.0))).unwrap_or(otherwise)
+    fn catch_panic<T>(&self, otherwise: T, call: impl FnOnce(&Dispatch) -> T) -> T {
+        catch_unwind(AssertUnwindSafe(|| call(&self.0))).unwrap_or(otherwise)
     }
 }
 
 impl Subscriber for PanicGuard {
     fn register_callsite(&self, metadata: &'static Metadata<'static>) -> Interest {
-        self.ask(Interest::sometimes(), |inner| inner.register_callsite(metadata))
+        self.catch_panic(Interest::sometimes(), |inner| inner.register_callsite(metadata))
     }
 
     fn max_level_hint(&self) -> Option<LevelFilter> {
@@ -113,43 +113,43 @@ impl Subscriber for PanicGuard {
     }
 
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        self.ask(false, |inner| inner.enabled(metadata))
+        self.catch_panic(false, |inner| inner.enabled(metadata))
     }
 
     fn new_span(&self, attributes: &Attributes<'_>) -> Id {
-        self.ask(Id::from_u64(u64::MAX), |inner| inner.new_span(attributes))
+        self.catch_panic(Id::from_u64(u64::MAX), |inner| inner.new_span(attributes))
     }
 
     fn record(&self, span: &Id, values: &Record<'_>) {
-        self.ask((), |inner| inner.record(span, values));
+        self.catch_panic((), |inner| inner.record(span, values));
     }
 
     fn record_follows_from(&self, span: &Id, follows: &Id) {
-        self.ask((), |inner| inner.record_follows_from(span, follows));
+        self.catch_panic((), |inner| inner.record_follows_from(span, follows));
     }
 
     fn event(&self, event: &Event<'_>) {
-        self.ask((), |inner| inner.event(event));
+        self.catch_panic((), |inner| inner.event(event));
     }
 
     fn enter(&self, span: &Id) {
-        self.ask((), |inner| inner.enter(span));
+        self.catch_panic((), |inner| inner.enter(span));
     }
 
     fn exit(&self, span: &Id) {
-        self.ask((), |inner| inner.exit(span));
+        self.catch_panic((), |inner| inner.exit(span));
     }
 
     fn clone_span(&self, span: &Id) -> Id {
-        self.ask(span.clone(), |inner| inner.clone_span(span))
+        self.catch_panic(span.clone(), |inner| inner.clone_span(span))
     }
 
     fn try_close(&self, span: Id) -> bool {
-        self.ask(false, |inner| inner.try_close(span))
+        self.catch_panic(false, |inner| inner.try_close(span))
     }
 
     fn current_span(&self) -> Current {
-        self.ask(Current::none(), Dispatch::current_span)
+        self.catch_panic(Current::none(), Dispatch::current_span)
     }
 }
 

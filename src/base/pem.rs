@@ -136,13 +136,13 @@ impl FileHashes {
     /// Reads the stamps of the files at `paths`, in this order. An unreadable file has no stamp.
     /// Neither has a pipe, which can be read only once.
     pub(crate) fn of<'a>(paths: impl IntoIterator<Item = &'a Path>) -> Self {
-        let stamp = |path: &Path| {
+        let hash = |path: &Path| {
             let contents = if path.is_file() { fs::read(path).ok() } else { None };
             let mut hasher = DefaultHasher::new();
             hasher.write(&contents?);
             Some(hasher.finish())
         };
-        Self(paths.into_iter().map(stamp).collect())
+        Self(paths.into_iter().map(hash).collect())
     }
 
     /// Returns whether each file has a stamp.

@@ -10,7 +10,7 @@ use ring::digest::{SHA256, digest};
 use crate::proto::{Entry, TWINS_WITHIN};
 
 /// How many bytes of the digest a label has: enough to avoid collisions.
-const LABEL_BYTES: usize = 16;
+const DIGEST_BYTES: usize = 16;
 
 /// Names the key, the schedule or the push that has led to a message.
 #[derive(Clone, Debug)]
@@ -30,7 +30,7 @@ impl DeduplicationKey {
             None => format!("{cluster}\n{topic}\n{} {} {}", cause.session, cause.index, cause.key),
         };
         let text =
-            URL_SAFE_NO_PAD.encode(&digest(&SHA256, named.as_bytes()).as_ref()[..LABEL_BYTES]);
+            URL_SAFE_NO_PAD.encode(&digest(&SHA256, named.as_bytes()).as_ref()[..DIGEST_BYTES]);
         Some(Self { text, keyed_at: entry.keyed_at() })
     }
 
@@ -56,12 +56,13 @@ mod tests {
 
     #[test]
     fn a_key_that_is_used_again_is_no_copy() {
-        let label = |at| DeduplicationKey { text: "key".to_owned(), keyed_at: Some(at) };
+        let deduplication_key =
+            |at| DeduplicationKey { text: "key".to_owned(), keyed_at: Some(at) };
         for first in (0..1_200).map(Duration::from_secs) {
-            let again = label(first + TWINS_WITHIN);
+            let again = deduplication_key(first + TWINS_WITHIN);
             assert!(!again.is_copy_of(first));
-            assert_ne!(again.with_period(), label(first).with_period());
-            assert!(label(first + Duration::from_secs(590)).is_copy_of(first));
+            assert_ne!(again.with_period(), deduplication_key(first).with_period());
+            assert!(deduplication_key(first + Duration::from_secs(590)).is_copy_of(first));
         }
     }
 }

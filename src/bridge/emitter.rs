@@ -114,28 +114,25 @@ pub(super) async fn read(task: &BridgeTask, redis: &Redis) -> Result<Infallible,
     let (mut sink, mut messages) = subscriber.split();
     in_time(async { Ok(sink.psubscribe(&patterns[..]).await?) }).await?;
     task.handle_connected();
-    let waiting = InboundQueue::new(|lost, why| task.handle_gap(lost, why));
+    let queue = InboundQueue::new(|lost, why| task.handle_gap(lost, why));
     let receiving = async {
         while let Some(message) = messages.next().await {
             let bytes = message.get_payload_bytes().len();
-            waiting.push(message, bytes, 0);
+            queue.push(message, bytes, 0);
         }
     };
     tokio::select! {
         () = receiving => Err(CLOSED.into()),
         error = watch(sink, &patterns) => Err(error),
-        ended = emit_all(task, &waiting) => ended,
+        ended = emit_all(task, &queue) => ended,
     }
 }
 
-async fn emit_all(
-    task: &BridgeTask,
-    waiting: &InboundQueue<'_, Msg>,
-) -> Result<Infallible, Failure> {
+async fn emit_all(task: &BridgeTask, queue: &InboundQueue<'_, Msg>) -> Result<Infallible, Failure> {
     loop {
-        for QueuedMessage { message, .. } in waiting.next(MAX_READ).await {
+        for QueuedMessage { message, .. } in queue.next(MAX_READ).await {
             match task.handle_emitted(&message).await {
-                Ok(()) => task.handle_carried(1),
+                Ok(()) => task.handle_forwarded(1),
                 Err(error) => task.handle_refused(message.get_channel_name(), &*error),
             }
         }

@@ -88,13 +88,13 @@ impl BridgeTask {
         let mut repeated = 0;
         let mut result = Ok(());
         let mut gap = None;
-        let mut are_all_told = false;
+        let mut has_gap_in_all_topics = false;
         for incoming in &*messages {
-            if incoming.lost > 0 && !are_all_told {
+            if incoming.lost > 0 && !has_gap_in_all_topics {
                 gap = self.publish_gap(&incoming.id).or(gap);
                 // If a stream keeps only the last message of each subject, nearly every message follows a
                 // loss. So each topic gets one gap per batch, not hundreds.
-                are_all_told = matches!(&self.plan.direction, Direction::Into(template) if template.contains(TOPIC));
+                has_gap_in_all_topics = matches!(&self.config.direction, Direction::Into(template) if template.contains(TOPIC));
             }
             match self.publish(incoming).await {
                 Ok(Some((receipt, is_repeated))) => {
@@ -119,7 +119,7 @@ impl BridgeTask {
             return Err("the node is shutting down".into()); // The receipts were not waited for.
         }
         messages.drain(..done);
-        self.handle_carried(receipts.len() - repeated);
+        self.handle_forwarded(receipts.len() - repeated);
         result
     }
 
@@ -129,8 +129,8 @@ impl BridgeTask {
     /// If the target topic depends on the message, the affected topics are unknown. Then every topic that the
     /// bridge can publish to gets the gap.
     pub(super) fn publish_gap(&self, next: &str) -> Option<Receipt> {
-        let Direction::Into(template) = &self.plan.direction else { return None };
-        let key = format!("{}:{next}", self.plan.name);
+        let Direction::Into(template) = &self.config.direction else { return None };
+        let key = format!("{}:{next}", self.config.name);
         if self.recent.lock().get(&key).is_some() {
             return None;
         }
@@ -152,7 +152,7 @@ impl BridgeTask {
     /// Publishes a broker's message to its target topic. Skips a message that this cluster sent to the broker
     /// from that same topic, because the topic already has it. Also returns whether this node has had it before.
     async fn publish(&self, incoming: &Incoming) -> Result<Option<(Receipt, bool)>, PublishError> {
-        let Direction::Into(template) = &self.plan.direction else { return Ok(None) };
+        let Direction::Into(template) = &self.config.direction else { return Ok(None) };
         let Incoming { id, message, topic, origin, .. } = incoming;
         let target = topic_of(template, topic.as_deref())?;
         let is_ours = origin.as_ref().is_some_and(|origin| origin.cluster == self.cluster);
@@ -163,7 +163,7 @@ impl BridgeTask {
         // the message's original id.
         let key = match origin {
             Some(Origin { id, .. }) => format!("{MARK}{id}"),
-            None => format!("{MARK}{}:{id}", self.plan.name),
+            None => format!("{MARK}{}:{id}", self.config.name),
         };
         let known = self.recent.lock().get(&key);
         if let Some(id) = known {

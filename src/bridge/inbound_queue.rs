@@ -8,14 +8,14 @@ use tokio::sync::Notify;
 /// A bounded queue for a source without backpressure. It drops the messages that exceed its limit.
 pub(super) struct InboundQueue<'a, T> {
     report: LossCallback<'a>,
-    state: Mutex<State<T>>,
+    state: Mutex<QueueState<T>>,
     grown: Notify,
 }
 
 /// A callback that receives the number of lost messages, and the reason.
 type LossCallback<'a> = Box<dyn Fn(u64, &str) + Send + Sync + 'a>;
 
-struct State<T> {
+struct QueueState<T> {
     /// How many lost messages were not reported yet.
     unreported: u64,
     messages: VecDeque<(QueuedMessage<T>, usize)>,
@@ -33,7 +33,7 @@ pub(super) struct QueuedMessage<T> {
 
 impl<'a, T> InboundQueue<'a, T> {
     pub(super) fn new(report: impl Fn(u64, &str) + Send + Sync + 'a) -> Self {
-        let state = State { messages: VecDeque::new(), bytes: 0, lost: 0, unreported: 0 };
+        let state = QueueState { messages: VecDeque::new(), bytes: 0, lost: 0, unreported: 0 };
         Self { report: Box::new(report), state: Mutex::new(state), grown: Notify::new() }
     }
 

@@ -47,13 +47,13 @@ use crate::{
 /// Carries messages to or from a stream, for as long as the connection lasts.
 pub(super) async fn run(task: &BridgeTask, nats: &Nats) -> Result<Infallible, Failure> {
     let Connection { client, mut ended, forbidden, .. } = nats.connect(|options| options).await?;
-    let carrying = match &task.plan.direction {
+    let forwarding = match &task.config.direction {
         Direction::From(topics) => Either::Left(write(task, &client, &forbidden, topics)),
-        _ => Either::Right(follow(task, &client)),
+        _ => Either::Right(import_stream(task, &client)),
     };
     tokio::select! {
         error = ended.wait() => Err(error),
-        ended = carrying => ended,
+        ended = forwarding => ended,
     }
 }
 
@@ -137,7 +137,7 @@ async fn consumer_of(
         description: Some(format!("a bridge of exosphere ({})", Uuid::new_v4())),
         deliver_policy: match read {
             Some(read) if !is_queue => DeliverPolicy::ByStartSequence { start_sequence: read + 1 },
-            _ if is_queue || known.is_some() || task.plan.bridge.starts_at_oldest => {
+            _ if is_queue || known.is_some() || task.config.bridge.starts_at_oldest => {
                 DeliverPolicy::All
             }
             _ => DeliverPolicy::New,
@@ -184,7 +184,7 @@ async fn consumer_of(
     Ok((consumer, cursor, losses))
 }
 
-async fn follow(task: &BridgeTask, client: &Client) -> Result<Infallible, Failure> {
+async fn import_stream(task: &BridgeTask, client: &Client) -> Result<Infallible, Failure> {
     let (consumer, mut cursor, mut losses) = consumer_of(task, client).await?;
     task.handle_connected();
     if consumer.cached_info().num_ack_pending > 0 {
@@ -331,7 +331,7 @@ async fn send(
     for message in
         batch.messages.iter().filter(|message| !task.with_done(|done| done.contains(&message.id)))
     {
-        let subject = subject_of(&task.plan.bridge.subject, &message.topic);
+        let subject = subject_of(&task.config.bridge.subject, &message.topic);
         let payload = message.message.as_bytes().clone();
         let publish = PublishMessage::build().payload(payload).headers(headers(task, message));
         let answer =
@@ -352,9 +352,9 @@ async fn send(
         match answer {
             Some(Ok(_)) => {
                 task.with_done(|done| done.insert(message.id));
-                task.handle_carried(1);
+                task.handle_forwarded(1);
             }
-            Some(Err(error)) if is_refused(&error) => leave_out(task, message, &error),
+            Some(Err(error)) if is_refused(&error) => skip_message(task, message, &error),
             Some(Err(error)) if is_misplaced(&error) => misplaced.push(message),
             Some(Err(error)) => failure = Some(error),
             None => refused.push((message, Failure::from(FORBIDDEN))),
@@ -368,15 +368,15 @@ async fn send(
     }
     for (message, error) in refused {
         // If the stream takes no message at all, something is misconfigured. The messages wait until that is fixed.
-        if !task.has_carried() {
+        if !task.has_forwarded() {
             return Err(format!("the messages of {} wait: {error}", message.topic).into());
         }
-        leave_out(task, message, &*error);
+        skip_message(task, message, &*error);
     }
     Ok(())
 }
 
-fn leave_out(task: &BridgeTask, message: &Outgoing, error: &dyn std::error::Error) {
+fn skip_message(task: &BridgeTask, message: &Outgoing, error: &dyn std::error::Error) {
     task.with_done(|done| done.insert(message.id));
     task.handle_refused(&format!("{} of {}", message.id, message.topic), error);
 }
@@ -396,7 +396,7 @@ async fn explain_misplaced<'a>(
     let subjects = &stream.cached_info().config.subjects;
     let mut errors = Vec::with_capacity(messages.len());
     for message in messages {
-        let subject = subject_of(&task.plan.bridge.subject, &message.topic);
+        let subject = subject_of(&task.config.bridge.subject, &message.topic);
         if subjects.iter().any(|filter| has_subject(filter, &subject)) {
             return Err(format!("the stream {name} does not answer for {subject}").into());
         }

@@ -29,7 +29,7 @@ use crate::{
 
 /// Carries messages to or from a subject, for as long as the connection lasts.
 pub(super) async fn run(task: &BridgeTask, nats: &Nats) -> Result<Infallible, Failure> {
-    match &task.plan.direction {
+    match &task.config.direction {
         Direction::From(topics) => write(task, nats, topics).await,
         _ => read(task, nats).await,
     }
@@ -38,7 +38,7 @@ pub(super) async fn run(task: &BridgeTask, nats: &Nats) -> Result<Infallible, Fa
 /// Subscribes to a subject, and publishes its messages to topics.
 async fn read(task: &BridgeTask, nats: &Nats) -> Result<Infallible, Failure> {
     let Connection { client, mut ended, dropped, .. } = nats.connect(|options| options).await?;
-    let waiting = InboundQueue::new(|lost, why| task.handle_gap(lost, why));
+    let queue = InboundQueue::new(|lost, why| task.handle_gap(lost, why));
     let reading = async {
         // NATS delivers each message to one member of a queue group, so two nodes may briefly overlap.
         let group = consumer(task);
@@ -48,23 +48,23 @@ async fn read(task: &BridgeTask, nats: &Nats) -> Result<Infallible, Failure> {
         while let Some(message) = messages.next().await {
             let bytes = message.length;
             let lost = dropped.swap(0, Ordering::Relaxed);
-            waiting.push(message, bytes, lost);
+            queue.push(message, bytes, lost);
         }
         Err::<Infallible, Failure>("the subscription has ended".into())
     };
     tokio::select! {
         error = ended.wait() => Err(error),
         ended = reading => ended,
-        ended = publish_all(task, &waiting) => ended,
+        ended = publish_all(task, &queue) => ended,
     }
 }
 
 async fn publish_all(
     task: &BridgeTask,
-    waiting: &InboundQueue<'_, async_nats::Message>,
+    queue: &InboundQueue<'_, async_nats::Message>,
 ) -> Result<Infallible, Failure> {
     loop {
-        let read = waiting.next(MAX_READ).await;
+        let read = queue.next(MAX_READ).await;
         // NATS sends each message once, and gives it no id.
         let of = |QueuedMessage { message: received, lost }: QueuedMessage<async_nats::Message>| {
             let id = Uuid::new_v4().to_string();
@@ -155,7 +155,7 @@ pub(super) fn incoming(
         |name| headers.and_then(|headers| headers.get(name)).map(|value| value.as_str().to_owned());
     let origin = header(CLUSTER).zip(header(ID)).map(|(cluster, id)| Origin { cluster, id });
     let named = header(FROM)
-        .filter(|topic| task.plan.bridge.trusts_header || names_subject(topic, subject));
+        .filter(|topic| task.config.bridge.trusts_header || is_subject_of(topic, subject));
     Incoming {
         id,
         lost: 0,
@@ -167,7 +167,7 @@ pub(super) fn incoming(
 
 /// Returns whether a bridge of another cluster would send a topic's messages to this subject, by `{topic}` or by a
 /// subject such as `east.{topic}`.
-fn names_subject(topic: &str, subject: &str) -> bool {
+fn is_subject_of(topic: &str, subject: &str) -> bool {
     let Ok(topic) = TopicName::parse(topic) else { return false };
     let own = subject_of(TOPIC, &topic);
     subject == own || subject.split_once('.').is_some_and(|(_, rest)| rest == own)
@@ -176,12 +176,12 @@ fn names_subject(topic: &str, subject: &str) -> bool {
 /// Returns the headers of a message. JetStream deduplicates messages by their id header.
 pub(super) fn headers(task: &BridgeTask, message: &Outgoing) -> HeaderMap {
     let mut headers = HeaderMap::new();
-    let once = message.label.as_ref().and_then(DeduplicationKey::with_period);
+    let once = message.deduplication_key.as_ref().and_then(DeduplicationKey::with_period);
     let once = once.unwrap_or_else(|| message.id.to_string());
     // Two bridges may send one message to the same stream, under different subjects.
     headers.insert(ONCE, format!("{} {once}", task.name()));
-    if let Some(label) = &message.label {
-        headers.insert(KEY, label.text.as_str());
+    if let Some(deduplication_key) = &message.deduplication_key {
+        headers.insert(KEY, deduplication_key.text.as_str());
     }
     headers.insert(ID, message.id.to_string());
     headers.insert(FROM, message.topic.as_str());
@@ -267,10 +267,10 @@ mod tests {
     #[test]
     fn a_header_cannot_name_a_topic_that_the_subject_does_not() {
         assert!(
-            names_subject("/orders/eu", "orders.eu") && names_subject("/news/a", "east.news.a")
+            is_subject_of("/orders/eu", "orders.eu") && is_subject_of("/news/a", "east.news.a")
         );
         assert!(
-            !names_subject("/admin", "orders.eu") && !names_subject("/admin", "orders.eu.admin")
+            !is_subject_of("/admin", "orders.eu") && !is_subject_of("/admin", "orders.eu.admin")
         );
     }
 

@@ -67,7 +67,7 @@ pub(super) struct Outgoing {
     pub(super) id: MessageId,
     /// Its place in positions.
     pub(super) place: MessageId,
-    pub(super) label: Option<DeduplicationKey>,
+    pub(super) deduplication_key: Option<DeduplicationKey>,
     pub(super) topic: TopicName,
     pub(super) message: Message,
 }
@@ -87,14 +87,20 @@ impl BrokerBatch {
             match reading {
                 Reading::Message { entry, position } => {
                     self.position = position;
-                    if !came_through_a_bridge(&entry) {
+                    if !is_from_bridge(&entry) {
                         let id = entry.id();
                         let topic = entry.topic().clone();
                         let message = entry.message().clone();
                         self.bytes += message.len();
                         let place = entry.place();
-                        let label = DeduplicationKey::of(&entry, &task.cluster);
-                        self.messages.push(Outgoing { id, place, label, topic, message });
+                        let deduplication_key = DeduplicationKey::of(&entry, &task.cluster);
+                        self.messages.push(Outgoing {
+                            id,
+                            place,
+                            deduplication_key,
+                            topic,
+                            message,
+                        });
                     }
                 }
                 // A gap that an inbound bridge has published is not forwarded.
@@ -114,7 +120,7 @@ impl BrokerBatch {
     }
 }
 
-fn came_through_a_bridge(entry: &Entry) -> bool {
+fn is_from_bridge(entry: &Entry) -> bool {
     let key = entry.cause().and_then(|cause| cause.published_key());
     key.is_some_and(|key| key.to_string().starts_with(inbound::MARK))
 }

@@ -54,19 +54,19 @@ type Streams = Option<Vec<(String, Entries)>>;
 pub(super) async fn run(task: &BridgeTask, redis: &Redis) -> Result<Infallible, Failure> {
     let (mut client, driver) = redis.client().await?;
     client.set_response_timeout(task.timeout());
-    let carrying = async {
+    let forwarding = async {
         // A server that becomes a replica later refuses the next write.
         if matches!(role(&mut client).await?, Role::Replica | Role::ClusterReplica) {
             return Err(REPLICA.into());
         }
-        match &task.plan.direction {
+        match &task.config.direction {
             Direction::From(topics) => append_all(task, topics, &mut client).await,
-            _ => follow(task, &mut client).await,
+            _ => import_stream(task, &mut client).await,
         }
     };
     tokio::select! {
         () = driver => Err(CLOSED.into()),
-        ended = carrying => ended,
+        ended = forwarding => ended,
     }
 }
 
@@ -122,7 +122,7 @@ impl Cursor {
         let info = StreamInfo::load(task.stream(), redis).await?;
         let first = match &info {
             None => Self::start(),
-            Some(info) if task.plan.bridge.starts_at_oldest => {
+            Some(info) if task.config.bridge.starts_at_oldest => {
                 Self { count: info.removed(), ..Self::start() }
             }
             Some(info) => Self { id: info.last_id.clone(), count: info.added, generation: 0 },
@@ -153,7 +153,7 @@ impl Cursor {
             task.handle_gap(0, "the stream has expired or was deleted while the bridge was away, perhaps with unread entries");
             task.publish_gap(&cursor.name(&cursor.id));
         }
-        cursor.fit(task, info);
+        cursor.fit_to_stream(task, info);
         if stored.ok().as_ref() != Some(&cursor) {
             cursor.save(task, redis).await?;
         }
@@ -178,7 +178,7 @@ impl Cursor {
 
     /// Rewinds the cursor if it is past the end of the stream, where it would never read another entry.
     /// Advances the cursor to the end if all unread entries were trimmed.
-    fn fit(&mut self, task: &BridgeTask, info: Option<StreamInfo>) {
+    fn fit_to_stream(&mut self, task: &BridgeTask, info: Option<StreamInfo>) {
         match info {
             None if self.order() > (0, 0) => {
                 warn!(bridge = task.name(), "the stream was deleted; waiting for a new one");
@@ -264,9 +264,9 @@ impl StreamInfo {
     /// Fetches a stream's info. Returns `None` if the stream does not exist yet.
     async fn load(stream: &str, redis: &mut Connection) -> Result<Option<Self>, Failure> {
         let mut ask = cmd("XINFO");
-        let told = ask.arg("STREAM").arg(stream).query_async::<HashMap<String, Value>>(redis);
-        match told.await {
-            Ok(told) => Ok(Some(Self::new(told)?)),
+        let values = ask.arg("STREAM").arg(stream).query_async::<HashMap<String, Value>>(redis);
+        match values.await {
+            Ok(values) => Ok(Some(Self::new(values)?)),
             Err(error) if error.detail().is_some_and(|detail| detail.contains("no such key")) => {
                 Ok(None)
             }
@@ -274,8 +274,8 @@ impl StreamInfo {
         }
     }
 
-    fn new(mut told: HashMap<String, Value>) -> RedisResult<Self> {
-        let mut take = |name| told.remove(name).unwrap_or_default();
+    fn new(mut values: HashMap<String, Value>) -> RedisResult<Self> {
+        let mut take = |name| values.remove(name).unwrap_or_default();
         let first_id = match take("first-entry") {
             Value::Array(mut entry) if !entry.is_empty() => {
                 Some(from_redis_value(entry.remove(0))?)
@@ -302,7 +302,7 @@ impl StreamInfo {
     }
 }
 
-async fn follow(task: &BridgeTask, redis: &mut Connection) -> Result<Infallible, Failure> {
+async fn import_stream(task: &BridgeTask, redis: &mut Connection) -> Result<Infallible, Failure> {
     let stream = task.stream();
     let mut cursor = Cursor::load(task, redis).await?;
     task.handle_connected();
@@ -318,7 +318,7 @@ async fn follow(task: &BridgeTask, redis: &mut Connection) -> Result<Infallible,
             silence += 1;
             if silence % CHECK_AFTER == 0 {
                 let before = cursor.clone();
-                cursor.fit(task, StreamInfo::load(stream, redis).await?);
+                cursor.fit_to_stream(task, StreamInfo::load(stream, redis).await?);
                 if cursor != before {
                     cursor.save(task, redis).await?;
                 }
@@ -332,7 +332,7 @@ async fn follow(task: &BridgeTask, redis: &mut Connection) -> Result<Infallible,
         let ids: Vec<_> = entries.iter().map(|(id, _)| id.clone()).collect();
         let messages = entries
             .into_iter()
-            .map(|(id, fields)| incoming(cursor.name(&id), fields, &task.plan.bridge.field));
+            .map(|(id, fields)| incoming(cursor.name(&id), fields, &task.config.bridge.field));
         let mut messages: VecDeque<_> = messages.collect();
         if let Some(first) = messages.front_mut() {
             first.lost = cursor.lost_before(&ids[0], &info);
@@ -376,7 +376,7 @@ async fn read(
     let (info, read): (HashMap<String, Value>, Streams) = commands.query_async(redis).await?;
     let info = StreamInfo::new(info)?;
     if cursor.is_beyond(&info) {
-        cursor.fit(task, Some(info.clone()));
+        cursor.fit_to_stream(task, Some(info.clone()));
     }
     Ok((info, entries_of(read)))
 }
@@ -393,26 +393,26 @@ fn bytes_of(entries: &Entries) -> usize {
 
 /// Converts a stream entry into an `Incoming`.
 fn incoming(id: String, fields: Fields, field: &str) -> Incoming {
-    let mut told = HashMap::new();
+    let mut values = HashMap::new();
     let mut others = Vec::new();
     for (name, value) in fields {
         let name = String::from_utf8_lossy(&name).into_owned();
         match OWN_FIELDS.iter().find(|own| **own == name) {
-            Some(own) => drop(told.insert(*own, String::from_utf8_lossy(&value).into_owned())),
+            Some(own) => drop(values.insert(*own, String::from_utf8_lossy(&value).into_owned())),
             None => others.push((name, value)),
         }
     }
     let message = match others.iter().position(|(name, _)| name == field) {
-        Some(at) => message_from(others.swap_remove(at).1.into(), told.contains_key(BINARY)),
+        Some(at) => message_from(others.swap_remove(at).1.into(), values.contains_key(BINARY)),
         None => {
             let text = |value: Vec<u8>| String::from_utf8_lossy(&value).into_owned().into();
             let object = others.into_iter().map(|(name, value)| (name, text(value)));
             Message::text(serde_json::Value::Object(object.collect::<Map<_, _>>()).to_string())
         }
     };
-    let origin = told.remove(CLUSTER).zip(told.remove(ID));
+    let origin = values.remove(CLUSTER).zip(values.remove(ID));
     let origin = origin.map(|(cluster, id)| Origin { cluster, id });
-    Incoming { id, lost: 0, message, topic: told.remove(TOPIC), origin }
+    Incoming { id, lost: 0, message, topic: values.remove(TOPIC), origin }
 }
 
 /// The position up to which an outbound bridge has sent its topics to a Redis stream.
@@ -439,7 +439,7 @@ async fn append_all(
     let (mut stored,): (Option<Vec<u8>>,) = commands.query_async(redis).await?;
     task.handle_connected();
     loop {
-        if stored.is_none() && task.has_carried() {
+        if stored.is_none() && task.has_forwarded() {
             task.handle_gap(0, FORGOTTEN);
         }
         let sent = stored.as_deref().map(serde_json::from_slice::<SentPosition>).transpose();
@@ -491,17 +491,17 @@ async fn append(
     let mut commands = pipe();
     commands.cmd("MULTI").ignore();
     for outgoing in &batch.messages {
-        let Outgoing { id, label, topic, message, .. } = outgoing;
+        let Outgoing { id, deduplication_key, topic, message, .. } = outgoing;
         sent_keys.remember(outgoing, &mut commands);
         commands.cmd("XADD").arg(task.stream());
-        if let Some(length) = task.plan.bridge.max_length {
+        if let Some(length) = task.config.bridge.max_length {
             commands.arg("MAXLEN").arg("~").arg(length);
         }
-        commands.arg("*").arg(&task.plan.bridge.field).arg(&message.as_bytes()[..]);
+        commands.arg("*").arg(&task.config.bridge.field).arg(&message.as_bytes()[..]);
         commands.arg(TOPIC).arg(topic.as_str()).arg(CLUSTER).arg(&task.cluster);
         commands.arg(ID).arg(id.to_string());
-        if let Some(label) = label {
-            commands.arg(KEY).arg(&label.text);
+        if let Some(deduplication_key) = deduplication_key {
+            commands.arg(KEY).arg(&deduplication_key.text);
         }
         if !message.is_text() {
             commands.arg(BINARY).arg(1);

@@ -31,7 +31,7 @@ use crate::{
 
 /// A bridge on one node.
 pub(crate) struct BridgeTask {
-    pub(super) plan: BridgeConfig,
+    pub(super) config: BridgeConfig,
     /// The name of this cluster.
     pub(super) cluster: String,
     pub(super) hub: Arc<Hub>,
@@ -55,7 +55,7 @@ struct Status {
     connected_at: Option<Instant>,
     outage: Outage,
     /// Whether the bridge has made progress since the last failure.
-    has_moved: bool,
+    has_progressed: bool,
     /// How often in a row an answer of the broker took too long.
     timeouts: u32,
     /// How far this node has read the broker's stream since it took over the bridge.
@@ -75,22 +75,22 @@ impl BridgeTask {
     /// Creates a bridge without starting it. An outbound bridge starts with the messages published from now on,
     /// unless another node has run it before: then it resumes from that node's position.
     pub(crate) fn new(
-        plan: BridgeConfig,
+        config: BridgeConfig,
         cluster: &str,
         hub: &Arc<Hub>,
         clients: SocketIoHandles,
     ) -> Self {
-        let begin = hub.read(|core| match &plan.direction {
+        let begin = hub.read(|core| match &config.direction {
             Direction::From(topics) => {
                 core.replica().topics().end_of_all(topics, core.replica().applied())
             }
             _ => core.replica().applied().clone(),
         });
-        let status = Status { report: plan.report(), ..Status::default() };
+        let status = Status { report: config.report(), ..Status::default() };
         let cluster = cluster.to_owned();
         let hub = Arc::clone(hub);
         Self {
-            plan,
+            config,
             cluster,
             hub,
             clients,
@@ -102,12 +102,12 @@ impl BridgeTask {
     }
 
     pub(crate) fn name(&self) -> &str {
-        &self.plan.name
+        &self.config.name
     }
 
     /// Returns the name of the stream at the broker, its key, or a subject.
     pub(super) fn stream(&self) -> &str {
-        &self.plan.bridge.stream
+        &self.config.bridge.stream
     }
 
     /// Sets whether this node is to run the bridge.
@@ -187,14 +187,14 @@ impl BridgeTask {
         status.outage = Outage::default();
         #[cfg(feature = "nats")]
         status.done.clear();
-        if let Direction::From(_) = self.plan.direction {
+        if let Direction::From(_) = self.config.direction {
             status.sent.get_or_insert_with(|| self.begin.clone());
         }
     }
 
     /// Keeps the messages in the topics' logs that no node has sent yet, so that this node can take over.
     async fn hold(&self) {
-        let Direction::From(topics) = &self.plan.direction else { return pending().await };
+        let Direction::From(topics) = &self.config.direction else { return pending().await };
         let mut held = Outbox::new(&self.hub, topics, &StartAt::Position(self.begin.clone()));
         loop {
             sleep(RENEW_HOLD_EVERY).await;
@@ -223,13 +223,13 @@ impl BridgeTask {
 
     /// Carries messages for as long as the connection lasts.
     async fn connect(&self) -> Result<Infallible, Failure> {
-        match &self.plan.server {
+        match &self.config.server {
             #[cfg(feature = "nats")]
             BrokerServers::JetStream(nats) => super::jetstream::run(self, nats).await,
             #[cfg(feature = "nats")]
             BrokerServers::Nats(nats) => super::nats::run(self, nats).await,
             #[cfg(all(feature = "redis", feature = "socketio"))]
-            BrokerServers::Redis(redis) if matches!(self.plan.direction, Direction::Clients) => {
+            BrokerServers::Redis(redis) if matches!(self.config.direction, Direction::Clients) => {
                 super::emitter::read(self, redis).await
             }
             #[cfg(feature = "redis")]
@@ -264,7 +264,7 @@ impl BridgeTask {
 
     pub(super) fn handle_connected(&self) {
         self.status.lock().connected_at = Some(clock::now());
-        info!(bridge = self.plan.name, "bridge connected");
+        info!(bridge = self.config.name, "bridge connected");
     }
 
     /// Returns the timeout for the broker's responses. It doubles after each timeout, so that large messages get
@@ -274,7 +274,7 @@ impl BridgeTask {
     }
 
     /// Returns whether this node has forwarded any message over this bridge.
-    pub(super) fn has_carried(&self) -> bool {
+    pub(super) fn has_forwarded(&self) -> bool {
         self.status.lock().report.messages > 0
     }
 
@@ -295,14 +295,14 @@ impl BridgeTask {
         let now = clock::now();
         let worked_for = status.connected_at.take().map(|since| now - since);
         let stage = status.outage.handle_failure(worked_for.unwrap_or_default(), now);
-        let has_moved = std::mem::take(&mut status.has_moved);
-        status.timeouts = match (is_timeout(error), has_moved) {
+        let has_progressed = std::mem::take(&mut status.has_progressed);
+        status.timeouts = match (is_timeout(error), has_progressed) {
             (true, false) => status.timeouts.saturating_add(1),
             (is_timeout, _) => is_timeout.into(),
         };
         let is_news = status.report.last_error.replace(text.clone()).as_ref() != Some(&text);
         drop(status);
-        let bridge = &self.plan.name;
+        let bridge = &self.config.name;
         match (stage, is_news || worked_for.is_some()) {
             (OutageStage::Short, true) => {
                 info!(bridge, error = text, "bridge interrupted; trying again")
@@ -312,21 +312,21 @@ impl BridgeTask {
             }
             (_, false) => debug!(bridge, error = text, "bridge still interrupted"),
         }
-        has_moved
+        has_progressed
     }
 
     /// Counts messages that the bridge has forwarded.
-    pub(super) fn handle_carried(&self, messages: usize) {
+    pub(super) fn handle_forwarded(&self, messages: usize) {
         let mut status = self.status.lock();
         status.report.messages += messages as u64;
-        status.has_moved |= messages > 0;
+        status.has_progressed |= messages > 0;
     }
 
     /// Records that everything before `position` was sent.
     pub(super) fn handle_sent(&self, messages: usize, position: &Position) {
         let mut status = self.status.lock();
         status.report.messages += messages as u64;
-        status.has_moved = true;
+        status.has_progressed = true;
         drop(status);
         self.handle_position(position);
     }
@@ -334,7 +334,7 @@ impl BridgeTask {
     /// Records that the broker or the topic rejected a message, which the bridge skips.
     pub(super) fn handle_refused(&self, id: &str, error: &dyn std::error::Error) {
         let text = format!("message {id} was left out: {error}");
-        warn!(bridge = self.plan.name, "{text}");
+        warn!(bridge = self.config.name, "{text}");
         let mut status = self.status.lock();
         status.report.refused += 1;
         status.report.last_error = Some(text);
@@ -363,7 +363,7 @@ impl BridgeTask {
             1 => format!("1 message is lost: {why}"),
             _ => format!("{lost} messages are lost: {why}"),
         };
-        warn!(bridge = self.plan.name, "{text}");
+        warn!(bridge = self.config.name, "{text}");
         let mut status = self.status.lock();
         status.report.gaps += 1;
         status.report.lost += lost;

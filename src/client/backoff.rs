@@ -107,7 +107,7 @@ impl Renewal {
     }
 
     /// Ends a renewal, with or without success. Returns whether one was under way.
-    pub(super) const fn finish(&mut self) -> bool {
+    pub(super) const fn try_finish(&mut self) -> bool {
         std::mem::replace(&mut self.is_under_way, false)
     }
 }

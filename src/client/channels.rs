@@ -61,13 +61,13 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 pub(super) struct Channels {
     all: BTreeMap<String, Channel>,
     /// The request that has no answer yet, and the channels that it leaves.
-    asked: Option<(PushKey, Vec<String>)>,
+    pending: Option<(PushKey, Vec<String>)>,
     /// The last request, while only one node may have it.
-    unsure: Option<UnreplicatedRequest>,
+    unreplicated: Option<UnreplicatedRequest>,
     asked_at: Option<Instant>,
     answered_at: Option<Instant>,
     /// False if nothing has changed since the last look.
-    may_differ: bool,
+    may_have_changed: bool,
     retry_at: Option<Instant>,
     /// True if the node wants a newer credential.
     needs_renewal: bool,
@@ -76,7 +76,7 @@ pub(super) struct Channels {
 
 #[derive(Debug)]
 struct Channel {
-    state: State,
+    phase: Phase,
     holds: Holds,
     /// The topic of its messages. That of `@me` is unknown until a node names it.
     topic: Option<TopicName>,
@@ -90,12 +90,12 @@ struct Channel {
     /// True if the client has connected again, because `authenticate` has refused the channel.
     has_renewed: bool,
     /// True if the node's last answer was to ask again.
-    is_put_off: bool,
-    failing: Option<GuardFailures>,
+    is_deferred: bool,
+    failures: Option<GuardFailures>,
 }
 
 #[derive(Debug)]
-enum State {
+enum Phase {
     /// The frames wait for the node's answer, which brings this many older messages.
     Opening {
         history: usize,
@@ -126,8 +126,8 @@ struct Open {
 impl Channels {
     pub(super) fn subscribe(&mut self, name: &str, holder: Holder) -> Hold {
         let channel = self.all.entry(name.to_owned()).or_insert_with(|| Channel::leaving(name));
-        if matches!(channel.state, State::Leaving) {
-            channel.state = State::Opening { history: 0, held: Vec::new() };
+        if matches!(channel.phase, Phase::Leaving) {
+            channel.phase = Phase::Opening { history: 0, held: Vec::new() };
             channel.holds = Holds::default();
             channel.wants_presence = false;
             channel.accepted = None;
@@ -136,11 +136,11 @@ impl Channels {
         if let Holder::Subscriber { history, presence } = holder {
             channel.wants_presence |= presence;
             if history > 0 && !channel.holds.has_subscriber() {
-                channel.state = State::Opening { history, held: Vec::new() };
+                channel.phase = Phase::Opening { history, held: Vec::new() };
             }
         }
         channel.is_due = true;
-        self.may_differ = true;
+        self.may_have_changed = true;
         channel.holds.add(holder)
     }
 
@@ -149,7 +149,7 @@ impl Channels {
         if let Some(channel) = self.all.get_mut(name) {
             channel.wants_presence = true;
             channel.is_due = true;
-            self.may_differ = true;
+            self.may_have_changed = true;
         }
     }
 
@@ -164,22 +164,22 @@ impl Channels {
     /// Asks again for all channels, because the client's rights may have changed.
     pub(super) fn handle_renewal(&mut self) {
         for channel in self.all.values_mut() {
-            channel.doubt_rights();
+            channel.mark_rights_outdated();
         }
     }
 
     fn unsubscribe(&mut self, name: &str) {
         if let Some(channel) = self.all.get_mut(name) {
-            channel.state = State::Leaving;
-            channel.is_put_off = false;
-            channel.failing = None;
+            channel.phase = Phase::Leaving;
+            channel.is_deferred = false;
+            channel.failures = None;
             channel.is_due = true;
-            self.may_differ = true;
+            self.may_have_changed = true;
         }
     }
 
     /// Returns whether the node has said for all open channels what the client may do now.
-    pub(super) fn knows_rights(&self) -> bool {
+    pub(super) fn has_current_rights(&self) -> bool {
         let mut open = self.all.keys().filter_map(|name| self.open(name));
         open.all(|open| !open.is_outdated) && !self.is_reopening()
     }
@@ -190,15 +190,15 @@ impl Channels {
     }
 
     pub(super) fn is_opening(&self, name: &str) -> bool {
-        self.all.get(name).is_some_and(|channel| matches!(channel.state, State::Opening { .. }))
+        self.all.get(name).is_some_and(|channel| matches!(channel.phase, Phase::Opening { .. }))
     }
 
     /// Returns why the client may not push to a channel, if it knows a reason.
     pub(super) fn refusal(&self, name: &str) -> Option<String> {
-        match self.all.get(name).map(|channel| &channel.state) {
-            Some(State::Open(open)) => open.readonly.clone(),
-            Some(State::Opening { .. }) => None,
-            Some(State::Leaving) | None => Some(ENDED.to_owned()),
+        match self.all.get(name).map(|channel| &channel.phase) {
+            Some(Phase::Open(open)) => open.readonly.clone(),
+            Some(Phase::Opening { .. }) => None,
+            Some(Phase::Leaving) | None => Some(ENDED.to_owned()),
         }
     }
 
@@ -209,46 +209,46 @@ impl Channels {
 
     /// Returns the request that lets channels begin again. Pushes wait for it, or they would miss what they lead to.
     pub(super) fn reopening_request(&self) -> Option<&PushKey> {
-        self.asked.as_ref().filter(|_| self.is_reopening()).map(|(key, _)| key)
+        self.pending.as_ref().filter(|_| self.is_reopening()).map(|(key, _)| key)
     }
 
     pub(super) fn is_rejoining(&self, name: &str) -> bool {
-        self.open(name).is_some_and(|open| open.is_rejoining) && self.stall(name).is_none()
+        self.open(name).is_some_and(|open| open.is_rejoining) && self.stall_refusal(name).is_none()
     }
 
     pub(super) fn is_any_rejoining(&self) -> bool {
-        let is_rejoining = |state: &State| matches!(state, State::Open(open) if open.is_rejoining);
-        self.all.values().any(|channel| is_rejoining(&channel.state))
+        let is_rejoining = |phase: &Phase| matches!(phase, Phase::Open(open) if open.is_rejoining);
+        self.all.values().any(|channel| is_rejoining(&channel.phase))
     }
 
     fn is_reopening(&self) -> bool {
         self.all.iter().any(|(name, channel)| {
-            channel.accepted.is_some() && self.is_opening(name) && channel.stall().is_none()
+            channel.accepted.is_some() && self.is_opening(name) && channel.stall_refusal().is_none()
         })
     }
 
     fn open(&self, name: &str) -> Option<&Open> {
-        if let State::Open(open) = &self.all.get(name)?.state { Some(open) } else { None }
+        if let Phase::Open(open) = &self.all.get(name)?.phase { Some(open) } else { None }
     }
 }
 
 /// What the node says.
 impl Channels {
     pub(super) fn handle_hello(&mut self, is_new_connection: bool, is_new_session: bool) {
-        (self.may_differ, self.retry_at) = (true, None);
+        (self.may_have_changed, self.retry_at) = (true, None);
         for channel in self.all.values_mut().filter(|_| is_new_connection) {
-            if let Some(failing) = &mut channel.failing {
-                failing.is_overdue = false;
+            if let Some(failures) = &mut channel.failures {
+                failures.is_overdue = false;
             }
-            if matches!(channel.state, State::Open(Open { readonly: Some(_), .. })) {
-                channel.doubt_rights();
+            if matches!(channel.phase, Phase::Open(Open { readonly: Some(_), .. })) {
+                channel.mark_rights_outdated();
             }
         }
         for channel in self.all.values_mut().filter(|_| is_new_session) {
             channel.drop_held();
             channel.is_due = true;
             channel.is_joined = false;
-            if let State::Open(open) = &mut channel.state {
+            if let Phase::Open(open) = &mut channel.phase {
                 open.is_rejoining = true;
             }
         }
@@ -256,13 +256,13 @@ impl Channels {
 
     /// Lets all channels begin again, because the client is somebody else now.
     pub(super) fn handle_new_user(&mut self, questions: &mut ClientQuestions) {
-        if let Some((key, _)) = self.asked.take() {
+        if let Some((key, _)) = self.pending.take() {
             questions.forget(&key);
         }
         for channel in self.all.values_mut() {
             channel.topic.take_if(|topic| topic.starts_with(USERS));
-            if let (State::Open(_), Some(history)) = (&channel.state, channel.accepted) {
-                channel.state = State::Opening { history, held: Vec::new() };
+            if let (Phase::Open(_), Some(history)) = (&channel.phase, channel.accepted) {
+                channel.phase = Phase::Opening { history, held: Vec::new() };
             }
         }
     }
@@ -277,27 +277,28 @@ impl Channels {
             return;
         };
         let channel = self.all.get_mut(if topic.starts_with(USERS) { OWN_USER } else { topic });
-        let is_its = |channel: &&mut Channel| channel.topic.as_ref().is_none_or(|own| own == topic);
+        let has_topic =
+            |channel: &&mut Channel| channel.topic.as_ref().is_none_or(|own| own == topic);
         let mut has_subscriber = false;
-        if let Some(Channel { state, is_joined, holds, .. }) = channel.filter(is_its) {
+        if let Some(Channel { phase, is_joined, holds, .. }) = channel.filter(has_topic) {
             has_subscriber = holds.has_subscriber();
-            match (state, &frame) {
-                (State::Open(open), FromNode::Gap { to, .. }) => open.position.clone_from(to),
+            match (phase, &frame) {
+                (Phase::Open(open), FromNode::Gap { to, .. }) => open.position.clone_from(to),
                 _ if *is_joined => {}
-                (State::Leaving, _) => return,
-                (State::Opening { held, .. }, FromNode::Message { .. } | FromNode::Gap { .. }) => {
+                (Phase::Leaving, _) => return,
+                (Phase::Opening { held, .. }, FromNode::Message { .. } | FromNode::Gap { .. }) => {
                     held.extend(Some(frame).filter(|_| held.len() < MAX_HELD));
                     return;
                 }
                 _ => {}
             }
         }
-        inbox.share_frame(frame, has_subscriber);
+        inbox.route_frame(frame, has_subscriber);
     }
 
     /// Returns whether an answer is that to the request of these channels.
-    pub(super) fn has_asked(&self, key: &PushKey) -> bool {
-        self.asked.as_ref().is_some_and(|(asked, _)| asked == key)
+    pub(super) fn is_pending_request(&self, key: &PushKey) -> bool {
+        self.pending.as_ref().is_some_and(|(pending, _)| pending == key)
     }
 
     /// Handles the answer to the request.
@@ -308,33 +309,33 @@ impl Channels {
         inbox: &mut ReceiveQueue,
         now: Instant,
     ) {
-        let left = self.asked.take().map(|(_, left)| left).unwrap_or_default();
-        self.may_differ = true;
+        let left = self.pending.take().map(|(_, left)| left).unwrap_or_default();
+        self.may_have_changed = true;
         self.answered_at = Some(now);
         let Some(outcomes) = answer.and_then(|answer| answer.parse_json::<Vec<Outcome>>().ok())
         else {
             self.retry_at = Some(now + RETRY_AFTER);
-            return self.ask_again();
+            return self.mark_all_due();
         };
         for name in left {
             let Some(channel) = self.all.get_mut(&name) else { continue };
             channel.drop_held(); // The node has sent them before it left the topic.
-            if matches!(channel.state, State::Leaving) {
+            if matches!(channel.phase, Phase::Leaving) {
                 channel.forget(inbox);
                 self.all.remove(&name);
                 inbox.handle_left(&name);
             }
         }
         for outcome in outcomes {
-            let is_put_off = outcome.again && outcome.error.is_some();
+            let is_deferred = outcome.again && outcome.error.is_some();
             let channel = self.all.get_mut(&outcome.topic);
             if let Some(channel) =
-                channel.filter(|channel| !matches!(channel.state, State::Leaving))
+                channel.filter(|channel| !matches!(channel.phase, Phase::Leaving))
             {
-                channel.is_put_off = is_put_off;
+                channel.is_deferred = is_deferred;
                 channel.note_failure(&outcome, self.asked_at.unwrap_or(now), now);
             }
-            if is_put_off {
+            if is_deferred {
                 self.retry_at.get_or_insert(now + RETRY_AFTER);
             }
             self.handle_outcome(outcome, session, inbox);
@@ -354,7 +355,7 @@ impl Channels {
         channel.is_due |= outcome.again;
         channel.is_joined |= outcome.joined;
         let mut held = Vec::new();
-        if let State::Opening { held: all, .. } = &mut channel.state
+        if let Phase::Opening { held: all, .. } = &mut channel.phase
             && outcome.joined
         {
             held = mem::take(all);
@@ -406,7 +407,7 @@ impl Channels {
         inbox: &mut ReceiveQueue,
     ) {
         let channel = self.all.get(&name);
-        let Some(channel) = channel.filter(|channel| !matches!(channel.state, State::Leaving))
+        let Some(channel) = channel.filter(|channel| !matches!(channel.phase, Phase::Leaving))
         else {
             return;
         };
@@ -421,10 +422,10 @@ impl Channels {
 
     /// Fails the calls that wait, because the node has no channels. Those that were open come back on another node.
     pub(super) fn handle_old_node(&mut self) {
-        if mem::take(&mut self.may_differ) {
+        if mem::take(&mut self.may_have_changed) {
             let due = self.all.iter().filter(|(_, channel)| channel.is_due);
             self.settled.extend(due.map(|(name, _)| (name.clone(), Err(SubscribeError::OldNode))));
-            self.all.retain(|_, channel| matches!(channel.state, State::Open(_)));
+            self.all.retain(|_, channel| matches!(channel.phase, Phase::Open(_)));
         }
     }
 }
@@ -433,7 +434,7 @@ impl Channel {
     /// Creates a channel that nobody holds.
     fn leaving(name: &str) -> Self {
         Self {
-            state: State::Leaving,
+            phase: Phase::Leaving,
             holds: Holds::default(),
             topic: TopicName::parse(name).ok().filter(|_| name != OWN_USER),
             is_due: true,
@@ -441,8 +442,8 @@ impl Channel {
             wants_presence: false,
             accepted: None,
             has_renewed: false,
-            is_put_off: false,
-            failing: None,
+            is_deferred: false,
+            failures: None,
         }
     }
 
@@ -450,14 +451,14 @@ impl Channel {
     fn wanted(&self, name: &str, seen: &DuplicateFilter) -> Option<Wanted> {
         let presence = self.wants_presence;
         let wanted = Wanted { topic: name.to_owned(), presence, ..Wanted::default() };
-        match &self.state {
-            State::Opening { history, .. } => Some(Wanted { history: *history, ..wanted }),
-            State::Open(open) => {
+        match &self.phase {
+            Phase::Opening { history, .. } => Some(Wanted { history: *history, ..wanted }),
+            Phase::Open(open) => {
                 let last = self.topics(seen).into_iter().flat_map(|topic| seen.last_of(&topic));
                 let seen = last.take(MAX_ORIGINS).map(|id| id.to_string()).collect();
                 Some(Wanted { position: Some(open.position.clone()), seen, ..wanted })
             }
-            State::Leaving => None,
+            Phase::Leaving => None,
         }
     }
 
@@ -475,16 +476,16 @@ impl Channel {
         if let Some(topic) = outcome.name {
             self.topic = TopicName::parse(&topic).ok();
         }
-        if let Some(reason) = refused.filter(|_| !matches!(self.state, State::Leaving)) {
+        if let Some(reason) = refused.filter(|_| !matches!(self.phase, Phase::Leaving)) {
             if let Some(topic) = self.topic.clone() {
                 inbox.refuse_presence(topic, reason.clone());
             }
             inbox.handle_event(Event::ChannelError { channel: name.clone(), reason });
         }
         let mut waiting = Vec::new();
-        match &mut self.state {
-            State::Leaving => return None,
-            State::Opening { history, held } => {
+        match &mut self.phase {
+            Phase::Leaving => return None,
+            Phase::Opening { history, held } => {
                 if *history > 0 && page.is_none() || held.len() >= MAX_HELD {
                     held.clear();
                     self.is_due = true;
@@ -496,12 +497,12 @@ impl Channel {
                 {
                     // A state has held the channel before its first subscriber, and may have missed changes since.
                     let gap = Event::Gap { topic, from: position.clone(), to: position.clone() };
-                    inbox.tell_followers(&name, &gap);
+                    inbox.notify_followers(&name, &gap);
                 }
                 let page = page.filter(|_| *history > 0);
                 let start = page.as_ref().map_or(&position, |page| &page.start).clone();
                 let is_outdated = self.is_due;
-                self.state = State::Open(Open {
+                self.phase = Phase::Open(Open {
                     session: Some(session),
                     position,
                     start,
@@ -514,7 +515,7 @@ impl Channel {
                     self.deliver_history(&page, inbox);
                 }
             }
-            State::Open(open) => {
+            Phase::Open(open) => {
                 open.readonly = readonly;
                 open.is_rejoining = false;
                 open.is_outdated &= self.is_due;
@@ -526,7 +527,7 @@ impl Channel {
                     let from = mem::replace(&mut open.position, position.clone());
                     let topic = self.topic.clone().or_else(|| TopicName::parse(&name).ok())?;
                     let gap = FromNode::Gap { topic, from, to: position };
-                    inbox.share_frame(gap, self.holds.has_subscriber());
+                    inbox.route_frame(gap, self.holds.has_subscriber());
                 }
             }
         }
@@ -547,15 +548,15 @@ impl Channel {
         }
     }
 
-    fn doubt_rights(&mut self) {
+    fn mark_rights_outdated(&mut self) {
         self.is_due = true;
-        if let State::Open(open) = &mut self.state {
+        if let Phase::Open(open) = &mut self.phase {
             open.is_outdated = true;
         }
     }
 
     fn drop_held(&mut self) {
-        if let State::Opening { held, .. } = &mut self.state {
+        if let Phase::Opening { held, .. } = &mut self.phase {
             held.clear();
         }
     }

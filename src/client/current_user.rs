@@ -137,22 +137,22 @@ impl CurrentUser {
     }
 
     /// Returns whether a hello may name this user: the same one, or one who may just have signed in.
-    pub(super) fn expects(&self, key: Option<&str>) -> bool {
+    pub(super) fn is_expected_user(&self, key: Option<&str>) -> bool {
         let has_signed_in = self.renewed_at.is_some() && key.is_some_and(|key| !key.is_empty());
         self.key.is_none() || self.key() == key || has_signed_in
     }
 
     /// Returns who writes now, for a call that waits before it writes.
-    pub(super) fn writer(&self) -> Author {
+    pub(super) fn author(&self) -> Author {
         Author { changes: self.changes, renewal: self.renewed_at.map(|_| self.renewals) }
     }
 
     /// Returns whether a write of `writer` would still be sent for the right user. `None` until a renewal has shown that.
-    pub(super) fn is_still(&self, writer: Author) -> Option<bool> {
-        if writer.renewal == Some(self.renewals) {
-            Some(self.changes <= writer.changes + 1)
-        } else if writer.changes == self.changes
-            && writer.renewal.is_none_or(|own| own > self.last_unnamed)
+    pub(super) fn is_current_author(&self, author: Author) -> Option<bool> {
+        if author.renewal == Some(self.renewals) {
+            Some(self.changes <= author.changes + 1)
+        } else if author.changes == self.changes
+            && author.renewal.is_none_or(|own| own > self.last_unnamed)
         {
             self.renewed_at.is_none().then_some(true)
         } else {
@@ -174,44 +174,50 @@ mod tests {
         SentCounts { pushes, questions: 0 }
     }
 
-    fn hello(owner: &mut CurrentUser, key: &str, pushes: PushSerial) -> Option<SentCounts> {
-        owner.handle_hello(Some(key.to_owned()), false, written(pushes))
+    fn hello(current_user: &mut CurrentUser, key: &str, pushes: PushSerial) -> Option<SentCounts> {
+        current_user.handle_hello(Some(key.to_owned()), false, written(pushes))
     }
 
     #[test]
     fn what_is_written_after_a_renewal_belongs_to_the_next_user() {
-        let mut owner = CurrentUser::default();
-        assert_eq!(hello(&mut owner, "ana", 1), None);
-        assert_eq!(hello(&mut owner, "ana", 2), None, "her session has only expired");
-        owner.renew(written(3));
-        assert_eq!(hello(&mut owner, "bob", 5), Some(written(3)));
-        owner.renew(written(6));
-        owner.handle_refusal();
-        assert_eq!(hello(&mut owner, "", 8), Some(written(8)));
+        let mut current_user = CurrentUser::default();
+        assert_eq!(hello(&mut current_user, "ana", 1), None);
+        assert_eq!(hello(&mut current_user, "ana", 2), None, "her session has only expired");
+        current_user.renew(written(3));
+        assert_eq!(hello(&mut current_user, "bob", 5), Some(written(3)));
+        current_user.renew(written(6));
+        current_user.handle_refusal();
+        assert_eq!(hello(&mut current_user, "", 8), Some(written(8)));
     }
 
     #[test]
     fn what_is_written_between_two_renewals_keeps_its_credentials_or_is_nobodys() {
-        let mut owner = CurrentUser::default();
-        hello(&mut owner, "ana", 0);
-        assert_eq!(owner.renew(written(1)), None);
-        owner.handle_failure();
-        assert_eq!(owner.renew(written(2)), Some(written(1)..written(2)));
-        owner.handle_credentials(&HeaderMap::new());
-        let between = owner.writer();
-        assert_eq!(owner.renew(written(3)), None);
-        let after = owner.writer();
-        let end = hello(&mut owner, "bob", 4).unwrap();
-        assert_eq!(owner.named_before(end), [written(0)..written(2), end..end]);
-        assert_eq!(owner.take_unnamed(), Some(written(2)..written(3)));
-        assert_eq!([owner.is_still(between), owner.is_still(after)], [Some(false), Some(true)]);
+        let mut current_user = CurrentUser::default();
+        hello(&mut current_user, "ana", 0);
+        assert_eq!(current_user.renew(written(1)), None);
+        current_user.handle_failure();
+        assert_eq!(current_user.renew(written(2)), Some(written(1)..written(2)));
+        current_user.handle_credentials(&HeaderMap::new());
+        let between = current_user.author();
+        assert_eq!(current_user.renew(written(3)), None);
+        let after = current_user.author();
+        let end = hello(&mut current_user, "bob", 4).unwrap();
+        assert_eq!(current_user.named_before(end), [written(0)..written(2), end..end]);
+        assert_eq!(current_user.take_unnamed(), Some(written(2)..written(3)));
+        assert_eq!(
+            [current_user.is_current_author(between), current_user.is_current_author(after)],
+            [Some(false), Some(true)]
+        );
     }
 
     #[test]
     fn a_resumed_session_or_an_old_node_changes_no_user() {
-        let mut owner = CurrentUser::default();
-        hello(&mut owner, "ana", 0);
-        assert_eq!(owner.handle_hello(Some("another secret".to_owned()), true, written(1)), None);
-        assert_eq!(owner.handle_hello(None, false, written(1)), None);
+        let mut current_user = CurrentUser::default();
+        hello(&mut current_user, "ana", 0);
+        assert_eq!(
+            current_user.handle_hello(Some("another secret".to_owned()), true, written(1)),
+            None
+        );
+        assert_eq!(current_user.handle_hello(None, false, written(1)), None);
     }
 }

@@ -69,7 +69,7 @@ impl DuplicateFilter {
     }
 
     /// Records a value of a topic that keeps its last one. Returns false if a later value has arrived before it.
-    pub(super) fn record_value(&mut self, topic: &TopicName, order: SortKey) -> bool {
+    pub(super) fn try_record_value(&mut self, topic: &TopicName, order: SortKey) -> bool {
         let latest = self.values.get_or_insert_mut(topic.clone(), || order);
         *latest = order.max(*latest);
         *latest == order
@@ -82,7 +82,7 @@ impl DuplicateFilter {
 
     /// Records a message from a history page. Returns whether the application gets it from this page only. If
     /// the message is also in flight on the connection, that copy then counts as a duplicate.
-    pub(super) fn record_older(
+    pub(super) fn try_record_older(
         &mut self,
         topic: &TopicName,
         id: MessageId,
@@ -106,7 +106,7 @@ impl DuplicateFilter {
     }
 
     /// Records news of the node, which has a key and no id. Returns whether it is new.
-    pub(super) fn record_news(&mut self, key: &PushKey) -> bool {
+    pub(super) fn try_record_news(&mut self, key: &PushKey) -> bool {
         self.causes
             .put(key.to_string(), (MessageId::new(NodeId::from_bits(0), Seq::FIRST), None))
             .is_none()
@@ -195,7 +195,8 @@ mod tests {
     #[test]
     fn a_message_is_delivered_live_or_on_a_history_page_but_not_both() {
         let (mut seen, topic) = (DuplicateFilter::default(), topic("a"));
-        let older = |seen: &mut DuplicateFilter, seq| seen.record_older(&topic, id(1, seq), None);
+        let older =
+            |seen: &mut DuplicateFilter, seq| seen.try_record_older(&topic, id(1, seq), None);
         assert!(older(&mut seen, 4) && older(&mut seen, 5), "nothing came yet");
         assert!(!seen.record(&topic, id(1, 5), None), "it was on its way, and is on a page");
         assert!(seen.record(&topic, id(1, 6), None));

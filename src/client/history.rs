@@ -164,11 +164,13 @@ impl PageReader<'_> {
                 self.channel.map(|name| utf8_percent_encode(name, NON_ALPHANUMERIC).to_string()),
             ),
         ];
-        let writer = self.shared.read(|machine| machine.owner.writer());
+        let author = self.shared.read(|machine| machine.current_user.author());
         let mut attempt = 0;
         loop {
             let answer = HttpReader::new(self.shared).get(&own, ANSWER_WITHIN).await;
-            if self.shared.read(|machine| machine.owner.is_still(writer)) == Some(false) {
+            if self.shared.read(|machine| machine.current_user.is_current_author(author))
+                == Some(false)
+            {
                 return Err(unreachable("the client is another user now"));
             }
             let mut pause = BACKOFF.pause(attempt);

@@ -37,7 +37,7 @@ pub(super) struct ReceiveQueue {
     messages: usize,
     bytes: usize,
     /// The event that the application received last, until it is confirmed.
-    handed: Option<Item>,
+    last_returned: Option<Item>,
     /// The last mark that was passed, until it is confirmed.
     passed: Option<ReceivedMark>,
     /// The application's position in the route's topic, from the last passed mark that had one.
@@ -112,7 +112,7 @@ impl ReceiveQueue {
 
     /// Passes a change or a gap to the states of its topic. The application gets all other frames, and with
     /// `has_subscribed` these too.
-    pub(super) fn share_frame(&mut self, frame: FromNode, has_subscribed: bool) {
+    pub(super) fn route_frame(&mut self, frame: FromNode, has_subscribed: bool) {
         let has_version = |json: serde_json::Value| json["version"].is_u64();
         match &frame {
             FromNode::Message { id, topic, message, order, .. }
@@ -125,16 +125,16 @@ impl ReceiveQueue {
                     order: *order,
                 };
                 let change = Event::Message(received);
-                self.tell_followers(topic, &change);
+                self.notify_followers(topic, &change);
                 if (!has_subscribed || self.is_push_only) && self.seen.record(topic, *id, None) {
-                    self.offer_of_state(change);
+                    self.deliver_state_event(change);
                 }
             }
             FromNode::Gap { topic, from, to } if self.is_followed(topic) => {
                 let gap = Event::Gap { topic: topic.clone(), from: from.clone(), to: to.clone() };
-                self.tell_followers(topic, &gap);
+                self.notify_followers(topic, &gap);
                 if !has_subscribed {
-                    self.offer_of_state(gap);
+                    self.deliver_state_event(gap);
                 }
             }
             _ => return self.handle_frame(frame),
@@ -145,11 +145,12 @@ impl ReceiveQueue {
     }
 
     /// Passes a change or a gap that is not for `next` to its listeners, now or later.
-    fn offer_of_state(&mut self, event: Event) {
-        let arrival = QueuedEvent::from(event);
-        let is_gap = matches!(arrival.event, Event::Gap { .. });
-        if (!self.listeners.offer(&arrival, false) || is_gap) && self.listeners.keeps() {
-            self.listeners.keep(arrival.event);
+    fn deliver_state_event(&mut self, event: Event) {
+        let queued = QueuedEvent::from(event);
+        let is_gap = matches!(queued.event, Event::Gap { .. });
+        if (!self.listeners.try_deliver(&queued, false) || is_gap) && self.listeners.is_buffering()
+        {
+            self.listeners.buffer(queued.event);
         }
     }
 
@@ -157,7 +158,7 @@ impl ReceiveQueue {
     fn handle_frame(&mut self, frame: FromNode) {
         match frame {
             FromNode::Message { id, topic, cause, order: Some(order), is_value: true, .. }
-                if !self.seen.record_value(&topic, order) =>
+                if !self.seen.try_record_value(&topic, order) =>
             {
                 self.seen.record(&topic, id, cause);
             }
@@ -200,7 +201,7 @@ impl ReceiveQueue {
             _ => None,
         };
         let unseen = frames.filter_map(decode).filter_map(|(received, cause)| {
-            self.seen.record_older(&received.topic, received.id, cause).then_some(received)
+            self.seen.try_record_older(&received.topic, received.id, cause).then_some(received)
         });
         unseen.collect()
     }
@@ -208,15 +209,15 @@ impl ReceiveQueue {
     /// Queues a message that is known to be new, for its listeners or else for `next`.
     pub(super) fn queue(&mut self, received: Received, is_history: bool) {
         let bytes = received.message.len();
-        let arrival = QueuedEvent::from(Event::Message(received));
-        if !self.listeners.offer(&arrival, is_history) && !self.is_push_only {
-            self.add(arrival.event, bytes);
+        let queued = QueuedEvent::from(Event::Message(received));
+        if !self.listeners.try_deliver(&queued, is_history) && !self.is_push_only {
+            self.add(queued.event, bytes);
         }
     }
 
-    fn queue_fleeting(&mut self, arrival: QueuedEvent) {
-        if !self.listeners.offer(&arrival, false) && !self.is_push_only {
-            self.fleeting.push_back(arrival);
+    fn queue_fleeting(&mut self, queued: QueuedEvent) {
+        if !self.listeners.try_deliver(&queued, false) && !self.is_push_only {
+            self.fleeting.push_back(queued);
             if self.fleeting.len() > Self::MAX_FLEETING {
                 self.fleeting.pop_front();
             }
@@ -226,10 +227,10 @@ impl ReceiveQueue {
     /// Queues a gap, or an event about the connection.
     pub(super) fn handle_event(&mut self, event: Event) {
         if let Event::ChannelEnded { channel, .. } = &event {
-            self.tell_followers(channel, &event);
+            self.notify_followers(channel, &event);
         }
         if let Event::Gap { .. } | Event::Presence { .. } | Event::PresenceRefused { .. } = event {
-            self.listeners.offer(&event.clone().into(), false);
+            self.listeners.try_deliver(&event.clone().into(), false);
         }
         match &event {
             Event::Gap { .. } if self.is_push_only => {}
@@ -252,10 +253,10 @@ impl ReceiveQueue {
             | Event::ChannelError { .. }
             | Event::UserChanged { .. }
             | Event::Ended { .. } => self.add(event, 0),
-            Event::Interrupted { .. } => self.interrupt(event),
-            Event::Refused { .. } => self.refuse(event),
+            Event::Interrupted { .. } => self.queue_interrupted(event),
+            Event::Refused { .. } => self.queue_refused(event),
             Event::Resumed { .. } | Event::Moved { .. } | Event::Expired { .. } => {
-                self.reconnect(event);
+                self.queue_reconnected(event);
             }
         }
         self.check();
@@ -266,17 +267,17 @@ impl ReceiveQueue {
         if self.live_since.is_none() {
             self.live_since.clone_from(&mark.position);
         }
-        if self.listeners.uses_names && self.pass_idle_marks() {
-            return self.pass(mark);
+        if self.listeners.uses_names && self.try_pass_idle_marks() {
+            return self.pass_mark(mark);
         }
         // An application that only follows states need not read the events about its connection.
         if !self.followers.is_empty()
-            && self.handed.is_none()
+            && self.last_returned.is_none()
             && self.waiting.iter().all(|item| !is_counted(&item.event) && item.mark.is_none())
         {
-            return self.pass(mark);
+            return self.pass_mark(mark);
         }
-        match self.waiting.back_mut().or(self.handed.as_mut()) {
+        match self.waiting.back_mut().or(self.last_returned.as_mut()) {
             Some(last) if !self.is_push_only => {
                 // A repeated mark has no position.
                 let earlier =
@@ -284,14 +285,14 @@ impl ReceiveQueue {
                 let position = mark.position.or_else(|| earlier?.position);
                 last.mark = Some(ReceivedMark { position, ..mark });
             }
-            _ => self.pass(mark),
+            _ => self.pass_mark(mark),
         }
     }
 
     /// Confirms the last event that the application received.
     pub(super) fn done(&mut self) {
-        if let Some(mark) = self.handed.take().and_then(|item| item.mark) {
-            self.pass(mark);
+        if let Some(mark) = self.last_returned.take().and_then(|item| item.mark) {
+            self.pass_mark(mark);
         }
     }
 
@@ -310,7 +311,7 @@ impl ReceiveQueue {
             self.bytes -= item.bytes;
         }
         let event = item.event.clone();
-        self.handed = Some(item);
+        self.last_returned = Some(item);
         self.check();
         Some(event)
     }
@@ -343,7 +344,7 @@ impl ReceiveQueue {
         self.followers.iter().any(|(followed, _)| followed == topic)
     }
 
-    pub(super) fn tell_followers(&self, topic: &str, event: &Event) {
+    pub(super) fn notify_followers(&self, topic: &str, event: &Event) {
         for (_, follower) in self.followers.iter().filter(|(followed, _)| followed == topic) {
             let _ = follower.try_send(event.clone()); // The next version shows the hole.
         }
@@ -351,8 +352,8 @@ impl ReceiveQueue {
 
     fn add(&mut self, event: Event, bytes: usize) {
         if is_counted(&event) {
-            if self.listeners.keeps() {
-                return self.listeners.keep(event);
+            if self.listeners.is_buffering() {
+                return self.listeners.buffer(event);
             }
             self.messages += 1;
             self.bytes += bytes;
@@ -363,7 +364,7 @@ impl ReceiveQueue {
 
     /// Queues the event of a lost connection. If the application has not yet read the matching connect event,
     /// both are dropped, unless the connect event reports a new session.
-    fn interrupt(&mut self, event: Event) {
+    fn queue_interrupted(&mut self, event: Event) {
         let mut newest = self.waiting.iter_mut().rev().take_while(|item| !is_counted(&item.event));
         let Some((last, before)) = newest.next().zip(newest.next()) else {
             return self.add(event, 0);
@@ -375,7 +376,7 @@ impl ReceiveQueue {
     }
 
     /// Queues an `Event::Refused`, unless one is already queued after the last message.
-    fn refuse(&mut self, event: Event) {
+    fn queue_refused(&mut self, event: Event) {
         let last = self.waiting.iter().rev().map(|item| &item.event);
         let mut since = last.take_while(|event| !is_counted(event));
         let is_known = since.any(|event| matches!(event, Event::Refused { .. }));
@@ -385,7 +386,7 @@ impl ReceiveQueue {
     }
 
     /// Queues the event that reports a reconnect or a move to another node. It may merge with the previous one.
-    fn reconnect(&mut self, event: Event) {
+    fn queue_reconnected(&mut self, event: Event) {
         match self.waiting.back_mut() {
             Some(Item { event: last @ Event::Expired { .. }, .. }) => {
                 // One event is enough, and it names the newest session.
@@ -402,7 +403,7 @@ impl ReceiveQueue {
         }
     }
 
-    fn pass(&mut self, mark: ReceivedMark) {
+    fn pass_mark(&mut self, mark: ReceivedMark) {
         if mark.position.is_some() {
             self.position.clone_from(&mark.position);
         }

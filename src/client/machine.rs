@@ -56,12 +56,12 @@ use crate::{
 /// The client's side of a session.
 #[derive(Debug)]
 pub(super) struct ClientMachine {
-    state: State,
+    phase: Phase,
     pub(super) connection: ConnectionNumber,
     session: Option<(SessionId, NodeId)>,
     /// True if the application has given that session up.
     is_forgotten: bool,
-    pub(super) owner: CurrentUser,
+    pub(super) current_user: CurrentUser,
     pub(super) outbox: Outbox,
     pub(super) questions: ClientQuestions,
     /// True if the application answers questions. Otherwise it gets them as messages.
@@ -92,7 +92,7 @@ pub(super) struct ClientMachine {
     /// True if the application wants a new credential, and the client was already connecting with an older one.
     pub(super) is_outdated: bool,
     /// When the client last gave up an attempt or a young connection. Its claim may still overtake the next one.
-    gave_up: Option<Instant>,
+    gave_up_at: Option<Instant>,
     /// The fleeting messages to send, with their kinds. A newer one replaces that of its kind.
     fleeting: VecDeque<(String, Message)>,
     fleeting_sent: u64,
@@ -102,7 +102,7 @@ pub(super) struct ClientMachine {
 }
 
 #[derive(Debug)]
-enum State {
+enum Phase {
     /// There is no connection, and the client does not dial before `until`.
     Waiting { until: Instant },
     /// The client connects to a node, which is silent `since`.
@@ -149,7 +149,7 @@ impl ClientMachine {
     pub(super) const STABLE_AFTER: Duration = Duration::from_secs(1);
 
     /// How long a connection that was given up may still take the session from the next one.
-    const STRAGGLES_FOR: Duration = Duration::from_secs(30);
+    const LATE_CLAIM_WITHIN: Duration = Duration::from_secs(30);
 
     /// How old a connection must be before a refused read replaces it.
     const STALE_AFTER: Duration = Duration::from_secs(5);
@@ -160,11 +160,11 @@ impl ClientMachine {
     pub(super) fn new(config: &Config, now: Instant) -> Self {
         let mut dice = Dice::new(config.seed);
         Self {
-            state: State::Waiting { until: now },
+            phase: Phase::Waiting { until: now },
             connection: 0,
             session: None,
             is_forgotten: false,
-            owner: CurrentUser::default(),
+            current_user: CurrentUser::default(),
             outbox: Outbox::new(config.ack_interval, &mut dice),
             questions: ClientQuestions::new(&mut dice),
             takes_questions: false,
@@ -184,7 +184,7 @@ impl ClientMachine {
             is_refused: false,
             renewal: Renewal::default(),
             is_outdated: false,
-            gave_up: None,
+            gave_up_at: None,
             fleeting: VecDeque::new(),
             fleeting_sent: 0,
             test: None,
@@ -194,14 +194,14 @@ impl ClientMachine {
 
     /// Sets from when the silence of the current attempt counts.
     pub(super) fn count_silence_from(&mut self, start: Instant) {
-        if let State::Dialing { since } = &mut self.state {
+        if let Phase::Dialing { since } = &mut self.phase {
             *since = start;
         }
     }
 
     /// Handles the beginning of an attempt on the network, once the application has given its credentials.
     pub(super) fn handle_dialing(&mut self, now: Instant) {
-        if matches!(self.state, State::Dialing { .. }) {
+        if matches!(self.phase, Phase::Dialing { .. }) {
             self.nodes.connect_timeout.handle_dialing(now);
             self.nodes.race.handle_progress(now);
         }
@@ -209,21 +209,21 @@ impl ClientMachine {
 
     /// Handles a new connection.
     pub(super) fn handle_open(&mut self) {
-        if let State::Dialing { since } = self.state {
-            self.state = State::Greeting { since };
+        if let Phase::Dialing { since } = self.phase {
+            self.phase = Phase::Greeting { since };
         }
     }
 
     /// Records that the node has sent something, which proves that it is alive.
     pub(super) fn handle_heard(&mut self, now: Instant) {
-        if let State::Live { liveness, .. } = &mut self.state {
+        if let Phase::Live { liveness, .. } = &mut self.phase {
             *liveness = Liveness::new(now);
         }
     }
 
     /// Handles bytes of a frame that may not be complete yet.
     pub(super) fn handle_bytes(&mut self, now: Instant) {
-        if let State::Dialing { since } | State::Greeting { since } = &mut self.state {
+        if let Phase::Dialing { since } | Phase::Greeting { since } = &mut self.phase {
             *since = now;
             self.nodes.race.handle_progress(now);
         }
@@ -245,21 +245,22 @@ impl ClientMachine {
 
     /// Does the same for a frame that proves nothing about the connection, because it has answered a post.
     pub(super) fn read_text(&mut self, text: &str, now: Instant) {
-        match (FromNode::decode(text), &self.state) {
-            (Ok(Some(FromNode::Hello { cluster, resumed: false, .. })), State::Greeting { .. })
-                if self.nodes.may_be_stranger(cluster.as_ref()) =>
+        match (FromNode::decode(text), &self.phase) {
+            (Ok(Some(FromNode::Hello { cluster, resumed: false, .. })), Phase::Greeting { .. })
+                if self.nodes.may_be_other_cluster(cluster.as_ref()) =>
             {
                 self.handle_lost(&"a learned node does not show that it is of this cluster", now);
             }
-            (Ok(Some(FromNode::Hello { user, resumed: false, .. })), State::Greeting { .. })
-                if self.nodes.is_unproven() && !self.owner.expects(user.as_deref()) =>
+            (Ok(Some(FromNode::Hello { user, resumed: false, .. })), Phase::Greeting { .. })
+                if self.nodes.is_unproven()
+                    && !self.current_user.is_expected_user(user.as_deref()) =>
             {
                 self.handle_lost(&"a learned node takes the client for another user", now);
             }
-            (Ok(Some(hello @ FromNode::Hello { .. })), State::Greeting { .. }) => {
+            (Ok(Some(hello @ FromNode::Hello { .. })), Phase::Greeting { .. }) => {
                 if self.is_outdated && self.session.is_some() {
                     // What was pushed since may be another user's.
-                    self.state = State::Waiting { until: now };
+                    self.phase = Phase::Waiting { until: now };
                     return;
                 }
                 self.handle_frame(hello, now);
@@ -267,15 +268,15 @@ impl ClientMachine {
                     self.reconnect(now);
                 }
             }
-            (Ok(Some(frame)), State::Live { .. }) => self.handle_frame(frame, now),
-            (Ok(None), State::Live { .. }) => {}
+            (Ok(Some(frame)), Phase::Live { .. }) => self.handle_frame(frame, now),
+            (Ok(None), Phase::Live { .. }) => {}
             // It would come again on each connection, and nothing behind it ever would.
-            (Err(error), State::Live { .. }) if frames::is_content(text) => {
+            (Err(error), Phase::Live { .. }) if frames::is_content(text) => {
                 tracing::warn!(%error, "skipped a message that cannot be read");
             }
-            (_, State::Waiting { .. } | State::Dialing { .. } | State::Ended | State::Closed) => {}
+            (_, Phase::Waiting { .. } | Phase::Dialing { .. } | Phase::Ended | Phase::Closed) => {}
             (Err(err), _) => self.handle_lost(&err, now),
-            (Ok(_), State::Greeting { .. }) => {
+            (Ok(_), Phase::Greeting { .. }) => {
                 self.handle_lost(&"the node did not identify itself", now);
             }
         }
@@ -286,23 +287,23 @@ impl ClientMachine {
     /// Calling this early, late or twice does no harm.
     pub(super) fn handle_timeout(&mut self, now: Instant) {
         let has_room = self.has_room();
-        match &mut self.state {
-            State::Dialing { since } | State::Greeting { since } => {
-                if self.nodes.give_up(*since, now) {
+        match &mut self.phase {
+            Phase::Dialing { since } | Phase::Greeting { since } => {
+                if self.nodes.try_give_up(*since, now) {
                     self.handle_rejected(Rejection::SILENCE, &"the node does not answer", now);
                 }
             }
             // While the client does not read, it cannot know that the node is silent.
-            State::Live { .. } if !has_room => self.handle_heard(now),
-            State::Live { liveness, .. }
+            Phase::Live { .. } if !has_room => self.handle_heard(now),
+            Phase::Live { liveness, .. }
                 if liveness.dead_at(self.heartbeat, &self.extra_timeout) <= now =>
             {
                 self.extra_timeout.handle_silence();
                 self.handle_rejected(Rejection::SILENCE, &"the node is silent", now);
-                self.gave_up = Some(now); // A frozen node may still read the last poll.
+                self.gave_up_at = Some(now); // A frozen node may still read the last poll.
             }
-            State::Live { liveness, .. } => liveness.handle_timeout(self.heartbeat, now),
-            State::Waiting { .. } | State::Ended | State::Closed => {}
+            Phase::Live { liveness, .. } => liveness.handle_timeout(self.heartbeat, now),
+            Phase::Waiting { .. } | Phase::Ended | Phase::Closed => {}
         }
         if self.is_live() {
             self.outbox.handle_timeout(&mut self.dice, self.wait_clock.read(now));
@@ -322,8 +323,8 @@ impl ClientMachine {
 
     /// Connects again at once, as whoever the application's credentials name now.
     pub(super) fn renew(&mut self, now: Instant) {
-        if let Some(writes) = self.owner.renew(self.written()) {
-            self.disown(writes, now);
+        if let Some(writes) = self.current_user.renew(self.sent_counts()) {
+            self.discard_writes(writes, now);
         }
         self.channels.handle_renewal();
         self.nodes.reset(now);
@@ -337,47 +338,47 @@ impl ClientMachine {
         if self.is_ended() {
             return;
         }
-        self.owner.forget();
-        self.drop_user(self.written(), now);
+        self.current_user.forget();
+        self.drop_user(self.sent_counts(), now);
         self.inbox.clear();
         self.is_forgotten = true;
         self.is_refused = false;
         self.renewal = Renewal::default();
-        self.state = State::Waiting { until: now };
+        self.phase = Phase::Waiting { until: now };
         self.renew(now);
     }
 
     /// Redials at once with a new credential. A client that is still connecting does so after the node's hello.
     fn reconnect(&mut self, now: Instant) {
         self.note_giving_up(now);
-        match self.state {
-            State::Live { .. } => {
+        match self.phase {
+            Phase::Live { .. } => {
                 self.renewal.begin();
                 self.nodes.reset(now);
-                self.state = State::Waiting { until: now };
+                self.phase = Phase::Waiting { until: now };
             }
-            State::Dialing { .. } | State::Greeting { .. } => self.is_outdated = true,
-            State::Waiting { .. } => self.state = State::Waiting { until: now },
-            State::Ended | State::Closed => {}
+            Phase::Dialing { .. } | Phase::Greeting { .. } => self.is_outdated = true,
+            Phase::Waiting { .. } => self.phase = Phase::Waiting { until: now },
+            Phase::Ended | Phase::Closed => {}
         }
     }
 
-    fn written(&self) -> SentCounts {
+    fn sent_counts(&self) -> SentCounts {
         SentCounts { pushes: self.outbox.serials(), questions: self.questions.asked() }
     }
 
     /// Gives up what the user before has written.
     fn drop_user(&mut self, end: SentCounts, now: Instant) {
         self.channels.handle_new_user(&mut self.questions);
-        for writes in self.owner.named_before(end) {
-            self.disown(writes, now);
+        for writes in self.current_user.named_before(end) {
+            self.discard_writes(writes, now);
         }
         self.fleeting.clear();
     }
 
-    pub(super) fn disown(&mut self, Range { start, end }: Range<SentCounts>, now: Instant) {
-        self.outbox.disown(start.pushes..end.pushes, self.wait_clock.read(now));
-        self.questions.disown(start.questions..end.questions);
+    pub(super) fn discard_writes(&mut self, Range { start, end }: Range<SentCounts>, now: Instant) {
+        self.outbox.discard_writes(start.pushes..end.pushes, self.wait_clock.read(now));
+        self.questions.discard_writes(start.questions..end.questions);
     }
 
     /// Sends all unacknowledged pushes again, before any others: on a new connection, and after each post.
@@ -419,14 +420,14 @@ impl ClientMachine {
     /// Ends the session.
     pub(super) fn close(&mut self) {
         let reason = "the client was closed".to_owned();
-        self.end(State::Closed, Event::Ended { code: CloseCode::Normal.get(), reason });
+        self.end(Phase::Closed, Event::Ended { code: CloseCode::Normal.get(), reason });
     }
 
     /// Returns where to connect now, if the client is to connect.
     pub(super) fn poll_dial(&mut self, now: Instant) -> Option<Dial> {
-        match self.state {
-            State::Waiting { until } if until <= now => {
-                self.state = State::Dialing { since: now };
+        match self.phase {
+            Phase::Waiting { until } if until <= now => {
+                self.phase = Phase::Dialing { since: now };
                 self.is_outdated = false;
                 Some(Dial {
                     address: self.nodes.take_next(),
@@ -440,30 +441,30 @@ impl ClientMachine {
 
     /// Returns when to call [`handle_timeout`](Self::handle_timeout) or [`poll_dial`](Self::poll_dial).
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        match self.state {
-            State::Waiting { until } => Some(until),
-            State::Dialing { since } | State::Greeting { since } => {
+        match self.phase {
+            Phase::Waiting { until } => Some(until),
+            Phase::Dialing { since } | Phase::Greeting { since } => {
                 Some(self.nodes.gives_up_at(since))
             }
-            State::Live { ref liveness, .. } => {
+            Phase::Live { ref liveness, .. } => {
                 let silent = liveness.poll_timeout(self.heartbeat, &self.extra_timeout);
                 let resend = self.outbox.poll_timeout().and_then(|due| self.wait_clock.when(due));
                 let others = resend.into_iter().chain(self.renewal.due());
                 let retry = self.channels.poll_timeout().filter(|_| !self.lacks_channels);
                 others.chain(retry).chain([silent]).min()
             }
-            State::Ended | State::Closed => None,
+            Phase::Ended | Phase::Closed => None,
         }
     }
 
     /// Returns whether the client is connected or connecting. If not, the task drops the connection.
     pub(super) const fn is_connected(&self) -> bool {
-        matches!(self.state, State::Dialing { .. } | State::Greeting { .. } | State::Live { .. })
+        matches!(self.phase, Phase::Dialing { .. } | Phase::Greeting { .. } | Phase::Live { .. })
     }
 
     /// Returns whether a node has accepted the current connection.
     pub(super) const fn is_live(&self) -> bool {
-        matches!(self.state, State::Live { .. })
+        matches!(self.phase, Phase::Live { .. })
     }
 
     pub(super) const fn connection_state(&self) -> ConnectionState {
@@ -479,12 +480,12 @@ impl ClientMachine {
     }
 
     pub(super) const fn is_ended(&self) -> bool {
-        matches!(self.state, State::Ended | State::Closed)
+        matches!(self.phase, Phase::Ended | Phase::Closed)
     }
 
     /// Returns the session if the application has given it up, so that a node has to be notified.
     pub(super) fn session_to_end(&self) -> Option<SessionId> {
-        let is_given_up = self.is_forgotten || matches!(self.state, State::Closed);
+        let is_given_up = self.is_forgotten || matches!(self.phase, Phase::Closed);
         self.session.filter(|_| is_given_up).map(|(session, _)| session)
     }
 
@@ -529,12 +530,12 @@ impl ClientMachine {
     }
 
     fn is_live_for(&self, time: Duration, now: Instant) -> bool {
-        matches!(self.state, State::Live { since, .. } if since + time <= now)
+        matches!(self.phase, Phase::Live { since, .. } if since + time <= now)
     }
 
-    fn end(&mut self, state: State, event: Event) {
+    fn end(&mut self, phase: Phase, event: Event) {
         if !self.is_ended() {
-            self.state = state;
+            self.phase = phase;
             self.inbox.handle_event(event);
         }
     }

@@ -29,7 +29,7 @@ pub(super) struct Nodes {
     pub(super) discovers: bool,
     learned: Vec<Address>,
     /// The target of the last drain.
-    heir: Option<Address>,
+    drain_target: Option<Address>,
     cluster_id: Option<String>,
     size: Option<usize>,
     /// The node that the client is connected to, or has dialed last.
@@ -49,7 +49,7 @@ struct Search {
     /// The address to dial at once, before the round goes on.
     found: Option<Address>,
     /// The addresses that have asked for a pause, and its end.
-    resting: Vec<(Address, Instant)>,
+    postponed: Vec<(Address, Instant)>,
     is_redirected: bool,
     has_tried_all: bool,
 }
@@ -60,11 +60,11 @@ struct Round {
     /// When it begins, or goes on after a refusal.
     from: Instant,
     /// True if a node has turned this client away. The client does not go around that.
-    is_unwelcome: bool,
+    is_refused: bool,
     /// True once the learned nodes have had their turn, by attempts or by probes.
     covers_learned: bool,
     /// True if a node that is alive may only have had too little time.
-    was_hasty: bool,
+    had_short_timeout: bool,
 }
 
 /// How a node or a proxy has answered an attempt that failed, if at all.
@@ -102,7 +102,7 @@ impl Nodes {
         Self {
             discovers: true,
             learned: Vec::new(),
-            heir: None,
+            drain_target: None,
             cluster_id: None,
             size: None,
             current: own.first().expect("a client has a URL").clone(),
@@ -137,10 +137,10 @@ impl Nodes {
         if !self.discovers {
             return;
         }
-        let teller = &self.current;
-        let named = view.urls.iter().take(Self::MAX_LEARNED).filter_map(|url| teller.at(url));
+        let source = &self.current;
+        let named = view.urls.iter().take(Self::MAX_LEARNED).filter_map(|url| source.at(url));
         self.learned = named
-            .filter(|address| teller.is_loopback() || !address.is_loopback())
+            .filter(|address| source.is_loopback() || !address.is_loopback())
             .filter(|address| !self.is_own(address))
             .collect();
         // The clients of a dead node spread over the others.
@@ -169,8 +169,8 @@ impl Nodes {
         // A node that has fallen silent, or keeps no connection, must not hold the client.
         let from = now + self.backoff.pause(dice);
         self.begin_search(was_stable && !rejection.is_silent, from);
-        self.search.rest(&self.current, rejection.retry_after, now);
-        self.go_on(dice, now)
+        self.search.postpone(&self.current, rejection.retry_after, now);
+        self.next_dial_time(dice, now)
     }
 
     /// Handles an attempt that has failed. Returns when to dial next.
@@ -183,7 +183,7 @@ impl Nodes {
         let failed = self.current.clone();
         let winner = self.race.finish_attempt().filter(|winner| !winner.has_origin_of(&failed));
         self.search.found = self.search.found.take().or(winner);
-        self.search.rest(&failed, rejection.retry_after, now);
+        self.search.postpone(&failed, rejection.retry_after, now);
         if self.is_own(&failed) {
             self.backoff.handle_failure();
         }
@@ -192,7 +192,7 @@ impl Nodes {
         let longest_wait = rejection.longest_wait().filter(|_| !self.is_unproven());
         if let Some(longest) = longest_wait {
             self.search.round.from = now + self.backoff.wait(longest, dice);
-            self.search.round.is_unwelcome = true;
+            self.search.round.is_refused = true;
             self.search.found = None;
             self.race = ProbeRace::new();
         }
@@ -201,28 +201,30 @@ impl Nodes {
             let own = &self.own;
             self.search.round.untried.retain(|address| contains(own, address));
         }
-        self.go_on(dice, now)
+        self.next_dial_time(dice, now)
     }
 
     /// Returns whether the current attempt, which is silent `since`, has timed out or is overtaken.
-    pub(super) fn give_up(&mut self, since: Instant, now: Instant) -> bool {
+    pub(super) fn try_give_up(&mut self, since: Instant, now: Instant) -> bool {
         if let Some(winner) = self.race.overtake(now) {
             if winner.has_origin_of(&self.current) {
-                self.connect_timeout.count(&winner, |misses| misses.overtaken += 1);
+                self.connect_timeout
+                    .count(&winner, |silent_attempts| silent_attempts.overtaken += 1);
             }
             self.search.found = Some(winner);
             return true;
         }
         let is_over = self.times_out_at(since) <= now;
         if is_over {
-            let is_alive = self.race.defence().is_some();
-            self.search.round.was_hasty |= is_alive && self.limit() < ConnectTimeout::FIRST;
-            self.connect_timeout.count(&self.current, |misses| misses.timeouts += 1);
+            let is_alive = self.race.signs_of_life().is_some();
+            self.search.round.had_short_timeout |= is_alive && self.limit() < ConnectTimeout::FIRST;
+            self.connect_timeout
+                .count(&self.current, |silent_attempts| silent_attempts.timeouts += 1);
         }
         is_over
     }
 
-    /// Returns when to call [`give_up`](Self::give_up).
+    /// Returns when to call [`try_give_up`](Self::try_give_up).
     pub(super) fn gives_up_at(&self, since: Instant) -> Instant {
         let end = self.times_out_at(since);
         self.race.overtakes_at().map_or(end, |at| at.min(end))
@@ -230,7 +232,7 @@ impl Nodes {
 
     fn times_out_at(&self, since: Instant) -> Instant {
         let end = since + self.limit();
-        match self.race.defence() {
+        match self.race.signs_of_life() {
             Some(SignsOfLife::BusyAt(answered)) => {
                 end.max(ConnectTimeout::busy_until(since, answered))
             }
@@ -240,7 +242,8 @@ impl Nodes {
 
     /// Returns how long the current node may be silent before its hello.
     pub(super) fn limit(&self) -> Duration {
-        self.connect_timeout.limit(&self.current, self.race.defence() == Some(SignsOfLife::Alive))
+        self.connect_timeout
+            .limit(&self.current, self.race.signs_of_life() == Some(SignsOfLife::Alive))
     }
 
     /// Handles a probe that has found a node while there is no attempt. Returns whether to dial at once.
@@ -262,13 +265,13 @@ impl Nodes {
 
     /// Makes the target of a drain the next node. Returns false for a second one without a connection in between, so
     /// that draining nodes cannot keep the client from the others.
-    pub(super) fn redirect(&mut self, target: Address) -> bool {
+    pub(super) fn try_redirect(&mut self, target: Address) -> bool {
         if self.search.is_redirected {
             return false;
         }
         self.search.is_redirected = true;
         self.search.has_tried_all = false;
-        self.heir = Some(target.clone()).filter(|target| !self.is_own(target));
+        self.drain_target = Some(target.clone()).filter(|target| !self.is_own(target));
         self.search.found = Some(target);
         let draining = &self.current;
         let untried = self.search.round.untried.make_contiguous();
@@ -282,7 +285,7 @@ impl Nodes {
         let next = found.take().or_else(|| round.untried.pop_front());
         let next = next.unwrap_or_else(|| self.current.clone());
         round.untried.retain(|address| !address.has_origin_of(&next));
-        self.race.begin_attempt(self.connect_timeout.misses(&next));
+        self.race.begin_attempt(self.connect_timeout.silent_attempts(&next));
         self.current = self.named(&next);
         self.current.clone()
     }
@@ -295,9 +298,9 @@ impl Nodes {
                 let is_wanted = if self.is_own(address) {
                     dialed.is_some()
                 } else {
-                    !self.search.round.is_unwelcome
+                    !self.search.round.is_refused
                 };
-                is_wanted && self.search.rests_until(address) <= Some(now)
+                is_wanted && self.search.postponed_until(address) <= Some(now)
             };
             let others = self.all().into_iter().filter(is_due).collect();
             self.race.sweep(dialed, others, now);
@@ -314,7 +317,7 @@ impl Nodes {
     /// Returns each address once, the own ones first.
     pub(super) fn all(&self) -> Vec<Address> {
         let mut all = self.own.clone();
-        for address in self.heir.iter().chain(&self.learned).chain(&self.accepted) {
+        for address in self.drain_target.iter().chain(&self.learned).chain(&self.accepted) {
             if !contains(&all, address) {
                 all.push(self.named(address));
             }
@@ -330,13 +333,13 @@ impl Nodes {
     /// Returns whether the current node is a learned one that has not accepted the client yet. It may lack a credential
     /// that a proxy adds, so what it says about the user does not count.
     pub(super) fn is_unproven(&self) -> bool {
-        let mut proven = self.own.iter().chain(&self.heir).chain(&self.accepted);
+        let mut proven = self.own.iter().chain(&self.drain_target).chain(&self.accepted);
         !proven.any(|address| address.has_origin_of(&self.current))
     }
 
     /// Returns whether the current node may be of another cluster, given its hello. An earlier version does not check
     /// the cluster's id, and names none.
-    pub(super) fn may_be_stranger(&self, view: Option<&ClusterView>) -> bool {
+    pub(super) fn may_be_other_cluster(&self, view: Option<&ClusterView>) -> bool {
         let is_named = view.is_some_and(|view| view.id.is_some());
         self.cluster_id.is_some() && !is_named && !self.is_own(&self.current)
     }
@@ -372,11 +375,11 @@ impl Nodes {
     }
 
     /// Returns when to dial next. Plans the next round if this one is over.
-    fn go_on(&mut self, dice: &mut Dice, now: Instant) -> Instant {
+    fn next_dial_time(&mut self, dice: &mut Dice, now: Instant) -> Instant {
         if self.search.found.is_some() {
             return now;
         }
-        self.search.skip_resting(now);
+        self.search.skip_postponed(now);
         if self.search.round.untried.is_empty() {
             self.next_round(dice, now);
         }
@@ -384,18 +387,23 @@ impl Nodes {
     }
 
     fn next_round(&mut self, dice: &mut Dice, now: Instant) {
-        let Round { from, is_unwelcome, covers_learned, was_hasty, .. } = self.search.round;
+        let Round { from, is_refused, covers_learned, had_short_timeout, .. } = self.search.round;
         // The time of silent attempts counts as a pause.
         let paused = (now + self.backoff.pause(dice)).min(from + ReconnectBackoff::LONGEST);
-        let rested =
-            self.own.iter().map(|address| self.search.rests_until(address)).min().flatten();
-        let from = if from > now { from } else { paused }.max(rested.unwrap_or(now));
+        let earliest_retry =
+            self.own.iter().map(|address| self.search.postponed_until(address)).min().flatten();
+        let from = if from > now { from } else { paused }.max(earliest_retry.unwrap_or(now));
         let untried = self.own.iter().cloned().collect();
-        self.search.round =
-            Round { untried, from, is_unwelcome: false, covers_learned: false, was_hasty: false };
-        self.search.skip_resting(now);
-        self.search.has_tried_all |= !was_hasty;
-        if !is_unwelcome {
+        self.search.round = Round {
+            untried,
+            from,
+            is_refused: false,
+            covers_learned: false,
+            had_short_timeout: false,
+        };
+        self.search.skip_postponed(now);
+        self.search.has_tried_all |= !had_short_timeout;
+        if !is_refused {
             self.race.sweep_from(if covers_learned { now + ProbeRace::SWEEP_EVERY } else { now });
         }
     }
@@ -407,35 +415,35 @@ impl Search {
             round: Round {
                 untried,
                 from,
-                is_unwelcome: false,
+                is_refused: false,
                 covers_learned: true,
-                was_hasty: false,
+                had_short_timeout: false,
             },
             found: None,
-            resting: Vec::new(),
+            postponed: Vec::new(),
             is_redirected: false,
             has_tried_all: false,
         }
     }
 
-    fn rest(&mut self, address: &Address, time: Duration, now: Instant) {
-        self.resting.retain(|(other, _)| !other.has_origin_of(address));
+    fn postpone(&mut self, address: &Address, time: Duration, now: Instant) {
+        self.postponed.retain(|(other, _)| !other.has_origin_of(address));
         if !time.is_zero() {
-            self.resting.push((address.clone(), now + time));
+            self.postponed.push((address.clone(), now + time));
         }
     }
 
     /// Takes the addresses out of the round whose pause outlasts its next attempt.
-    fn skip_resting(&mut self, now: Instant) {
+    fn skip_postponed(&mut self, now: Instant) {
         let next = self.round.from.max(now);
-        for (resting, _) in self.resting.iter().filter(|(_, until)| *until > next) {
-            self.round.untried.retain(|address| !address.has_origin_of(resting));
+        for (postponed, _) in self.postponed.iter().filter(|(_, until)| *until > next) {
+            self.round.untried.retain(|address| !address.has_origin_of(postponed));
         }
     }
 
-    fn rests_until(&self, address: &Address) -> Option<Instant> {
-        let resting = self.resting.iter().find(|(other, _)| other.has_origin_of(address));
-        resting.map(|(_, until)| *until)
+    fn postponed_until(&self, address: &Address) -> Option<Instant> {
+        let postponed = self.postponed.iter().find(|(other, _)| other.has_origin_of(address));
+        postponed.map(|(_, until)| *until)
     }
 }
 

@@ -107,7 +107,7 @@ impl Outbox {
     }
 
     /// Gives up the pushes of another user. The range counts all pushes from 0.
-    pub(super) fn disown(&mut self, serials: Range<PushSerial>, now: Instant) {
+    pub(super) fn discard_writes(&mut self, serials: Range<PushSerial>, now: Instant) {
         for push in &mut self.queue {
             if let Some((serial, _)) = push.take_if(|(serial, _)| serials.contains(&(*serial - 1)))
             {

@@ -207,12 +207,12 @@ impl<'a> Polls<'a> {
         let mut failures: u32 = 0;
         let mut within = ANSWER_WITHIN;
         loop {
-            let Some(post) = self.take(&mut unconfirmed) else {
+            let Some(post) = self.take_post(&mut unconfirmed) else {
                 self.shared.transmit.notified().await;
                 continue;
             };
             let began = clock::now();
-            let answer = self.send(&mut requests, &post, within).await;
+            let answer = self.send_post(&mut requests, &post, within).await;
             // A post that has used up its time gets more when it is sent again.
             within = ((clock::now() - began) * 2).clamp(ANSWER_WITHIN, ConnectTimeout::LONGEST);
             let Post { body, pushes, series, .. } = post;
@@ -230,7 +230,7 @@ impl<'a> Polls<'a> {
                     if answer.status == StatusCode::PAYLOAD_TOO_LARGE && pushes.len() == 1 =>
                 {
                     let refused = |key| FromNode::Refused { key, error: answer.status.to_string() };
-                    let refused = pushes.into_iter().map(refused).map(|said| said.encode());
+                    let refused = pushes.into_iter().map(refused).map(|frame| frame.encode());
                     self.handle_posted(refused);
                 }
                 Ok(answer)
@@ -256,7 +256,7 @@ impl<'a> Polls<'a> {
     }
 
     /// Sends a post, and returns the first answer to it.
-    async fn send(
+    async fn send_post(
         &self,
         requests: &mut Requests<'_>,
         post: &Post,
@@ -270,7 +270,7 @@ impl<'a> Polls<'a> {
             machine.handle_posting(now);
         });
         self.shared.timer.notify_one(); // A push starts the machine's timers.
-        let again = async {
+        let second_request = async {
             sleep(POST_AGAIN_AFTER).await;
             let mut requests = Requests::new(self.shared, self.endpoint, Purpose::Post);
             let body = Some(post.body_again().into());
@@ -280,7 +280,7 @@ impl<'a> Polls<'a> {
         let answer = tokio::select! {
             biased;
             answer = requests.send(&own, Some(post.body.clone().into()), within) => answer,
-            answer = again, if !is_long => answer,
+            answer = second_request, if !is_long => answer,
         };
         self.shared.with_quietly(|machine, now| {
             machine.wait_clock.handle_posting(false, now);
@@ -317,7 +317,7 @@ impl<'a> Polls<'a> {
             }
             _ => return Err(ConnectionLoss::Refused(answer)),
         }
-        let is_next_series = frames.first().is_some_and(|first| self.count(first));
+        let is_next_series = frames.first().is_some_and(|first| self.count_response(first));
         let is_connected = self.shared.handle(|machine, now| {
             machine.handle_complete(now);
             frames.iter().for_each(|frame| machine.handle_text(frame, now));
@@ -331,7 +331,7 @@ impl<'a> Polls<'a> {
     }
 
     /// Counts a poll response, given its first frame. Returns whether it switches to a new series.
-    fn count(&self, first: &str) -> bool {
+    fn count_response(&self, first: &str) -> bool {
         let mut series = self.series.lock();
         if let Ok(Some(FromNode::Hello { series: Some(name), .. })) = FromNode::decode(first) {
             return series.replace(Series { name, answers: 1 }).is_some();
@@ -343,17 +343,17 @@ impl<'a> Polls<'a> {
     }
 
     /// Takes as many outgoing frames from the state machine as fit into one post. It sends the rest later.
-    fn take(&self, unconfirmed: &mut Option<Confirmation>) -> Option<Post> {
+    fn take_post(&self, unconfirmed: &mut Option<Confirmation>) -> Option<Post> {
         let mut post = Post::default();
         let mut is_ping = false;
         let batch_bytes = self.batch_bytes.load(Ordering::Relaxed);
         while let Some(transmit) = self.shared.with_quietly(|m, now| m.poll_transmit(now)) {
-            let Transmit::Frame(said) = transmit else {
-                is_ping = !self.shared.with_quietly(|machine, _| machine.test_polls());
+            let Transmit::Frame(outgoing) = transmit else {
+                is_ping = !self.shared.with_quietly(|machine, _| machine.try_test_polls());
                 continue;
             };
-            let frame = said.encode();
-            match said {
+            let frame = outgoing.encode();
+            match outgoing {
                 FromClient::Confirm(_) | FromClient::Had(_) => {
                     *unconfirmed = self.series().map(|series| Confirmation { series, frame });
                 }
@@ -401,8 +401,8 @@ mod tests {
         proto::Level,
     };
 
-    fn hear(shared: &Shared, said: &FromNode) {
-        shared.handle(|machine, now| machine.handle_text(&said.encode(), now));
+    fn hear(shared: &Shared, frame: &FromNode) {
+        shared.handle(|machine, now| machine.handle_text(&frame.encode(), now));
     }
 
     #[tokio::test]
@@ -430,10 +430,10 @@ mod tests {
             subscribed: None,
             cluster: None,
         };
-        assert!(!polls.count(&hello.encode()), "it is the first series");
+        assert!(!polls.count_response(&hello.encode()), "it is the first series");
         hear(&shared, &hello);
         let mut unconfirmed = None;
-        assert!(polls.take(&mut unconfirmed).is_none(), "there is nothing to post");
+        assert!(polls.take_post(&mut unconfirmed).is_none(), "there is nothing to post");
         for text in ["a", "b", &"x".repeat(BATCH_BYTES), "c"] {
             let _pushed = shared.push(text.into()).await.unwrap();
         }
@@ -442,16 +442,16 @@ mod tests {
             if at == 2 {
                 hear(&shared, &FromNode::Mark { number: 1, position: None });
             }
-            let Post { pushes, series, .. } = polls.take(&mut unconfirmed).unwrap();
+            let Post { pushes, series, .. } = polls.take_post(&mut unconfirmed).unwrap();
             posts.push((pushes.len(), series));
             let stored = pushes.into_iter().filter(|_| !is_lost);
-            let said = |key| {
+            let acknowledgement = |key| {
                 FromNode::Acknowledged { key, level: Level::Local, nodes: 1, had: false }.encode()
             };
-            polls.handle_posted(stored.map(said));
+            polls.handle_posted(stored.map(acknowledgement));
         }
         let series = Some("00000000000000ab.1".to_owned());
         assert_eq!(posts, [(2, None), (2, None), (1, None), (1, series)]);
-        assert!(polls.take(&mut None).is_none());
+        assert!(polls.take_post(&mut None).is_none());
     }
 }

@@ -85,7 +85,7 @@ pub(super) struct ClientQuestions {
     /// The calls and the changes of shared states that were never sent.
     pub(super) changes: BTreeSet<PushKey>,
     /// The questions and answers that no node is known to have stored.
-    unstored: VecDeque<UnacknowledgedQuestion>,
+    unacknowledged: VecDeque<UnacknowledgedQuestion>,
     answered: VecDeque<(PushKey, Answer)>,
     /// The questions to the client that its application has not received, by their ids.
     incoming: VecDeque<(String, Message)>,
@@ -137,7 +137,7 @@ impl ClientQuestions {
     pub(super) fn forget(&mut self, key: &PushKey) {
         if self.open.remove(key).is_some() {
             self.changes.remove(key);
-            self.unstored.retain(|unstored| unstored.key != *key);
+            self.unacknowledged.retain(|unacknowledged| unacknowledged.key != *key);
         }
     }
 
@@ -160,52 +160,53 @@ impl ClientQuestions {
 
     /// Handles a new connection, or the end of a post: what is not stored is sent again.
     pub(super) fn handle_connected(&mut self) {
-        for unstored in &mut self.unstored {
-            unstored.is_sent = false;
+        for unacknowledged in &mut self.unacknowledged {
+            unacknowledged.is_sent = false;
         }
     }
 
     /// Fails all open questions, because the node is of an earlier version that would treat them as ordinary
     /// messages.
     pub(super) fn handle_old_node(&mut self) {
-        self.unstored.clear();
-        self.give_up(|_| true, &Unanswered::OldNode);
+        self.unacknowledged.clear();
+        self.fail_open_questions(|_| true, &Unanswered::OldNode);
     }
 
     /// Handles a new session. Questions that were stored in the old session fail, because nobody will answer them.
     /// The others are sent again, unless they were answered.
     pub(super) fn handle_new_session(&mut self, earlier: SessionId) {
-        self.give_up(|is_stored| is_stored, &Unanswered::SessionOver);
-        self.unstored
-            .retain(|unstored| unstored.after.is_none() || self.open.contains_key(&unstored.key));
-        for unstored in &mut self.unstored {
-            if unstored.first_sent == FirstSent::InThisSession {
-                unstored.first_sent = FirstSent::In(earlier);
+        self.fail_open_questions(|is_stored| is_stored, &Unanswered::SessionOver);
+        self.unacknowledged.retain(|unacknowledged| {
+            unacknowledged.after.is_none() || self.open.contains_key(&unacknowledged.key)
+        });
+        for unacknowledged in &mut self.unacknowledged {
+            if unacknowledged.first_sent == FirstSent::InThisSession {
+                unacknowledged.first_sent = FirstSent::In(earlier);
             }
         }
         self.handle_connected();
     }
 
     /// Fails the questions of another user, and drops that user's answers. The range counts all questions from 0.
-    pub(super) fn disown(&mut self, numbers: Range<u64>) {
+    pub(super) fn discard_writes(&mut self, numbers: Range<u64>) {
         let (run_id, others) = (self.run_id, numbers.end..self.asked);
         let later: BTreeSet<_> =
             others.map(|number| PushKey::question(run_id, number + 1)).collect();
-        let meant: Vec<_> = if numbers.start == 0 {
+        let keys: Vec<_> = if numbers.start == 0 {
             self.incoming.clear();
-            self.unstored.retain(|unstored| later.contains(&unstored.key));
+            self.unacknowledged.retain(|unacknowledged| later.contains(&unacknowledged.key));
             self.open.keys().filter(|key| !later.contains(key)).cloned().collect()
         } else {
             numbers.map(|number| PushKey::question(run_id, number + 1)).collect()
         };
-        for key in meant {
+        for key in keys {
             self.handle_answer(&key, Err(Unanswered::SessionOver));
         }
     }
 
     /// Fails the questions that wait for a channel for which `refusal_of` has a refusal.
     pub(super) fn refuse_waiting<'a>(&mut self, refusal_of: impl Fn(&str) -> Option<&'a Refusal>) {
-        let waiting = self.unstored.iter().filter(|unstored| !unstored.is_sent);
+        let waiting = self.unacknowledged.iter().filter(|unacknowledged| !unacknowledged.is_sent);
         let refused = waiting.filter_map(|UnacknowledgedQuestion { key, message, .. }| {
             Some((key.clone(), refusal_of(Envelope::topic_of(message)?)?.clone()))
         });
@@ -221,7 +222,7 @@ impl ClientQuestions {
 
     /// Handles an acknowledgement: a node has stored this question or answer.
     pub(super) fn handle_acknowledged(&mut self, key: &PushKey) {
-        self.unstored.retain(|unstored| unstored.key != *key);
+        self.unacknowledged.retain(|unacknowledged| unacknowledged.key != *key);
         if let Some(is_stored) = self.open.get_mut(key) {
             *is_stored = true;
         }
@@ -229,9 +230,11 @@ impl ClientQuestions {
 
     /// Handles the answer to a question, or the refusal of a question or of an answer.
     pub(super) fn handle_answer(&mut self, key: &PushKey, answer: Answer) {
-        let is_handled =
-            |unstored: &UnacknowledgedQuestion| unstored.after.is_some() && answer.is_ok();
-        self.unstored.retain(|unstored| unstored.key != *key || is_handled(unstored));
+        let is_handled = |unacknowledged: &UnacknowledgedQuestion| {
+            unacknowledged.after.is_some() && answer.is_ok()
+        };
+        self.unacknowledged
+            .retain(|unacknowledged| unacknowledged.key != *key || is_handled(unacknowledged));
         self.changes.remove(key);
         if self.open.remove(key).is_some() {
             self.answered.push_back((key.clone(), answer));
@@ -249,13 +252,13 @@ impl ClientQuestions {
 
     /// Returns the next question to send that the application has asked before the push with this ticket.
     pub(super) fn poll_before(&mut self, push: PushSerial) -> Option<FromClient> {
-        self.poll_first(|unstored| unstored.after.is_some_and(|after| after < push))
+        self.poll_first(|unacknowledged| unacknowledged.after.is_some_and(|after| after < push))
     }
 
     /// Returns the next request or answer to send, or `only` this one.
     pub(super) fn poll_transmit(&mut self, only: Option<&PushKey>) -> Option<FromClient> {
-        self.poll_first(|unstored| {
-            unstored.after.is_none() && only.is_none_or(|only| *only == unstored.key)
+        self.poll_first(|unacknowledged| {
+            unacknowledged.after.is_none() && only.is_none_or(|only| *only == unacknowledged.key)
         })
     }
 
@@ -266,7 +269,7 @@ impl ClientQuestions {
 
     /// Returns the questions and answers that no node is known to have stored.
     pub(super) fn messages(&self) -> impl Iterator<Item = &Message> {
-        self.unstored.iter().map(|unstored| &unstored.message)
+        self.unacknowledged.iter().map(|unacknowledged| &unacknowledged.message)
     }
 
     /// Returns whether any question waits for its answer. Requests about channels are questions too.
@@ -302,7 +305,7 @@ impl ClientQuestions {
     }
 
     fn queue(&mut self, key: PushKey, message: Message, after: Option<PushSerial>) {
-        self.unstored.push_back(UnacknowledgedQuestion {
+        self.unacknowledged.push_back(UnacknowledgedQuestion {
             key,
             message,
             after,
@@ -315,8 +318,10 @@ impl ClientQuestions {
         &mut self,
         is_due: impl Fn(&UnacknowledgedQuestion) -> bool,
     ) -> Option<FromClient> {
-        let UnacknowledgedQuestion { key, message, is_sent, first_sent, .. } =
-            self.unstored.iter_mut().find(|unstored| !unstored.is_sent && is_due(unstored))?;
+        let UnacknowledgedQuestion { key, message, is_sent, first_sent, .. } = self
+            .unacknowledged
+            .iter_mut()
+            .find(|unacknowledged| !unacknowledged.is_sent && is_due(unacknowledged))?;
         *is_sent = true;
         if self.changes.remove(key) {
             *first_sent = FirstSent::InThisSession;
@@ -328,9 +333,9 @@ impl ClientQuestions {
         Some(push(if fits { vec![earlier] } else { Vec::new() }))
     }
 
-    fn give_up(&mut self, is_meant: impl Fn(bool) -> bool, error: &Unanswered) {
-        for (key, _) in self.open.extract_if(.., |_, is_stored| is_meant(*is_stored)) {
-            self.unstored.retain(|unstored| unstored.key != key);
+    fn fail_open_questions(&mut self, is_selected: impl Fn(bool) -> bool, error: &Unanswered) {
+        for (key, _) in self.open.extract_if(.., |_, is_stored| is_selected(*is_stored)) {
+            self.unacknowledged.retain(|unacknowledged| unacknowledged.key != key);
             self.answered.push_back((key, Err(error.clone())));
         }
     }

@@ -184,8 +184,8 @@ impl<'a> Requests<'a> {
         request: Request<Full<Bytes>>,
         within: Duration,
     ) -> io::Result<HttpResponse> {
-        let is_home = address.has_origin_of(&self.endpoint.address);
-        let idle = self.idle.take_if(|_| is_home);
+        let is_same_origin = address.has_origin_of(&self.endpoint.address);
+        let idle = self.idle.take_if(|_| is_same_origin);
         let connecting = Connection::reuse_or_open(idle, &self.endpoint.connector, address);
         let Connection { mut sender, mut io } = self.unless_silent(within, connecting).await??;
         let (answer, is_open) = {
@@ -202,7 +202,7 @@ impl<'a> Requests<'a> {
                 _ = &mut io => (answer.await, false),
             }
         };
-        if is_home && is_open && answer.is_ok() {
+        if is_same_origin && is_open && answer.is_ok() {
             self.idle = Some(Connection { sender, io });
         }
         answer

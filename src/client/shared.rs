@@ -36,9 +36,9 @@ use crate::{
 /// The state that the application's handles and the client's task share.
 #[derive(Debug)]
 pub(super) struct Shared {
-    state: Mutex<State>,
+    state: Mutex<LockedState>,
     /// Serves the calls that push or ask in the order of their arrival: see [`QueuePermit`].
-    turn: sync::Mutex<()>,
+    queue_lock: sync::Mutex<()>,
     /// The free capacity of the push queue, in bytes.
     room: Arc<Semaphore>,
     /// Notified when there is something to send, or when there will be no more.
@@ -60,7 +60,7 @@ pub(super) struct Shared {
 }
 
 #[derive(Debug)]
-struct State {
+struct LockedState {
     machine: ClientMachine,
     waiting: BTreeMap<PushSerial, PendingPush>,
     /// The callers that wait for answers.
@@ -94,13 +94,13 @@ impl Shared {
 
     pub(super) fn new(machine: ClientMachine) -> Self {
         Self {
-            state: Mutex::new(State {
+            state: Mutex::new(LockedState {
                 machine,
                 waiting: BTreeMap::new(),
                 asking: BTreeMap::new(),
                 subscribing: BTreeMap::new(),
             }),
-            turn: sync::Mutex::new(()),
+            queue_lock: sync::Mutex::new(()),
             room: Arc::new(Semaphore::new(Self::MAX_PUSHED_BYTES)),
             transmit: Notify::new(),
             timer: Notify::new(),
@@ -249,21 +249,21 @@ impl Shared {
     }
 
     /// Waits until all earlier calls have queued their pushes and questions.
-    pub(super) async fn take_turn(&self) -> Result<QueuePermit<'_>, PushError> {
+    pub(super) async fn acquire_permit(&self) -> Result<QueuePermit<'_>, PushError> {
         // A task that has used up its budget would yield before it has its place in the line.
-        let guard = self.as_one_user(unconstrained(self.turn.lock())).await?;
+        let guard = self.as_one_user(unconstrained(self.queue_lock.lock())).await?;
         Ok(QueuePermit { _guard: guard })
     }
 
     /// Queues `message` behind those of earlier calls, once there is room.
     pub(super) async fn push(&self, message: Message) -> Result<Pushed, PushError> {
-        self.push_in(self.take_turn().await?, message).await
+        self.push_in(self.acquire_permit().await?, message).await
     }
 
     /// Queues `message` once there is room, and ends the turn.
     pub(super) async fn push_in(
         &self,
-        _turn: QueuePermit<'_>,
+        _permit: QueuePermit<'_>,
         message: Message,
     ) -> Result<Pushed, PushError> {
         check_length(&message)?;
@@ -283,10 +283,13 @@ impl Shared {
         &self,
         work: impl Future<Output = T>,
     ) -> Result<T, PushError> {
-        let writer = self.read(|machine| machine.owner.writer());
+        let author = self.read(|machine| machine.current_user.author());
         let done = work.await;
         let is_same = |machine: &ClientMachine| {
-            machine.owner.is_still(writer).or_else(|| machine.is_ended().then_some(true))
+            machine
+                .current_user
+                .is_current_author(author)
+                .or_else(|| machine.is_ended().then_some(true))
         };
         if self.until(is_same).await { Ok(done) } else { Err(PushError::UserChanged) }
     }
@@ -298,8 +301,8 @@ impl Shared {
         within: Duration,
     ) -> Result<Option<Message>, AnswerError> {
         let asking = async {
-            let turn = self.take_turn().await.or(Err(AnswerError::SessionOver))?;
-            self.ask_raw(turn, message, false).await
+            let permit = self.acquire_permit().await.or(Err(AnswerError::SessionOver))?;
+            self.ask_raw(permit, message, false).await
         };
         self.within(within, asking).await.unwrap_or(Err(AnswerError::TimedOut { within }))
     }
@@ -307,18 +310,18 @@ impl Shared {
     /// Does the same without a time limit.
     pub(super) async fn ask_raw(
         &self,
-        turn: QueuePermit<'_>,
+        permit: QueuePermit<'_>,
         message: Message,
         is_change: bool,
     ) -> Result<Option<Message>, AnswerError> {
-        let answer = self.ask(turn, message, is_change).await;
+        let answer = self.ask(permit, message, is_change).await;
         answer.or_else(|why| why.of_ask(self.read(|machine| machine.reports_failures)))
     }
 
     /// Queues a question, and waits for its answer. With `is_change`, no later session handles it again that an earlier one had.
     pub(super) async fn ask(
         &self,
-        turn: QueuePermit<'_>,
+        permit: QueuePermit<'_>,
         message: Message,
         is_change: bool,
     ) -> Answer {
@@ -338,7 +341,7 @@ impl Shared {
             state.asking.insert(key.clone(), caller);
             key
         };
-        drop(turn);
+        drop(permit);
         let _cancel = OnDrop::new(|| {
             let mut state = self.state.lock();
             state.machine.questions.forget(&key);

@@ -26,7 +26,7 @@ use tokio::{
 pub use self::named::{Committed, Follow, LiveState};
 use self::{
     follower::{Apply, Follower, Loaded, ReceivedChange, Request},
-    loading::{load, spread},
+    loading::{load, with_jitter},
     window::Window,
 };
 use super::{
@@ -56,7 +56,7 @@ const MAX_WAITING: usize = 4_096;
 pub struct SharedState<S, C> {
     inner: Arc<Inner<S, C>>,
     /// Changes with the state. It has the reason once the state is no longer followed.
-    news: watch::Receiver<Result<(u64, u64, usize), SubscribeError>>,
+    status: watch::Receiver<Result<(u64, u64, usize), SubscribeError>>,
 }
 
 struct Inner<S, C> {
@@ -68,7 +68,7 @@ struct Inner<S, C> {
     empty: fn() -> Option<S>,
     read: ChangeParser<C>,
     has_codes: bool,
-    touched: Notify,
+    wake_task: Notify,
     /// Why the last older page was not loaded.
     page_error: Mutex<Option<SubscribeError>>,
 }
@@ -128,8 +128,8 @@ impl Client {
         C: DeserializeOwned + Send + 'static,
         F: Fn(&mut S, &C) + Send + 'static,
     {
-        let rules = Reducers::raw(Box::new(move |state, change, _| apply(state, change)));
-        follow(Arc::clone(&self.shared), topic.to_owned(), Window::whole(), rules)
+        let reducers = Reducers::raw(Box::new(move |state, change, _| apply(state, change)));
+        follow(Arc::clone(&self.shared), topic.to_owned(), Window::whole(), reducers)
     }
 
     /// Follows the newest `rows` of a long list, as [`follow`](Self::follow) does a whole state. The window grows with
@@ -169,42 +169,43 @@ async fn follow<S, C>(
     shared: Arc<Shared>,
     topic: String,
     mut window: Window<S>,
-    rules: Reducers<S, C>,
+    reducers: Reducers<S, C>,
 ) -> Result<SharedState<S, C>, SubscribeError>
 where
     S: Clone + DeserializeOwned + Send + 'static,
     C: Send + 'static,
 {
     let first = Request { known: None, rows: Rows::newest(window.first_rows) };
-    let (mut tap, loaded) = ChannelSubscription::with_first_load(&shared, &topic, first).await?;
+    let (mut subscription, loaded) =
+        ChannelSubscription::with_first_load(&shared, &topic, first).await?;
     let Loaded { version, state: Some(state), start } = loaded else {
         return Err(SubscribeError::TimedOut);
     };
     window.start = start;
     let follower =
-        Follower::new(version, state, window, rules.apply, spread(MISSING_CHANGE_TIMEOUT));
-    let (teller, news) = watch::channel(Ok(follower.revision()));
+        Follower::new(version, state, window, reducers.apply, with_jitter(MISSING_CHANGE_TIMEOUT));
+    let (status_sender, status) = watch::channel(Ok(follower.revision()));
     let inner = Arc::new(Inner {
-        channel: tap.channel.clone(),
-        user: tap.user,
+        channel: subscription.channel.clone(),
+        user: subscription.user,
         empty: empty::<S>,
-        read: rules.read,
-        has_codes: rules.has_codes,
+        read: reducers.read,
+        has_codes: reducers.has_codes,
         follower: Mutex::new(follower),
-        touched: Notify::new(),
+        wake_task: Notify::new(),
         page_error: Mutex::default(),
     });
-    let state = SharedState { inner: Arc::clone(&inner), news };
+    let state = SharedState { inner: Arc::clone(&inner), status };
     tokio::spawn(async move {
-        let tell = |news| {
-            if *teller.borrow() != news {
-                let _ = teller.send(news); // Nobody may be left.
+        let report = |status| {
+            if *status_sender.borrow() != status {
+                let _ = status_sender.send(status); // Nobody may be left.
             }
         };
         tokio::select! {
             biased;
-            () = teller.closed() => {}
-            why = inner.run(&mut tap, |revision| tell(Ok(revision))) => tell(Err(why)),
+            () = status_sender.closed() => {}
+            why = inner.run(&mut subscription, |revision| report(Ok(revision))) => report(Err(why)),
         }
     });
     Ok(state)
@@ -250,22 +251,22 @@ impl<S: Clone, C: Serialize> SharedState<S, C> {
     }
 
     async fn send_change(&self, change: C) -> Result<Option<Message>, AnswerError> {
-        let Inner { channel, follower, touched, .. } = &*self.inner;
+        let Inner { channel, follower, wake_task, .. } = &*self.inner;
         let message = Message::json(&change)
             .map_err(|error| AnswerError::Refused { reason: error.to_string() })?;
         let question = channel.question(message).await;
         if self.inner.is_of_another_user() {
             return Err(AnswerError::SessionOver);
         }
-        let (turn, envelope) = question?;
-        let number = follower.lock().make(change);
-        touched.notify_one();
+        let (permit, envelope) = question?;
+        let number = follower.lock().add_own_change(change);
+        wake_task.notify_one();
         let settle = |version| {
             follower.lock().handle_answer(number, version, clock::now());
-            touched.notify_one();
+            wake_task.notify_one();
         };
         let _take_back = OnDrop::new(|| settle(None));
-        let answer = channel.shared.ask_raw(turn, envelope, true).await?;
+        let answer = channel.shared.ask_raw(permit, envelope, true).await?;
         settle(
             answer
                 .as_ref()
@@ -286,8 +287,8 @@ impl<S: Clone, C> SharedState<S, C> {
     ///
     /// Dropping the future has no effect.
     pub async fn changed(&mut self) -> Result<(), SubscribeError> {
-        let changed = self.news.changed().await;
-        self.news.borrow_and_update().clone()?;
+        let changed = self.status.changed().await;
+        self.status.borrow_and_update().clone()?;
         changed.or(Err(SubscribeError::Ended))
     }
 
@@ -297,7 +298,7 @@ impl<S: Clone, C> SharedState<S, C> {
     ///
     /// As for [`changed`](Self::changed).
     pub fn current(&self) -> Result<S, SubscribeError> {
-        self.news.borrow().clone()?;
+        self.status.borrow().clone()?;
         if self.inner.is_of_another_user() {
             return Err(SubscribeError::Ended);
         }
@@ -323,7 +324,7 @@ impl<S: Clone, C> SharedState<S, C> {
 
     fn cleared(&self) -> Option<S> {
         let is_refused = matches!(
-            *self.news.borrow(),
+            *self.status.borrow(),
             Err(SubscribeError::Refused { .. } | SubscribeError::Denied(_))
         );
         if is_refused || self.inner.is_of_another_user() { (self.inner.empty)() } else { None }
@@ -341,8 +342,8 @@ impl<R: Clone, C> SharedState<Vec<R>, C> {
     ///
     /// The rows still come if the future is dropped.
     pub async fn older(&self, rows: usize) -> Result<(), SubscribeError> {
-        let Inner { follower, touched, page_error, .. } = &*self.inner;
-        let mut news = self.news.clone();
+        let Inner { follower, wake_task, page_error, .. } = &*self.inner;
+        let mut status = self.status.clone();
         *page_error.lock() = None;
         {
             let mut follower = follower.lock();
@@ -354,10 +355,10 @@ impl<R: Clone, C> SharedState<Vec<R>, C> {
             }
             follower.wanted = follower.wanted.max(rows).min(room);
         }
-        touched.notify_one();
+        wake_task.notify_one();
         while follower.lock().wanted > 0 {
-            let changed = news.changed().await;
-            news.borrow().clone()?;
+            let changed = status.changed().await;
+            status.borrow().clone()?;
             changed.or(Err(SubscribeError::Ended))?;
         }
         page_error.lock().clone().map_or(Ok(()), Err)
@@ -366,13 +367,13 @@ impl<R: Clone, C> SharedState<Vec<R>, C> {
     /// Keeps only so many of the newest rows of a [list](Client::follow_list), and at least one.
     pub fn shrink(&self, rows: usize) {
         self.inner.follower.lock().shrink(rows);
-        self.inner.touched.notify_one();
+        self.inner.wake_task.notify_one();
     }
 
     /// Returns whether a [list](Client::follow_list) may have rows before its window, and [`older`](Self::older) can
     /// load them. That is false once the window has its 5,000 rows, and once the list is no longer followed.
     pub fn has_older(&self) -> bool {
-        let is_followed = self.news.borrow().is_ok();
+        let is_followed = self.status.borrow().is_ok();
         let follower = self.inner.follower.lock();
         is_followed && follower.window.room(&follower.confirmed) > 0
     }
@@ -380,7 +381,7 @@ impl<R: Clone, C> SharedState<Vec<R>, C> {
 
 impl<S, C> Clone for SharedState<S, C> {
     fn clone(&self) -> Self {
-        Self { inner: Arc::clone(&self.inner), news: self.news.clone() }
+        Self { inner: Arc::clone(&self.inner), status: self.status.clone() }
     }
 }
 
@@ -392,7 +393,7 @@ impl<S, C> fmt::Debug for SharedState<S, C> {
 
 impl<S, C> Inner<S, C> {
     fn is_of_another_user(&self) -> bool {
-        self.channel.shared.read(|machine| machine.owner.changes()) != self.user
+        self.channel.shared.read(|machine| machine.current_user.changes()) != self.user
     }
 }
 
@@ -400,8 +401,8 @@ impl<S: Clone + DeserializeOwned, C> Inner<S, C> {
     /// Follows the state, and returns why that has ended.
     async fn run(
         &self,
-        tap: &mut ChannelSubscription,
-        tell: impl Fn((u64, u64, usize)),
+        subscription: &mut ChannelSubscription,
+        report: impl Fn((u64, u64, usize)),
     ) -> SubscribeError {
         let mut loading = pin!(Fuse::terminated());
         loop {
@@ -411,25 +412,25 @@ impl<S: Clone + DeserializeOwned, C> Inner<S, C> {
                 if let Some(request) = follower.poll_load(clock::now()) {
                     loading.set(self.fetch(request).fuse());
                 }
-                tell(follower.revision());
+                report(follower.revision());
                 follower.poll_timeout().unwrap_or_else(clock::far_off)
             };
-            let arrival = tokio::select! {
+            let received = tokio::select! {
                 biased;
-                event = tap.events.recv() => match event {
+                event = subscription.events.recv() => match event {
                     Some(Event::Message(got)) => read_change(&got.message, &self.read),
                     Some(Event::ChannelEnded { reason, .. }) => return self.why_ended(reason),
                     Some(_) => ReceivedChange::Gap,
                     None => return SubscribeError::Ended,
                 },
                 loaded = &mut loading => match loaded {
-                    Ok(arrival) => arrival,
+                    Ok(received) => received,
                     Err(why) => return why,
                 },
-                () = self.touched.notified() => continue,
+                () = self.wake_task.notified() => continue,
                 () = sleep_until(due.into()) => continue,
             };
-            self.follower.lock().handle_arrival(arrival, clock::now());
+            self.follower.lock().handle_received(received, clock::now());
         }
     }
 
@@ -495,26 +496,26 @@ impl ChannelSubscription {
             if !shared.wait_for_channels(ClientMachine::is_live).await {
                 return Err(SubscribeError::TimedOut);
             }
-            let tap = Self::open(shared, topic).await?;
-            let loaded = load(&tap.channel, request, 2 * ANSWER_WITHIN).await;
-            if shared.read(|machine| machine.owner.changes()) == tap.user {
-                return Ok((tap, loaded?));
+            let subscription = Self::open(shared, topic).await?;
+            let loaded = load(&subscription.channel, request, 2 * ANSWER_WITHIN).await;
+            if shared.read(|machine| machine.current_user.changes()) == subscription.user {
+                return Ok((subscription, loaded?));
             }
         }
     }
 
     async fn open(shared: &Arc<Shared>, topic: &str) -> Result<Self, SubscribeError> {
-        let _on_failure = OnDrop::new(|| Self::sweep(shared));
+        let _on_failure = OnDrop::new(|| Self::remove_closed_followers(shared));
         let (sender, events) = mpsc::channel(MAX_WAITING);
         let user = shared.command(|machine| {
             machine.inbox.followers.push((topic.to_owned(), sender));
-            machine.owner.changes()
+            machine.current_user.changes()
         });
         let channel = Channel::open(Arc::clone(shared), topic.to_owned(), Holder::State).await?;
         Ok(Self { channel, events, user })
     }
 
-    fn sweep(shared: &Shared) {
+    fn remove_closed_followers(shared: &Shared) {
         shared.command(|machine| {
             machine.inbox.followers.retain(|(_, follower)| !follower.is_closed())
         });
@@ -525,6 +526,6 @@ impl Drop for ChannelSubscription {
     fn drop(&mut self) {
         self.channel.unsubscribe();
         self.events.close();
-        Self::sweep(&self.channel.shared);
+        Self::remove_closed_followers(&self.channel.shared);
     }
 }

@@ -135,9 +135,9 @@ impl Channel {
     /// As for [`Client::begin_push`].
     pub async fn begin_push(&self, message: impl Into<Message>) -> Result<Pushed, PushError> {
         let message = message.into();
-        let turn = self.take_turn().await?;
+        let permit = self.acquire_permit().await?;
         let envelope = self.envelope(message).map_err(|reason| PushError::Refused { reason })?;
-        self.shared.push_in(turn, envelope).await
+        self.shared.push_in(permit, envelope).await
     }
 
     /// Does the same as [`Client::push_fleeting`].
@@ -169,8 +169,8 @@ impl Channel {
     ) -> Result<Option<Message>, AnswerError> {
         let message = message.into();
         let asking = async {
-            let (turn, envelope) = self.question(message).await?;
-            self.shared.ask_raw(turn, envelope, false).await
+            let (permit, envelope) = self.question(message).await?;
+            self.shared.ask_raw(permit, envelope, false).await
         };
         self.shared.within(within, asking).await.unwrap_or(Err(AnswerError::TimedOut { within }))
     }
@@ -186,19 +186,19 @@ impl Channel {
         &self,
         message: Message,
     ) -> Result<(QueuePermit<'_>, Message), AnswerError> {
-        let turn = self.take_turn().await.or(Err(AnswerError::SessionOver))?;
+        let permit = self.acquire_permit().await.or(Err(AnswerError::SessionOver))?;
         let envelope = self.envelope(message).map_err(|reason| AnswerError::Refused { reason })?;
-        Ok((turn, envelope))
+        Ok((permit, envelope))
     }
 
     /// Waits for earlier calls, and then while the node decides whether a read-only channel has become writable.
-    async fn take_turn(&self) -> Result<QueuePermit<'_>, PushError> {
+    async fn acquire_permit(&self) -> Result<QueuePermit<'_>, PushError> {
         let shared = &self.shared;
-        let turn = shared.take_turn().await?;
+        let permit = shared.acquire_permit().await?;
         let decided =
             shared.wait_for_channels(|machine| !machine.channels.may_become_writable(&self.name));
         shared.as_one_user(decided).await?;
-        Ok(turn)
+        Ok(permit)
     }
 
     fn envelope(&self, message: Message) -> Result<Message, String> {

@@ -34,7 +34,7 @@ pub(super) const CLOSE_WITHIN: Duration = Duration::from_secs(2);
 
 /// How long a client that receives may send nothing. The node's pings wait behind a long message, or
 /// behind those that the application has yet to take.
-const SPEAK_WITHIN: Duration = Duration::from_secs(15);
+const PING_WITHIN: Duration = Duration::from_secs(15);
 
 /// The payload of the client's pings. With any other pong, a node reports that a long frame is arriving.
 const PING: Bytes = Bytes::from_static(b"client");
@@ -114,14 +114,14 @@ impl ClientTask {
 
     async fn connect_until_ended(&self) {
         // Where the session was last connected, until the cluster knows of its end.
-        let mut home: Option<Arc<Endpoint>> = None;
+        let mut last_endpoint: Option<Arc<Endpoint>> = None;
         loop {
             let (given_up, is_ended) =
                 self.shared.read(|machine| (machine.session_to_end(), machine.is_ended()));
             if let Some(session) = given_up
-                && let Some(home) = home.take()
+                && let Some(last_endpoint) = last_endpoint.take()
             {
-                let _ = timeout(CLOSE_WITHIN, self.end_session(session, &home)).await; // It expires anyway.
+                let _ = timeout(CLOSE_WITHIN, self.end_session(session, &last_endpoint)).await; // It expires anyway.
             }
             if is_ended {
                 return;
@@ -133,7 +133,7 @@ impl ClientTask {
             let hellos = self.shared.read(|machine| machine.connection);
             let lost = self.attach(&dial).await;
             if self.shared.read(|machine| machine.connection) != hellos {
-                home = self
+                last_endpoint = self
                     .shared
                     .endpoint
                     .lock()
@@ -145,13 +145,13 @@ impl ClientTask {
     }
 
     /// Ends a session by a request, at the first node that answers.
-    async fn end_session(&self, session: SessionId, home: &Endpoint) {
+    async fn end_session(&self, session: SessionId, last_endpoint: &Endpoint) {
         let own = [(TRACKING_ID, Some(session.to_string())), (TRANSPORT, Some("close".to_owned()))];
         let mut others = self.shared.read(|machine| machine.nodes.all());
-        others.retain(|other| !other.has_origin_of(&home.address));
+        others.retain(|other| !other.has_origin_of(&last_endpoint.address));
         let within = if others.is_empty() { CLOSE_WITHIN } else { CLOSE_WITHIN / 2 };
-        for address in [home.address.clone()].into_iter().chain(others) {
-            let endpoint = self.endpoint(&address, home.credentials.lock().clone());
+        for address in [last_endpoint.address.clone()].into_iter().chain(others) {
+            let endpoint = self.endpoint(&address, last_endpoint.credentials.lock().clone());
             let mut requests = Requests::new(&self.shared, &endpoint, Purpose::Close);
             let answer = requests.send(&own, Some(Bytes::new()), within).await;
             if answer.is_ok_and(|answer| !answer.status.is_server_error()) {
@@ -208,25 +208,25 @@ impl ClientTask {
         tokio::select! {
             biased;
             lost = using => lost,
-            never = self.name_writers(&endpoint) => match never {},
+            never = self.verify_unnamed_writes(&endpoint) => match never {},
         }
     }
 
     /// Lets the unnamed writes of the session's user go on, and gives the others up.
-    async fn name_writers(&self, endpoint: &Endpoint) -> Infallible {
+    async fn verify_unnamed_writes(&self, endpoint: &Endpoint) -> Infallible {
         self.shared.until(|machine| machine.is_live().then_some(())).await;
         let next = |machine: &ClientMachine| {
-            machine.owner.unnamed().filter(|_| machine.is_live()).cloned()
+            machine.current_user.unnamed().filter(|_| machine.is_live()).cloned()
         };
         while let Some(credentials) = self.shared.read(next) {
             let is_same = credentials == *endpoint.credentials.lock();
             let is_users = is_same || self.may_use_session(&endpoint.address, credentials).await;
             self.shared.handle(|machine, now| {
                 if machine.is_live()
-                    && let Some(writes) = machine.owner.take_unnamed()
+                    && let Some(writes) = machine.current_user.take_unnamed()
                     && !is_users
                 {
-                    machine.disown(writes, now);
+                    machine.discard_writes(writes, now);
                 }
             });
         }
@@ -264,7 +264,7 @@ impl ClientTask {
         let credentials = self.connector.credentials(&HeaderMap::new()).await?;
         self.shared.with_quietly(|machine, now| {
             if machine.is_connected() && !machine.is_outdated {
-                machine.owner.handle_credentials(&credentials);
+                machine.current_user.handle_credentials(&credentials);
             }
             machine.handle_dialing(now);
         });
@@ -323,11 +323,11 @@ impl ClientTask {
         };
         if self.shared.read(|machine| machine.is_ended() || machine.session_to_end().is_some()) {
             let frame = CloseFrame { code: CloseCode::Normal, reason: "".into() };
-            let farewell = async {
+            let closing = async {
                 sink.send(Message::Close(Some(frame))).await?;
                 sink.close().await
             };
-            if matches!(timeout(CLOSE_WITHIN, farewell).await, Ok(Ok(()))) {
+            if matches!(timeout(CLOSE_WITHIN, closing).await, Ok(Ok(()))) {
                 return ConnectionLoss::Ended;
             }
         }
@@ -365,7 +365,7 @@ impl ClientTask {
         let mut written_at = clock::now();
         loop {
             let mut has_written = false;
-            let is_overdue = written_at + SPEAK_WITHIN <= clock::now();
+            let is_overdue = written_at + PING_WITHIN <= clock::now();
             let mut ping = is_overdue.then_some(Transmit::Ping);
             while let Some(transmit) =
                 self.shared.with_quietly(ClientMachine::poll_transmit).or_else(|| ping.take())

@@ -312,7 +312,7 @@ fn session(node: &Node, uuid: &str) -> Result<Session, Problem> {
 
 /// The figures for Atmosphere's dashboard, summed over all nodes that answered.
 #[derive(Debug, Default)]
-struct Figures {
+struct DashboardMetrics {
     active: u64,
     total: u64,
     disconnects: u64,
@@ -324,14 +324,14 @@ struct Figures {
     delivery_ms: f64,
 }
 
-impl Figures {
+impl DashboardMetrics {
     async fn gather(node: &Node) -> Self {
         let usage = node.report().usage;
-        let mut figures =
+        let mut metrics =
             Self { broadcasters: usage.topics, kept: usage.messages, ..Self::default() };
         let (reports, _) = node.gather(&OperatorRequest::Node).await;
-        reports.iter().for_each(|report| figures.add(report));
-        figures
+        reports.iter().for_each(|report| metrics.add(report));
+        metrics
     }
 
     fn add(&mut self, node: &NodeReport) {
@@ -382,25 +382,25 @@ impl Figures {
 
 /// Returns the metrics as JSON, both nested by category and flat under their full meter names.
 async fn nested_metrics(State(node): State<Node>) -> Json<Value> {
-    let figures = Figures::gather(&node).await;
-    let messages = &figures.messages;
-    let mut latency = json!({ "count": figures.deliveries, "totalTimeMs": figures.delivery_ms });
-    if figures.deliveries > 0 {
-        latency["meanMs"] = json!(figures.delivery_ms / figures.deliveries as f64);
+    let metrics = DashboardMetrics::gather(&node).await;
+    let messages = &metrics.messages;
+    let mut latency = json!({ "count": metrics.deliveries, "totalTimeMs": metrics.delivery_ms });
+    if metrics.deliveries > 0 {
+        latency["meanMs"] = json!(metrics.delivery_ms / metrics.deliveries as f64);
     }
     let mut nested = json!({
         "connections": {
-            "active": figures.active,
-            "total": figures.total,
-            "disconnects": figures.disconnects,
+            "active": metrics.active,
+            "total": metrics.total,
+            "disconnects": metrics.disconnects,
         },
         "messages": { "broadcast": messages.accepted, "delivered": messages.acknowledged },
         "broadcastLatency": latency,
-        "activeBroadcasters": figures.broadcasters,
-        "cache": { "size": figures.kept },
-        "backpressure": { "drops": messages.dropped.total(), "disconnects": figures.slow },
+        "activeBroadcasters": metrics.broadcasters,
+        "cache": { "size": metrics.kept },
+        "backpressure": { "drops": messages.dropped.total(), "disconnects": metrics.slow },
     });
-    for (name, _, _, value) in figures.meters() {
+    for (name, _, _, value) in metrics.meters() {
         nested[name] = json!(value);
     }
     Json(nested)
@@ -408,7 +408,7 @@ async fn nested_metrics(State(node): State<Node>) -> Json<Value> {
 
 /// Returns the figures as a list.
 async fn all_metrics(State(node): State<Node>) -> Json<Value> {
-    let meters = Figures::gather(&node).await.meters();
+    let meters = DashboardMetrics::gather(&node).await.meters();
     let meters = meters.into_iter().map(|(name, kind, description, value)| {
         json!({ "name": name, "type": kind, "description": description, "value": value })
     });

@@ -75,9 +75,9 @@ pub(super) async fn admit(
 
 /// Opens an event stream, unless its token is removed meanwhile: the removal ends only the streams that are open.
 async fn follow(state: &SharedState, request: Request, next: Next) -> Response {
-    let shown = token_of(&request, changes(&request)).unwrap_or_default();
+    let presented = token_of(&request, is_mutating(&request)).unwrap_or_default();
     let response = next.run(request).await;
-    match state.tokens.find(&shown) {
+    match state.tokens.find(&presented) {
         Some(_) => response,
         None => Problem::new(StatusCode::UNAUTHORIZED, "the token was removed").into_response(),
     }
@@ -85,9 +85,10 @@ async fn follow(state: &SharedState, request: Request, next: Next) -> Response {
 
 fn check(state: &SharedState, request: &mut Request) -> Result<(), Problem> {
     let forbidden = |why: &str| Problem::new(StatusCode::FORBIDDEN, why);
-    let slot = request.extensions().get::<ConnectionPermit>();
-    let local = slot.and_then(|slot| slot.local);
-    let caller = || slot.map_or_else(|| "a caller".to_owned(), |slot| slot.remote.to_string());
+    let permit = request.extensions().get::<ConnectionPermit>();
+    let local = permit.and_then(|permit| permit.local);
+    let caller =
+        || permit.map_or_else(|| "a caller".to_owned(), |permit| permit.remote.to_string());
     let hosts = state.hosts.check(request.uri(), request.headers(), local);
     hosts.map_err(|host| {
         state.node.warnings().note(Incident::Host, "Tower Control", &host);
@@ -99,14 +100,14 @@ fn check(state: &SharedState, request: &mut Request) -> Result<(), Problem> {
     }
     let matched = request.extensions().get::<MatchedPath>();
     let matched = matched.map_or("", MatchedPath::as_str).to_owned();
-    let changes = changes(request);
-    if OPEN.contains(&&*matched) && !changes {
+    let is_mutating = is_mutating(request);
+    if OPEN.contains(&&*matched) && !is_mutating {
         return Ok(());
     }
     let unknown = |why: &str| Problem::new(StatusCode::UNAUTHORIZED, why);
-    let shown = token_of(request, changes)
+    let presented = token_of(request, is_mutating)
         .ok_or_else(|| unknown("missing token: send `Authorization: Bearer TOKEN`"))?;
-    let token = state.tokens.find(&shown).ok_or_else(|| {
+    let token = state.tokens.find(&presented).ok_or_else(|| {
         state.node.warnings().note(Incident::Token, caller(), &matched);
         unknown("the token is unknown: each node knows only the tokens that it was given")
     })?;
@@ -114,7 +115,7 @@ fn check(state: &SharedState, request: &mut Request) -> Result<(), Problem> {
     request.extensions_mut().insert(token.queue.clone());
     let Some(publisher) = &token.publisher else {
         let why = "this token may only GET /metrics";
-        return if matched == "/metrics" && !changes { Ok(()) } else { Err(forbidden(why)) };
+        return if matched == "/metrics" && !is_mutating { Ok(()) } else { Err(forbidden(why)) };
     };
     if publishes {
         request.extensions_mut().insert(publisher.clone());
@@ -122,7 +123,7 @@ fn check(state: &SharedState, request: &mut Request) -> Result<(), Problem> {
     let role = match token.role {
         Some(role) => role,
         None if publishes => return Ok(()),
-        None if changes && [removals::REMOVE, removals::SIGN_OUT].contains(&&*matched) => {
+        None if is_mutating && [removals::REMOVE, removals::SIGN_OUT].contains(&&*matched) => {
             let scope = token.removals.ok_or_else(|| forbidden(removals::NOT_ALLOWED))?;
             request.extensions_mut().insert(scope);
             return Ok(());
@@ -135,7 +136,7 @@ fn check(state: &SharedState, request: &mut Request) -> Result<(), Problem> {
         }
     };
     let operator = Operator { name: token.name.clone(), role, state: state.clone() };
-    let needed = match changes {
+    let needed = match is_mutating {
         false => Role::Read,
         true if OPERATE.contains(&&*matched) => Role::Operate,
         true => Role::Admin,
@@ -145,7 +146,7 @@ fn check(state: &SharedState, request: &mut Request) -> Result<(), Problem> {
         let what = format!("{} {matched}", request.method());
         return operator.record(&what, request.uri().path(), None, Err(refused));
     }
-    if publishes && publisher.take_audit_turn(clock::now()) {
+    if publishes && publisher.take_due_audit(clock::now()) {
         operator.record("use the API for backends", publisher::PATH, None, Ok(()))?;
     }
     request.extensions_mut().insert(operator);
@@ -153,20 +154,20 @@ fn check(state: &SharedState, request: &mut Request) -> Result<(), Problem> {
 }
 
 /// Returns whether a request may change something.
-pub(super) fn changes(request: &Request) -> bool {
+pub(super) fn is_mutating(request: &Request) -> bool {
     !matches!(*request.method(), Method::GET | Method::HEAD)
 }
 
 /// Returns the token that a request carries.
-fn token_of(request: &Request, changes: bool) -> Option<String> {
-    if let Some(shown) = request.headers().get(header::AUTHORIZATION) {
-        let (scheme, token) = shown.to_str().ok()?.split_once(' ')?;
+fn token_of(request: &Request, is_mutating: bool) -> Option<String> {
+    if let Some(presented) = request.headers().get(header::AUTHORIZATION) {
+        let (scheme, token) = presented.to_str().ok()?.split_once(' ')?;
         return scheme.eq_ignore_ascii_case("bearer").then(|| token.trim().to_owned());
     }
-    if let Some(shown) = request.headers().get(ATMOSPHERE_TOKEN) {
-        return shown.to_str().ok().map(str::to_owned);
+    if let Some(presented) = request.headers().get(ATMOSPHERE_TOKEN) {
+        return presented.to_str().ok().map(str::to_owned);
     }
-    let query = request.uri().query().filter(|_| !changes)?;
+    let query = request.uri().query().filter(|_| !is_mutating)?;
     let mut pairs = form_urlencoded::parse(query.as_bytes());
     let is_token = |name: &str| name == "token" || name.eq_ignore_ascii_case(ATMOSPHERE_TOKEN);
     pairs.find(|(name, _)| is_token(name)).map(|(_, token)| token.into_owned())

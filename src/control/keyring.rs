@@ -58,8 +58,8 @@ impl Keyring {
     }
 
     /// Finds the token that a request carries.
-    pub(super) fn find(&self, shown: &str) -> Option<Token> {
-        Token::find(&self.tokens.lock(), shown).cloned()
+    pub(super) fn find(&self, presented: &str) -> Option<Token> {
+        Token::find(&self.tokens.lock(), presented).cloned()
     }
 
     /// Waits until a token was removed since the last call. Only one task may wait.

@@ -30,7 +30,7 @@ impl Publisher {
         Self { scope, calls: Semaphore::new(MAX_CALLS), audited_at: Mutex::new(None) }
     }
 
-    pub(super) fn allows(&self, topic: &TopicName) -> bool {
+    pub(super) fn may_publish_to(&self, topic: &TopicName) -> bool {
         self.scope.contains(topic)
     }
 
@@ -40,7 +40,7 @@ impl Publisher {
     }
 
     /// Returns true once in each [`AUDIT_EVERY`].
-    pub(super) fn take_audit_turn(&self, now: Instant) -> bool {
+    pub(super) fn take_due_audit(&self, now: Instant) -> bool {
         let mut audited_at = self.audited_at.lock();
         let is_due = audited_at.is_none_or(|at| at + AUDIT_EVERY <= now);
         if is_due {

@@ -15,7 +15,7 @@ const MAX_WAITING: usize = 64;
 #[derive(Clone, Debug)]
 pub(super) struct RequestQueue {
     places: Arc<Semaphore>,
-    turns: Arc<Semaphore>,
+    running: Arc<Semaphore>,
 }
 
 /// A request's place in the queue, and its right to run.
@@ -24,7 +24,7 @@ pub(super) type Permits = [OwnedSemaphorePermit; 2];
 impl Default for RequestQueue {
     fn default() -> Self {
         let of = |permits| Arc::new(Semaphore::new(permits));
-        Self { places: of(MAX_AT_ONCE + MAX_WAITING), turns: of(MAX_AT_ONCE) }
+        Self { places: of(MAX_AT_ONCE + MAX_WAITING), running: of(MAX_AT_ONCE) }
     }
 }
 
@@ -36,8 +36,8 @@ impl RequestQueue {
     /// Dropping the future leaves the queue.
     pub(super) async fn acquire(&self) -> Option<Permits> {
         let place = Arc::clone(&self.places).try_acquire_owned().ok()?;
-        let turn = Arc::clone(&self.turns).acquire_owned().await.ok()?;
-        Some([place, turn])
+        let running = Arc::clone(&self.running).acquire_owned().await.ok()?;
+        Some([place, running])
     }
 }
 
@@ -50,12 +50,12 @@ mod tests {
     #[test]
     fn excess_requests_wait_in_the_queue_and_are_refused_once_it_is_full() {
         let queue = RequestQueue::default();
-        let mut turns: Vec<_> =
+        let mut running: Vec<_> =
             (0..MAX_AT_ONCE).map(|_| queue.acquire().now_or_never().unwrap().unwrap()).collect();
         let mut waiting: Vec<_> = (0..MAX_WAITING).map(|_| Box::pin(queue.acquire())).collect();
         assert!(waiting.iter_mut().all(|request| request.now_or_never().is_none()));
         assert!(queue.acquire().now_or_never().unwrap().is_none(), "the queue is full");
-        turns.pop();
+        running.pop();
         assert!(
             (&mut waiting[0]).now_or_never().unwrap().is_some(),
             "the first that waited is next"

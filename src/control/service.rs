@@ -47,8 +47,8 @@ impl ControlService {
         parts.uri = self.base.below(parts.uri);
         // Drop the outer router's extensions, so that our router does not mistake them for its own.
         let mut kept = Extensions::new();
-        if let Some(slot) = parts.extensions.remove::<ConnectionPermit>() {
-            kept.insert(slot);
+        if let Some(permit) = parts.extensions.remove::<ConnectionPermit>() {
+            kept.insert(permit);
         }
         if let Some(upgrade) = parts.extensions.remove::<OnUpgrade>() {
             kept.insert(upgrade);

@@ -60,7 +60,7 @@ pub(super) async fn limit(
 /// Answers a request. One that changes something runs to its end, and is recorded in the audit log, even if
 /// the client disconnects.
 async fn answer(tasks: &Tasks, permits: Option<Permits>, request: Request, next: Next) -> Response {
-    if !guard::changes(&request) {
+    if !guard::is_mutating(&request) {
         return next.run(request).await;
     }
     // Read the whole body first, because a request that runs in a detached task must not wait for a client.

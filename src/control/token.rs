@@ -69,9 +69,9 @@ impl Token {
 
     /// Finds the token that a request carries. The comparison takes constant time, whichever token
     /// matches.
-    pub(super) fn find<'a>(tokens: &'a [Self], shown: &str) -> Option<&'a Self> {
-        let shown = hash(shown);
-        let is_it = |token: &&Self| bool::from(token.hash.as_ref().ct_eq(shown.as_ref()));
+    pub(super) fn find<'a>(tokens: &'a [Self], presented: &str) -> Option<&'a Self> {
+        let presented = hash(presented);
+        let is_it = |token: &&Self| bool::from(token.hash.as_ref().ct_eq(presented.as_ref()));
         tokens.iter().filter(is_it).max_by_key(|token| token.role)
     }
 }

@@ -25,7 +25,7 @@ const MAX_TRACKED: usize = 64;
 
 /// How often to check sessions, and how many each time: at most 16 checks a second.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
-const LOOKED_AT: usize = 4;
+const CHECKED_AT_ONCE: usize = 4;
 
 /// The tracked sessions of a node. Each session's steps are reported as events. A session is checked four
 /// times a second, or less often if there are more than four.
@@ -45,7 +45,7 @@ struct Tracked {
 
 impl Tracker {
     /// Starts to track a session. Returns whether there was room for it.
-    pub(super) fn add(&self, session: SessionId) -> bool {
+    pub(super) fn try_add(&self, session: SessionId) -> bool {
         let sessions = &mut self.tracked.lock().sessions;
         if sessions.len() >= MAX_TRACKED && !sessions.contains_key(&session) {
             return false;
@@ -71,7 +71,7 @@ impl Tracker {
     }
 
     /// Returns whether a session is tracked.
-    pub(super) fn follows(&self, session: SessionId) -> bool {
+    pub(super) fn is_tracked(&self, session: SessionId) -> bool {
         self.tracked.lock().sessions.contains_key(&session)
     }
 
@@ -84,7 +84,7 @@ impl Tracker {
                 self.added.notified().await;
             }
             ticks.tick().await;
-            for event in self.look(node).await {
+            for event in self.check_next_batch(node).await {
                 publish(topic, &event);
             }
         }
@@ -92,13 +92,13 @@ impl Tracker {
 
     /// Returns the steps of the sessions whose turn it is, since their last check. Sessions that have ended
     /// are no longer tracked.
-    async fn look(&self, node: &Node) -> Vec<EventReport> {
-        let looks = self.turn().into_iter().map(async |(session, before)| {
+    async fn check_next_batch(&self, node: &Node) -> Vec<EventReport> {
+        let checks = self.next_batch().into_iter().map(async |(session, before)| {
             let now = current_state(node, session, before.as_ref()).await;
             (session, before, now)
         });
         let mut events = Vec::new();
-        for (session, before, now) in join_all(looks).await {
+        for (session, before, now) in join_all(checks).await {
             let sessions = &mut self.tracked.lock().sessions;
             let Some(last) = sessions.get_mut(&session) else { continue };
             for detail in steps(before.as_ref(), now.as_ref()) {
@@ -115,11 +115,11 @@ impl Tracker {
     }
 
     /// Returns the sessions whose turn it is, each as it was at its last check.
-    fn turn(&self) -> Vec<(SessionId, Option<SessionDetails>)> {
+    fn next_batch(&self) -> Vec<(SessionId, Option<SessionDetails>)> {
         let mut tracked = self.tracked.lock();
         let Tracked { sessions, last } = &mut *tracked;
         let behind = sessions.range((last.map_or(Unbounded, Excluded), Unbounded));
-        let next = behind.chain(sessions.iter()).take(LOOKED_AT.min(sessions.len()));
+        let next = behind.chain(sessions.iter()).take(CHECKED_AT_ONCE.min(sessions.len()));
         let next: Vec<_> = next.map(|(&session, before)| (session, before.clone())).collect();
         *last = next.last().map(|&(session, _)| session).or(*last);
         next
@@ -165,14 +165,14 @@ fn steps(before: Option<&SessionDetails>, now: Option<&SessionDetails>) -> Vec<S
         return vec!["is over".to_owned()];
     };
     let Some(before) = before else {
-        return vec![standing(now)];
+        return vec![describe_attachment(now)];
     };
     let mut steps = Vec::new();
-    let stands = |details: &SessionDetails| {
+    let attachment = |details: &SessionDetails| {
         (details.epoch, details.session.detached.clone(), details.session.connection.clone())
     };
-    if stands(now) != stands(before) {
-        steps.push(standing(now));
+    if attachment(now) != attachment(before) {
+        steps.push(describe_attachment(now));
     }
     let topics = |details: &SessionDetails| -> BTreeMap<String, (String, usize)> {
         let memberships = details.memberships.iter().filter(|membership| !membership.left);
@@ -203,7 +203,7 @@ fn steps(before: Option<&SessionDetails>, now: Option<&SessionDetails>) -> Vec<S
 }
 
 /// Describes where a session is attached, or why it is not.
-fn standing(details: &SessionDetails) -> String {
+fn describe_attachment(details: &SessionDetails) -> String {
     let session = &details.session;
     match (&session.detached, &session.connection) {
         (Some(why), _) => format!("detached from {}: {why}", session.node),
@@ -245,18 +245,19 @@ mod tests {
     #[test]
     fn tracked_sessions_are_checked_round_robin_four_at_a_time() {
         let tracker = Tracker::default();
-        let turn = || tracker.turn().into_iter().map(|(id, _)| id.to_bits()).collect::<Vec<_>>();
-        assert!(turn().is_empty());
+        let next_batch =
+            || tracker.next_batch().into_iter().map(|(id, _)| id.to_bits()).collect::<Vec<_>>();
+        assert!(next_batch().is_empty());
         let add = |numbers: std::ops::RangeInclusive<u128>| {
-            numbers.for_each(|number| assert!(tracker.add(SessionId::from_bits(number))));
+            numbers.for_each(|number| assert!(tracker.try_add(SessionId::from_bits(number))));
         };
         add(1..=2);
-        assert_eq!((turn(), turn()), (vec![1, 2], vec![1, 2]));
+        assert_eq!((next_batch(), next_batch()), (vec![1, 2], vec![1, 2]));
         add(3..=6);
-        assert_eq!((turn(), turn()), (vec![3, 4, 5, 6], vec![1, 2, 3, 4]));
+        assert_eq!((next_batch(), next_batch()), (vec![3, 4, 5, 6], vec![1, 2, 3, 4]));
         tracker.remove(SessionId::from_bits(4));
-        assert_eq!(turn(), [5, 6, 1, 2]);
+        assert_eq!(next_batch(), [5, 6, 1, 2]);
         add(7..=65);
-        assert!(!tracker.add(SessionId::from_bits(66)), "at most 64 sessions are tracked");
+        assert!(!tracker.try_add(SessionId::from_bits(66)), "at most 64 sessions are tracked");
     }
 }

@@ -167,22 +167,22 @@ fn secret(variables: &Variables, name: &str) -> Result<Option<Security>, StartEr
 }
 
 /// The keys of vendors come from the program alone. Otherwise anybody could sign a licence.
-fn apply_license(variables: &Variables, terms: &mut LicenseSettings) -> Result<(), StartError> {
+fn apply_license(variables: &Variables, settings: &mut LicenseSettings) -> Result<(), StartError> {
     let licenses = variables.token("LICENSE", |token| {
-        if terms.vendors.is_empty() {
+        if settings.vendors.is_empty() {
             return Err("the program trusts no vendor: call `Builder::max_unlicensed_nodes` \
                         before `from_env`"
                 .to_owned());
         }
-        License::verify_all(token.as_bytes(), &terms.vendors).map_err(|error| error.to_string())
+        License::verify_all(token.as_bytes(), &settings.vendors).map_err(|error| error.to_string())
     })?;
     if let Some(licenses) = licenses {
-        terms.licenses = licenses;
-        terms.file =
+        settings.licenses = licenses;
+        settings.file =
             variables.text("LICENSE_FILE").map(PathBuf::from).filter(|path| path.is_file());
     }
     if let Some(waits) = variables.flag("STANDBY")? {
-        terms.if_full = if waits { IfFull::Wait } else { IfFull::Fail };
+        settings.if_full = if waits { IfFull::Wait } else { IfFull::Fail };
     }
     Ok(())
 }

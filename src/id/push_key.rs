@@ -58,9 +58,9 @@ impl PushKey {
     pub(crate) fn is_before(&self, other: &Self) -> bool {
         match (self, other) {
             (
-                Self::Counted { epoch, number },
-                Self::Counted { epoch: other_epoch, number: other_number },
-            ) => epoch == other_epoch && number < other_number,
+                Self::Counted { epoch: run_id, number },
+                Self::Counted { epoch: other_run_id, number: other_number },
+            ) => run_id == other_run_id && number < other_number,
             _ => false,
         }
     }

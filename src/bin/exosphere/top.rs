@@ -21,12 +21,12 @@ const CLEAR: &str = "\x1b[2J\x1b[H";
 pub(crate) fn run(api: &Api, once: bool, json: bool) -> Result<(), Box<dyn Error>> {
     let mut before: Option<(Instant, Value)> = None;
     loop {
-        let looked = now();
+        let requested_at = now();
         let shown = match api.get("cluster", &[]) {
             Ok(cluster) if json => show::json(&cluster),
             Ok(cluster) => {
                 let shown = screen(&cluster, before.as_ref());
-                before = Some((looked, cluster));
+                before = Some((requested_at, cluster));
                 shown
             }
             Err(error) if once => return Err(error),
@@ -40,7 +40,7 @@ pub(crate) fn run(api: &Api, once: bool, json: bool) -> Result<(), Box<dyn Error
         if once {
             return Ok(());
         }
-        thread::sleep(EVERY.saturating_sub(looked.elapsed()));
+        thread::sleep(EVERY.saturating_sub(requested_at.elapsed()));
     }
 }
 

@@ -55,9 +55,9 @@ impl SentKeys {
         let times: Vec<Option<Vec<u8>>> = cmd("MGET").arg(names).query_async(redis).await?;
         let mut times = times.into_iter().map(|time| str::from_utf8(&time?).ok()?.parse().ok());
         messages.retain(|message| {
-            let Some((_, label)) = self.name(message) else { return true };
+            let Some((_, deduplication_key)) = self.name(message) else { return true };
             let sent = times.next().flatten().map(Duration::from_millis);
-            !sent.is_some_and(|sent| label.is_copy_of(sent))
+            !sent.is_some_and(|sent| deduplication_key.is_copy_of(sent))
         });
         Ok(())
     }
@@ -76,7 +76,10 @@ impl SentKeys {
     }
 
     fn name<'a>(&self, message: &'a Outgoing) -> Option<(String, &'a DeduplicationKey)> {
-        let label = message.label.as_ref().filter(|label| label.keyed_at.is_some())?;
-        Some((format!("{}{}", self.prefix.as_ref()?, label.text), label))
+        let deduplication_key = message
+            .deduplication_key
+            .as_ref()
+            .filter(|deduplication_key| deduplication_key.keyed_at.is_some())?;
+        Some((format!("{}{}", self.prefix.as_ref()?, deduplication_key.text), deduplication_key))
     }
 }

@@ -23,17 +23,20 @@ impl Channels {
         now: Instant,
     ) {
         self.retry_at.take_if(|at| *at <= now);
-        if self.asked.take_if(|(key, _)| !questions.is_open(key)).is_some() {
-            self.ask_again();
+        if self.pending.take_if(|(key, _)| !questions.is_open(key)).is_some() {
+            self.mark_all_due();
         }
-        if self.asked.is_some() || self.retry_at.is_some() || !mem::take(&mut self.may_differ) {
+        if self.pending.is_some()
+            || self.retry_at.is_some()
+            || !mem::take(&mut self.may_have_changed)
+        {
             return;
         }
         let mut request = Request::default();
         // A failing guard may take seconds, so it shares no request with a channel that may succeed.
-        let has_healthy = self.all.values().any(|channel| channel.is_due && !channel.is_put_off);
+        let has_healthy = self.all.values().any(|channel| channel.is_due && !channel.is_deferred);
         let is_next =
-            |channel: &Channel| channel.is_due && !(has_healthy && channel.failing.is_some());
+            |channel: &Channel| channel.is_due && !(has_healthy && channel.failures.is_some());
         for (name, channel) in self.all.iter_mut().filter(|(_, channel)| is_next(channel)) {
             match channel.wanted(name, seen) {
                 Some(wanted) if request.subscribe.len() < REQUEST_CHANNELS => {
@@ -51,15 +54,15 @@ impl Channels {
             let joined = request.subscribe.iter().map(|wanted| &wanted.topic);
             let names = joined.chain(&left).cloned().collect();
             let key = questions.ask(Envelope::Request(request).encode());
-            self.unsure = Some(UnreplicatedRequest { key: key.clone(), since: now, names });
-            self.asked = Some((key, left));
+            self.unreplicated = Some(UnreplicatedRequest { key: key.clone(), since: now, names });
+            self.pending = Some((key, left));
             self.asked_at = Some(now);
         }
     }
 
     /// Lets the node hear of all channels, because a request has failed.
-    pub(super) fn ask_again(&mut self) {
-        self.may_differ = true;
+    pub(super) fn mark_all_due(&mut self) {
+        self.may_have_changed = true;
         for channel in self.all.values_mut() {
             channel.is_due = true;
         }
@@ -70,7 +73,7 @@ impl Channels {
     }
 
     /// Returns whether the client should connect again, with its latest credential.
-    pub(in crate::client) fn poll_renewal(&mut self) -> bool {
+    pub(in crate::client) fn take_renewal_request(&mut self) -> bool {
         mem::take(&mut self.needs_renewal)
     }
 

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Channel, Channels, State};
+use super::{Channel, Channels, Phase};
 use crate::{
     client::questions::ClientQuestions,
     id::PushKey,
@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// How long a request may be on its way to the peers of a healthy node.
-const SPREADS_WITHIN: Duration = Duration::from_secs(1);
+const REPLICATED_WITHIN: Duration = Duration::from_secs(1);
 
 /// A request that no other node is known to have.
 #[derive(Debug)]
@@ -29,8 +29,8 @@ pub(super) struct UnreplicatedRequest {
 
 impl Channels {
     /// Notes that a request outlasts its node.
-    pub(in crate::client) fn handle_safe(&mut self, key: &PushKey) {
-        self.unsure.take_if(|unsure| unsure.key == *key);
+    pub(in crate::client) fn handle_replicated(&mut self, key: &PushKey) {
+        self.unreplicated.take_if(|unreplicated| unreplicated.key == *key);
     }
 
     /// Handles a session that resumes at another node. `subscribed` has the channels that this node knows of. A
@@ -43,17 +43,18 @@ impl Channels {
         now: Instant,
     ) {
         // A polling client can reach the next node before its last subscription does.
-        let has_spread = self.answered_at.is_none_or(|at| at + SPREADS_WITHIN < now);
-        if let Some(subscribed) = subscribed.filter(|_| was_lost || has_spread) {
-            self.correct(subscribed);
+        let is_replicated = self.answered_at.is_none_or(|at| at + REPLICATED_WITHIN < now);
+        if let Some(subscribed) = subscribed.filter(|_| was_lost || is_replicated) {
+            self.reconcile(subscribed);
         }
         // A stored request is not sent again, and no other would follow while it has no answer.
-        let is_lost = |unsure: &mut UnreplicatedRequest| {
-            (was_lost || unsure.since + SPREADS_WITHIN < now) && questions.is_stored(&unsure.key)
+        let is_lost = |unreplicated: &mut UnreplicatedRequest| {
+            (was_lost || unreplicated.since + REPLICATED_WITHIN < now)
+                && questions.is_stored(&unreplicated.key)
         };
-        if let Some(UnreplicatedRequest { key, names, .. }) = self.unsure.take_if(is_lost) {
+        if let Some(UnreplicatedRequest { key, names, .. }) = self.unreplicated.take_if(is_lost) {
             questions.forget(&key);
-            self.asked = None;
+            self.pending = None;
             for (_, channel) in self.all.iter_mut().filter(|(name, _)| names.contains(name)) {
                 channel.is_due = true;
             }
@@ -61,9 +62,9 @@ impl Channels {
     }
 
     /// Joins the channels that a node lacks, and leaves those that the client no longer wants.
-    fn correct(&mut self, subscribed: &Subscribed) {
+    fn reconcile(&mut self, subscribed: &Subscribed) {
         for channel in self.all.values_mut() {
-            if let State::Open(open) = &mut channel.state
+            if let Phase::Open(open) = &mut channel.phase
                 && !open.is_rejoining
                 && channel.topic.as_ref().is_some_and(|topic| !subscribed.contains_key(topic))
             {

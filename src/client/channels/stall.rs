@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Channel, Channels, State};
+use super::{Channel, Channels, Phase};
 use crate::{
     message::{Refusal, refusal::Details},
     proto::wire::channels::Outcome,
@@ -25,12 +25,12 @@ pub(super) struct GuardFailures {
 impl Channels {
     /// Returns why the guard of a channel cannot decide.
     pub(in crate::client) fn failure(&self, name: &str) -> Option<&Refusal> {
-        Some(&self.all.get(name)?.failing.as_ref()?.refusal)
+        Some(&self.all.get(name)?.failures.as_ref()?.refusal)
     }
 
     /// Returns why no call may wait for the subscription to a channel.
-    pub(in crate::client) fn stall(&self, name: &str) -> Option<&Refusal> {
-        self.all.get(name)?.stall()
+    pub(in crate::client) fn stall_refusal(&self, name: &str) -> Option<&Refusal> {
+        self.all.get(name)?.stall_refusal()
     }
 }
 
@@ -39,15 +39,16 @@ impl Channel {
     pub(super) fn note_failure(&mut self, outcome: &Outcome, asked_at: Instant, now: Instant) {
         let has_failed = outcome.again && outcome.position.is_none();
         let refusal = refusal_of(outcome).filter(|refusal| has_failed && refusal.code().is_some());
-        let since = self.failing.as_ref().map_or(asked_at, |failing| failing.since);
+        let since = self.failures.as_ref().map_or(asked_at, |failures| failures.since);
         let is_overdue = since + STALL_AFTER <= now;
-        self.failing = refusal.map(|refusal| GuardFailures { refusal, since, is_overdue });
+        self.failures = refusal.map(|refusal| GuardFailures { refusal, since, is_overdue });
     }
 
-    pub(super) fn stall(&self) -> Option<&Refusal> {
-        let has_joined = matches!(&self.state, State::Open(open) if !open.is_rejoining);
-        let failing = self.failing.as_ref().filter(|failing| failing.is_overdue && !has_joined)?;
-        Some(&failing.refusal)
+    pub(super) fn stall_refusal(&self) -> Option<&Refusal> {
+        let has_joined = matches!(&self.phase, Phase::Open(open) if !open.is_rejoining);
+        let failures =
+            self.failures.as_ref().filter(|failures| failures.is_overdue && !has_joined)?;
+        Some(&failures.refusal)
     }
 }
 

@@ -43,8 +43,9 @@ impl Client {
         let shared = self.shared.clone();
         async move {
             shared.until(ClientMachine::outcome).await?;
-            let is_done =
-                |machine: &ClientMachine| !machine.is_live() || machine.channels.knows_rights();
+            let is_done = |machine: &ClientMachine| {
+                !machine.is_live() || machine.channels.has_current_rights()
+            };
             shared.wait_for_channels(is_done).await;
             Ok(())
         }
@@ -63,7 +64,7 @@ impl Client {
     /// Returns a key that stands for the user and shows no name. It is empty for a guest, and `None` if no node has
     /// named a user.
     pub fn user(&self) -> Option<String> {
-        self.shared.read(|machine| machine.owner.key().map(str::to_owned))
+        self.shared.read(|machine| machine.current_user.key().map(str::to_owned))
     }
 }
 

@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// By what factor a queue without a reader may exceed the limits of the inbox. It then loses its oldest event.
-const KEPT: usize = 2;
+const BUFFER_FACTOR: usize = 2;
 
 /// The name under which news about channels and pushes is kept. No channel has it.
 const NEWS: &str = "";
@@ -26,10 +26,10 @@ const NEWS: &str = "";
 #[derive(Debug, Default)]
 pub(super) struct Listeners {
     /// By the names of their channels.
-    slots: BTreeMap<String, Vec<Slot>>,
+    by_channel: BTreeMap<String, Vec<ListenerEntry>>,
     /// What has no slot, while [`keeps`](Self::keeps) holds.
-    kept: BTreeMap<String, Queue>,
-    made: u64,
+    buffered: BTreeMap<String, Queue>,
+    last_id: u64,
     /// True once the application has made a call, or has listened.
     pub(super) uses_names: bool,
     /// True once the application has called `Client::next`.
@@ -47,17 +47,17 @@ pub(in crate::client) enum EventSelector {
 pub(in crate::client) struct ListenerId(u64);
 
 #[derive(Debug)]
-struct Slot {
+struct ListenerEntry {
     /// `None` once the listener is dropped. The next one continues there.
     listener: Option<ListenerId>,
-    subject: EventSelector,
+    selector: EventSelector,
     hold: Hold,
     queue: Queue,
 }
 
 #[derive(Debug, Default)]
 struct Queue {
-    arrivals: VecDeque<QueuedEvent>,
+    events: VecDeque<QueuedEvent>,
     bytes: usize,
     /// True if events before these were dropped.
     has_lost: bool,
@@ -73,16 +73,16 @@ pub(in crate::client) struct QueuedEvent {
 /// What comes next for a listener.
 #[expect(clippy::large_enum_variant, reason = "it is only returned, and nearly always large")]
 pub(in crate::client) enum Next {
-    Arrival(QueuedEvent),
+    Event(QueuedEvent),
     Lost,
 }
 
 impl ReceiveQueue {
     /// Notes that the application uses names, so it may never call `next`.
     pub(in crate::client) fn use_names(&mut self) {
-        if !mem::replace(&mut self.listeners.uses_names, true) && self.listeners.keeps() {
+        if !mem::replace(&mut self.listeners.uses_names, true) && self.listeners.is_buffering() {
             for event in self.extract(|item| is_counted(&item.event)) {
-                self.listeners.keep(event);
+                self.listeners.buffer(event);
             }
         }
     }
@@ -91,57 +91,57 @@ impl ReceiveQueue {
     pub(in crate::client) fn listen(
         &mut self,
         channel: &str,
-        subject: EventSelector,
+        selector: EventSelector,
         hold: &Hold,
     ) -> ListenerId {
         self.use_names();
-        self.listeners.made += 1;
-        let id = ListenerId(self.listeners.made);
-        let mut slots = self.listeners.slots.get_mut(channel).into_iter().flatten();
-        let is_free = |slot: &&mut Slot| {
-            slot.listener.is_none() && slot.subject == subject && slot.hold.is_same(hold)
+        self.listeners.last_id += 1;
+        let id = ListenerId(self.listeners.last_id);
+        let mut entries = self.listeners.by_channel.get_mut(channel).into_iter().flatten();
+        let is_free = |entry: &&mut ListenerEntry| {
+            entry.listener.is_none() && entry.selector == selector && entry.hold.is_same(hold)
         };
-        if let Some(slot) = slots.find(is_free) {
-            slot.listener = Some(id);
+        if let Some(entry) = entries.find(is_free) {
+            entry.listener = Some(id);
             return id;
         }
         let mut queue = Queue::default();
         if hold.is_active() {
-            queue = self.take_waiting(channel, subject);
+            queue = self.take_waiting(channel, selector);
         }
-        let slot = Slot { listener: Some(id), subject, hold: hold.clone(), queue };
-        self.listeners.slots.entry(channel.to_owned()).or_default().push(slot);
+        let entry = ListenerEntry { listener: Some(id), selector, hold: hold.clone(), queue };
+        self.listeners.by_channel.entry(channel.to_owned()).or_default().push(entry);
         id
     }
 
     /// Removes a listener. The last one of a subject leaves its queue to the next.
     pub(in crate::client) fn stop_listening(&mut self, channel: &str, id: ListenerId) {
-        let Some(slots) = self.listeners.slots.get_mut(channel) else { return };
-        let Some(at) = slots.iter().position(|slot| slot.listener == Some(id)) else { return };
-        let slot = slots.remove(at);
-        if !slots
+        let Some(entries) = self.listeners.by_channel.get_mut(channel) else { return };
+        let Some(at) = entries.iter().position(|entry| entry.listener == Some(id)) else { return };
+        let entry = entries.remove(at);
+        if !entries
             .iter()
-            .any(|other| other.subject == slot.subject && other.hold.is_same(&slot.hold))
+            .any(|other| other.selector == entry.selector && other.hold.is_same(&entry.hold))
         {
-            slots.push(Slot { listener: None, ..slot });
+            entries.push(ListenerEntry { listener: None, ..entry });
         }
-        self.listeners.sweep(channel);
+        self.listeners.remove_unreadable(channel);
     }
 
     pub(in crate::client) fn next_for(&mut self, channel: &str, id: ListenerId) -> Option<Next> {
-        let slots = self.listeners.slots.get_mut(channel)?;
-        let queue = &mut slots.iter_mut().find(|slot| slot.listener == Some(id))?.queue;
+        let entries = self.listeners.by_channel.get_mut(channel)?;
+        let queue = &mut entries.iter_mut().find(|entry| entry.listener == Some(id))?.queue;
         if mem::take(&mut queue.has_lost) {
             return Some(Next::Lost);
         }
-        queue.pop().map(Next::Arrival)
+        queue.pop().map(Next::Event)
     }
 
     /// Forgets what was seen of a topic. Its messages may come again, so no later listener gets those that wait.
     pub(in crate::client) fn forget(&mut self, topic: &TopicName) {
         self.seen.forget(topic);
         let channel = name_of(topic);
-        self.listeners.kept.remove(channel);
+        self.listeners.buffered.remove(channel);
         for item in &mut self.waiting {
             item.is_stale |= channel_of(&item.event) == Some(channel);
         }
@@ -149,15 +149,15 @@ impl ReceiveQueue {
 
     /// Frees what was kept for a channel that the session has left.
     pub(in crate::client) fn handle_left(&mut self, channel: &str) {
-        self.listeners.sweep(channel);
-        if self.listeners.keeps() {
+        self.listeners.remove_unreadable(channel);
+        if self.listeners.is_buffering() {
             self.presence.retain(|event| channel_of(event) != Some(channel));
         }
     }
 
     /// Reports to the listeners of a channel's presence that the node has refused it.
     pub(in crate::client) fn refuse_presence(&mut self, topic: TopicName, reason: String) {
-        self.listeners.offer(&Event::PresenceRefused { topic, reason }.into(), false);
+        self.listeners.try_deliver(&Event::PresenceRefused { topic, reason }.into(), false);
     }
 
     /// Queues what was kept, when the application first calls `next`.
@@ -167,12 +167,12 @@ impl ReceiveQueue {
         }
         let last = self.waiting.pop_back_if(|item| matches!(item.event, Event::Ended { .. }));
         // The news comes last, because it may end a channel.
-        for queue in mem::take(&mut self.listeners.kept).into_values().rev() {
-            let topic = queue.arrivals.iter().find_map(|arrival| topic_of(&arrival.event));
+        for queue in mem::take(&mut self.listeners.buffered).into_values().rev() {
+            let topic = queue.events.iter().find_map(|queued| topic_of(&queued.event));
             if let Some(topic) = topic.filter(|_| queue.has_lost).cloned() {
                 self.add(Event::Gap { topic, from: String::new(), to: String::new() }, 0);
             }
-            for QueuedEvent { event, .. } in queue.arrivals {
+            for QueuedEvent { event, .. } in queue.events {
                 let bytes = bytes_of(&event);
                 self.add(event, bytes);
             }
@@ -181,62 +181,68 @@ impl ReceiveQueue {
     }
 
     /// Passes the marks that only events about the connection hold back. Returns false if a message waits.
-    pub(super) fn pass_idle_marks(&mut self) -> bool {
-        if self.messages > 0 || self.handed.as_ref().is_some_and(|item| is_counted(&item.event)) {
+    pub(super) fn try_pass_idle_marks(&mut self) -> bool {
+        if self.messages > 0
+            || self.last_returned.as_ref().is_some_and(|item| is_counted(&item.event))
+        {
             return false;
         }
-        let items = self.handed.iter_mut().chain(&mut self.waiting);
+        let items = self.last_returned.iter_mut().chain(&mut self.waiting);
         for mark in items.filter_map(|item| item.mark.take()).collect::<Vec<_>>() {
-            self.pass(mark);
+            self.pass_mark(mark);
         }
         true
     }
 
     /// Takes the events that have come before their first listener. Gaps and presence stay for others too.
-    fn take_waiting(&mut self, channel: &str, subject: EventSelector) -> Queue {
-        let is_its = |event: &Event| {
-            channel_of(event) == Some(channel) && subject.covers(event, named(event).as_ref())
+    fn take_waiting(&mut self, channel: &str, selector: EventSelector) -> Queue {
+        let is_for_listener = |event: &Event| {
+            channel_of(event) == Some(channel) && selector.is_match(event, named(event).as_ref())
         };
         let is_gap = |event: &Event| matches!(event, Event::Gap { .. });
-        let kept = self.listeners.kept.get(channel);
-        let has_lost = subject != EventSelector::Presence && kept.is_some_and(|kept| kept.has_lost);
+        let buffered = self.listeners.buffered.get(channel);
+        let has_lost = selector != EventSelector::Presence
+            && buffered.is_some_and(|buffered| buffered.has_lost);
         let mut queue = Queue { has_lost, ..Queue::default() };
         let waiting = self.waiting.iter().filter(|item| !item.is_stale).map(|item| &item.event);
-        let kept = kept.iter().flat_map(|kept| &kept.arrivals).map(|arrival| &arrival.event);
-        for event in kept.chain(waiting).chain(&self.presence).filter(|event| is_its(event)) {
+        let buffered =
+            buffered.iter().flat_map(|buffered| &buffered.events).map(|queued| &queued.event);
+        for event in
+            buffered.chain(waiting).chain(&self.presence).filter(|event| is_for_listener(event))
+        {
             queue.push(event.clone().into(), Self::READ_AHEAD);
         }
-        for arrival in self.fleeting.iter().filter(|arrival| is_its(&arrival.event)) {
-            queue.push(arrival.clone(), Self::READ_AHEAD);
+        for queued in self.fleeting.iter().filter(|queued| is_for_listener(&queued.event)) {
+            queue.push(queued.clone(), Self::READ_AHEAD);
         }
-        let is_taken = |event: &Event| is_its(event) && !is_gap(event);
-        self.fleeting.retain(|arrival| !is_taken(&arrival.event));
+        let is_taken = |event: &Event| is_for_listener(event) && !is_gap(event);
+        self.fleeting.retain(|queued| !is_taken(&queued.event));
         self.extract(|item| !item.is_stale && is_taken(&item.event));
-        if let Some(kept) = self.listeners.kept.get_mut(channel) {
-            kept.arrivals.retain(|arrival| !is_taken(&arrival.event));
-            kept.bytes = kept.arrivals.iter().map(|arrival| bytes_of(&arrival.event)).sum();
+        if let Some(buffered) = self.listeners.buffered.get_mut(channel) {
+            buffered.events.retain(|queued| !is_taken(&queued.event));
+            buffered.bytes = buffered.events.iter().map(|queued| bytes_of(&queued.event)).sum();
         }
         queue
     }
 
     /// Removes counted items from the queue of `next`. Their marks move to the item before.
-    fn extract(&mut self, is_meant: impl Fn(&Item) -> bool) -> Vec<Event> {
+    fn extract(&mut self, is_selected: impl Fn(&Item) -> bool) -> Vec<Event> {
         let mut events = Vec::new();
         for item in mem::take(&mut self.waiting) {
-            if !is_meant(&item) {
+            if !is_selected(&item) {
                 self.waiting.push_back(item);
                 continue;
             }
             self.messages -= 1;
             self.bytes -= item.bytes;
-            match (item.mark, self.waiting.back_mut().or(self.handed.as_mut())) {
+            match (item.mark, self.waiting.back_mut().or(self.last_returned.as_mut())) {
                 (Some(mark), Some(before)) => before.mark = Some(mark),
-                (Some(mark), None) => self.pass(mark),
+                (Some(mark), None) => self.pass_mark(mark),
                 (None, _) => {}
             }
             events.extend(Some(item.event).filter(|_| !item.is_stale));
         }
-        self.pass_idle_marks();
+        self.try_pass_idle_marks();
         self.check();
         events
     }
@@ -244,66 +250,66 @@ impl ReceiveQueue {
 
 impl Listeners {
     /// Passes an event to the queues that want it, and returns whether there is one. Shared states want no history.
-    pub(super) fn offer(&mut self, arrival: &QueuedEvent, is_history: bool) -> bool {
-        let event = &arrival.event;
-        let slots = channel_of(event).and_then(|channel| self.slots.get_mut(channel));
-        let Some(slots) = slots else { return false };
+    pub(super) fn try_deliver(&mut self, queued: &QueuedEvent, is_history: bool) -> bool {
+        let event = &queued.event;
+        let entries = channel_of(event).and_then(|channel| self.by_channel.get_mut(channel));
+        let Some(entries) = entries else { return false };
         let named = named(event);
         let mut is_taken = false;
-        for Slot { listener, subject, hold, queue } in slots {
-            let is_wanted = hold.is_active() && subject.covers(event, named.as_ref());
+        for ListenerEntry { listener, selector, hold, queue } in entries {
+            let is_wanted = hold.is_active() && selector.is_match(event, named.as_ref());
             if !is_wanted || is_history && hold.is_of_state() {
                 continue;
             }
-            if *subject == EventSelector::Presence {
+            if *selector == EventSelector::Presence {
                 *queue = Queue::default();
             }
-            let factor = if listener.is_some() { ReceiveQueue::READ_AHEAD } else { KEPT };
-            queue.push(arrival.clone(), factor);
+            let factor = if listener.is_some() { ReceiveQueue::READ_AHEAD } else { BUFFER_FACTOR };
+            queue.push(queued.clone(), factor);
             is_taken = true;
         }
         is_taken
     }
 
     /// Keeps a counted event that has no listener.
-    pub(super) fn keep(&mut self, event: Event) {
+    pub(super) fn buffer(&mut self, event: Event) {
         let channel = channel_of(&event).unwrap_or(NEWS).to_owned();
-        self.kept.entry(channel).or_default().push(event.into(), KEPT);
+        self.buffered.entry(channel).or_default().push(event.into(), BUFFER_FACTOR);
     }
 
     /// Drops the events of the user before. Each listener gets a gap.
     pub(super) fn clear(&mut self) {
-        self.kept.clear();
-        for slot in self.slots.values_mut().flatten() {
-            slot.queue =
-                Queue { has_lost: slot.subject != EventSelector::Presence, ..Queue::default() };
+        self.buffered.clear();
+        for entry in self.by_channel.values_mut().flatten() {
+            entry.queue =
+                Queue { has_lost: entry.selector != EventSelector::Presence, ..Queue::default() };
         }
     }
 
     /// Returns whether events without a listener are kept here, instead of waiting for `next`.
-    pub(super) const fn keeps(&self) -> bool {
+    pub(super) const fn is_buffering(&self) -> bool {
         self.uses_names && !self.has_polled
     }
 
     /// Returns whether the client should wait for a listener.
     pub(super) fn is_full(&self) -> bool {
-        let is_read = |slot: &&Slot| slot.listener.is_some() && slot.hold.is_active();
-        self.slots.values().flatten().filter(is_read).any(|slot| slot.queue.exceeds(1))
+        let is_read = |entry: &&ListenerEntry| entry.listener.is_some() && entry.hold.is_active();
+        self.by_channel.values().flatten().filter(is_read).any(|entry| entry.queue.is_over_limit(1))
     }
 
     /// Removes the queues that nobody can read any more.
-    fn sweep(&mut self, channel: &str) {
-        if let Some(slots) = self.slots.get_mut(channel) {
-            slots.retain(|slot| slot.listener.is_some() || slot.hold.is_active());
-            if slots.is_empty() {
-                self.slots.remove(channel);
+    fn remove_unreadable(&mut self, channel: &str) {
+        if let Some(entries) = self.by_channel.get_mut(channel) {
+            entries.retain(|entry| entry.listener.is_some() || entry.hold.is_active());
+            if entries.is_empty() {
+                self.by_channel.remove(channel);
             }
         }
     }
 }
 
 impl EventSelector {
-    fn covers(self, event: &Event, named: Option<&Named<'_>>) -> bool {
+    fn is_match(self, event: &Event, named: Option<&Named<'_>>) -> bool {
         match (self, event) {
             (Self::Event(_), Event::Gap { .. })
             | (Self::Presence, Event::Presence { .. } | Event::PresenceRefused { .. }) => true,
@@ -315,30 +321,30 @@ impl EventSelector {
 
 impl Queue {
     /// Adds an event, and drops the oldest ones beyond `factor` times the limits of the inbox.
-    fn push(&mut self, arrival: QueuedEvent, factor: usize) {
-        let is_fleeting = |arrival: &QueuedEvent| matches!(arrival.event, Event::Fleeting { .. });
-        if is_fleeting(&arrival)
-            && self.arrivals.len() >= ReceiveQueue::MAX_FLEETING
-            && let Some(oldest) = self.arrivals.iter().position(is_fleeting)
+    fn push(&mut self, queued: QueuedEvent, factor: usize) {
+        let is_fleeting = |queued: &QueuedEvent| matches!(queued.event, Event::Fleeting { .. });
+        if is_fleeting(&queued)
+            && self.events.len() >= ReceiveQueue::MAX_FLEETING
+            && let Some(oldest) = self.events.iter().position(is_fleeting)
         {
-            self.arrivals.remove(oldest);
+            self.events.remove(oldest);
         }
-        self.bytes += bytes_of(&arrival.event);
-        self.arrivals.push_back(arrival);
-        while self.exceeds(factor) {
+        self.bytes += bytes_of(&queued.event);
+        self.events.push_back(queued);
+        while self.is_over_limit(factor) {
             self.pop();
             self.has_lost = true;
         }
     }
 
     fn pop(&mut self) -> Option<QueuedEvent> {
-        let arrival = self.arrivals.pop_front()?;
-        self.bytes -= bytes_of(&arrival.event);
-        Some(arrival)
+        let queued = self.events.pop_front()?;
+        self.bytes -= bytes_of(&queued.event);
+        Some(queued)
     }
 
-    fn exceeds(&self, factor: usize) -> bool {
-        self.arrivals.len() > factor * ReceiveQueue::MAX_MESSAGES
+    fn is_over_limit(&self, factor: usize) -> bool {
+        self.events.len() > factor * ReceiveQueue::MAX_MESSAGES
             || self.bytes > factor * ReceiveQueue::MAX_BYTES
     }
 }

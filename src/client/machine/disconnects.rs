@@ -2,7 +2,7 @@
 
 use std::{fmt::Display, time::Instant};
 
-use super::{ClientMachine, State};
+use super::{ClientMachine, Phase};
 use crate::{
     client::{
         connector::Address,
@@ -20,15 +20,15 @@ impl ClientMachine {
             return;
         }
         let lost = format!("closed with {code} {reason}");
-        let may_be_own = self.gave_up.is_some_and(|at| now < at + Self::STRAGGLES_FOR);
+        let may_be_own = self.gave_up_at.is_some_and(|at| now < at + Self::LATE_CLAIM_WITHIN);
         if code == CloseCode::Superseded.get() && may_be_own {
             self.handle_lost(&lost, now);
-            self.gave_up = None; // Otherwise two clients would take the session from each other for ever.
+            self.gave_up_at = None; // Otherwise two clients would take the session from each other for ever.
             return;
         }
         if FINAL_CODES.contains(&code) && !self.nodes.is_unproven() {
             self.lost = lost;
-            return self.end(State::Ended, Event::Ended { code, reason: reason.to_owned() });
+            return self.end(Phase::Ended, Event::Ended { code, reason: reason.to_owned() });
         }
         let target = Close::destination(code, reason).and_then(|url| self.nodes.current().at(url));
         self.handle_lost(&lost, now);
@@ -39,8 +39,8 @@ impl ClientMachine {
 
     /// Dials the target of a drain at once.
     pub(in crate::client) fn handle_redirect(&mut self, target: Address, now: Instant) {
-        if let State::Waiting { until } = &mut self.state
-            && self.nodes.redirect(target)
+        if let Phase::Waiting { until } = &mut self.phase
+            && self.nodes.try_redirect(target)
         {
             *until = now;
         }
@@ -64,14 +64,14 @@ impl ClientMachine {
         self.note_giving_up(now);
         if self.is_outdated {
             // The application waits for the result of its new credential.
-            self.state = State::Waiting { until: now };
+            self.phase = Phase::Waiting { until: now };
             return;
         }
         self.lost = reason.to_string();
         self.losses += 1;
         self.fleeting.clear();
-        self.owner.handle_failure();
-        if self.renewal.finish() || self.is_live() {
+        self.current_user.handle_failure();
+        if self.renewal.try_finish() || self.is_live() {
             self.inbox.handle_event(Event::Interrupted { reason: self.lost.clone() });
         }
         if rejection.is_about_credentials() && !self.nodes.is_unproven() {
@@ -83,7 +83,7 @@ impl ClientMachine {
         } else {
             self.nodes.handle_failure(rejection, &mut self.dice, now)
         };
-        self.state = State::Waiting { until };
+        self.phase = Phase::Waiting { until };
     }
 
     /// Notes the answer of an `App`'s sign-in to the current attempt. A final one outranks a later failure.
@@ -96,21 +96,21 @@ impl ClientMachine {
 
     /// Handles a probe that has found a node.
     pub(in crate::client) fn handle_probed(&mut self, probed: ProbeResult, now: Instant) {
-        match &mut self.state {
-            State::Waiting { until } => {
+        match &mut self.phase {
+            Phase::Waiting { until } => {
                 if self.nodes.handle_probed_while_waiting(probed, now) {
                     *until = now;
                 }
             }
-            State::Dialing { .. } | State::Greeting { .. } => {
+            Phase::Dialing { .. } | Phase::Greeting { .. } => {
                 self.nodes.handle_probed_while_dialing(probed, now);
             }
-            State::Live { .. } | State::Ended | State::Closed => {}
+            Phase::Live { .. } | Phase::Ended | Phase::Closed => {}
         }
     }
 
     fn handle_refused(&mut self, status: u16) {
-        self.owner.handle_refusal();
+        self.current_user.handle_refusal();
         self.refusal = Some((status, self.lost.clone()));
         // Before there is a session, `connect` reports the refusal instead.
         if self.session.is_some() && !self.is_refused {
@@ -121,7 +121,7 @@ impl ClientMachine {
 
     pub(super) fn note_giving_up(&mut self, now: Instant) {
         if self.session.is_some() && !self.is_live_for(Self::STABLE_AFTER, now) {
-            self.gave_up = Some(now);
+            self.gave_up_at = Some(now);
         }
     }
 }

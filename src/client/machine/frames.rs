@@ -8,7 +8,7 @@ use std::{
 
 use serde::de::IgnoredAny;
 
-use super::{ClientMachine, Liveness, State};
+use super::{ClientMachine, Liveness, Phase};
 use crate::{
     client::{
         inbox::{Event, ReceivedMark},
@@ -34,8 +34,8 @@ impl ClientMachine {
         subscribed: Option<&Subscribed>,
         now: Instant,
     ) {
-        let is_new_connection = matches!(self.state, State::Greeting { .. });
-        let is_renewed = self.renewal.finish();
+        let is_new_connection = matches!(self.phase, Phase::Greeting { .. });
+        let is_renewed = self.renewal.try_finish();
         let is_new_session = !resumed || self.session.is_none_or(|(known, _)| known != session);
         self.channels.handle_hello(is_new_connection, is_new_session);
         self.connection += 1; // This node knows none of the earlier marks.
@@ -69,7 +69,7 @@ impl ClientMachine {
         self.is_refused = false;
         self.refusal = None;
         self.denial = None;
-        self.state = State::Live { since: now, liveness: Liveness::new(now) };
+        self.phase = Phase::Live { since: now, liveness: Liveness::new(now) };
     }
 
     fn note_version(&mut self, has_answers: bool) {
@@ -94,7 +94,7 @@ impl ClientMachine {
                 subscribed,
                 ..
             } => {
-                let former = self.owner.handle_hello(user, resumed, self.written());
+                let former = self.current_user.handle_hello(user, resumed, self.sent_counts());
                 if let Some(written) = former {
                     self.drop_user(written, now);
                 }
@@ -124,7 +124,7 @@ impl ClientMachine {
             }
             FromNode::Answer { to, said } => {
                 self.handle_answer(&to, said, now);
-                if self.channels.poll_renewal() {
+                if self.channels.take_renewal_request() {
                     self.reconnect(now);
                 }
             }
@@ -159,7 +159,7 @@ impl ClientMachine {
     fn handle_acknowledged(&mut self, key: &PushKey, stored: Acknowledgement, now: Instant) {
         self.questions.handle_acknowledged(key);
         if stored.level != Level::Local {
-            self.channels.handle_safe(key);
+            self.channels.handle_replicated(key);
         }
         self.wait_clock.handle_arrived(now);
         self.outbox.handle_acknowledged(key, stored, self.wait_clock.read(now));
@@ -174,11 +174,11 @@ impl ClientMachine {
     ) {
         match (said, self.session) {
             (Ok(Some(news)), _) if to.is_news() => {
-                if self.inbox.seen.record_news(to) {
+                if self.inbox.seen.try_record_news(to) {
                     self.channels.handle_news(&news, &mut self.inbox);
                 }
             }
-            (said, Some((session, _))) if self.channels.has_asked(to) => {
+            (said, Some((session, _))) if self.channels.is_pending_request(to) => {
                 self.questions.forget(to);
                 self.channels.handle_answer(
                     said.ok().flatten().as_ref(),
@@ -186,7 +186,7 @@ impl ClientMachine {
                     &mut self.inbox,
                     now,
                 );
-                self.questions.refuse_waiting(|name| self.channels.stall(name));
+                self.questions.refuse_waiting(|name| self.channels.stall_refusal(name));
             }
             (said, _) => {
                 self.questions.handle_answer(to, said.map_err(Unanswered::Refused));

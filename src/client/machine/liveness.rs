@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use crate::client::{nodes::ConnectTimeout, progress::time_to_send};
 
 /// How long a node may be silent after a push. It is longer than a node holds a poll by default.
-const DOUBT_AFTER: Duration = Duration::from_millis(4_500);
+const PING_AFTER_PUSH: Duration = Duration::from_millis(4_500);
 
 /// How long the answer to the test after a push may take.
 const TEST_WITHIN: Duration = Duration::from_secs(5);
@@ -37,10 +37,10 @@ impl ExtraTimeout {
     }
 
     /// Handles the answer to a post. One that has filled the line says nothing about the others.
-    pub(super) fn handle_posted(&mut self, has_filled_line: bool, now: Instant) {
-        if let Some(since) = self.posting_since.take().filter(|_| !has_filled_line) {
+    pub(super) fn handle_posted(&mut self, was_slow_upload: bool, now: Instant) {
+        if let Some(since) = self.posting_since.take().filter(|_| !was_slow_upload) {
             let took = now - since;
-            self.posts = if took > DOUBT_AFTER { took * 2 } else { Duration::ZERO };
+            self.posts = if took > PING_AFTER_PUSH { took * 2 } else { Duration::ZERO };
         }
     }
 
@@ -86,7 +86,7 @@ impl Liveness {
     }
 
     /// Returns whether to send a ping now.
-    pub(super) fn poll_ping(&mut self) -> bool {
+    pub(super) fn take_due_ping(&mut self) -> bool {
         let is_due = self.ping == Ping::Due;
         if is_due {
             self.ping = Ping::Sent;
@@ -106,12 +106,12 @@ impl Liveness {
     }
 
     pub(super) fn dead_at(&self, heartbeat: Duration, extra_timeout: &ExtraTimeout) -> Instant {
-        self.earlier_of(heartbeat * 2, DOUBT_AFTER + TEST_WITHIN + extra_timeout.posts)
+        self.earlier_of(heartbeat * 2, PING_AFTER_PUSH + TEST_WITHIN + extra_timeout.posts)
             + extra_timeout.polls
     }
 
     fn ping_at(&self, heartbeat: Duration) -> Instant {
-        self.earlier_of(heartbeat, DOUBT_AFTER)
+        self.earlier_of(heartbeat, PING_AFTER_PUSH)
     }
 
     fn earlier_of(&self, after_heard: Duration, after_pushed: Duration) -> Instant {

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{ClientMachine, State, Transmit};
+use super::{ClientMachine, Phase, Transmit};
 use crate::{
     client::{errors::SubscribeError, nodes::ConnectTimeout},
     id::PushKey,
@@ -15,8 +15,8 @@ use crate::{
 impl ClientMachine {
     /// Returns what to send next.
     pub(in crate::client) fn poll_transmit(&mut self, now: Instant) -> Option<Transmit> {
-        let State::Live { liveness, .. } = &mut self.state else { return None };
-        if liveness.poll_ping() {
+        let Phase::Live { liveness, .. } = &mut self.phase else { return None };
+        if liveness.take_due_ping() {
             return Some(Transmit::Ping);
         }
         self.sync_channels(now);
@@ -31,7 +31,7 @@ impl ClientMachine {
                 }
                 frame => {
                     if let FromClient::Push { message, .. } = &frame
-                        && let State::Live { liveness, .. } = &mut self.state
+                        && let Phase::Live { liveness, .. } = &mut self.phase
                     {
                         liveness.handle_pushed(message.len(), now);
                     }
@@ -43,7 +43,7 @@ impl ClientMachine {
 
     /// Queues an empty request about channels in place of a ping. Its answer comes with a poll, so it tests those.
     /// Returns false if the node is of a version that has no channels.
-    pub(in crate::client) fn test_polls(&mut self) -> bool {
+    pub(in crate::client) fn try_test_polls(&mut self) -> bool {
         if let Some(earlier) = self.test.take() {
             self.questions.forget(&earlier);
         }
@@ -64,9 +64,9 @@ impl ClientMachine {
 
     /// Handles the answer to a post. The poll may hang on another node meanwhile, so this is a sign of life only if
     /// the post has kept the line busy, or if polls cannot be tested.
-    pub(in crate::client) fn handle_post_answered(&mut self, has_filled_line: bool, now: Instant) {
-        self.extra_timeout.handle_posted(has_filled_line, now);
-        if has_filled_line || self.lacks_channels {
+    pub(in crate::client) fn handle_post_answered(&mut self, was_slow_upload: bool, now: Instant) {
+        self.extra_timeout.handle_posted(was_slow_upload, now);
+        if was_slow_upload || self.lacks_channels {
             self.handle_heard(now);
         }
     }
@@ -82,13 +82,13 @@ impl ClientMachine {
 
     fn poll_frame(&mut self, now: Instant) -> Option<FromClient> {
         let passed = self.inbox.poll_passed(self.connection).map(FromClient::Confirm);
-        if self.owner.unnamed().is_some() {
+        if self.current_user.unnamed().is_some() {
             return passed;
         }
         if let Some(request) = self.channels.reopening_request() {
             return passed.or_else(|| self.questions.poll_transmit(Some(request)));
         }
-        if self.waits_for_channel() {
+        if self.is_waiting_for_channel() {
             return passed.or_else(|| self.questions.poll_transmit(None));
         }
         passed
@@ -100,7 +100,7 @@ impl ClientMachine {
 
     /// Returns whether a push goes to a channel that the new session has yet to join. The client would miss what it
     /// leads to. Pushes keep their order, so all wait, unless that channel's guard keeps failing.
-    fn waits_for_channel(&self) -> bool {
+    fn is_waiting_for_channel(&self) -> bool {
         let mut pushes = self.outbox.messages().chain(self.questions.messages());
         !self.lacks_channels
             && self.channels.is_any_rejoining()

@@ -13,7 +13,7 @@ pub(in crate::client) struct ConnectTimeout {
     began: Option<Instant>,
     /// How long the last handshake took.
     handshake: Option<Duration>,
-    misses: Vec<(Address, SilentAttempts)>,
+    silent_attempts: Vec<(Address, SilentAttempts)>,
 }
 
 /// The silent attempts at one URL since the last connection.
@@ -52,19 +52,19 @@ impl ConnectTimeout {
             self.handshake = Some(now - began);
         }
         self.handshake.get_or_insert_default();
-        self.misses.clear();
+        self.silent_attempts.clear();
     }
 
-    pub(super) fn count(&mut self, address: &Address, miss: impl FnOnce(&mut SilentAttempts)) {
-        let mut misses = self.misses(address);
-        miss(&mut misses);
-        self.misses.retain(|(other, _)| !other.has_origin_of(address));
-        self.misses.push((address.clone(), misses));
+    pub(super) fn count(&mut self, address: &Address, update: impl FnOnce(&mut SilentAttempts)) {
+        let mut silent_attempts = self.silent_attempts(address);
+        update(&mut silent_attempts);
+        self.silent_attempts.retain(|(other, _)| !other.has_origin_of(address));
+        self.silent_attempts.push((address.clone(), silent_attempts));
     }
 
-    pub(super) fn misses(&self, address: &Address) -> SilentAttempts {
-        let known = self.misses.iter().find(|(other, _)| other.has_origin_of(address));
-        known.map(|(_, misses)| *misses).unwrap_or_default()
+    pub(super) fn silent_attempts(&self, address: &Address) -> SilentAttempts {
+        let known = self.silent_attempts.iter().find(|(other, _)| other.has_origin_of(address));
+        known.map(|(_, silent_attempts)| *silent_attempts).unwrap_or_default()
     }
 
     /// Returns the limit at an address. `is_opaque` is true if that answers probes, and they tell nothing.
@@ -74,7 +74,7 @@ impl ConnectTimeout {
             None if is_opaque => Self::SHORTEST,
             None => Self::FIRST,
         };
-        Self::doubled(first, self.misses(address).timeouts)
+        Self::doubled(first, self.silent_attempts(address).timeouts)
     }
 
     /// Returns until when a busy node's answer at `answered` keeps an attempt that is silent `since`.

@@ -28,11 +28,11 @@ pub(in crate::client) struct ProbeRace {
     /// Since when the current attempt has been silent, if there is one.
     silent_since: Option<Instant>,
     /// How the attempt's own URL has shown that waiting may help.
-    defence: Option<SignsOfLife>,
+    signs_of_life: Option<SignsOfLife>,
     /// How the earlier attempts at that URL went.
-    misses: SilentAttempts,
+    silent_attempts: SilentAttempts,
     /// How long an attempt may be silent although a node is ready.
-    patience: Duration,
+    overtake_after: Duration,
     sweep_at: Option<Instant>,
     sweep: Option<PendingProbes>,
     winner: Option<Winner>,
@@ -115,15 +115,15 @@ impl ProbeRace {
     const SWEEP_WITHIN: Duration = Duration::from_millis(1_500);
     const STAGGER: Duration = Duration::from_millis(250);
 
-    /// The first [patience](Self::patience). Four round trips of the probe are added, for slow lines.
-    const PATIENCE: Duration = Duration::from_millis(1_500);
+    /// The first value of `overtake_after`. Four round trips of the probe are added, for slow lines.
+    const OVERTAKE_AFTER: Duration = Duration::from_millis(1_500);
 
     pub(in crate::client) const fn new() -> Self {
         Self {
             silent_since: None,
-            defence: None,
-            misses: SilentAttempts { timeouts: 0, overtaken: 0 },
-            patience: Self::PATIENCE,
+            signs_of_life: None,
+            silent_attempts: SilentAttempts { timeouts: 0, overtaken: 0 },
+            overtake_after: Self::OVERTAKE_AFTER,
             sweep_at: None,
             sweep: None,
             winner: None,
@@ -131,9 +131,9 @@ impl ProbeRace {
     }
 
     /// Prepares for an attempt at a URL that has had these misses.
-    pub(super) fn begin_attempt(&mut self, misses: SilentAttempts) {
+    pub(super) fn begin_attempt(&mut self, silent_attempts: SilentAttempts) {
         self.finish_attempt();
-        self.misses = misses;
+        self.silent_attempts = silent_attempts;
     }
 
     /// Handles the first request of an attempt, or a sign of life from it.
@@ -145,7 +145,7 @@ impl ProbeRace {
     /// Handles the end of an attempt. Returns where a probe has found a node meanwhile.
     pub(in crate::client) fn finish_attempt(&mut self) -> Option<Address> {
         self.silent_since = None;
-        self.defence = None;
+        self.signs_of_life = None;
         self.sweep_at = None;
         self.winner.take().map(|winner| winner.address)
     }
@@ -154,7 +154,7 @@ impl ProbeRace {
     pub(in crate::client) fn overtake(&mut self, now: Instant) -> Option<Address> {
         self.overtakes_at().filter(|at| *at <= now)?;
         // The next attempt may be just as slow, and must get its time.
-        self.patience = self.patience.saturating_mul(2).min(Self::SWEEP_EVERY);
+        self.overtake_after = self.overtake_after.saturating_mul(2).min(Self::SWEEP_EVERY);
         self.finish_attempt()
     }
 
@@ -180,7 +180,7 @@ impl ProbeRace {
             addresses.retain(|queued| !queued.has_origin_of(dialed));
             addresses.push_front(dialed.clone());
             // Otherwise a balancer that takes turns could give each attempt to the same frozen node.
-            if self.misses.is_odd() {
+            if self.silent_attempts.is_odd() {
                 addresses.push_front(dialed.clone());
             }
         }
@@ -204,8 +204,8 @@ impl ProbeRace {
             return;
         }
         match load {
-            NodeLoad::Busy if is_own => self.defence = Some(SignsOfLife::BusyAt(now)),
-            NodeLoad::Unknown if is_own => _ = self.defence.get_or_insert(SignsOfLife::Alive),
+            NodeLoad::Busy if is_own => self.signs_of_life = Some(SignsOfLife::BusyAt(now)),
+            NodeLoad::Unknown if is_own => _ = self.signs_of_life.get_or_insert(SignsOfLife::Alive),
             _ => _ = self.winner.get_or_insert(Winner { address, round_trip: now - began, is_own }),
         }
         sweep.addresses.retain(|queued| dialed.is_some_and(|dialed| dialed.has_origin_of(queued)));
@@ -229,15 +229,16 @@ impl ProbeRace {
 
     /// Returns when the current attempt is overtaken, as far as is known.
     pub(in crate::client) fn overtakes_at(&self) -> Option<Instant> {
-        let winner = self.winner.as_ref().filter(|_| self.defence.is_none())?;
+        let winner = self.winner.as_ref().filter(|_| self.signs_of_life.is_none())?;
         // Behind a balancer, a slow guard on one node looks like a frozen node. It must get its time in the end.
-        let repeats = if winner.is_own { self.misses.overtaken } else { 0 };
-        let patience = self.patience.max(ConnectTimeout::doubled(Self::PATIENCE, repeats));
-        Some(self.silent_since? + patience + 4 * winner.round_trip)
+        let repeats = if winner.is_own { self.silent_attempts.overtaken } else { 0 };
+        let overtake_after =
+            self.overtake_after.max(ConnectTimeout::doubled(Self::OVERTAKE_AFTER, repeats));
+        Some(self.silent_since? + overtake_after + 4 * winner.round_trip)
     }
 
-    pub(super) const fn defence(&self) -> Option<SignsOfLife> {
-        self.defence
+    pub(super) const fn signs_of_life(&self) -> Option<SignsOfLife> {
+        self.signs_of_life
     }
 
     pub(in crate::client) fn is_sweep_due(&self, now: Instant) -> bool {

@@ -37,18 +37,18 @@ pub(super) struct Follower<S, C> {
     edits: u64,
     apply: Apply<S, C>,
     /// What has arrived, until when it waits, and how many changes the client had made by then.
-    arrivals: VecDeque<(ReceivedChange<S, C>, Instant, u64)>,
+    queue: VecDeque<(ReceivedChange<S, C>, Instant, u64)>,
     ahead: BTreeMap<u64, C>,
     /// The highest version of which the client has heard.
-    heard: u64,
+    highest_version: u64,
     /// The client's own changes by their numbers, with the versions that the handler has answered.
-    own: BTreeMap<u64, (C, Option<u64>)>,
-    made: u64,
+    own_changes: BTreeMap<u64, (C, Option<u64>)>,
+    own_count: u64,
     load: Load,
     /// Holds until the next load begins.
-    doubt: Doubt,
+    staleness: Staleness,
     /// How long this client waits for a missing change.
-    patience: Duration,
+    missing_change_timeout: Duration,
 }
 
 pub(super) enum ReceivedChange<S, C> {
@@ -77,7 +77,7 @@ pub(super) struct Request {
 }
 
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
-enum Doubt {
+enum Staleness {
     None,
     Gap,
     /// No change fits the state.
@@ -86,7 +86,7 @@ enum Doubt {
 
 #[derive(Clone, Copy)]
 enum Load {
-    Needless,
+    NotNeeded,
     Due(Instant),
     Running(PendingLoad),
 }
@@ -96,7 +96,7 @@ enum Load {
 struct PendingLoad {
     request: Request,
     version: u64,
-    heard: u64,
+    highest_version: u64,
     start: Option<i64>,
 }
 
@@ -106,7 +106,7 @@ impl<S: Clone, C> Follower<S, C> {
         confirmed: S,
         window: Window<S>,
         apply: Apply<S, C>,
-        patience: Duration,
+        missing_change_timeout: Duration,
     ) -> Self {
         let mut version_reuse = VersionReuseDetector::default();
         version_reuse.handle_loaded(version);
@@ -120,14 +120,14 @@ impl<S: Clone, C> Follower<S, C> {
             version_reuse,
             edits: 0,
             apply,
-            arrivals: VecDeque::new(),
+            queue: VecDeque::new(),
             ahead: BTreeMap::new(),
-            heard: version,
-            own: BTreeMap::new(),
-            made: 0,
-            load: Load::Needless,
-            doubt: Doubt::None,
-            patience,
+            highest_version: version,
+            own_changes: BTreeMap::new(),
+            own_count: 0,
+            load: Load::NotNeeded,
+            staleness: Staleness::None,
+            missing_change_timeout,
         }
     }
 
@@ -141,56 +141,60 @@ impl<S: Clone, C> Follower<S, C> {
     }
 
     /// Shows an own change, and returns its number.
-    pub(super) fn make(&mut self, change: C) -> u64 {
-        self.made += 1;
-        self.own.insert(self.made, (change, None));
-        self.made
+    pub(super) fn add_own_change(&mut self, change: C) -> u64 {
+        self.own_count += 1;
+        self.own_changes.insert(self.own_count, (change, None));
+        self.own_count
     }
 
     /// Handles the answer to an own change. Without a version, the change is no longer shown.
     pub(super) fn handle_answer(&mut self, number: u64, version: Option<u64>, now: Instant) {
         let version = version.unwrap_or(0);
-        if let Some((_, answered @ None)) = self.own.get_mut(&number) {
+        if let Some((_, answered @ None)) = self.own_changes.get_mut(&number) {
             *answered = Some(version);
-            self.heard = self.heard.max(version);
+            self.highest_version = self.highest_version.max(version);
         }
         self.handle_timeout(now);
     }
 
-    pub(super) fn handle_arrival(&mut self, arrival: ReceivedChange<S, C>, now: Instant) {
-        let wait = if matches!(arrival, ReceivedChange::Loaded(..)) {
+    pub(super) fn handle_received(&mut self, received: ReceivedChange<S, C>, now: Instant) {
+        let wait = if matches!(received, ReceivedChange::Loaded(..)) {
             super::ANSWER_WITHIN
         } else {
             ANSWER_WITHIN
         };
-        self.arrivals.push_back((arrival, now + wait, self.made));
+        self.queue.push_back((received, now + wait, self.own_count));
         self.handle_timeout(now);
     }
 
     pub(super) fn handle_timeout(&mut self, now: Instant) {
         let before = self.version;
         let unanswered = self
-            .own
+            .own_changes
             .iter()
             .find(|(_, (_, version))| version.is_none())
             .map_or(u64::MAX, |(number, _)| *number);
-        while let Some((arrival, ..)) =
-            self.arrivals.pop_front_if(|(_, at, made)| *made < unanswered || *at <= now)
+        while let Some((received, ..)) =
+            self.queue.pop_front_if(|(_, at, own_count)| *own_count < unanswered || *at <= now)
         {
-            self.accept(arrival);
+            self.accept(received);
             self.apply_ahead();
         }
-        self.own.retain(|_, (_, version)| {
-            version.is_none_or(|version| self.version < version && version <= self.heard)
+        self.own_changes.retain(|_, (_, version)| {
+            version.is_none_or(|version| self.version < version && version <= self.highest_version)
         });
         self.wanted = self.wanted.min(self.window.room(&self.confirmed));
         self.load = match self.load {
             Load::Running(_) => self.load,
-            _ if !self.is_stale() && self.wanted == 0 => Load::Needless,
+            _ if !self.is_stale() && self.wanted == 0 => Load::NotNeeded,
             _ if !self.is_stale() => Load::Due(now),
-            Load::Due(_) if self.doubt != Doubt::None || self.version == before => self.load,
-            _ if self.doubt == Doubt::Reset => Load::Due(now + self.patience / 10),
-            _ => Load::Due(now + self.patience),
+            Load::Due(_) if self.staleness != Staleness::None || self.version == before => {
+                self.load
+            }
+            _ if self.staleness == Staleness::Reset => {
+                Load::Due(now + self.missing_change_timeout / 10)
+            }
+            _ => Load::Due(now + self.missing_change_timeout),
         };
     }
 
@@ -202,7 +206,7 @@ impl<S: Clone, C> Follower<S, C> {
         let start = self.window.start;
         let first = start.unwrap_or(i64::MIN);
         let request = if self.is_stale() {
-            let known = Some(self.version).filter(|_| self.doubt != Doubt::Reset);
+            let known = Some(self.version).filter(|_| self.staleness != Staleness::Reset);
             Request { known, rows: Rows { first, ..Rows::newest(WINDOW_ROWS) } }
         } else {
             Request {
@@ -210,21 +214,25 @@ impl<S: Clone, C> Follower<S, C> {
                 rows: Rows { last: first.saturating_sub(1), ..Rows::newest(self.wanted) },
             }
         };
-        self.doubt = Doubt::None;
-        self.load =
-            Load::Running(PendingLoad { request, version: self.version, heard: self.heard, start });
+        self.staleness = Staleness::None;
+        self.load = Load::Running(PendingLoad {
+            request,
+            version: self.version,
+            highest_version: self.highest_version,
+            start,
+        });
         Some(request)
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         let load = if let Load::Due(at) = self.load { Some(at) } else { None };
-        self.arrivals.front().map(|(_, at, _)| *at).into_iter().chain(load).min()
+        self.queue.front().map(|(_, at, _)| *at).into_iter().chain(load).min()
     }
 
     /// Returns the confirmed state with the client's own changes.
     pub(super) fn shown(&self) -> S {
         let mut state = self.confirmed.clone();
-        for (change, _) in self.own.values() {
+        for (change, _) in self.own_changes.values() {
             (self.apply)(&mut state, change, true);
         }
         state
@@ -232,53 +240,53 @@ impl<S: Clone, C> Follower<S, C> {
 
     /// Returns a value that changes whenever the shown state may have.
     pub(super) fn revision(&self) -> (u64, u64, usize) {
-        (self.version, self.made + self.edits, self.own.len())
+        (self.version, self.own_count + self.edits, self.own_changes.len())
     }
 
     fn is_stale(&self) -> bool {
-        self.doubt != Doubt::None || self.heard > self.version
+        self.staleness != Staleness::None || self.highest_version > self.version
     }
 
-    fn accept(&mut self, arrival: ReceivedChange<S, C>) {
-        match (arrival, self.load) {
+    fn accept(&mut self, received: ReceivedChange<S, C>) {
+        match (received, self.load) {
             // A list may have been made again, up to the same version. Its window is small enough to load in any case.
             (ReceivedChange::Gap, _) if !self.window.is_list() => {
                 self.version_reuse = VersionReuseDetector::default();
-                self.doubt = self.doubt.max(Doubt::Gap);
+                self.staleness = self.staleness.max(Staleness::Gap);
             }
             (ReceivedChange::Gap | ReceivedChange::Reset, _) => {
                 self.version_reuse = VersionReuseDetector::default();
                 self.reset();
             }
             (ReceivedChange::Change(version, None), _) => {
-                self.heard = self.heard.max(version);
-                self.version_reuse.pass(version);
+                self.highest_version = self.highest_version.max(version);
+                self.version_reuse.raise_floor(version);
                 if version < self.version {
-                    self.doubt = self.doubt.max(Doubt::Gap);
+                    self.staleness = self.staleness.max(Staleness::Gap);
                 }
             }
             (ReceivedChange::Change(version, Some((change, hash))), _) => {
-                self.heard = self.heard.max(version);
-                if self.version_reuse.contradicts(version, hash, self.version) {
+                self.highest_version = self.highest_version.max(version);
+                if self.version_reuse.is_reused(version, hash, self.version) {
                     self.reset();
                 }
                 if self.ahead.len() < MAX_AHEAD {
                     self.ahead.insert(version, change);
                 }
             }
-            (ReceivedChange::Loaded(loaded), Load::Running(begun)) => {
-                self.load = Load::Needless;
-                if !begun.request.rows.is_page() {
-                    self.accept_state(loaded, begun);
+            (ReceivedChange::Loaded(loaded), Load::Running(pending)) => {
+                self.load = Load::NotNeeded;
+                if !pending.request.rows.is_page() {
+                    self.accept_state(loaded, pending);
                 } else if loaded.version < self.version {
                     self.reset();
-                } else if begun.start == self.window.start {
-                    self.heard = self.heard.max(loaded.version);
+                } else if pending.start == self.window.start {
+                    self.highest_version = self.highest_version.max(loaded.version);
                     self.page = Some(loaded);
                 }
             }
             (ReceivedChange::NoPage, _) => {
-                self.load = Load::Needless;
+                self.load = Load::NotNeeded;
                 self.shrink(WINDOW_ROWS);
             }
             (ReceivedChange::Loaded(_), _) => {}
@@ -286,20 +294,20 @@ impl<S: Clone, C> Follower<S, C> {
     }
 
     fn reset(&mut self) {
-        self.doubt = Doubt::Reset;
+        self.staleness = Staleness::Reset;
         self.ahead.clear();
     }
 
-    fn accept_state(&mut self, Loaded { version, state, start }: Loaded<S>, begun: PendingLoad) {
-        let has_gone_back = version < begun.version;
+    fn accept_state(&mut self, Loaded { version, state, start }: Loaded<S>, pending: PendingLoad) {
+        let has_gone_back = version < pending.version;
         if has_gone_back {
             self.version_reuse = VersionReuseDetector::default();
         }
         if let Some(state) = state
-            .filter(|_| begun.request.known.is_none() || has_gone_back || version > self.version)
+            .filter(|_| pending.request.known.is_none() || has_gone_back || version > self.version)
         {
             let had = self.window.count(&self.confirmed).min(self.window.first_rows);
-            let has_shrunk = begun.start != self.window.start;
+            let has_shrunk = pending.start != self.window.start;
             self.window.start = if has_shrunk { start.max(self.window.start) } else { start };
             self.confirmed = state;
             self.window.trim(&mut self.confirmed, WINDOW_ROWS);
@@ -312,16 +320,16 @@ impl<S: Clone, C> Follower<S, C> {
         self.version_reuse.handle_loaded(self.version);
         self.apply_ahead();
         // The load has all that was committed before it, so a higher version from then was wrong.
-        if self.heard == begun.heard {
-            self.heard = self.version;
+        if self.highest_version == pending.highest_version {
+            self.highest_version = self.version;
             self.ahead.clear();
         }
     }
 
     fn apply_ahead(&mut self) {
         // Changes wait for a state that they fit. They also wait for an older page, which must join at its own version.
-        if self.doubt == Doubt::Reset
-            || matches!(self.load, Load::Running(begun) if begun.request.known.is_none())
+        if self.staleness == Staleness::Reset
+            || matches!(self.load, Load::Running(pending) if pending.request.known.is_none())
         {
             return;
         }
@@ -377,8 +385,8 @@ mod tests {
     #[test]
     fn a_list_that_is_made_again_is_not_mixed_with_the_old_one() {
         let (mut text, now) = text();
-        for arrival in [change(1, 'o'), change(1, 'a'), change(2, 'b')] {
-            text.handle_arrival(arrival, now);
+        for received in [change(1, 'o'), change(1, 'a'), change(2, 'b')] {
+            text.handle_received(received, now);
         }
         assert_eq!(
             (&*text.shown(), text.poll_load(now + ANSWER_WITHIN).unwrap().known),
@@ -389,28 +397,28 @@ mod tests {
     #[test]
     fn after_a_reset_no_change_is_applied_to_the_old_state() {
         let (mut text, now) = text();
-        for arrival in [change(1, 'o'), ReceivedChange::Reset, change(2, 'b')] {
-            text.handle_arrival(arrival, now);
+        for received in [change(1, 'o'), ReceivedChange::Reset, change(2, 'b')] {
+            text.handle_received(received, now);
         }
         assert_eq!(
             (text.shown(), text.poll_load(now + ANSWER_WITHIN).unwrap().known),
             ("o".to_owned(), None)
         );
-        text.handle_arrival(loaded(1, Some("a")), now + ANSWER_WITHIN);
+        text.handle_received(loaded(1, Some("a")), now + ANSWER_WITHIN);
         assert_eq!(text.shown(), "ab");
     }
 
     #[test]
     fn an_own_change_shows_once_whether_its_answer_or_its_message_comes_first() {
         let (mut text, now) = text();
-        let [first, second, refused] = ['a', 'b', 'x'].map(|letter| text.make(letter));
+        let [first, second, refused] = ['a', 'b', 'x'].map(|letter| text.add_own_change(letter));
         text.handle_answer(refused, None, now);
-        text.handle_arrival(change(1, 'a'), now);
+        text.handle_received(change(1, 'a'), now);
         assert_eq!(text.shown(), "ab");
         text.handle_answer(first, Some(1), now);
         text.handle_answer(second, Some(2), now);
         assert_eq!((&*text.shown(), text.version), ("ab", 1));
-        text.handle_arrival(change(2, 'b'), now);
+        text.handle_received(change(2, 'b'), now);
         assert_eq!((&*text.shown(), text.version, text.poll_timeout()), ("ab", 2, None));
     }
 
@@ -422,23 +430,23 @@ mod tests {
         let mut list = Follower::new(0, vec![7, 8, 9, 10], window, delete, ANSWER_WITHIN);
         let now = clock::now();
         for (version, gone) in (1..).zip([10, 9, 8, 7]) {
-            list.handle_arrival(ReceivedChange::Change(version, Some((gone, version))), now);
+            list.handle_received(ReceivedChange::Change(version, Some((gone, version))), now);
             assert_eq!(list.poll_timeout().is_some(), version > 1, "one deletion costs no load");
         }
         let rows = list.poll_load(now).unwrap().rows;
         assert_eq!((rows.last, rows.count()), (6, 4));
         let page = Loaded { version: 4, state: Some(vec![3, 4, 5, 6]), start: Some(3) };
-        list.handle_arrival(ReceivedChange::Loaded(page), now);
+        list.handle_received(ReceivedChange::Loaded(page), now);
         assert_eq!((list.shown(), list.poll_timeout()), (vec![3, 4, 5, 6], None));
     }
 
     #[test]
     fn a_version_that_the_database_never_had_causes_one_load() {
         let (mut text, now) = text();
-        text.handle_arrival(change(9, 'x'), now);
+        text.handle_received(change(9, 'x'), now);
         assert!(text.poll_load(now).is_none());
         assert_eq!(text.poll_load(now + ANSWER_WITHIN).unwrap().known, Some(0));
-        text.handle_arrival(loaded(0, None), now + ANSWER_WITHIN);
+        text.handle_received(loaded(0, None), now + ANSWER_WITHIN);
         assert_eq!((&*text.shown(), text.poll_timeout()), ("", None));
     }
 }

@@ -40,19 +40,19 @@ pub(super) async fn load<S: DeserializeOwned>(
         (HEADER, Some(utf8_percent_encode(&channel.name, NON_ALPHANUMERIC).to_string())),
         (STATE_HEADER, Some(known)),
     ];
-    let left = |reading: &HttpReader<'_>| within.saturating_sub(clock::now() - reading.progressed);
+    let left = |reader: &HttpReader<'_>| within.saturating_sub(clock::now() - reader.progressed);
     let refused = |reason: &str| SubscribeError::Refused { reason: reason.to_owned() };
-    let mut reading = HttpReader::new(&channel.shared);
+    let mut reader = HttpReader::new(&channel.shared);
     let mut failure = None;
     for pause in BACKOFF.pauses() {
         if channel.shared.read(|machine| machine.is_ended()) {
             break;
         }
-        if left(&reading).is_zero() {
+        if left(&reader).is_zero() {
             return Err(failure.map_or(SubscribeError::TimedOut, SubscribeError::Denied));
         }
         let mut wait = pause;
-        if let Ok(answer) = reading.get(&own, ANSWER_WITHIN.min(left(&reading))).await {
+        if let Ok(answer) = reader.get(&own, ANSWER_WITHIN.min(left(&reader))).await {
             let json: Value = serde_json::from_str(&answer.body).unwrap_or_default();
             if let Some(version) = json["version"].as_u64().filter(|_| answer.status.is_success()) {
                 if rows.is_page() && !json["cursor"].is_string() {
@@ -71,12 +71,12 @@ pub(super) async fn load<S: DeserializeOwned>(
             debug!(topic = channel.name, status = %answer.status, reason = answer.reason(), "loading a state failed");
             wait = wait.max(answer.retry_after.unwrap_or_default());
         }
-        sleep(spread(wait).min(left(&reading))).await;
+        sleep(with_jitter(wait).min(left(&reader))).await;
     }
     Err(SubscribeError::Ended)
 }
 
 /// Returns up to twice a time, so that clients do not act together.
-pub(super) fn spread(time: Duration) -> Duration {
+pub(super) fn with_jitter(time: Duration) -> Duration {
     time + time * u32::from(uuid::Uuid::new_v4().as_bytes()[0]) / 256
 }

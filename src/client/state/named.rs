@@ -114,8 +114,8 @@ impl<S: Clone + DeserializeOwned + Send + 'static> IntoFuture for Follow<S> {
                 (reducer.apply)(state, &change.data);
             }
         };
-        let rules = Reducers { read: Box::new(read), apply: Box::new(apply), has_codes: true };
-        Box::pin(async { follow(shared, topic, window, rules).await.map(LiveState) })
+        let reducers = Reducers { read: Box::new(read), apply: Box::new(apply), has_codes: true };
+        Box::pin(async { follow(shared, topic, window, reducers).await.map(LiveState) })
     }
 }
 
@@ -194,18 +194,18 @@ impl<S: Clone> LiveState<S> {
         let inner = &*self.0.inner;
         let call = Message::json(&(name, data))?;
         let shown = (inner.read)(&call.parse_json()?);
-        let (turn, envelope) = inner.channel.begin_call(call).await?;
+        let (permit, envelope) = inner.channel.begin_call(call).await?;
         self.check_user()?;
         // Without a reducer, nothing shows. The answer's version still reveals a change that was never published.
         let shown = shown.unwrap_or(NamedChange { name: "", data: Value::Null });
-        let number = inner.follower.lock().make(shown);
-        inner.touched.notify_one();
+        let number = inner.follower.lock().add_own_change(shown);
+        inner.wake_task.notify_one();
         let settle = |version| {
             inner.follower.lock().handle_answer(number, version, clock::now());
-            inner.touched.notify_one();
+            inner.wake_task.notify_one();
         };
         let _take_back = OnDrop::new(|| settle(None));
-        let answer = inner.channel.shared.ask(turn, envelope, true).await?;
+        let answer = inner.channel.shared.ask(permit, envelope, true).await?;
         let reason = "the handler has not returned `Changed`".to_owned();
         let answer = answer.ok_or(JsonError::Read { reason })?;
         settle(answer.parse_json::<Value>()?["version"].as_u64());

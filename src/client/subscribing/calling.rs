@@ -47,8 +47,8 @@ impl Channel {
         name: &str,
         data: impl Serialize,
     ) -> Result<A, CallError> {
-        let (turn, envelope) = self.begin_call(Message::json(&(name, data))?).await?;
-        let answer = self.shared.ask(turn, envelope, true).await?;
+        let (permit, envelope) = self.begin_call(Message::json(&(name, data))?).await?;
+        let answer = self.shared.ask(permit, envelope, true).await?;
         Ok(answer.unwrap_or_else(|| Message::text("null")).parse_json()?)
     }
 
@@ -95,12 +95,12 @@ impl Channel {
         call: Message,
     ) -> Result<(QueuePermit<'_>, Message), CallError> {
         self.shared.command(|machine| machine.inbox.use_names());
-        let turn = self.take_turn().await.or(Err(CallError::SessionOver))?;
+        let permit = self.acquire_permit().await.or(Err(CallError::SessionOver))?;
         let stall = self.shared.read(|machine| {
-            machine.channels.stall(&self.name).filter(|_| machine.is_live()).cloned()
+            machine.channels.stall_refusal(&self.name).filter(|_| machine.is_live()).cloned()
         });
         let envelope = self.call_envelope(call)?;
-        stall.map_or(Ok((turn, envelope)), |refusal| Err(CallError::Refused(refusal)))
+        stall.map_or(Ok((permit, envelope)), |refusal| Err(CallError::Refused(refusal)))
     }
 
     fn call_envelope(&self, call: Message) -> Result<Message, CallError> {

@@ -67,11 +67,11 @@ pub struct Listener<T> {
 impl<T> Listener<T> {
     fn new(
         channel: &Channel,
-        subject: EventSelector,
+        selector: EventSelector,
         read: fn(QueuedEvent) -> Result<Heard<T>, ListenError>,
     ) -> Self {
         let Channel { shared, name, hold } = channel;
-        let id = shared.command(|machine| machine.inbox.listen(name, subject, hold));
+        let id = shared.command(|machine| machine.inbox.listen(name, selector, hold));
         Self { channel: channel.clone(), id, read }
     }
 
@@ -89,7 +89,7 @@ impl<T> Listener<T> {
         let Channel { shared, name, hold } = &self.channel;
         let id = self.id;
         let next = shared.take(|machine| match machine.inbox.next_for(name, id) {
-            Some(Next::Arrival(arrival)) => Some(Ok(arrival)),
+            Some(Next::Event(queued)) => Some(Ok(queued)),
             Some(Next::Lost) => Some(Err(ListenError::Gap)),
             None if hold.is_active() && !machine.is_ended() => None,
             None => Some(Err(hold.refusal().map_or(ListenError::Ended, ListenError::Refused))),
@@ -135,8 +135,8 @@ pub struct Presence {
     pub people: Option<Vec<Person>>,
 }
 
-fn read_event<T: DeserializeOwned>(arrival: QueuedEvent) -> Result<Heard<T>, ListenError> {
-    let (id, order, message) = match arrival.event {
+fn read_event<T: DeserializeOwned>(queued: QueuedEvent) -> Result<Heard<T>, ListenError> {
+    let (id, order, message) = match queued.event {
         Event::Message(received) => (Some(received.id), received.order, received.message),
         Event::Fleeting { message, .. } => (None, None, message),
         _ => return Err(ListenError::Gap),
@@ -144,11 +144,11 @@ fn read_event<T: DeserializeOwned>(arrival: QueuedEvent) -> Result<Heard<T>, Lis
     let Named { data, .. } = Named::of_event(&message).expect("a listener gets only named events");
     let data = serde_json::from_str(data.get());
     let data = data.map_err(|error| JsonError::Read { reason: error.to_string() })?;
-    Ok(Heard { data, id, order, from: arrival.sender })
+    Ok(Heard { data, id, order, from: queued.sender })
 }
 
-fn read_presence(arrival: QueuedEvent) -> Result<Heard<Presence>, ListenError> {
-    match arrival.event {
+fn read_presence(queued: QueuedEvent) -> Result<Heard<Presence>, ListenError> {
+    match queued.event {
         Event::Presence { count, people, .. } => {
             Ok(Heard { data: Presence { count, people }, id: None, order: None, from: None })
         }

@@ -58,8 +58,8 @@ impl Broadcasters {
     /// connects to it creates the broadcaster again.
     pub(super) async fn destroy(&self, node: &Node, id: &str) -> Result<(), Problem> {
         let topic = self.find(node, id)?;
-        let question = OperatorRequest::Change(NodeChange::EmptyTopic(topic.name().clone()));
-        node.ask_all::<()>(&question).await;
+        let request = OperatorRequest::Change(NodeChange::EmptyTopic(topic.name().clone()));
+        node.ask_all::<()>(&request).await;
         let is_left = topic.until_unread();
         // Ignore a timeout: it only means that a session has joined again, or that a node does not answer.
         let _ = tokio::time::timeout(LEAVE_TIMEOUT, is_left).await;

@@ -100,8 +100,8 @@ async fn drain(
         if per_second == Some(0) {
             return Err(Problem::invalid("`per_second` must be 1 or more"));
         }
-        let question = OperatorRequest::Drain { per_second: per_second.and_then(NonZeroU32::new) };
-        Ok(operator.node().ask(member(operator.node(), &id)?, &question).await?)
+        let request = OperatorRequest::Drain { per_second: per_second.and_then(NonZeroU32::new) };
+        Ok(operator.node().ask(member(operator.node(), &id)?, &request).await?)
     };
     operator.run("drain", &id, act).await?;
     Ok((StatusCode::ACCEPTED, Json(Begun { status: "draining" })))
@@ -187,8 +187,8 @@ async fn set_statistics(
     Query(at): Query<NodesQuery>,
     Json(Counting { on }): Json<Counting>,
 ) -> Result<Json<Outcomes>, Problem> {
-    let question = OperatorRequest::CountStatistics(on);
-    operator.apply("switch statistics", if on { "on" } else { "off" }, at, &question).await
+    let request = OperatorRequest::CountStatistics(on);
+    operator.apply("switch statistics", if on { "on" } else { "off" }, at, &request).await
 }
 
 /// Position of an entry in the merged log of all nodes: its time, its node and its number.

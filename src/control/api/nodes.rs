@@ -56,8 +56,8 @@ async fn set_log_level(
     if filter.len() > MAX_FILTER_BYTES {
         return Err(Problem::invalid("the filter is too long"));
     }
-    let question = OperatorRequest::LogFilter(filter.clone());
-    operator.apply("set log level", &filter, at, &question).await
+    let request = OperatorRequest::LogFilter(filter.clone());
+    operator.apply("set log level", &filter, at, &request).await
 }
 
 /// Reads the files of certificates and tokens again, and reloads the application's configuration, on one node or on all.
@@ -247,8 +247,8 @@ async fn report(node: &Node, of: &NodeQuery) -> Result<NodeReport, Problem> {
 
 /// Returns the node with this id, if it is a member.
 pub(super) fn member(node: &Node, id: &str) -> Result<NodeId, Problem> {
-    let roster = node.members().current();
-    let found = roster.members().iter().find(|member| member.id.to_string() == id);
+    let members = node.members().current();
+    let found = members.members().iter().find(|member| member.id.to_string() == id);
     found.map(|member| member.id).ok_or_else(|| Problem::missing("node"))
 }
 
@@ -272,11 +272,11 @@ impl NodesQuery {
     pub(super) async fn ask<T: DeserializeOwned>(
         &self,
         node: &Node,
-        question: &OperatorRequest,
+        request: &OperatorRequest,
     ) -> Result<Vec<(NodeId, Result<T, AskError>)>, Problem> {
-        let Some(id) = &self.node else { return Ok(node.ask_all(question).await) };
+        let Some(id) = &self.node else { return Ok(node.ask_all(request).await) };
         let id = member(node, id)?;
-        Ok(vec![(id, node.ask(id, question).await)])
+        Ok(vec![(id, node.ask(id, request).await)])
     }
 }
 
@@ -347,9 +347,9 @@ impl Operator {
         what: &str,
         target: &str,
         at: NodesQuery,
-        question: &OperatorRequest,
+        request: &OperatorRequest,
     ) -> Result<Json<Outcomes>, Problem> {
-        let result = at.ask(self.node(), question).await.and_then(Outcomes::of);
+        let result = at.ask(self.node(), request).await.and_then(Outcomes::of);
         self.record_outcomes(what, target, result)
     }
 

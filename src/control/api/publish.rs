@@ -52,7 +52,7 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a call waits for its turn on an overloaded node.
-const TURN_TIMEOUT: Duration = Duration::from_secs(2);
+const OVERLOAD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a call waits for peers and the disk. It is longer than it takes to detect the death of a peer.
 pub(super) const STORE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -96,17 +96,17 @@ async fn publish(
 
     // While this node stood still, the backend may have repeated its call at another one.
     let stale_until = hub.read(|core| core.view().stale_until(clock::now()));
-    if let Some(until) = stale_until.filter(|_| batch.iter().any(|checked| checked.key.is_some())) {
+    if let Some(until) = stale_until.filter(|_| batch.iter().any(|valid| valid.key.is_some())) {
         sleep_until(until.into()).await;
     }
-    let turn = timeout(TURN_TIMEOUT, hub.load().turn()).await;
+    let turn = timeout(OVERLOAD_TIMEOUT, hub.load().turn()).await;
     turn.map_err(|_| give_up("this node is overloaded"))?;
     check_ready(node, &hub).map_err(|why| unavailable(&why))?;
 
     let mut ids = Vec::new();
     let mut refusal = None;
-    for checked in batch {
-        match checked.publish(trace).await {
+    for valid in batch {
+        match valid.publish(trace).await {
             Ok(receipt) => ids.push(receipt.id().to_string()),
             Err(error) => {
                 refusal = Some(Problem::from(error).at(ids.len()));
@@ -256,7 +256,7 @@ impl ValidMessage {
         }
         let fields: BackendMessage = serde_json::from_str(json.get()).map_err(Problem::invalid)?;
         let topic = fields.topic(node)?;
-        if !publisher.allows(topic.name()) {
+        if !publisher.may_publish_to(topic.name()) {
             let why = format!("no pattern of this token allows {}", topic.name());
             return Err(Problem::new(StatusCode::FORBIDDEN, why));
         }

@@ -60,7 +60,7 @@ async fn session(
     let session = parse(&id)?;
     let details = state.node.session_details(session).await;
     let mut details = details.ok_or_else(|| Problem::missing("session"))?;
-    details.tracked = state.tracker.follows(session);
+    details.tracked = state.tracker.is_tracked(session);
     Ok(Json(details))
 }
 
@@ -92,7 +92,7 @@ async fn clear(operator: Operator) -> Result<StatusCode, Problem> {
 async fn track(operator: Operator, Path(id): Path<String>) -> Result<StatusCode, Problem> {
     let act = async {
         let session = locate(operator.node(), &id)?.id();
-        let has_room = operator.state.tracker.add(session);
+        let has_room = operator.state.tracker.try_add(session);
         has_room.then_some(()).ok_or_else(|| Problem::conflict("64 sessions are tracked already"))
     };
     operator.run("track a session", &id, act).await
