@@ -91,7 +91,7 @@ struct Inner {
     routes: Arc<Routes>,
     #[cfg(feature = "grpc")]
     grpc: Arc<crate::server::Grpc>,
-    slots: ConnectionLimit,
+    connection_limit: ConnectionLimit,
     /// What operators did.
     audit: AuditLog,
     inspections: InspectionThrottle,
@@ -308,7 +308,7 @@ impl Node {
     ///
     /// Dropping the future leaves the node half shut down: call this again to go on.
     pub async fn shutdown(&self) {
-        self.shut_down(clock::now() + drain::LEAST_PATIENCE).await;
+        self.shut_down(clock::now() + drain::MIN_FINISH_TIMEOUT).await;
     }
 
     /// Shuts the node down. It waits for silent peers until `end`.
@@ -401,7 +401,7 @@ impl Node {
 
     /// Returns the slots that limit the number of client connections.
     pub(crate) fn slots(&self) -> &ConnectionLimit {
-        &self.inner.slots
+        &self.inner.connection_limit
     }
 }
 

@@ -41,7 +41,7 @@ impl ControllerFactory for CubicFactory {
         Box::new(CubicWithFloor {
             cubic: Arc::new(cubic).build(now, mtu),
             mtu,
-            signs: CongestionSignals::default(),
+            signals: CongestionSignals::default(),
         })
     }
 }
@@ -50,7 +50,7 @@ impl ControllerFactory for CubicFactory {
 struct CubicWithFloor {
     cubic: Box<dyn Controller>,
     mtu: u16,
-    signs: CongestionSignals,
+    signals: CongestionSignals,
 }
 
 /// The signs of congestion on a link.
@@ -73,7 +73,7 @@ impl CongestionSignals {
     }
 
     /// Returns whether a loss means congestion. One of no bytes is a router's notice.
-    fn handle_lost(&mut self, bytes: u64) -> bool {
+    fn is_congested_after_loss(&mut self, bytes: u64) -> bool {
         self.lost_bytes += bytes;
         bytes == 0
             || self.has_queue
@@ -87,7 +87,7 @@ impl Controller for CubicWithFloor {
     }
 
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, idle: bool, rtt: &RttEstimator) {
-        self.signs.handle_arrived(bytes, rtt.get() > rtt.min() * 3 / 2);
+        self.signals.handle_arrived(bytes, rtt.get() > rtt.min() * 3 / 2);
         self.cubic.on_ack(now, sent, bytes, idle, rtt);
     }
 
@@ -96,7 +96,7 @@ impl Controller for CubicWithFloor {
     }
 
     fn on_congestion_event(&mut self, now: Instant, sent: Instant, is_lasting: bool, bytes: u64) {
-        if self.signs.handle_lost(bytes) || is_lasting {
+        if self.signals.is_congested_after_loss(bytes) || is_lasting {
             self.cubic.on_congestion_event(now, sent, is_lasting, bytes);
         }
     }
@@ -135,10 +135,10 @@ mod tests {
         for (packets, has_queue, expected) in
             [(100, false, false), (100, true, true), (10, false, true)]
         {
-            let mut signs = CongestionSignals::default();
+            let mut signals = CongestionSignals::default();
             let is_congested = (0..100).any(|_| {
-                signs.handle_arrived(packets * 1_200, has_queue);
-                signs.handle_lost(1_200)
+                signals.handle_arrived(packets * 1_200, has_queue);
+                signals.is_congested_after_loss(1_200)
             });
             assert_eq!(is_congested, expected);
         }

@@ -188,13 +188,13 @@ pub(crate) struct DiscoveryHandle {
 
 impl DiscoveryHandle {
     /// Reports a possible peer at `addr`. If the channel is full, the report is dropped and repeated later.
-    pub(super) fn tell(&self, addr: SocketAddr) {
+    pub(super) fn report_address(&self, addr: SocketAddr) {
         let _ =
             self.discoveries.try_send(DiscoveredAddress { node: None, addr, is_announced: false });
     }
 
     /// Reports that a node has just announced itself.
-    pub(super) fn hear(&self, node: NodeId, addr: SocketAddr) {
+    pub(super) fn report_announced(&self, node: NodeId, addr: SocketAddr) {
         let _ = self.discoveries.try_send(DiscoveredAddress {
             node: Some(node),
             addr,

@@ -369,16 +369,16 @@ mod tests {
     const LOCAL: SocketAddr = SocketAddr::new(IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
 
     /// The machine of a test may stand still for seconds.
-    const PATIENT: Duration = Duration::from_secs(10);
+    const LONG_TIMEOUT: Duration = Duration::from_secs(10);
 
     fn keys(secret: u8, cluster: &str) -> Keys {
         Keys::derive(&Secret::from_bytes(vec![secret; 32]).unwrap(), cluster)
     }
 
-    fn binder(secret: u8, cluster: &str) -> EndpointSettings {
+    fn endpoint_settings(secret: u8, cluster: &str) -> EndpointSettings {
         let keys = keys(secret, cluster);
         let identity = TlsIdentity::derive(std::slice::from_ref(&keys), &[]).unwrap();
-        EndpointSettings::new(&identity, &keys, None, Some(PATIENT)).unwrap()
+        EndpointSettings::new(&identity, &keys, None, Some(LONG_TIMEOUT)).unwrap()
     }
 
     async fn connect(from: &Endpoint, to: &Endpoint) -> Result<Connection, ConnectionError> {
@@ -391,8 +391,8 @@ mod tests {
 
     #[tokio::test]
     async fn members_connect_and_prove_who_they_are() {
-        let a = binder(1, "chat room").bind(LOCAL).unwrap();
-        let b = binder(1, "chat room").bind(LOCAL).unwrap();
+        let a = endpoint_settings(1, "chat room").bind(LOCAL).unwrap();
+        let b = endpoint_settings(1, "chat room").bind(LOCAL).unwrap();
         let (dialed, accepted) = tokio::join!(connect(&a, &b), accept(&b));
         let (dialed, accepted) = (dialed.unwrap(), accepted.unwrap());
         for end in [&dialed, &accepted] {
@@ -410,12 +410,13 @@ mod tests {
     /// one cluster, as long as each accepts both.
     #[tokio::test]
     async fn a_secret_can_be_changed_while_nodes_run() {
-        let binder = |secrets: &[u8]| {
+        let endpoint_settings = |secrets: &[u8]| {
             let keys: Vec<_> = secrets.iter().map(|&secret| keys(secret, "chat")).collect();
             let identity = TlsIdentity::derive(&keys[..1], &keys[1..]).unwrap();
             EndpointSettings::new(&identity, &keys[0], None, None).unwrap().bind(LOCAL).unwrap()
         };
-        let (old, both, new) = (binder(&[1]), binder(&[1, 2]), binder(&[2, 1]));
+        let (old, both, new) =
+            (endpoint_settings(&[1]), endpoint_settings(&[1, 2]), endpoint_settings(&[2, 1]));
         for (from, to, is_one) in [
             (&old, &both, true),
             (&both, &old, true),
@@ -423,7 +424,7 @@ mod tests {
             (&new, &both, true),
             (&old, &new, false),
             (&new, &old, false),
-            (&new, &binder(&[2]), true),
+            (&new, &endpoint_settings(&[2]), true),
         ] {
             let (dialed, accepted) = tokio::join!(connect(from, to), accept(to));
             assert_eq!(dialed.is_ok() && accepted.is_ok(), is_one);
@@ -434,8 +435,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_of_another_secret_or_cluster_is_refused() {
-        let b = binder(1, "chat").bind(LOCAL).unwrap();
-        for stranger in [binder(2, "chat"), binder(1, "game")] {
+        let b = endpoint_settings(1, "chat").bind(LOCAL).unwrap();
+        for stranger in [endpoint_settings(2, "chat"), endpoint_settings(1, "game")] {
             let a = stranger.bind(LOCAL).unwrap();
             let (dialed, accepted) = tokio::join!(connect(&a, &b), accept(&b));
             assert!(dialed.is_err());
@@ -453,7 +454,7 @@ mod tests {
             |params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::CodeSigning],
         ];
         for (at, change) in changes.into_iter().enumerate() {
-            let (keys, good) = (keys(1, "chat"), binder(1, "chat").bind(LOCAL).unwrap());
+            let (keys, good) = (keys(1, "chat"), endpoint_settings(1, "chat").bind(LOCAL).unwrap());
             let bad =
                 EndpointSettings::new(&TlsIdentity::for_tests(&keys, change), &keys, None, None)
                     .unwrap();
@@ -470,8 +471,8 @@ mod tests {
     /// Goal: a member refuses a peer without a certificate, even if that peer accepts any certificate.
     #[tokio::test]
     async fn a_peer_without_a_certificate_is_refused() {
-        let b = binder(1, "chat").bind(LOCAL).unwrap();
-        let a = binder(2, "chat").bind(LOCAL).unwrap();
+        let b = endpoint_settings(1, "chat").bind(LOCAL).unwrap();
+        let a = endpoint_settings(2, "chat").bind(LOCAL).unwrap();
         let mut roots = rustls::RootCertStore::empty();
         let identity = TlsIdentity::derive(&[keys(1, "chat")], &[]).unwrap();
         roots.add(identity.authority_for_tests()).unwrap();
@@ -505,19 +506,19 @@ mod tests {
 
     #[tokio::test]
     async fn binding_a_port_that_is_in_use_fails() {
-        let binder = binder(1, "chat");
-        let first = binder.bind(LOCAL).unwrap();
+        let endpoint_settings = endpoint_settings(1, "chat");
+        let first = endpoint_settings.bind(LOCAL).unwrap();
         let addr = first.local_addr().unwrap();
-        let error = binder.bind(addr).unwrap_err();
+        let error = endpoint_settings.bind(addr).unwrap_err();
         assert_eq!(error.to_string(), format!("another process listens on UDP {addr}"));
     }
 
     #[tokio::test]
     async fn the_first_free_port_is_found_by_binding() {
-        let binder = binder(1, "chat");
+        let endpoint_settings = endpoint_settings(1, "chat");
         let socket = UdpSocket::bind(LOCAL).unwrap();
         let taken = socket.local_addr().unwrap();
-        let bind = |addr| binder.bind(addr);
+        let bind = |addr| endpoint_settings.bind(addr);
         let found = first_free(taken.ip(), taken.port(), 50, bind).unwrap();
         assert!(found.local_addr().unwrap().port() > taken.port());
         let none = first_free(taken.ip(), taken.port(), 1, bind);
@@ -539,7 +540,7 @@ mod tests {
     /// Method: run a node in a process, kill it, and start another one on the same port.
     #[tokio::test]
     async fn peers_notice_at_once_that_a_node_restarted_on_the_same_port() {
-        let a = binder(1, "chat").bind(LOCAL).unwrap();
+        let a = endpoint_settings(1, "chat").bind(LOCAL).unwrap();
         let (addr, mut child) = serve_in_a_process("0").await;
         let connection = a.connect(addr, SERVER_NAME).unwrap().await.unwrap();
         // A reset is understood only once the handshake is over on both sides.
@@ -547,7 +548,7 @@ mod tests {
         child.kill().await.unwrap();
         let (again, _child) = serve_in_a_process(&addr.port().to_string()).await;
         assert_eq!(again, addr);
-        let gone = timeout(PATIENT * 2, connection.closed()).await;
+        let gone = timeout(LONG_TIMEOUT * 2, connection.closed()).await;
         assert!(matches!(gone, Ok(ConnectionError::Reset)), "{gone:?}");
     }
 
@@ -577,7 +578,7 @@ mod tests {
     async fn a_node_on_a_given_port_serves_until_it_is_killed() {
         let Ok(port) = std::env::var(PORT) else { return };
         let addr = SocketAddr::new(LOCAL.ip(), port.parse().unwrap());
-        let endpoint = binder(1, "chat").bind(addr).unwrap();
+        let endpoint = endpoint_settings(1, "chat").bind(addr).unwrap();
         println!("serving={}", endpoint.local_addr().unwrap());
         let mut connections = Vec::new();
         while let Some(incoming) = endpoint.accept().await {

@@ -65,7 +65,7 @@ pub(crate) struct Gossip {
     known: Arc<Mutex<KnownMembers>>,
     activity: Arc<Activity>,
     members: watch::Receiver<BTreeMap<NodeId, SocketAddr>>,
-    news: watch::Receiver<Announcements>,
+    announcements: watch::Receiver<Announcements>,
 }
 
 impl Gossip {
@@ -92,7 +92,7 @@ impl Gossip {
         let chitchat = started.expect("a carrier always opens, and there are no seeds to resolve");
         let chitchat = Arc::new(chitchat);
         let (shown, members) = watch::channel(BTreeMap::from([own]));
-        let (news_out, news) = watch::channel(Announcements::default());
+        let (announcements_sender, announcements) = watch::channel(Announcements::default());
         let known = Arc::<Mutex<KnownMembers>>::default();
         let (link_timeouts, timed_out) = mpsc::channel(MAX_WAITING);
         let watcher = Watcher {
@@ -101,12 +101,22 @@ impl Gossip {
             known: known.clone(),
             timed_out,
             shown,
-            news: news_out,
+            announcements: announcements_sender,
         };
         let span = debug_span!("gossip", node = %node.short());
         tasks.spawn_essential("gossip", span, watcher.run(activity.clone(), tasks.clone()));
         let precheck = Precheck::new(own, cluster.to_owned());
-        Self { own, chitchat, incoming, link_timeouts, precheck, known, activity, members, news }
+        Self {
+            own,
+            chitchat,
+            incoming,
+            link_timeouts,
+            precheck,
+            known,
+            activity,
+            members,
+            announcements,
+        }
     }
 
     /// Stops sending and receiving.
@@ -162,8 +172,8 @@ impl Gossip {
     }
 
     /// Returns what members announce about themselves. It is at least as new as [`members`](Self::members).
-    pub(crate) fn news(&self) -> watch::Receiver<Announcements> {
-        self.news.clone()
+    pub(crate) fn announcements(&self) -> watch::Receiver<Announcements> {
+        self.announcements.clone()
     }
 
     /// Sets what this node announces about itself from now on.
@@ -180,8 +190,8 @@ impl Gossip {
     /// # Cancel safety
     ///
     /// If the future is dropped, part of the announcement may not be sent.
-    pub(crate) async fn present(&self, license_announcement: &LicenseAnnouncement) {
-        self.set_entries(&license_announcement.all_entries()).await;
+    pub(crate) async fn announce_licenses(&self, announcement: &LicenseAnnouncement) {
+        self.set_entries(&announcement.all_entries()).await;
     }
 
     /// Announces that this node is leaving, and waits briefly until the other members are notified.
@@ -194,15 +204,15 @@ impl Gossip {
         peers.remove(&self.own.1);
         let state = |chitchat: &mut chitchat::Chitchat| {
             chitchat.self_node_state().set(LEFT, "1");
-            self.activity.untold.send_replace(peers.clone());
+            self.activity.unnotified.send_replace(peers.clone());
         };
         self.chitchat.with_chitchat(state).await;
         // Contact every peer: regular rounds would reach only some before the timeout.
         for addr in &peers {
             self.meet(*addr);
         }
-        let mut untold = self.activity.untold.subscribe();
-        if timeout(GOSSIP_INTERVAL * 2, untold.wait_for(BTreeSet::is_empty)).await.is_err() {
+        let mut unnotified = self.activity.unnotified.subscribe();
+        if timeout(GOSSIP_INTERVAL * 2, unnotified.wait_for(BTreeSet::is_empty)).await.is_err() {
             debug!("some members were not notified that this node leaves");
         } else if !peers.is_empty() {
             tokio::time::sleep(SENT_WITHIN).await;
@@ -224,9 +234,9 @@ impl Gossip {
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Announcements {
     /// The announcements of the live members.
-    pub(crate) told: BTreeMap<NodeId, Arc<Announcement>>,
+    pub(crate) by_member: BTreeMap<NodeId, Arc<Announcement>>,
     /// The licence claims and tokens of the members that have a node limit, also of those that leave.
-    pub(crate) license_announcement: BTreeMap<NodeId, LicenseAnnouncement>,
+    pub(crate) licenses: BTreeMap<NodeId, LicenseAnnouncement>,
     /// The members that have announced that they leave.
     pub(crate) left: BTreeSet<NodeId>,
     /// The addresses whose nodes have left. For some minutes, nodes that start later learn these too.
@@ -241,7 +251,7 @@ struct Watcher {
     /// The members whose last link has timed out.
     timed_out: mpsc::Receiver<NodeId>,
     shown: watch::Sender<BTreeMap<NodeId, SocketAddr>>,
-    news: watch::Sender<Announcements>,
+    announcements: watch::Sender<Announcements>,
 }
 
 impl Watcher {
@@ -261,10 +271,10 @@ impl Watcher {
                     return;
                 }
                 Ok(()) = live.changed() => {
-                    let (alive, mut news) = read_live(&live.borrow_and_update());
-                    news.vacated.clone_from(&self.news.borrow().vacated);
-                    roster.handle_alive(alive, news.left.clone(), clock::now());
-                    send_if_changed(&self.news, &news);
+                    let (alive, mut announcements) = read_live(&live.borrow_and_update());
+                    announcements.vacated.clone_from(&self.announcements.borrow().vacated);
+                    roster.handle_alive(alive, announcements.left.clone(), clock::now());
+                    send_if_changed(&self.announcements, &announcements);
                 }
                 Some(node) = self.timed_out.recv() => roster.handle_link_timeout(node),
                 // A gossip round wakes the process anyway, so using it as the tick saves a timer wake-up.
@@ -282,8 +292,9 @@ impl Watcher {
                 let members = chitchat.node_states().keys().filter_map(read_member).collect();
                 self.known.lock().refresh(members);
                 let vacated = read_vacated(chitchat.node_states());
-                let news = Announcements { vacated, ..self.news.borrow().clone() };
-                send_if_changed(&self.news, &news);
+                let announcements =
+                    Announcements { vacated, ..self.announcements.borrow().clone() };
+                send_if_changed(&self.announcements, &announcements);
             }
         }
         if self.chitchat.initiate_shutdown().is_ok() {
@@ -303,21 +314,22 @@ fn read_live(
     live: &BTreeMap<ChitchatId, NodeState>,
 ) -> (BTreeMap<NodeId, SocketAddr>, Announcements) {
     let mut alive = BTreeMap::new();
-    let mut news = Announcements::default();
+    let mut announcements = Announcements::default();
     for (id, entries) in live {
         // chitchat knows only members that passed the check, so every id can be read.
         let Some((node, addr)) = read_member(id) else { continue };
         alive.insert(node, addr);
         if entries.get(LEFT).is_some() {
-            news.left.insert(node);
+            announcements.left.insert(node);
         } else {
-            news.told.insert(node, Arc::new(Announcement::read(|key| entries.get(key))));
+            announcements
+                .by_member
+                .insert(node, Arc::new(Announcement::read(|key| entries.get(key))));
         }
-        let license_announcement = LicenseAnnouncement::read(|key| entries.get(key));
-        news.license_announcement
-            .extend(license_announcement.map(|license_announcement| (node, license_announcement)));
+        let announcement = LicenseAnnouncement::read(|key| entries.get(key));
+        announcements.licenses.extend(announcement.map(|announcement| (node, announcement)));
     }
-    (alive, news)
+    (alive, announcements)
 }
 
 /// Returns the addresses at which every known node has announced that it leaves, each with one of those nodes.

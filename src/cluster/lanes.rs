@@ -117,12 +117,12 @@ pub(super) async fn send(
         let (mut frames, later, may_compress) = taking.await;
         if lane == Lane::Progress && reports::need_own_stream(&frames, &connection) {
             let batch = frames.extract_if(.., |frame| frame.is_report()).collect();
-            let batch = speak(batch, protocol);
+            let batch = encode_for_protocol(batch, protocol);
             reporting.spawn(reports::send(connection.clone(), batch, may_compress));
         }
         if !frames.is_empty() {
             let bytes = frames.iter().map(Encoded::len).sum();
-            let frames = speak(frames, protocol);
+            let frames = encode_for_protocol(frames, protocol);
             trace!(?lane, frames = frames.len(), "sending frames to a peer");
             let stream = match &mut stream {
                 Some(stream) => stream,
@@ -180,7 +180,7 @@ impl Backlog {
 }
 
 /// Returns the frames as a node of these protocol versions sends them. Only tests have several versions.
-pub(super) fn speak(frames: Vec<Encoded>, protocol: ProtocolRange) -> Vec<Encoded> {
+pub(super) fn encode_for_protocol(frames: Vec<Encoded>, protocol: ProtocolRange) -> Vec<Encoded> {
     #[cfg(feature = "sim")]
     return protocol.dress(frames);
     #[cfg(not(feature = "sim"))]
@@ -265,7 +265,7 @@ impl Frames {
             match self.split()? {
                 Some(Frame::Hello(hello)) => return Ok(hello),
                 Some(_) => return Err(LinkError::NoHello),
-                None if self.fill().await? => {}
+                None if self.try_fill().await? => {}
                 None => return Err(LinkError::NoHello),
             }
         }
@@ -279,7 +279,7 @@ impl Frames {
             {
                 batch.push(frame);
             }
-            if !batch.is_empty() || !self.fill().await? {
+            if !batch.is_empty() || !self.try_fill().await? {
                 return Ok(());
             }
         }
@@ -291,7 +291,7 @@ impl Frames {
     }
 
     /// Reads more bytes. Returns false once the stream has ended.
-    async fn fill(&mut self) -> Result<bool, LinkError> {
+    async fn try_fill(&mut self) -> Result<bool, LinkError> {
         if let Some(blocks) = &mut self.blocks
             && let Some(block) = split_frame(blocks)?
         {

@@ -22,7 +22,7 @@ pub(super) use self::exclusions::Exclusions;
 pub(crate) use self::reports::WARNING_KINDS;
 use self::{
     audit::{Cause, LicenseAudit},
-    peers::{activity_of, is_of_cluster, limit_of, shown_by},
+    peers::{activity_of, announced_licenses, is_admitted, limit_of},
     refused_peers::RefusedPeers,
     reports::Logged,
 };
@@ -82,10 +82,10 @@ pub(super) struct ClusterFacts {
 }
 
 /// The most nodes whose claims a starting node waits for at a time.
-const MAX_EXPECTED: usize = 256;
+const MAX_AWAITED: usize = 256;
 
 /// How long a starting node waits for a node without a beacon or a link. That node may have left just then.
-const EXPECTED_FOR: Duration = Duration::from_secs(4);
+const AWAITED_FOR: Duration = Duration::from_secs(4);
 
 /// How long a node announces its refusal before it stops: some rounds of gossip. Its last words may not arrive.
 const REFUSAL_ANNOUNCED_FOR: Duration = Duration::from_millis(800);
@@ -99,30 +99,30 @@ pub(crate) struct LicenseEnforcer {
     if_full: IfFull,
     /// The most seats that there have been while this node was active. Neither an expiry nor a smaller
     /// licence stops a running node.
-    staying: NonZeroU32,
+    retained_seats: NonZeroU32,
     usage: Usage,
     peaks: Peaks,
     /// When this node's spare seat ends, in milliseconds since 1970, if it has one.
     spare_until_ms: Option<u64>,
-    changes: LicenseAudit,
+    audit: LicenseAudit,
     refusals: RefusedPeers,
     pub(super) exclusions: Exclusions,
-    permit: watch::Sender<SeatStatus>,
+    seat_status: watch::Sender<SeatStatus>,
     license: watch::Sender<Option<License>>,
     /// What is worth keeping across a restart.
     saved: watch::Sender<SavedLicenses>,
     logged: Logged,
     is_searching: bool,
     /// When discovery first named a peer that did not answer.
-    named_at: Option<Instant>,
+    unanswered_since: Option<Instant>,
     /// When the node first announced that it is refused.
     refused_at: Option<Instant>,
     /// The licence claims and tokens that nodes with a node limit currently announce.
-    heard: BTreeMap<NodeId, LicenseAnnouncement>,
+    current_announcements: BTreeMap<NodeId, LicenseAnnouncement>,
     /// The nodes that gossip has not told this one about while it starts, and when each was last seen.
-    expected: BTreeMap<NodeId, Instant>,
+    awaited_nodes: BTreeMap<NodeId, Instant>,
     /// The last papers of each other member, kept even if gossip briefly loses the member.
-    told: BTreeMap<NodeId, LicenseAnnouncement>,
+    last_announcements: BTreeMap<NodeId, LicenseAnnouncement>,
     /// What each of those members does.
     activities: BTreeMap<NodeId, Activity>,
     /// The current or last addresses of the nodes that matter to the limit.
@@ -130,47 +130,47 @@ pub(crate) struct LicenseEnforcer {
     /// The excess nodes that should have left by now, with their last addresses. They get no links.
     refused: BTreeMap<NodeId, Option<SocketAddr>>,
     /// The papers that this node has announced.
-    presented: Option<LicenseAnnouncement>,
+    own_announcement: Option<LicenseAnnouncement>,
 }
 
 impl LicenseEnforcer {
     /// Returns the enforcer of node `own` of `cluster`, which starts now.
-    pub(super) fn new(own: NodeId, terms: LicenseSettings, cluster: &str) -> Self {
+    pub(super) fn new(own: NodeId, settings: LicenseSettings, cluster: &str) -> Self {
         let wall = clock::calendar();
-        let if_full = terms.if_full;
-        let saved = watch::Sender::new(terms.stored.clone());
+        let if_full = settings.if_full;
+        let saved = watch::Sender::new(settings.stored.clone());
         let mut peaks = Peaks::default();
-        peaks.merge(&terms.stored.peaks);
-        let licenses = Licenses::new(terms, cluster.to_owned(), wall);
+        peaks.merge(&settings.stored.peaks);
+        let licenses = Licenses::new(settings, cluster.to_owned(), wall);
         let (seats, _) = licenses.seats(wall);
         let waits = if_full != IfFull::Fail;
-        let allowance = SeatLimit::new(seats, seats);
+        let seat_limit = SeatLimit::new(seats, seats);
         Self {
             own,
-            rule: Licensing::new(own, allowance, waits, millis(wall), clock::now()),
+            rule: Licensing::new(own, seat_limit, waits, millis(wall), clock::now()),
             if_full,
-            staying: seats,
+            retained_seats: seats,
             usage: Usage::default(),
             peaks,
             spare_until_ms: None,
-            changes: LicenseAudit::default(),
+            audit: LicenseAudit::default(),
             refusals: RefusedPeers::default(),
             exclusions: Exclusions::default(),
-            permit: watch::Sender::new(SeatStatus::Pending),
+            seat_status: watch::Sender::new(SeatStatus::Pending),
             license: watch::Sender::new(licenses.in_force(wall).cloned()),
             saved,
             licenses,
             logged: Logged::default(),
             is_searching: false,
-            named_at: None,
+            unanswered_since: None,
             refused_at: None,
-            heard: BTreeMap::new(),
-            expected: BTreeMap::new(),
-            told: BTreeMap::new(),
+            current_announcements: BTreeMap::new(),
+            awaited_nodes: BTreeMap::new(),
+            last_announcements: BTreeMap::new(),
             activities: BTreeMap::new(),
             addrs: BTreeMap::new(),
             refused: BTreeMap::new(),
-            presented: None,
+            own_announcement: None,
         }
     }
 
@@ -201,7 +201,7 @@ impl LicenseEnforcer {
     /// Takes the entries for the audit log. There may be new ones after each change of [`saved`](Self::saved) or
     /// [`license`](Self::license).
     pub(crate) fn take_audit_entries(&mut self) -> Vec<AuditEntry> {
-        self.changes.take()
+        self.audit.take()
     }
 
     /// Returns what the customer would lose by installing a licence.
@@ -210,8 +210,8 @@ impl LicenseEnforcer {
     }
 
     /// Returns the node's permission to serve clients, now and after each change.
-    pub(crate) fn permits(&self) -> watch::Receiver<SeatStatus> {
-        self.permit.subscribe()
+    pub(crate) fn seat_status(&self) -> watch::Receiver<SeatStatus> {
+        self.seat_status.subscribe()
     }
 
     /// Returns the licence in force, now and after each change.
@@ -237,40 +237,43 @@ impl LicenseEnforcer {
     }
 
     /// Returns whether a peer may yet be refused, or has been.
-    pub(super) fn may_go(&self, peer: NodeId) -> bool {
-        self.heard.get(&peer).is_some_and(|announcement| !is_of_cluster(announcement))
+    pub(super) fn may_be_refused(&self, peer: NodeId) -> bool {
+        self.current_announcements.get(&peer).is_some_and(|announcement| !is_admitted(announcement))
     }
 
     /// Returns the addresses that do not answer because of the licence, and until when that explains it.
-    pub(super) fn explained(&self) -> BTreeMap<SocketAddr, Instant> {
-        self.refusals.explained().chain(self.exclusions.explained()).collect()
+    pub(super) fn explained_silences(&self) -> BTreeMap<SocketAddr, Instant> {
+        self.refusals.explained_silences().chain(self.exclusions.explained_silences()).collect()
     }
 
     /// Notes a node that is there, so that this one does not start before it has heard that node's claim.
-    pub(super) fn expect(&mut self, node: NodeId) {
-        if self.activity() == Activity::Deciding && self.expected.len() < MAX_EXPECTED {
-            self.expected.insert(node, clock::now());
+    pub(super) fn await_node(&mut self, node: NodeId) {
+        if self.activity() == Activity::Deciding && self.awaited_nodes.len() < MAX_AWAITED {
+            self.awaited_nodes.insert(node, clock::now());
         }
     }
 
     /// Stops waiting for the nodes that gossip has told about, or that are gone.
-    pub(super) fn stop_expecting(&mut self, is_over: impl Fn(NodeId) -> bool) {
+    pub(super) fn stop_awaiting(&mut self, is_over: impl Fn(NodeId) -> bool) {
         let now = clock::now();
-        self.expected.retain(|&node, seen| !is_over(node) && now < *seen + EXPECTED_FOR);
+        self.awaited_nodes.retain(|&node, seen| !is_over(node) && now < *seen + AWAITED_FOR);
     }
 
     /// Updates what the members announce about licences, including those that have just left.
-    pub(super) fn hear(&mut self, mut announcement: BTreeMap<NodeId, LicenseAnnouncement>) {
-        announcement.remove(&self.own);
-        for (&node, announcement) in &announcement {
+    pub(super) fn handle_announcements(
+        &mut self,
+        mut announcements: BTreeMap<NodeId, LicenseAnnouncement>,
+    ) {
+        announcements.remove(&self.own);
+        for (&node, announcement) in &announcements {
             let is_refused =
                 announcement.status.is_some_and(|status| status.activity == Activity::Refused);
             if let Some(&addr) = self.addrs.get(&node).filter(|_| is_refused) {
                 self.refusals.note(node, addr, millis(clock::calendar()), clock::now());
             }
         }
-        self.told.extend(announcement.clone()); // Gossip may lose a member again before the next step.
-        self.heard = announcement;
+        self.last_announcements.extend(announcements.clone()); // Gossip may lose a member again before the next step.
+        self.current_announcements = announcements;
     }
 
     /// Applies the node limit to the current members. For any other node, `has_left` returns whether
@@ -282,29 +285,35 @@ impl LicenseEnforcer {
     ) -> Vec<NodeId> {
         let now = clock::now();
         let wall = clock::calendar();
-        let there = &facts.members;
-        self.told
-            .extend(self.heard.iter().map(|(&node, announcement)| (node, announcement.clone())));
+        let members = &facts.members;
+        self.last_announcements.extend(
+            self.current_announcements
+                .iter()
+                .map(|(&node, announcement)| (node, announcement.clone())),
+        );
         self.licenses.plan(wall);
         self.publish_licenses(Cause::Date, wall);
-        self.licenses.handle_shown(&shown_by(&self.told, self.activity()), wall);
+        self.licenses
+            .handle_announced(&announced_licenses(&self.last_announcements, self.activity()), wall);
         self.publish_licenses(Cause::Peer, wall);
-        self.told.retain(|node, _| there.contains_key(node));
-        self.addrs.extend(there.iter().map(|(&node, &(addr, _))| (node, addr)));
-        let activity = |(&node, announcement)| (node, activity_of(announcement, there[&node].1));
-        self.activities = self.told.iter().map(activity).collect();
-        self.tell_rule(facts, has_left, now);
+        self.last_announcements.retain(|node, _| members.contains_key(node));
+        self.addrs.extend(members.iter().map(|(&node, &(addr, _))| (node, addr)));
+        let activity = |(&node, announcement)| (node, activity_of(announcement, members[&node].1));
+        self.activities = self.last_announcements.iter().map(activity).collect();
+        self.update_seat_requests(facts, has_left, now);
         self.wait_for_cluster(facts, now);
-        self.set_allowance(wall);
+        self.update_seat_limit(wall);
         self.rule.handle_timeout(now);
-        self.count(now, wall);
+        self.count_used_seats(now, wall);
         self.note_spare_seat(now, wall);
         self.publish_licenses(Cause::Settings, wall); // The node may have got its seat.
         let refused = self.rule.refused(now).into_iter();
         let refused = refused.map(|node| (node, self.addrs.get(&node).copied())).collect();
         let before = std::mem::replace(&mut self.refused, refused);
         self.addrs.retain(|&node, _| {
-            there.contains_key(&node) || self.rule.knows(node) || self.heard.contains_key(&node)
+            members.contains_key(&node)
+                || self.rule.knows(node)
+                || self.current_announcements.contains_key(&node)
         });
         self.refused.keys().filter(|node| !before.contains_key(node)).copied().collect()
     }
@@ -315,7 +324,7 @@ impl LicenseEnforcer {
         let (token, mut later) = self.licenses.tokens(wall);
         later.truncate(LicenseAnnouncement::MAX_LATER);
         let (_, spare) = self.licenses.seats(wall);
-        let limit = self.staying.get().saturating_add(spare);
+        let limit = self.retained_seats.get().saturating_add(spare);
         let mut announcement = LicenseAnnouncement::new(self.rule.claim().clone(), token);
         announcement.later = later;
         let mut status = Status::new(self.activity(), limit, self.usage.peak());
@@ -329,8 +338,8 @@ impl LicenseEnforcer {
         announcement.replaced = replaced.map(|license| Arc::from(license.to_string()));
         announcement.decisions = self.licenses.decisions().to_string();
         announcement.peaks = self.peaks.to_string();
-        let is_news = self.presented.as_ref() != Some(&announcement);
-        is_news.then(|| self.presented.insert(announcement).clone())
+        let has_changed = self.own_announcement.as_ref() != Some(&announcement);
+        has_changed.then(|| self.own_announcement.insert(announcement).clone())
     }
 
     /// Updates the permit, and logs what has changed. Call it once the papers are announced.
@@ -341,28 +350,34 @@ impl LicenseEnforcer {
         {
             return;
         }
-        let permit = self.decide().filter(|permit| *permit != *self.permit.borrow());
-        if let Some(permit) = permit {
-            self.log_permit(&permit);
-            self.permit.send_replace(permit);
+        let seat_status =
+            self.decide().filter(|seat_status| *seat_status != *self.seat_status.borrow());
+        if let Some(seat_status) = seat_status {
+            self.log_seat_status(&seat_status);
+            self.seat_status.send_replace(seat_status);
         }
         self.log_warnings();
     }
 
     /// Gives the rule the claims of the other members. A node that drains has no seat, whatever it claims.
-    fn tell_rule(&mut self, facts: &ClusterFacts, has_left: impl Fn(NodeId) -> bool, now: Instant) {
+    fn update_seat_requests(
+        &mut self,
+        facts: &ClusterFacts,
+        has_left: impl Fn(NodeId) -> bool,
+        now: Instant,
+    ) {
         let drains =
             |node| matches!(facts.members.get(node), Some((_, Some(MemberState::Draining))));
         if drains(&self.own) {
             self.rule.release();
         }
-        let claims = self.told.iter().map(|(node, announcement)| {
-            let claim = if drains(node) {
+        let seat_requests = self.last_announcements.iter().map(|(node, announcement)| {
+            let seat_request = if drains(node) {
                 announcement.claim.without_place()
             } else {
                 announcement.claim.clone()
             };
-            (*node, claim)
+            (*node, seat_request)
         });
         // A node is gone for good if another one has its address.
         let is_replaced = |node: NodeId| {
@@ -370,11 +385,11 @@ impl LicenseEnforcer {
             facts.members.iter().any(|(&other, (addr, _))| other != node && Some(addr) == at)
         };
         self.rule.handle_members(
-            &claims.collect(),
+            &seat_requests.collect(),
             |node| has_left(node) || is_replaced(node),
             now,
         );
-        for (&node, announcement) in &self.told {
+        for (&node, announcement) in &self.last_announcements {
             self.rule.handle_limit(node, limit_of(announcement));
         }
     }
@@ -383,42 +398,46 @@ impl LicenseEnforcer {
     fn wait_for_cluster(&mut self, facts: &ClusterFacts, now: Instant) {
         // A node that serves knows the whole cluster, so a silent address is then probably that of a dead node.
         let is_forming = facts.lacks_named && self.serving_peers().next().is_none();
-        let awaits_named = is_forming && now < *self.named_at.get_or_insert(now) + EXPECTED_FOR;
-        self.rule.set_expecting(awaits_named || !self.expected.is_empty());
+        let awaits_named =
+            is_forming && now < *self.unanswered_since.get_or_insert(now) + AWAITED_FOR;
+        self.rule.set_expecting(awaits_named || !self.awaited_nodes.is_empty());
         self.rule.set_searching(facts.is_searching);
-        let lacks_place = |node| !self.told[&node].claim.has_place();
-        let has_rival = self.peers_that(Activity::Deciding).any(lacks_place);
+        let lacks_place = |node| !self.last_announcements[&node].claim.has_place();
+        let has_rival = self.peers_with_activity(Activity::Deciding).any(lacks_place);
         self.rule.set_rival(has_rival);
         self.is_searching = facts.is_searching;
     }
 
-    fn set_allowance(&mut self, wall: SystemTime) {
+    fn update_seat_limit(&mut self, wall: SystemTime) {
         let (seats, spare) = self.licenses.seats(wall);
         let is_active = self.rule.standing() == SeatState::Active;
-        self.staying = if is_active { self.staying.max(seats) } else { seats };
+        self.retained_seats = if is_active { self.retained_seats.max(seats) } else { seats };
         // Nodes of earlier versions know no spare seats, and would cut this one off.
-        let is_known = self.serving_peers().all(|node| self.told[&node].status.is_some());
-        let spare = if is_known { spare } else { 0 };
-        self.rule.set_allowance(SeatLimit::new(seats, self.staying).with_spare(spare));
+        let peers_know_spare_seats =
+            self.serving_peers().all(|node| self.last_announcements[&node].status.is_some());
+        let spare = if peers_know_spare_seats { spare } else { 0 };
+        self.rule.set_allowance(SeatLimit::new(seats, self.retained_seats).with_spare(spare));
     }
 
     /// Counts the seats in use.
-    fn count(&mut self, now: Instant, wall: SystemTime) {
+    fn count_used_seats(&mut self, now: Instant, wall: SystemTime) {
         let (seats, spare) = self.licenses.seats(wall);
         let used = self.serving_peers().count() + usize::from(self.activity() == Activity::Serving);
         let used = u32::try_from(used).unwrap_or(u32::MAX);
         self.usage.observe(used, SeatLimit::new(seats, seats).with_spare(spare), now);
-        for announcement in self.told.values().filter(|announcement| is_of_cluster(announcement)) {
+        for announcement in
+            self.last_announcements.values().filter(|announcement| is_admitted(announcement))
+        {
             self.peaks.merge(&announcement.peaks);
         }
         let Some(license) = self.licenses.in_force(wall) else { return };
         // Nodes of earlier versions announce only the peak of their current licence.
         let token = license.to_string();
-        let alike = self
-            .told
+        let with_same_license = self
+            .last_announcements
             .values()
             .filter(|announcement| announcement.token.as_deref() == Some(&*token));
-        for status in alike
+        for status in with_same_license
             .filter(|announcement| announcement.peaks.is_empty())
             .filter_map(|announcement| announcement.status)
         {
@@ -446,9 +465,9 @@ impl LicenseEnforcer {
     fn publish_licenses(&mut self, cause: Cause, wall: SystemTime) {
         if self.activity() == Activity::Serving {
             self.licenses.handle_seat();
-            self.changes.note(&self.licenses, cause, &self.told, wall);
+            self.audit.note(&self.licenses, cause, &self.last_announcements, wall);
         } else {
-            self.changes.follow(&self.licenses, wall);
+            self.audit.follow(&self.licenses, wall);
         }
         let in_force = self.licenses.in_force(wall);
         if self.license.borrow().as_ref() != in_force {
@@ -464,7 +483,7 @@ impl LicenseEnforcer {
         }
         self.logged.log_licenses(&self.licenses, wall);
         let saved = SavedLicenses {
-            tokens: self.licenses.worth_saving(),
+            tokens: self.licenses.tokens_to_save(),
             decisions: self.licenses.decisions().to_string(),
             peaks: self.peaks.to_string(),
         };
@@ -479,7 +498,7 @@ impl LicenseEnforcer {
         let max = self.licenses.seats(wall).0.get();
         let denied = |active| SeatDenial { max, active, reason: self.licenses.not_in_force(wall) };
         Some(match self.rule.standing() {
-            SeatState::Active if self.exclusions.any(clock::now()) => SeatStatus::Excluded,
+            SeatState::Active if self.exclusions.is_excluded(clock::now()) => SeatStatus::Excluded,
             SeatState::Active => SeatStatus::Granted,
             // The rank also counts the nodes that are about to be refused.
             SeatState::Standby { active } => {
@@ -505,10 +524,10 @@ impl LicenseEnforcer {
     }
 
     fn serving_peers(&self) -> impl Iterator<Item = NodeId> {
-        self.peers_that(Activity::Serving)
+        self.peers_with_activity(Activity::Serving)
     }
 
-    fn peers_that(&self, activity: Activity) -> impl Iterator<Item = NodeId> {
+    fn peers_with_activity(&self, activity: Activity) -> impl Iterator<Item = NodeId> {
         self.activities.iter().filter(move |(_, does)| **does == activity).map(|(&node, _)| node)
     }
 }
@@ -527,15 +546,15 @@ mod tests {
     async fn seconds_to_start(
         prepare: impl Fn(&mut LicenseEnforcer, &mut ClusterFacts, u64),
     ) -> u64 {
-        let terms =
+        let settings =
             LicenseSettings { unlicensed: Some(NonZeroU32::MIN), ..LicenseSettings::default() };
-        let mut enforcer = LicenseEnforcer::new(NodeId::from_bits(1), terms, "chat");
+        let mut enforcer = LicenseEnforcer::new(NodeId::from_bits(1), settings, "chat");
         for second in 0..60 {
             let mut facts = ClusterFacts::default();
             prepare(&mut enforcer, &mut facts, second);
             enforcer.handle_members(&facts, |_| false);
             enforcer.publish();
-            if *enforcer.permit.borrow() == SeatStatus::Granted {
+            if *enforcer.seat_status.borrow() == SeatStatus::Granted {
                 return second;
             }
             tokio::time::advance(Duration::from_secs(1)).await;
@@ -548,9 +567,9 @@ mod tests {
         let seeing = async |seen_for, heard_after| {
             let prepare = |enforcer: &mut LicenseEnforcer, _: &mut ClusterFacts, second| {
                 if second < seen_for {
-                    enforcer.expect(NodeId::from_bits(2));
+                    enforcer.await_node(NodeId::from_bits(2));
                 }
-                enforcer.stop_expecting(|_| second >= heard_after);
+                enforcer.stop_awaiting(|_| second >= heard_after);
             };
             seconds_to_start(prepare).await
         };
@@ -567,7 +586,7 @@ mod tests {
         announcement.status = Some(Status::new(Activity::Deciding, 1, 0));
         let prepare = |enforcer: &mut LicenseEnforcer, facts: &mut ClusterFacts, _| {
             facts.members.insert(rival, (([127, 0, 0, 1], 1).into(), None));
-            enforcer.hear([(rival, announcement.clone())].into());
+            enforcer.handle_announcements([(rival, announcement.clone())].into());
         };
         assert_eq!(seconds_to_start(prepare).await, 7);
     }

@@ -62,13 +62,13 @@ pub(super) struct LocalNode {
     pub(super) application: Handle,
     pub(super) endpoint: Endpoint,
     /// The configuration of the endpoint, which changes with the node's certificate.
-    pub(super) binder: Mutex<EndpointSettings>,
+    pub(super) endpoint_settings: Mutex<EndpointSettings>,
     pub(super) cluster: String,
     pub(super) key: NodeKey,
     pub(super) addr: SocketAddr,
     pub(super) protocol: ProtocolRange,
     pub(super) gossip: Gossip,
-    pub(super) questions: PeerRequests,
+    pub(super) peer_requests: PeerRequests,
     /// `None` if the node does not limit the number of nodes.
     pub(super) enforcer: Option<Arc<Mutex<LicenseEnforcer>>>,
 }
@@ -128,7 +128,7 @@ async fn exchange(
     own: &Hello,
 ) -> Result<(SendStream, Frames, Hello), LinkError> {
     let mut control_out = lanes::open(connection, Lane::Control).await?;
-    for frame in lanes::speak(vec![Encoded::hello(own)], own.protocol) {
+    for frame in lanes::encode_for_protocol(vec![Encoded::hello(own)], own.protocol) {
         control_out.write_all(&frame.to_bytes()).await?;
     }
     let mut stream = connection.accept_uni().await?;
@@ -213,7 +213,7 @@ pub(super) async fn run(
 
 async fn answer(local: Arc<LocalNode>, stream: (SendStream, RecvStream)) -> Result<(), LinkError> {
     // Ignore errors: the peer sees the failed stream too, and stops waiting for the answer.
-    let _ = local.questions.answer(stream).await;
+    let _ = local.peer_requests.answer(stream).await;
     Ok(())
 }
 

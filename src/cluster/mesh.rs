@@ -135,7 +135,7 @@ impl MeshConfig {
     }
 
     /// Returns the backplane of `node`, if it has one. Settings that only a socket can have are an error.
-    fn plane(&self, node: NodeId) -> Result<Option<UnstartedBackplane>, MeshError> {
+    fn unstarted_backplane(&self, node: NodeId) -> Result<Option<UnstartedBackplane>, MeshError> {
         let Some(backplane) = &self.backplane else { return Ok(None) };
         let settings = [
             ("socket", self.socket.is_some()),
@@ -147,9 +147,9 @@ impl MeshConfig {
         if let Some((setting, _)) = settings.into_iter().find(|(_, is_set)| *is_set) {
             return Err(BackplaneError::Setting { setting }.into());
         }
-        let plane =
+        let backplane =
             UnstartedBackplane::new(backplane, node, &self.cluster, self.security.is_shared());
-        Ok(Some(plane?))
+        Ok(Some(backplane?))
     }
 
     /// Returns the address at which peers reach the node. It is an error if other machines can reach the node
@@ -176,22 +176,24 @@ impl MeshConfig {
         &self,
         (identity, keys): (&TlsIdentity, &Keys),
         address: Address,
-        plane: Option<&UnstartedBackplane>,
+        backplane: Option<&UnstartedBackplane>,
         runtime: &PeerRuntime,
     ) -> Result<(EndpointSettings, Endpoint, SocketAddr), MeshError> {
-        let network = plane.map(UnstartedBackplane::network).or_else(|| self.network.clone());
-        let mut binder =
+        let network = backplane.map(UnstartedBackplane::network).or_else(|| self.network.clone());
+        let mut endpoint_settings =
             EndpointSettings::new(identity, keys, network, self.link_timeout).map_err(transport)?;
-        binder.address = address;
-        binder.runtime = runtime.clone();
-        binder.socket = self.socket.clone();
+        endpoint_settings.address = address;
+        endpoint_settings.runtime = runtime.clone();
+        endpoint_settings.socket = self.socket.clone();
         let bound = match self.bind {
-            Some(addr) => binder.bind(addr).map_err(|source| (addr, source)),
-            None => first_free(LOCAL.ip(), LOCAL.port(), PORTS, |addr| binder.bind(addr)),
+            Some(addr) => endpoint_settings.bind(addr).map_err(|source| (addr, source)),
+            None => {
+                first_free(LOCAL.ip(), LOCAL.port(), PORTS, |addr| endpoint_settings.bind(addr))
+            }
         };
         let endpoint = bound.map_err(|(addr, source)| MeshError::Bind { addr, source })?;
         let advertised = address.of(endpoint.local_addr().map_err(transport)?);
-        Ok((binder, endpoint, advertised))
+        Ok((endpoint_settings, endpoint, advertised))
     }
 
     /// Returns the interfaces for beacons that announce `addr`. It is an error if others cannot use such
@@ -202,9 +204,9 @@ impl MeshConfig {
         addr: SocketAddr,
         are_sealed: bool,
     ) -> Result<Vec<Interfaces>, MeshError> {
-        let go_out = interfaces.iter().any(|on| *on != Interfaces::Loopback);
+        let leave_machine = interfaces.iter().any(|on| *on != Interfaces::Loopback);
         let is_local = addr.ip().is_loopback();
-        if go_out && !(are_sealed && self.security.is_shared()) {
+        if leave_machine && !(are_sealed && self.security.is_shared()) {
             return Err(MeshError::NoSeal);
         }
         if is_local && interfaces.contains(&Interfaces::All) {
@@ -271,7 +273,7 @@ pub(crate) struct Mesh {
     cookie_keys: Vec<[u8; 32]>,
     security: &'static str,
     /// Keeps the backplane running, if there is one.
-    plane: Mutex<Option<DropGuard>>,
+    backplane: Mutex<Option<DropGuard>>,
 }
 
 impl Mesh {
@@ -284,21 +286,22 @@ impl Mesh {
         let id = hub.id();
         let security = config.security.name();
         let (interfaces, sources) = config.discovery()?;
-        let plane = config.plane(id)?;
+        let backplane = config.unstarted_backplane(id)?;
         let address = config.address(&sources).await?;
         config.announcement.check()?;
         let Credentials { identity, shared: keys, own, files } = config.credentials().await?;
         let cookie_keys = keys.iter().map(Keys::cookies).collect();
         let runtime = config.runtime(&hub).await?;
-        let (binder, endpoint, addr) =
-            config.open((&identity, &own), address, plane.as_ref(), &runtime)?;
+        let (endpoint_settings, endpoint, addr) =
+            config.open((&identity, &own), address, backplane.as_ref(), &runtime)?;
         let interfaces = config.check_beacons(interfaces, addr, !keys.is_empty())?;
 
         let tasks = hub.tasks().on(&runtime.handle);
-        let (discoveries, sighted) = mpsc::channel(MAX_WAITING);
+        let (discoveries, discovered) = mpsc::channel(MAX_WAITING);
         let (outgoing, gossip_out) = mpsc::channel(MAX_WAITING);
-        let terms = config.licensing;
-        let enforcer = terms.limits().then(|| LicenseEnforcer::new(id, terms, &config.cluster));
+        let licensing = config.licensing;
+        let enforcer =
+            licensing.limits().then(|| LicenseEnforcer::new(id, licensing, &config.cluster));
         let mut announcement = config.announcement;
         if enforcer.is_some() {
             announcement.state = MemberState::Joining;
@@ -306,25 +309,27 @@ impl Mesh {
         let gossip =
             start_gossip((id, addr), &config.cluster, &announcement, outgoing, &tasks).await?;
         let discovery = discovery(&hub, addr, discoveries, &gossip, config.network);
-        beacon::start(id, &keys, interfaces, &binder.tap, &discovery);
-        if plane.is_some() || !sources.is_empty() {
-            hub.join_status().begin(plane.is_some());
+        beacon::start(id, &keys, interfaces, &endpoint_settings.tap, &discovery);
+        if backplane.is_some() || !sources.is_empty() {
+            hub.join_status().begin(backplane.is_some());
         }
         hub.join_status().set_min_nodes(config.min_nodes, clock::now());
         seeds::start(seeds::system, sources, &discovery);
-        let plane = Mutex::new(plane.map(|plane| plane.start(discovery.clone(), &runtime.handle)));
+        let backplane = Mutex::new(
+            backplane.map(|backplane| backplane.start(discovery.clone(), &runtime.handle)),
+        );
         let local = Arc::new(LocalNode {
             hub: Arc::clone(&hub),
             tasks: tasks.clone(),
             application: Handle::current(),
             endpoint,
-            binder: Mutex::new(binder),
+            endpoint_settings: Mutex::new(endpoint_settings),
             cluster: config.cluster,
             key,
             addr,
             protocol: announcement.protocol,
             gossip,
-            questions: PeerRequests::new(),
+            peer_requests: PeerRequests::new(),
             enforcer: enforcer.map(|enforcer| Arc::new(Mutex::new(enforcer))),
         });
         if let Some(files) = files {
@@ -335,13 +340,13 @@ impl Mesh {
         }
         let first = Roster::new(Member::new(id, addr, Some(Arc::new(announcement.clone()))), []);
         info!("Members [1]: peers reach this node at {addr}");
-        let (shown, mut roster) = watch::channel(first);
+        let (roster_sender, mut roster) = watch::channel(first);
         let (member_events, events) = broadcast::channel(MAX_WAITING_EVENTS);
-        let running = run::run(local.clone(), sighted, gossip_out, shown, member_events);
+        let running = run::run(local.clone(), discovered, gossip_out, roster_sender, member_events);
         tasks.spawn_essential("mesh", info_span!(parent: Span::current(), "mesh"), running);
         wait_for_a_peer(&mut roster).await;
         let announcement = Mutex::new(announcement);
-        Ok(Self { local, announcement, roster, events, cookie_keys, security, plane })
+        Ok(Self { local, announcement, roster, events, cookie_keys, security, backplane })
     }
 
     /// Returns the address at which peers reach this node.
@@ -376,14 +381,14 @@ impl Mesh {
     }
 
     /// Returns the handle for requests to and from peers.
-    pub(crate) fn questions(&self) -> &PeerRequests {
-        &self.local.questions
+    pub(crate) fn peer_requests(&self) -> &PeerRequests {
+        &self.local.peer_requests
     }
 
     /// Returns the state of the links to peers.
     pub(crate) fn links(&self) -> Vec<LinkReport> {
-        let LocalNode { hub, questions, .. } = &*self.local;
-        questions.links().iter().map(|(peer, link)| link::report(hub, *peer, link)).collect()
+        let LocalNode { hub, peer_requests, .. } = &*self.local;
+        peer_requests.links().iter().map(|(peer, link)| link::report(hub, *peer, link)).collect()
     }
 
     /// Returns the gossip traffic counters.
@@ -441,7 +446,7 @@ impl Mesh {
     /// Waits until peers have learned that every connection was closed, but only for a moment.
     pub(crate) async fn closed(&self) {
         let _ = tokio::time::timeout(FIRST_PEER_TIMEOUT, self.local.endpoint.wait_idle()).await;
-        self.plane.lock().take();
+        self.backplane.lock().take();
     }
 }
 
@@ -460,9 +465,10 @@ async fn start_gossip(
     let (started, gossip) = oneshot::channel();
     let cluster = cluster.to_owned();
     let announcement = announcement.clone();
-    let its_tasks = tasks.clone();
+    let gossip_tasks = tasks.clone();
     tasks.spawn(Span::current(), async move {
-        let gossip = Gossip::start(id, &cluster, addr, &announcement, outgoing, &its_tasks).await;
+        let gossip =
+            Gossip::start(id, &cluster, addr, &announcement, outgoing, &gossip_tasks).await;
         let _ = started.send(gossip); // The caller may have given up.
     });
     gossip.await.map_err(transport)
@@ -506,11 +512,11 @@ fn transport(err: impl Error + Send + Sync + 'static) -> MeshError {
 /// closed port at once, which a connected UDP socket sees as an error. If the host is down as well, the probe
 /// gets no answer and the client keeps waiting.
 async fn probe_awaited_peers(local: Arc<LocalNode>) {
-    let LocalNode { hub, questions, .. } = &*local;
+    let LocalNode { hub, peer_requests, .. } = &*local;
     while hub.tasks().until_cancelled(hub.asked()).await.is_some() {
         time::sleep(ANSWERS_WITHIN).await;
         let asked = hub.read(Core::asked);
-        for (peer, connection) in questions.links() {
+        for (peer, connection) in peer_requests.links() {
             if asked.contains(&peer) && is_refused(connection.remote_address()).await {
                 debug!(peer = %peer.short(), "peer port closed; taking over its clients");
                 hub.with(|core, _| core.handle_unreachable(peer));

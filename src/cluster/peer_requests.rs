@@ -39,7 +39,7 @@ pub(crate) type PeerRequestHandler = Box<dyn Fn(Bytes) -> BoxFuture<'static, Byt
 
 /// Sends requests ("questions") to peers, and answers theirs.
 pub(crate) struct PeerRequests {
-    answerer: OnceLock<PeerRequestHandler>,
+    handler: OnceLock<PeerRequestHandler>,
     links: Mutex<BTreeMap<NodeId, Connection>>,
     answering: Semaphore,
 }
@@ -47,12 +47,12 @@ pub(crate) struct PeerRequests {
 impl PeerRequests {
     pub(super) fn new() -> Self {
         let answering = Semaphore::new(MAX_ANSWERING);
-        Self { answerer: OnceLock::new(), links: Mutex::default(), answering }
+        Self { handler: OnceLock::new(), links: Mutex::default(), answering }
     }
 
     /// Sets the handler for questions from peers. Only the first call has an effect.
-    pub(crate) fn set_answerer(&self, answerer: PeerRequestHandler) {
-        let _ = self.answerer.set(answerer); // It fails only if there is one already.
+    pub(crate) fn set_handler(&self, handler: PeerRequestHandler) {
+        let _ = self.handler.set(handler); // It fails only if there is one already.
     }
 
     /// Sets the connection on which a peer is asked, or removes it.
@@ -74,12 +74,12 @@ impl PeerRequests {
     /// # Cancel safety
     ///
     /// Dropping the future does not cancel the request: the peer may still carry it out.
-    pub(crate) async fn ask(&self, peer: NodeId, question: Bytes) -> Result<Bytes, AskError> {
-        if question.len() > MAX_QUESTION_BYTES {
+    pub(crate) async fn ask(&self, peer: NodeId, request: Bytes) -> Result<Bytes, AskError> {
+        if request.len() > MAX_QUESTION_BYTES {
             return Err(AskError::TooLong);
         }
         let link = self.links.lock().get(&peer).cloned().ok_or(AskError::NoLink)?;
-        timeout(TIMEOUT, exchange(&link, question)).await.map_err(|_| AskError::Late)?
+        timeout(TIMEOUT, exchange(&link, request)).await.map_err(|_| AskError::Late)?
     }
 
     /// Answers the question that a peer asks on a stream.
@@ -87,18 +87,18 @@ impl PeerRequests {
         &self,
         (mut send, mut receive): (SendStream, RecvStream),
     ) -> Result<(), AskError> {
-        let Some(answerer) = self.answerer.get() else {
+        let Some(handler) = self.handler.get() else {
             let _ = send.reset(NOBODY.into()); // It fails only if the stream is gone.
             return Ok(());
         };
         let read = timeout(TIMEOUT, read_to_end(&mut receive, 1 + MAX_QUESTION_BYTES)).await;
-        let question = read.map_err(|_| AskError::Late)??.ok_or(AskError::TooLong)?;
-        if question.first() != Some(&QUESTION) {
+        let request = read.map_err(|_| AskError::Late)??.ok_or(AskError::TooLong)?;
+        if request.first() != Some(&QUESTION) {
             let _ = send.reset(NOBODY.into()); // A later version sent it.
             return Ok(());
         }
         let permit = self.answering.acquire().await;
-        let answer = answerer(question.slice(1..)).await;
+        let answer = handler(request.slice(1..)).await;
         drop(permit);
         let _ = send.set_priority(PRIORITY); // It fails only if the stream is gone.
         send.write_all_chunks(&mut [answer]).await?;
@@ -107,10 +107,10 @@ impl PeerRequests {
     }
 }
 
-async fn exchange(link: &Connection, question: Bytes) -> Result<Bytes, AskError> {
+async fn exchange(link: &Connection, request: Bytes) -> Result<Bytes, AskError> {
     let (mut send, mut receive) = link.open_bi().await?;
     let _ = send.set_priority(PRIORITY); // It fails only if the stream is gone.
-    send.write_all_chunks(&mut [Bytes::from_static(&[QUESTION]), question]).await?;
+    send.write_all_chunks(&mut [Bytes::from_static(&[QUESTION]), request]).await?;
     let _ = send.finish();
     read_to_end(&mut receive, MAX_ANSWER_BYTES).await?.ok_or(AskError::TooLong)
 }

@@ -63,7 +63,7 @@ pub(super) fn system(host: String) -> Addresses {
 async fn run(number: usize, source: Source, resolver: Resolver, discovery: DiscoveryHandle) {
     let tasks = discovery.tasks.clone();
     let mut members = discovery.members.clone();
-    let mut pace = LookupSchedule::new(clock::now());
+    let mut schedule = LookupSchedule::new(clock::now());
     let mut nodes = 1;
     loop {
         tokio::select! {
@@ -72,22 +72,22 @@ async fn run(number: usize, source: Source, resolver: Resolver, discovery: Disco
             changed = members.changed() => match changed {
                 Ok(()) => {
                     let before = std::mem::replace(&mut nodes, members.borrow_and_update().len());
-                    pace.handle_peers(nodes > before, clock::now());
+                    schedule.handle_peers(nodes > before, clock::now());
                 }
                 Err(_) => return,
             },
-            () = sleep_until(pace.due.into()) => {
-                let found = tasks.until_cancelled(look_up(number, &source, resolver, &discovery)).await;
+            () = sleep_until(schedule.due.into()) => {
+                let found = tasks.until_cancelled(try_look_up(number, &source, resolver, &discovery)).await;
                 let has_all = found == Some(true) && nodes > 1 && !discovery.join_status.reachability().lacks_nodes();
-                pace.handle_peers(has_all, clock::now());
-                pace.handle_looked_up(clock::now());
+                schedule.handle_peers(has_all, clock::now());
+                schedule.handle_looked_up(clock::now());
             }
         }
     }
 }
 
 /// Looks a source up, and reports its addresses. Returns false if that fails.
-async fn look_up(
+async fn try_look_up(
     number: usize,
     source: &Source,
     resolver: Resolver,
@@ -128,7 +128,7 @@ async fn look_up(
     }
     discovery.join_status.reachability().handle_named(number, peers, now);
     for addr in addrs {
-        discovery.tell(addr);
+        discovery.report_address(addr);
     }
     true
 }
@@ -429,12 +429,12 @@ mod tests {
     #[test]
     fn lookups_slow_down_while_a_node_stays_alone() {
         let start = clock::now();
-        let mut pace = LookupSchedule::new(start);
+        let mut schedule = LookupSchedule::new(start);
         let mut at = Vec::new();
         for _ in 0..13 {
-            let due = pace.due;
+            let due = schedule.due;
             at.push((due - start).as_secs());
-            pace.handle_looked_up(due);
+            schedule.handle_looked_up(due);
         }
         assert_eq!(at, [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 20, 30]);
     }
@@ -442,15 +442,15 @@ mod tests {
     #[test]
     fn lookups_are_rare_until_a_node_loses_its_peers() {
         let start = clock::now();
-        let mut pace = LookupSchedule::new(start);
-        pace.handle_peers(true, start);
-        pace.handle_looked_up(start);
-        assert_eq!(pace.due, start + WITH_PEERS);
+        let mut schedule = LookupSchedule::new(start);
+        schedule.handle_peers(true, start);
+        schedule.handle_looked_up(start);
+        assert_eq!(schedule.due, start + WITH_PEERS);
         let lost = start + Duration::from_secs(30);
-        pace.handle_peers(false, lost);
-        assert_eq!(pace.due, lost + EAGER);
-        pace.handle_peers(false, lost + EAGER);
-        assert_eq!(pace.due, lost + EAGER);
+        schedule.handle_peers(false, lost);
+        assert_eq!(schedule.due, lost + EAGER);
+        schedule.handle_peers(false, lost + EAGER);
+        assert_eq!(schedule.due, lost + EAGER);
     }
 
     fn parse(text: &str) -> Result<Seed, InvalidSeed> {

@@ -73,7 +73,7 @@ fn run(hub: &Hub, stop: &CancellationToken, started: oneshot::Sender<io::Result<
     let quic = TaskTracker::new();
     let _ = started.send(Ok(PeerRuntime { handle: runtime.handle().clone(), quic: quic.clone() }));
     runtime.block_on(stop.run_until_cancelled(async {
-        hub.tasks().until_cancelled(follow_application(hub, stop)).await;
+        hub.tasks().until_cancelled(pause_while_application_is_stuck(hub, stop)).await;
         quic.close();
         quic.wait().await;
     }));
@@ -82,7 +82,7 @@ fn run(hub: &Hub, stop: &CancellationToken, started: oneshot::Sender<io::Result<
 
 /// Blocks this thread while the application's runtime is stuck. Such a node serves no client and runs no timer, so
 /// its peers must take over.
-async fn follow_application(hub: &Hub, stop: &CancellationToken) {
+async fn pause_while_application_is_stuck(hub: &Hub, stop: &CancellationToken) {
     let mut seen = None;
     let mut seconds = 0;
     loop {

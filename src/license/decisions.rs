@@ -26,7 +26,7 @@ pub(crate) struct Decisions(Vec<Decision>);
 struct Decision {
     /// One more than the highest number that the deciding node knew.
     number: u64,
-    verdict: OperatorAction,
+    action: OperatorAction,
     /// The first bytes of the token's digest. An id would not do, because vendors may repeat ids.
     fingerprint: u64,
 }
@@ -40,9 +40,9 @@ pub(crate) enum OperatorAction {
 
 impl Decisions {
     /// Records a decision, which outranks all known ones.
-    pub(super) fn decide(&mut self, license: &License, verdict: OperatorAction) {
+    pub(super) fn decide(&mut self, license: &License, action: OperatorAction) {
         let number = self.0.last().map_or(1, |last| MAX_NUMBER.min(last.number + 1));
-        self.add(Decision { number, verdict, fingerprint: fingerprint(license) });
+        self.add(Decision { number, action, fingerprint: fingerprint(license) });
     }
 
     /// Adds the decisions in a peer's or a store's text. Invalid ones are ignored.
@@ -58,7 +58,7 @@ impl Decisions {
             return None;
         }
         let wanted = fingerprint(license);
-        self.0.iter().find(|decision| decision.fingerprint == wanted).map(|found| found.verdict)
+        self.0.iter().find(|decision| decision.fingerprint == wanted).map(|found| found.action)
     }
 
     fn add(&mut self, decision: Decision) {
@@ -77,9 +77,9 @@ impl Decisions {
 
 impl fmt::Display for Decisions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, Decision { number, verdict, fingerprint }) in self.0.iter().enumerate() {
+        for (index, Decision { number, action, fingerprint }) in self.0.iter().enumerate() {
             let comma = if index == 0 { "" } else { "," };
-            let sign = if *verdict == OperatorAction::Installed { '+' } else { '-' };
+            let sign = if *action == OperatorAction::Installed { '+' } else { '-' };
             write!(f, "{comma}{sign}{fingerprint:016x}@{number}")?;
         }
         Ok(())
@@ -88,7 +88,7 @@ impl fmt::Display for Decisions {
 
 impl Decision {
     fn read(text: &str) -> Option<Self> {
-        let (verdict, rest) = match text.split_at_checked(1)? {
+        let (action, rest) = match text.split_at_checked(1)? {
             ("+", rest) => (OperatorAction::Installed, rest),
             ("-", rest) => (OperatorAction::Removed, rest),
             _ => return None,
@@ -96,7 +96,7 @@ impl Decision {
         let (fingerprint, number) = rest.split_once('@')?;
         let fingerprint = u64::from_str_radix(fingerprint, 16).ok()?;
         let number = number.parse().ok().filter(|number| *number <= MAX_NUMBER)?;
-        Some(Self { number, verdict, fingerprint })
+        Some(Self { number, action, fingerprint })
     }
 }
 

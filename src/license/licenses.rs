@@ -39,7 +39,7 @@ pub(crate) struct Licenses {
     /// The licences of the nodes that start together with this one.
     offered: Vec<License>,
     /// The tokens that other nodes send, each with its licence if that is valid.
-    shown: BTreeMap<Arc<str>, Option<License>>,
+    announced: BTreeMap<Arc<str>, Option<License>>,
     decisions: Decisions,
     /// What applies for this node.
     schedule: Schedule,
@@ -66,8 +66,8 @@ impl Licenses {
     pub(crate) const WARNING_DAYS: u32 = 30;
 
     /// Returns what a node of `cluster` knows when it starts.
-    pub(crate) fn new(terms: LicenseSettings, cluster: String, now: SystemTime) -> Self {
-        let LicenseSettings { licenses: own, mut vendors, unlicensed, stored, .. } = terms;
+    pub(crate) fn new(settings: LicenseSettings, cluster: String, now: SystemTime) -> Self {
+        let LicenseSettings { licenses: own, mut vendors, unlicensed, stored, .. } = settings;
         for vendor in own.iter().flat_map(|license| &*license.vendors) {
             if !vendors.contains(vendor) {
                 vendors.push(*vendor);
@@ -86,7 +86,7 @@ impl Licenses {
             own,
             kept: Vec::new(),
             offered: Vec::new(),
-            shown: BTreeMap::new(),
+            announced: BTreeMap::new(),
             decisions,
             schedule: Schedule::default(),
         };
@@ -96,21 +96,22 @@ impl Licenses {
 
     /// Handles what other nodes send now. Invalid tokens are ignored, and so are those
     /// of vendors that this node does not trust.
-    pub(crate) fn handle_shown(&mut self, shown: &AnnouncedLicenses<'_>, now: SystemTime) {
-        for text in &shown.decisions {
+    pub(crate) fn handle_announced(&mut self, announced: &AnnouncedLicenses<'_>, now: SystemTime) {
+        for text in &announced.decisions {
             self.decisions.merge(text);
         }
-        self.shown.retain(|token, _| shown.kept.contains(token) || shown.offered.contains(token));
-        for token in shown.kept.union(&shown.offered) {
+        self.announced
+            .retain(|token, _| announced.kept.contains(token) || announced.offered.contains(token));
+        for token in announced.kept.union(&announced.offered) {
             let vendors = &self.vendors;
             let read = || License::verify(&**token, vendors).ok();
-            self.shown.entry(Arc::clone(token)).or_insert_with(read);
+            self.announced.entry(Arc::clone(token)).or_insert_with(read);
         }
         let valid = |tokens: &BTreeSet<Arc<str>>| -> Vec<_> {
-            tokens.iter().filter_map(|token| self.shown[token].clone()).collect()
+            tokens.iter().filter_map(|token| self.announced[token].clone()).collect()
         };
-        let kept = valid(&shown.kept);
-        self.offered = valid(&shown.offered);
+        let kept = valid(&announced.kept);
+        self.offered = valid(&announced.offered);
         self.keep(kept);
         self.plan(now);
     }
@@ -167,7 +168,8 @@ impl Licenses {
     /// Removes the licence with this id for good, unless it is installed again.
     pub(crate) fn remove(&mut self, id: &str, now: SystemTime) -> Result<License, RemoveError> {
         let has_id = |license: &&License| license.id() == id;
-        let license = self.schedule.licenses.iter().chain(self.certain()).find(has_id).cloned();
+        let license =
+            self.schedule.licenses.iter().chain(self.without_offered()).find(has_id).cloned();
         let license = license.ok_or_else(|| RemoveError::Unknown { id: id.to_owned() })?;
         self.decisions.decide(&license, OperatorAction::Removed);
         self.plan(now);
@@ -182,7 +184,7 @@ impl Licenses {
         for licenses in [&mut self.stored, &mut self.kept, &mut self.offered] {
             licenses.retain(is_wanted);
         }
-        let mut known: Vec<_> = self.certain().collect();
+        let mut known: Vec<_> = self.without_offered().collect();
         let mut schedule = Schedule::new(&known, &self.cluster, now);
         if !self.offered.is_empty() {
             let seats = schedule.in_force(&self.cluster, now).map(License::max_nodes);
@@ -235,7 +237,7 @@ impl Licenses {
     }
 
     /// Returns the tokens that a store should keep.
-    pub(crate) fn worth_saving(&self) -> Vec<String> {
+    pub(crate) fn tokens_to_save(&self) -> Vec<String> {
         let unkept = self.stored.iter().filter(|license| !self.kept.contains(license));
         unkept.chain(&self.kept).map(License::to_string).collect()
     }
@@ -281,13 +283,14 @@ impl Licenses {
     /// Returns the licence that would be in force after a removal of the one that is.
     pub(crate) fn replaced(&self, now: SystemTime) -> Option<License> {
         let in_force = self.in_force(now)?;
-        let others: Vec<_> = self.certain().filter(|license| *license != in_force).collect();
+        let others: Vec<_> =
+            self.without_offered().filter(|license| *license != in_force).collect();
         Schedule::new(&others, &self.cluster, now).in_force(&self.cluster, now).cloned()
     }
 
     /// Returns whether another node sends this token, and no key of this node verifies it.
     pub(crate) fn is_unverified(&self, token: &str) -> bool {
-        matches!(self.shown.get(token), Some(None))
+        matches!(self.announced.get(token), Some(None))
     }
 
     /// Returns the last of the node's own licences, if others apply for all the time that those have left.
@@ -314,7 +317,7 @@ impl Licenses {
     }
 
     /// Returns the kind and the text of a warning about dates, if there is one.
-    pub(crate) fn concern(&self, now: SystemTime) -> Option<(&'static str, String)> {
+    pub(crate) fn date_warning(&self, now: SystemTime) -> Option<(&'static str, String)> {
         if let Some(reason) = self.not_in_force(now) {
             let limit = self.unlicensed;
             let effect = format!("running nodes continue, but the limit for new ones is {limit}");
@@ -349,7 +352,7 @@ impl Licenses {
     }
 
     /// Returns the licences that count whichever other nodes start.
-    fn certain(&self) -> impl Iterator<Item = &License> {
+    fn without_offered(&self) -> impl Iterator<Item = &License> {
         let is_wanted =
             |license: &&License| self.decisions.about(license) != Some(OperatorAction::Removed);
         self.own.iter().filter(is_wanted).chain(&self.stored).chain(&self.kept)

@@ -28,7 +28,7 @@ const MAX_WAITING: usize = 256;
 #[derive(Debug)]
 pub(crate) struct AuditLog {
     kept: Mutex<AuditEntries>,
-    news: broadcast::Sender<AuditEntry>,
+    subscribers: broadcast::Sender<AuditEntry>,
 }
 
 #[derive(Debug, Default)]
@@ -40,7 +40,7 @@ struct AuditEntries {
 
 impl Default for AuditLog {
     fn default() -> Self {
-        Self { kept: Mutex::default(), news: broadcast::Sender::new(MAX_WAITING) }
+        Self { kept: Mutex::default(), subscribers: broadcast::Sender::new(MAX_WAITING) }
     }
 }
 
@@ -63,7 +63,7 @@ impl AuditLog {
         }
         entries.push_back(entry.clone());
         drop(kept);
-        let _ = self.news.send(entry); // Fails if nobody follows.
+        let _ = self.subscribers.send(entry); // Fails if nobody follows.
     }
 
     /// Returns the kept entries, by number.
@@ -76,7 +76,7 @@ impl AuditLog {
 
     /// Returns a receiver of all later entries.
     pub(crate) fn follow(&self) -> broadcast::Receiver<AuditEntry> {
-        self.news.subscribe()
+        self.subscribers.subscribe()
     }
 }
 

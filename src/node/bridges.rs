@@ -33,7 +33,7 @@ use crate::{
 /// The bridges of a node, before and after its start.
 #[derive(Default)]
 pub(super) struct Bridges {
-    plans: parking_lot::Mutex<Vec<BridgeConfig>>,
+    configs: parking_lot::Mutex<Vec<BridgeConfig>>,
     tasks: OnceLock<Vec<Arc<BridgeTask>>>,
 }
 
@@ -45,13 +45,13 @@ impl Builder {
     pub fn bridge(mut self, bridge: Bridge) -> Self {
         let broker = bridge.broker();
         self.shown.add("bridge", &broker);
-        let plans = self.hooks.bridges.plans.get_mut();
-        let planned = BridgeConfig::new(bridge).and_then(|plan| {
-            let is_double = plans.iter().any(|other| other.name == plan.name);
-            if is_double { Err(InvalidBridge::Double) } else { Ok(plan) }
+        let configs = self.hooks.bridges.configs.get_mut();
+        let checked = BridgeConfig::new(bridge).and_then(|config| {
+            let is_double = configs.iter().any(|other| other.name == config.name);
+            if is_double { Err(InvalidBridge::Double) } else { Ok(config) }
         });
-        match planned {
-            Ok(plan) => plans.push(plan),
+        match checked {
+            Ok(config) => configs.push(config),
             Err(error) => {
                 let why = error.to_string();
                 self.mistake.get_or_insert(StartError::InvalidBridge { broker, why });
@@ -84,7 +84,7 @@ impl Node {
     pub(super) async fn start_bridges(&self) {
         let bridges = &self.inner.hooks.bridges;
         let hub = &self.inner.hub;
-        let plans = std::mem::take(&mut *bridges.plans.lock()).into_iter();
+        let configs = std::mem::take(&mut *bridges.configs.lock()).into_iter();
         let clients = SocketIoHandles {
             #[cfg(all(feature = "redis", feature = "socketio"))]
             cluster: self.cluster(),
@@ -92,8 +92,8 @@ impl Node {
             started: self.socket_io_started(),
         };
         let cluster = self.inner.mesh.cluster();
-        let new = |plan| Arc::new(BridgeTask::new(plan, cluster, hub, clients.clone()));
-        let tasks = bridges.tasks.get_or_init(|| plans.map(new).collect());
+        let new = |config| Arc::new(BridgeTask::new(config, cluster, hub, clients.clone()));
+        let tasks = bridges.tasks.get_or_init(|| configs.map(new).collect());
         for task in tasks {
             let task = Arc::clone(task);
             hub.tasks()
@@ -103,35 +103,36 @@ impl Node {
         if !tasks.is_empty() {
             let mut reports = Reports::default();
             let informed = async {
-                while !reports.refresh(self, true).await {
+                while !reports.try_refresh(self, true).await {
                     sleep(RETRY_EVERY).await;
                 }
             };
             let _ = timeout(PEER_TIMEOUT, informed).await; // A peer may just have died.
-            let mut duties: Vec<_> = tasks.iter().cloned().map(BridgeRunner::new).collect();
-            for runner in &mut duties {
+            let mut runners: Vec<_> = tasks.iter().cloned().map(BridgeRunner::new).collect();
+            for runner in &mut runners {
                 runner.decide(self, &reports);
             }
             let node = self.clone();
             hub.tasks().essential("bridges").spawn(tracing::Span::current(), async move {
-                node.inner.hub.tasks().until_cancelled(follow(&node, duties, reports)).await;
+                node.inner.hub.tasks().until_cancelled(follow(&node, runners, reports)).await;
             });
         }
     }
 }
 
 /// Starts and stops the bridges whenever leases, members or reports change.
-async fn follow(node: &Node, mut duties: Vec<BridgeRunner>, mut reports: Reports) {
+async fn follow(node: &Node, mut runners: Vec<BridgeRunner>, mut reports: Reports) {
     let mut members = node.members();
     loop {
-        let is_moving = duties.iter().any(|runner| clock::now() < runner.changed_at + PEER_TIMEOUT);
-        let asks_all = duties.iter().any(|runner| reports.runner(&runner.task).is_none());
+        let is_moving =
+            runners.iter().any(|runner| clock::now() < runner.changed_at + PEER_TIMEOUT);
+        let asks_all = runners.iter().any(|runner| reports.runner(&runner.task).is_none());
         let asking = async {
             sleep(if is_moving { RETRY_EVERY } else { ASK_EVERY }).await;
-            reports.refresh(node, asks_all).await;
+            reports.try_refresh(node, asks_all).await;
         };
         let leases = poll_fn(|cx| {
-            let has_changed = duties.iter_mut().any(|runner| runner.poll_lease(cx).is_ready());
+            let has_changed = runners.iter_mut().any(|runner| runner.poll_lease(cx).is_ready());
             if has_changed { Poll::Ready(()) } else { Poll::Pending }
         });
         tokio::select! {
@@ -142,7 +143,7 @@ async fn follow(node: &Node, mut duties: Vec<BridgeRunner>, mut reports: Reports
         }
         let roster = members.current();
         reports.0.retain(|peer, _| roster.get(*peer).is_some());
-        for runner in &mut duties {
+        for runner in &mut runners {
             runner.decide(node, &reports);
         }
     }
@@ -189,9 +190,9 @@ impl BridgeRunner {
             self.job = Some(Job::begin(hub, &name));
         }
         // A broker may drop what nobody reads, so the last holder goes on until there is a next one.
-        let goes_on = self.task.is_chosen()
+        let keeps_running = self.task.is_chosen()
             && hub.read(|core| core.view().node_of_job(&name)).is_none_or(|id| id == node.id());
-        let runs = (self.has_lease || goes_on) && reports.runner(&self.task).is_none();
+        let runs = (self.has_lease || keeps_running) && reports.runner(&self.task).is_none();
         if runs != self.task.is_chosen() {
             self.changed_at = clock::now();
             self.task.choose(runs);
@@ -206,7 +207,7 @@ struct Reports(BTreeMap<NodeId, Vec<BridgeReport>>);
 impl Reports {
     /// Asks the peers that have not answered yet or run a bridge, or `all` that have one. Returns whether all of
     /// them were reached.
-    async fn refresh(&mut self, node: &Node, all: bool) -> bool {
+    async fn try_refresh(&mut self, node: &Node, all: bool) -> bool {
         let is_due = |known: &Vec<BridgeReport>| known.iter().any(|one| all || one.node.is_some());
         let roster = node.members().current();
         let peers = roster.members().iter().map(|member| member.id);

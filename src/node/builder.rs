@@ -453,7 +453,7 @@ impl Builder {
         );
         let inner = Inner {
             license_store: LicenseStore::of(self.store, &mesh),
-            slots: ConnectionLimit::new(self.limits.connections, hub.warnings().clone()),
+            connection_limit: ConnectionLimit::new(self.limits.connections, hub.warnings().clone()),
             hub,
             mesh,
             server: Arc::new(server),

@@ -34,8 +34,8 @@ const LONGEST_DEPARTURE: Duration = Duration::from_secs(8);
 const COUNT_CONNECTIONS_EVERY: Duration = Duration::from_millis(20);
 
 /// How long a drain waits at least for handlers, and a shutdown for silent peers, whatever the pace.
-pub(super) const LEAST_PATIENCE: Duration = Duration::from_secs(10);
-const LONGEST_PATIENCE: Duration = Duration::from_secs(86_400);
+pub(super) const MIN_FINISH_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_FINISH_TIMEOUT: Duration = Duration::from_secs(86_400);
 
 /// For how many topics a shutdown logs the pushes that it strands.
 const MAX_LOGGED_TOPICS: usize = 16;
@@ -113,19 +113,19 @@ impl Node {
     }
 
     async fn run_drain(&self, pace: Pace) {
-        let Inner { hub, mesh, slots, ended, .. } = &*self.inner;
+        let Inner { hub, mesh, connection_limit, ended, .. } = &*self.inner;
         if ended.is_cancelled() {
             return;
         }
         mesh.announce(|own| own.state = MemberState::Draining).await;
         let mut roster = mesh.roster();
-        let all_told = |roster: &Roster| {
+        let all_announced = |roster: &Roster| {
             roster.members().iter().all(|member| member.this || member.has_told())
         };
         // A node that has just joined may not have announced yet where clients reach it.
-        let _ = timeout(ANNOUNCEMENT_TIMEOUT, roster.wait_for(all_told)).await;
-        hub.turn_away(farewell(&roster.borrow(), 0));
-        slots.leave();
+        let _ = timeout(ANNOUNCEMENT_TIMEOUT, roster.wait_for(all_announced)).await;
+        hub.turn_away(redirect_close(&roster.borrow(), 0));
+        connection_limit.leave();
         #[cfg(feature = "grpc")]
         self.inner.grpc.set_serving(false).await;
         let began = clock::now();
@@ -146,13 +146,13 @@ impl Node {
         );
         for (number, client) in clients.into_iter().enumerate() {
             sleep_until((began + pace.turn(number, total)).into()).await;
-            let close = farewell(&roster.borrow(), number);
+            let close = redirect_close(&roster.borrow(), number);
             hub.turn_away(close.clone());
             hub.send_away(client, close);
         }
         let left = time_for_streams(pace).saturating_sub(clock::now() - began);
         self.await_departures(began, left.clamp(SHUTDOWN_STEP, LONGEST_DEPARTURE)).await;
-        while slots.taken() > 0 && clock::now() - began < MIN_DRAIN {
+        while connection_limit.taken() > 0 && clock::now() - began < MIN_DRAIN {
             sleep(COUNT_CONNECTIONS_EVERY).await;
         }
         let left = time_for_streams(pace).saturating_sub(clock::now() - began);
@@ -161,17 +161,17 @@ impl Node {
             warn!(streams, "drain timed out: streams that are still being written may fail");
         }
         let left = time_for_streams(pace).saturating_sub(clock::now() - began);
-        let end = clock::now() + left.clamp(LEAST_PATIENCE, LONGEST_PATIENCE);
+        let end = clock::now() + left.clamp(MIN_FINISH_TIMEOUT, MAX_FINISH_TIMEOUT);
         self.finish_pushes(end).await;
         self.shut_down(end).await;
     }
 
-    /// Waits until the clients are gone that were there when the drain `began`, but at most for `patience`.
+    /// Waits until the clients are gone that were there when the drain `began`, but at most for `max_wait`.
     ///
     /// A polling client learns of the drain from its next poll. A stock client counts until it is back at another node.
-    async fn await_departures(&self, began: Instant, patience: Duration) {
+    async fn await_departures(&self, began: Instant, max_wait: Duration) {
         let hub = &self.inner.hub;
-        if timeout(patience, hub.until(|| !hub.has_client_from(began))).await.is_err() {
+        if timeout(max_wait, hub.until(|| !hub.has_client_from(began))).await.is_err() {
             warn!(
                 clients = hub.attachment_count(),
                 "drain timed out: some clients are still connected; shutting down anyway"
@@ -190,7 +190,7 @@ impl Node {
                 hub.until(|| !hub.read(PushScheduler::any_waits)).await;
             }
         };
-        let _ = timeout_at((end - LEAST_PATIENCE).into(), until_idle()).await;
+        let _ = timeout_at((end - MIN_FINISH_TIMEOUT).into(), until_idle()).await;
         hub.with(|core, _| PushScheduler::stop(core));
         let _ = timeout_at(end.into(), until_idle()).await; // The shutdown warns of what is left.
     }
@@ -271,7 +271,7 @@ fn time_for_streams(pace: Pace) -> Duration {
 
 /// Returns the close frame that redirects client `number`. Its target rotates through the active nodes that
 /// have a public URL.
-fn farewell(roster: &Roster, number: usize) -> Close {
+fn redirect_close(roster: &Roster, number: usize) -> Close {
     let is_host = |member: &&crate::Member| !member.this && member.state() == MemberState::Active;
     let hosts = roster.members().iter().filter(is_host).filter_map(|member| member.url());
     let hosts: Vec<_> = hosts.collect();

@@ -19,8 +19,8 @@ impl Node {
     /// [`explain_everywhere`](Self::explain_everywhere).
     pub fn explain(&self, message: MessageId, session: SessionId) -> Explanation {
         let calendar = calendar();
-        let testify = |core: &Core| core.view().testify(message, session, None, calendar);
-        let facts = self.inner.hub.read_after_loan(Some(session), testify);
+        let read_facts = |core: &Core| core.view().testify(message, session, None, calendar);
+        let facts = self.inner.hub.read_after_loan(Some(session), read_facts);
         Explanation::of(message, session, &[facts], Vec::new())
     }
 
@@ -50,7 +50,7 @@ impl Node {
         session: SessionId,
     ) -> ExplanationReport {
         let ask = |topic| OperatorRequest::Testify { message, session, topic };
-        let own = self.testify(message, session, None).await;
+        let own = self.delivery_facts(message, session, None).await;
         let (mut all_facts, mut unanswered) = split(self.ask_all(&ask(own.topic.clone())).await);
         // Some nodes do not know the message. Ask again with its topic, which another node has named.
         let topic = all_facts.iter().find_map(|facts: &DeliveryFacts| facts.topic.clone());
@@ -131,15 +131,15 @@ impl Node {
 
     /// Returns this node's evidence on whether a session got a message. `topic` names the message's topic, in case
     /// this node does not know the message.
-    pub(super) async fn testify(
+    pub(super) async fn delivery_facts(
         &self,
         message: MessageId,
         session: SessionId,
         topic: Option<&TopicName>,
     ) -> DeliveryFacts {
         let calendar = calendar();
-        let testify = |core: &Core| core.view().testify(message, session, topic, calendar);
-        self.inspect_session(Some(session), testify).await
+        let read_facts = |core: &Core| core.view().testify(message, session, topic, calendar);
+        self.inspect_session(Some(session), read_facts).await
     }
 
     /// Returns what became of a message on this node.

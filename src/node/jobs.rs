@@ -55,10 +55,10 @@ async fn run<F: Future>(
     name: &str,
     mut job: impl FnMut(u64) -> F,
 ) -> Option<F::Output> {
-    let turns = Job::begin(hub, name);
+    let candidate = Job::begin(hub, name);
     let mut running = None;
     poll_fn(move |cx| {
-        let Some(lease) = turns.lease(cx) else { return Poll::Ready(None) };
+        let Some(lease) = candidate.lease(cx) else { return Poll::Ready(None) };
         match lease {
             LeaseState::Holding { epoch } => {
                 running.take_if(|(begun_in, _)| *begun_in != epoch);

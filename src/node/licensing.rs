@@ -75,7 +75,7 @@ impl Node {
 
     /// Starts the tasks that save and audit the cluster's licences, and that watch the node's licence file.
     pub(super) fn follow_licenses(&self, file: Option<PathBuf>, span: &Span) {
-        self.keep_licenses(span.clone());
+        self.start_saving_licenses(span.clone());
         self.audit_licenses(span.clone());
         if let Some(path) = file {
             self.watch_license_file(path, span.clone());
@@ -85,43 +85,47 @@ impl Node {
     /// Waits until the node knows whether it has a seat, unless its cluster is slow to appear. Shuts a refused node down.
     pub(super) async fn take_seat(&self) -> Result<(), StartError> {
         let Some(enforcer) = self.inner.mesh.enforcer() else { return Ok(()) };
-        let mut permits = enforcer.lock().permits();
+        let mut seat_statuses = enforcer.lock().seat_status();
         let blocks = enforcer.lock().if_full() == IfFull::Block;
-        let ends_start = |permit: &SeatStatus, has_searched: bool| match permit {
+        let ends_start = |seat_status: &SeatStatus, has_searched: bool| match seat_status {
             SeatStatus::Pending => false,
             SeatStatus::Searching => has_searched && !blocks,
             SeatStatus::Standby(_) => !blocks,
             SeatStatus::Granted | SeatStatus::Excluded | SeatStatus::Denied(_) => true,
         };
-        let _ = timeout(SEARCH_TIMEOUT, permits.wait_for(|permit| ends_start(permit, false))).await;
-        let permit = permits.wait_for(|permit| ends_start(permit, true)).await;
-        let permit = permit.expect("the node holds its licence enforcer").clone();
-        if let SeatStatus::Denied(SeatDenial { max, active, reason }) = permit {
+        let _ = timeout(
+            SEARCH_TIMEOUT,
+            seat_statuses.wait_for(|seat_status| ends_start(seat_status, false)),
+        )
+        .await;
+        let seat_status = seat_statuses.wait_for(|seat_status| ends_start(seat_status, true)).await;
+        let seat_status = seat_status.expect("the node holds its licence enforcer").clone();
+        if let SeatStatus::Denied(SeatDenial { max, active, reason }) = seat_status {
             self.shutdown().await;
             return Err(match reason {
                 Some(reason) => StartError::LicenseNotInForce { active, reason },
                 None => StartError::MaxLicenses { max, active },
             });
         }
-        self.obey(&permit).await;
+        self.apply_seat_status(&seat_status).await;
         // Spawned outside the node's task set: this task runs the shutdown, which waits for that set.
-        Tasks::guarded().spawn(Span::current(), self.clone().follow_permits(permits));
+        Tasks::guarded().spawn(Span::current(), self.clone().follow_seat_status(seat_statuses));
         Ok(())
     }
 
     /// Obeys each change of the permit. Drains the node once it is denied.
-    async fn follow_permits(self, mut permits: watch::Receiver<SeatStatus>) {
-        let mut permit = permits.borrow().clone();
+    async fn follow_seat_status(self, mut seat_statuses: watch::Receiver<SeatStatus>) {
+        let mut seat_status = seat_statuses.borrow().clone();
         let denied = loop {
-            if let SeatStatus::Denied(denied) = permit {
+            if let SeatStatus::Denied(denied) = seat_status {
                 break denied;
             }
-            self.obey(&permit).await;
+            self.apply_seat_status(&seat_status).await;
             tokio::select! {
                 biased;
                 () = self.inner.hub.tasks().cancelled() => return,
-                _ = permits.changed() => permit = permits.borrow_and_update().clone(),
-                () = sleep(SWEEP_EVERY), if permit != SeatStatus::Granted => {}
+                _ = seat_statuses.changed() => seat_status = seat_statuses.borrow_and_update().clone(),
+                () = sleep(SWEEP_EVERY), if seat_status != SeatStatus::Granted => {}
             }
         };
         let reason = denied.reason.as_ref().map(|reason| format!("; {reason}")).unwrap_or_default();
@@ -131,9 +135,9 @@ impl Node {
     }
 
     /// Takes clients or sends them away, as the permit says, and announces that. A drain overrules the permit.
-    async fn obey(&self, permit: &SeatStatus) {
+    async fn apply_seat_status(&self, seat_status: &SeatStatus) {
         let hub = &self.inner.hub;
-        let obstacle = permit.obstacle();
+        let obstacle = seat_status.obstacle();
         let state = if obstacle.is_some() { MemberState::Joining } else { MemberState::Active };
         if self.inner.mesh.announcement().state == MemberState::Draining {
             return;
@@ -158,7 +162,7 @@ impl Node {
     /// Waits until another node serves, if one is about to take the seat of this draining node, but at most for `patience`.
     pub(super) async fn await_successor(&self, patience: Duration) {
         let Some(enforcer) = self.inner.mesh.enforcer() else { return };
-        let had_seat = *enforcer.lock().permits().borrow() == SeatStatus::Granted;
+        let had_seat = *enforcer.lock().seat_status().borrow() == SeatStatus::Granted;
         // In a rollout without surge, the successor starts only now. Without it, all data would end with this node.
         let is_expected = enforcer.lock().if_full() == IfFull::Wait && self.store_state().is_none();
         let is_over = |roster: &Roster| {

@@ -213,14 +213,14 @@ impl Node {
         Ok(listener)
     }
 
-    /// Serves a service on a socket that already listens. `slots` limits how many clients can connect.
+    /// Serves a service on a socket that already listens. `connection_limit` limits how many clients can connect.
     pub(crate) async fn serve_to(
         &self,
         whom: &str,
         listener: TcpListener,
         service: Responder,
         tls: Option<&Tls>,
-        slots: &ConnectionLimit,
+        connection_limit: &ConnectionLimit,
         limits: HttpLimits,
     ) -> Result<(), ServeError> {
         listener.set_nonblocking(true).map_err(ServeError::Bind)?;
@@ -229,7 +229,15 @@ impl Node {
         let addr = listener.local_addr().map_err(ServeError::Bind)?;
         let serving = async {
             info!("serving {whom} on {scheme}://{addr}");
-            crate::server::serve(listener, service, tls, slots, &self.inner.clients, limits).await;
+            crate::server::serve(
+                listener,
+                service,
+                tls,
+                connection_limit,
+                &self.inner.clients,
+                limits,
+            )
+            .await;
         };
         logging::guard(serving).await;
         // Wait for the node to end. Otherwise `main` could return and cut the shutdown short.
@@ -396,10 +404,16 @@ impl IntoFuture for NodeServer {
             if whom == CLIENTS {
                 node.announce_listener(local_addr, tls.is_some()).await;
             }
-            let slots = &node.inner.slots;
+            let connection_limit = &node.inner.connection_limit;
             let limits = HttpLimits::default();
-            let mut serving =
-                pin!(node.serve_to(whom, listener, service, tls.as_deref(), slots, limits));
+            let mut serving = pin!(node.serve_to(
+                whom,
+                listener,
+                service,
+                tls.as_deref(),
+                connection_limit,
+                limits
+            ));
             if let Some(signal) = signal {
                 let leaving = async {
                     signal.await;

@@ -135,14 +135,14 @@ impl Node {
         let mut kept = self.inner.limits.lock();
         let limits = change(kept.clone());
         limits.check()?;
-        let Inner { hub, server, slots, .. } = &*self.inner;
+        let Inner { hub, server, connection_limit, .. } = &*self.inner;
         hub.with(|core, now| {
             let of_core = limits.of_core(core.limits());
             core.set_limits(of_core, now);
         });
         hub.set_heartbeat(limits.heartbeat);
-        slots.resize(limits.connections);
-        slots.keep_idle(limits.idle_connection);
+        connection_limit.resize(limits.connections);
+        connection_limit.keep_idle(limits.idle_connection);
         server.connect_policy().parking.resize(limits.parked_polls);
         server.connect_policy().bodies.resize(limits.posted_bytes);
         server.connect_policy().partial.resize(limits.partial_bytes);

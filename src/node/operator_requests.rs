@@ -80,14 +80,14 @@ impl Node {
     pub(crate) async fn ask<T: DeserializeOwned>(
         &self,
         node: NodeId,
-        question: &OperatorRequest,
+        request: &OperatorRequest,
     ) -> Result<T, AskError> {
         let answered: OperatorResponse = if node == self.id() {
-            let answer = tokio::time::timeout(ASK_TIMEOUT, self.answer(question.clone()));
+            let answer = tokio::time::timeout(ASK_TIMEOUT, self.answer(request.clone()));
             answer.await.map_err(|_| AskError::Late)?
         } else {
-            let question = serde_json::to_vec(question).map_err(|_| AskError::Malformed)?;
-            let answer = self.inner.mesh.questions().ask(node, question.into()).await?;
+            let request = serde_json::to_vec(request).map_err(|_| AskError::Malformed)?;
+            let answer = self.inner.mesh.peer_requests().ask(node, request.into()).await?;
             serde_json::from_slice(&answer).map_err(|_| AskError::Malformed)?
         };
         let value = answered.map_err(AskError::Refused)?;
@@ -97,11 +97,11 @@ impl Node {
     /// Asks all nodes at the same time. Returns their answers, ordered by the nodes' ids.
     pub(crate) async fn ask_all<T: DeserializeOwned>(
         &self,
-        question: &OperatorRequest,
+        request: &OperatorRequest,
     ) -> Vec<(NodeId, Result<T, AskError>)> {
         let nodes: Vec<_> =
             self.members().current().members().iter().map(|member| member.id).collect();
-        let asked = nodes.into_iter().map(async |node| (node, self.ask(node, question).await));
+        let asked = nodes.into_iter().map(async |node| (node, self.ask(node, request).await));
         let mut answers = futures_util::future::join_all(asked).await;
         answers.sort_by_key(|&(node, _)| node);
         answers
@@ -110,24 +110,24 @@ impl Node {
     /// Asks all nodes. Returns the answers, and the ids of the nodes that did not answer, for a report.
     pub(crate) async fn gather<T: DeserializeOwned>(
         &self,
-        question: &OperatorRequest,
+        request: &OperatorRequest,
     ) -> (Vec<T>, Vec<String>) {
-        let (answers, unanswered) = split(self.ask_all(question).await);
+        let (answers, unanswered) = split(self.ask_all(request).await);
         (answers, unanswered.iter().map(NodeId::to_string).collect())
     }
 
     /// Answers the questions of peers from now on.
     pub(super) fn answer_peers(&self) {
         let node = Arc::downgrade(&self.inner);
-        let questions = self.inner.mesh.questions();
-        questions
-            .set_answerer(Box::new(move |question| Box::pin(answer_peer(node.clone(), question))));
+        let peer_requests = self.inner.mesh.peer_requests();
+        peer_requests
+            .set_handler(Box::new(move |request| Box::pin(answer_peer(node.clone(), request))));
         #[cfg(feature = "socketio")]
         self.reach_peers();
     }
 
-    async fn answer(&self, question: OperatorRequest) -> OperatorResponse {
-        match question {
+    async fn answer(&self, request: OperatorRequest) -> OperatorResponse {
+        match request {
             OperatorRequest::Node => value(&self.report()),
             OperatorRequest::Connections(sessions) => value(&self.connections(&sessions)),
             OperatorRequest::Request(session) => value(&self.request(&session)),
@@ -140,7 +140,7 @@ impl Node {
             }
             OperatorRequest::Fate(message) => value(&self.fate_report(message).await),
             OperatorRequest::Testify { message, session, topic } => {
-                value(&self.testify(message, session, topic.as_ref()).await)
+                value(&self.delivery_facts(message, session, topic.as_ref()).await)
             }
             OperatorRequest::Refusals { session, principal } => {
                 value(&self.own_refusals(session, principal.as_ref()))
@@ -158,7 +158,7 @@ impl Node {
                 value(&())
             }
             #[cfg(feature = "socketio")]
-            OperatorRequest::SocketIo(question) => self.answer_for_client(question).await,
+            OperatorRequest::SocketIo(request) => self.answer_for_client(request).await,
         }
     }
 }
@@ -181,9 +181,9 @@ pub(super) fn value(answer: &impl Serialize) -> OperatorResponse {
 }
 
 /// Answers the question of a peer, if the node still exists.
-async fn answer_peer(node: Weak<Inner>, question: Bytes) -> Bytes {
-    let answered: OperatorResponse = match (node.upgrade(), serde_json::from_slice(&question)) {
-        (Some(inner), Ok(question)) => Node { inner }.answer(question).await,
+async fn answer_peer(node: Weak<Inner>, request: Bytes) -> Bytes {
+    let answered: OperatorResponse = match (node.upgrade(), serde_json::from_slice(&request)) {
+        (Some(inner), Ok(request)) => Node { inner }.answer(request).await,
         (None, _) => Err("the node has ended".to_owned()),
         (_, Err(_)) => Err("the node does not know this question".to_owned()),
     };

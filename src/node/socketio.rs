@@ -67,9 +67,9 @@ impl Node {
         }
     }
 
-    pub(super) async fn answer_for_client(&self, question: PeerRequest) -> OperatorResponse {
+    pub(super) async fn answer_for_client(&self, request: PeerRequest) -> OperatorResponse {
         match self.socket_io() {
-            Some(endpoint) => value(&endpoint.answer_peer(question).await),
+            Some(endpoint) => value(&endpoint.answer_peer(request).await),
             None => Err("this node does not serve Socket.IO".to_owned()),
         }
     }
@@ -79,10 +79,10 @@ impl Node {
 struct NodePeers(Weak<Inner>);
 
 impl Peers for NodePeers {
-    fn ask(&self, node: NodeId, question: PeerRequest) -> ResponseFuture<'_> {
+    fn ask(&self, node: NodeId, request: PeerRequest) -> ResponseFuture<'_> {
         Box::pin(async move {
             let this = Node { inner: self.0.upgrade()? };
-            this.ask::<PeerResponse>(node, &OperatorRequest::SocketIo(question)).await.ok()
+            this.ask::<PeerResponse>(node, &OperatorRequest::SocketIo(request)).await.ok()
         })
     }
 }

@@ -20,8 +20,8 @@ impl Node {
         self.inner.hub.tasks().spawn(Span::current(), async move {
             let follow = async {
                 while rosters.changed().await.is_ok() {
-                    let is_told = |roster: &_| !hub.public_urls().read().awaits_url(roster);
-                    let _ = tokio::time::timeout(URL_WITHIN, rosters.wait_for(is_told)).await;
+                    let has_all_urls = |roster: &_| !hub.public_urls().read().awaits_url(roster);
+                    let _ = tokio::time::timeout(URL_WITHIN, rosters.wait_for(has_all_urls)).await;
                     let roster = rosters.borrow_and_update().clone();
                     hub.tell_cluster(&roster).await;
                     let ports = hub.public_urls().read().page_ports();

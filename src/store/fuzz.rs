@@ -77,10 +77,10 @@ fn as_damage(bytes: &[u8]) {
     files.put("1.journal", journal);
     let mut next = 0;
     read(&files, |frame| {
-        let Frame::Operation { id: told, op: told_op, .. } = frame else {
+        let Frame::Operation { id: read_id, op: read_op, .. } = frame else {
             panic!("a frame that was never written: {frame:?}");
         };
-        assert_eq!((*told, told_op), (id(next), &op(next)));
+        assert_eq!((*read_id, read_op), (id(next), &op(next)));
         next += 1;
         true
     });

@@ -23,7 +23,7 @@ struct FileReader<'a> {
     /// The seed of the records' checksums. `None` if the header is damaged, or belongs to another file.
     seed: Option<u32>,
     /// How many bytes of intact records were read, including the header.
-    whole: u64,
+    intact_bytes: u64,
     /// How many bytes were read in all.
     read: u64,
 }
@@ -33,11 +33,11 @@ impl<'a> FileReader<'a> {
     fn open(files: &'a impl Files, kind: FileKind, number: u64) -> io::Result<Self> {
         let name = name_of(kind, number);
         let input = BufReader::with_capacity(BUFFER_BYTES, files.read(&name)?);
-        let mut reader = Self { name, input, seed: None, whole: 0, read: 0 };
+        let mut reader = Self { name, input, seed: None, intact_bytes: 0, read: 0 };
         let head = reader.read_array()?.as_ref().and_then(Head::decode);
         if let Some(head) = head.filter(|head| head.kind == kind && head.number == number) {
             reader.seed = Some(head.seed());
-            reader.whole = reader.read;
+            reader.intact_bytes = reader.read;
         }
         Ok(reader)
     }
@@ -61,7 +61,7 @@ impl<'a> FileReader<'a> {
             return Ok(None);
         }
         let Ok(frame) = Frame::decode(&Bytes::from(frame)) else { return Ok(None) };
-        self.whole = self.read;
+        self.intact_bytes = self.read;
         Ok(Some(frame))
     }
 
@@ -76,9 +76,9 @@ impl<'a> FileReader<'a> {
     /// Returns where the file was cut, if it did not end with its last intact record.
     fn cut(mut self) -> io::Result<Option<Cut>> {
         self.read += io::copy(&mut self.input, &mut io::sink())?;
-        let bytes = self.read - self.whole;
+        let bytes = self.read - self.intact_bytes;
         let is_headless = self.seed.is_none();
-        let cut = Cut { file: self.name, at: self.whole, bytes };
+        let cut = Cut { file: self.name, at: self.intact_bytes, bytes };
         Ok((bytes > 0 || is_headless).then_some(cut))
     }
 }

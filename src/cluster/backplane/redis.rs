@@ -110,11 +110,11 @@ impl Carrier for Redis {
         let (mut subscriber, (mut publisher, driver)) =
             tokio::try_join!(self.subscriber(), self.client())?;
         let mut driver = pin!(driver);
-        let is_told = tokio::select! {
-            is_told = check_role(&mut publisher) => is_told?,
+        let is_role_known = tokio::select! {
+            is_role_known = check_role(&mut publisher) => is_role_known?,
             () = &mut driver => return Err(CLOSED.into()),
         };
-        if !is_told {
+        if !is_role_known {
             self.role_warning.call_once(|| {
                 warn!("Redis answers neither ROLE nor HELLO, so a failover can split the cluster: allow this user one of them");
             });
@@ -122,7 +122,7 @@ impl Carrier for Redis {
         in_time(async { Ok(subscriber.subscribe(&line.channels()[..]).await?) }).await?;
         let mut received = subscriber.into_on_message();
         let mut sent = FuturesUnordered::new();
-        let mut watching = pin!(watch_role(publisher.clone(), is_told));
+        let mut watching = pin!(watch_role(publisher.clone(), is_role_known));
         loop {
             tokio::select! {
                 message = received.next() => {
@@ -192,9 +192,9 @@ async fn check_role(redis: &mut MultiplexedConnection) -> Result<bool, Failure> 
 /// Fails once the server is no longer a primary. It keeps its connections when that happens.
 async fn watch_role(
     mut redis: MultiplexedConnection,
-    is_told: bool,
+    is_role_known: bool,
 ) -> Result<Infallible, Failure> {
-    if !is_told {
+    if !is_role_known {
         return pending().await;
     }
     loop {

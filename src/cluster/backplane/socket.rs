@@ -95,7 +95,7 @@ impl Datagrams {
             self.discovery.join_status.handle_backplane_works(clock::now());
             self.health.handle_echo();
         } else {
-            self.discovery.hear(node, address(node));
+            self.discovery.report_announced(node, address(node));
         }
     }
 }
@@ -181,14 +181,14 @@ impl BrokerSocket {
     /// that have lost each other meet again. Returns once the announcements have not come back for too long.
     async fn announce(&self, health: &Health, tasks: &Tasks) {
         let began = clock::now();
-        let mut pauses = EAGER.into_iter();
+        let mut pauses = FIRST_PAUSES.into_iter();
         while !tasks.is_cancelled() {
             let announcement = self.message(format!("{}.all", self.prefix), &[]);
             // Wait for room in the queue, so that a busy node does not seem to be silent.
-            let _ = timeout(SELDOM, self.outgoing.send(announcement)).await;
-            sleep(pauses.next().unwrap_or(SELDOM)).await;
-            let heard = health.heard.lock().map_or(began + CONNECTING, |echoes| echoes.last);
-            if clock::now() > heard + SILENCE {
+            let _ = timeout(ANNOUNCE_EVERY, self.outgoing.send(announcement)).await;
+            sleep(pauses.next().unwrap_or(ANNOUNCE_EVERY)).await;
+            let heard = health.heard.lock().map_or(began + CONNECT_GRACE, |echoes| echoes.last);
+            if clock::now() > heard + ECHO_TIMEOUT {
                 return;
             }
         }
@@ -240,7 +240,7 @@ impl Network for BrokerNetwork {
 
 /// The backplane of one node, before it is started.
 pub(in crate::cluster) struct UnstartedBackplane {
-    line: Arc<BrokerSocket>,
+    socket: Arc<BrokerSocket>,
     carrier: Arc<dyn DynCarrier>,
     /// True if the carrier is the application's code, which runs on the application's runtime.
     is_own: bool,
@@ -265,22 +265,22 @@ impl UnstartedBackplane {
         let (from_broker, incoming) = mpsc::channel(MAX_INCOMING);
         // Dots, asterisks and spaces are special in NATS subjects.
         let prefix = format!("exosphere.{}", encode(cluster));
-        let line = BrokerSocket { node, prefix, outgoing, incoming: Mutex::new(incoming) };
+        let socket = BrokerSocket { node, prefix, outgoing, incoming: Mutex::new(incoming) };
         let broker = backplane.to_string();
         let is_own = matches!(backplane.0, Broker::Own(_));
-        Ok(Self { line: Arc::new(line), carrier, is_own, broker, to_broker, from_broker })
+        Ok(Self { socket: Arc::new(socket), carrier, is_own, broker, to_broker, from_broker })
     }
 
     /// Returns the network on which the node opens its endpoint.
     pub(in crate::cluster) fn network(&self) -> Arc<dyn Network> {
-        Arc::new(BrokerNetwork(Arc::clone(&self.line)))
+        Arc::new(BrokerNetwork(Arc::clone(&self.socket)))
     }
 
     /// Carries datagrams, and reports the nodes that announce themselves, until the result is dropped.
     pub(in crate::cluster) fn start(self, discovery: DiscoveryHandle, peers: &Handle) -> DropGuard {
-        let Self { line, carrier, is_own, broker, to_broker: outgoing, from_broker: incoming } =
+        let Self { socket, carrier, is_own, broker, to_broker: outgoing, from_broker: incoming } =
             self;
-        let BrokerSocket { node, ref prefix, .. } = *line;
+        let BrokerSocket { node, ref prefix, .. } = *socket;
         let channels = [format!("{prefix}.{node}"), format!("{prefix}.all")];
         let health = Arc::new(Health::new(broker));
         let datagrams = Datagrams { node, channels, outgoing, incoming, health, discovery };
@@ -293,7 +293,7 @@ impl UnstartedBackplane {
         tasks.spawn(span, async move {
             tokio::select! {
                 () = ending.cancelled() => {}
-                () = run(carrier, line, datagrams) => {}
+                () = run(carrier, socket, datagrams) => {}
             }
         });
         guard
@@ -301,7 +301,7 @@ impl UnstartedBackplane {
 }
 
 /// Runs the carrier, and restarts it with backoff whenever it returns.
-async fn run(carrier: Arc<dyn DynCarrier>, line: Arc<BrokerSocket>, mut datagrams: Datagrams) {
+async fn run(carrier: Arc<dyn DynCarrier>, socket: Arc<BrokerSocket>, mut datagrams: Datagrams) {
     let tasks = datagrams.discovery.tasks.clone();
     let health = Arc::clone(&datagrams.health);
     let mut failures: u32 = 0;
@@ -312,7 +312,7 @@ async fn run(carrier: Arc<dyn DynCarrier>, line: Arc<BrokerSocket>, mut datagram
         let carried = AssertUnwindSafe(carrier.carry(&mut datagrams)).catch_unwind();
         let ended = tokio::select! {
             ended = carried => ended.unwrap_or_else(|panic| Err(message_of(&*panic).into())),
-            () = line.announce(&health, &tasks) => Err("the broker does not answer".into()),
+            () = socket.announce(&health, &tasks) => Err("the broker does not answer".into()),
         };
         let error = ended.err().unwrap_or_else(|| Failure::from("the carrier has ended"));
         datagrams.discovery.join_status.reachability().handle_backplane(false, clock::now());
@@ -356,7 +356,7 @@ const MAX_OUTGOING: usize = 512;
 const MAX_INCOMING: usize = 1024;
 
 /// The pauses after the first announcements on a connection.
-const EAGER: [Duration; 5] = [
+const FIRST_PAUSES: [Duration; 5] = [
     Duration::from_millis(100),
     Duration::from_millis(200),
     Duration::from_millis(400),
@@ -365,13 +365,13 @@ const EAGER: [Duration; 5] = [
 ];
 
 /// The interval between announcements after the first few on a connection.
-const SELDOM: Duration = Duration::from_secs(5);
+const ANNOUNCE_EVERY: Duration = Duration::from_secs(5);
 
 /// How long announcements may fail to come back until the connection counts as lost.
-const SILENCE: Duration = Duration::from_secs(12);
+const ECHO_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// How much longer the first announcement may take, because of a silent name server.
-const CONNECTING: Duration = Duration::from_secs(8);
+const CONNECT_GRACE: Duration = Duration::from_secs(8);
 
 /// The pauses before the node connects again.
 const RECONNECT: Backoff = Backoff::from_millis(100, 1_000);
@@ -402,25 +402,25 @@ mod tests {
         let health = Health::new(String::new());
         let (node, health) = (NodeId::from_bits(1), Arc::new(health));
         let channels = ["a".to_owned(), "b".to_owned()];
-        let line = Datagrams { node, channels, outgoing, incoming, health, discovery };
+        let datagrams = Datagrams { node, channels, outgoing, incoming, health, discovery };
         let other = NodeId::from_bits(2).to_bits().to_be_bytes();
         let long = [&[VERSION][..], &other, &[0; LONGEST_MESSAGE]].concat();
         for foreign in [&[][..], &[VERSION], b"hello, world", &[VERSION, 0, 0], &long] {
-            line.receive(foreign.to_vec());
+            datagrams.receive(foreign.to_vec());
         }
         assert!(seen.try_recv().is_err() && received.try_recv().is_err());
-        line.receive([&[VERSION][..], &other].concat());
+        datagrams.receive([&[VERSION][..], &other].concat());
         assert_eq!(seen.try_recv().unwrap().addr, address(NodeId::from_bits(2)));
         // The queue has one place, and the second datagram is dropped.
         for _ in 0..2 {
-            line.receive([&[VERSION][..], &other, b"datagram"].concat());
+            datagrams.receive([&[VERSION][..], &other, b"datagram"].concat());
         }
         let (from, datagram) = received.try_recv().unwrap();
         assert_eq!((from, &datagram[..]), (address(NodeId::from_bits(2)), &b"datagram"[..]));
         assert!(received.try_recv().is_err());
-        assert!(line.health.heard.lock().is_none());
-        line.receive([&[VERSION][..], &[0, 0, 0, 0, 0, 0, 0, 1]].concat());
-        let lost = || line.health.handle_lost(&"gone".into(), false);
+        assert!(datagrams.health.heard.lock().is_none());
+        datagrams.receive([&[VERSION][..], &[0, 0, 0, 0, 0, 0, 0, 1]].concat());
+        let lost = || datagrams.health.handle_lost(&"gone".into(), false);
         assert!(lost() && !lost());
     }
 }

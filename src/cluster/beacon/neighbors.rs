@@ -121,7 +121,7 @@ impl Neighbors {
         if beacon.kind == Kind::Query {
             self.send(Kind::Announce, beacon.addr);
         }
-        self.discovery.hear(beacon.node, beacon.addr);
+        self.discovery.report_announced(beacon.node, beacon.addr);
     }
 
     fn send(&self, kind: Kind, to: SocketAddr) {

@@ -70,8 +70,8 @@ const SELDOM: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(super) struct PendingReplies {
     /// When each pending answer is due and where it goes, in the order of the queries.
-    owed: VecDeque<(Instant, SocketAddr)>,
-    lately: BTreeMap<NodeId, Instant>,
+    queued: VecDeque<(Instant, SocketAddr)>,
+    last_answered: BTreeMap<NodeId, Instant>,
 }
 
 impl PendingReplies {
@@ -86,24 +86,24 @@ impl PendingReplies {
         pause: Duration,
         now: Instant,
     ) {
-        self.lately.retain(|_, answered| now.duration_since(*answered) < AGAIN_AFTER);
-        let full = self.owed.len() == MAX_OWED || self.lately.len() == MAX_LATELY;
-        if full || self.lately.contains_key(&node) {
+        self.last_answered.retain(|_, answered| now.duration_since(*answered) < AGAIN_AFTER);
+        let full = self.queued.len() == MAX_OWED || self.last_answered.len() == MAX_REMEMBERED;
+        if full || self.last_answered.contains_key(&node) {
             return;
         }
-        self.lately.insert(node, now);
-        self.owed.push_back((now + pause.min(Self::LONGEST_PAUSE), from));
+        self.last_answered.insert(node, now);
+        self.queued.push_back((now + pause.min(Self::LONGEST_PAUSE), from));
     }
 
     /// Returns the address of a node to answer now.
     pub(super) fn poll_transmit(&mut self, now: Instant) -> Option<SocketAddr> {
-        let at = self.owed.iter().position(|(due, _)| *due <= now)?;
-        self.owed.remove(at).map(|(_, to)| to)
+        let at = self.queued.iter().position(|(due, _)| *due <= now)?;
+        self.queued.remove(at).map(|(_, to)| to)
     }
 
     /// Returns when the next answer is due.
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        self.owed.iter().map(|(due, _)| *due).min()
+        self.queued.iter().map(|(due, _)| *due).min()
     }
 }
 
@@ -111,7 +111,7 @@ impl PendingReplies {
 const MAX_OWED: usize = 64;
 
 /// How many answered nodes are remembered. At the limit, no other node is answered for a while.
-const MAX_LATELY: usize = 256;
+const MAX_REMEMBERED: usize = 256;
 
 /// The minimum interval between two answers to the same node.
 const AGAIN_AFTER: Duration = Duration::from_millis(250);
@@ -198,7 +198,9 @@ mod tests {
         let (mut answers, now) = (PendingReplies::default(), clock::now());
         for node in 0..10_000 {
             answers.handle_query(NodeId::from_bits(node), from(1), Duration::ZERO, now);
-            assert!(answers.owed.len() <= MAX_OWED && answers.lately.len() <= MAX_LATELY);
+            assert!(
+                answers.queued.len() <= MAX_OWED && answers.last_answered.len() <= MAX_REMEMBERED
+            );
         }
         let mut answered = 0;
         while answers.poll_transmit(now).is_some() {

@@ -63,11 +63,11 @@ impl Sockets {
         // Bind the group socket first, so that the OS cannot assign its port to the other socket.
         let group = Arc::new(open_group()?);
         let own = Arc::new(open_own(interfaces == Interfaces::Loopback)?);
-        let heard = Arc::clone(&group);
-        let spoken = Arc::clone(&own);
+        let group_socket = Arc::clone(&group);
+        let own_socket = Arc::clone(&own);
         let mut system = System { interfaces, group, own, joined: BTreeSet::new() };
         system.rescan()?;
-        Ok(Self { group: heard, own: spoken, system: Some(system) })
+        Ok(Self { group: group_socket, own: own_socket, system: Some(system) })
     }
 
     /// Updates the sockets to use the machine's current interfaces.

@@ -163,7 +163,7 @@ impl BeaconTask {
             self.answers.handle_query(beacon.node, from, pause, now);
         }
         if beacon.kind != Kind::Bye {
-            self.discovery.hear(beacon.node, beacon.addr);
+            self.discovery.report_announced(beacon.node, beacon.addr);
         }
     }
 

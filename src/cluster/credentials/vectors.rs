@@ -104,8 +104,8 @@ fn a_secret_gives_the_released_authority() {
 async fn a_node_signs_the_released_channel_binding() {
     let identity = TlsIdentity::derive(&[keys()], &[]).unwrap();
     let bind = || {
-        let binder = EndpointSettings::new(&identity, &keys(), None, None).unwrap();
-        binder.bind(([127, 0, 0, 1], 0).into()).unwrap()
+        let endpoint_settings = EndpointSettings::new(&identity, &keys(), None, None).unwrap();
+        endpoint_settings.bind(([127, 0, 0, 1], 0).into()).unwrap()
     };
     let [from, to] = [bind(), bind()];
     let dialed = from.connect(to.local_addr().unwrap(), SERVER_NAME).unwrap();

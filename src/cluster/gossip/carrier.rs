@@ -50,7 +50,7 @@ struct Channels {
 
 impl Channels {
     /// Passes a message to the mesh, and counts it. Returns false if there is no room.
-    fn enqueue(&self, to: SocketAddr, message: Vec<u8>) -> bool {
+    fn try_enqueue(&self, to: SocketAddr, message: Vec<u8>) -> bool {
         let bytes = message.len() as u64;
         if self.outgoing.try_send((to, message.into())).is_err() {
             trace!(%to, "gossip message dropped: send queue full");
@@ -71,12 +71,12 @@ impl Socket for Channels {
         }
         let bytes = message.serialize_to_vec();
         // Skip empty `Ack`s: they are a third of an idle cluster's messages, and chitchat does not wait for them.
-        let is_sent = bytes == EMPTY_ACK || self.enqueue(to, bytes);
+        let is_sent = bytes == EMPTY_ACK || self.try_enqueue(to, bytes);
         // Both of these message kinds carry all of this node's own state that the receiver lacks.
         if is_sent
             && matches!(message, ChitchatMessage::SynAck { .. } | ChitchatMessage::Ack { .. })
         {
-            self.activity.untold.send_if_modified(|untold| untold.remove(&to));
+            self.activity.unnotified.send_if_modified(|unnotified| unnotified.remove(&to));
         }
         Ok(())
     }
@@ -95,7 +95,7 @@ impl Socket for Channels {
 pub(super) struct Activity {
     pub(super) traffic: Mutex<GossipTraffic>,
     /// The members that have yet to learn that this node leaves.
-    pub(super) untold: watch::Sender<BTreeSet<SocketAddr>>,
+    pub(super) unnotified: watch::Sender<BTreeSet<SocketAddr>>,
     /// Notified in each round of gossip, as long as chitchat knows another member, alive or dead.
     pub(super) round: Notify,
 }
@@ -135,10 +135,10 @@ mod tests {
         let (_sender, incoming) = mpsc::channel(1);
         let (outgoing, _sent) = mpsc::channel(8);
         let mut socket = Channels { incoming, outgoing, activity: Arc::default() };
-        socket.activity.untold.send_replace(BTreeSet::from([addr(1), addr(2)]));
+        socket.activity.unnotified.send_replace(BTreeSet::from([addr(1), addr(2)]));
         for (to, left) in [(3, 2), (1, 1), (2, 0)] {
             socket.send(addr(to), empty_ack()).await.unwrap();
-            assert_eq!(socket.activity.untold.borrow().len(), left);
+            assert_eq!(socket.activity.unnotified.borrow().len(), left);
         }
     }
 

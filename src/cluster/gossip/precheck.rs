@@ -98,8 +98,8 @@ impl Precheck {
             for _heartbeat_and_versions in 0..3 {
                 reader.counter()?;
             }
-            let claims = |(node, addr): Member| member.0 == node && member.1 != addr;
-            if claims(self.own) || claims(from) {
+            let has_other_address = |(node, addr): Member| member.0 == node && member.1 != addr;
+            if has_other_address(self.own) || has_other_address(from) {
                 return Err(Refusal::Impostor);
             }
             if !named.insert(member) {

@@ -271,17 +271,22 @@ async fn all_nodes_learn_what_a_member_announces() {
     };
     nodes[1].announce(&drains).await;
     for node in &nodes {
-        let mut news = node.news();
-        let told =
-            news.wait_for(|news| news.told.get(&member(2).0).is_some_and(|told| **told == drains));
-        assert!(timeout(Duration::from_secs(2), told).await.is_ok(), "{:?}", node.news().borrow());
-        assert_eq!(node.news().borrow().told[&member(3).0], Arc::default());
+        let mut announcements = node.announcements();
+        let announced = announcements.wait_for(|announcements| {
+            announcements.by_member.get(&member(2).0).is_some_and(|announced| **announced == drains)
+        });
+        assert!(
+            timeout(Duration::from_secs(2), announced).await.is_ok(),
+            "{:?}",
+            node.announcements().borrow()
+        );
+        assert_eq!(node.announcements().borrow().by_member[&member(3).0], Arc::default());
     }
     nodes[1].leave().await;
-    let mut news = nodes[0].news();
-    let left = news.wait_for(|news| news.left.contains(&member(2).0));
+    let mut announcements = nodes[0].announcements();
+    let left = announcements.wait_for(|announcements| announcements.left.contains(&member(2).0));
     assert!(timeout(Duration::from_secs(2), left).await.is_ok());
-    assert!(!nodes[0].news().borrow().told.contains_key(&member(2).0));
+    assert!(!nodes[0].announcements().borrow().by_member.contains_key(&member(2).0));
 }
 
 /// Goal: a node fails if its gossip stops, because it could no longer detect dead members.

@@ -7,7 +7,7 @@ use std::{
 
 use tracing::warn;
 
-use super::{millis, peers::is_of_cluster};
+use super::{millis, peers::is_admitted};
 use crate::{
     id::NodeId,
     license::{License, Licenses, OperatorAction},
@@ -54,20 +54,20 @@ impl LicenseAudit {
         peers: &BTreeMap<NodeId, LicenseAnnouncement>,
         wall: SystemTime,
     ) {
-        let has_met = cause == Cause::Peer && self.meet(peers);
+        let has_new_peer = cause == Cause::Peer && self.update_peers(peers);
         let after = licenses.in_force(wall);
         let before = std::mem::replace(&mut self.current, after.cloned());
         let is_first_start = !std::mem::replace(&mut self.has_served, true) && before.is_none();
         if before.as_ref() == after || is_first_start {
             return;
         }
-        let verdict = |license: Option<&License>| licenses.decisions().about(license?);
-        let is_decided = verdict(before.as_ref()) == Some(OperatorAction::Removed)
-            || verdict(after) == Some(OperatorAction::Installed);
+        let action_on = |license: Option<&License>| licenses.decisions().about(license?);
+        let is_decided = action_on(before.as_ref()) == Some(OperatorAction::Removed)
+            || action_on(after) == Some(OperatorAction::Installed);
         let who = match cause {
             // The node that was asked has recorded who has done it. A new peer may bring a decision of long ago.
             Cause::Operator => return,
-            Cause::Peer if is_decided && !has_met => return,
+            Cause::Peer if is_decided && !has_new_peer => return,
             Cause::Peer => sender(after, peers),
             Cause::Date => "the calendar".to_owned(),
             Cause::Settings => "this node's settings".to_owned(),
@@ -103,8 +103,8 @@ impl LicenseAudit {
     }
 
     /// Notes the peers whose licences count. Returns whether any of them is new.
-    fn meet(&mut self, peers: &BTreeMap<NodeId, LicenseAnnouncement>) -> bool {
-        let counting = peers.iter().filter(|(_, announcement)| is_of_cluster(announcement));
+    fn update_peers(&mut self, peers: &BTreeMap<NodeId, LicenseAnnouncement>) -> bool {
+        let counting = peers.iter().filter(|(_, announcement)| is_admitted(announcement));
         let before = std::mem::replace(&mut self.peers, counting.map(|(&node, _)| node).collect());
         !self.peers.is_subset(&before)
     }

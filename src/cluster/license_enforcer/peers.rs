@@ -12,28 +12,29 @@ use crate::{
 };
 
 /// Returns what the peers send about licences to a node that does `own`.
-pub(super) fn shown_by(
-    told: &BTreeMap<NodeId, LicenseAnnouncement>,
+pub(super) fn announced_licenses(
+    last_announcements: &BTreeMap<NodeId, LicenseAnnouncement>,
     own: Activity,
 ) -> AnnouncedLicenses<'_> {
-    let mut shown = AnnouncedLicenses::default();
-    for announcement in told.values() {
+    let mut announced = AnnouncedLicenses::default();
+    for announcement in last_announcements.values() {
         let activity = announcement.status.map(|status| status.activity);
-        if is_of_cluster(announcement) {
-            shown.kept.extend(announcement.tokens().chain(&announcement.replaced).cloned());
-            shown.decisions.push(&announcement.decisions);
+        if is_admitted(announcement) {
+            announced.kept.extend(announcement.tokens().chain(&announcement.replaced).cloned());
+            announced.decisions.push(&announcement.decisions);
         } else if own == Activity::Deciding && activity == Some(Activity::Deciding) {
-            shown.offered.extend(announcement.offer.iter().chain(&announcement.token).cloned());
-            shown.decisions.push(&announcement.decisions);
+            announced.offered.extend(announcement.offer.iter().chain(&announcement.token).cloned());
+            announced.decisions.push(&announcement.decisions);
         }
     }
-    shown
+    announced
 }
 
 /// Returns false for a peer that is refused, or may be.
-pub(super) fn is_of_cluster(announcement: &LicenseAnnouncement) -> bool {
-    let may_go = |status: Status| matches!(status.activity, Activity::Deciding | Activity::Refused);
-    !announcement.status.is_some_and(may_go)
+pub(super) fn is_admitted(announcement: &LicenseAnnouncement) -> bool {
+    let may_be_refused =
+        |status: Status| matches!(status.activity, Activity::Deciding | Activity::Refused);
+    !announcement.status.is_some_and(may_be_refused)
 }
 
 /// Returns what a peer does. For a node of an earlier version, its state and its claim show that.

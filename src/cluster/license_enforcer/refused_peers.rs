@@ -23,7 +23,7 @@ const MAX_LISTED: usize = 10;
 pub(super) struct RefusedPeers {
     count: u64,
     /// How many of them came before the seats were last increased.
-    answered: u64,
+    resolved: u64,
     /// The latest first.
     last: VecDeque<RefusedPeer>,
 }
@@ -54,17 +54,17 @@ impl RefusedPeers {
 
     /// Notes that there are more seats than before, which answers all refusals so far.
     pub(super) fn handle_more_seats(&mut self) {
-        self.answered = self.count;
+        self.resolved = self.count;
     }
 
     /// Returns whether a node was refused lately, and nothing has been done about it.
-    pub(super) fn is_open(&self, now: Instant) -> bool {
+    pub(super) fn has_unresolved(&self, now: Instant) -> bool {
         let is_recent = self.last.front().is_some_and(|refusal| now < refusal.recent_until);
-        is_recent && self.count > self.answered
+        is_recent && self.count > self.resolved
     }
 
     /// Returns the address of each refused node and the end of its refusal, the latest last.
-    pub(super) fn explained(&self) -> impl Iterator<Item = (SocketAddr, Instant)> {
+    pub(super) fn explained_silences(&self) -> impl Iterator<Item = (SocketAddr, Instant)> {
         self.last.iter().rev().map(|refusal| (refusal.addr, refusal.recent_until))
     }
 

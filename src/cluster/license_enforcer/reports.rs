@@ -52,7 +52,7 @@ impl LicenseEnforcer {
         let wall = clock::calendar();
         let (seats, spare_seats) = self.licenses.seats(wall);
         let own = (self.activity() == Activity::Waiting).then_some(self.own);
-        let standbys = self.peers_that(Activity::Waiting).chain(own);
+        let standbys = self.peers_with_activity(Activity::Waiting).chain(own);
         let describe = |license| describe(license, self.licenses.cluster(), wall);
         let earlier = self.peaks.except(self.licenses.in_force(wall)).into_iter();
         LicensingReport {
@@ -78,7 +78,7 @@ impl LicenseEnforcer {
         let now = clock::now();
         let wall = clock::calendar();
         let seats = self.licenses.seats(wall).0.get();
-        let mut warnings = Vec::from_iter(self.licenses.concern(wall));
+        let mut warnings = Vec::from_iter(self.licenses.date_warning(wall));
         let is_uncovered =
             self.rule.uncovered_since().is_some_and(|at| now >= at + UNCOVERED_WARNING);
         if self.usage.is_excess(now) || is_uncovered {
@@ -97,15 +97,19 @@ impl LicenseEnforcer {
             warnings.push((SHORTAGE, format!("the next licence is smaller: {shortage}; {advice}")));
         }
         let is_unverified = |token: &std::sync::Arc<str>| self.licenses.is_unverified(token);
-        if self.told.values().any(|announcement| announcement.tokens().any(is_unverified)) {
+        if self
+            .last_announcements
+            .values()
+            .any(|announcement| announcement.tokens().any(is_unverified))
+        {
             let text = "a peer has a licence that no vendor key of this node verifies, so this node ignores it: \
                         run a version of the application that has the licence's key";
             warnings.push((UNVERIFIED, text.to_owned()));
         }
-        if *self.permit.borrow() == SeatStatus::Excluded {
+        if *self.seat_status.borrow() == SeatStatus::Excluded {
             warnings.push((EXCLUDED, WHY_EXCLUDED.to_owned()));
         }
-        if self.refusals.is_open(now) && self.usage.used() >= seats {
+        if self.refusals.has_unresolved(now) && self.usage.used() >= seats {
             let text = "a node has stopped lately, because no licensed seat is free: install a licence for more \
                         nodes, run fewer, or let nodes wait with `EXOSPHERE_STANDBY=true`";
             warnings.push((REFUSAL, text.to_owned()));
@@ -120,20 +124,20 @@ impl LicenseEnforcer {
         if !self.rule.is_over() {
             return format!("{excess}: {advice}");
         }
-        let ends = self.what_a_node_without_seat_does();
+        let ends = self.describe_seat_loss();
         let (seconds, minutes) = (GRACE.as_secs(), SPARE_FOR.as_secs() / 60);
         let when = format!("after {seconds} s, or {minutes} minutes on a spare seat");
         format!("{excess}; this node came last, so it {ends} {when}: {advice}")
     }
 
-    fn what_a_node_without_seat_does(&self) -> &'static str {
+    fn describe_seat_loss(&self) -> &'static str {
         if self.if_full == IfFull::Fail { "stops" } else { "waits for a seat again" }
     }
 
     fn spare_seats(&self) -> Vec<SpareSeatReport> {
-        let of_peers = self
-            .serving_peers()
-            .map(|node| (node, self.told[&node].status.and_then(|status| status.spare_until_ms)));
+        let of_peers = self.serving_peers().map(|node| {
+            (node, self.last_announcements[&node].status.and_then(|status| status.spare_until_ms))
+        });
         let report = |(node, until_ms): (NodeId, Option<u64>)| {
             Some(SpareSeatReport { node: node.to_string(), until_ms: until_ms? })
         };
@@ -142,7 +146,7 @@ impl LicenseEnforcer {
 
     fn describe_spare_seat(&self) -> Option<String> {
         let until = rfc_3339((self.spare_until_ms? / 1_000).cast_signed(), 0).replace(".000", "");
-        let ends = self.what_a_node_without_seat_does();
+        let ends = self.describe_seat_loss();
         Some(format!(
             "this node has a spare seat, and {ends} at {until} unless a seat is free by then"
         ))
@@ -154,15 +158,16 @@ impl LicenseEnforcer {
         }
     }
 
-    pub(super) fn log_permit(&self, permit: &SeatStatus) {
-        if *permit == SeatStatus::Granted && !self.expected.is_empty() {
-            let nodes: Vec<_> = self.expected.keys().map(|node| node.short().to_string()).collect();
+    pub(super) fn log_seat_status(&self, seat_status: &SeatStatus) {
+        if *seat_status == SeatStatus::Granted && !self.awaited_nodes.is_empty() {
+            let nodes: Vec<_> =
+                self.awaited_nodes.keys().map(|node| node.short().to_string()).collect();
             warn!(
                 "waited in vain for the nodes {}; check that they can reach the cluster port of this node",
                 nodes.join(", ")
             );
         }
-        match (permit, self.license.borrow().as_ref().map(License::grant)) {
+        match (seat_status, self.license.borrow().as_ref().map(License::grant)) {
             (SeatStatus::Granted, Some(grant)) => {
                 info!(
                     "licence state: active ({}, {})",
@@ -238,8 +243,8 @@ impl Logged {
     pub(super) fn log_licenses(&mut self, licenses: &Licenses, wall: SystemTime) {
         let all = [licenses.in_force(wall), licenses.later().first(), licenses.passed_over()];
         let before = std::mem::replace(&mut self.licenses, all.map(Option::<&License>::cloned));
-        let news = |index: usize| all[index].filter(|now| before[index].as_ref() != Some(now));
-        for (license, what) in [(news(0), "is in force"), (news(1), "will take over later")] {
+        let changed = |index: usize| all[index].filter(|now| before[index].as_ref() != Some(now));
+        for (license, what) in [(changed(0), "is in force"), (changed(1), "will take over later")] {
             let Some(grant) = license.map(License::grant) else { continue };
             let ends = grant.end().map_or_else(|| "never".to_owned(), |end| end.to_string());
             info!(
@@ -250,7 +255,7 @@ impl Logged {
                 grant.id
             );
         }
-        if let (Some(own), Some(other)) = (news(2), licenses.current()) {
+        if let (Some(own), Some(other)) = (changed(2), licenses.current()) {
             let passed_over = format!("licence {} of this node is passed over", own.id());
             if licenses.decisions().about(own) == Some(OperatorAction::Removed) {
                 warn!(

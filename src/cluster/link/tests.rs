@@ -28,7 +28,7 @@ use crate::{
 const CLUSTER: &str = "link";
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The machine of a test may stand still for seconds.
-const PATIENT: Option<Duration> = Some(Duration::from_secs(5));
+const LONG_TIMEOUT: Option<Duration> = Some(Duration::from_secs(5));
 const CONTROL: u8 = 1;
 const JOURNAL: u8 = 3;
 
@@ -50,7 +50,7 @@ impl Place {
         let hub = Arc::new(hub);
         let mut config = MeshConfig::new(CLUSTER.to_owned());
         config.security = Security::secret_file(self.secret());
-        config.link_timeout = PATIENT;
+        config.link_timeout = LONG_TIMEOUT;
         let mesh = Mesh::start(config, key, Arc::clone(&hub)).await.unwrap();
         (hub, mesh)
     }
@@ -64,10 +64,10 @@ impl Place {
     async fn certified(&self, to: &Mesh, change: impl FnOnce(&mut CertificateParams)) -> Peer {
         let security = Security::secret_file(self.secret());
         let Credentials { own, .. } = security.load(CLUSTER).unwrap();
-        let binder =
-            EndpointSettings::new(&TlsIdentity::for_tests(&own, change), &own, None, PATIENT)
+        let endpoint_settings =
+            EndpointSettings::new(&TlsIdentity::for_tests(&own, change), &own, None, LONG_TIMEOUT)
                 .unwrap();
-        let endpoint = binder.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let endpoint = endpoint_settings.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let connection = endpoint.connect(to.addr(), SERVER_NAME).unwrap().await.unwrap();
         let addr = endpoint.local_addr().unwrap();
         let key = NodeKey::generate();
@@ -332,11 +332,11 @@ async fn a_peer_request_of_the_maximum_size_is_answered() {
     let place = Place::new();
     let (_hub, asking) = place.node().await;
     let (hub, answering) = place.node().await;
-    answering.questions().set_answerer(Box::new(move |question| Box::pin(length(question))));
+    answering.peer_requests().set_handler(Box::new(move |question| Box::pin(length(question))));
     // The link may not be up yet, and a busy machine may be too slow for an attempt.
     let answered = async {
         let expected = MAX_QUESTION_BYTES.to_string();
-        let ask = || asking.questions().ask(hub.id(), vec![0; MAX_QUESTION_BYTES].into());
+        let ask = || asking.peer_requests().ask(hub.id(), vec![0; MAX_QUESTION_BYTES].into());
         while !ask().await.is_ok_and(|answer| answer == expected) {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }

@@ -43,7 +43,7 @@ fn renew(local: &LocalNode, files: &PkiFiles, in_use: &mut FileHashes) -> Result
     }
     let identity = files.load(&local.cluster)?;
     if stamps != *in_use {
-        local.binder.lock().renew(&local.endpoint, &identity).map_err(PkiError::Made)?;
+        local.endpoint_settings.lock().renew(&local.endpoint, &identity).map_err(PkiError::Made)?;
         *in_use = stamps;
         info!("new certificate in use for links to peers");
     }

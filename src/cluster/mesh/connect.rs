@@ -20,7 +20,7 @@ use crate::{
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) async fn dial(local: &LocalNode, addr: SocketAddr) -> Option<GreetedConnection> {
-    let config = local.binder.lock().dialing();
+    let config = local.endpoint_settings.lock().dialing();
     let connecting = local.endpoint.connect_with(config, addr, SERVER_NAME);
     let connecting =
         connecting.inspect_err(|error| debug!(%addr, %error, "cannot dial peer")).ok()?;

@@ -38,7 +38,7 @@ pub(super) struct Dials(BTreeMap<SocketAddr, Dial>);
 
 impl Dials {
     /// Returns whether to dial `addr` now. If so, the dial counts as under way.
-    pub(super) fn begin(&mut self, addr: SocketAddr, now: Instant) -> bool {
+    pub(super) fn try_begin(&mut self, addr: SocketAddr, now: Instant) -> bool {
         let under_way = self.0.values().filter(|dial| dial.under_way).count();
         if under_way >= MAX_UNDER_WAY {
             return false;
@@ -90,14 +90,14 @@ mod tests {
     fn an_address_has_one_dial_at_a_time_with_growing_backoff() {
         let (addr, start) = (SocketAddr::from(([127, 0, 0, 1], 5701)), clock::now());
         let mut dials = Dials::default();
-        assert!(dials.begin(addr, start));
-        assert!(!dials.begin(addr, start + BACKOFF.longest), "it is under way");
+        assert!(dials.try_begin(addr, start));
+        assert!(!dials.try_begin(addr, start + BACKOFF.longest), "it is under way");
         let mut now = start;
         let mut waits = Vec::new();
         for _ in 0..7 {
             dials.end(addr, false, now);
             let failed = now;
-            while !dials.begin(addr, now) {
+            while !dials.try_begin(addr, now) {
                 now += Duration::from_millis(100);
             }
             waits.push((now - failed).as_millis());
@@ -112,16 +112,16 @@ mod tests {
     fn a_node_that_announces_itself_is_dialed_soon() {
         let (addr, start) = (SocketAddr::from(([127, 0, 0, 1], 5701)), clock::now());
         let mut dials = Dials::default();
-        assert!(dials.begin(addr, start));
+        assert!(dials.try_begin(addr, start));
         dials.handle_announced(addr, start + BACKOFF.first);
-        assert!(!dials.begin(addr, start + BACKOFF.first), "an answer may be on its way");
+        assert!(!dials.try_begin(addr, start + BACKOFF.first), "an answer may be on its way");
         let later = start + OVERDUE;
         dials.handle_announced(addr, later);
-        assert!(dials.begin(addr, later));
+        assert!(dials.try_begin(addr, later));
         (0..9).for_each(|_| dials.end(addr, false, later));
-        assert!(!dials.begin(addr, later + BACKOFF.first));
+        assert!(!dials.try_begin(addr, later + BACKOFF.first));
         dials.handle_announced(addr, later + BACKOFF.first);
-        assert!(dials.begin(addr, later + BACKOFF.first));
+        assert!(dials.try_begin(addr, later + BACKOFF.first));
     }
 
     #[test]
@@ -129,7 +129,7 @@ mod tests {
         let now = clock::now();
         let mut dials = Dials::default();
         let begun = (1..2_000)
-            .filter(|&port| dials.begin(SocketAddr::from(([127, 0, 0, 1], port)), now))
+            .filter(|&port| dials.try_begin(SocketAddr::from(([127, 0, 0, 1], port)), now))
             .count();
         assert_eq!(begun, MAX_UNDER_WAY);
     }

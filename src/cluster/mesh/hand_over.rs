@@ -15,7 +15,7 @@ use crate::{
 const PROGRESS_BYTES: u64 = 48 << 10;
 
 /// How many steps a hand-over that has made progress may stand still: a link may be down, or the peer may be restoring.
-const PATIENT_STEPS: u32 = 2;
+const MAX_STALLED_STEPS: u32 = 2;
 
 const LONGEST_HAND_OVER: Duration = Duration::from_secs(600);
 
@@ -30,7 +30,7 @@ impl Mesh {
         });
         let is_silent = |core: &Core| is_cut_off(core, clock::now());
         loop {
-            let is_done = self.send_all(&view, step).await;
+            let is_done = self.try_send_all(&view, step).await;
             let is_in_doubt = |core: &Core| !is_done || is_silent(core);
             let messages = hub.read(|core| if is_in_doubt(core) { unshared(core) } else { 0 });
             if messages == 0 {
@@ -52,14 +52,15 @@ impl Mesh {
     }
 
     /// Sends the linked peers what they lack of `view`. Returns false if that has stopped making progress.
-    async fn send_all(&self, view: &Position, step: Duration) -> bool {
+    async fn try_send_all(&self, view: &Position, step: Duration) -> bool {
         let hub = &self.local.hub;
         let end = clock::now() + LONGEST_HAND_OVER;
-        let mut patience = None;
+        let mut stalled_steps_left = None;
         loop {
             let before = self.links();
             let is_done = |core: &Core| {
-                core.has_handed_over(view) && (patience.is_none() || linked_peers(core).count() > 0)
+                core.has_handed_over(view)
+                    && (stalled_steps_left.is_none() || linked_peers(core).count() > 0)
             };
             if timeout(step, hub.until_reported(is_done)).await.is_ok() {
                 return true;
@@ -71,15 +72,15 @@ impl Mesh {
                         || link.sent_bytes.abs_diff(then.sent_bytes) >= PROGRESS_BYTES
                 })
             });
-            if has_progress && patience.is_none() {
+            if has_progress && stalled_steps_left.is_none() {
                 info!("shutdown: still sending peers what they lack");
             }
-            patience = if has_progress {
-                Some(PATIENT_STEPS)
+            stalled_steps_left = if has_progress {
+                Some(MAX_STALLED_STEPS)
             } else {
-                patience.and_then(|steps: u32| steps.checked_sub(1))
+                stalled_steps_left.and_then(|steps: u32| steps.checked_sub(1))
             };
-            if patience.is_none() || clock::now() >= end {
+            if stalled_steps_left.is_none() || clock::now() >= end {
                 break;
             }
         }

@@ -84,23 +84,23 @@ enum MeshEvent {
 /// Runs the mesh until the node ends.
 pub(super) async fn run(
     local: Arc<LocalNode>,
-    mut sighted: mpsc::Receiver<DiscoveredAddress>,
+    mut discovered_addresses: mpsc::Receiver<DiscoveredAddress>,
     gossip_out: mpsc::Receiver<(SocketAddr, Bytes)>,
-    shown: watch::Sender<Roster>,
+    roster_sender: watch::Sender<Roster>,
     member_events: broadcast::Sender<MemberEvent>,
 ) {
     let tasks = local.hub.tasks().clone();
     let endpoint = local.endpoint.clone();
     let mut live = local.gossip.members();
-    let mut news = local.gossip.news();
-    let (events, mut happened) = mpsc::channel(MAX_WAITING);
+    let mut announcements = local.gossip.announcements();
+    let (events, mut event_receiver) = mpsc::channel(MAX_WAITING);
     let mut mesh = MeshTask {
         local,
         events,
         gossip_out,
-        shown,
+        roster_sender,
         member_events,
-        told: BTreeMap::new(),
+        announcements: BTreeMap::new(),
         peers: Peers::default(),
         dials: Dials::default(),
         suspects: SuspectConnections::default(),
@@ -112,18 +112,18 @@ pub(super) async fn run(
     };
     let mut ticked = None;
     loop {
-        let is_settled = mesh.is_settled();
-        let has_work = !is_settled || !mesh.departed.is_empty();
-        let pause = if is_settled { TIDY_EVERY } else { REDIAL_EVERY };
+        let is_idle = mesh.is_idle();
+        let has_work = !is_idle || !mesh.departed.is_empty();
+        let pause = if is_idle { TIDY_EVERY } else { REDIAL_EVERY };
         let next_tick = ticked.map_or_else(clock::now, |ticked| ticked + pause);
         tokio::select! {
             biased;
             // A connection that is still being greeted would otherwise end as if this node had died.
             () = tasks.cancelled() => return endpoint.close(link::LEFT.into(), b"left"),
-            Some(event) = happened.recv() => mesh.handle_event(event).await,
-            Ok(()) = news.changed() => {
-                let news = news.borrow_and_update().clone();
-                mesh.handle_news(news);
+            Some(event) = event_receiver.recv() => mesh.handle_event(event).await,
+            Ok(()) = announcements.changed() => {
+                let announcements = announcements.borrow_and_update().clone();
+                mesh.handle_announcements(announcements);
             }
             Ok(()) = live.changed() => {
                 let members = live.borrow_and_update().clone();
@@ -134,7 +134,7 @@ pub(super) async fn run(
                 Some(incoming) => mesh.handle_incoming(incoming),
                 None => return, // The endpoint has failed, and the node with it.
             },
-            Some(discovered) = sighted.recv() => mesh.handle_discovered(discovered),
+            Some(discovered) = discovered_addresses.recv() => mesh.handle_discovered(discovered),
             () = sleep_until(next_tick.into()), if has_work => {
                 ticked = Some(clock::now());
                 mesh.handle_tick();
@@ -150,10 +150,10 @@ struct MeshTask {
     /// The messages of gossip that wait to be sent.
     gossip_out: mpsc::Receiver<(SocketAddr, Bytes)>,
     /// The members that the application sees.
-    shown: watch::Sender<Roster>,
+    roster_sender: watch::Sender<Roster>,
     member_events: broadcast::Sender<MemberEvent>,
     /// The announcement of each member.
-    told: BTreeMap<NodeId, Arc<Announcement>>,
+    announcements: BTreeMap<NodeId, Arc<Announcement>>,
     peers: Peers<Connection>,
     dials: Dials,
     suspects: SuspectConnections,
@@ -176,16 +176,16 @@ impl MeshTask {
                     self.depart(peer, departure).await;
                 }
                 let next = self.peers.remove(peer, stable_id);
-                self.follow(peer, next).await;
+                self.apply_peer_action(peer, next).await;
                 if has_timed_out && !self.peers.has(peer) {
                     self.local.gossip.handle_link_timeout(peer);
                 }
-                self.show();
+                self.publish_roster();
             }
             MeshEvent::Dialed { addr, succeeded } => self.dials.end(addr, succeeded, clock::now()),
             MeshEvent::Accepted(peer) => {
                 self.peers.note_accepted(peer);
-                self.show();
+                self.publish_roster();
             }
             MeshEvent::HandshakeEnded => self.handshakes -= 1,
             MeshEvent::Greeted(greeted) => self.handle_greeted(*greeted).await,
@@ -209,7 +209,7 @@ impl MeshTask {
             initiator,
             have: greeted.hello.have.clone(),
         };
-        if !self.replace_at(addr, peer, &connection).await {
+        if !self.try_register_address(addr, peer, &connection).await {
             return;
         }
         let next = self.peers.add(peer, addr, established, own);
@@ -220,7 +220,7 @@ impl MeshTask {
         let is_sending = sending.subscribe();
         let span = info_span!(parent: Span::current(), "link", peer = %peer.short());
         let stable_id = connection.stable_id();
-        self.follow(peer, next).await; // Before anything is read: the core drops frames of a peer without a link.
+        self.apply_peer_action(peer, next).await; // Before anything is read: the core drops frames of a peer without a link.
         self.local.tasks.spawn(span, async move {
             let (accept, accepted) = oneshot::channel();
             let reporting = async {
@@ -243,11 +243,11 @@ impl MeshTask {
             self.close_later(spare.connection.clone());
         }
         self.local.gossip.meet(addr);
-        self.show();
+        self.publish_roster();
     }
 
     /// Sets the connection that the core and the link tasks send on.
-    async fn follow(&mut self, peer: NodeId, next: PeerAction) {
+    async fn apply_peer_action(&mut self, peer: NodeId, next: PeerAction) {
         match next {
             PeerAction::Same => {}
             PeerAction::SendOn(stable_id) => {
@@ -258,21 +258,21 @@ impl MeshTask {
                 }
                 // Notify the core last, so that the old connection takes none of the frames that it resends.
                 let connection = active.connection.clone();
-                self.tell_core(|core, now| core.handle_link_up(peer, have, now)).await;
-                self.local.questions.set_link(peer, Some(connection));
+                self.with_core(|core, now| core.handle_link_up(peer, have, now)).await;
+                self.local.peer_requests.set_link(peer, Some(connection));
                 debug!(peer = %peer.short(), stable_id, "link up");
             }
             PeerAction::Unlinked => {
                 self.sending.remove(&peer);
-                self.local.questions.set_link(peer, None);
+                self.local.peer_requests.set_link(peer, None);
                 let is_dead = !self.live.contains_key(&peer);
-                let telling = self.tell_core(|core, now| {
+                let updating = self.with_core(|core, now| {
                     core.handle_link_down(peer);
                     if is_dead {
                         core.handle_dead(peer, now);
                     }
                 });
-                telling.await;
+                updating.await;
                 debug!(peer = %peer.short(), "link down");
             }
         }
@@ -281,23 +281,23 @@ impl MeshTask {
     /// Updates what members announce about themselves.
     ///
     /// A member that has announced that it leaves is given up once its link is gone.
-    fn handle_news(&mut self, news: Announcements) {
+    fn handle_announcements(&mut self, announcements: Announcements) {
         let now = clock::now();
-        for node in news.left {
+        for node in announcements.left {
             self.departed.entry(node).or_insert((now, Departure::Left));
         }
-        self.vacated = news.vacated;
+        self.vacated = announcements.vacated;
         // A member that gossip has lost for a moment may still be shown, so its announcement is kept.
-        let told = std::mem::replace(&mut self.told, news.told);
-        for (node, announcement) in told {
+        let previous = std::mem::replace(&mut self.announcements, announcements.by_member);
+        for (node, announcement) in previous {
             if self.live.contains_key(&node) || self.peers.has(node) {
-                self.told.entry(node).or_insert(announcement);
+                self.announcements.entry(node).or_insert(announcement);
             }
         }
         if let Some(enforcer) = &self.local.enforcer {
-            enforcer.lock().hear(news.license_announcement);
+            enforcer.lock().handle_announcements(announcements.licenses);
         }
-        self.show();
+        self.publish_roster();
     }
 
     /// Updates the members that gossip believes to be alive.
@@ -316,7 +316,7 @@ impl MeshTask {
         let is_gone = |node: &&NodeId| !self.live.contains_key(node) && !self.peers.has(**node);
         let gone: Vec<_> = before.keys().filter(is_gone).copied().collect();
         let live: Vec<_> = self.live.keys().copied().filter(|&node| node != own).collect();
-        let telling = self.tell_core(|core, now| {
+        let updating = self.with_core(|core, now| {
             for node in live {
                 core.handle_live(node, now);
             }
@@ -324,16 +324,16 @@ impl MeshTask {
                 core.handle_dead(node, now);
             }
         });
-        telling.await;
-        self.show();
+        updating.await;
+        self.publish_roster();
         self.handle_tick();
     }
 
     /// Runs `act` on the core, and goes on sending gossip while the core's lock is busy.
-    async fn tell_core(&mut self, act: impl FnOnce(&mut Core, Instant)) {
+    async fn with_core(&mut self, act: impl FnOnce(&mut Core, Instant)) {
         let hub = Arc::clone(&self.local.hub);
         let departed: Vec<_> = self.departed.keys().copied().collect();
-        let mut telling = std::pin::pin!(hub.with_when_free(|core, now| {
+        let mut updating = std::pin::pin!(hub.with_when_free(|core, now| {
             act(core, now);
             for node in departed {
                 note_gone(core, node);
@@ -343,7 +343,7 @@ impl MeshTask {
             tokio::select! {
                 biased;
                 Some((to, message)) = self.gossip_out.recv() => self.handle_gossip(to, message),
-                () = &mut telling => return,
+                () = &mut updating => return,
             }
         }
     }
@@ -352,14 +352,14 @@ impl MeshTask {
     async fn depart(&mut self, node: NodeId, departure: Departure) {
         self.departed.entry(node).or_insert_with(|| (clock::now(), departure));
         self.live.remove(&node);
-        self.tell_core(|core, now| core.handle_dead(node, now)).await;
+        self.with_core(|core, now| core.handle_dead(node, now)).await;
     }
 
     /// Handles the claim of `node` that it is at `addr`. Returns false if the claim is refused.
     ///
     /// If `node` is seen to send from `addr`, any node that was there before is gone. Otherwise any peer
     /// could make the claim, so it is refused if another node is there.
-    async fn replace_at(
+    async fn try_register_address(
         &mut self,
         addr: SocketAddr,
         node: NodeId,
@@ -419,7 +419,11 @@ impl MeshTask {
         let events = self.events.clone();
         let accept = async move {
             let addr = incoming.remote_address();
-            report(establish(&local, addr, incoming.into_future(), false).await, &events).await;
+            try_report_connection(
+                establish(&local, addr, incoming.into_future(), false).await,
+                &events,
+            )
+            .await;
             let _ = events.send(MeshEvent::HandshakeEnded).await; // The mesh may be gone.
         };
         self.local.tasks.spawn(Span::current(), accept);
@@ -444,7 +448,7 @@ impl MeshTask {
         if is_announced {
             self.dials.handle_announced(addr, clock::now());
         }
-        if !self.dials.begin(addr, clock::now()) {
+        if !self.dials.try_begin(addr, clock::now()) {
             return;
         }
         let wait = match node {
@@ -457,14 +461,15 @@ impl MeshTask {
             tokio::time::sleep(wait).await;
             let is_linked = |core: &mut Core, _| node.is_some_and(|node| core.is_linked(node));
             let is_linked = local.hub.with_when_free(is_linked).await;
-            let succeeded = is_linked || report(dial(&local, addr).await, &events).await;
+            let succeeded =
+                is_linked || try_report_connection(dial(&local, addr).await, &events).await;
             let _ = events.send(MeshEvent::Dialed { addr, succeeded }).await; // The mesh may be gone.
         };
         self.local.tasks.spawn(Span::current(), dial);
     }
 
     /// Returns whether there is nobody to dial or to suspect, and there is no licensed node limit to enforce.
-    fn is_settled(&self) -> bool {
+    fn is_idle(&self) -> bool {
         let own = self.local.hub.id();
         self.local.enforcer.is_none()
             && self.local.hub.join_status().reachability().to_dial().is_empty()
@@ -489,7 +494,7 @@ impl MeshTask {
                 connections.insert(stable_id, connection);
             }
         }
-        let limit = self.local.binder.lock().idle_timeout();
+        let limit = self.local.endpoint_settings.lock().idle_timeout();
         for dead in self.suspects.observe(&suspects, limit, now) {
             connections[&dead].close(SILENT.into(), b"silent");
         }
@@ -521,12 +526,12 @@ impl MeshTask {
 
     /// Publishes the member list: the nodes that gossip believes to be alive, and linked nodes that gossip
     /// has not heard of yet.
-    fn show(&mut self) {
+    fn publish_roster(&mut self) {
         let live = self.live.iter().map(|(&node, &addr)| (node, addr));
         // A busy node's gossip may be late. As long as its link lasts, it is a member all the same.
-        let excluders = self.excluders();
+        let excluding_peers = self.excluding_peers();
         let is_member = |(node, addr): &(NodeId, SocketAddr)| {
-            !self.departed.contains_key(node) && !excluders.contains(addr)
+            !self.departed.contains_key(node) && !excluding_peers.contains(addr)
         };
         let linked = self.peers.iter().filter(is_member);
         let nodes: BTreeMap<_, _> = linked.chain(live).collect();
@@ -534,16 +539,16 @@ impl MeshTask {
         let members = nodes.into_iter().map(|(node, addr)| self.describe(node, addr));
         let this = self.describe(self.local.hub.id(), self.local.addr);
         let roster = Roster::new(this, members.collect::<Vec<_>>());
-        if *self.shown.borrow() == roster {
+        if *self.roster_sender.borrow() == roster {
             return;
         }
-        let events = MemberEvent::between(&self.shown.borrow(), &roster, |member| {
+        let events = MemberEvent::between(&self.roster_sender.borrow(), &roster, |member| {
             self.departed.get(&member.id).map_or(Departure::Died, |&(_, departure)| departure)
         });
         for event in &events {
             self.log_event(event, roster.members().len());
         }
-        self.shown.send_replace(roster);
+        self.roster_sender.send_replace(roster);
         for event in events {
             let _ = self.member_events.send(event); // There may be no receiver.
         }
@@ -554,8 +559,10 @@ impl MeshTask {
         let is_linked = |node: &NodeId| self.peers.has_accepted(*node);
         let count = members.keys().filter(|node| is_linked(node)).count();
         let answered = self.peers.answered().filter(|(_, node)| is_linked(node)).collect();
-        let may_go = members.keys().filter(|node| is_linked(node) && self.may_go(**node)).count();
-        let explained = self.local.enforcer.as_ref().map(|enforcer| enforcer.lock().explained());
+        let may_go =
+            members.keys().filter(|node| is_linked(node) && self.may_be_refused(**node)).count();
+        let explained =
+            self.local.enforcer.as_ref().map(|enforcer| enforcer.lock().explained_silences());
         let explained = explained.unwrap_or_default();
         let left = self.departed.iter().filter(|(_, (_, how))| *how == Departure::Left);
         let left = left.map(|(&node, _)| node).collect();
@@ -583,7 +590,7 @@ impl MeshTask {
     }
 
     fn describe(&self, node: NodeId, addr: SocketAddr) -> Member {
-        Member::new(node, addr, self.told.get(&node).cloned())
+        Member::new(node, addr, self.announcements.get(&node).cloned())
     }
 
     fn close_later(&self, connection: Connection) {
@@ -596,7 +603,10 @@ impl MeshTask {
 }
 
 /// Gives a new connection to the mesh. Returns whether there is one.
-async fn report(greeted: Option<GreetedConnection>, events: &mpsc::Sender<MeshEvent>) -> bool {
+async fn try_report_connection(
+    greeted: Option<GreetedConnection>,
+    events: &mpsc::Sender<MeshEvent>,
+) -> bool {
     let Some(greeted) = greeted else { return false };
     events.send(MeshEvent::Greeted(Box::new(greeted))).await.is_ok() // It fails only if the mesh is gone.
 }

@@ -45,14 +45,14 @@ fn passed_on(tokens: impl IntoIterator<Item = Arc<str>>) -> AnnouncedLicenses<'s
 /// Returns a node that starts without a licence of its own, from the store of another one.
 fn restarted(before: &Licenses, at: u32) -> Licenses {
     let decisions = before.decisions().to_string();
-    let stored = SavedLicenses { tokens: before.worth_saving(), decisions, ..Default::default() };
+    let stored = SavedLicenses { tokens: before.tokens_to_save(), decisions, ..Default::default() };
     Licenses::new(LicenseSettings { stored, ..terms(None) }, "chat".to_owned(), day(at))
 }
 
 /// Shows these licences on a day, and returns how many nodes may be active then.
-fn seats(licenses: &mut Licenses, shown: &[&License], at: u32) -> u32 {
-    let tokens = shown.iter().map(|license| Arc::clone(&license.token));
-    licenses.handle_shown(&passed_on(tokens), day(at));
+fn seats(licenses: &mut Licenses, announced: &[&License], at: u32) -> u32 {
+    let tokens = announced.iter().map(|license| Arc::clone(&license.token));
+    licenses.handle_announced(&passed_on(tokens), day(at));
     licenses.seats(day(at)).0.get()
 }
 
@@ -72,7 +72,7 @@ fn the_largest_of_undated_licences_applies_and_is_passed_on() {
     let unlicensed = LicenseSettings { unlicensed: NonZeroU32::new(2), ..terms(None) };
     let mut others = Licenses::new(unlicensed, "chat".to_owned(), day(100));
     assert_eq!((seats(&mut others, &[], 100), others.tokens(day(100))), (2, (None, vec![])));
-    others.handle_shown(&passed_on(ours.tokens(day(100)).0), day(100));
+    others.handle_announced(&passed_on(ours.tokens(day(100)).0), day(100));
     assert_eq!(seats(&mut others, &[], 100), 9);
     assert_eq!(seats(&mut others, &[], 216), 2);
 }
@@ -82,7 +82,7 @@ fn an_undated_renewal_for_fewer_nodes_applies_once_the_larger_licence_is_over() 
     let renewal = vendor().issue(&grant(3, 190, None)).unwrap();
     let mut licenses = licenses(&renewal);
     assert_eq!(seats(&mut licenses, &[&undated(9)], 195), 9);
-    assert_eq!(licenses.concern(day(195)), None);
+    assert_eq!(licenses.date_warning(day(195)), None);
     assert_eq!(seats(&mut licenses, &[], 216), 3);
 }
 
@@ -97,7 +97,7 @@ fn the_licence_that_was_issued_last_applies_from_its_first_day() {
         assert_eq!(licenses.tokens(day(100)), tokens);
         assert_eq!(licenses.last_covering(), Some(&renewal));
         assert_eq!(seats(&mut licenses, &[], 199), 3);
-        assert_eq!(licenses.concern(day(199)), None);
+        assert_eq!(licenses.date_warning(day(199)), None);
         assert_eq!(seats(&mut licenses, &[], 201), 3, "its last day lasts in some time zones");
         assert_eq!(seats(&mut licenses, &[], 202), 2);
     }
@@ -108,7 +108,7 @@ fn an_older_licence_applies_again_after_a_short_newer_one() {
     let for_ever = Grant { issued_ms: Some(1), ..Grant::new("Example Ltd", 3).unwrap() };
     let mut licenses = licenses(&dated(10, 100, 2));
     assert_eq!(seats(&mut licenses, &[&vendor().issue(&for_ever).unwrap()], 100), 10);
-    assert_eq!(licenses.concern(day(190)), None);
+    assert_eq!(licenses.date_warning(day(190)), None);
     assert_eq!(seats(&mut licenses, &[], 216), 3);
 }
 
@@ -117,7 +117,7 @@ fn a_renewal_that_has_begun_comes_before_a_newer_licence_in_its_days_of_grace() 
     let mut licenses = licenses(&dated(1, 100, 2));
     assert_eq!(seats(&mut licenses, &[&dated(5, 204, 1)], 203), 1);
     assert_eq!(seats(&mut licenses, &[], 204), 5);
-    assert_eq!(licenses.concern(day(204)), None);
+    assert_eq!(licenses.date_warning(day(204)), None);
 }
 
 #[test]
@@ -134,7 +134,7 @@ fn a_licence_that_would_never_apply_is_not_installed() {
     assert!(matches!(install(&forged), Err(InstallError::Invalid(_))));
     assert!(install(&dated(9, 300, 3)).is_ok());
     assert_eq!(licenses.in_force(day(150)), Some(&paid));
-    assert!(licenses.concern(day(190)).unwrap().1.ends_with("begins only on 1970-10-28"));
+    assert!(licenses.date_warning(day(190)).unwrap().1.ends_with("begins only on 1970-10-28"));
 }
 
 #[test]
@@ -164,7 +164,7 @@ fn licences_of_other_vendors_and_clusters_are_ignored() {
     assert_eq!(seats(&mut licenses, &[&forged, &elsewhere], 100), 4);
     assert!(licenses.is_unverified(&forged.token) && !licenses.is_unverified(&elsewhere.token));
     let more = passed_on(["EXO1.x.y".into(), "".into(), "x".repeat(9_999).into()]);
-    licenses.handle_shown(&more, day(100));
+    licenses.handle_announced(&more, day(100));
     assert_eq!(licenses.tokens(day(100)), (Some(ours.token), vec![]));
 }
 
@@ -182,9 +182,9 @@ fn a_licence_that_does_not_apply_lets_the_first_node_start_and_says_why() {
 #[test]
 fn an_operator_is_warned_from_a_month_before_the_end_on() {
     let licenses = licenses(&undated(4));
-    let kind = |at| licenses.concern(day(at)).map(|(kind, _)| kind);
+    let kind = |at| licenses.date_warning(day(at)).map(|(kind, _)| kind);
     assert_eq!(kind(171), None);
-    let (_, text) = licenses.concern(day(172)).unwrap();
+    let (_, text) = licenses.date_warning(day(172)).unwrap();
     assert!(text.starts_with("the licence of Example Ltd ends on 1970-07-20: ask "), "{text}");
     assert_eq!(kind(201), Some(Licenses::ENDS), "its last day has not ended everywhere");
     assert_eq!([kind(202), kind(215)], [Some(Licenses::GRACE); 2]);
@@ -232,8 +232,10 @@ fn the_licence_of_a_node_that_starts_counts_only_for_more_seats_and_while_it_is_
     let mut licenses = Licenses::new(terms(Some(&dated(3, 100, 1))), "chat".to_owned(), day(100));
     for (offer, seats) in [(Some(1), 3), (Some(5), 5), (None, 3)] {
         let offered = offer.map(|nodes| dated(nodes, 100, 2).token).into_iter().collect();
-        licenses
-            .handle_shown(&AnnouncedLicenses { offered, ..AnnouncedLicenses::default() }, day(100));
+        licenses.handle_announced(
+            &AnnouncedLicenses { offered, ..AnnouncedLicenses::default() },
+            day(100),
+        );
         assert_eq!(licenses.seats(day(100)).0.get(), seats);
     }
 }

@@ -28,10 +28,10 @@ use crate::{
     },
 };
 
-/// How many sessions are scanned for one page. `MAX_ASKED_ABOUT` applies instead if the filter needs a request to
+/// How many sessions are scanned for one page. `MAX_SCANNED_WITH_TRANSPORT` applies instead if the filter needs a request to
 /// each session's node.
-const MAX_LOOKED_AT: usize = 200_000;
-const MAX_ASKED_ABOUT: usize = 20_000;
+const MAX_SCANNED: usize = 200_000;
+const MAX_SCANNED_WITH_TRANSPORT: usize = 20_000;
 
 /// How many of a topic's newest messages are checked to count pending ones, in the details of a single session.
 /// Lists use the lower [`PENDING_WITHIN`].
@@ -65,7 +65,7 @@ impl Node {
         let limit = limit.get().min(MAX_ASKED_SESSIONS);
         let mut items = Vec::new();
         let mut unanswered = BTreeSet::new();
-        while items.len() < limit && search.goes_on() {
+        while items.len() < limit && search.has_more() {
             let found = self.find_sessions(&mut search, limit).await;
             let (found, silent) = self.with_connections(found).await;
             unanswered.extend(silent);
@@ -91,14 +91,14 @@ impl Node {
     ) -> Vec<(NodeId, SessionReport)> {
         let limit = if search.filter.transport.is_some() { MAX_ASKED_SESSIONS } else { limit };
         let mut found = Vec::new();
-        while found.len() < limit && search.goes_on() {
-            let look = |core: &Core| {
+        while found.len() < limit && search.has_more() {
+            let read = |core: &Core| {
                 let mut compared = 0;
                 for session in core.view().sessions_after(search.after).take(SLICE) {
                     if found.len() == limit || compared >= MAX_COMPARED {
                         return;
                     }
-                    search.looked_at += 1;
+                    search.scanned += 1;
                     search.after = Some(session.id);
                     if search.matches(core, session) {
                         found.push((session.claim.node, report(core, session)));
@@ -107,7 +107,7 @@ impl Node {
                 }
                 search.is_over = core.view().sessions_after(search.after).next().is_none();
             };
-            self.inspect(look).await;
+            self.inspect(read).await;
         }
         found
     }
@@ -136,11 +136,11 @@ impl Node {
         topic: Option<&TopicName>,
         limit: NonZeroUsize,
     ) -> Page<PersonReport> {
-        let look = |audience: &Audience| {
+        let read = |audience: &Audience| {
             let people = audience.people_with(MAX_SESSIONS).take(limit.get());
             (audience.len(), people.collect::<Vec<_>>())
         };
-        let (total, people) = self.inner.hub.presence(topic).read(look);
+        let (total, people) = self.inner.hub.presence(topic).read(read);
         let items = people.into_iter().map(person_report).collect();
         Page { items, total: Some(total), ..Page::default() }
     }
@@ -167,12 +167,12 @@ impl Node {
         topic: Option<&TopicName>,
     ) -> Result<PresenceReport, InvalidPrincipal> {
         let (identity, filter) = self.identify(person).await?;
-        let look = |audience: &Audience| {
+        let read = |audience: &Audience| {
             let (sessions, leaves_at) = audience.stay(&identity)?;
             let listed = sessions.iter().take(MAX_SESSIONS).copied().collect::<Vec<_>>();
             Some((sessions.len(), listed, leaves_at))
         };
-        let stay = self.inner.hub.presence(topic).read(look);
+        let stay = self.inner.hub.presence(topic).read(read);
         let present = stay.is_some();
         let (count, sessions, leaves_at) = stay.unwrap_or_default();
         let (counted, mut unanswered) = self.reports_on(&sessions).await;
@@ -231,14 +231,14 @@ impl Node {
         &self,
         sessions: &[SessionId],
     ) -> (Vec<SessionReport>, Vec<String>) {
-        let look = |core: &Core| {
+        let read = |core: &Core| {
             let reports = sessions.iter().map(|&id| match core.replica().session(id) {
                 Some(session) => (session.claim.node, report(core, session)),
                 None => (core.id(), ended(id)),
             });
             reports.collect::<Vec<_>>()
         };
-        self.with_connections(self.inspect(look).await).await
+        self.with_connections(self.inspect(read).await).await
     }
 
     /// Adds to each report how its client is connected. Also returns the nodes that did not answer.
@@ -259,11 +259,11 @@ impl Node {
     /// Returns what every node knows of a session without asking others: everything except the client's
     /// connection and request. Also returns the node to which the session belongs.
     pub(crate) async fn find_session(&self, id: SessionId) -> Option<(NodeId, SessionDetails)> {
-        let look = |core: &Core| {
+        let read = |core: &Core| {
             let session = core.replica().session(id)?;
             Some((session.claim.node, details(core, session)))
         };
-        self.inspect(look).await
+        self.inspect(read).await
     }
 
     /// Returns how the given sessions are connected, for those that are connected to this node.
@@ -311,8 +311,8 @@ impl Node {
             by_node.entry(node).or_default().push(session);
         }
         let asked = by_node.into_iter().map(async |(node, sessions)| {
-            let question = OperatorRequest::Connections(sessions);
-            (node, self.ask::<Vec<(String, ConnectionReport)>>(node, &question).await)
+            let request = OperatorRequest::Connections(sessions);
+            (node, self.ask::<Vec<(String, ConnectionReport)>>(node, &request).await)
         });
         let (answers, unanswered) = split(futures_util::future::join_all(asked).await);
         let unanswered = unanswered.iter().map(NodeId::to_string).collect();
@@ -395,7 +395,7 @@ struct Search<'a> {
     topic: Option<TopicName>,
     node: Option<NodeId>,
     after: Option<SessionId>,
-    looked_at: usize,
+    scanned: usize,
     is_over: bool,
 }
 
@@ -418,12 +418,13 @@ impl<'a> Search<'a> {
         one_of("state", filter.state.as_deref(), &["attached", "detached"])?;
         let transports = Transport::ALL.map(Transport::name);
         one_of("transport", filter.transport.as_deref(), &transports)?;
-        Ok(Self { filter, topic, node, after, looked_at: 0, is_over: false })
+        Ok(Self { filter, topic, node, after, scanned: 0, is_over: false })
     }
 
-    fn goes_on(&self) -> bool {
-        let most = if self.filter.transport.is_some() { MAX_ASKED_ABOUT } else { MAX_LOOKED_AT };
-        !self.is_over && self.looked_at < most
+    fn has_more(&self) -> bool {
+        let most =
+            if self.filter.transport.is_some() { MAX_SCANNED_WITH_TRANSPORT } else { MAX_SCANNED };
+        !self.is_over && self.scanned < most
     }
 
     /// Returns whether a session matches, without regard to its transport.

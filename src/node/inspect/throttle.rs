@@ -9,7 +9,7 @@ use crate::{base::clock, hub::Hub, id::SessionId, proto::Core};
 const PERIOD: u32 = 5;
 
 /// The cap on an inspection's measured duration. A longer one probably means that the process was paused.
-const MAX_LOOK: Duration = Duration::from_millis(500);
+const MAX_INSPECTION: Duration = Duration::from_millis(500);
 
 /// A pause between inspections of up to this length is skipped, and added to the next pause.
 const MIN_PAUSE: Duration = Duration::from_millis(2);
@@ -36,15 +36,15 @@ impl InspectionThrottle {
             let began = clock::now();
             let seen = read(core);
             let ended = clock::now();
-            *next = Some(next_turn(*next, began, ended));
+            *next = Some(next_start(*next, began, ended));
             seen
         })
     }
 }
 
 /// Returns the earliest start of the next inspection. `due` was the earliest start of the one that just ended.
-fn next_turn(due: Option<Instant>, began: Instant, ended: Instant) -> Instant {
-    let took = ended.saturating_duration_since(began).min(MAX_LOOK);
+fn next_start(due: Option<Instant>, began: Instant, ended: Instant) -> Instant {
+    let took = ended.saturating_duration_since(began).min(MAX_INSPECTION);
     let last = ended.checked_sub(took).unwrap_or(ended);
     due.map_or(last, |due| due.max(last)) + took * PERIOD
 }
@@ -61,7 +61,7 @@ mod tests {
         for _ in 0..10_000 {
             // Pauses that are too short to sleep accumulate.
             now = due.filter(|&due| due > now + MIN_PAUSE).unwrap_or(now);
-            due = Some(next_turn(due, now, now + LOOK));
+            due = Some(next_start(due, now, now + LOOK));
             now += LOOK;
             looked += LOOK;
         }
@@ -72,7 +72,7 @@ mod tests {
     #[test]
     fn the_pause_after_a_very_long_inspection_is_capped() {
         let start = clock::now();
-        let due = next_turn(None, start, start + Duration::from_secs(9));
-        assert_eq!(due - (start + Duration::from_secs(9)), MAX_LOOK * (PERIOD - 1));
+        let due = next_start(None, start, start + Duration::from_secs(9));
+        assert_eq!(due - (start + Duration::from_secs(9)), MAX_INSPECTION * (PERIOD - 1));
     }
 }

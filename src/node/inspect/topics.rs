@@ -51,7 +51,7 @@ impl Node {
         let mut items = Vec::new();
         let mut is_over = false;
         while items.len() < limit.get() && !is_over {
-            let look = |core: &Core| {
+            let read = |core: &Core| {
                 let first = from.clone();
                 let mut seen = 0;
                 let mut steps = 0;
@@ -76,7 +76,7 @@ impl Node {
                 }
                 is_over = seen < SLICE;
             };
-            self.inspect(look).await;
+            self.inspect(read).await;
         }
         let total = self.inner.hub.with(|core, _| core.replica().topics().named());
         let next = items.last().filter(|_| !is_over).map(|last| last.name.clone());
@@ -154,7 +154,7 @@ impl Node {
         limit: NonZeroUsize,
     ) -> Option<Page<MessageEntry>> {
         let calendar = calendar();
-        let look = |core: &Core| {
+        let read = |core: &Core| {
             let topics = core.replica().topics();
             let key = topics.find(name)?;
             let TopicState { log, members, .. } = topics.get(key);
@@ -169,7 +169,7 @@ impl Node {
             });
             Some((entries.collect::<Vec<_>>(), log.len()))
         };
-        let (entries, total) = self.inspect(look).await?;
+        let (entries, total) = self.inspect(read).await?;
         let shown_bytes = MAX_SHOWN_BYTES.min(MAX_PAGE_BYTES / limit);
         let entries = entries.into_iter().map(|(entry, stored, waiting)| {
             let stored_ms = stored.map(&calendar);
@@ -190,7 +190,7 @@ impl Node {
         after: Option<SessionId>,
         limit: NonZeroUsize,
     ) -> Option<Page<ReaderReport>> {
-        let look = |core: &Core| {
+        let read = |core: &Core| {
             let topics = core.replica().topics();
             let key = topics.find(name)?;
             let members = &topics.get(key).members;
@@ -208,7 +208,7 @@ impl Node {
             });
             Some(Page { total: Some(members.len()), ..Page::first(readers, limit) })
         };
-        self.inspect(look).await
+        self.inspect(read).await
     }
 }
 

@@ -62,7 +62,7 @@ impl LicenseStore {
 
 impl Node {
     /// Starts the task that saves the cluster's licences in the store, if the node has one.
-    pub(super) fn keep_licenses(&self, span: Span) {
+    pub(super) fn start_saving_licenses(&self, span: Span) {
         let Some(store) = self.inner.license_store.clone() else { return };
         let mut wanted = store.wanted.clone();
         let tasks = self.inner.hub.tasks().clone();
@@ -124,18 +124,18 @@ impl Node {
     }
 }
 
-/// Reads the licences in the file that `terms` name, if they name one. Forgets a pipe, which cannot be read again.
-pub(in crate::node) fn read_license_file(terms: &mut LicenseSettings) -> Result<(), StartError> {
-    let Some(path) = &terms.file else { return Ok(()) };
+/// Reads the licences in the file that `settings` name, if they name one. Forgets a pipe, which cannot be read again.
+pub(in crate::node) fn read_license_file(settings: &mut LicenseSettings) -> Result<(), StartError> {
+    let Some(path) = &settings.file else { return Ok(()) };
     let invalid = |why: String| StartError::LicenseFile { path: path.clone(), why };
-    if terms.vendors.is_empty() {
+    if settings.vendors.is_empty() {
         return Err(invalid(
             "no vendor is trusted: call `Builder::max_unlicensed_nodes`".to_owned(),
         ));
     }
-    let licenses = License::verify_all(&read(path).map_err(invalid)?, &terms.vendors);
-    terms.licenses = licenses.map_err(|error| invalid(error.to_string()))?;
-    terms.file.take_if(|path| !path.is_file());
+    let licenses = License::verify_all(&read(path).map_err(invalid)?, &settings.vendors);
+    settings.licenses = licenses.map_err(|error| invalid(error.to_string()))?;
+    settings.file.take_if(|path| !path.is_file());
     Ok(())
 }
 

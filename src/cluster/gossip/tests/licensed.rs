@@ -26,22 +26,22 @@ impl Licensed {
     }
 
     async fn read(&mut self) {
-        let news = self.gossip.news().borrow().clone();
-        self.enforcer.hear(news.license_announcement);
+        let announcements = self.gossip.announcements().borrow().clone();
+        self.enforcer.handle_announcements(announcements.licenses);
         let members = self.gossip.members().borrow().clone();
         let members = members.into_iter().map(|(node, addr)| (node, (addr, None))).collect();
         self.enforcer
             .handle_members(&ClusterFacts { members, ..ClusterFacts::default() }, |node| {
-                news.left.contains(&node)
+                announcements.left.contains(&node)
             });
         if let Some(license_announcement) = self.enforcer.poll_announcement() {
-            self.gossip.present(&license_announcement).await;
+            self.gossip.announce_licenses(&license_announcement).await;
         }
         self.enforcer.publish();
     }
 
-    fn permit(&self) -> SeatStatus {
-        self.enforcer.permits().borrow().clone()
+    fn seat_status(&self) -> SeatStatus {
+        self.enforcer.seat_status().borrow().clone()
     }
 }
 
@@ -67,13 +67,13 @@ async fn one_licence_is_enough_for_all_nodes() {
         nodes.push(Licensed::start(&net, id, (id == 13).then_some(27)).await);
     }
     run(&mut nodes, Duration::from_secs(5)).await;
-    assert!(nodes.iter().all(|node| node.permit() == SeatStatus::Granted));
+    assert!(nodes.iter().all(|node| node.seat_status() == SeatStatus::Granted));
 
     nodes.push(Licensed::start(&net, 28, None).await);
     run(&mut nodes, Duration::from_secs(5)).await;
     let denied = SeatStatus::Denied(SeatDenial { max: 27, active: 27, reason: None });
-    assert_eq!(nodes.pop().map(|late| late.permit()), Some(denied));
-    assert!(nodes.iter().all(|node| node.permit() == SeatStatus::Granted));
+    assert_eq!(nodes.pop().map(|late| late.seat_status()), Some(denied));
+    assert!(nodes.iter().all(|node| node.seat_status() == SeatStatus::Granted));
 
     // Two more nodes start once a licence slot is free, and one of them gets the slot.
     nodes.pop().expect("there are 27").gossip.leave().await;
@@ -81,7 +81,7 @@ async fn one_licence_is_enough_for_all_nodes() {
         nodes.push(Licensed::start(&net, id, None).await);
     }
     run(&mut nodes, Duration::from_secs(5)).await;
-    let granted = nodes.iter().filter(|node| node.permit() == SeatStatus::Granted).count();
+    let granted = nodes.iter().filter(|node| node.seat_status() == SeatStatus::Granted).count();
     assert_eq!(granted, 27);
     assert_eq!(*net.refused.lock(), [], "the check accepts what nodes announce about licences");
 }

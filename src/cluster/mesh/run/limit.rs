@@ -17,23 +17,23 @@ impl MeshTask {
     pub(super) async fn handle_licenses(&mut self) {
         let Some(enforcer) = self.local.enforcer.clone() else { return };
         let facts = self.facts();
-        let (refused, news) = {
+        let (refused, changed_announcement) = {
             let mut enforcer = enforcer.lock();
             for (node, _) in self.peers.iter() {
-                enforcer.expect(node);
+                enforcer.await_node(node);
             }
             let has_left = |node| self.departed.contains_key(&node);
-            enforcer.stop_expecting(|node| self.told.contains_key(&node) || has_left(node));
+            enforcer.stop_awaiting(|node| self.announcements.contains_key(&node) || has_left(node));
             (enforcer.handle_members(&facts, has_left), enforcer.poll_announcement())
         };
         for node in refused {
             self.refuse(node).await;
         }
-        if let Some(license_announcement) = news {
-            self.local.gossip.present(&license_announcement).await;
+        if let Some(license_announcement) = changed_announcement {
+            self.local.gossip.announce_licenses(&license_announcement).await;
         }
         enforcer.lock().publish();
-        for addr in self.excluders() {
+        for addr in self.excluding_peers() {
             self.handle_discovered(DiscoveredAddress { node: None, addr, is_announced: false });
         }
     }
@@ -51,34 +51,34 @@ impl MeshTask {
             return false;
         }
         if let Some(node) = node {
-            enforcer.expect(node);
+            enforcer.await_node(node);
         }
         true
     }
 
     /// Returns whether a peer may still leave for want of a seat, so that it does not count for `min_nodes`.
-    pub(super) fn may_go(&self, peer: NodeId) -> bool {
+    pub(super) fn may_be_refused(&self, peer: NodeId) -> bool {
         let Some(enforcer) = &self.local.enforcer else { return false };
-        !self.told.contains_key(&peer) || enforcer.lock().may_go(peer)
+        !self.announcements.contains_key(&peer) || enforcer.lock().may_be_refused(peer)
     }
 
     /// Returns the addresses of the peers that have cut this node off.
-    pub(super) fn excluders(&self) -> Vec<SocketAddr> {
+    pub(super) fn excluding_peers(&self) -> Vec<SocketAddr> {
         let Some(enforcer) = &self.local.enforcer else { return Vec::new() };
         enforcer.lock().exclusions.peers(clock::now()).collect()
     }
 
     fn facts(&self) -> ClusterFacts {
-        let excluders = self.excluders();
-        let mut there: BTreeMap<_, _> = self.peers.iter().collect();
-        there.retain(|_, addr| !excluders.contains(addr));
-        there.extend(&self.live);
-        there.retain(|node, _| !self.departed.contains_key(node));
-        let state = |node| self.told.get(&node).map(|told| told.state);
+        let excluding_peers = self.excluding_peers();
+        let mut members: BTreeMap<_, _> = self.peers.iter().collect();
+        members.retain(|_, addr| !excluding_peers.contains(addr));
+        members.extend(&self.live);
+        members.retain(|node, _| !self.departed.contains_key(node));
+        let state = |node| self.announcements.get(&node).map(|announcement| announcement.state);
         let join_status = self.local.hub.join_status();
         let is_searching = join_status.is_searching(clock::now());
         ClusterFacts {
-            members: there.into_iter().map(|(node, addr)| (node, (addr, state(node)))).collect(),
+            members: members.into_iter().map(|(node, addr)| (node, (addr, state(node)))).collect(),
             is_searching,
             lacks_named: join_status.reachability().lacks_named(),
         }

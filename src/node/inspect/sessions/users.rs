@@ -85,7 +85,7 @@ impl Node {
     ) -> Vec<Principal> {
         let first = Principal::new(prefix).map_or(Bound::Unbounded, Bound::Included);
         let from = after.filter(|after| after.as_str() >= prefix).map_or(first, Bound::Excluded);
-        let look = |core: &Core| {
+        let read = |core: &Core| {
             let view = core.view();
             let first = view.first_user(from.as_ref());
             let users = std::iter::successors(first, |last| view.first_user(Bound::Excluded(last)));
@@ -95,7 +95,7 @@ impl Node {
                 .cloned()
                 .collect()
         };
-        self.inspect(look).await
+        self.inspect(read).await
     }
 
     async fn users_without_sessions(
@@ -117,7 +117,7 @@ impl Node {
         while users.len() < wanted
             && let Some(first) = from.take()
         {
-            let look = |core: &Core| {
+            let read = |core: &Core| {
                 let topics = core.view().topics_from(first.as_ref().map(String::as_str));
                 for (topic, _) in
                     topics.take(SLICE).take_while(|(topic, _)| topic.starts_with(&prefix))
@@ -127,7 +127,7 @@ impl Node {
                     users.extend(user_of(topic).filter(is_away).map(|user| (user, topic.clone())));
                 }
             };
-            self.inspect(look).await;
+            self.inspect(read).await;
             // The topic of a very long name is a digest, which names nobody.
             users.retain(|(user, topic)| self.topic_of_user(user.as_str()) == *topic);
         }
@@ -136,7 +136,7 @@ impl Node {
 
     async fn user_report(&self, user: &Principal) -> UserReport {
         let topic = self.topic_of_user(user.as_str());
-        let look = |core: &Core| {
+        let read = |core: &Core| {
             let sessions = sessions_of(core, user);
             let topics = core.replica().topics();
             UserReport {
@@ -148,7 +148,7 @@ impl Node {
                 history_messages: topics.history_of(&topic).messages,
             }
         };
-        self.inspect(look).await
+        self.inspect(read).await
     }
 
     fn topic_of_user(&self, name: &str) -> TopicName {

@@ -36,7 +36,7 @@ impl Node {
         filters
             .retain(|filter| path.iter().chain([name]).any(|name| matches(&filter.pattern, name)));
         let has_state = self.inner.hub.gate().states.interval(name).is_some();
-        let look = |core: &Core| {
+        let read = |core: &Core| {
             let topics = core.replica().topics();
             let awaited = topics.find(name).map_or(0, |key| core.view().awaited(key, &mut 0));
             topic.accounting.awaited = Some(awaited);
@@ -54,7 +54,7 @@ impl Node {
                 subscriptions,
             }
         };
-        Some(self.inspect(look).await)
+        Some(self.inspect(read).await)
     }
 
     /// Returns the streams whose names begin with `prefix`, and whose topics come after `after`.
