@@ -20,7 +20,7 @@ use thiserror::Error;
 
 pub(crate) use decisions::OperatorAction;
 pub(crate) use grant::{DAY, IfFull, LicenseSettings};
-pub(crate) use licenses::{AnnouncedLicenses, Licenses};
+pub(crate) use licenses::{AnnouncedLicenses, Licenses, Seats};
 pub(crate) use peaks::{Peak, Peaks};
 pub(crate) use saved::SavedLicenses;
 

@@ -31,7 +31,7 @@ use crate::{
     id::NodeId,
     license::{
         IfFull, InstallError, InvalidLicense, License, LicenseSettings, Licenses, NotInForce,
-        Peaks, RemoveError, SavedLicenses,
+        Peaks, RemoveError, SavedLicenses, Seats,
     },
     proto::{
         MemberState,
@@ -142,7 +142,7 @@ impl LicenseEnforcer {
         let mut peaks = Peaks::default();
         peaks.merge(&settings.stored.peaks);
         let licenses = Licenses::new(settings, cluster.to_owned(), wall);
-        let (seats, _) = licenses.seats(wall);
+        let seats = licenses.seats(wall).regular;
         let waits = if_full != IfFull::Fail;
         let seat_limit = SeatLimit::new(seats, seats);
         Self {
@@ -323,7 +323,7 @@ impl LicenseEnforcer {
         let wall = clock::calendar();
         let (token, mut later) = self.licenses.tokens(wall);
         later.truncate(LicenseAnnouncement::MAX_LATER);
-        let (_, spare) = self.licenses.seats(wall);
+        let spare = self.licenses.seats(wall).spare;
         let limit = self.retained_seats.get().saturating_add(spare);
         let mut announcement = LicenseAnnouncement::new(self.rule.claim().clone(), token);
         announcement.later = later;
@@ -409,7 +409,7 @@ impl LicenseEnforcer {
     }
 
     fn update_seat_limit(&mut self, wall: SystemTime) {
-        let (seats, spare) = self.licenses.seats(wall);
+        let Seats { regular: seats, spare } = self.licenses.seats(wall);
         let is_active = self.rule.standing() == SeatState::Active;
         self.retained_seats = if is_active { self.retained_seats.max(seats) } else { seats };
         // Nodes of earlier versions know no spare seats, and would cut this one off.
@@ -421,7 +421,7 @@ impl LicenseEnforcer {
 
     /// Counts the seats in use.
     fn count_used_seats(&mut self, now: Instant, wall: SystemTime) {
-        let (seats, spare) = self.licenses.seats(wall);
+        let Seats { regular: seats, spare } = self.licenses.seats(wall);
         let used = self.serving_peers().count() + usize::from(self.activity() == Activity::Serving);
         let used = u32::try_from(used).unwrap_or(u32::MAX);
         self.usage.observe(used, SeatLimit::new(seats, seats).with_spare(spare), now);
@@ -495,7 +495,7 @@ impl LicenseEnforcer {
     /// Returns the node's permit. `None` if the last one stays.
     fn decide(&self) -> Option<SeatStatus> {
         let wall = clock::calendar();
-        let max = self.licenses.seats(wall).0.get();
+        let max = self.licenses.seats(wall).regular.get();
         let denied = |active| SeatDenial { max, active, reason: self.licenses.not_in_force(wall) };
         Some(match self.rule.standing() {
             SeatState::Active if self.exclusions.is_excluded(clock::now()) => SeatStatus::Excluded,
@@ -539,61 +539,4 @@ fn millis(time: SystemTime) -> u64 {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Returns after how many whole seconds a node starts. Before each step, `prepare` gets the second.
-    async fn seconds_to_start(
-        prepare: impl Fn(&mut LicenseEnforcer, &mut ClusterFacts, u64),
-    ) -> u64 {
-        let settings =
-            LicenseSettings { unlicensed: Some(NonZeroU32::MIN), ..LicenseSettings::default() };
-        let mut enforcer = LicenseEnforcer::new(NodeId::from_bits(1), settings, "chat");
-        for second in 0..60 {
-            let mut facts = ClusterFacts::default();
-            prepare(&mut enforcer, &mut facts, second);
-            enforcer.handle_members(&facts, |_| false);
-            enforcer.publish();
-            if *enforcer.seat_status.borrow() == SeatStatus::Granted {
-                return second;
-            }
-            tokio::time::advance(Duration::from_secs(1)).await;
-        }
-        panic!("the node does not start");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_start_waits_for_a_node_only_while_that_is_seen_and_unheard() {
-        let seeing = async |seen_for, heard_after| {
-            let prepare = |enforcer: &mut LicenseEnforcer, _: &mut ClusterFacts, second| {
-                if second < seen_for {
-                    enforcer.await_node(NodeId::from_bits(2));
-                }
-                enforcer.stop_awaiting(|_| second >= heard_after);
-            };
-            seconds_to_start(prepare).await
-        };
-        assert_eq!(seeing(0, 99).await, 2, "alone");
-        assert_eq!(seeing(99, 7).await, 8, "slow gossip");
-        assert_eq!(seeing(1, 99).await, 5, "the other node has left");
-        assert_eq!(seeing(99, 99).await, 16, "the other node never answers");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_start_waits_a_while_for_the_place_of_a_node_that_starts_too() {
-        let rival = NodeId::from_bits(2);
-        let mut announcement = LicenseAnnouncement::new("5,0,0".parse().unwrap(), None);
-        announcement.status = Some(Status::new(Activity::Deciding, 1, 0));
-        let prepare = |enforcer: &mut LicenseEnforcer, facts: &mut ClusterFacts, _| {
-            facts.members.insert(rival, (([127, 0, 0, 1], 1).into(), None));
-            enforcer.handle_announcements([(rival, announcement.clone())].into());
-        };
-        assert_eq!(seconds_to_start(prepare).await, 7);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_start_waits_for_its_cluster_and_a_while_for_named_peers() {
-        assert_eq!(seconds_to_start(|_, facts, second| facts.is_searching = second < 40).await, 41);
-        assert_eq!(seconds_to_start(|_, facts, _| facts.lacks_named = true).await, 5);
-    }
-}
+mod tests;

@@ -45,7 +45,16 @@ pub(crate) struct Licenses {
     schedule: Schedule,
 }
 
-/// What other nodes send about licences.
+/// How many nodes may be active.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Seats {
+    /// The number of nodes that may be active permanently.
+    pub(crate) regular: NonZeroU32,
+    /// The number of further nodes that may be active during a deploy.
+    pub(crate) spare: u32,
+}
+
+/// The licences and decisions that other nodes announce.
 #[derive(Debug, Default)]
 pub(crate) struct AnnouncedLicenses<'a> {
     /// The tokens of the cluster's licences.
@@ -226,7 +235,7 @@ impl Licenses {
     ) -> Option<(SystemTime, String)> {
         let seats = self.later().first()?.max_nodes().max(self.unlicensed).get();
         // A node on a spare seat leaves anyway.
-        let used = used.min(self.seats(now).0.get());
+        let used = used.min(self.seats(now).regular.get());
         let (at, day) = self.schedule.next_at.zip(self.schedule.next_day())?;
         (used > seats)
             .then(|| (at, format!("from {day}, only {seats} of the {used} nodes have a seat")))
@@ -253,10 +262,13 @@ impl Licenses {
     }
 
     /// Returns how many nodes may be active now, and how many more for the time of a deploy.
-    pub(crate) fn seats(&self, now: SystemTime) -> (NonZeroU32, u32) {
+    pub(crate) fn seats(&self, now: SystemTime) -> Seats {
         match self.in_force(now) {
-            Some(license) => (license.max_nodes().max(self.unlicensed), license.grant.spare_nodes),
-            None => (self.unlicensed, 0),
+            Some(license) => Seats {
+                regular: license.max_nodes().max(self.unlicensed),
+                spare: license.grant.spare_nodes,
+            },
+            None => Seats { regular: self.unlicensed, spare: 0 },
         }
     }
 

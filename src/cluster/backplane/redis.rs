@@ -111,7 +111,7 @@ impl Carrier for Redis {
             tokio::try_join!(self.subscriber(), self.client())?;
         let mut driver = pin!(driver);
         let is_role_known = tokio::select! {
-            is_role_known = check_role(&mut publisher) => is_role_known?,
+            checked = check_role(&mut publisher) => checked? != Role::Unknown,
             () = &mut driver => return Err(CLOSED.into()),
         };
         if !is_role_known {
@@ -181,11 +181,11 @@ async fn ask<T: Default + FromRedisValue>(
     }
 }
 
-/// Fails if other nodes would not hear what is published on this server. Returns whether it has told its role.
-async fn check_role(redis: &mut MultiplexedConnection) -> Result<bool, Failure> {
+/// Returns the server's role. Fails if other nodes would not receive what is published on this server.
+async fn check_role(redis: &mut MultiplexedConnection) -> Result<Role, Failure> {
     match role(redis).await? {
         Role::Replica => Err(REPLICA.into()),
-        role => Ok(role != Role::Unknown),
+        role => Ok(role),
     }
 }
 

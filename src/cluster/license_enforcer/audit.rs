@@ -54,7 +54,7 @@ impl LicenseAudit {
         peers: &BTreeMap<NodeId, LicenseAnnouncement>,
         wall: SystemTime,
     ) {
-        let has_new_peer = cause == Cause::Peer && self.update_peers(peers);
+        let has_new_peer = cause == Cause::Peer && self.update_peers(peers) > 0;
         let after = licenses.in_force(wall);
         let before = std::mem::replace(&mut self.current, after.cloned());
         let is_first_start = !std::mem::replace(&mut self.has_served, true) && before.is_none();
@@ -102,11 +102,11 @@ impl LicenseAudit {
         std::mem::take(&mut self.entries)
     }
 
-    /// Notes the peers whose licences count. Returns whether any of them is new.
-    fn update_peers(&mut self, peers: &BTreeMap<NodeId, LicenseAnnouncement>) -> bool {
+    /// Remembers the peers whose licences count. Returns how many of them are new.
+    fn update_peers(&mut self, peers: &BTreeMap<NodeId, LicenseAnnouncement>) -> usize {
         let counting = peers.iter().filter(|(_, announcement)| is_admitted(announcement));
         let before = std::mem::replace(&mut self.peers, counting.map(|(&node, _)| node).collect());
-        !self.peers.is_subset(&before)
+        self.peers.difference(&before).count()
     }
 }
 

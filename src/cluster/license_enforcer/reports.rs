@@ -50,7 +50,7 @@ const WARN_EVERY: Duration = Duration::from_secs(24 * 60 * 60);
 impl LicenseEnforcer {
     pub(crate) fn report(&self) -> LicensingReport {
         let wall = clock::calendar();
-        let (seats, spare_seats) = self.licenses.seats(wall);
+        let seats = self.licenses.seats(wall);
         let own = (self.activity() == Activity::Waiting).then_some(self.own);
         let standbys = self.peers_with_activity(Activity::Waiting).chain(own);
         let describe = |license| describe(license, self.licenses.cluster(), wall);
@@ -59,8 +59,8 @@ impl LicenseEnforcer {
             license: self.licenses.current().map(describe),
             next: self.licenses.later().first().map(describe),
             covered_until: self.licenses.last_covering().and_then(|last| last.grant().expires),
-            seats: seats.get(),
-            spare_seats,
+            seats: seats.regular.get(),
+            spare_seats: seats.spare,
             used: self.usage.used(),
             peak: self.usage.peak().max(self.usage.used()),
             earlier_peaks: earlier
@@ -77,7 +77,7 @@ impl LicenseEnforcer {
     pub(crate) fn warnings(&self) -> Vec<(&'static str, String)> {
         let now = clock::now();
         let wall = clock::calendar();
-        let seats = self.licenses.seats(wall).0.get();
+        let seats = self.licenses.seats(wall).regular.get();
         let mut warnings = Vec::from_iter(self.licenses.date_warning(wall));
         let is_uncovered =
             self.rule.uncovered_since().is_some_and(|at| now >= at + UNCOVERED_WARNING);

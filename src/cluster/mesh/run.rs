@@ -1,6 +1,7 @@
 //! The task that owns the links of a node. It dials peers, and decides which of them are dead.
 
 mod limit;
+mod roster;
 
 use std::{
     collections::BTreeMap,
@@ -15,7 +16,7 @@ use tokio::{
     sync::{broadcast, mpsc, oneshot, watch},
     time::sleep_until,
 };
-use tracing::{Span, debug, info, info_span, warn};
+use tracing::{Span, debug, info_span};
 
 use super::{
     MAX_WAITING,
@@ -33,9 +34,9 @@ use crate::{
         lanes, link,
         link::{GreetedConnection, LocalNode, ONE_TOO_MANY},
     },
-    hub::{Incident, Links},
+    hub::Incident,
     id::NodeId,
-    proto::{Announcement, Core, Departure, Member, MemberEvent, Roster, note_gone},
+    proto::{Announcement, Core, Departure, MemberEvent, Roster, note_gone},
 };
 
 /// How long the node with the higher id waits for the other one to dial.
@@ -522,75 +523,6 @@ impl MeshTask {
                 self.dial(DiscoveredAddress { node: None, addr, is_announced: false });
             }
         }
-    }
-
-    /// Publishes the member list: the nodes that gossip believes to be alive, and linked nodes that gossip
-    /// has not heard of yet.
-    fn publish_roster(&mut self) {
-        let live = self.live.iter().map(|(&node, &addr)| (node, addr));
-        // A busy node's gossip may be late. As long as its link lasts, it is a member all the same.
-        let excluding_peers = self.excluding_peers();
-        let is_member = |(node, addr): &(NodeId, SocketAddr)| {
-            !self.departed.contains_key(node) && !excluding_peers.contains(addr)
-        };
-        let linked = self.peers.iter().filter(is_member);
-        let nodes: BTreeMap<_, _> = linked.chain(live).collect();
-        self.report_links(nodes.clone());
-        let members = nodes.into_iter().map(|(node, addr)| self.describe(node, addr));
-        let this = self.describe(self.local.hub.id(), self.local.addr);
-        let roster = Roster::new(this, members.collect::<Vec<_>>());
-        if *self.roster_sender.borrow() == roster {
-            return;
-        }
-        let events = MemberEvent::between(&self.roster_sender.borrow(), &roster, |member| {
-            self.departed.get(&member.id).map_or(Departure::Died, |&(_, departure)| departure)
-        });
-        for event in &events {
-            self.log_event(event, roster.members().len());
-        }
-        self.roster_sender.send_replace(roster);
-        for event in events {
-            let _ = self.member_events.send(event); // There may be no receiver.
-        }
-    }
-
-    fn report_links(&self, mut members: BTreeMap<NodeId, SocketAddr>) {
-        members.remove(&self.local.hub.id());
-        let is_linked = |node: &NodeId| self.peers.has_accepted(*node);
-        let count = members.keys().filter(|node| is_linked(node)).count();
-        let answered = self.peers.answered().filter(|(_, node)| is_linked(node)).collect();
-        let may_go =
-            members.keys().filter(|node| is_linked(node) && self.may_be_refused(**node)).count();
-        let explained =
-            self.local.enforcer.as_ref().map(|enforcer| enforcer.lock().explained_silences());
-        let explained = explained.unwrap_or_default();
-        let left = self.departed.iter().filter(|(_, (_, how))| *how == Departure::Left);
-        let left = left.map(|(&node, _)| node).collect();
-        let vacated = self.vacated.clone();
-        let links = Links { count, may_go, members, answered, explained, left, vacated };
-        self.local.hub.join_status().handle_links(links, clock::now());
-    }
-
-    /// Logs what has happened to a peer, and how many members there are now.
-    fn log_event(&self, event: &MemberEvent, members: usize) {
-        let join_status = self.local.hub.join_status();
-        let may_return =
-            |node| join_status.reachability().awaits_after_backplane(node, clock::now());
-        match event {
-            MemberEvent::Draining(member) if member.this => {} // The drain logs that itself.
-            MemberEvent::Died(member) if may_return(member.id) => {
-                info!("Members [{members}]: {event}")
-            }
-            // A node that is replaced has died too, and was restarted before its peers noticed.
-            MemberEvent::Died(_) | MemberEvent::Replaced(_) => {
-                warn!("Members [{members}]: {event}")
-            }
-            _ => info!("Members [{members}]: {event}"),
-        }
-    }
-
-    fn describe(&self, node: NodeId, addr: SocketAddr) -> Member {
-        Member::new(node, addr, self.announcements.get(&node).cloned())
     }
 
     fn close_later(&self, connection: Connection) {

@@ -53,7 +53,7 @@ fn restarted(before: &Licenses, at: u32) -> Licenses {
 fn seats(licenses: &mut Licenses, announced: &[&License], at: u32) -> u32 {
     let tokens = announced.iter().map(|license| Arc::clone(&license.token));
     licenses.handle_announced(&passed_on(tokens), day(at));
-    licenses.seats(day(at)).0.get()
+    licenses.seats(day(at)).regular.get()
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn a_stored_licence_applies_unless_it_is_undated_and_the_node_has_its_own() {
             ..terms(own)
         };
         let licenses = Licenses::new(terms, "chat".to_owned(), day(100));
-        assert_eq!(licenses.seats(day(100)).0.get(), seats);
+        assert_eq!(licenses.seats(day(100)).regular.get(), seats);
     }
 }
 
@@ -236,7 +236,7 @@ fn the_licence_of_a_node_that_starts_counts_only_for_more_seats_and_while_it_is_
             &AnnouncedLicenses { offered, ..AnnouncedLicenses::default() },
             day(100),
         );
-        assert_eq!(licenses.seats(day(100)).0.get(), seats);
+        assert_eq!(licenses.seats(day(100)).regular.get(), seats);
     }
 }
 
@@ -259,7 +259,7 @@ fn a_clock_that_is_ahead_for_a_moment_costs_no_licence() {
     let mut licenses = licenses(&undated(1));
     assert_eq!(seats(&mut licenses, &[&dated(3, 100, 1), &dated(5, 201, 2)], 150), 3);
     assert_eq!(seats(&mut licenses, &[], 260), 5);
-    assert_eq!(restarted(&licenses, 150).seats(day(150)).0.get(), 3);
+    assert_eq!(restarted(&licenses, 150).seats(day(150)).regular.get(), 3);
     assert_eq!(seats(&mut licenses, &[], 150), 3);
 }
 
