@@ -9,9 +9,9 @@
 //! - Discovery: [`beacon`] and [`seeds`] find addresses worth dialing, and report them as [`DiscoveredAddress`]s.
 //!   `address` finds the address that a node advertises.
 //! - Links: [`endpoint`] opens the node's one UDP port. [`mesh`] decides which links there are, `link` runs
-//!   each of them, and `lanes` reads and writes their streams. `questions` carries requests between nodes.
+//!   each of them, and `lanes` reads and writes their streams. `peer_requests` carries requests between nodes.
 //!   All of this runs on a `thread` of its own.
-//! - Members: [`gossip`] knows which ones are alive. `enforcer` enforces the licensed node limit.
+//! - Members: [`gossip`] knows which ones are alive. `license_enforcer` enforces the licensed node limit.
 //! - Below: [`network`] is what carries datagrams if the system's sockets do not: a [`backplane`], the
 //!   application or a test.
 

@@ -193,8 +193,8 @@ impl Node {
         Ok(Topics::new(pattern.parse()?, Arc::clone(&self.inner.hub)))
     }
 
-    /// Returns a receipt for a message that was published on any node of the cluster. It tells what became
-    /// of the message, as far as this node knows.
+    /// Returns a receipt for a message that was published on any node of the cluster. It reports what became of the
+    /// message, as far as this node knows.
     ///
     /// # Examples
     ///
@@ -300,13 +300,13 @@ impl Node {
     /// Ends this node: sends its clients to another node, waits for its handlers and exclusive readers, hands its peers the
     /// operations that they lack, and announces that it leaves. Harmless if the node has ended already.
     ///
-    /// Each step takes at most five seconds, but the hand-over goes on while it makes progress. If all peers are
-    /// silent, and lack messages of this node, it waits 10 s for them. Warnings in the log name what is not done by then,
-    /// and [`ended`](Self::ended) reports messages that were lost.
+    /// Each step takes at most five seconds, but the hand-over continues while it makes progress. If all peers are
+    /// silent, and lack messages of this node, it waits 10 s for them. Warnings in the log name what is not done by
+    /// then, and [`ended`](Self::ended) reports messages that were lost.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future leaves the node half shut down: call this again to go on.
+    /// Dropping the future leaves the node half shut down: call this again to continue.
     pub async fn shutdown(&self) {
         self.shut_down(clock::now() + drain::MIN_FINISH_TIMEOUT).await;
     }
@@ -399,7 +399,7 @@ impl Node {
         self.inner.mesh.cluster()
     }
 
-    /// Returns the slots that limit the number of client connections.
+    /// Returns the limit on the number of client connections.
     pub(crate) fn slots(&self) -> &ConnectionLimit {
         &self.inner.connection_limit
     }

@@ -8,7 +8,7 @@
 //! version: 1 | node that sends: 8 | datagram, or nothing if this is an announcement
 //! ```
 //!
-//! [`line`] is a node's end of the backplane. [`nats`] and [`redis`] speak to the brokers.
+//! [`socket`] is a node's end of the backplane. [`nats`] and [`redis`] speak to the brokers.
 
 #[cfg(feature = "nats")]
 pub(crate) mod nats;

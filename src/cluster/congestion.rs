@@ -72,7 +72,8 @@ impl CongestionSignals {
         }
     }
 
-    /// Returns whether a loss means congestion. One of no bytes is a router's notice.
+    /// Counts a loss, and returns whether it indicates congestion. A loss of zero bytes is a router's congestion
+    /// notice.
     fn is_congested_after_loss(&mut self, bytes: u64) -> bool {
         self.lost_bytes += bytes;
         bytes == 0

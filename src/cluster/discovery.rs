@@ -81,7 +81,7 @@ impl Discovery {
         Self(Method::Own(Arc::new(discover)))
     }
 
-    /// Describes this way for operators.
+    /// Describes this discovery method for operators.
     pub(crate) fn describe(&self) -> String {
         match &self.0 {
             Method::Loopback => "loopback".to_owned(),
@@ -205,7 +205,7 @@ impl DiscoveryHandle {
 
 #[cfg(test)]
 impl DiscoveryHandle {
-    /// Returns a scout that knows no members, with the other ends of its channels.
+    /// Returns a handle that knows no members, with the other ends of its channels.
     pub(super) fn for_tests()
     -> (Self, mpsc::Receiver<DiscoveredAddress>, watch::Sender<BTreeMap<NodeId, SocketAddr>>) {
         let (discoveries, heard) = mpsc::channel(64);

@@ -87,7 +87,7 @@ impl Runtime for GuardedRuntime {
 }
 
 impl EndpointSettings {
-    /// Returns a binder for the node with this identity, on `network` or on that of the system.
+    /// Returns the settings for the node with this identity, on `network` or on that of the system.
     pub(crate) fn new(
         identity: &TlsIdentity,
         keys: &Keys,
@@ -144,6 +144,7 @@ impl EndpointSettings {
         })
     }
 
+    /// Returns the socket for QUIC: one of the replacement network, the application's own, or a new one at `addr`.
     fn socket(&self, addr: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         match (&self.network, &self.socket) {
             (Some(network), _) => Ok(Arc::new(QuicSocket(network.bind(addr)?))),
@@ -153,6 +154,7 @@ impl EndpointSettings {
         }
     }
 
+    /// Creates the QUIC endpoint on `socket`.
     fn endpoint(&self, socket: Arc<dyn AsyncUdpSocket>) -> io::Result<Endpoint> {
         let config = self.endpoint_config(socket.local_addr()?);
         let server = Some(self.server.clone());
@@ -163,6 +165,7 @@ impl EndpointSettings {
         Ok(endpoint)
     }
 
+    /// Derives the keys for stateless resets and connection ids of an endpoint that is bound to `addr`.
     fn endpoint_config(&self, addr: SocketAddr) -> EndpointConfig {
         // Two nodes must not have the same reset key. `0.0.0.0` is the same on every machine, so the key is
         // for the address that peers dial.
@@ -263,6 +266,7 @@ fn configs(
     Ok((server, client))
 }
 
+/// Returns the timeouts and windows of a link. `longest` fixes the size of datagrams, in bytes.
 fn transport_config(longest: Option<u16>, idle: Duration) -> TransportConfig {
     let mut config = TransportConfig::default();
     config

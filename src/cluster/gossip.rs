@@ -219,6 +219,7 @@ impl Gossip {
         }
     }
 
+    /// Sets entries of this node's own gossip state.
     async fn set_entries(&self, entries: &[(&str, String)]) {
         let state = |chitchat: &mut chitchat::Chitchat| {
             let own = chitchat.self_node_state();
@@ -235,7 +236,7 @@ impl Gossip {
 pub(crate) struct Announcements {
     /// The announcements of the live members.
     pub(crate) by_member: BTreeMap<NodeId, Arc<Announcement>>,
-    /// The licence claims and tokens of the members that have a node limit, also of those that leave.
+    /// The seat requests and tokens of the members that have a node limit, also of those that leave.
     pub(crate) licenses: BTreeMap<NodeId, LicenseAnnouncement>,
     /// The members that have announced that they leave.
     pub(crate) left: BTreeSet<NodeId>,
@@ -255,6 +256,7 @@ struct Watcher {
 }
 
 impl Watcher {
+    /// Publishes the live members and their announcements until the node ends. Then shuts chitchat down.
     async fn run(mut self, activity: Arc<Activity>, tasks: Tasks) {
         let mut roster = MemberTable::new(self.own, LONGEST_GAP, clock::now());
         let mut refresh_at = clock::now();

@@ -75,7 +75,7 @@ pub(super) async fn open(connection: &Connection, lane: Lane) -> Result<SendStre
     Ok(stream)
 }
 
-/// Sends what the core has for `peer` on `lane`, as long as `sending` names this connection.
+/// Sends the frames that the core has queued for `peer` on `lane`, as long as `sending` names this connection.
 pub(super) async fn send(
     hub: Arc<Hub>,
     peer: NodeId,
@@ -152,7 +152,7 @@ pub(super) async fn send(
 #[derive(Default)]
 struct Backlog {
     bytes: u64,
-    /// How much the connection had sent at the last look.
+    /// How much the connection had sent at the last check.
     sent_bytes: u64,
 }
 
@@ -254,7 +254,7 @@ impl Frames {
         Self { stream, buffer: BytesMut::new(), blocks: None }
     }
 
-    /// Does the same for a stream of [compressed reports](reports).
+    /// Returns the frames of a stream of [compressed reports](reports).
     pub(super) fn compressed(stream: RecvStream) -> Self {
         Self { blocks: Some(BytesMut::new()), ..Self::new(stream) }
     }

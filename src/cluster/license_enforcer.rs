@@ -1,4 +1,4 @@
-//! Enforces the licensed node limit. The enforcer exchanges claims with the other nodes, and decides whether
+//! Enforces the licensed node limit. The enforcer exchanges seat requests with the other nodes, and decides whether
 //! this one may serve clients. The rule itself is in [`Licensing`].
 
 mod audit;
@@ -81,24 +81,26 @@ pub(super) struct ClusterFacts {
     pub(super) lacks_named: bool,
 }
 
-/// The most nodes whose claims a starting node waits for at a time.
+/// The most nodes whose seat requests a starting node waits for at a time.
 const MAX_AWAITED: usize = 256;
 
 /// How long a starting node waits for a node without a beacon or a link. That node may have left just then.
 const AWAITED_FOR: Duration = Duration::from_secs(4);
 
-/// How long a node announces its refusal before it stops: some rounds of gossip. Its last words may not arrive.
+/// How long a node announces its refusal before it stops: some rounds of gossip. Its final messages may not arrive.
 const REFUSAL_ANNOUNCED_FOR: Duration = Duration::from_millis(800);
 
 /// Enforces the licensed node limit on one node.
 #[derive(Debug)]
 pub(crate) struct LicenseEnforcer {
+    /// The id of this node.
     own: NodeId,
+    /// The state machine that decides which nodes have seats.
     rule: Licensing,
     licenses: Licenses,
     if_full: IfFull,
-    /// The most seats that there have been while this node was active. Neither an expiry nor a smaller
-    /// licence stops a running node.
+    /// The highest number of seats since this node became active. Neither an expiry nor a smaller licence stops a
+    /// running node.
     retained_seats: NonZeroU32,
     usage: Usage,
     peaks: Peaks,
@@ -109,7 +111,7 @@ pub(crate) struct LicenseEnforcer {
     pub(super) exclusions: Exclusions,
     seat_status: watch::Sender<SeatStatus>,
     license: watch::Sender<Option<License>>,
-    /// What is worth keeping across a restart.
+    /// The licence data that the store keeps across a restart.
     saved: watch::Sender<SavedLicenses>,
     logged: Logged,
     is_searching: bool,
@@ -117,19 +119,19 @@ pub(crate) struct LicenseEnforcer {
     unanswered_since: Option<Instant>,
     /// When the node first announced that it is refused.
     refused_at: Option<Instant>,
-    /// The licence claims and tokens that nodes with a node limit currently announce.
+    /// The seat requests and tokens that nodes with a node limit currently announce.
     current_announcements: BTreeMap<NodeId, LicenseAnnouncement>,
-    /// The nodes that gossip has not told this one about while it starts, and when each was last seen.
+    /// The nodes whose announcements this starting node waits for, and when each was last seen.
     awaited_nodes: BTreeMap<NodeId, Instant>,
-    /// The last papers of each other member, kept even if gossip briefly loses the member.
+    /// The last announcement of each other member, kept even if gossip briefly loses the member.
     last_announcements: BTreeMap<NodeId, LicenseAnnouncement>,
-    /// What each of those members does.
+    /// The activity of each member in `last_announcements`.
     activities: BTreeMap<NodeId, Activity>,
     /// The current or last addresses of the nodes that matter to the limit.
     addrs: BTreeMap<NodeId, SocketAddr>,
     /// The excess nodes that should have left by now, with their last addresses. They get no links.
     refused: BTreeMap<NodeId, Option<SocketAddr>>,
-    /// The papers that this node has announced.
+    /// The last announcement of this node.
     own_announcement: Option<LicenseAnnouncement>,
 }
 
@@ -174,7 +176,7 @@ impl LicenseEnforcer {
         }
     }
 
-    /// Installs a licence on this node. Gossip then takes it to the others.
+    /// Installs a licence on this node. Gossip then spreads it to the other nodes.
     pub(crate) fn install(&mut self, token: &[u8]) -> Result<License, InstallError> {
         let wall = clock::calendar();
         let license = self.licenses.install(token, wall)?;
@@ -182,7 +184,7 @@ impl LicenseEnforcer {
         Ok(license)
     }
 
-    /// Removes a licence on this node. Gossip then takes the removal to the others.
+    /// Removes a licence on this node. Gossip then spreads the removal to the other nodes.
     pub(crate) fn remove(&mut self, id: &str) -> Result<License, RemoveError> {
         let wall = clock::calendar();
         let license = self.licenses.remove(id, wall)?;
@@ -190,7 +192,7 @@ impl LicenseEnforcer {
         Ok(license)
     }
 
-    /// Takes the contents of the node's licence file.
+    /// Replaces the node's own licences with those in the contents of its licence file.
     pub(crate) fn handle_file(&mut self, contents: &[u8]) -> Result<(), InvalidLicense> {
         let wall = clock::calendar();
         self.licenses.read_own(contents, wall)?;
@@ -236,24 +238,24 @@ impl LicenseEnforcer {
         self.refused.values().any(|&at| at == Some(addr))
     }
 
-    /// Returns whether a peer may yet be refused, or has been.
+    /// Returns whether a peer is still deciding on its seat, or has been refused one.
     pub(super) fn may_be_refused(&self, peer: NodeId) -> bool {
         self.current_announcements.get(&peer).is_some_and(|announcement| !is_admitted(announcement))
     }
 
-    /// Returns the addresses that do not answer because of the licence, and until when that explains it.
+    /// Returns the addresses whose silence the node limit explains, each with the time until which it does.
     pub(super) fn explained_silences(&self) -> BTreeMap<SocketAddr, Instant> {
         self.refusals.explained_silences().chain(self.exclusions.explained_silences()).collect()
     }
 
-    /// Notes a node that is there, so that this one does not start before it has heard that node's claim.
+    /// Makes this node wait for the seat request of `node` before it decides on its own seat.
     pub(super) fn await_node(&mut self, node: NodeId) {
         if self.activity() == Activity::Deciding && self.awaited_nodes.len() < MAX_AWAITED {
             self.awaited_nodes.insert(node, clock::now());
         }
     }
 
-    /// Stops waiting for the nodes that gossip has told about, or that are gone.
+    /// Stops waiting for the nodes for which `is_over` is true, and for those not seen for [`AWAITED_FOR`].
     pub(super) fn stop_awaiting(&mut self, is_over: impl Fn(NodeId) -> bool) {
         let now = clock::now();
         self.awaited_nodes.retain(|&node, seen| !is_over(node) && now < *seen + AWAITED_FOR);
@@ -318,7 +320,7 @@ impl LicenseEnforcer {
         self.refused.keys().filter(|node| !before.contains_key(node)).copied().collect()
     }
 
-    /// Returns what this node has to announce, if that has changed.
+    /// Builds this node's licence announcement. Returns it only if it differs from the last one.
     pub(super) fn poll_announcement(&mut self) -> Option<LicenseAnnouncement> {
         let wall = clock::calendar();
         let (token, mut later) = self.licenses.tokens(wall);
@@ -342,7 +344,7 @@ impl LicenseEnforcer {
         has_changed.then(|| self.own_announcement.insert(announcement).clone())
     }
 
-    /// Updates the permit, and logs what has changed. Call it once the papers are announced.
+    /// Publishes the seat status, and logs its changes and the warnings. Call it after gossip has got the announcement.
     pub(super) fn publish(&mut self) {
         let now = clock::now();
         if self.activity() == Activity::Refused
@@ -359,7 +361,7 @@ impl LicenseEnforcer {
         self.log_warnings();
     }
 
-    /// Gives the rule the claims of the other members. A node that drains has no seat, whatever it claims.
+    /// Passes the seat requests of the other members to the rule. A draining node has no seat, whatever it requests.
     fn update_seat_requests(
         &mut self,
         facts: &ClusterFacts,
@@ -394,7 +396,7 @@ impl LicenseEnforcer {
         }
     }
 
-    /// Puts the decision off while this node may not know all nodes that want a seat.
+    /// Postpones the seat decision while this node may not know all nodes that want a seat.
     fn wait_for_cluster(&mut self, facts: &ClusterFacts, now: Instant) {
         // A node that serves knows the whole cluster, so a silent address is then probably that of a dead node.
         let is_forming = facts.lacks_named && self.serving_peers().next().is_none();
@@ -408,6 +410,7 @@ impl LicenseEnforcer {
         self.is_searching = facts.is_searching;
     }
 
+    /// Passes the current numbers of regular and spare seats to the rule.
     fn update_seat_limit(&mut self, wall: SystemTime) {
         let Seats { regular: seats, spare } = self.licenses.seats(wall);
         let is_active = self.rule.standing() == SeatState::Active;
@@ -419,7 +422,7 @@ impl LicenseEnforcer {
         self.rule.set_allowance(SeatLimit::new(seats, self.retained_seats).with_spare(spare));
     }
 
-    /// Counts the seats in use.
+    /// Counts the seats in use, and updates the peak usage of each licence.
     fn count_used_seats(&mut self, now: Instant, wall: SystemTime) {
         let Seats { regular: seats, spare } = self.licenses.seats(wall);
         let used = self.serving_peers().count() + usize::from(self.activity() == Activity::Serving);
@@ -492,7 +495,7 @@ impl LicenseEnforcer {
         }
     }
 
-    /// Returns the node's permit. `None` if the last one stays.
+    /// Derives the seat status from the rule. Returns `None` if the seat was released: the last status then stays.
     fn decide(&self) -> Option<SeatStatus> {
         let wall = clock::calendar();
         let max = self.licenses.seats(wall).regular.get();
@@ -513,6 +516,7 @@ impl LicenseEnforcer {
         })
     }
 
+    /// Returns the activity that this node announces for its seat state.
     fn activity(&self) -> Activity {
         match self.rule.standing() {
             SeatState::Active => Activity::Serving,

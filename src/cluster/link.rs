@@ -58,7 +58,7 @@ pub(super) struct LocalNode {
     pub(super) hub: Arc<Hub>,
     /// The node's tasks, for the thread that talks to peers.
     pub(super) tasks: Tasks,
-    /// The runtime of the application, on which questions are answered.
+    /// The runtime of the application, on which the requests of peers are answered.
     pub(super) application: Handle,
     pub(super) endpoint: Endpoint,
     /// The configuration of the endpoint, which changes with the node's certificate.
@@ -74,7 +74,7 @@ pub(super) struct LocalNode {
 }
 
 impl LocalNode {
-    /// Tells the enforcer if the peer at `addr` has closed a connection because this node is one too many.
+    /// Records an exclusion if the peer at `addr` has closed the connection because this node exceeds the node limit.
     pub(super) fn note_exclusion(&self, connection: &Connection, addr: SocketAddr) {
         if let Some(enforcer) =
             self.enforcer.as_ref().filter(|_| is_closed_with(connection, ONE_TOO_MANY))
@@ -123,6 +123,7 @@ pub(super) async fn greet(
     Ok(GreetedConnection { connection, hello, dialed, control_out, control_in })
 }
 
+/// Sends this node's greeting, and reads the peer's. Returns both control streams with the peer's greeting.
 async fn exchange(
     connection: &Connection,
     own: &Hello,
@@ -278,6 +279,7 @@ async fn read_code(stream: &mut RecvStream) -> Result<Option<u8>, LinkError> {
     Ok(stream.read(&mut code).await?.map(|_| code[0]))
 }
 
+/// Logs how a stream's task has ended. Closes the connection after an invalid frame or a panic.
 fn handle_end(
     connection: &Connection,
     ended: Result<Result<(), LinkError>, tokio::task::JoinError>,

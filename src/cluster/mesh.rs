@@ -111,7 +111,7 @@ impl MeshConfig {
         Self { cluster, ..Self::default() }
     }
 
-    /// Returns the interfaces for beacons, and the sources to look up.
+    /// Returns the interfaces for beacons, and the sources of addresses to look up.
     fn discovery(&self) -> Result<(Vec<Interfaces>, Vec<Source>), MeshError> {
         let mut interfaces = Vec::new();
         let mut sources = Vec::new();
@@ -218,6 +218,7 @@ impl MeshConfig {
         Ok(interfaces)
     }
 
+    /// Starts the thread for peer traffic. A simulation uses the caller's runtime instead.
     async fn runtime(&self, hub: &Arc<Hub>) -> Result<PeerRuntime, MeshError> {
         if self.network.is_some() || clock::is_paused() {
             return Ok(PeerRuntime::current());
@@ -225,6 +226,7 @@ impl MeshConfig {
         PeerRuntime::start(Arc::clone(hub)).await.map_err(transport)
     }
 
+    /// Loads the node's certificates and keys.
     async fn credentials(&self) -> Result<Credentials, MeshError> {
         if self.network.is_some() {
             // Load on this thread: a simulation's virtual clock would not wait for another thread.
@@ -402,7 +404,7 @@ impl Mesh {
         self.announcement.lock().clone()
     }
 
-    /// Returns what enforces the node limit, if there is one.
+    /// Returns the licence enforcer, if the node has a node limit.
     pub(crate) fn enforcer(&self) -> Option<&Mutex<LicenseEnforcer>> {
         self.local.enforcer.as_deref()
     }
@@ -420,9 +422,9 @@ impl Mesh {
         }
     }
 
-    /// Stops accepting new work, replicates the operations that peers lack, and announces that the node leaves.
-    /// The last two steps each time out after `timeout`, but replicating goes on while it makes progress. Silent peers
-    /// have time until `end`. Returns how many messages and pushes no peer has got.
+    /// Stops accepting new work, replicates the operations that peers lack, and announces that the node leaves. The
+    /// last two steps each time out after `timeout`, but replication continues while it makes progress. Waits for
+    /// silent peers until `end`. Returns how many messages and pushes no peer has got.
     pub(crate) async fn leave(&self, timeout: Duration, end: Instant) -> usize {
         let lost = self.hand_over(timeout, end).await;
         self.local.hub.with(|core, _| core.say_goodbye());
@@ -474,7 +476,7 @@ async fn start_gossip(
     gossip.await.map_err(transport)
 }
 
-/// Returns what the ways of discovery need to report their sightings.
+/// Returns the handle through which discovery tasks report the addresses that they find.
 fn discovery(
     hub: &Hub,
     addr: SocketAddr,
@@ -493,7 +495,7 @@ fn discovery(
     }
 }
 
-/// Gives a starting node a moment to find its cluster.
+/// Waits for the first change of the member list, at most for [`FIRST_PEER_TIMEOUT`].
 async fn wait_for_a_peer(roster: &mut watch::Receiver<Roster>) {
     if tokio::time::timeout(FIRST_PEER_TIMEOUT, roster.changed()).await.is_err() {
         debug!("no peer found during startup; continuing alone while discovery goes on");

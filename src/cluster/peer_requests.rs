@@ -1,4 +1,4 @@
-//! Requests between nodes outside the journal: a question and its answer, on a stream of their own.
+//! Requests between nodes outside the journal: a request and its answer, on a stream of their own.
 //!
 //! No session depends on these streams, so they have the lowest priority.
 
@@ -16,28 +16,28 @@ use crate::id::NodeId;
 /// How long a node waits for an answer.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The longest question, in bytes after [`QUESTION`]. It has room for a message plus the request that carries it.
+/// The longest request, in bytes after [`QUESTION`]. It has room for a message plus the fields around it.
 pub(super) const MAX_QUESTION_BYTES: usize = 2 << 20;
 
 /// The longest answer, in bytes.
 const MAX_ANSWER_BYTES: usize = 8 << 20;
 
-/// How many questions a node answers at a time. Further ones wait.
+/// How many requests a node answers at a time. Further ones wait.
 const MAX_ANSWERING: usize = 8;
 
-/// The priority of questions and answers: below all lanes.
+/// The priority of requests and answers: below all lanes.
 const PRIORITY: i32 = -20;
 
-/// The first byte of a stream that carries a question.
+/// The first byte of a stream that carries a request.
 const QUESTION: u8 = 1;
 
-/// The code with which a node resets a stream if it cannot answer the question.
+/// The code with which a node resets a stream if it cannot answer the request.
 const NOBODY: u32 = 0x40;
 
-/// A function that returns the answer to a question of a peer, which may be any bytes.
+/// A function that returns the answer to a request of a peer, which may be any bytes.
 pub(crate) type PeerRequestHandler = Box<dyn Fn(Bytes) -> BoxFuture<'static, Bytes> + Send + Sync>;
 
-/// Sends requests ("questions") to peers, and answers theirs.
+/// Sends requests to peers, and answers theirs.
 pub(crate) struct PeerRequests {
     handler: OnceLock<PeerRequestHandler>,
     links: Mutex<BTreeMap<NodeId, Connection>>,
@@ -50,7 +50,7 @@ impl PeerRequests {
         Self { handler: OnceLock::new(), links: Mutex::default(), answering }
     }
 
-    /// Sets the handler for questions from peers. Only the first call has an effect.
+    /// Sets the handler for requests from peers. Only the first call has an effect.
     pub(crate) fn set_handler(&self, handler: PeerRequestHandler) {
         let _ = self.handler.set(handler); // It fails only if there is one already.
     }
@@ -82,7 +82,7 @@ impl PeerRequests {
         timeout(TIMEOUT, exchange(&link, request)).await.map_err(|_| AskError::Late)?
     }
 
-    /// Answers the question that a peer asks on a stream.
+    /// Answers the request that a peer sends on a stream.
     pub(super) async fn answer(
         &self,
         (mut send, mut receive): (SendStream, RecvStream),

@@ -46,7 +46,8 @@ pub(super) type Resolver = fn(String) -> Addresses;
 
 /// Starts to look up each of the sources, until the node ends.
 ///
-/// A node that is alone or misses a peer looks often. Any other looks now and then, in case the cluster is split.
+/// A node that is alone or misses a peer repeats the lookups often. Any other node repeats them rarely, in case the
+/// cluster is split.
 pub(super) fn start(resolver: Resolver, sources: Vec<Source>, discovery: &DiscoveryHandle) {
     for (number, source) in sources.into_iter().enumerate() {
         discovery
@@ -60,6 +61,7 @@ pub(super) fn system(host: String) -> Addresses {
     Box::pin(async move { Ok(lookup_host((&*host, 0)).await?.collect()) })
 }
 
+/// Repeats the lookup of one source until the node ends. `number` identifies the source in the join status.
 async fn run(number: usize, source: Source, resolver: Resolver, discovery: DiscoveryHandle) {
     let tasks = discovery.tasks.clone();
     let mut members = discovery.members.clone();

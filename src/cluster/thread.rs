@@ -18,7 +18,7 @@ use crate::{
     hub::Hub,
 };
 
-/// For how many seconds the application's runtime may run no task at all before the node stands still.
+/// For how many seconds the application's runtime may run no task at all before this thread pauses too.
 const STUCK_AFTER_SECONDS: u32 = 10;
 
 /// The runtime for the tasks that talk to peers.
@@ -63,6 +63,7 @@ impl PeerRuntime {
     }
 }
 
+/// Runs the peer thread: builds its runtime, sends that through `started`, and drives it until the node ends.
 fn run(hub: &Hub, stop: &CancellationToken, started: oneshot::Sender<io::Result<PeerRuntime>>) {
     let _stopped = stop.clone().drop_guard();
     Tasks::keep_off_this_thread();
@@ -86,7 +87,7 @@ async fn pause_while_application_is_stuck(hub: &Hub, stop: &CancellationToken) {
     let mut seen = None;
     let mut seconds = 0;
     loop {
-        // Ticks are counted, because the clock also goes on while the whole process is stopped.
+        // Ticks are counted, because the clock also advances while the whole process is stopped.
         tokio::time::sleep(Duration::from_secs(1)).await;
         let probes = hub.load().probe_count();
         seconds = if probes.is_some() && probes == seen { seconds + 1 } else { 0 };

@@ -17,7 +17,7 @@ const MAX_NUMBER: u64 = 1 << 48;
 
 /// The latest decision about each licence, the oldest first.
 ///
-/// As text, each is `<verdict><fingerprint>@<number>`, and commas separate them.
+/// As text, each is `<action><fingerprint>@<number>`, and commas separate them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Decisions(Vec<Decision>);
 

@@ -41,7 +41,7 @@ pub(crate) struct Licenses {
     /// The tokens that other nodes send, each with its licence if that is valid.
     announced: BTreeMap<Arc<str>, Option<License>>,
     decisions: Decisions,
-    /// What applies for this node.
+    /// The licences that apply to this node, now and later.
     schedule: Schedule,
 }
 
@@ -74,7 +74,7 @@ impl Licenses {
     /// How many days before its end a licence causes a warning.
     pub(crate) const WARNING_DAYS: u32 = 30;
 
-    /// Returns what a node of `cluster` knows when it starts.
+    /// Returns the licences that a node of `cluster` knows when it starts.
     pub(crate) fn new(settings: LicenseSettings, cluster: String, now: SystemTime) -> Self {
         let LicenseSettings { licenses: own, mut vendors, unlicensed, stored, .. } = settings;
         for vendor in own.iter().flat_map(|license| &*license.vendors) {
@@ -103,8 +103,8 @@ impl Licenses {
         licenses
     }
 
-    /// Handles what other nodes send now. Invalid tokens are ignored, and so are those
-    /// of vendors that this node does not trust.
+    /// Merges the licences and decisions that other nodes announce now. Invalid tokens are ignored, and so are those of
+    /// vendors that this node does not trust.
     pub(crate) fn handle_announced(&mut self, announced: &AnnouncedLicenses<'_>, now: SystemTime) {
         for text in &announced.decisions {
             self.decisions.merge(text);
@@ -353,6 +353,7 @@ impl Licenses {
         is_near.then_some((Self::ENDS, ends))
     }
 
+    /// Returns the advice for a warning about a licence that ends.
     fn advice(&self) -> String {
         let last = self.last_covering();
         let mut after_a_gap =
@@ -363,13 +364,14 @@ impl Licenses {
         }
     }
 
-    /// Returns the licences that count whichever other nodes start.
+    /// Returns the own, stored and kept licences, without those that other starting nodes offer.
     fn without_offered(&self) -> impl Iterator<Item = &License> {
         let is_wanted =
             |license: &&License| self.decisions.about(license) != Some(OperatorAction::Removed);
         self.own.iter().filter(is_wanted).chain(&self.stored).chain(&self.kept)
     }
 
+    /// Returns the schedule of the cluster's licences alone, which this node passes on.
     fn shared_schedule(&self, now: SystemTime) -> Schedule {
         Schedule::new(&Vec::from_iter(&self.kept), &self.cluster, now)
     }
@@ -382,6 +384,7 @@ impl Licenses {
         }
     }
 
+    /// Forgets the oldest licences that no longer apply, so that at most [`MAX_REPLACED`] remain.
     fn forget_replaced(&mut self, now: SystemTime) {
         let needed = self.shared_schedule(now).licenses;
         while self.kept.len() > needed.len() + MAX_REPLACED

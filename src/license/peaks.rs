@@ -27,7 +27,7 @@ pub(crate) struct Peak {
 }
 
 impl Peaks {
-    /// Notes that so many nodes have served at once under a licence, which is in force at `now_ms`.
+    /// Records that `peak` nodes have served at once under a licence, which is in force at `now_ms`.
     pub(crate) fn note(&mut self, license: &License, peak: u32, now_ms: u64) {
         self.add(license.id(), now_ms, peak);
     }
@@ -53,6 +53,7 @@ impl Peaks {
         others.rev().cloned().collect()
     }
 
+    /// Merges a peak into the entry of its licence. At the limit, forgets the oldest licence.
     fn add(&mut self, id: &str, since_ms: u64, peak: u32) {
         let license = shortened(id);
         match self.0.iter_mut().find(|known| known.license == license) {

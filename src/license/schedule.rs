@@ -1,4 +1,4 @@
-//! Which of some licences applies when.
+//! Decides which licence applies at which time.
 //!
 //! Of those that are in force, the one that was issued last applies, but a valid one comes before one in its days of
 //! grace. Licences without a date of issue come after all others. Among them, the one for the most nodes applies.
@@ -18,6 +18,7 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
+    /// Orders the `known` licences that apply from `now` on by the time at which each takes over.
     pub(super) fn new(known: &[&License], cluster: &str, now: SystemTime) -> Self {
         let changes = known.iter().flat_map(|license| {
             let grant = &license.grant;

@@ -164,7 +164,7 @@ impl BridgeRunner {
         Self { task, job: None, has_lease: false, changed_at: clock::now() }
     }
 
-    /// Is ready if this node has gained or lost the lease.
+    /// Returns `Ready` if this node has gained or lost the lease.
     fn poll_lease(&mut self, cx: &Context<'_>) -> Poll<()> {
         let lease = self.job.as_ref().and_then(|job| job.lease(cx));
         let has_lease = matches!(lease, Some(LeaseState::Holding { .. }));
@@ -175,6 +175,7 @@ impl BridgeRunner {
         Poll::Ready(())
     }
 
+    /// Starts or stops the bridge on this node, according to its lease and the reports of the peers.
     fn decide(&mut self, node: &Node, reports: &Reports) {
         let hub = &node.inner.hub;
         let name = format!("(bridge) {}", self.task.name());
@@ -189,7 +190,7 @@ impl BridgeRunner {
         } else if self.job.is_none() {
             self.job = Some(Job::begin(hub, &name));
         }
-        // A broker may drop what nobody reads, so the last holder goes on until there is a next one.
+        // A broker may drop what nobody reads, so the last holder keeps running until there is a next one.
         let keeps_running = self.task.is_chosen()
             && hub.read(|core| core.view().node_of_job(&name)).is_none_or(|id| id == node.id());
         let runs = (self.has_lease || keeps_running) && reports.runner(&self.task).is_none();
@@ -200,13 +201,13 @@ impl BridgeRunner {
     }
 }
 
-/// What each live peer has last said of its bridges.
+/// The latest bridge reports of each live peer.
 #[derive(Default)]
 struct Reports(BTreeMap<NodeId, Vec<BridgeReport>>);
 
 impl Reports {
-    /// Asks the peers that have not answered yet or run a bridge, or `all` that have one. Returns whether all of
-    /// them were reached.
+    /// Fetches the reports of the peers that have not answered yet or that run a bridge. With `all`, also asks the
+    /// other peers that have a bridge. Returns whether every asked peer was reached.
     async fn try_refresh(&mut self, node: &Node, all: bool) -> bool {
         let is_due = |known: &Vec<BridgeReport>| known.iter().any(|one| all || one.node.is_some());
         let roster = node.members().current();

@@ -389,7 +389,8 @@ impl Builder {
         self.launch_boxed().await
     }
 
-    /// An `async fn` is compiled in each crate that awaits it. Behind a box, the whole node is compiled only here.
+    /// Starts the node in a boxed future, so that it is compiled only here. An `async fn` is compiled in each crate
+    /// that awaits it.
     #[inline(never)]
     fn launch_boxed(mut self) -> BoxFuture<'static, Result<Node, StartError>> {
         match self.starter.take() {
@@ -411,6 +412,7 @@ impl Builder {
         Ok(self.limits.check()?)
     }
 
+    /// Checks the settings, starts the hub, the store, the mesh and the server, and waits for the node's startup.
     async fn launch(mut self) -> Result<Node, StartError> {
         self.check()?;
         self.show_settings();
@@ -518,7 +520,7 @@ async fn start_mesh(config: MeshConfig, key: NodeKey, hub: &Arc<Hub>) -> Result<
     Ok(mesh)
 }
 
-/// Starts the tasks that look after the hub: its warnings, its probes and its sweeper.
+/// Starts the tasks that maintain the hub: its warnings, its probes and its sweeper.
 fn start_upkeep(hub: &Arc<Hub>, tasks: &Tasks, span: &tracing::Span) {
     tasks.spawn(span.clone(), super::limits::warnings::watch(Arc::clone(hub)));
     hub.start_probes(span.clone());

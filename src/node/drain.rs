@@ -112,6 +112,7 @@ impl Node {
         });
     }
 
+    /// Announces the drain, redirects the clients at `pace`, waits for streams and pushes, and shuts the node down.
     async fn run_drain(&self, pace: Pace) {
         let Inner { hub, mesh, connection_limit, ended, .. } = &*self.inner;
         if ended.is_cancelled() {
@@ -166,7 +167,7 @@ impl Node {
         self.shut_down(end).await;
     }
 
-    /// Waits until the clients are gone that were there when the drain `began`, but at most for `max_wait`.
+    /// Waits until the clients that were connected when the drain `began` have left, at most for `max_wait`.
     ///
     /// A polling client learns of the drain from its next poll. A stock client counts until it is back at another node.
     async fn await_departures(&self, began: Instant, max_wait: Duration) {
@@ -179,9 +180,10 @@ impl Node {
         }
     }
 
-    /// Waits until no push runs on this node, or waits here for another node, but only until `end`.
+    /// Waits until this node has no running push and none that waits for another node, at most until `end`.
     ///
-    /// The peers may be stopping too, so this node handles what it can. It only begins no push that may not finish.
+    /// The peers may be stopping too, so this node handles what it can. Shortly before `end`, it stops starting pushes,
+    /// which might not finish.
     async fn finish_pushes(&self, end: Instant) {
         let hub = &self.inner.hub;
         let until_idle = async || {
@@ -206,7 +208,7 @@ impl Node {
         }
     }
 
-    /// Returns whether no other node stays.
+    /// Returns whether no other member is active.
     fn is_last(&self) -> bool {
         let stays = |member: &crate::Member| !member.this && member.state() == MemberState::Active;
         !self.members().current().members().iter().any(stays)
@@ -316,6 +318,7 @@ pub(super) fn watch_for_failure(node: &Node, span: Span) {
 }
 
 impl Node {
+    /// Stops a failed node at once, without a hand-over.
     async fn stop(&self, Failure { task, reason }: &Failure) {
         let Inner { hub, mesh, clients, ended, .. } = &*self.inner;
         hub.give_up();

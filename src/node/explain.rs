@@ -80,7 +80,7 @@ impl Node {
         session: Option<SessionId>,
         principal: Option<Principal>,
     ) -> Vec<RefusalReport> {
-        // Nodes of earlier versions do not know this question, and have nothing to say.
+        // Nodes of earlier versions do not know this request, and have no refusals to report.
         let (answers, _) = self
             .gather::<Vec<RefusalReport>>(&OperatorRequest::Refusals { session, principal })
             .await;
@@ -129,8 +129,8 @@ impl Node {
         details.topic.is_some().then_some(details)
     }
 
-    /// Returns this node's evidence on whether a session got a message. `topic` names the message's topic, in case
-    /// this node does not know the message.
+    /// Returns this node's facts on whether a session got a message. `topic` names the message's topic, in case this
+    /// node does not know the message.
     pub(super) async fn delivery_facts(
         &self,
         message: MessageId,

@@ -142,6 +142,7 @@ impl Node {
         ClusterReport { licensing, ..cluster }
     }
 
+    /// Returns the node's current warnings, including those about licences.
     fn warning_reports(&self) -> Vec<WarningReport> {
         let mut warnings = warnings::current(&self.inner.hub);
         let of_license = self.inner.mesh.enforcer().map(|enforcer| enforcer.lock().warnings());
@@ -155,6 +156,7 @@ impl Node {
         warnings
     }
 
+    /// Builds the member report of this node.
     fn this_member(&self) -> MemberReport {
         let announcement = Arc::new(self.inner.mesh.announcement());
         MemberReport {
@@ -294,17 +296,16 @@ fn since_epoch_ms(time: SystemTime) -> u64 {
 }
 
 impl Node {
-    /// Waits for the inspection throttle, and then calls `look` under the core's lock.
+    /// Waits for the inspection throttle, and then calls `read` under the core's lock.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future gives the turn to the next caller, which still waits as long as the inspections
-    /// before require.
+    /// Dropping the future unblocks the next caller, which still waits as long as the inspections before require.
     pub(super) async fn inspect<T>(&self, read: impl FnOnce(&Core) -> T) -> T {
         self.inspect_session(None, read).await
     }
 
-    /// Does the same as [`inspect`](Self::inspect), for a look at what the client of `session` was given.
+    /// Does the same as [`inspect`](Self::inspect), to read which messages the client of `session` has received.
     pub(super) async fn inspect_session<T>(
         &self,
         session: Option<SessionId>,

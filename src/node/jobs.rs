@@ -50,6 +50,7 @@ impl Node {
     }
 }
 
+/// Polls the job while this node holds its lease. Restarts the job when the epoch changes.
 async fn run<F: Future>(
     hub: &Arc<Hub>,
     name: &str,
@@ -84,7 +85,8 @@ impl Job {
         Self { hub: Arc::clone(hub), key: hub.with(|core, now| core.begin_job(name, now)) }
     }
 
-    /// Returns whether it is this node's turn, and wakes `cx` once that changes. `None` if the node has failed.
+    /// Returns the state of this node's lease on the job, and wakes `cx` once it changes. `None` if the node has
+    /// failed.
     pub(super) fn lease(&self, cx: &Context<'_>) -> Option<LeaseState> {
         self.hub.read_subscription(self.key, cx).map(|(_, lease)| lease)
     }

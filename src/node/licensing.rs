@@ -113,7 +113,7 @@ impl Node {
         Ok(())
     }
 
-    /// Obeys each change of the permit. Drains the node once it is denied.
+    /// Applies each change of the seat status. Drains the node once its seat is denied.
     async fn follow_seat_status(self, mut seat_statuses: watch::Receiver<SeatStatus>) {
         let mut seat_status = seat_statuses.borrow().clone();
         let denied = loop {
@@ -134,7 +134,8 @@ impl Node {
         self.drain(Pace::Within(MARGIN)).await;
     }
 
-    /// Takes clients or sends them away, as the permit says, and announces that. A drain overrules the permit.
+    /// Accepts clients or sends them away, according to the seat status, and announces the member state. Does nothing
+    /// during a drain.
     async fn apply_seat_status(&self, seat_status: &SeatStatus) {
         let hub = &self.inner.hub;
         let obstacle = seat_status.obstacle();
@@ -159,7 +160,8 @@ impl Node {
         super::startup::hold_grpc_health(self).await;
     }
 
-    /// Waits until another node serves, if one is about to take the seat of this draining node, but at most for `patience`.
+    /// Waits until another node serves, if one is about to take the seat of this draining node. `patience` is the
+    /// timeout.
     pub(super) async fn await_successor(&self, patience: Duration) {
         let Some(enforcer) = self.inner.mesh.enforcer() else { return };
         let had_seat = *enforcer.lock().seat_status().borrow() == SeatStatus::Granted;

@@ -27,7 +27,7 @@ use crate::{
     },
 };
 
-/// Whom a server serves, unless it is one of gRPC.
+/// The name of a server's users in the log, unless it serves gRPC.
 const CLIENTS: &str = "clients";
 
 impl Node {
@@ -203,6 +203,7 @@ impl Node {
         self.listen(listener)?.app(app).tls(files).await
     }
 
+    /// Returns a listener for `on`. `EXOSPHERE_HTTP` replaces the first address, but never a socket.
     fn listener(&self, on: impl IntoListener) -> io::Result<TcpListener> {
         let replacement = *self.inner.http.lock();
         let Some(addr) = replacement.filter(|_| on.is_address()) else { return on.into_listener() };
@@ -488,7 +489,7 @@ impl<A: ToSocketAddrs> IntoListener for Address<A> {
     }
 }
 
-/// Says how to write an address, if that is what `error` is about.
+/// Adds an example to the error for an invalid address.
 fn with_example(error: io::Error) -> io::Error {
     if error.kind() != io::ErrorKind::InvalidInput {
         return error;

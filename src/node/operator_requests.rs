@@ -1,4 +1,4 @@
-//! The questions that nodes ask each other for operators, and the answers.
+//! The requests that nodes send each other for operators, and the answers.
 
 use std::{
     num::NonZeroU32,
@@ -65,7 +65,7 @@ pub(crate) enum OperatorRequest {
     SocketIo(crate::server::socketio::PeerRequest),
 }
 
-/// How many sessions one question may name.
+/// How many sessions one request may name.
 pub(super) const MAX_ASKED_SESSIONS: usize = 1_000;
 
 /// A node's answer, or why it could not answer.
@@ -116,7 +116,7 @@ impl Node {
         (answers, unanswered.iter().map(NodeId::to_string).collect())
     }
 
-    /// Answers the questions of peers from now on.
+    /// Answers the requests of peers from now on.
     pub(super) fn answer_peers(&self) {
         let node = Arc::downgrade(&self.inner);
         let peer_requests = self.inner.mesh.peer_requests();
@@ -126,6 +126,7 @@ impl Node {
         self.reach_peers();
     }
 
+    /// Carries out a request on this node, and returns the result as JSON.
     async fn answer(&self, request: OperatorRequest) -> OperatorResponse {
         match request {
             OperatorRequest::Node => value(&self.report()),
@@ -180,7 +181,7 @@ pub(super) fn value(answer: &impl Serialize) -> OperatorResponse {
     serde_json::to_value(answer).map_err(|error| error.to_string())
 }
 
-/// Answers the question of a peer, if the node still exists.
+/// Answers the request of a peer, if the node still exists.
 async fn answer_peer(node: Weak<Inner>, request: Bytes) -> Bytes {
     let answered: OperatorResponse = match (node.upgrade(), serde_json::from_slice(&request)) {
         (Some(inner), Ok(request)) => Node { inner }.answer(request).await,

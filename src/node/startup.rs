@@ -66,6 +66,7 @@ impl LoadedStore {
     }
 }
 
+/// Replays the store's checkpoint and journals into the core.
 fn load(directory: &Directory, core: &mut Core, now: Instant) -> std::io::Result<Recovered> {
     let recovered = recover(directory, |loaded| match loaded {
         Loaded::Checkpoint(parts) => {
@@ -113,8 +114,8 @@ async fn catch_up(hub: &Hub) {
     }
 }
 
-/// Lets gRPC's check of health say `NOT_SERVING` while the node has no seat, and until it has found its cluster and has
-/// caught up.
+/// Makes gRPC's health check report `NOT_SERVING` while the node has no seat, and until it has found its cluster and
+/// has caught up.
 #[cfg(feature = "grpc")]
 pub(super) async fn hold_grpc_health(node: &Node) {
     let hub = Arc::clone(&node.inner.hub);

@@ -10,7 +10,7 @@ use super::Node;
 const URL_WITHIN: Duration = Duration::from_secs(3);
 
 impl Node {
-    /// Starts the task that tells clients each change of the nodes.
+    /// Starts the task that sends each change of the nodes to the clients.
     pub(super) fn follow_urls(&self) {
         let hub = Arc::clone(&self.inner.hub);
         let inner = Arc::downgrade(&self.inner);

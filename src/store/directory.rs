@@ -87,6 +87,7 @@ impl Directory {
         }
     }
 
+    /// Writes the identity file atomically, and syncs it to the disk.
     fn write_identity(&self, cluster: &str) -> io::Result<()> {
         let mut file = self.create(NEW_IDENTITY)?;
         file.append(format!("{TITLE}{VERSION}\n{cluster}\n").as_bytes())?;
@@ -177,6 +178,7 @@ fn read_identity(path: &Path) -> io::Result<Option<String>> {
     Ok(Some(String::from_utf8_lossy(&bytes).into_owned()))
 }
 
+/// Checks that the identity file belongs to a store of this version and of `cluster`.
 fn check_identity(identity: &str, cluster: &str) -> Result<(), OpenError> {
     let title = identity.split_once('\n').and_then(|(title, rest)| {
         let version = title.strip_prefix(TITLE)?;

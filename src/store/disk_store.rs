@@ -150,6 +150,7 @@ impl<F: Files> DiskStore<F> {
         names.iter().filter(is_left).try_for_each(|name| self.files.remove(name))
     }
 
+    /// Creates a file, and buffers its header.
     fn output(&self, name: &str, kind: FileKind, number: u64) -> io::Result<Output<F::File>> {
         let head = Head { kind, number, node: self.node };
         let file = self.files.create(name)?;
@@ -173,6 +174,7 @@ impl<F: Files> DiskStore<F> {
 }
 
 impl<A: Append> Output<A> {
+    /// Buffers a record after its checksum, and writes the buffer once it is full.
     fn push(&mut self, record: &Encoded) -> io::Result<()> {
         let [head, payload] = record.pieces();
         let checksum = crc32c::crc32c_append(crc32c::crc32c_append(self.seed, head), payload);

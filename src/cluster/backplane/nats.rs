@@ -26,7 +26,7 @@ use crate::base::dial;
 pub(crate) struct Nats {
     /// The servers that the URL names.
     named: Vec<ServerAddr>,
-    /// The servers that those have told of, the latest last.
+    /// The servers that the connected servers have advertised, the latest last.
     announced: Arc<Mutex<Vec<ServerAddr>>>,
     /// True if the next attempt begins with the TLS handshake. Such a server is silent until then.
     is_tls_first: AtomicBool,
@@ -42,7 +42,7 @@ pub(crate) struct Connection {
     pub(crate) forbidden: watch::Sender<BTreeSet<String>>,
 }
 
-/// Tells when a connection is to be given up. When this is dropped, it remembers the servers of its cluster.
+/// Signals when a connection must be abandoned. Dropping it saves the servers that NATS has advertised.
 pub(crate) struct DisconnectSignal {
     events: mpsc::Receiver<Event>,
     client: Client,
@@ -59,7 +59,7 @@ impl DisconnectSignal {
     pub(crate) async fn wait(&mut self) -> Failure {
         loop {
             match self.events.recv().await {
-                // Such a server goes on for some seconds, and no longer announces itself.
+                // Such a server keeps running for some seconds, and no longer announces itself.
                 Some(Event::LameDuckMode) if self.client.server_info().connect_urls.is_empty() => {}
                 Some(Event::LameDuckMode) => {
                     return "the server is about to stop; moving to another one".into();
@@ -113,7 +113,7 @@ impl Nats {
         }
     }
 
-    /// Connects, with further options.
+    /// Connects to one of the named or advertised servers. `limit` adds the caller's options.
     pub(crate) async fn connect(
         &self,
         limit: impl FnOnce(ConnectOptions) -> ConnectOptions,

@@ -139,7 +139,7 @@ impl Carrier for Redis {
     }
 }
 
-/// What a server says that it is.
+/// The role that a server reports.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Role {
     Primary,
@@ -147,7 +147,7 @@ pub(crate) enum Role {
     Replica,
     /// A replica in cluster mode, where `PUBLISH` reaches all servers.
     ClusterReplica,
-    /// The server does not tell this user.
+    /// The server does not reveal its role to this user.
     Unknown,
 }
 

@@ -120,6 +120,7 @@ impl Health {
         Self { broker, heard: Mutex::default(), outage: Mutex::default() }
     }
 
+    /// Records that an announcement of this node has come back. Logs the first one of a connection.
     fn handle_echo(&self) {
         let now = clock::now();
         let mut heard = self.heard.lock();

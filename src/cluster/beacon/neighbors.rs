@@ -108,6 +108,7 @@ impl Neighbors {
         schedule.handle_sent(dice.into(), clock::now());
     }
 
+    /// Reports the sender of a valid beacon as a possible peer, and answers a query.
     fn handle_datagram(&self, datagram: &[u8]) {
         let opened = self.keys.iter().find_map(|keys| Beacon::open(keys, datagram).ok());
         let Some(beacon) = opened else {

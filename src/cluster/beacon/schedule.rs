@@ -63,7 +63,7 @@ const SOON_BEACONS: u32 = 11;
 /// synchronize.
 const SELDOM: Duration = Duration::from_secs(10);
 
-/// The answers that a node has yet to send, and the nodes that it answered lately.
+/// The answers that a node has yet to send, and the nodes that it answered recently.
 ///
 /// A pause before each answer keeps the nodes of a cluster from answering in the same instant. Every queue
 /// here is bounded. A query that finds it full is not answered, and its sender asks again.
@@ -71,6 +71,7 @@ const SELDOM: Duration = Duration::from_secs(10);
 pub(super) struct PendingReplies {
     /// When each pending answer is due and where it goes, in the order of the queries.
     queued: VecDeque<(Instant, SocketAddr)>,
+    /// When each recently answered node was last answered.
     last_answered: BTreeMap<NodeId, Instant>,
 }
 

@@ -118,6 +118,7 @@ impl BeaconTask {
         }
     }
 
+    /// Sends and receives beacons until the node ends, and then announces that it leaves.
     async fn run(mut self) {
         let tasks = self.discovery.tasks.clone();
         let mut group_buffer = [0; BUFFER_BYTES];
@@ -142,6 +143,7 @@ impl BeaconTask {
         self.broadcast(Kind::Bye);
     }
 
+    /// Reports the sender of a valid beacon as a possible peer. Queues an answer to a query of a non-member.
     fn handle_datagram(&mut self, datagram: &[u8], from: SocketAddr, now: Instant) {
         let beacon = match self.open(datagram) {
             Ok(beacon) => beacon,
@@ -191,6 +193,7 @@ impl BeaconTask {
         let _ = tokio::time::timeout(AFTER_ERROR, self.discovery.tasks.cancelled()).await;
     }
 
+    /// Rescans the interfaces, sends the queued answers, and sends this node's beacon, each if it is due.
     fn send_what_is_due(&mut self, now: Instant) {
         if self.rescan_at <= now {
             self.rescan_at = now + RESCAN_EVERY;

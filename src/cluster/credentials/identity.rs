@@ -244,7 +244,8 @@ struct AnyTime;
 
 const YEAR_2070: u64 = 3_155_760_000;
 
-/// Returns why a handshake has failed. A node with a secret takes any certificate from a file for expired.
+/// Replaces a misleading handshake error with its cause. A node with a secret takes any certificate from a file for
+/// expired.
 pub(crate) fn explained(error: String) -> String {
     if error.contains(&format!("verification time {YEAR_2070}")) {
         return "one of the two nodes has a secret, and the other has certificates".to_owned();
@@ -318,10 +319,10 @@ const SCHEME: &str = "exo://";
 
 /// The key of one node, which is new at each start.
 ///
-/// A certificate shows only that a peer may be a node of the cluster. In its greeting, the peer says which
-/// node it is, and proves it: it signs what only the two ends of this very connection know. So no peer can
-/// claim to be another node, whatever certificates or secrets it has, and no node has to remember who was
-/// there before. It takes 2^64 attempts to find a second key for an id.
+/// A certificate shows only that a peer may be a node of the cluster. In its greeting, the peer says which node it is,
+/// and proves it: it signs what only the two ends of this very connection know. So no peer can pretend to be another
+/// node, whatever certificates or secrets it has, and no node has to remember who was there before. It takes 2^64
+/// attempts to find a second key for an id.
 #[derive(Debug)]
 pub(crate) struct NodeKey(Ed25519KeyPair);
 

@@ -355,7 +355,7 @@ impl PkiFiles {
         &self.certificate
     }
 
-    /// Returns when the files were last changed.
+    /// Returns the hashes of the files, by which a change is detected.
     pub(crate) fn stamps(&self) -> FileHashes {
         FileHashes::of([&*self.authorities, &*self.certificate, &*self.key])
     }

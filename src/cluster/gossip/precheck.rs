@@ -24,7 +24,7 @@
 //!    applying a delta never takes a member's version back.
 //! 2. No delta is about this node, so only the node itself raises its own version and heartbeat. No number is
 //!    near the end of its range, so nothing overflows.
-//! 3. Keys and values are short. Members have short names, and are few (see `roster::Known`). So digests
+//! 3. Keys and values are short. Members have short names, and are few (see `roster::KnownMembers`). So digests
 //!    leave room for deltas, and every entry fits in one.
 
 use std::{collections::BTreeSet, net::SocketAddr};
@@ -109,6 +109,7 @@ impl Precheck {
         if named.contains(&from) { Ok(()) } else { Err(Refusal::Anonymous) }
     }
 
+    /// Checks the operations of a delta, and adds the members that they are about to `named`.
     fn check_delta(
         &self,
         reader: &mut Unparsed<'_>,
@@ -159,6 +160,7 @@ enum PreviousOperation {
     Entry(u64),
 }
 
+/// Reads the id and the address of a member, and checks that a node can have them.
 fn read_member(reader: &mut Unparsed<'_>) -> Result<Member, Refusal> {
     let name = reader.text()?;
     let node: NodeId = name.parse().map_err(|_| Refusal::Malformed)?;

@@ -34,19 +34,20 @@ pub(super) struct LicenseAudit {
     current: Option<License>,
     /// True once the node has had a seat.
     has_served: bool,
-    /// The peers whose licences counted when the node last looked at them.
+    /// The peers whose licences counted at the last update.
     peers: BTreeSet<NodeId>,
-    /// The entries that the node has yet to take. It does so at once.
+    /// The entries that wait to be written to the audit log. The node takes them at once.
     entries: Vec<AuditEntry>,
 }
 
 impl LicenseAudit {
-    /// Follows the cluster's licence on a node without a seat. The nodes that serve record its changes.
+    /// Tracks the cluster's licence on a node without a seat, and records nothing. The nodes that serve record its
+    /// changes.
     pub(super) fn follow(&mut self, licenses: &Licenses, wall: SystemTime) {
         self.current = licenses.in_force_without_own(wall);
     }
 
-    /// Records a change on a node that serves, if there is one.
+    /// Queues an audit entry if the licence in force has changed. Only a node that serves calls this.
     pub(super) fn note(
         &mut self,
         licenses: &Licenses,
@@ -65,7 +66,7 @@ impl LicenseAudit {
         let is_decided = action_on(before.as_ref()) == Some(OperatorAction::Removed)
             || action_on(after) == Some(OperatorAction::Installed);
         let who = match cause {
-            // The node that was asked has recorded who has done it. A new peer may bring a decision of long ago.
+            // The node that received the operator's request has audited it. But a new peer may bring an old decision.
             Cause::Operator => return,
             Cause::Peer if is_decided && !has_new_peer => return,
             Cause::Peer => sender(after, peers),
@@ -110,7 +111,7 @@ impl LicenseAudit {
     }
 }
 
-/// Names a peer that sends a licence.
+/// Returns the name of a peer that announces `license`, for an audit entry.
 fn sender(license: Option<&License>, peers: &BTreeMap<NodeId, LicenseAnnouncement>) -> String {
     let token = license.map(License::to_string);
     let sends = |announcement: &LicenseAnnouncement| {

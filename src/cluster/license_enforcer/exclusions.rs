@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The pause before the node dials such a peer again, to learn whether it still objects.
+/// The pause before the node dials such a peer again, to learn whether the peer still excludes it.
 const REDIAL_PAUSE: Duration = Duration::from_secs(1);
 
 /// How long an exclusion counts. That leaves time for two further dials.
@@ -15,11 +15,12 @@ const EXCLUDED_FOR: Duration = Duration::from_secs(5);
 /// The most peers that are remembered. Further ones change nothing.
 const MAX_PEERS: usize = 256;
 
-/// When each peer last closed a link to this node as one too many.
+/// When each peer last closed a link to this node for exceeding the node limit.
 #[derive(Debug, Default)]
 pub(in crate::cluster) struct Exclusions(BTreeMap<SocketAddr, Instant>);
 
 impl Exclusions {
+    /// Records that `peer` has closed a link because this node exceeds the limit. Forgets expired exclusions.
     pub(in crate::cluster) fn note(&mut self, peer: SocketAddr, now: Instant) {
         self.0.retain(|_, at| now < *at + EXCLUDED_FOR);
         if self.0.len() < MAX_PEERS || self.0.contains_key(&peer) {

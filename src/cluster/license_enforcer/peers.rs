@@ -11,7 +11,8 @@ use crate::{
     },
 };
 
-/// Returns what the peers send about licences to a node that does `own`.
+/// Collects the licences and decisions that peers announce. `own` is this node's activity: the licences of a peer that
+/// is still deciding count only while this node is deciding too.
 pub(super) fn announced_licenses(
     last_announcements: &BTreeMap<NodeId, LicenseAnnouncement>,
     own: Activity,
@@ -30,14 +31,14 @@ pub(super) fn announced_licenses(
     announced
 }
 
-/// Returns false for a peer that is refused, or may be.
+/// Returns whether a peer is neither refused nor still deciding on its seat.
 pub(super) fn is_admitted(announcement: &LicenseAnnouncement) -> bool {
     let may_be_refused =
         |status: Status| matches!(status.activity, Activity::Deciding | Activity::Refused);
     !announcement.status.is_some_and(may_be_refused)
 }
 
-/// Returns what a peer does. For a node of an earlier version, its state and its claim show that.
+/// Returns a peer's activity. For a node of an earlier version, derives it from the member state and the seat request.
 pub(super) fn activity_of(
     announcement: &LicenseAnnouncement,
     state: Option<MemberState>,
@@ -51,7 +52,7 @@ pub(super) fn activity_of(
     }
 }
 
-/// Returns the limit that a peer keeps to. For a node of an earlier version, its licence shows that.
+/// Returns the node limit that a peer enforces. For a node of an earlier version, reads it from the licence.
 pub(super) fn limit_of(announcement: &LicenseAnnouncement) -> u32 {
     let of_license =
         || Some(License::inspect(&**announcement.token.as_ref()?).ok()?.max_nodes.get());

@@ -22,9 +22,9 @@ const MAX_LISTED: usize = 10;
 #[derive(Debug, Default)]
 pub(super) struct RefusedPeers {
     count: u64,
-    /// How many of them came before the seats were last increased.
+    /// How many refusals came before the seats were last increased.
     resolved: u64,
-    /// The latest first.
+    /// The remembered refusals, the latest first.
     last: VecDeque<RefusedPeer>,
 }
 
@@ -52,12 +52,12 @@ impl RefusedPeers {
         self.count
     }
 
-    /// Notes that there are more seats than before, which answers all refusals so far.
+    /// Notes that there are more seats than before, which resolves all refusals so far.
     pub(super) fn handle_more_seats(&mut self) {
         self.resolved = self.count;
     }
 
-    /// Returns whether a node was refused lately, and nothing has been done about it.
+    /// Returns whether a node was refused recently, and the seats have not been increased since.
     pub(super) fn has_unresolved(&self, now: Instant) -> bool {
         let is_recent = self.last.front().is_some_and(|refusal| now < refusal.recent_until);
         is_recent && self.count > self.resolved
@@ -68,6 +68,7 @@ impl RefusedPeers {
         self.last.iter().rev().map(|refusal| (refusal.addr, refusal.recent_until))
     }
 
+    /// Lists the latest refusals for operators.
     pub(super) fn report(&self) -> Vec<RefusedNodeReport> {
         let report = |refusal: &RefusedPeer| RefusedNodeReport {
             node: refusal.node.to_string(),

@@ -1,4 +1,4 @@
-//! What the enforcer says to operators: its report, its warnings, the reasons for not being ready, and the log.
+//! The enforcer's output for operators: its report, its warnings, the reasons for not being ready, and the log.
 
 use std::time::{Duration, SystemTime};
 
@@ -48,6 +48,7 @@ const UNCOVERED_WARNING: Duration = Duration::from_secs(5);
 const WARN_EVERY: Duration = Duration::from_secs(24 * 60 * 60);
 
 impl LicenseEnforcer {
+    /// Reports the licences and the use of their seats.
     pub(crate) fn report(&self) -> LicensingReport {
         let wall = clock::calendar();
         let seats = self.licenses.seats(wall);
@@ -117,6 +118,7 @@ impl LicenseEnforcer {
         warnings
     }
 
+    /// Returns the text of the warning that more nodes serve than there are `seats`.
     fn describe_excess(&self, seats: u32) -> String {
         let used = self.usage.used();
         let excess = format!("{used} nodes serve clients, and only {seats} may");
@@ -134,6 +136,7 @@ impl LicenseEnforcer {
         if self.if_full == IfFull::Fail { "stops" } else { "waits for a seat again" }
     }
 
+    /// Lists the nodes on spare seats, including this one, each with the end of its seat.
     fn spare_seats(&self) -> Vec<SpareSeatReport> {
         let of_peers = self.serving_peers().map(|node| {
             (node, self.last_announcements[&node].status.and_then(|status| status.spare_until_ms))
@@ -158,6 +161,7 @@ impl LicenseEnforcer {
         }
     }
 
+    /// Logs a new seat status. Warns if the seat was granted while awaited nodes were still silent.
     pub(super) fn log_seat_status(&self, seat_status: &SeatStatus) {
         if *seat_status == SeatStatus::Granted && !self.awaited_nodes.is_empty() {
             let nodes: Vec<_> =
@@ -194,7 +198,7 @@ impl LicenseEnforcer {
 }
 
 impl SeatStatus {
-    /// Returns why the node is not ready, if that is for want of a seat. A denied node drains, and says so itself.
+    /// Returns why the node is not ready, if it lacks a seat. A denied node drains, and reports that instead.
     pub(crate) fn obstacle(&self) -> Option<String> {
         match self {
             Self::Granted | Self::Denied(_) => None,
@@ -221,7 +225,7 @@ impl SeatDenial {
     }
 }
 
-/// What the enforcer has logged.
+/// The licences and warnings that the enforcer has logged, so that it can log changes.
 #[derive(Debug)]
 pub(super) struct Logged {
     /// The licence in force, the next one, and the node's own if that is passed over.
@@ -276,6 +280,7 @@ impl Logged {
     }
 }
 
+/// Builds the report on a licence, with its validity for `cluster` at `now`.
 fn describe(license: &License, cluster: &str, now: SystemTime) -> LicenseReport {
     let grant = license.grant();
     let state = match license.validity(now) {

@@ -35,7 +35,8 @@ pub(super) fn start_renewal(local: Arc<LocalNode>, files: PkiFiles) {
     });
 }
 
-/// Uses the certificate files if they have changed. Checks them even if not, because a certificate expires.
+/// Switches to the certificate files if they have changed. Validates unchanged files too, because a certificate
+/// expires.
 fn renew(local: &LocalNode, files: &PkiFiles, in_use: &mut FileHashes) -> Result<(), PkiError> {
     let stamps = files.stamps();
     if stamps == *in_use && !stamps.are_complete() {

@@ -19,6 +19,7 @@ use crate::{
 /// dial is faster by then.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Connects to `addr`. Returns the connection if the handshake and the greetings succeed.
 pub(super) async fn dial(local: &LocalNode, addr: SocketAddr) -> Option<GreetedConnection> {
     let config = local.endpoint_settings.lock().dialing();
     let connecting = local.endpoint.connect_with(config, addr, SERVER_NAME);

@@ -11,24 +11,24 @@ use std::{
 
 use crate::id::NodeId;
 
-/// A connection of which there is a reason to doubt.
+/// A connection that may be dead.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Suspect {
     pub(super) node: NodeId,
     pub(super) stable_id: usize,
     /// How many datagrams it has received.
     pub(super) datagrams: u64,
-    /// True if gossip has given up its peer.
+    /// True if gossip considers its peer dead.
     pub(super) is_given_up: bool,
 }
 
-/// For each suspected connection, how many datagrams it has received, and since when that number has stood still.
+/// For each suspected connection, how many datagrams it has received, and when that number last changed.
 #[derive(Debug, Default)]
 pub(super) struct SuspectConnections(BTreeMap<usize, (u64, Instant)>);
 
 impl SuspectConnections {
-    /// Returns the dead ones among the suspects. Such a connection has received nothing for `limit`, while gossip has
-    /// given up its peer, or another connection to that peer works.
+    /// Returns the stable ids of the suspects that are dead. Such a connection has received nothing for `limit`, while
+    /// gossip has given up its peer, or another connection to that peer works.
     pub(super) fn observe(
         &mut self,
         suspects: &[Suspect],

@@ -37,7 +37,7 @@ struct Dial {
 pub(super) struct Dials(BTreeMap<SocketAddr, Dial>);
 
 impl Dials {
-    /// Returns whether to dial `addr` now. If so, the dial counts as under way.
+    /// Marks a dial of `addr` as under way. Returns false if another dial, the backoff or a limit forbids it now.
     pub(super) fn try_begin(&mut self, addr: SocketAddr, now: Instant) -> bool {
         let under_way = self.0.values().filter(|dial| dial.under_way).count();
         if under_way >= MAX_UNDER_WAY {

@@ -1,4 +1,4 @@
-//! Gives the peers of a leaving node what they lack, for as long as that makes progress.
+//! Replicates the operations of a leaving node to its peers, for as long as that makes progress.
 
 use std::time::{Duration, Instant};
 
@@ -14,14 +14,15 @@ use crate::{
 /// How much a link must carry in one step to count as progress. Gossip and heartbeats stay far below that.
 const PROGRESS_BYTES: u64 = 48 << 10;
 
-/// How many steps a hand-over that has made progress may stand still: a link may be down, or the peer may be restoring.
+/// How many steps a hand-over that has made progress may stall: a link may be down, or the peer may be restoring.
 const MAX_STALLED_STEPS: u32 = 2;
 
 const LONGEST_HAND_OVER: Duration = Duration::from_secs(600);
 
 impl Mesh {
-    /// Stops accepting new work, and waits until the peers have all that this node has. Looks for progress after each `step`.
-    /// Waits for silent peers until `end`, if they lack something. Returns how many messages and pushes no peer has got.
+    /// Stops accepting new work, and waits until the peers have all that this node has. Checks for progress after each
+    /// `step`. Waits for silent peers until `end`, if they lack something. Returns how many messages and pushes no peer
+    /// has got.
     pub(super) async fn hand_over(&self, step: Duration, end: Instant) -> usize {
         let hub = &self.local.hub;
         let view = hub.with(|core, _| {
@@ -51,7 +52,8 @@ impl Mesh {
         }
     }
 
-    /// Sends the linked peers what they lack of `view`. Returns false if that has stopped making progress.
+    /// Waits until the linked peers have all operations in `view`. Logs a warning and returns false if replication
+    /// stalls or takes too long.
     async fn try_send_all(&self, view: &Position, step: Duration) -> bool {
         let hub = &self.local.hub;
         let end = clock::now() + LONGEST_HAND_OVER;

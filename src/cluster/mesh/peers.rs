@@ -28,7 +28,7 @@ pub(super) struct Peer<C> {
     connections: Vec<Established<C>>,
     /// The remote addresses of its connections, also of closed ones. The latest is first.
     answered: VecDeque<SocketAddr>,
-    /// True once it has used one of them.
+    /// True once the peer has used one of its connections.
     has_accepted: bool,
 }
 

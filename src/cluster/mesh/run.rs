@@ -57,7 +57,7 @@ const DEPARTED_FOR: Duration = Duration::from_secs(60);
 /// The code with which the spare one of two connections is closed.
 const DUPLICATE: u32 = 0x11;
 
-/// The code with which a connection is closed if the peer claims the address of another node.
+/// The code with which a connection is closed if the peer advertises the address of another node.
 const ELSEWHERE: u32 = 0x24;
 
 /// The close code for silent connections to a node that gossip has given up.
@@ -170,6 +170,7 @@ struct MeshTask {
 }
 
 impl MeshTask {
+    /// Updates the peers, the dials and the member list after an event of a connection.
     async fn handle_event(&mut self, event: MeshEvent) {
         match event {
             MeshEvent::Closed { peer, stable_id, gone, has_timed_out } => {
@@ -281,7 +282,7 @@ impl MeshTask {
 
     /// Updates what members announce about themselves.
     ///
-    /// A member that has announced that it leaves is given up once its link is gone.
+    /// A member that has announced that it leaves counts as gone once its link is gone.
     fn handle_announcements(&mut self, announcements: Announcements) {
         let now = clock::now();
         for node in announcements.left {
@@ -330,7 +331,7 @@ impl MeshTask {
         self.handle_tick();
     }
 
-    /// Runs `act` on the core, and goes on sending gossip while the core's lock is busy.
+    /// Runs `act` on the core, and keeps sending gossip while the core's lock is busy.
     async fn with_core(&mut self, act: impl FnOnce(&mut Core, Instant)) {
         let hub = Arc::clone(&self.local.hub);
         let departed: Vec<_> = self.departed.keys().copied().collect();
@@ -356,10 +357,11 @@ impl MeshTask {
         self.with_core(|core, now| core.handle_dead(node, now)).await;
     }
 
-    /// Handles the claim of `node` that it is at `addr`. Returns false if the claim is refused.
+    /// Checks that `node` may use the address `addr` that it advertises. If not, closes the connection and returns
+    /// false.
     ///
-    /// If `node` is seen to send from `addr`, any node that was there before is gone. Otherwise any peer
-    /// could make the claim, so it is refused if another node is there.
+    /// If the connection comes from `addr`, any previous node at that address is gone. Otherwise the address is
+    /// unproven, so it is refused if this node or a linked peer has it.
     async fn try_register_address(
         &mut self,
         addr: SocketAddr,
@@ -399,6 +401,7 @@ impl MeshTask {
         }
     }
 
+    /// Accepts an incoming handshake in a new task. If too many are under way, ignores it or asks for a retry.
     fn handle_incoming(&mut self, incoming: Incoming) {
         match HandshakeDecision::of(&incoming, self.handshakes) {
             HandshakeDecision::Accept => {}
@@ -430,6 +433,7 @@ impl MeshTask {
         self.local.tasks.spawn(Span::current(), accept);
     }
 
+    /// Dials a discovered address, unless there is a link to its node already.
     fn handle_discovered(&mut self, discovered: DiscoveredAddress) {
         let is_linked = discovered.node.is_some_and(|node| self.peers.has(node))
             || self.peers.at(discovered.addr).is_some()
@@ -478,7 +482,7 @@ impl MeshTask {
             && self.peers.iter().all(|(node, _)| !self.is_suspected(node))
     }
 
-    /// Returns whether a peer's connections may be dead: gossip has given it up, or it has dialed again.
+    /// Returns whether a peer's connections may be dead: gossip considers the peer dead, or the peer has dialed again.
     fn is_suspected(&self, node: NodeId) -> bool {
         !self.live.contains_key(&node) || !self.peers.spare(node).is_empty()
     }
@@ -534,7 +538,7 @@ impl MeshTask {
     }
 }
 
-/// Gives a new connection to the mesh. Returns whether there is one.
+/// Sends a new connection to the mesh's task. Returns false if there is no connection, or the task has ended.
 async fn try_report_connection(
     greeted: Option<GreetedConnection>,
     events: &mpsc::Sender<MeshEvent>,

@@ -154,6 +154,7 @@ impl Builder {
         self.on(socket.local_addr(), OwnSocket::Other(Arc::new(socket)))
     }
 
+    /// Sets the application's own socket. If its address `addr` is an error, [`start`](Self::start) returns that.
     fn on(mut self, addr: io::Result<SocketAddr>, socket: OwnSocket) -> Self {
         match addr {
             Ok(addr) => self.mesh.bind = Some(addr),

@@ -28,8 +28,8 @@ use crate::{
     },
 };
 
-/// How many sessions are scanned for one page. `MAX_SCANNED_WITH_TRANSPORT` applies instead if the filter needs a request to
-/// each session's node.
+/// How many sessions are scanned for a page. `MAX_SCANNED_WITH_TRANSPORT` applies instead if the filter needs a request
+/// to each session's node.
 const MAX_SCANNED: usize = 200_000;
 const MAX_SCANNED_WITH_TRANSPORT: usize = 20_000;
 
@@ -345,6 +345,7 @@ fn to_compare(core: &Core, session: SessionId) -> usize {
     kept.map(|kept| kept.min(PENDING_WITHIN)).sum()
 }
 
+/// Builds the report on a session, without its connection.
 fn report(core: &Core, session: &SessionRecord) -> SessionReport {
     let topics = core.replica().topics_of(session.id);
     let pending =
@@ -365,6 +366,7 @@ fn report(core: &Core, session: &SessionRecord) -> SessionReport {
     }
 }
 
+/// Builds the details of a session, without its connection and its request.
 fn details(core: &Core, session: &SessionRecord) -> SessionDetails {
     let replica = core.replica();
     let memberships = replica.topics_of(session.id).iter().filter_map(|&key| {
@@ -388,7 +390,7 @@ fn details(core: &Core, session: &SessionRecord) -> SessionDetails {
     }
 }
 
-/// A search for the sessions that match a filter, and how far it has come.
+/// A search for the sessions that match a filter, with its progress.
 struct Search<'a> {
     filter: &'a SessionFilter,
     /// The topic and the node of the filter, parsed once.

@@ -19,7 +19,8 @@ const MIN_PAUSE: Duration = Duration::from_millis(2);
 pub(in crate::node) struct InspectionThrottle(tokio::sync::Mutex<Option<Instant>>);
 
 impl InspectionThrottle {
-    /// Waits for its turn, and then calls `look` under the core's lock. The reader of `session` is not lent then.
+    /// Waits until the next inspection may begin, and then calls `read` under the core's lock. The reader of `session`
+    /// is not lent then.
     pub(super) async fn read<T>(
         &self,
         hub: &Hub,

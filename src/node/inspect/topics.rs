@@ -242,6 +242,7 @@ fn closed(name: &TopicName) -> TopicReport {
     TopicReport { name: name.as_str().to_owned(), closed: true, ..TopicReport::default() }
 }
 
+/// Builds the report on a message, with at most `shown_bytes` of its content.
 fn message_entry(entry: &Entry, shown_bytes: usize) -> MessageEntry {
     let message = entry.message();
     let id = entry.id();

@@ -32,18 +32,18 @@ const RETRY_AFTER: Duration = Duration::from_secs(60);
 pub(in crate::node) struct LicenseStore {
     path: PathBuf,
     wanted: watch::Receiver<SavedLicenses>,
-    /// What the disk has. Locked during each write.
+    /// The data that was last written. Locked during each write.
     written: Mutex<SavedLicenses>,
 }
 
 impl LicenseStore {
-    /// Returns the keeper of the store at `path`, if there is a store and the node has a limit.
+    /// Returns the licence store at `path`, if there is a store and the node has a limit.
     pub(in crate::node) fn of(path: Option<PathBuf>, mesh: &Mesh) -> Option<Arc<Self>> {
         let wanted = mesh.enforcer()?.lock().saved();
         Some(Arc::new(Self { path: path?, wanted, written: Mutex::default() }))
     }
 
-    /// Blocks until the disk has what the node knows now.
+    /// Blocks until the node's current licence data is on the disk.
     pub(super) fn save(&self) -> io::Result<()> {
         let mut written = self.written.lock();
         let wanted = self.wanted.borrow().clone();
@@ -107,7 +107,7 @@ impl Node {
         });
     }
 
-    /// Takes the licences in a file, unless its contents are those that were `accepted` last.
+    /// Passes the licences in a file to the enforcer, unless its contents are those that were `accepted` last.
     fn reload_license_file(
         &self,
         path: &Path,
@@ -124,7 +124,7 @@ impl Node {
     }
 }
 
-/// Reads the licences in the file that `settings` name, if they name one. Forgets a pipe, which cannot be read again.
+/// Loads the licence file into `settings`, if they name one. Forgets the path of a pipe, which cannot be read again.
 pub(in crate::node) fn read_license_file(settings: &mut LicenseSettings) -> Result<(), StartError> {
     let Some(path) = &settings.file else { return Ok(()) };
     let invalid = |why: String| StartError::LicenseFile { path: path.clone(), why };

@@ -38,12 +38,13 @@ impl MeshTask {
         }
     }
 
-    /// Returns whether this node has cut `node` off as one too many.
+    /// Returns whether this node has cut `node` off for exceeding the node limit.
     pub(super) fn refuses(&self, node: NodeId) -> bool {
         self.local.enforcer.as_ref().is_some_and(|enforcer| enforcer.lock().refuses(node))
     }
 
-    /// Returns whether the limit lets this node dial `addr` now. If so, a starting node waits for the claim of `node`.
+    /// Returns whether the limit lets this node dial `addr` now. If so, a starting node waits for the seat request of
+    /// `node`.
     pub(super) fn may_dial(&self, node: Option<NodeId>, addr: SocketAddr) -> bool {
         let Some(enforcer) = &self.local.enforcer else { return true };
         let mut enforcer = enforcer.lock();
@@ -56,7 +57,7 @@ impl MeshTask {
         true
     }
 
-    /// Returns whether a peer may still leave for want of a seat, so that it does not count for `min_nodes`.
+    /// Returns whether a peer may still leave because it gets no seat, so that it does not count for `min_nodes`.
     pub(super) fn may_be_refused(&self, peer: NodeId) -> bool {
         let Some(enforcer) = &self.local.enforcer else { return false };
         !self.announcements.contains_key(&peer) || enforcer.lock().may_be_refused(peer)
@@ -68,6 +69,7 @@ impl MeshTask {
         enforcer.lock().exclusions.peers(clock::now()).collect()
     }
 
+    /// Collects the members and the progress of discovery for the enforcer.
     fn facts(&self) -> ClusterFacts {
         let excluding_peers = self.excluding_peers();
         let mut members: BTreeMap<_, _> = self.peers.iter().collect();
@@ -84,6 +86,7 @@ impl MeshTask {
         }
     }
 
+    /// Closes the links to a node that exceeds the limit, and treats that node as dead.
     async fn refuse(&mut self, node: NodeId) {
         warn!(peer = %node.short(), "node limit exceeded; closed the links to the excess node");
         for connection in self.peers.connections(node) {

@@ -43,6 +43,7 @@ impl MeshTask {
         }
     }
 
+    /// Reports to the join status which of the other `members` have a link, and why addresses may be silent.
     fn report_links(&self, mut members: BTreeMap<NodeId, SocketAddr>) {
         members.remove(&self.local.hub.id());
         let is_linked = |node: &NodeId| self.peers.has_accepted(*node);

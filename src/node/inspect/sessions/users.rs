@@ -77,6 +77,7 @@ impl Node {
         UserDetails { user: self.user_report(user).await, devices, refusals, removals, unanswered }
     }
 
+    /// Returns up to `wanted` users with sessions whose names begin with `prefix` and come after `after`.
     async fn users_with_sessions(
         &self,
         prefix: &str,
@@ -98,6 +99,8 @@ impl Node {
         self.inspect(read).await
     }
 
+    /// Returns up to `wanted` users that have a topic but no session, and whose names begin with `prefix`. `after` is
+    /// the topic of the last user on the previous page.
     async fn users_without_sessions(
         &self,
         prefix: &str,
@@ -163,6 +166,7 @@ fn sessions_of(core: &Core, user: &Principal) -> Vec<(SessionId, bool)> {
     sessions.map(|session| (session.id, session.presence == Presence::Attached)).collect()
 }
 
+/// Lists the recorded removals of a user, the latest first.
 fn removals_of(core: &Core, user: &Principal) -> Vec<RemovalReport> {
     let calendar = calendar();
     let mut recorded: Vec<_> = Dismissal::recorded(user, core.replica().records()).collect();
