@@ -94,7 +94,7 @@ impl Feed {
         {
             first_answers.await;
         }
-        if feed.is_back(negotiation) {
+        if feed.should_post_resumed(negotiation) {
             feed.mailbox().post(Call::Resumed);
         }
         let view = presence::View::of(&feed, application, negotiation, permit).await;
@@ -130,7 +130,7 @@ impl Feed {
 
     /// Returns true if the handler should get a `Resumed` call. A polling client reconnects for
     /// every poll, so it counts as resumed only if its last connection is known to be gone.
-    fn is_back(&self, negotiation: &Negotiation) -> bool {
+    fn should_post_resumed(&self, negotiation: &Negotiation) -> bool {
         let Attached { resumed, ready_due, was_gone, .. } = *self.attached();
         resumed && !ready_due && (was_gone || !negotiation.purpose.is_polled())
     }
@@ -144,8 +144,8 @@ impl Feed {
 
     /// Returns how the client left its previous node, if that node reports it within `NEWS_TIMEOUT`.
     pub(super) async fn parting(&self) -> Option<Parting> {
-        let is_told = |core: &Core| !core.is_taking_over(self.session());
-        tokio::time::timeout(NEWS_TIMEOUT, self.hub().until_reported(is_told)).await.ok()?;
+        let has_reported = |core: &Core| !core.is_taking_over(self.session());
+        tokio::time::timeout(NEWS_TIMEOUT, self.hub().until_reported(has_reported)).await.ok()?;
         self.hub().with(|core, _| core.parting(self.key()))
     }
 }
@@ -188,7 +188,7 @@ pub(super) fn expire(hub: &Hub, key: AttachmentKey, holder: &Holder) {
 /// Waits for a session's state to replicate to this node, because the client may arrive first. A
 /// node that has just started, or whose peer has just died, may be far behind.
 pub(super) async fn catch_up(hub: &Hub, tasks: &Tasks, asked: SessionId) {
-    hear_of(hub, tasks, asked).await;
+    until_session_replicated(hub, tasks, asked).await;
     // Also wait for a snapshot that is being restored: none of its state counts as applied until it is
     // complete.
     let restored = hub.until_reported(|core| !core.is_restoring());
@@ -196,18 +196,18 @@ pub(super) async fn catch_up(hub: &Hub, tasks: &Tasks, asked: SessionId) {
 }
 
 /// Waits until this node knows a session, or can tell that its peers do not. Returns false if it is too far behind for that.
-pub(super) async fn can_tell_of(hub: &Hub, tasks: &Tasks, asked: SessionId) -> bool {
+pub(super) async fn try_catch_up_for(hub: &Hub, tasks: &Tasks, asked: SessionId) -> bool {
     let is_known = |core: &Core| core.replica().session_or_closed(asked).is_some();
     // The gate holds the clients of a node that is starting.
     if !hub.has_caught_up() || hub.read(is_known) {
         return true;
     }
     let heard_of = hub.read(Core::heard_of);
-    let can_tell =
+    let is_decided =
         |core: &Core| is_known(core) || !may_lack_sessions(core, &heard_of, clock::now());
     // Boxed, because each request has this future.
-    Box::pin(wait(tasks, CATCH_UP_TIMEOUT, hub.until_reported(can_tell))).await;
-    hub.read(can_tell)
+    Box::pin(wait(tasks, CATCH_UP_TIMEOUT, hub.until_reported(is_decided))).await;
+    hub.read(is_decided)
 }
 
 /// Waits until this node has everything that the client has received from other nodes. Otherwise
@@ -225,11 +225,11 @@ pub(super) fn has_reached(core: &Core, position: &Position) -> bool {
 /// Waits a moment for the operations that this node has heard of.
 pub(super) async fn catch_up_with_peers(hub: &Hub, tasks: &Tasks) {
     let heard_of = hub.with(|core, _| core.heard_of());
-    let news = hub.until_reported(|core| core.replica().applied().includes(&heard_of));
-    wait(tasks, NEWS_TIMEOUT, news).await;
+    let applied = hub.until_reported(|core| core.replica().applied().includes(&heard_of));
+    wait(tasks, NEWS_TIMEOUT, applied).await;
 }
 
-async fn hear_of(hub: &Hub, tasks: &Tasks, asked: SessionId) {
+async fn until_session_replicated(hub: &Hub, tasks: &Tasks, asked: SessionId) {
     let is_known = |core: &Core| core.replica().session(asked).is_some();
     let is_here = |core: &Core| {
         core.replica().session(asked).is_some_and(|session| session.claim.node == core.id())
@@ -242,18 +242,18 @@ async fn hear_of(hub: &Hub, tasks: &Tasks, asked: SessionId) {
         // it.
         return catch_up_with_peers(hub, tasks).await;
     }
-    let unheard_of = async {
+    let unknown_to_peers = async {
         tokio::time::sleep(NEWS_TIMEOUT).await;
         hub.until_reported(Core::is_caught_up).await;
     };
     tokio::select! {
         biased;
         () = wait(tasks, CATCH_UP_TIMEOUT, hub.until_reported(is_known)) => {}
-        () = unheard_of => {}
+        () = unknown_to_peers => {}
     }
 }
 
-/// Waits for `news`, until `timeout` is over or the node shuts down.
-async fn wait(tasks: &Tasks, timeout: Duration, news: impl Future<Output = ()>) {
-    tasks.until_cancelled(tokio::time::timeout(timeout, news)).await;
+/// Waits for `condition`, until `timeout` is over or the node shuts down.
+async fn wait(tasks: &Tasks, timeout: Duration, condition: impl Future<Output = ()>) {
+    tasks.until_cancelled(tokio::time::timeout(timeout, condition)).await;
 }

@@ -62,7 +62,7 @@ pub(crate) struct Server {
     connect_policy: ConnectPolicy,
     browser_cookies: Arc<BrowserCookies>,
     polls: Arc<Polls>,
-    waiting: PendingConnects,
+    pending_connects: PendingConnects,
     failover: FailoverCheck,
     span: Span,
 }
@@ -93,7 +93,7 @@ impl Server {
             connect_policy,
             browser_cookies,
             polls,
-            waiting: PendingConnects::default(),
+            pending_connects: PendingConnects::default(),
             failover: FailoverCheck::default(),
             span,
         }
@@ -202,7 +202,7 @@ impl Server {
         }
         if is_bare {
             let requester = self.identify(parts, Some(&path), added).await?;
-            return self.converse(&requester, &path, upgrade).await;
+            return self.upgrade_bare_socket(&requester, &path, upgrade).await;
         }
         if is_probe && is_upgrade(&parts.headers) {
             return self.answer_socket_probe(parts, upgrade);
@@ -224,11 +224,11 @@ impl Server {
     {
         let mut negotiation = Negotiation::read(&parts.uri, &parts.headers)?;
         let is_connecting = parts.method == Method::GET && negotiation.is_connecting();
-        let waiter = is_connecting.then(|| self.waiting.enter(clock::now()));
+        let pending_connect = is_connecting.then(|| self.pending_connects.enter(clock::now()));
         let requester = self.identify(parts, Some(path), added).await?;
         negotiation.holder = requester.holder().clone();
         if let Some(asked) = negotiation.asked.session()
-            && !attaching::can_tell_of(&self.hub, &self.tasks, asked).await
+            && !attaching::try_catch_up_for(&self.hub, &self.tasks, asked).await
         {
             return Err(responses::elsewhere("this node is catching up; try another node"));
         }
@@ -251,9 +251,9 @@ impl Server {
             }
             Method::GET if negotiation.purpose != Purpose::Undefined => {
                 let permit = self.application.admit(&requester, path, Intent::Read).await?;
-                self.suspend(&negotiation, &permit, waiter).await
+                self.answer_receiver(&negotiation, &permit, pending_connect).await
             }
-            _ => self.take(&negotiation, &requester, path, body).await,
+            _ => self.answer_unattached(&negotiation, &requester, path, body).await,
         }
     }
 
@@ -294,7 +294,7 @@ impl Server {
 
     /// Refuses a client if the node takes no more, or if a limit of sessions is reached.
     #[expect(clippy::result_large_err, reason = "it is the response, one for each request")]
-    fn check_room(
+    fn check_capacity(
         &self,
         negotiation: &Negotiation,
         permit: &AccessPermit,
@@ -309,11 +309,11 @@ impl Server {
     }
 
     /// Answers a client that waits for messages.
-    async fn suspend(
+    async fn answer_receiver(
         &self,
         negotiation: &Negotiation,
         permit: &AccessPermit,
-        waiter: Option<PendingConnect<'_>>,
+        pending_connect: Option<PendingConnect<'_>>,
     ) -> Answer {
         let transport = negotiation.connection().transport;
         if !self.connect_policy.offers(transport) {
@@ -324,7 +324,7 @@ impl Server {
                 self.stream(negotiation, permit).await
             }
             Purpose::Connect(Transport::Jsonp | Transport::LongPolling) | Purpose::Polling => {
-                self.poll(negotiation, permit, waiter).await
+                self.poll(negotiation, permit, pending_connect).await
             }
             Purpose::Connect(Transport::WebSocket) => Err(responses::not_a_websocket()),
             _ => Ok(responses::done()),
@@ -337,7 +337,7 @@ impl Server {
         negotiation: &Negotiation,
         permit: &AccessPermit,
     ) -> Result<Feed, Response<Body>> {
-        self.check_room(negotiation, permit)?;
+        self.check_capacity(negotiation, permit)?;
         let feed =
             Feed::open(&self.hub, &*self.application, &self.tasks, negotiation, permit).await;
         match feed.ended() {
@@ -357,7 +357,7 @@ impl Server {
             _ => responses::TEXT_PLAIN,
         };
         let body = Body::from(Stream::new(feed, negotiation, path));
-        let mut response = responses::going_on(kind, body);
+        let mut response = responses::long_running(kind, body);
         responses::name_session(&mut response, session);
         self.browser_cookies.offer_cookie(&mut response, parts, &negotiation.holder);
         Ok(response)
@@ -378,24 +378,29 @@ impl Server {
         let mut response = websocket::accept(parts)?;
         self.connect_policy.subprotocols.answer(&mut response, &parts.headers);
         let upgrade = upgrade.ok_or_else(responses::not_a_websocket)?;
-        self.check_room(&negotiation, permit)?;
+        self.check_capacity(&negotiation, permit)?;
         self.browser_cookies.offer_cookie(&mut response, parts, &negotiation.holder);
         self.count_client(parts);
-        let slot = parts.extensions.get().cloned();
+        let connection_permit = parts.extensions.get().cloned();
         let feed =
             Feed::open(&self.hub, &*self.application, &self.tasks, &negotiation, permit).await;
         responses::name_session(&mut response, feed.session());
         let span =
             debug_span!(parent: &self.span, "session", id = &feed.session().to_string()[..8]);
         let memory = self.connect_policy.partial.reservation();
-        let attach =
-            SessionUpgrade { feed, negotiation, path: permit.topic().clone(), slot, memory };
+        let attach = SessionUpgrade {
+            feed,
+            negotiation,
+            path: permit.topic().clone(),
+            connection_permit,
+            memory,
+        };
         upgraded::upgrade(upgrade, attach, &self.tasks, span.clone(), span);
         Ok(response)
     }
 
     /// Passes the connection of a request to a handler of bare WebSockets.
-    async fn converse(
+    async fn upgrade_bare_socket(
         &self,
         requester: &Requester,
         path: &TopicName,
@@ -407,8 +412,8 @@ impl Server {
         let selected = self.connect_policy.subprotocols.answer(&mut response, &parts.headers);
         let upgrade = upgrade.ok_or_else(responses::not_a_websocket)?;
         let gate = self.hub.gate();
-        let begun = gate.limiter().take_session(&permit, clock::now());
-        begun.map_err(|denial| gate.refusals().refuse(&permit.subject(None), denial))?;
+        let taken = gate.limiter().take_session(&permit, clock::now());
+        taken.map_err(|denial| gate.refusals().refuse(&permit.subject(None), denial))?;
         let time_left =
             permit.principal().and_then(|principal| principal.time_left(clock::calendar()));
         let bare = self.application.bare(&permit).expect("a handler serves the path");
@@ -418,12 +423,13 @@ impl Server {
             request.extensions_mut().insert(subprotocol);
         }
         let tasks = self.tasks.clone();
-        let slot = parts.extensions.get().cloned();
+        let connection_permit = parts.extensions.get().cloned();
         let span = debug_span!(parent: &self.span, "websocket", path = parts.uri.path());
         let heartbeat = self.hub.heartbeat();
         let memory = self.connect_policy.partial.reservation();
-        let converse = BareUpgrade { bare, request, tasks, slot, heartbeat, time_left, memory };
-        upgraded::upgrade(upgrade, converse, &self.tasks, self.span.clone(), span);
+        let bare_upgrade =
+            BareUpgrade { bare, request, tasks, connection_permit, heartbeat, time_left, memory };
+        upgraded::upgrade(upgrade, bare_upgrade, &self.tasks, self.span.clone(), span);
         Ok(response)
     }
 
@@ -431,7 +437,7 @@ impl Server {
         &self,
         negotiation: &Negotiation,
         permit: &AccessPermit,
-        waiter: Option<PendingConnect<'_>>,
+        pending_connect: Option<PendingConnect<'_>>,
     ) -> Answer {
         let path = permit.topic();
         let parts = permit.requester().head();
@@ -439,19 +445,19 @@ impl Server {
         if let Some(poller) = &found {
             poller.feed().renew(&*self.application, permit);
         }
-        let begun = found
+        let accepted = found
             .as_ref()
             .map(|poller| poller.begin(negotiation.position.as_ref(), negotiation.series));
         let waits = negotiation.protocol && negotiation.client == ClientVersion::Modern;
-        let mut is_certain = !waits || matches!(begun, Some(Ok(_)));
-        let (poller, AcceptedPoll { number, is_back }) = match (found, begun) {
-            (Some(poller), Some(Ok(begun))) => (poller, begun),
-            (_, lost) => {
-                let lost = lost.and_then(Result::err);
-                if matches!(lost, Some(MissedAnswer::Series)) {
-                    return Err(responses::out_of_turn());
+        let mut is_certain = !waits || matches!(accepted, Some(Ok(_)));
+        let (poller, AcceptedPoll { number, is_back }) = match (found, accepted) {
+            (Some(poller), Some(Ok(accepted))) => (poller, accepted),
+            (_, missed) => {
+                let missed = missed.and_then(Result::err);
+                if matches!(missed, Some(MissedAnswer::Series)) {
+                    return Err(responses::series_out_of_sync());
                 }
-                if let Some(answer) = self.tell_missed_end(negotiation, path).await {
+                if let Some(answer) = self.answer_missed_end(negotiation, path).await {
                     return Ok(answer);
                 }
                 let feed = self.open(negotiation, permit).await?;
@@ -459,34 +465,35 @@ impl Server {
                 if negotiation.series.is_some() || !negotiation.postman {
                     feed.finish_move().await;
                 }
-                let parting = if waits && lost.is_none() { feed.parting().await } else { None };
+                let parting = if waits && missed.is_none() { feed.parting().await } else { None };
                 is_certain |= parting == Some(Parting::Whole);
                 let session = feed.session();
-                let watches = !matches!(lost, Some(MissedAnswer::Attachment { watches: false }));
+                let watches_connection =
+                    !matches!(missed, Some(MissedAnswer::Attachment { watches_connection: false }));
                 let poller = Arc::new(Poller::new(
                     feed,
                     path.clone(),
-                    watches,
+                    watches_connection,
                     negotiation.position.clone(),
                 ));
                 self.polls.insert(session, Arc::clone(&poller));
-                let begun = poller.start();
+                let accepted = poller.start();
                 let was_gone = poller.feed().attached().was_gone || parting == Some(Parting::Lost);
-                let is_back = lost.is_some() || was_gone;
-                (poller, AcceptedPoll { is_back, ..begun })
+                let is_back = missed.is_some() || was_gone;
+                (poller, AcceptedPoll { is_back, ..accepted })
             }
         };
-        drop(waiter); // From here on, the poll waits only for messages.
+        drop(pending_connect); // From here on, the poll waits only for messages.
         let greeting = Greeting::of_poll(negotiation, is_back);
         let connection = connection_of(negotiation, parts);
         let session = poller.feed().session();
         let poll = LongPoll::new(poller, number, connection, negotiation, greeting, is_certain);
         let mut response = match negotiation.purpose {
             Purpose::Connect(Transport::Jsonp) => {
-                responses::going_on(responses::SCRIPT, Body::from(poll))
+                responses::long_running(responses::SCRIPT, Body::from(poll))
             }
             _ if negotiation.is_stock() => {
-                responses::going_on(responses::TEXT_PLAIN, Body::from(poll))
+                responses::long_running(responses::TEXT_PLAIN, Body::from(poll))
             }
             _ if negotiation.postman => answer_series(poll).await?,
             _ => self.answer_whole(poll, negotiation).await?,
@@ -499,7 +506,7 @@ impl Server {
     }
 
     /// Answers the next poll of a series whose session the application has ended, perhaps on another node.
-    async fn tell_missed_end(
+    async fn answer_missed_end(
         &self,
         negotiation: &Negotiation,
         path: &TopicName,
@@ -586,7 +593,7 @@ async fn answer_series(mut poll: LongPoll) -> Answer {
 /// Returns the request's connection, if the client is expected to reuse it.
 fn connection_of(negotiation: &Negotiation, parts: &Parts) -> Option<Connection> {
     let is_own = is_kept_by_client(parts);
-    let slot =
+    let permit =
         parts.extensions.get::<ConnectionPermit>().filter(|_| is_own && negotiation.is_stock());
-    slot.map(ConnectionPermit::connection)
+    permit.map(ConnectionPermit::connection)
 }

@@ -21,7 +21,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use super::{history::fill_pages, stock::detach_after_return};
+use super::{history::fill_pages, stock::try_detach_after_return};
 use crate::{
     base::clock,
     hub::{AttachmentStep, Call, GatedMailbox, HeldPage, Hub, LastLoan, WantedMark},
@@ -103,8 +103,8 @@ impl Feed {
             pages.lock().clear();
         }
         let reader = (self.key(), &self.loan);
-        let turn = ready!(self.hub.poll_step(reader, budget, mark, &mut batch, cx));
-        if let (Some(bookmark), AttachmentStep::Write { now }) = (&self.bookmark, &turn) {
+        let step = ready!(self.hub.poll_step(reader, budget, mark, &mut batch, cx));
+        if let (Some(bookmark), AttachmentStep::Write { now }) = (&self.bookmark, &step) {
             bookmark.lock().send(&mut batch.entries, self.attached.resumed, *now);
         }
         for entry in batch.entries.iter_mut().filter(|entry| entry.has_pages()) {
@@ -116,7 +116,7 @@ impl Feed {
         for gap in &batch.gaps {
             self.mailbox.post(Call::Gap(gap.clone()));
         }
-        Poll::Ready(match turn {
+        Poll::Ready(match step {
             AttachmentStep::Write { now } => Ok((batch, now)),
             AttachmentStep::End(close) => Err(close),
         })
@@ -263,7 +263,8 @@ impl Feed {
 
 impl Drop for Feed {
     fn drop(&mut self) {
-        let is_awaited = self.is_stock && !*self.is_detached.get_mut() && detach_after_return(self);
+        let is_awaited =
+            self.is_stock && !*self.is_detached.get_mut() && try_detach_after_return(self);
         if !is_awaited {
             self.detach(Detachment::Lost);
         }
@@ -326,22 +327,22 @@ impl Drop for PooledBatch {
 #[derive(Debug)]
 pub(super) struct TimedMark {
     open: Option<(Mark, Instant)>,
-    sound_for: Duration,
+    loss_timeout: Duration,
 }
 
 impl TimedMark {
     /// A bit longer than the TCP timeout for unacknowledged data.
     pub(super) const SOUND_FOR: Duration = Duration::from_secs(32);
 
-    /// Creates the mark of a connection whose loss shows within `sound_for`.
-    pub(super) fn new(sound_for: Duration) -> Self {
-        Self { open: None, sound_for }
+    /// Creates the mark of a connection whose loss shows within `loss_timeout`.
+    pub(super) fn new(loss_timeout: Duration) -> Self {
+        Self { open: None, loss_timeout }
     }
 
     /// Sets a mark after all messages taken so far, unless a mark is still unacknowledged.
     pub(super) fn start(&mut self, feed: &Feed) {
         if self.open.is_none() {
-            self.open = feed.mark(None).map(|(mark, _)| (mark, clock::now() + self.sound_for));
+            self.open = feed.mark(None).map(|(mark, _)| (mark, clock::now() + self.loss_timeout));
         }
     }
 

@@ -157,7 +157,7 @@ impl Grpc {
         }
         let (parts, body) = request.into_parts();
         let mut added = HeaderMap::new();
-        let address = parts.extensions.get::<ConnectionPermit>().map(|slot| slot.remote);
+        let address = parts.extensions.get::<ConnectionPermit>().map(|permit| permit.remote);
         let application = &self.dispatcher.application;
         let caller = Requester::new(Arc::new(parts.clone()), address, None);
         let caller = lasting(

@@ -96,7 +96,7 @@ impl Reader<'_> {
     fn check(&self, hub: &Hub) -> Result<(), Denial> {
         let gate = hub.gate();
         let checked = if gate.reads().has_room(self.user) {
-            gate.limiter().check(self.share(hub), clock::now())
+            gate.limiter().check(self.bucket_owner(hub), clock::now())
         } else {
             Err(Denial::for_now(
                 RefusalCause::Memory,
@@ -112,11 +112,11 @@ impl Reader<'_> {
     }
 
     fn charge(&self, hub: &Hub, bytes: usize) -> HeldPage {
-        hub.gate().limiter().charge_message(self.share(hub), bytes, clock::now());
+        hub.gate().limiter().charge_message(self.bucket_owner(hub), bytes, clock::now());
         hub.gate().reads().hold(self.user, bytes)
     }
 
-    fn share(&self, hub: &Hub) -> BucketOwner {
+    fn bucket_owner(&self, hub: &Hub) -> BucketOwner {
         hub.gate().limiter().share_for_reading(self.path, self.topic, self.session)
     }
 }

@@ -111,14 +111,14 @@ pub(crate) async fn serve(
     listener: TcpListener,
     service: Responder,
     tls: Option<&Tls>,
-    slots: &ConnectionLimit,
+    connection_limit: &ConnectionLimit,
     tasks: &Tasks,
     limits: HttpLimits,
 ) {
     let _serving = hold_shutdown(tasks);
     tcp::configure_listener(&SockRef::from(&listener));
     // The closure owns the service, which need not be `Sync`.
-    let admit = move |accepted| admit(accepted, &service, tls, slots, tasks, limits);
+    let admit = move |accepted| admit(accepted, &service, tls, connection_limit, tasks, limits);
     let mut refused = 0;
     while let Some(accepted) = tasks.until_cancelled(listener.accept()).await {
         match accepted {
@@ -132,7 +132,7 @@ pub(crate) async fn serve(
             Err(error) => {
                 refused += 1;
                 let pause = ACCEPT_PAUSE.saturating_mul(refused).min(MAX_ACCEPT_PAUSE);
-                slots.warnings.note(Incident::Accept, "the system", error);
+                connection_limit.warnings.note(Incident::Accept, "the system", error);
                 tasks.until_cancelled(tokio::time::sleep(pause)).await;
             }
         }
@@ -186,7 +186,7 @@ fn admit(
     (stream, peer): (TcpStream, SocketAddr),
     service: &Responder,
     tls: Option<&Tls>,
-    slots: &ConnectionLimit,
+    connection_limit: &ConnectionLimit,
     tasks: &Tasks,
     limits: HttpLimits,
 ) {
@@ -201,23 +201,27 @@ fn admit(
         wait_for_proxy(&stream);
     }
     let acceptor = tls.map(|tls| tls.acceptor(limits.streams > 0));
-    let idle = slots.idle();
-    let leaving = slots.leaving().clone();
+    let idle = connection_limit.idle();
+    let leaving = connection_limit.leaving().clone();
     let context = Context {
         tasks: tasks.clone(),
         limits,
         idle,
         leaving,
-        kept: slots.kept.clone(),
-        warnings: slots.warnings.clone(),
+        kept: connection_limit.kept.clone(),
+        warnings: connection_limit.warnings.clone(),
     };
-    if let Some(slot) = slots.take(&stream, peer, tls.is_some()) {
-        tasks.spawn(span, serve_stream(acceptor, stream, service.for_connection(slot), context));
-    } else if let Some(refusal) = slots.refusal() {
-        let refuse = async |request: Request<Incoming>| Ok(responses::no_place(&request));
-        let told = serve_stream(acceptor, stream, Responder::new(refuse), context);
+    if let Some(connection_permit) = connection_limit.take(&stream, peer, tls.is_some()) {
+        tasks.spawn(
+            span,
+            serve_stream(acceptor, stream, service.for_connection(connection_permit), context),
+        );
+    } else if let Some(refusal) = connection_limit.refusal() {
+        let refuse =
+            async |request: Request<Incoming>| Ok(responses::too_many_connections(&request));
+        let refusing = serve_stream(acceptor, stream, Responder::new(refuse), context);
         tasks.spawn(span, async move {
-            let _ = tokio::time::timeout(REFUSAL_TIMEOUT, told).await;
+            let _ = tokio::time::timeout(REFUSAL_TIMEOUT, refusing).await;
             drop(refusal);
         });
     }
@@ -244,26 +248,26 @@ struct Context {
 }
 
 impl Context {
-    /// Awaits `coming`, the client's next action, for at most `timeout`. Returns `None` on timeout.
+    /// Awaits `action`, the client's next action, for at most `timeout`. Returns `None` on timeout.
     ///
     /// When the node shuts down, this waits for a moment longer. Otherwise a request that a proxy
     /// has just sent would be lost.
-    async fn wait<F: Future>(&self, timeout: Duration, coming: F) -> Option<F::Output> {
-        let mut coming = pin!(coming);
-        let giving_way = async {
+    async fn wait<F: Future>(&self, timeout: Duration, action: F) -> Option<F::Output> {
+        let mut action = pin!(action);
+        let evicted = async {
             match &self.kept {
-                Some(kept) => Box::pin(kept.give_way()).await, // Boxed, because each client has this future.
+                Some(kept) => Box::pin(kept.until_evicted()).await, // Boxed, because each client has this future.
                 None => std::future::pending().await,
             }
         };
         tokio::select! {
             biased;
-            came = coming.as_mut() => return Some(came),
+            result = action.as_mut() => return Some(result),
             () = tokio::time::sleep(timeout) => return None,
-            () = giving_way => return None,
+            () = evicted => return None,
             () = self.tasks.cancelled() => {}
         }
-        tokio::time::timeout(LATE, coming).await.ok()
+        tokio::time::timeout(LATE, action).await.ok()
     }
 }
 
@@ -365,24 +369,24 @@ async fn serve_http2(
     served.map(|served| served.map_err(Into::into))
 }
 
-/// Runs `doing` to completion. When the node shuts down, calls `end` on it after `LATE`. Returns
+/// Runs `future` to completion. When the node shuts down, calls `end` on it after `LATE`. Returns
 /// `None` if the graceful shutdown then times out.
 async fn drive<F: Future>(
-    mut doing: Pin<&mut F>,
+    mut future: Pin<&mut F>,
     end: impl FnOnce(Pin<&mut F>),
     Context { tasks, limits, .. }: &Context,
 ) -> Option<F::Output> {
     tokio::select! {
         biased;
         () = tasks.cancelled() => {}
-        done = doing.as_mut() => return Some(done),
+        done = future.as_mut() => return Some(done),
     }
     // Wait briefly before the graceful shutdown, because a request may already be in flight.
-    if let Ok(done) = tokio::time::timeout(LATE, doing.as_mut()).await {
+    if let Ok(done) = tokio::time::timeout(LATE, future.as_mut()).await {
         return Some(done);
     }
-    end(doing.as_mut());
-    tokio::time::timeout(limits.shutdown_timeout, doing).await.ok()
+    end(future.as_mut());
+    tokio::time::timeout(limits.shutdown_timeout, future).await.ok()
 }
 
 fn http2(Context { tasks, limits, .. }: &Context) -> http2::Builder<Spawn> {
@@ -403,8 +407,8 @@ fn http2(Context { tasks, limits, .. }: &Context) -> http2::Builder<Spawn> {
 /// The connection failed, or the client sent nothing for too long.
 async fn speaks_http2(stream: &TcpStream, context: &Context) -> io::Result<bool> {
     let mut first = [0; HTTP2_START.len()];
-    let came = context.wait(context.idle, stream.peek(&mut first)).await;
-    let mut seen = came.ok_or(io::ErrorKind::TimedOut)??;
+    let result = context.wait(context.idle, stream.peek(&mut first)).await;
+    let mut seen = result.ok_or(io::ErrorKind::TimedOut)??;
     let begins = async {
         loop {
             if seen == 0 || first[..seen] != HTTP2_START[..seen] {

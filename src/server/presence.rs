@@ -91,8 +91,8 @@ impl View {
                 }
             }
             (PresenceSelection::Some(people), Ok(sharing)) => {
-                let watching = hub.watch_people(Some(&topic), people);
-                let task = show_to_one(Arc::clone(&hub), key, topic, sharing, watching);
+                let online = hub.watch_people(Some(&topic), people);
+                let task = show_to_one(Arc::clone(&hub), key, topic, sharing, online);
                 hub.tasks().spawn(Span::current(), task);
             }
             (PresenceSelection::Invalid, Ok(_)) => {
@@ -125,7 +125,7 @@ async fn show_to_one(
     key: AttachmentKey,
     topic: TopicName,
     sharing: Arc<PresenceSharing>,
-    mut watching: OnlineFeed,
+    mut online: OnlineFeed,
 ) {
     let mut gone = hub.until_gone(key);
     let mut last = None;
@@ -133,7 +133,7 @@ async fn show_to_one(
         let people = tokio::select! {
             biased;
             _ = &mut gone => return,
-            people = watching.next_people() => people,
+            people = online.next_people() => people,
         };
         let Some(people) = people else { return };
         let people: Vec<_> =
@@ -149,9 +149,9 @@ async fn show_to_one(
 
 /// Sends presence updates to the clients of a topic, until none of them is connected to this node.
 async fn show_to_all(hub: Arc<Hub>, topic: TopicName, sharing: Arc<PresenceSharing>) {
-    let mut following = PresenceFeed::new(Arc::new(hub.presence(Some(&topic))), sharing.listed);
+    let mut feed = PresenceFeed::new(Arc::new(hub.presence(Some(&topic))), sharing.listed);
     loop {
-        let change = match timeout(CHECK_CLIENTS_EVERY, following.next()).await {
+        let change = match timeout(CHECK_CLIENTS_EVERY, feed.next()).await {
             Ok(Some(change)) => Some(change),
             Ok(None) => return,
             Err(_) => None,

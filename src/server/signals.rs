@@ -29,7 +29,7 @@ pub(super) struct Signals {
     /// Set if the task must poll the timer.
     pub(super) timing: Flag,
     /// Set if the hub has a batch or has ended the attachment.
-    pub(super) turn: Flag,
+    pub(super) writing: Flag,
     task: Mutex<TaskState>,
 }
 
@@ -47,7 +47,7 @@ enum TaskState {
 pub(super) struct Wakers {
     pub(super) reading: Waker,
     pub(super) timing: Waker,
-    pub(super) turn: Waker,
+    pub(super) writing: Waker,
 }
 
 impl Signals {
@@ -56,7 +56,7 @@ impl Signals {
         Arc::new(Self {
             reading: fired(),
             timing: fired(),
-            turn: fired(),
+            writing: fired(),
             task: Mutex::new(TaskState::Running),
         })
     }
@@ -70,7 +70,7 @@ impl Signals {
     pub(super) fn wait(&self, task: &Waker) {
         let before = mem::replace(&mut *self.task.lock(), TaskState::Waiting(task.clone()));
         if matches!(before, TaskState::Signalled)
-            && (self.reading.is_set() || self.timing.is_set() || self.turn.is_set())
+            && (self.reading.is_set() || self.timing.is_set() || self.writing.is_set())
         {
             self.wake_task();
         }
@@ -80,7 +80,7 @@ impl Signals {
         Wakers {
             reading: Waker::from(Arc::clone(self)),
             timing: Waker::from(Arc::new(Signal(Arc::clone(self), |signals| &signals.timing))),
-            turn: Waker::from(Arc::new(Signal(Arc::clone(self), |signals| &signals.turn))),
+            writing: Waker::from(Arc::new(Signal(Arc::clone(self), |signals| &signals.writing))),
         }
     }
 
@@ -191,7 +191,7 @@ mod tests {
     #[test]
     fn each_waker_wakes_the_task_and_sets_only_its_own_flag() {
         let (signals, task) = (Signals::new(), Arc::<Task>::default());
-        let take_all = || (signals.reading.take(), signals.timing.take(), signals.turn.take());
+        let take_all = || (signals.reading.take(), signals.timing.take(), signals.writing.take());
         assert_eq!(take_all(), (true, true, true), "at first, all count as called");
         assert_eq!(take_all(), (false, false, false));
         let waker = Waker::from(Arc::clone(&task));
@@ -204,8 +204,8 @@ mod tests {
         assert!(task.0.swap(false, Ordering::AcqRel));
         assert_eq!(take_all(), (false, true, false));
         signals.wait(&waker);
-        signals.wakers().turn.wake();
-        assert!(task.0.swap(false, Ordering::AcqRel) && signals.turn.is_set());
+        signals.wakers().writing.wake();
+        assert!(task.0.swap(false, Ordering::AcqRel) && signals.writing.is_set());
         assert_eq!(take_all(), (false, false, true));
     }
 
@@ -215,9 +215,9 @@ mod tests {
         assert!(signals.reading.take() && signals.timing.take());
         for is_handled in [true, false] {
             signals.run();
-            signals.wakers().turn.wake();
+            signals.wakers().writing.wake();
             if is_handled {
-                assert!(signals.turn.take());
+                assert!(signals.writing.take());
             }
             signals.wait(&Waker::from(Arc::clone(&task)));
             assert_eq!(task.0.load(Ordering::Acquire), !is_handled);

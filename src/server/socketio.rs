@@ -56,7 +56,7 @@ pub(crate) use packet::fuzz;
 pub(in crate::server) use peers::ConnectionRequest;
 pub(crate) use peers::{PeerRequest, PeerResponse, Peers, ResponseFuture};
 pub(in crate::server) use polling::PostError;
-pub(in crate::server) use websocket::Opening;
+pub(in crate::server) use websocket::EngineUpgrade;
 
 /// The configuration of the Socket.IO server.
 #[derive(Clone, Debug)]
@@ -211,11 +211,11 @@ pub(crate) struct Endpoint {
     tasks: Tasks,
     peers: OnceLock<Arc<dyn Peers>>,
     /// The connections that later requests can look up, keyed by their secret `sid`.
-    conns: Mutex<HashMap<String, Arc<EngineConnection>>>,
+    connections: Mutex<HashMap<String, Arc<EngineConnection>>>,
     /// The connection of each session, including WebSocket-only connections.
     by_session: Mutex<HashMap<SessionId, Weak<EngineConnection>>>,
     /// Requests that wait for the answer of another node.
-    tickets: Mutex<HashMap<u64, oneshot::Sender<Option<PeerPacket>>>>,
+    pending_requests: Mutex<HashMap<u64, oneshot::Sender<Option<PeerPacket>>>>,
     parts: Mutex<parts::Joiner>,
     /// Wakes the idle sweep task when a connection is added.
     begun: Notify,
@@ -257,9 +257,9 @@ impl Endpoint {
             application,
             tasks,
             peers: OnceLock::new(),
-            conns: Mutex::default(),
+            connections: Mutex::default(),
             by_session: Mutex::default(),
-            tickets: Mutex::default(),
+            pending_requests: Mutex::default(),
             parts: Mutex::default(),
             begun: Notify::new(),
             overdue: Mutex::default(),
@@ -284,7 +284,7 @@ impl Endpoint {
     /// Opens a polling connection and returns the response to its first poll. Returns `None` if the node
     /// is at its limit of polling connections.
     pub(in crate::server) fn begin(self: &Arc<Self>, client: Requester) -> Option<String> {
-        if self.conns.lock().len() >= MAX_POLLED {
+        if self.connections.lock().len() >= MAX_POLLED {
             return None;
         }
         let sid = self.fresh_sid();
@@ -348,13 +348,19 @@ impl Endpoint {
         self: &Arc<Self>,
         upgraded: Option<ConnectionRequest>,
         client: Requester,
-        slot: Option<super::ConnectionPermit>,
+        connection_permit: Option<super::ConnectionPermit>,
         memory: super::Reservation,
-    ) -> Option<Opening> {
+    ) -> Option<EngineUpgrade> {
         let is_known = upgraded.as_ref().is_none_or(|request| {
             self.remote_owner(request).is_some() || self.find(request).is_ok()
         });
-        is_known.then(|| Opening { endpoint: Arc::clone(self), upgraded, client, slot, memory })
+        is_known.then(|| EngineUpgrade {
+            endpoint: Arc::clone(self),
+            upgraded,
+            client,
+            connection_permit,
+            memory,
+        })
     }
 
     /// Emits an event to the client of a session, on whichever node it is, and waits for the acknowledgement.
@@ -393,19 +399,19 @@ impl Endpoint {
 
     /// Looks up a request's connection. Fails if it is unknown or belongs to another principal.
     fn find(&self, request: &ConnectionRequest) -> Result<Arc<EngineConnection>, Refused> {
-        let connection = self.conns.lock().get(&request.sid).cloned().ok_or(Refused)?;
+        let connection = self.connections.lock().get(&request.sid).cloned().ok_or(Refused)?;
         (connection.client.holder().principal == request.principal)
             .then_some(connection)
             .ok_or(Refused)
     }
 
     fn insert(&self, connection: &Arc<EngineConnection>) {
-        self.conns.lock().insert(connection.sid.clone(), Arc::clone(connection));
+        self.connections.lock().insert(connection.sid.clone(), Arc::clone(connection));
         self.begun.notify_one();
     }
 
     fn remove(&self, connection: &EngineConnection) {
-        self.conns.lock().remove(&connection.sid);
+        self.connections.lock().remove(&connection.sid);
     }
 
     /// Records which connection a session has.
@@ -451,15 +457,16 @@ impl Endpoint {
         }
     }
 
-    /// Waits until `is_so` returns true for the core, or for a few seconds.
-    async fn wait_until(&self, is_so: impl Fn(&Core) -> bool) {
-        let _ = tokio::time::timeout(WAIT_TIMEOUT, self.hub.until(|| self.hub.read(&is_so))).await;
+    /// Waits until `condition` returns true for the core, or for a few seconds.
+    async fn wait_until(&self, condition: impl Fn(&Core) -> bool) {
+        let _ =
+            tokio::time::timeout(WAIT_TIMEOUT, self.hub.until(|| self.hub.read(&condition))).await;
     }
 
     /// Periodically ends timed-out connections, until the node shuts down.
     async fn sweep(&self) {
         while !self.tasks.is_cancelled() {
-            let is_idle = self.conns.lock().is_empty();
+            let is_idle = self.connections.lock().is_empty();
             let due = async {
                 if is_idle {
                     self.begun.notified().await
@@ -473,17 +480,17 @@ impl Endpoint {
                 () = due => self.expire(),
             }
         }
-        let left = std::mem::take(&mut *self.conns.lock());
+        let left = std::mem::take(&mut *self.connections.lock());
         left.into_values().for_each(|connection| connection.end(End::SentAway, None));
     }
 
     /// Ends polled connections that have timed out, and forgets those that ended or moved a while ago.
     fn expire(&self) {
         let now = clock::now();
-        let conns: Vec<_> = self.conns.lock().values().cloned().collect();
-        for connection in conns {
-            let carrier = connection.state.lock().carrier;
-            match carrier {
+        let connections: Vec<_> = self.connections.lock().values().cloned().collect();
+        for connection in connections {
+            let transport = connection.state.lock().transport;
+            match transport {
                 EngineTransport::Ended { since, .. } if now >= since + ENDED_FOR => {
                     self.remove(&connection)
                 }

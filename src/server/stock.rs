@@ -44,13 +44,13 @@ pub(super) fn is_graceful_disconnect(close: &Close) -> bool {
 ///
 /// A browser sends 1001 when a page is left, and so does a proxy that restarts. atmosphere.js sends no code when it is
 /// closed, and when its device goes offline.
-pub(super) fn is_parting_code(code: u16) -> bool {
+pub(super) fn is_leaving_code(code: u16) -> bool {
     code == CloseCode::GoingAway.get() || code == CloseCode::NONE
 }
 
 /// Detaches the session of a client that was sent off once it is back at any node, or has failed to come back.
 /// Returns false if there is no such return to wait for.
-pub(super) fn detach_after_return(feed: &Feed) -> bool {
+pub(super) fn try_detach_after_return(feed: &Feed) -> bool {
     let (hub, key) = (feed.hub(), feed.key());
     let is_awaited = move |core: &Core| GracefulDisconnect::is_awaited(core, key);
     let can_wait = !hub.tasks().is_cancelled() && Handle::try_current().is_ok();

@@ -67,8 +67,8 @@ pub(super) struct Stream {
     mark: TimedMark,
     reminder: Reminder,
     /// True if a piece was returned that may not be written yet.
-    is_given: bool,
-    alarm: ResettableTimer,
+    has_unwritten_piece: bool,
+    timer: ResettableTimer,
     is_over: bool,
 }
 
@@ -94,8 +94,8 @@ impl Stream {
         {
             first.extend_from_slice(format!("id:{token}\r\n\r\n").as_bytes());
         }
-        for said in greeting.into_iter().chain(hello) {
-            first.extend_from_slice(&said);
+        for frame in greeting.into_iter().chain(hello) {
+            first.extend_from_slice(&frame);
         }
         let has_heartbeats =
             dialect.has_heartbeats() && negotiation.heartbeat != AskedHeartbeat::Off;
@@ -125,8 +125,8 @@ impl Stream {
             beat_at,
             mark: TimedMark::new(TimedMark::SOUND_FOR),
             reminder: Reminder::default(),
-            is_given: false,
-            alarm: ResettableTimer::new(beat_at),
+            has_unwritten_piece: false,
+            timer: ResettableTimer::new(beat_at),
             is_over: false,
         }
     }
@@ -134,7 +134,9 @@ impl Stream {
     /// Returns the next piece, or `None` at the end. Must be called only after the last piece was
     /// written.
     pub(super) fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
-        if self.next.is_empty() && std::mem::take(&mut self.is_given) && !self.dialect.is_postman()
+        if self.next.is_empty()
+            && std::mem::take(&mut self.has_unwritten_piece)
+            && !self.dialect.is_postman()
         {
             self.mark.start(&self.feed);
         }
@@ -152,9 +154,9 @@ impl Stream {
                     self.is_over = true;
                     self.dialect.closed(&close).unwrap_or_default()
                 }
-                Poll::Pending => match self.question() {
-                    Some(question) => question,
-                    None => ready!(self.poll_alarm(cx)),
+                Poll::Pending => match self.confirmation_request() {
+                    Some(confirmation_request) => confirmation_request,
+                    None => ready!(self.poll_timer(cx)),
                 },
             };
             if !piece.is_empty() {
@@ -183,19 +185,19 @@ impl Stream {
         }
         write_id(last_id, &mut piece);
         self.beat_at = now + self.every;
-        self.is_given = true;
-        let question = self.question();
+        self.has_unwritten_piece = true;
+        let confirmation_request = self.confirmation_request();
         match last {
             Some(last)
-                if piece.is_empty() && question.is_none()
+                if piece.is_empty() && confirmation_request.is_none()
                     || last.message().len() > MAX_COPIED_BYTES =>
             {
                 self.next.push_back(self.dialect.message(&last).clone());
-                self.next.extend(question);
+                self.next.extend(confirmation_request);
             }
             last => {
                 last.iter().for_each(|last| piece.extend_from_slice(self.dialect.message(last)));
-                piece.extend_from_slice(&question.unwrap_or_default());
+                piece.extend_from_slice(&confirmation_request.unwrap_or_default());
             }
         }
         piece.freeze()
@@ -204,21 +206,21 @@ impl Stream {
     /// Returns a request to confirm everything that was sent, for a client that speaks postman.
     /// Returns `None` while an earlier request is open, unless it is time to repeat that. The client confirms by a post, which wakes
     /// this stream.
-    fn question(&mut self) -> Option<Bytes> {
+    fn confirmation_request(&mut self) -> Option<Bytes> {
         let topic = self.dialect.mark_topic()?;
         let (mark, position) = self.reminder.ask(&self.feed, topic)?;
         Some(self.dialect.mark(mark, position.as_ref()))
     }
 
     /// Handles the timers that are due. Returns a heartbeat, or an empty piece if the stream ends or a mark may be due.
-    fn poll_alarm(&mut self, cx: &mut Context<'_>) -> Poll<Bytes> {
+    fn poll_timer(&mut self, cx: &mut Context<'_>) -> Poll<Bytes> {
         loop {
             let marks = self.mark.due().into_iter().chain(self.reminder.due());
             let due = marks.fold(self.beat_at, Instant::min);
-            if self.alarm.due() > due || self.alarm.due() <= clock::now() {
-                self.alarm.set(due);
+            if self.timer.due() > due || self.timer.due() <= clock::now() {
+                self.timer.set(due);
             }
-            let now = ready!(self.alarm.poll(cx));
+            let now = ready!(self.timer.poll(cx));
             if self.mark.due().is_some_and(|due| due <= now) {
                 self.mark.acknowledge(&self.feed);
             }

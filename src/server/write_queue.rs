@@ -91,19 +91,19 @@ impl WriteQueue {
         }
         // After a partial write the connection probably accepts nothing more, so coalescing pieces
         // again would be wasted.
-        let mut cut = false;
+        let mut was_partial = false;
         while !self.pieces.is_empty() {
             let (offered, written) = match self.small_pieces() {
-                count @ 2.. if !cut => ready!(self.poll_write_copied(cx, io, count)),
-                _ if !cut && self.pieces.len() > 1 && io.is_write_vectored() => {
-                    ready!(self.poll_write_gathered(cx, io))
+                count @ 2.. if !was_partial => ready!(self.poll_write_copied(cx, io, count)),
+                _ if !was_partial && self.pieces.len() > 1 && io.is_write_vectored() => {
+                    ready!(self.poll_write_vectored_pieces(cx, io))
                 }
                 _ => ready!(self.poll_write_first(cx, io)),
             }?;
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
-            cut = written < offered;
+            was_partial = written < offered;
             self.advance(written);
         }
         if self.unflushed {
@@ -209,7 +209,7 @@ impl WriteQueue {
         polled.map_ok(|written| (offered, written))
     }
 
-    fn poll_write_gathered<IO: AsyncWrite + Unpin>(
+    fn poll_write_vectored_pieces<IO: AsyncWrite + Unpin>(
         &self,
         cx: &mut Context<'_>,
         io: &mut IO,

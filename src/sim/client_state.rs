@@ -92,15 +92,15 @@ impl ClientState {
     /// Removes a push that the node refused for good.
     pub(super) fn handle_refused(&mut self, key: &PushKey, reason: String) {
         self.questions.settle(key, Err(AnswerError::Refused { reason }));
-        self.refused += usize::from(self.remove(key));
+        self.refused += usize::from(self.try_remove(key));
     }
 
     pub(super) fn handle_acknowledged(&mut self, key: &PushKey) {
         self.questions.handle_acknowledged(key);
-        self.acknowledged += usize::from(self.remove(key));
+        self.acknowledged += usize::from(self.try_remove(key));
     }
 
-    fn remove(&mut self, key: &PushKey) -> bool {
+    fn try_remove(&mut self, key: &PushKey) -> bool {
         match *key {
             PushKey::Counted { epoch: run_id, number } if run_id == self.run_id => {
                 self.outbox.remove(&number).is_some()
@@ -118,7 +118,7 @@ impl ClientState {
     pub(super) fn handle_message(&mut self, entry: &Entry) {
         let is_first = self.ids.insert(entry.id())
             && entry.cause().is_none_or(|cause| self.is_first_of(cause));
-        if is_first && !self.questions.take(entry) {
+        if is_first && !self.questions.try_handle(entry) {
             self.received.push(entry.message().clone());
         }
     }
@@ -136,7 +136,7 @@ impl ClientState {
 }
 
 /// A client's callback that answers a question, or refuses it with a reason.
-pub(super) type Answering = Box<dyn FnMut(Message) -> Result<Message, String> + Send>;
+pub(super) type AnswerCallback = Box<dyn FnMut(Message) -> Result<Message, String> + Send>;
 
 /// The questions that a client asks, and those that it is asked.
 #[derive(Default)]
@@ -144,13 +144,13 @@ pub(super) struct SimQuestions {
     asked: u64,
     /// The client's questions that have no answer yet.
     open: BTreeSet<PushKey>,
-    unstored: Vec<Unstored>,
+    unacknowledged: Vec<UnacknowledgedPush>,
     pub(super) answers: Vec<Result<Option<Message>, AnswerError>>,
-    pub(super) answering: Option<Answering>,
+    pub(super) answering: Option<AnswerCallback>,
 }
 
 /// A question or an answer that no node has acknowledged.
-struct Unstored {
+struct UnacknowledgedPush {
     key: PushKey,
     message: Message,
     /// True if it was pushed on this connection.
@@ -162,24 +162,25 @@ impl SimQuestions {
         self.asked += 1;
         let key = PushKey::question(0, self.asked);
         self.open.insert(key.clone());
-        self.unstored.push(Unstored { key, message, is_pushed: false });
+        self.unacknowledged.push(UnacknowledgedPush { key, message, is_pushed: false });
     }
 
     /// Handles a new connection. In a new session, questions stored in the old one get no answer.
     pub(super) fn handle_attached(&mut self, is_new_session: bool) {
-        self.unstored.iter_mut().for_each(|push| push.is_pushed = false);
-        let is_lost =
-            |key: &PushKey| is_new_session && self.unstored.iter().all(|push| push.key != *key);
+        self.unacknowledged.iter_mut().for_each(|push| push.is_pushed = false);
+        let is_lost = |key: &PushKey| {
+            is_new_session && self.unacknowledged.iter().all(|push| push.key != *key)
+        };
         self.answers
             .extend(self.open.extract_if(.., is_lost).map(|_| Err(AnswerError::SessionOver)));
     }
 
     pub(super) fn handle_pushed(&mut self, key: &PushKey) {
-        self.unstored.iter_mut().for_each(|push| push.is_pushed |= push.key == *key);
+        self.unacknowledged.iter_mut().for_each(|push| push.is_pushed |= push.key == *key);
     }
 
     pub(super) fn handle_acknowledged(&mut self, key: &PushKey) {
-        self.unstored.retain(|push| push.key != *key);
+        self.unacknowledged.retain(|push| push.key != *key);
     }
 
     /// Records the result of a question, unless it has one.
@@ -190,7 +191,7 @@ impl SimQuestions {
 
     /// Handles a message if it is an answer, or a question that the client answers. Returns whether it was
     /// handled.
-    pub(super) fn take(&mut self, entry: &Entry) -> bool {
+    pub(super) fn try_handle(&mut self, entry: &Entry) -> bool {
         let Some(cause) = entry.cause() else { return false };
         let message = entry.message().clone();
         if let Some(kind) = cause.as_answer() {
@@ -210,13 +211,13 @@ impl SimQuestions {
         let answer = answering(message);
         let key = PushKey::answer(id, answer.is_err());
         let message = answer.unwrap_or_else(Message::text);
-        self.unstored.push(Unstored { key, message, is_pushed: false });
+        self.unacknowledged.push(UnacknowledgedPush { key, message, is_pushed: false });
         true
     }
 
     /// Returns the next question or answer for this connection.
     pub(super) fn to_push(&self) -> Option<(PushKey, Message)> {
-        let next = self.unstored.iter().find(|push| !push.is_pushed)?;
+        let next = self.unacknowledged.iter().find(|push| !push.is_pushed)?;
         Some((next.key.clone(), next.message.clone()))
     }
 }

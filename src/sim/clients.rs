@@ -38,15 +38,15 @@ impl Cluster {
 
 fn dial(network: &Network, tasks: &Tasks, port: u16) -> io::Result<DuplexStream> {
     let node = usize::from(port).checked_sub(1).filter(|&node| node < network.len());
-    let machine = node.and_then(|node| network.machine(node));
-    let machine = machine.ok_or(io::ErrorKind::ConnectionRefused)?;
+    let sim_node = node.and_then(|node| network.sim_node(node));
+    let sim_node = sim_node.ok_or(io::ErrorKind::ConnectionRefused)?;
     let (client, mut near) = duplex(BUFFER_BYTES);
     let (mut far, served) = duplex(BUFFER_BYTES);
-    machine.serve(served);
+    sim_node.serve(served);
     tasks.spawn(Span::none(), async move {
         tokio::select! {
             biased;
-            () = machine.crashed() => {}
+            () = sim_node.crashed() => {}
             _ = copy_bidirectional(&mut near, &mut far) => {}
         }
     });

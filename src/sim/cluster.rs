@@ -68,9 +68,9 @@ impl Cluster {
         let began = runtime.block_on(async { clock::now() });
         let cluster = Self { network, settings, stores, began, tasks, runtime };
         (0..nodes).for_each(|node| cluster.restart(node));
-        let tending = Arc::clone(&cluster.network).tend();
+        let maintaining = Arc::clone(&cluster.network).maintain();
         cluster.run(async {
-            cluster.tasks.spawn(Span::none(), tending);
+            cluster.tasks.spawn(Span::none(), maintaining);
             while !cluster.network.is_whole() {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
@@ -99,8 +99,8 @@ impl Cluster {
     }
 
     fn client_of(&self, holder: Holder, node: usize, path: &str) -> Client {
-        let machines = self.network.machines();
-        let has_route = machines.first().is_none_or(|machine| machine.routes.has_route(path));
+        let sim_nodes = self.network.sim_nodes();
+        let has_route = sim_nodes.first().is_none_or(|sim_node| sim_node.routes.has_route(path));
         let path = TopicName::parse(path).ok().filter(|_| has_route);
         let path = path.expect("there is a route for the client's path");
         let (dialer, controls) = Dialer::new(&self.network, node);
@@ -134,8 +134,8 @@ impl Cluster {
     ///
     /// If the node has crashed.
     pub fn handle(&self, node: usize) -> ClusterHandle {
-        let machine = self.network.machine(node).expect("the node runs");
-        ClusterHandle::new(machine.routes.directory())
+        let sim_node = self.network.sim_node(node).expect("the node runs");
+        ClusterHandle::new(sim_node.routes.directory())
     }
 
     /// Runs the cluster until a future is ready, such as publishing to a [topic](Self::topic).
@@ -194,8 +194,8 @@ impl Cluster {
     /// Kills a node. It does nothing more, its clients lose their connections, and the other nodes notice after a while.
     /// Harmless if the node is dead.
     pub fn crash(&self, node: usize) {
-        if let Some(machine) = self.network.put(node, None) {
-            machine.crash();
+        if let Some(sim_node) = self.network.put(node, None) {
+            sim_node.crash();
         }
     }
 
@@ -208,18 +208,18 @@ impl Cluster {
         let addr = ([127, 0, 0, 1], port).into();
         let id = NodeId::from_bits(self.network.roll());
         let today = TODAY + (clock::now() - self.began);
-        let machine =
+        let sim_node =
             SimulatedNode::start(id, addr, &self.settings, self.stores.get(node).cloned(), today);
         #[cfg(feature = "socketio")]
-        super::socketio::connect_to_network(&machine, &self.network);
-        self.network.put(node, Some(machine));
+        super::socketio::connect_to_network(&sim_node, &self.network);
+        self.network.put(node, Some(sim_node));
     }
 
     /// Stops the timers, the handlers and the links of a running node, until it [thaws](Self::thaw). The caller must
     /// stall its connections to that node.
     #[doc(hidden)]
     pub fn freeze(&self, node: usize) {
-        self.network.machine(node).expect("the node runs").set_frozen(true);
+        self.network.sim_node(node).expect("the node runs").set_frozen(true);
         for other in (0..self.network.len()).filter(|&other| other != node) {
             self.partition(node, other);
         }
@@ -228,15 +228,15 @@ impl Cluster {
     /// Lets a frozen node go on.
     #[doc(hidden)]
     pub fn thaw(&self, node: usize) {
-        self.network.machine(node).expect("the node runs").set_frozen(false);
+        self.network.sim_node(node).expect("the node runs").set_frozen(false);
         self.network.reconnect(node);
     }
 
     /// Returns what became of the messages that the running nodes stored, added up.
     pub fn accounting(&self) -> Accounting {
         let _guard = self.runtime.enter();
-        let of = |machine: Arc<SimulatedNode>| machine.hub.with(|core, _| core.accounting());
-        self.network.machines().into_iter().map(of).sum()
+        let of = |sim_node: Arc<SimulatedNode>| sim_node.hub.with(|core, _| core.accounting());
+        self.network.sim_nodes().into_iter().map(of).sum()
     }
 }
 

@@ -91,9 +91,9 @@ impl Dialer {
             match intent {
                 Intent::Connected(node) => {
                     self.tried = Some(node);
-                    if let Some(machine) = self.network.machine_from(node) {
+                    if let Some(sim_node) = self.network.first_running_from(node) {
                         sleep(self.network.latency()).await;
-                        return Some(machine);
+                        return Some(sim_node);
                     }
                 }
                 Intent::Away => self.intent.changed().await.ok()?,
@@ -105,12 +105,12 @@ impl Dialer {
     /// Runs a connection. Returns `None` if its node crashes or the test ends it first.
     pub(super) async fn hold<T>(
         &mut self,
-        machine: &SimulatedNode,
+        sim_node: &SimulatedNode,
         connection: impl Future<Output = T>,
     ) -> Option<T> {
         tokio::select! {
             biased;
-            () = machine.crashed() => None,
+            () = sim_node.crashed() => None,
             _ = self.intent.changed() => None,
             ended = connection => Some(ended),
         }
@@ -124,8 +124,8 @@ impl Dialer {
 
 /// Runs the connections of a client, until it is gone for good.
 pub(super) async fn run(mut dialer: Dialer, path: TopicName, holder: Holder, client: Client) {
-    while let Some(machine) = dialer.dial().await {
-        if let Some(close) = connect(&mut dialer, &machine, &path, &holder, &client.state).await {
+    while let Some(sim_node) = dialer.dial().await {
+        if let Some(close) = connect(&mut dialer, &sim_node, &path, &holder, &client.state).await {
             client.state.lock().ended = Some(close);
             return;
         }
@@ -135,7 +135,7 @@ pub(super) async fn run(mut dialer: Dialer, path: TopicName, holder: Holder, cli
 /// Runs one connection. Returns the close if the client must not reconnect.
 async fn connect(
     dialer: &mut Dialer,
-    machine: &SimulatedNode,
+    sim_node: &SimulatedNode,
     path: &TopicName,
     holder: &Holder,
     state: &Mutex<ClientState>,
@@ -144,20 +144,20 @@ async fn connect(
     let asked = state.lock().session;
     let arrived = clock::now();
     if let Some(asked) = asked {
-        catch_up(&machine.hub, asked, network.len()).await;
+        catch_up(&sim_node.hub, asked, network.len()).await;
     }
     let waited = clock::now() - arrived;
     let requester = Requester::without_request(holder.principal.clone());
-    let admitted = machine.routes.admit(&requester, path, hub::Intent::Connect).await;
+    let admitted = sim_node.routes.admit(&requester, path, hub::Intent::Connect).await;
     let admitted = admitted
-        .and_then(|permit| machine.hub.check_session(&permit, asked, false).map(|()| permit));
+        .and_then(|permit| sim_node.hub.check_session(&permit, asked, false).map(|()| permit));
     let permit = match admitted {
         Ok(permit) => permit,
         Err(denial) => return Some(denial.close().clone()).filter(|_| denial.is_final()),
     };
     let attached =
-        machine.hub.attach_after(waited, asked, network.fresh_session(), &permit, CONNECTED, None);
-    let mailbox = machine.routes.mailbox(&permit, Some(attached.session));
+        sim_node.hub.attach_after(waited, asked, network.fresh_session(), &permit, CONNECTED, None);
+    let mailbox = sim_node.routes.mailbox(&permit, Some(attached.session));
     let mailbox = mailbox.expect("there is a route for the path");
     if attached.ready_due {
         mailbox.post(Call::Ready);
@@ -165,10 +165,10 @@ async fn connect(
         mailbox.post(Call::Resumed);
     }
     state.lock().handle_attached(attached.session, network.roll());
-    let feed = Feed::new(Arc::clone(&machine.hub), mailbox, attached);
-    let ended = dialer.hold(machine, serve(&feed, &network, state)).await;
+    let feed = Feed::new(Arc::clone(&sim_node.hub), mailbox, attached);
+    let ended = dialer.hold(sim_node, serve(&feed, &network, state)).await;
     state.lock().is_connected = false;
-    if machine.is_crashed() {
+    if sim_node.is_crashed() {
         return None; // The client learns nothing from a dead node.
     }
     if dialer.is_closed() {
@@ -188,24 +188,24 @@ async fn connect(
 async fn catch_up(hub: &Hub, asked: SessionId, nodes: usize) {
     let is_known = |core: &Core| core.replica().session(asked).is_some();
     let knows_all = |core: &Core| core.is_caught_up() && (nodes == 1 || !core.is_alone());
-    let news = hub.until_reported(|core| is_known(core) || knows_all(core));
-    let _ = timeout(CATCH_UP_TIMEOUT, news).await; // After that, the client begins a new session.
+    let caught_up = hub.until_reported(|core| is_known(core) || knows_all(core));
+    let _ = timeout(CATCH_UP_TIMEOUT, caught_up).await; // After that, the client begins a new session.
 }
 
 /// Serves the client until the node ends the connection.
 async fn serve(feed: &Feed, network: &Network, state: &Mutex<ClientState>) -> Close {
     loop {
-        let turn = poll_fn(|cx| {
+        let next_batch = poll_fn(|cx| {
             state.lock().pusher = Some(cx.waker().clone());
             push(feed, state);
             feed.poll(BUDGET, None, cx)
         });
-        let batch = match turn.await {
+        let batch = match next_batch.await {
             Ok((batch, _)) => batch,
             Err(close) => return close,
         };
         sleep(network.latency()).await;
-        hand_over(&batch, &mut state.lock());
+        apply_batch(&batch, &mut state.lock());
         let Some((mark, _)) = feed.mark(None) else { continue };
         sleep(network.latency()).await;
         feed.acknowledge(mark);
@@ -230,7 +230,7 @@ fn push(feed: &Feed, state: &Mutex<ClientState>) {
 }
 
 /// Applies a batch from the node to the client's state: acknowledgements, gaps and messages.
-fn hand_over(batch: &Batch, state: &mut ClientState) {
+fn apply_batch(batch: &Batch, state: &mut ClientState) {
     batch.acknowledged.iter().for_each(|stored| state.handle_acknowledged(&stored.key));
     state.gaps += batch.gaps.len();
     state.fleeting.extend(batch.fleeting.iter().map(|entry| entry.message().clone()));

@@ -22,8 +22,8 @@ impl Entrance {
     /// Lets a node serve HTTP/1.1 on a connection. Returns false if the node has crashed. The caller must cut its
     /// connections to a node before it crashes that node.
     pub fn accept(&self, node: usize, connection: DuplexStream) -> bool {
-        let Some(machine) = self.0.machine(node) else { return false };
-        machine.serve(connection);
+        let Some(sim_node) = self.0.sim_node(node) else { return false };
+        sim_node.serve(connection);
         true
     }
 

@@ -43,15 +43,15 @@ const GOSSIPED: Range<u64> = 100..1_000;
 /// The network between the nodes.
 pub(super) struct Network {
     tasks: Tasks,
-    state: Mutex<State>,
+    state: Mutex<NetworkState>,
     /// Notified whenever a link or a cut changes. It wakes its waiters in a fixed order, which a `watch` does
     /// not.
     changed: Notify,
 }
 
-struct State {
+struct NetworkState {
     dice: Dice,
-    machines: Vec<Option<Arc<SimulatedNode>>>,
+    sim_nodes: Vec<Option<Arc<SimulatedNode>>>,
     /// The blocked directions, as (from, to) places. A place is a node's index, and survives restarts.
     cuts: BTreeSet<(usize, usize)>,
     /// The narrow directions, with the time that each of their lanes takes for a byte.
@@ -82,9 +82,9 @@ struct View {
 impl Network {
     pub(super) fn new(seed: u64, nodes: usize, tasks: Tasks) -> Self {
         let pairs = (0..nodes).flat_map(|a| (a + 1..nodes).map(move |b| (a, b)));
-        let state = State {
+        let state = NetworkState {
             dice: Dice::new(seed),
-            machines: vec![None; nodes],
+            sim_nodes: vec![None; nodes],
             cuts: BTreeSet::new(),
             narrow: BTreeMap::new(),
             links: pairs.map(|pair| (pair, Link::default())).collect(),
@@ -94,44 +94,44 @@ impl Network {
     }
 
     /// Updates links and membership views in an endless loop.
-    pub(super) async fn tend(self: Arc<Self>) {
+    pub(super) async fn maintain(self: Arc<Self>) {
         loop {
             let now = clock::now();
-            self.tend_links(now);
-            self.tend_views(now);
+            self.update_links(now);
+            self.update_views(now);
             tokio::time::sleep(TICK).await;
         }
     }
 
     /// Returns the number of nodes, including crashed ones.
     pub(super) fn len(&self) -> usize {
-        self.state.lock().machines.len()
+        self.state.lock().sim_nodes.len()
     }
 
     /// Returns the node with the index `place`, unless it has crashed.
-    pub(super) fn machine(&self, place: usize) -> Option<Arc<SimulatedNode>> {
-        self.state.lock().machines[place].clone()
+    pub(super) fn sim_node(&self, place: usize) -> Option<Arc<SimulatedNode>> {
+        self.state.lock().sim_nodes[place].clone()
     }
 
     /// Returns the node with the index `place` or, if it has crashed, the next running one.
-    pub(super) fn machine_from(&self, place: usize) -> Option<Arc<SimulatedNode>> {
+    pub(super) fn first_running_from(&self, place: usize) -> Option<Arc<SimulatedNode>> {
         let state = self.state.lock();
-        let (before, after) = state.machines.split_at(place);
+        let (before, after) = state.sim_nodes.split_at(place);
         after.iter().chain(before).flatten().next().cloned()
     }
 
-    pub(super) fn machines(&self) -> Vec<Arc<SimulatedNode>> {
-        self.state.lock().machines.iter().flatten().cloned().collect()
+    pub(super) fn sim_nodes(&self) -> Vec<Arc<SimulatedNode>> {
+        self.state.lock().sim_nodes.iter().flatten().cloned().collect()
     }
 
     /// Replaces or removes the node with the index `place`. Returns the node that was there before.
     pub(super) fn put(
         &self,
         place: usize,
-        machine: Option<SimulatedNode>,
+        sim_node: Option<SimulatedNode>,
     ) -> Option<Arc<SimulatedNode>> {
         let before =
-            std::mem::replace(&mut self.state.lock().machines[place], machine.map(Arc::new));
+            std::mem::replace(&mut self.state.lock().sim_nodes[place], sim_node.map(Arc::new));
         self.changed.notify_waiters();
         before
     }
@@ -139,7 +139,7 @@ impl Network {
     /// Blocks all traffic from the node with the index `from` to the one with the index `to`.
     pub(super) fn cut(&self, from: usize, to: usize) {
         let mut state = self.state.lock();
-        let places = state.machines.len();
+        let places = state.sim_nodes.len();
         assert!(from < places && to < places, "there are {places} nodes, counted from 0");
         state.cuts.insert((from, to));
         drop(state);
@@ -186,7 +186,7 @@ impl Network {
     pub(super) fn is_linked(&self) -> bool {
         let state = self.state.lock();
         state.links.iter().all(|(&(a, b), link)| {
-            let both_run = state.machines[a].is_some() && state.machines[b].is_some();
+            let both_run = state.sim_nodes[a].is_some() && state.sim_nodes[b].is_some();
             !both_run || link.between.is_some() && link.between == state.reach_each_other((a, b))
         })
     }
@@ -217,16 +217,16 @@ impl Network {
     }
 
     /// Waits until a frame has passed a direction, if that is narrow.
-    async fn squeeze(&self, way: (usize, usize), bytes: usize) {
-        let Some(per_byte) = self.state.lock().narrow.get(&way).copied() else { return };
-        let widened = self.until(|| !self.state.lock().narrow.contains_key(&way));
+    async fn throttle(&self, direction: (usize, usize), bytes: usize) {
+        let Some(per_byte) = self.state.lock().narrow.get(&direction).copied() else { return };
+        let widened = self.until(|| !self.state.lock().narrow.contains_key(&direction));
         let time = per_byte * u32::try_from(bytes).unwrap_or(u32::MAX);
         let _ = tokio::time::timeout(time, widened).await;
     }
 
     /// Returns the node with this id, unless it has crashed.
     pub(super) fn find(&self, id: NodeId) -> Option<Arc<SimulatedNode>> {
-        self.state.lock().machines.iter().flatten().find(|machine| machine.id() == id).cloned()
+        self.state.lock().sim_nodes.iter().flatten().find(|sim_node| sim_node.id() == id).cloned()
     }
 
     /// Returns whether two nodes run, and reach each other directly.
@@ -241,7 +241,7 @@ impl Network {
         self.state.lock().links[&(from.min(to), from.max(to))].generation
     }
 
-    fn tend_links(self: &Arc<Self>, now: Instant) {
+    fn update_links(self: &Arc<Self>, now: Instant) {
         let mut state = self.state.lock();
         let mut lost = Vec::new();
         let mut made = Vec::new();
@@ -271,12 +271,12 @@ impl Network {
                 state.views.insert(view, View { is_live: true, due: None });
             }
         }
-        let machines = state.machines.clone();
+        let sim_nodes = state.sim_nodes.clone();
         drop(state);
         self.changed.notify_waiters();
         self.report_lost(lost);
         for (pair, generation, ..) in made {
-            if let (Some(a), Some(b)) = (&machines[pair.0], &machines[pair.1]) {
+            if let (Some(a), Some(b)) = (&sim_nodes[pair.0], &sim_nodes[pair.1]) {
                 a.meet(b);
                 b.meet(a);
                 make_links(self, pair, generation, [a, b]);
@@ -287,27 +287,29 @@ impl Network {
     /// Notifies both ends of each of these links that it is down.
     fn report_lost(&self, links: impl IntoIterator<Item = (NodeId, NodeId)>) {
         for (node, other) in links.into_iter().flat_map(|(a, b)| [(a, b), (b, a)]) {
-            if let Some(machine) = self.find(node) {
-                machine.hub.with(|core, _| core.handle_link_down(other));
+            if let Some(sim_node) = self.find(node) {
+                sim_node.hub.with(|core, _| core.handle_link_down(other));
             }
         }
     }
 
-    fn tend_views(&self, now: Instant) {
+    fn update_views(&self, now: Instant) {
         let mut state = self.state.lock();
         let groups = state.groups();
         let running: Vec<_> = state
-            .machines
+            .sim_nodes
             .iter()
-            .map(|machine| machine.as_ref().map(|machine| machine.id()))
+            .map(|sim_node| sim_node.as_ref().map(|sim_node| sim_node.id()))
             .collect();
         let of = |id: NodeId| {
             running.iter().position(|node| *node == Some(id)).map(|index| groups[index])
         };
         let live: Vec<_> = running.iter().flatten().copied().collect();
-        let machines = state.machines.iter().flatten();
-        let frozen: Vec<_> =
-            machines.filter(|machine| machine.is_frozen()).map(|machine| machine.id()).collect();
+        let sim_nodes = state.sim_nodes.iter().flatten();
+        let frozen: Vec<_> = sim_nodes
+            .filter(|sim_node| sim_node.is_frozen())
+            .map(|sim_node| sim_node.id())
+            .collect();
         for &node in &live {
             for &other in live.iter().filter(|&&other| other != node) {
                 state.views.entry((node, other)).or_default();
@@ -315,8 +317,8 @@ impl Network {
         }
         state.views.retain(|(node, _), _| live.contains(node));
         let links: BTreeSet<_> = state.links.values().filter_map(|link| link.between).collect();
-        let mut news = Vec::new();
-        let State { views, dice, .. } = &mut *state;
+        let mut changes = Vec::new();
+        let NetworkState { views, dice, .. } = &mut *state;
         for (&(node, other), view) in views {
             let is_linked = links.contains(&(node, other)) || links.contains(&(other, node));
             let is_live = is_linked || of(other).is_some_and(|group| of(node) == Some(group));
@@ -324,38 +326,38 @@ impl Network {
                 view.due = None;
             } else if *view.due.get_or_insert_with(|| now + dice.millis(GOSSIPED)) <= now {
                 *view = View { is_live, due: None };
-                news.push((node, other, is_live));
+                changes.push((node, other, is_live));
             }
         }
         drop(state);
-        for (node, other, is_live) in news {
-            let machine = self.find(node).expect("only running nodes have views");
+        for (node, other, is_live) in changes {
+            let sim_node = self.find(node).expect("only running nodes have views");
             if is_live {
                 if let Some(other) = self.find(other) {
-                    machine.meet(&other);
+                    sim_node.meet(&other);
                 }
-                machine.hub.with(|core, now| core.handle_live(other, now));
+                sim_node.hub.with(|core, now| core.handle_live(other, now));
             } else {
-                machine.forget(other);
-                machine.hub.with(|core, now| core.handle_dead(other, now));
+                sim_node.forget(other);
+                sim_node.hub.with(|core, now| core.handle_dead(other, now));
             }
         }
     }
 }
 
-impl State {
+impl NetworkState {
     /// Returns the ids of the nodes with these two indices, if each reaches the other.
     fn reach_each_other(&self, (a, b): (usize, usize)) -> Option<(NodeId, NodeId)> {
         let is_cut = self.cuts.contains(&(a, b)) || self.cuts.contains(&(b, a));
-        let one = self.machines[a].as_ref()?;
-        let other = self.machines[b].as_ref()?;
+        let one = self.sim_nodes[a].as_ref()?;
+        let other = self.sim_nodes[b].as_ref()?;
         (!is_cut).then(|| (one.id(), other.id()))
     }
 
     /// Returns a partition id for each node index: the lowest index that the node reaches, directly or
     /// through others.
     fn groups(&self) -> Vec<usize> {
-        let mut groups: Vec<_> = (0..self.machines.len()).collect();
+        let mut groups: Vec<_> = (0..self.sim_nodes.len()).collect();
         for _ in 0..groups.len() {
             for &(a, b) in self.links.keys() {
                 if self.reach_each_other((a, b)).is_some() {
@@ -372,7 +374,7 @@ impl State {
 const BATCH_BYTES: usize = 64 << 10;
 
 /// How many frames of a lane may be in flight. At the limit the sender waits, as with flow control.
-const UNDER_WAY: usize = 256;
+const MAX_IN_FLIGHT: usize = 256;
 
 /// When a frame arrives, and its bytes.
 type FrameInFlight = (Instant, Bytes);
@@ -381,7 +383,7 @@ type FrameInFlight = (Instant, Bytes);
 #[derive(Clone)]
 struct Wire {
     network: Arc<Network>,
-    way: (usize, usize),
+    direction: (usize, usize),
     generation: u64,
     lane: Lane,
 }
@@ -394,25 +396,25 @@ fn make_links(
     [one, other]: [&SimulatedNode; 2],
 ) {
     let [have, other_have] =
-        [one, other].map(|machine| machine.hub.with(|core, _| core.replica().applied().clone()));
+        [one, other].map(|sim_node| sim_node.hub.with(|core, _| core.replica().applied().clone()));
     one.hub.with(|core, now| core.handle_link_up(other.id(), other_have, now));
     other.hub.with(|core, now| core.handle_link_up(one.id(), have, now));
-    for (way, from, to) in [((a, b), one, other), ((b, a), other, one)] {
+    for (direction, from, to) in [((a, b), one, other), ((b, a), other, one)] {
         for lane in Lane::ALL {
-            let wire = Wire { network: Arc::clone(network), way, generation, lane };
-            let (out, parcels) = mpsc::channel(UNDER_WAY);
+            let wire = Wire { network: Arc::clone(network), direction, generation, lane };
+            let (out, in_flight) = mpsc::channel(MAX_IN_FLIGHT);
             let sending = send(wire.clone(), Arc::clone(&from.hub), to.id(), out);
             network.tasks.spawn(Span::none(), sending);
             network
                 .tasks
-                .spawn(Span::none(), deliver(wire, Arc::clone(&to.hub), from.id(), parcels));
+                .spawn(Span::none(), deliver(wire, Arc::clone(&to.hub), from.id(), in_flight));
         }
     }
 }
 
 /// Sends the frames that a node has for another.
 async fn send(wire: Wire, hub: Arc<Hub>, to: NodeId, out: mpsc::Sender<FrameInFlight>) {
-    let Wire { network, way, generation, lane } = wire;
+    let Wire { network, direction, generation, lane } = wire;
     let lanes = hub.lanes(to);
     let mut arrives = clock::now();
     // A crash cancels the tasks. Frames that are under way still arrive.
@@ -425,7 +427,7 @@ async fn send(wire: Wire, hub: Arc<Hub>, to: NodeId, out: mpsc::Sender<FrameInFl
         if frames.is_empty() {
             tokio::select! {
                 biased;
-                () = network.until(|| network.generation(way) != generation) => return,
+                () = network.until(|| network.generation(direction) != generation) => return,
                 () = due => {}
                 () = sleep_until(later.unwrap_or_else(clock::far_off).into()) => {}
             }
@@ -446,14 +448,14 @@ async fn deliver(
     wire: Wire,
     hub: Arc<Hub>,
     from: NodeId,
-    mut parcels: mpsc::Receiver<FrameInFlight>,
+    mut in_flight: mpsc::Receiver<FrameInFlight>,
 ) {
-    let Wire { network, way, generation, .. } = wire;
-    while let Some((arrives, bytes)) = parcels.recv().await {
+    let Wire { network, direction, generation, .. } = wire;
+    while let Some((arrives, bytes)) = in_flight.recv().await {
         sleep_until(arrives.into()).await;
-        network.squeeze(way, bytes.len()).await;
-        let is_lost = || network.generation(way) != generation;
-        network.until(|| is_lost() || !network.state.lock().cuts.contains(&way)).await;
+        network.throttle(direction, bytes.len()).await;
+        let is_lost = || network.generation(direction) != generation;
+        network.until(|| is_lost() || !network.state.lock().cuts.contains(&direction)).await;
         if is_lost() {
             return;
         }

@@ -241,15 +241,15 @@ impl SimulatedNode {
     /// Adds a node to those that this node takes to be alive. It replaces an earlier node at its address.
     pub(super) fn meet(&self, other: &Self) {
         let other = &other.member;
-        self.show(|member| member.addr != other.addr, Some(other.clone()));
+        self.update_roster(|member| member.addr != other.addr, Some(other.clone()));
     }
 
     /// Removes a node from those that this node takes to be alive.
     pub(super) fn forget(&self, other: NodeId) {
-        self.show(|member| member.id != other, None);
+        self.update_roster(|member| member.id != other, None);
     }
 
-    fn show(&self, stays: impl Fn(&Member) -> bool, new: Option<Member>) {
+    fn update_roster(&self, stays: impl Fn(&Member) -> bool, new: Option<Member>) {
         self.roster.send_if_modified(|roster| {
             let others = roster.members().iter().filter(|member| stays(member)).cloned().chain(new);
             let now = Roster::new(self.member.clone(), others);

@@ -94,8 +94,8 @@ impl Cluster {
         let topic = self.topic(node, path_of(name)?.as_str())?;
         let started = self
             .network
-            .machine(node)
-            .and_then(|machine| Some(machine.socket_io.as_ref()?.started()));
+            .sim_node(node)
+            .and_then(|sim_node| Some(sim_node.socket_io.as_ref()?.started()));
         Ok(Broadcast::new(topic, self.handle(node), started.unwrap_or_default()))
     }
 }
@@ -106,7 +106,7 @@ impl Cluster {
 /// node if its own is dead. Methods panic if their arguments cannot be written as JSON.
 #[derive(Clone)]
 pub struct SocketIoClient {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<ClientState>>,
     /// Notified when the test has emitted an event.
     emitted: Arc<Notify>,
     controls: Controls,
@@ -117,7 +117,7 @@ impl SocketIoClient {
         assert!(cluster.settings.socket_io.is_some(), "call `socket_io` on the builder first");
         assert!(auth.is_object(), "`auth` must be a JSON object");
         let (dialer, controls) = Dialer::new(&cluster.network, node);
-        let state = State { namespace: namespace.to_owned(), auth, ..State::default() };
+        let state = ClientState { namespace: namespace.to_owned(), auth, ..ClientState::default() };
         let client = Self { state: Arc::new(Mutex::new(state)), emitted: Arc::default(), controls };
         cluster.spawn(client.clone().run(dialer, holder));
         client
@@ -210,14 +210,14 @@ impl SocketIoClient {
         let (head, ()) = request.expect("the request is valid").into_parts();
         let client = Requester::simulated(head, holder.principal);
         while !self.state.lock().is_dismissed
-            && let Some(machine) = dialer.dial().await
+            && let Some(sim_node) = dialer.dial().await
         {
             // The pipe is unbounded, so that the client never blocks on a write and keeps reading.
             let (near, far) = tokio::io::duplex(usize::MAX);
-            let endpoint = machine.socket_io.clone().expect("all nodes serve Socket.IO");
+            let endpoint = sim_node.socket_io.clone().expect("all nodes serve Socket.IO");
             endpoint.accept(far, client.clone()).await;
             let mut socket = WebSocketStream::from_raw_socket(near, Role::Client, None).await;
-            dialer.hold(&machine, self.exchange(&mut socket, &network)).await;
+            dialer.hold(&sim_node, self.exchange(&mut socket, &network)).await;
             let last = self.state.lock().handle_disconnected(dialer.is_closed());
             send(&mut socket, last).await;
         }
@@ -274,11 +274,11 @@ fn to_event(event: &str, arguments: impl IntoArguments) -> Payload {
     Payload { json: payload.to_array(event), ..payload }
 }
 
-type Answering = Box<dyn FnMut(&str, &Arguments) -> Payload + Send>;
+type AnswerCallback = Box<dyn FnMut(&str, &Arguments) -> Payload + Send>;
 
 /// The state of a client, which outlives its connections.
 #[derive(Default)]
-struct State {
+struct ClientState {
     namespace: String,
     /// What the client presents when it connects. With recovery, `pid` and `offset` are added to it.
     auth: Value,
@@ -301,12 +301,12 @@ struct State {
     last_id: i64,
     /// The ids of the acknowledgements that the client waits for.
     expected: BTreeSet<i64>,
-    answering: Option<Answering>,
+    answering: Option<AnswerCallback>,
     received: Vec<(String, Arguments)>,
     acknowledgements: Vec<Arguments>,
 }
 
-impl State {
+impl ClientState {
     fn expect_acknowledgement(&mut self) -> i64 {
         self.last_id += 1;
         self.expected.insert(self.last_id);
@@ -442,10 +442,10 @@ impl Sink for Vec<Frame> {
 }
 
 /// Connects a node's Socket.IO server to the simulated network, so that it can reach the other nodes.
-pub(super) fn connect_to_network(machine: &SimulatedNode, network: &Arc<Network>) {
-    if let Some(endpoint) = &machine.socket_io {
+pub(super) fn connect_to_network(sim_node: &SimulatedNode, network: &Arc<Network>) {
+    if let Some(endpoint) = &sim_node.socket_io {
         endpoint.set_peers(Arc::new(SimulatedPeers {
-            from: machine.id(),
+            from: sim_node.id(),
             network: Arc::downgrade(network),
         }));
     }

@@ -100,7 +100,7 @@ impl Broadcast {
     pub async fn emit(&self, event: &str, arguments: impl IntoArguments) -> Result<(), EmitError> {
         let message = message(event, arguments)?;
         self.catch_up().await;
-        self.pass_gates().await?;
+        self.check_write_access().await?;
         self.publish(message, |topic, to, message| topic.publish_for(to, message).map(drop))
     }
 
@@ -123,7 +123,7 @@ impl Broadcast {
         check(event)?;
         let arguments = &arguments.into_arguments()?;
         self.catch_up().await;
-        self.pass_gates().await?;
+        self.check_write_access().await?;
         let ask = |socket: Socket| async move {
             let answer = socket.emit_with_ack(event, arguments, timeout).await;
             (socket, answer)
@@ -145,12 +145,13 @@ impl Broadcast {
         arguments: impl IntoArguments,
     ) -> Result<(), EmitError> {
         let message = message(event, arguments)?;
-        let Some(sender) = self.sender.as_ref().filter(|_| self.guarded().next().is_some()) else {
+        let Some(sender) = self.sender.as_ref().filter(|_| self.guarded_topics().next().is_some())
+        else {
             return self.publish_fleeting(message);
         };
         let broadcast = self.clone();
         let mut emitting = Box::pin(async move {
-            broadcast.pass_gates().await?;
+            broadcast.check_write_access().await?;
             broadcast.publish_fleeting(message)
         });
         // Most guards answer at once, and the event then keeps its place among the others.
@@ -161,7 +162,7 @@ impl Broadcast {
     }
 
     /// Returns the chosen rooms that are topics, and whose names may come from a client.
-    fn guarded(&self) -> impl Iterator<Item = TopicName> {
+    fn guarded_topics(&self) -> impl Iterator<Item = TopicName> {
         self.rooms.iter().filter_map(|room| match room {
             Room::Named(name) => shared(name),
             Room::Topic(_) => None,
@@ -169,9 +170,9 @@ impl Broadcast {
     }
 
     /// Checks that the sender may write to these topics.
-    async fn pass_gates(&self) -> Result<(), EmitError> {
+    async fn check_write_access(&self) -> Result<(), EmitError> {
         let Some(sender) = &self.sender else { return Ok(()) };
-        for topic in self.guarded() {
+        for topic in self.guarded_topics() {
             let passed = sender.pass_gate(&topic, true).await;
             passed.map_err(|denial| EmitError::Refused { reason: denial.reason().to_string() })?;
         }

@@ -259,8 +259,8 @@ impl AnyHandler for Namespace {
                     }
                 }
                 Call::Disconnect(reason) => {
-                    if let Some(part) = &self.disconnected {
-                        part((socket, reason)).await;
+                    if let Some(disconnected) = &self.disconnected {
+                        disconnected((socket, reason)).await;
                     }
                 }
                 Call::Detached(why) => {

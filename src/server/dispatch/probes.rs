@@ -56,7 +56,8 @@ impl Server {
             Some(why) => responses::elsewhere(&why),
             None => {
                 let cluster = self.browser_cookies.cluster_id.as_str().to_owned();
-                let answer = ProbeAnswer { cluster, busy: self.waiting.is_busy(clock::now()) };
+                let answer =
+                    ProbeAnswer { cluster, busy: self.pending_connects.is_busy(clock::now()) };
                 let json = serde_json::to_vec(&answer).expect("a text and a flag are valid JSON");
                 let kind = HeaderValue::from_static("application/json");
                 responses::text(kind, Body::from(Bytes::from(json)))

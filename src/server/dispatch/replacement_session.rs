@@ -13,15 +13,15 @@ use crate::{
 
 /// How many successors an id has. A closed one is free again once its close is forgotten. If none is free, the new
 /// session gets a random id.
-const SUCCESSORS: u8 = 16;
+const MAX_REPLACEMENTS: u8 = 16;
 
 /// Returns the id that a request names, if its client would not learn another one.
 pub(super) fn kept_id(negotiation: &Negotiation) -> Option<SessionId> {
     // A stock client's request to close does not show its version.
     let may_be_stock = negotiation.is_stock() || negotiation.purpose == Purpose::Close;
-    let learns =
+    let reads_new_id =
         !may_be_stock || negotiation.postman || Greeting::of(negotiation) == Greeting::Handshake;
-    negotiation.asked.session().filter(|_| !learns)
+    negotiation.asked.session().filter(|_| !reads_new_id)
 }
 
 /// If the session `kept` is gone, lets the request ask for its successor, or names the id for that.
@@ -36,13 +36,13 @@ pub(super) fn follow(
     if is_usable(&kept) {
         return;
     }
-    let mut successors = (0..SUCCESSORS).map(|number| derive(kept, number, path, holder));
-    if let Some(open) = successors.clone().find(is_usable) {
+    let mut replacements = (0..MAX_REPLACEMENTS).map(|number| derive(kept, number, path, holder));
+    if let Some(open) = replacements.clone().find(is_usable) {
         negotiation.asked = TrackingId::Resume(open);
     } else {
         let is_free =
             |&id: &SessionId| replica.session(id).is_none() && replica.closed(id).is_none();
-        negotiation.fresh = successors.find(is_free);
+        negotiation.fresh = replacements.find(is_free);
     }
 }
 

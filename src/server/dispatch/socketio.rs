@@ -36,8 +36,8 @@ enum EngineErrorCode {
 }
 
 impl From<EngineErrorCode> for Response<Body> {
-    fn from(fault: EngineErrorCode) -> Self {
-        let (status, message) = match fault {
+    fn from(code: EngineErrorCode) -> Self {
+        let (status, message) = match code {
             EngineErrorCode::UnknownTransport => (StatusCode::BAD_REQUEST, "Transport unknown"),
             EngineErrorCode::UnknownSession => (StatusCode::BAD_REQUEST, "Session ID unknown"),
             EngineErrorCode::HandshakeMethod => (StatusCode::BAD_REQUEST, "Bad handshake method"),
@@ -48,7 +48,7 @@ impl From<EngineErrorCode> for Response<Body> {
             }
         };
         debug!(message, "Socket.IO request refused");
-        let body = json!({ "code": fault as u8, "message": message }).to_string();
+        let body = json!({ "code": code as u8, "message": message }).to_string();
         let mut response = responses::text(responses::JSON, Body::from(Bytes::from(body)));
         *response.status_mut() = status;
         response
@@ -60,7 +60,7 @@ struct EngineQuery {
     is_socket: bool,
     sid: Option<String>,
     /// The `t` parameter, which serves as the client's id for this request.
-    turn: Option<String>,
+    request_id: Option<String>,
 }
 
 impl EngineQuery {
@@ -80,10 +80,13 @@ impl EngineQuery {
             return Err(EngineErrorCode::UnknownSession);
         }
         // Some clients send the time in seconds as `t`, which does not identify a request.
-        let is_name = |turn: &str| turn.contains(|c: char| c != '.' && !c.is_ascii_digit());
-        let turn = value("t").filter(|turn| is_name(turn)).map(|turn| turn.into_owned());
+        let is_unique =
+            |request_id: &str| request_id.contains(|c: char| c != '.' && !c.is_ascii_digit());
+        let request_id = value("t")
+            .filter(|request_id| is_unique(request_id))
+            .map(|request_id| request_id.into_owned());
         match value("eio").as_deref() {
-            Some("4") => Ok(Self { is_socket, sid, turn }),
+            Some("4") => Ok(Self { is_socket, sid, request_id }),
             _ => Err(EngineErrorCode::UnsupportedVersion),
         }
     }
@@ -108,7 +111,7 @@ impl Server {
         if parts.method == Method::OPTIONS {
             return Ok(answer_preflight(&parts.headers));
         }
-        let EngineQuery { is_socket, sid, turn } = EngineQuery::read(parts)?;
+        let EngineQuery { is_socket, sid, request_id } = EngineQuery::read(parts)?;
         let transport =
             if is_socket { Transport::SocketIoWebSocket } else { Transport::SocketIoPolling };
         if !self.connect_policy.offers(transport) {
@@ -129,21 +132,24 @@ impl Server {
         let requester = self.application.identify(requester, None, added).await?;
         let holder = requester.holder();
         let is_new = sid.is_none();
-        let named =
-            sid.map(|sid| ConnectionRequest { sid, principal: holder.principal.clone(), turn });
+        let named = sid.map(|sid| ConnectionRequest {
+            sid,
+            principal: holder.principal.clone(),
+            turn: request_id,
+        });
         let client = || lasting(&requester, self.application.has_guards());
         let mut response = match (&parts.method, named) {
             (&Method::GET, named) if is_socket => {
                 let mut response = websocket::accept(parts)?;
                 self.connect_policy.subprotocols.answer(&mut response, &parts.headers);
                 let upgrade = upgrade.ok_or(EngineErrorCode::BadRequest)?;
-                let slot = parts.extensions.get().cloned();
+                let connection_permit = parts.extensions.get().cloned();
                 let memory = self.connect_policy.partial.reservation();
-                let opening = endpoint
-                    .open(named, client(), slot, memory)
+                let engine_upgrade = endpoint
+                    .open(named, client(), connection_permit, memory)
                     .ok_or(EngineErrorCode::UnknownSession)?;
                 let span = debug_span!(parent: &self.span, "socket.io");
-                upgraded::upgrade(upgrade, opening, &self.tasks, self.span.clone(), span);
+                upgraded::upgrade(upgrade, engine_upgrade, &self.tasks, self.span.clone(), span);
                 response
             }
             (&Method::GET, None) => text(endpoint.begin(client()).ok_or_else(responses::no_room)?),
@@ -152,7 +158,7 @@ impl Server {
                 text(endpoint.poll(named).await.map_err(|_| EngineErrorCode::UnknownSession)?)
             }
             (&Method::POST, Some(named)) if !is_socket => {
-                self.take_packets(endpoint, named, &requester, body).await?
+                self.handle_packet_post(endpoint, named, &requester, body).await?
             }
             _ => return Err(EngineErrorCode::BadRequest.into()),
         };
@@ -164,7 +170,7 @@ impl Server {
     }
 
     /// Handles the packets in a post.
-    async fn take_packets<B>(
+    async fn handle_packet_post<B>(
         &self,
         endpoint: &Arc<Endpoint>,
         named: ConnectionRequest,

@@ -23,7 +23,7 @@ use crate::{
 
 impl Server {
     /// Answers a request that attaches no session, either at once or when its handler has returned.
-    pub(super) async fn take<B>(
+    pub(super) async fn answer_unattached<B>(
         &self,
         negotiation: &Negotiation,
         requester: &Requester,
@@ -49,10 +49,11 @@ impl Server {
             );
         }
         if parts.method == Method::GET
-            && let Some((need, name)) =
+            && let Some((load_request, name)) =
                 history::state::asked(parts).zip(history::asked_channel(parts))
         {
-            return Box::pin(self.answer_state(negotiation, requester, path, &name, need?)).await;
+            return Box::pin(self.answer_state(negotiation, requester, path, &name, load_request?))
+                .await;
         }
         let refuse = |error: ReceiveError| error.answer(&*self.application, requester, Some(path));
         let posted =
@@ -89,7 +90,7 @@ impl Server {
         requester: &Requester,
         path: &TopicName,
         name: &str,
-        need: LoadRequest,
+        load_request: LoadRequest,
     ) -> Answer {
         let permit = self.application.admit(requester, path, Intent::Read).await?;
         let removals = || permit.principal().map(|user| self.hub.removals_of(user));
@@ -98,7 +99,8 @@ impl Server {
         let session =
             self.find_session(negotiation, path).await.ok_or_else(history::state::no_session)?;
         let reader = self.application.admit_reader(&permit, name).await?;
-        let response = history::state::answer(&self.hub, session, path, &reader, need).await?;
+        let response =
+            history::state::answer(&self.hub, session, path, &reader, load_request).await?;
         // The state may contain what was written after the user's removal.
         if removals() != before {
             self.find_session(negotiation, path).await.ok_or_else(history::state::no_session)?;

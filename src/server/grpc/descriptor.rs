@@ -36,12 +36,12 @@ pub(super) fn file_set() -> FileDescriptorSet {
 }
 
 fn service() -> ServiceDescriptorProto {
-    let method = |name: &str, asks_on: bool, answers_on: bool| MethodDescriptorProto {
+    let method = |name: &str, client_streams: bool, server_streams: bool| MethodDescriptorProto {
         name: Some(name.to_owned()),
         input_type: Some(MESSAGE.to_owned()),
         output_type: Some(MESSAGE.to_owned()),
-        client_streaming: asks_on.then_some(true),
-        server_streaming: answers_on.then_some(true),
+        client_streaming: client_streams.then_some(true),
+        server_streaming: server_streams.then_some(true),
         ..MethodDescriptorProto::default()
     };
     ServiceDescriptorProto {

@@ -86,10 +86,10 @@ impl Dispatcher {
         call: Call,
     ) -> Result<Option<Message>, Status> {
         let permit = self.admit(caller, topic, Intent::Post).await?;
-        self.tell(&permit, None, call).await
+        self.call_handler(&permit, None, call).await
     }
 
-    async fn tell(
+    async fn call_handler(
         &self,
         permit: &AccessPermit,
         session: Option<SessionId>,
@@ -142,7 +142,7 @@ impl Dispatcher {
             }
         };
         let answer = if is_own {
-            self.tell(&permit, Some(session.id), call).await?
+            self.call_handler(&permit, Some(session.id), call).await?
         } else {
             self.post(&topic, caller, call).await?
         };

@@ -100,7 +100,7 @@ impl AtmosphereMessage {
         outcome: PushOutcome,
     ) -> Self {
         let error = |status| Self::error(topic, &status).of(session);
-        let said = match outcome {
+        let reply = match outcome {
             PushOutcome::Answered(answer) => Self::ack(topic, session).with_payload(&answer),
             PushOutcome::Done => Self::ack(topic, session),
             PushOutcome::Refused(refusal) => error(dispatcher::status_of(&refusal.into())),
@@ -108,7 +108,7 @@ impl AtmosphereMessage {
                 "the handler has had this message, but its result is not known",
             )),
         };
-        said.with_header(KEY, key)
+        reply.with_header(KEY, key)
     }
 
     /// Returns the report that a subscription has ended, or has not begun.
@@ -153,7 +153,7 @@ impl AtmosphereMessage {
 
     /// Appends the fields of this message to an encoded one. Protobuf reads two encoded messages in a row as one, with the
     /// fields of both.
-    pub(super) fn behind(&self, encoded: &[u8]) -> Bytes {
+    pub(super) fn append_to(&self, encoded: &[u8]) -> Bytes {
         [encoded, &self.encode_to_vec()].concat().into()
     }
 

@@ -61,7 +61,7 @@ pub(super) struct Outcomes {
     pushed: u64,
     /// The outcomes that the node had before the last batch was read.
     known: Vec<(PushKey, PushOutcome)>,
-    alarm: Option<ResettableTimer>,
+    timer: Option<ResettableTimer>,
     /// The handler's results for messages without a key, in their order. The mailbox limits their number.
     plain: VecDeque<oneshot::Receiver<Result<(), Close>>>,
 }
@@ -91,7 +91,7 @@ impl Outcomes {
     /// # Errors
     ///
     /// The client may only read.
-    pub(super) fn tell(
+    pub(super) fn post_unkeyed(
         &mut self,
         feed: &Feed,
         message: &Message,
@@ -148,7 +148,7 @@ impl Outcomes {
                 return Poll::Ready(AtmosphereMessage::error(topic, &status).of(session));
             }
         }
-        self.poll_alarm(cx);
+        self.poll_timer(cx);
         Poll::Pending
     }
 
@@ -158,15 +158,15 @@ impl Outcomes {
     }
 
     /// Has the task woken now and then, while an outcome is awaited.
-    fn poll_alarm(&mut self, cx: &mut Context<'_>) {
+    fn poll_timer(&mut self, cx: &mut Context<'_>) {
         if !self.is_awaited() {
-            self.alarm = None;
+            self.timer = None;
             return;
         }
-        let alarm =
-            self.alarm.get_or_insert_with(|| ResettableTimer::new(clock::now() + CHECK_EVERY));
-        while let Poll::Ready(now) = alarm.poll(cx) {
-            alarm.set(now + CHECK_EVERY);
+        let timer =
+            self.timer.get_or_insert_with(|| ResettableTimer::new(clock::now() + CHECK_EVERY));
+        while let Poll::Ready(now) = timer.poll(cx) {
+            timer.set(now + CHECK_EVERY);
         }
     }
 }
@@ -218,9 +218,9 @@ fn outcome_of(
 /// Posts a push until the cluster has stored it.
 async fn store(hub: &Hub, permit: &AccessPermit, post: &Post) -> Result<(), Status> {
     let mut began = clock::now();
-    let mut patience = REPEAT_AFTER;
+    let mut attempt_timeout = REPEAT_AFTER;
     loop {
-        match timeout(patience, hub.post(permit, post.clone())).await {
+        match timeout(attempt_timeout, hub.post(permit, post.clone())).await {
             Ok(Posted::Stored(stored)) if !stored.is_empty() => return Ok(()),
             // The handler is behind, which only slows the client down.
             Ok(_) if is_full(hub, post.session) && !hub.tasks().is_cancelled() => {
@@ -230,7 +230,7 @@ async fn store(hub: &Hub, permit: &AccessPermit, post: &Post) -> Result<(), Stat
             Ok(_) if clock::now() < began + ACCEPTED_WITHIN => {
                 tokio::time::sleep(REPOST_AFTER).await
             }
-            Err(_) if clock::now() < began + STORED_WITHIN => patience *= 2,
+            Err(_) if clock::now() < began + STORED_WITHIN => attempt_timeout *= 2,
             _ => {
                 let why = "the session takes no message now; keep it subscribed, and send again with the same key";
                 return Err(Status::unavailable(why));

@@ -97,12 +97,12 @@ impl StreamCall {
     }
 
     fn poll_heartbeat(&mut self, cx: &mut Context<'_>) {
-        if let Some(alarm) = &mut self.heartbeat
+        if let Some(timer) = &mut self.heartbeat
             && self.out.is_empty()
-            && alarm.poll(cx).is_ready()
+            && timer.poll(cx).is_ready()
         {
             let kind = MessageType::Heartbeat.into();
-            self.say(&AtmosphereMessage { r#type: kind, ..AtmosphereMessage::default() });
+            self.queue(&AtmosphereMessage { r#type: kind, ..AtmosphereMessage::default() });
         }
     }
 
@@ -150,9 +150,9 @@ impl StreamCall {
         let handled = match message.kind() {
             Ok(MessageType::Subscribe) => self.subscribe(message),
             Ok(MessageType::Unsubscribe) => self.unsubscribe(&topic),
-            Ok(MessageType::Message) => self.tell(message),
+            Ok(MessageType::Message) => self.handle_message(message),
             Ok(MessageType::Heartbeat) => {
-                self.beat(&message);
+                self.handle_heartbeat(&message);
                 Ok(())
             }
             Ok(MessageType::Ack) => self.acknowledge(&message),
@@ -203,14 +203,14 @@ impl StreamCall {
     fn unsubscribe(&mut self, topic: &str) -> Result<(), Status> {
         let subscription =
             self.subscriptions.remove(topic).ok_or_else(dispatcher::not_subscribed)?;
-        self.say(&AtmosphereMessage::ack(topic, subscription.feed.session()));
+        self.queue(&AtmosphereMessage::ack(topic, subscription.feed.session()));
         subscription.feed.close();
         Ok(())
     }
 
     /// Passes a message to the topic's handler, without waiting for its result. If the client has no session for the
     /// topic, the call waits for that result.
-    fn tell(&mut self, message: AtmosphereMessage) -> Result<(), Status> {
+    fn handle_message(&mut self, message: AtmosphereMessage) -> Result<(), Status> {
         let topic = message.topic.clone();
         let sent = message.into_sent()?;
         if self.subscriptions.contains_key(&topic) {
@@ -230,14 +230,14 @@ impl StreamCall {
     }
 
     /// Passes a heartbeat to the handlers of the client's topics, and echoes it.
-    fn beat(&mut self, message: &AtmosphereMessage) {
+    fn handle_heartbeat(&mut self, message: &AtmosphereMessage) {
         for (topic, subscription) in &self.subscriptions {
             if message.topic.is_empty() || message.topic == *topic {
                 // A handler that does not keep up may miss a heartbeat.
                 let _ = subscription.feed.mailbox().try_post(Call::Heartbeat);
             }
         }
-        self.say(message);
+        self.queue(message);
     }
 
     /// Acknowledges what the client has received, if the message names a position. Otherwise it has
@@ -269,15 +269,15 @@ impl StreamCall {
 
     fn end(&mut self, topic: &str, status: &Status) {
         debug!(code = ?status.code(), reason = status.message(), "gRPC subscription ended or refused");
-        self.say(&AtmosphereMessage::end(topic, status));
+        self.queue(&AtmosphereMessage::end(topic, status));
     }
 
     fn refuse(&mut self, topic: &str, status: &Status) {
         debug!(code = ?status.code(), reason = status.message(), "gRPC request refused");
-        self.say(&AtmosphereMessage::error(topic, status));
+        self.queue(&AtmosphereMessage::error(topic, status));
     }
 
-    fn say(&mut self, message: &AtmosphereMessage) {
+    fn queue(&mut self, message: &AtmosphereMessage) {
         self.out.push_back(message.encode_to_vec().into());
     }
 

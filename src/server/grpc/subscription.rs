@@ -48,14 +48,14 @@ pub(super) struct GrpcSubscription {
     /// The position with which the client has subscribed, until the first `ACK` has repeated it.
     asked: Option<Position>,
     mark: TimedMark,
-    receipt: Receipt,
-    alarm: ResettableTimer,
+    acks: AckTracker,
+    timer: ResettableTimer,
     outcomes: Outcomes,
 }
 
 /// What a client has confirmed of the messages that were written for it.
 #[derive(Debug, Default)]
-struct Receipt {
+struct AckTracker {
     /// True if the client acknowledges by position.
     is_used: bool,
     /// The last token that was written.
@@ -78,8 +78,8 @@ impl GrpcSubscription {
             name,
             asked,
             mark: TimedMark::new(SOUND_FOR),
-            receipt: Receipt::default(),
-            alarm: ResettableTimer::new(clock::now() + SOUND_FOR),
+            acks: AckTracker::default(),
+            timer: ResettableTimer::new(clock::now() + SOUND_FOR),
             outcomes: Outcomes::default(),
         }
     }
@@ -105,7 +105,7 @@ impl GrpcSubscription {
             self.outcomes.conclude();
         }
         self.write_outcomes(out, cx);
-        self.poll_alarm(cx);
+        self.poll_timer(cx);
         end
     }
 
@@ -125,7 +125,7 @@ impl GrpcSubscription {
             return Poll::Pending;
         }
         ready!(match sent {
-            Sent::Plain(message) => self.outcomes.tell(&self.feed, message, cx),
+            Sent::Plain(message) => self.outcomes.post_unkeyed(&self.feed, message, cx),
             Sent::Keyed(keyed) => self.outcomes.push(&self.feed, keyed),
         })?;
         self.write_outcomes(out, cx);
@@ -134,8 +134,8 @@ impl GrpcSubscription {
 
     /// Acknowledges everything up to `position`.
     pub(super) fn acknowledge(&mut self, position: &Position) {
-        self.receipt.handle_ack(position);
-        if self.receipt.has_all() || self.feed.has_reached_mark(&self.topic, position) {
+        self.acks.handle_ack(position);
+        if self.acks.has_all() || self.feed.has_reached_mark(&self.topic, position) {
             self.mark.acknowledge(&self.feed);
         }
         self.acknowledge_unwritten();
@@ -178,7 +178,7 @@ impl GrpcSubscription {
         for (index, gap) in batch.gaps.iter().enumerate() {
             let is_last = messages.is_empty() && index + 1 == batch.gaps.len();
             let token = if is_last { self.feed.token(&self.topic) } else { None };
-            self.receipt.handle_written(token.as_deref());
+            self.acks.handle_written(token.as_deref());
             let gap = AtmosphereMessage::gap(self.name_of(&gap.topic), gap).of(session).at(token);
             out.push_back(gap.encode_to_vec().into());
         }
@@ -186,7 +186,7 @@ impl GrpcSubscription {
             out.push_back(self.delivery(&entry, None));
         }
         for (entry, token) in messages {
-            self.receipt.handle_written(token.as_deref());
+            self.acks.handle_written(token.as_deref());
             out.push_back(self.delivery(&entry, token));
         }
         self.mark.start(&self.feed);
@@ -194,15 +194,16 @@ impl GrpcSubscription {
     }
 
     fn write_outcomes(&mut self, out: &mut VecDeque<Bytes>, cx: &mut Context<'_>) {
-        while let Poll::Ready(said) = self.outcomes.poll_next(&self.name, self.feed.session(), cx) {
-            out.push_back(said.encode_to_vec().into());
+        while let Poll::Ready(reply) = self.outcomes.poll_next(&self.name, self.feed.session(), cx)
+        {
+            out.push_back(reply.encode_to_vec().into());
         }
     }
 
     /// Acknowledges the open mark if the client has all that was written. The mark may lie behind messages for which no
     /// position was written: answers, and those that the client had before.
     fn acknowledge_unwritten(&mut self) {
-        if self.receipt.has_all() {
+        if self.acks.has_all() {
             self.mark.acknowledge(&self.feed);
         }
     }
@@ -213,9 +214,9 @@ impl GrpcSubscription {
         let encode = |entry: &Entry| AtmosphereMessage::delivery(entry, name);
         let own = AtmosphereMessage::default().of(self.feed.session()).at(token);
         if name == entry.topic().as_str() {
-            own.behind(entry.form(form::GRPC, encode))
+            own.append_to(entry.form(form::GRPC, encode))
         } else {
-            own.behind(&encode(entry))
+            own.append_to(&encode(entry))
         }
     }
 
@@ -226,14 +227,14 @@ impl GrpcSubscription {
     }
 
     /// Acknowledges the timed mark once it is due.
-    fn poll_alarm(&mut self, cx: &mut Context<'_>) {
+    fn poll_timer(&mut self, cx: &mut Context<'_>) {
         while let Some(due) = self.mark.due()
-            && !self.receipt.is_used
+            && !self.acks.is_used
         {
-            if self.alarm.due() != due {
-                self.alarm.set(due);
+            if self.timer.due() != due {
+                self.timer.set(due);
             }
-            if self.alarm.poll(cx).is_pending() {
+            if self.timer.poll(cx).is_pending() {
                 return;
             }
             self.mark.acknowledge(&self.feed);
@@ -241,7 +242,7 @@ impl GrpcSubscription {
     }
 }
 
-impl Receipt {
+impl AckTracker {
     fn handle_written(&mut self, token: Option<&str>) {
         self.is_last_distinct = token.is_some_and(|token| token != self.last);
         if let Some(token) = token {

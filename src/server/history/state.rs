@@ -50,14 +50,14 @@ pub(in crate::server) async fn answer(
     session: SessionId,
     path: &TopicName,
     permit: &AccessPermit,
-    need: LoadRequest,
+    load_request: LoadRequest,
 ) -> Result<Response<Body>, Denial> {
     let (topic, requester) = (permit.topic(), permit.requester());
     let reader = Reader { session, path, topic, user: requester.holder().principal.as_ref() };
     reader.check(hub)?;
     drop(reader.charge(hub, 0)); // Also a load that fails, or that the client does not wait for, counts.
-    let loading = ClientLoader { hub, requester, topic, allowed: permit.allowed() };
-    let Some(loaded) = loading.state(need).await.transpose()? else {
+    let loader = ClientLoader { hub, requester, topic, allowed: permit.allowed() };
+    let Some(loaded) = loader.state(load_request).await.transpose()? else {
         // Without `Retry-After`, a client asks again soon, and shows no error yet.
         return Ok(responses::error(
             StatusCode::SERVICE_UNAVAILABLE,

@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// How long a connection is idle before it gives way. A new one is about to send its request.
-const GIVES_WAY_AFTER: Duration = Duration::from_secs(1);
+const EVICTABLE_AFTER: Duration = Duration::from_secs(1);
 
 /// How many clients may be refused with an answer at the same time. Further ones are closed without
 /// an answer.
@@ -60,8 +60,8 @@ impl KeepAliveLimit {
     }
 
     /// Waits until an idle connection must close.
-    pub(super) async fn give_way(&self) {
-        tokio::time::sleep(GIVES_WAY_AFTER).await;
+    pub(super) async fn until_evicted(&self) {
+        tokio::time::sleep(EVICTABLE_AFTER).await;
         self.crowded.notified().await;
     }
 }
@@ -90,7 +90,7 @@ impl ConnectionPermit {
 impl ConnectionLimit {
     /// Creates a limit of `connections` connections.
     pub(crate) fn new(connections: usize, warnings: Warnings) -> Self {
-        let slots = Self {
+        let connection_limit = Self {
             warnings,
             kept: None,
             connections: AdjustableLimit::new(connections),
@@ -98,8 +98,8 @@ impl ConnectionLimit {
             idle_millis: Arc::default(),
             leaving: CancellationToken::new(),
         };
-        slots.keep_idle(IDLE_CONNECTION);
-        slots
+        connection_limit.keep_idle(IDLE_CONNECTION);
+        connection_limit
     }
 
     /// Returns the limit of Tower Control, where half of the `connections` may stay open between requests. It shares
@@ -194,10 +194,10 @@ impl AdjustableLimit {
         Self { permits, most: Arc::new(AtomicUsize::new(most)) }
     }
 
-    /// Takes `much` units until the permit is dropped, or returns `None` if fewer are free. If two
+    /// Takes `units` units until the permit is dropped, or returns `None` if fewer are free. If two
     /// callers take the last unit at the same moment, both may get `None`.
-    pub(crate) fn take(&self, much: u32) -> Option<OwnedSemaphorePermit> {
-        let taken = Arc::clone(&self.permits).try_acquire_many_owned(much).ok()?;
+    pub(crate) fn take(&self, units: u32) -> Option<OwnedSemaphorePermit> {
+        let taken = Arc::clone(&self.permits).try_acquire_many_owned(units).ok()?;
         (self.taken() <= self.most.load(Ordering::Relaxed)).then_some(taken)
     }
 
@@ -217,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_slots_of_control_share_the_idle_timeout_but_not_the_connection_limit() {
+    fn the_limit_of_control_shares_the_idle_timeout_but_not_the_permits() {
         let clients = ConnectionLimit::new(2, Warnings::default());
         assert!(clients.idle() > Duration::from_secs(60), "proxies keep connections for less");
         let operators = clients.for_control(1);

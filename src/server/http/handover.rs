@@ -69,7 +69,7 @@ impl HandoverBody {
     }
 
     /// Returns a body that hyper hands over.
-    pub(super) fn lent(body: BoxBody, is_kept: bool, handover: Arc<Handover>) -> Self {
+    pub(super) fn handed_over(body: BoxBody, is_kept: bool, handover: Arc<Handover>) -> Self {
         Self { long_body: Some(LongBody { body, is_kept }), handover, is_whole: false }
     }
 }
@@ -117,7 +117,7 @@ impl Body for HandoverBody {
 
 /// Returns true if this response's body can be written without hyper. The response must be marked
 /// `LongRunning` and use chunked encoding, which the application's middleware may have changed.
-pub(super) fn can_lend<B>(response: &Response<B>) -> bool {
+pub(super) fn can_hand_over<B>(response: &Response<B>) -> bool {
     let has = |name| response.headers().contains_key(name);
     response.extensions().get::<LongRunning>().is_some()
         && response.version() == Version::HTTP_11
@@ -127,7 +127,7 @@ pub(super) fn can_lend<B>(response: &Response<B>) -> bool {
 
 /// Returns true if the response body for this request can be written without hyper: the request
 /// allows chunked encoding, and hyper has nothing more of it to read.
-pub(super) fn can_lend_to<B: Body>(request: &Request<B>) -> bool {
+pub(super) fn can_hand_over_for<B: Body>(request: &Request<B>) -> bool {
     request.version() == Version::HTTP_11
         && *request.method() == Method::GET
         && request.body().is_end_stream()

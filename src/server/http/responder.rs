@@ -23,7 +23,7 @@ use super::connection_limit::ConnectionPermit;
 pub(crate) struct Responder {
     respond: Box<dyn Respond>,
     /// The place of the connection that this copy serves.
-    slot: Option<ConnectionPermit>,
+    connection_permit: Option<ConnectionPermit>,
 }
 
 impl Responder {
@@ -38,20 +38,20 @@ impl Responder {
         let respond = move |request| {
             Responding(Box::pin(respond(request).map(|Ok(response)| response.map(boxed))))
         };
-        Self { respond: Box::new(respond), slot: None }
+        Self { respond: Box::new(respond), connection_permit: None }
     }
 
-    /// Returns a copy for one connection. Each of its requests carries `slot`, which has the connection's
+    /// Returns a copy for one connection. Each of its requests carries `connection_permit`, which has the connection's
     /// addresses. An upgrade takes the slot with it.
-    pub(super) fn for_connection(&self, slot: ConnectionPermit) -> Self {
-        Self { respond: self.respond.copy(), slot: Some(slot) }
+    pub(super) fn for_connection(&self, connection_permit: ConnectionPermit) -> Self {
+        Self { respond: self.respond.copy(), connection_permit: Some(connection_permit) }
     }
 
     pub(super) fn call(&self, mut request: Request<Incoming>) -> Responding {
-        if let Some(slot) = &self.slot {
-            request.extensions_mut().insert(slot.clone());
+        if let Some(connection_permit) = &self.connection_permit {
+            request.extensions_mut().insert(connection_permit.clone());
             #[cfg(feature = "live")]
-            request.extensions_mut().insert(axum::extract::ConnectInfo(slot.remote));
+            request.extensions_mut().insert(axum::extract::ConnectInfo(connection_permit.remote));
         }
         self.respond.respond(request)
     }

@@ -41,7 +41,7 @@ pub(crate) fn text(kind: HeaderValue, body: Body) -> Response<Body> {
 }
 
 /// Returns a success whose body is written as messages come.
-pub(crate) fn going_on(kind: HeaderValue, body: Body) -> Response<Body> {
+pub(crate) fn long_running(kind: HeaderValue, body: Body) -> Response<Body> {
     let mut response = text(kind, body);
     // A proxy that compresses would hold the messages back.
     let untouched = HeaderValue::from_static("no-store, no-cache, must-revalidate, no-transform");
@@ -195,7 +195,7 @@ pub(crate) fn events_later<B>(refused: &Response<B>) -> Response<Body> {
 }
 
 /// Returns the error for a connection beyond the limit. It is the last response on that connection.
-pub(crate) fn no_place<B>(request: &Request<B>) -> Response<Body> {
+pub(crate) fn too_many_connections<B>(request: &Request<B>) -> Response<Body> {
     let sentence =
         "this node has reached its limit of connections; try another node, or try again later";
     let mut response = unavailable(sentence, RETRY_AFTER_SECONDS);
@@ -227,7 +227,7 @@ pub(crate) fn post_again() -> Response<Body> {
 }
 
 /// Returns the error for a poll whose client has not received the last answer of its series.
-pub(crate) fn out_of_turn() -> Response<Body> {
+pub(crate) fn series_out_of_sync() -> Response<Body> {
     error(StatusCode::CONFLICT, "an answer of this series was lost; begin a new series")
 }
 

@@ -82,15 +82,15 @@ fn start(limits: HttpLimits) -> (SocketAddr, Tasks) {
 
 /// Starts a server with an idle timeout.
 fn start_with(limits: HttpLimits, idle: Duration) -> (SocketAddr, Tasks) {
-    let slots = ConnectionLimit::new(16, Default::default());
-    slots.keep_idle(idle);
+    let connection_limit = ConnectionLimit::new(16, Default::default());
+    connection_limit.keep_idle(idle);
     let tasks = Tasks::default();
     let listener = TcpListener::from_std(listen("127.0.0.1:0".parse().unwrap()).unwrap()).unwrap();
     let addr = listener.local_addr().unwrap();
     let (serving, spawned) = (tasks.clone(), tasks.clone());
     tasks.spawn(Span::none(), async move {
         let service = Responder::new(move |request| answer(spawned.clone(), request));
-        serve(listener, service, None, &slots, &serving, limits).await;
+        serve(listener, service, None, &connection_limit, &serving, limits).await;
     });
     (addr, tasks)
 }

@@ -46,7 +46,7 @@ impl TlsFiles {
     }
 
     fn load(&self) -> Result<InUse, TlsError> {
-        let stamps = self.stamps();
+        let hashes = self.hashes();
         let chain = certificates(&self.certificates);
         let chain = chain.map_err(|error| TlsError::of(&self.certificates, error))?;
         // Further ones may be cross-signatures that clients do without.
@@ -56,7 +56,7 @@ impl TlsFiles {
         let builder = builder.with_safe_default_protocol_versions()?.with_no_client_auth();
         let mut config = builder.with_single_cert(chain, key)?;
         config.alpn_protocols = [HTTP2, HTTP1].map(<[u8]>::to_vec).to_vec();
-        Ok(InUse { config: Arc::new(config), stamps, lifetimes })
+        Ok(InUse { config: Arc::new(config), hashes, lifetimes })
     }
 
     /// Fails if the certificate or its issuer has expired, or is not valid yet.
@@ -73,7 +73,7 @@ impl TlsFiles {
         Ok(())
     }
 
-    fn stamps(&self) -> FileHashes {
+    fn hashes(&self) -> FileHashes {
         FileHashes::of([&*self.certificates, &*self.key])
     }
 }
@@ -125,7 +125,7 @@ pub(crate) struct Tls {
 #[derive(Debug)]
 struct InUse {
     config: Arc<ServerConfig>,
-    stamps: FileHashes,
+    hashes: FileHashes,
     /// Those of the certificate and of its issuer.
     lifetimes: Vec<Lifetime>,
 }
@@ -174,8 +174,8 @@ impl Tls {
 
     /// Uses the files if they have changed.
     fn reload(&self) -> Result<(), TlsError> {
-        let stamps = self.files.stamps();
-        if stamps == self.in_use.lock().stamps {
+        let hashes = self.files.hashes();
+        if hashes == self.in_use.lock().hashes {
             return Ok(());
         }
         let loaded = self.files.load()?;

@@ -37,7 +37,7 @@ use super::{
     BoxError, ConnectionEnd, Context, HttpLimits, Io, Responder,
     chunks::Chunks,
     drive,
-    handover::{Handover, HandoverBody, LongBody, can_lend, can_lend_to, is_kept},
+    handover::{Handover, HandoverBody, LongBody, can_hand_over, can_hand_over_for, is_kept},
     responses,
     watched::Watched,
 };
@@ -50,7 +50,7 @@ use crate::{
 const MIN_BUFFER_BYTES: usize = 8192;
 
 /// How long hyper keeps an idle connection, together with its buffers.
-const REST_AFTER: Duration = Duration::from_secs(1);
+const RELEASE_BUFFERS_AFTER: Duration = Duration::from_secs(1);
 
 /// How long a client may take to close its side of a connection that the node has ended.
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -63,7 +63,7 @@ pub(super) async fn serve(
     context: &Context,
 ) -> Option<ConnectionEnd> {
     let handover = Arc::new(Handover::new(context.clone()));
-    let mut service = lending(service, Arc::clone(&handover));
+    let mut service = with_handover(service, Arc::clone(&handover));
     let mut stream = stream;
     let mut unread = Bytes::new();
     loop {
@@ -82,20 +82,20 @@ pub(super) async fn serve(
         let io = TokioIo::new(Watched::new(stream, unread, Arc::clone(&handover.activity)));
         let connection = builder(context.limits).serve_connection(io, service).with_upgrades();
         // Boxed, because this future is far larger than the long-lived ones that follow.
-        let (pause, parts) = Box::pin(converse(connection, &handover, context)).await?;
+        let (pause, parts) = Box::pin(run_hyper(connection, &handover, context)).await?;
         let Some(Parts { io, read_buf, service: served, .. }) = parts else {
             return Some(Ok(())); // The connection is a WebSocket now.
         };
         let (io, ahead) = io.into_inner().into_parts(read_buf);
         service = served;
         let long_body = match pause {
-            Ok(Pause::Lent(long_body)) => long_body,
+            Ok(Pause::HandedOver(long_body)) => long_body,
             Ok(Pause::Idle) => {
                 (stream, unread) = (io, ahead);
                 continue;
             }
             over => {
-                Box::pin(part(io)).await;
+                Box::pin(lingering_close(io)).await;
                 return Some(over.map(drop));
             }
         };
@@ -106,7 +106,7 @@ pub(super) async fn serve(
         }
         (stream, unread) = chunks.into_parts();
         if !long_body.is_kept || context.tasks.is_cancelled() {
-            Box::pin(part(stream)).await;
+            Box::pin(lingering_close(stream)).await;
             return Some(Ok(()));
         }
     }
@@ -122,7 +122,7 @@ fn poll_some<IO: AsyncRead + Unpin>(io: &mut IO, cx: &mut Cx<'_>) -> Poll<io::Re
 
 /// Does a lingering close, so that the client gets the last response. Closing with unread input,
 /// such as the rest of a refused body, would reset the connection, and the response would be lost.
-async fn part<IO: AsyncRead + AsyncWrite + Unpin>(mut io: IO) {
+async fn lingering_close<IO: AsyncRead + AsyncWrite + Unpin>(mut io: IO) {
     let ended = async {
         io.shutdown().await?;
         while !poll_fn(|cx| poll_some(&mut io, cx)).await?.is_empty() {}
@@ -133,12 +133,12 @@ async fn part<IO: AsyncRead + AsyncWrite + Unpin>(mut io: IO) {
 }
 
 /// Wraps a service so that long-running responses are handed over.
-fn lending(
+fn with_handover(
     service: Responder,
     handover: Arc<Handover>,
 ) -> impl HttpService<Incoming, ResBody = HandoverBody, Error = Infallible, Future: Send> + Send {
     service_fn(move |request: Request<Incoming>| {
-        let may_ask = can_lend_to(&request);
+        let allows_handover = can_hand_over_for(&request);
         let is_kept_by_client = is_kept(request.headers());
         handover.activity.begin_answer();
         if has_passed_proxy(request.headers()) {
@@ -151,9 +151,9 @@ fn lending(
             if handover.is_closing() {
                 responses::end_connection(&mut response);
             }
-            Ok::<_, Infallible>(if may_ask && can_lend(&response) {
+            Ok::<_, Infallible>(if allows_handover && can_hand_over(&response) {
                 let is_kept = is_kept_by_client && is_kept(response.headers());
-                response.map(|body| HandoverBody::lent(body, is_kept, handover))
+                response.map(|body| HandoverBody::handed_over(body, is_kept, handover))
             } else {
                 response.map(|body| HandoverBody::whole(body, handover))
             })
@@ -164,7 +164,7 @@ fn lending(
 /// Why hyper stops driving a connection.
 enum Pause {
     /// A response is handed over to be written in chunks.
-    Lent(LongBody),
+    HandedOver(LongBody),
     /// No request came for a while.
     Idle,
     /// No further request will come.
@@ -176,7 +176,7 @@ type Paused<IO, S> = (Result<Pause, BoxError>, Option<Parts<TokioIo<Watched<IO>>
 
 /// Lets hyper serve requests until there is a pause. Returns `None` if that took too long after the
 /// node shut down.
-async fn converse<IO: Io, S>(
+async fn run_hyper<IO: Io, S>(
     connection: UpgradeableConnection<TokioIo<Watched<IO>>, S>,
     handover: &Handover,
     context: &Context,
@@ -184,14 +184,14 @@ async fn converse<IO: Io, S>(
 where
     S: HttpService<Incoming, ResBody = HandoverBody, Error = Infallible>,
 {
-    let mut conversation = HyperDriver { connection, handover, rest: None };
+    let mut driver = HyperDriver { connection, handover, idle_check: None };
     let pause = drive(
-        Pin::new(&mut conversation),
-        |conversation| Pin::new(&mut conversation.get_mut().connection).graceful_shutdown(),
+        Pin::new(&mut driver),
+        |driver| Pin::new(&mut driver.get_mut().connection).graceful_shutdown(),
         context,
     )
     .await?;
-    Some((pause, conversation.connection.into_parts()))
+    Some((pause, driver.connection.into_parts()))
 }
 
 /// A future in which hyper drives a connection, until the connection ends or a `Pause` occurs.
@@ -200,11 +200,11 @@ struct HyperDriver<'a, C> {
     handover: &'a Handover,
     /// When to check again whether the connection is idle, and how many requests were answered when
     /// the wait began.
-    rest: Option<(ResettableTimer, usize)>,
+    idle_check: Option<(ResettableTimer, usize)>,
 }
 
 impl<C> HyperDriver<'_, C> {
-    /// Waits until no request has come for `REST_AFTER`. The alarm is not reset for each request.
+    /// Waits until no request has come for `RELEASE_BUFFERS_AFTER`. The alarm is not reset for each request.
     fn poll_idle(&mut self, cx: &mut Cx<'_>) -> Poll<()> {
         let activity = &self.handover.activity;
         if !activity.is_idle() {
@@ -212,14 +212,14 @@ impl<C> HyperDriver<'_, C> {
         }
         loop {
             let answered = activity.answered();
-            let due = || clock::now() + REST_AFTER;
-            let (alarm, before) =
-                self.rest.get_or_insert_with(|| (ResettableTimer::new(due()), answered));
-            ready!(alarm.poll(cx));
+            let due = || clock::now() + RELEASE_BUFFERS_AFTER;
+            let (timer, before) =
+                self.idle_check.get_or_insert_with(|| (ResettableTimer::new(due()), answered));
+            ready!(timer.poll(cx));
             if *before == answered {
                 return Poll::Ready(());
             }
-            alarm.set(due());
+            timer.set(due());
             *before = answered;
         }
     }
@@ -235,7 +235,7 @@ where
         match Pin::new(&mut self.connection).poll(cx) {
             Poll::Ready(served) => Poll::Ready(served.map(|()| Pause::Over).map_err(Into::into)),
             Poll::Pending => match self.handover.take() {
-                Some(long_body) => Poll::Ready(Ok(Pause::Lent(long_body))),
+                Some(long_body) => Poll::Ready(Ok(Pause::HandedOver(long_body))),
                 None => self.poll_idle(cx).map(|()| Ok(Pause::Idle)),
             },
         }
@@ -246,7 +246,7 @@ fn builder(limits: HttpLimits) -> http1::Builder {
     let mut builder = http1::Builder::new();
     builder
         .timer(TokioTimer::new())
-        .header_read_timeout(limits.head_timeout + REST_AFTER)
+        .header_read_timeout(limits.head_timeout + RELEASE_BUFFERS_AFTER)
         .max_headers(limits.headers)
         .max_header_size(limits.head_bytes)
         .max_buf_size(limits.head_bytes.max(MIN_BUFFER_BYTES));

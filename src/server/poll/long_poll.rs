@@ -28,7 +28,7 @@ use crate::{
 
 /// How long presence waits for messages if a poll has come from another node. Each node begins with the current presence,
 /// so a client behind a balancer would otherwise poll without pause, and move on before it could read.
-const PRESENCE_WAITS: Duration = Duration::from_secs(2);
+const PRESENCE_DELAY: Duration = Duration::from_secs(2);
 
 /// A long poll and its answer.
 pub(in crate::server) struct LongPoll {
@@ -57,7 +57,7 @@ pub(in crate::server) struct LongPoll {
     has_etag: bool,
     /// The client's position after the answer.
     token: Option<String>,
-    alarm: ResettableTimer,
+    timer: ResettableTimer,
     /// When presence that waits with `hello` is sent.
     presence_due: Instant,
     progress: Progress,
@@ -142,8 +142,8 @@ impl LongPoll {
                 && !negotiation.postman,
             has_etag: false,
             token: None,
-            alarm: ResettableTimer::new(clock::now() + timeout),
-            presence_due: clock::now() + timeout.min(PRESENCE_WAITS),
+            timer: ResettableTimer::new(clock::now() + timeout),
+            presence_due: clock::now() + timeout.min(PRESENCE_DELAY),
             progress: Progress::Parked,
         }
     }
@@ -207,7 +207,7 @@ impl LongPoll {
 
     /// Answers the poll at once, even if there is nothing to send.
     pub(in crate::server) fn hurry(&mut self) {
-        self.alarm.set(clock::now());
+        self.timer.set(clock::now());
     }
 
     /// Returns true if nothing follows the pieces that were returned so far.
@@ -228,7 +228,7 @@ impl LongPoll {
         let _over = ready!(Pin::new(round).poll(cx));
         self.progress = Progress::Answered;
         let (answer, _) = self.held.take().expect("an answer is held");
-        self.poller.allow_for(self.number, answer.len());
+        self.poller.allow_download_time(self.number, answer.len());
         Poll::Ready(Ok(answer))
     }
 
@@ -246,23 +246,25 @@ impl LongPoll {
                 Poll::Ready(Polled::Some(Some(batch), None))
                     if batch.has_only_presence() && self.hello.is_some() =>
                 {
-                    self.poller.uncount();
+                    self.poller.uncount_answer();
                     self.hello = Some(self.encode(Some(batch), None));
-                    self.alarm.set(self.alarm.due().min(self.presence_due));
+                    self.timer.set(self.timer.due().min(self.presence_due));
                     continue;
                 }
-                Poll::Ready(Polled::Some(batch, question)) => match self.encode(batch, question) {
-                    answer if answer.is_empty() => {
-                        self.poller.skip();
-                        continue;
+                Poll::Ready(Polled::Some(batch, confirmation_request)) => {
+                    match self.encode(batch, confirmation_request) {
+                        answer if answer.is_empty() => {
+                            self.poller.skip();
+                            continue;
+                        }
+                        answer if is_blank(&answer) && !self.idle.is_empty() => self.idle.clone(),
+                        answer => answer,
                     }
-                    answer if is_blank(&answer) && !self.idle.is_empty() => self.idle.clone(),
-                    answer => answer,
-                },
+                }
                 Poll::Ready(Polled::Superseded) => return Poll::Ready(Ok(self.idle.clone())),
                 Poll::Ready(Polled::Ended(close)) => self.dialect.closed(&close).ok_or(close)?,
                 Poll::Pending => {
-                    ready!(self.alarm.poll(cx));
+                    ready!(self.timer.poll(cx));
                     self.hello_alone()
                 }
             };
@@ -282,21 +284,21 @@ impl LongPoll {
 
     /// Returns the postman greeting if it is still due, and otherwise the idle answer.
     fn hello_alone(&mut self) -> Bytes {
-        let hello = self.hello.take().filter(|_| self.poller.count(self.number));
+        let hello = self.hello.take().filter(|_| self.poller.try_count_answer(self.number));
         hello.unwrap_or_else(|| self.idle.clone())
     }
 
     fn encode(
         &mut self,
         batch: Option<PooledBatch>,
-        question: Option<(Mark, Option<Position>)>,
+        confirmation_request: Option<(Mark, Option<Position>)>,
     ) -> Bytes {
         let mut answer = BytesMut::new();
         answer.extend_from_slice(&self.hello.take().unwrap_or_default());
         if let Some(batch) = batch {
             self.dialect.write(&batch, |bytes| answer.extend_from_slice(bytes));
         }
-        if let Some((mark, position)) = question {
+        if let Some((mark, position)) = confirmation_request {
             answer.extend_from_slice(&self.dialect.mark(mark, position.as_ref()));
         }
         answer.freeze()

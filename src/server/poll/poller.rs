@@ -48,14 +48,14 @@ pub(in crate::server) struct Poller {
     path: TopicName,
     /// True if the last answer counts as lost when the client closes the connection that carried it. False for
     /// a client that closes its connection after every poll.
-    watches: bool,
+    watches_connection: bool,
     /// The position that the client sent when it attached. It may name nodes that this node will never know.
     attached_at: Option<Position>,
-    state: Mutex<State>,
+    state: Mutex<PollerState>,
 }
 
 #[derive(Debug)]
-struct State {
+struct PollerState {
     /// The number of polls so far. Only the newest is answered.
     newest: u64,
     /// The number of answers so far. The client of a series counts them too.
@@ -95,7 +95,7 @@ pub(in crate::server) enum MissedAnswer {
     Attachment {
         /// True if a dropped connection still proves a lost answer. It proves nothing for a client
         /// that drops every connection.
-        watches: bool,
+        watches_connection: bool,
     },
     /// The client must begin a new series.
     Series,
@@ -132,15 +132,15 @@ pub(in crate::server) struct AcceptedPoll {
 }
 
 impl Poller {
-    /// Creates the poller of an attached session. `watches` is true if a connection that the client
+    /// Creates the poller of an attached session. `watches_connection` is true if a connection that the client
     /// dropped proves that it did not get its answer.
     pub(in crate::server) fn new(
         feed: Feed,
         path: TopicName,
-        watches: bool,
+        watches_connection: bool,
         attached_at: Option<Position>,
     ) -> Self {
-        let state = State {
+        let state = PollerState {
             newest: 0,
             answers: 0,
             parked: None,
@@ -150,7 +150,7 @@ impl Poller {
             reminder: Reminder::default(),
             is_dropped: false,
         };
-        Self { feed, path, watches, attached_at, state: Mutex::new(state) }
+        Self { feed, path, watches_connection, attached_at, state: Mutex::new(state) }
     }
 
     pub(in crate::server) fn path(&self) -> &TopicName {
@@ -164,22 +164,23 @@ impl Poller {
     /// Returns true if the session is over, detached, or attached elsewhere.
     pub(in crate::server) fn is_over(&self) -> bool {
         // A client that is thrown out between two polls of a series learns that from the next one.
-        let is_news = |close: &Close| {
+        let is_for_next_poll = |close: &Close| {
             self.feed.series.is_some()
                 && matches!(close.code, CloseCode::Forbidden | CloseCode::Policy)
         };
-        self.state.lock().is_dropped || self.feed.ended().is_some_and(|close| !is_news(&close))
+        self.state.lock().is_dropped
+            || self.feed.ended().is_some_and(|close| !is_for_next_poll(&close))
     }
 
     /// Returns true if the client has stayed away for too long, or the session is over and has no
     /// open poll.
     pub(in crate::server) fn is_gone(&self, now: Instant) -> bool {
-        let State { away_since, transit, .. } = *self.state.lock();
+        let PollerState { away_since, transit, .. } = *self.state.lock();
         away_since.is_some_and(|since| now >= since + transit + AWAY_TIMEOUT || self.is_over())
     }
 
     /// Gives the client the time to download an answer of so many bytes.
-    pub(in crate::server) fn allow_for(&self, number: PollNumber, bytes: usize) {
+    pub(in crate::server) fn allow_download_time(&self, number: PollNumber, bytes: usize) {
         let mut state = self.state.lock();
         if state.newest == number.0 {
             state.transit = TIME_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX);
@@ -199,7 +200,7 @@ impl Poller {
     ) -> Result<AcceptedPoll, MissedAnswer> {
         let mut state = self.state.lock();
         if state.is_dropped || self.feed.series != series.map(|series| series.name) {
-            return Err(MissedAnswer::Attachment { watches: self.watches });
+            return Err(MissedAnswer::Attachment { watches_connection: self.watches_connection });
         }
         match series {
             Some(series) if series.had != state.answers => return Err(MissedAnswer::Series),
@@ -217,7 +218,7 @@ impl Poller {
         self.enter(self.state.lock())
     }
 
-    fn enter(&self, mut state: MutexGuard<'_, State>) -> AcceptedPoll {
+    fn enter(&self, mut state: MutexGuard<'_, PollerState>) -> AcceptedPoll {
         state.newest += 1;
         state.away_since = None;
         self.feed.hub().with(|core, _| core.set_away(self.feed.key(), false));
@@ -233,7 +234,7 @@ impl Poller {
 
     /// Counts an answer that contains no messages. Returns false if the poll is not the newest, and
     /// so must not give this answer.
-    pub(in crate::server) fn count(&self, number: PollNumber) -> bool {
+    pub(in crate::server) fn try_count_answer(&self, number: PollNumber) -> bool {
         let mut state = self.state.lock();
         let is_newest = state.newest == number.0;
         state.answers += u64::from(is_newest);
@@ -250,7 +251,9 @@ impl Poller {
                 None => !given.is_incomplete && !is_dropped,
             };
             if !has_arrived {
-                return Err(MissedAnswer::Attachment { watches: self.watches && !is_dropped });
+                return Err(MissedAnswer::Attachment {
+                    watches_connection: self.watches_connection && !is_dropped,
+                });
             }
             self.feed.acknowledge(mark);
         }
@@ -263,7 +266,9 @@ impl Poller {
             let is_ahead = is_ahead_in_other_topics
                 || core.given(self.feed.key(), &self.path).is_some_and(|given| !given.includes(at));
             if is_ahead && self.attached_at.as_ref() != Some(token) {
-                return Err(MissedAnswer::Attachment { watches: self.watches });
+                return Err(MissedAnswer::Attachment {
+                    watches_connection: self.watches_connection,
+                });
             }
             if given.mark.is_none() {
                 core.resume_at(self.feed.session(), &self.path, at);
@@ -293,23 +298,24 @@ impl Poller {
             }
             Poll::Pending => None,
         };
-        let question = self.feed.series.and_then(|_| state.reminder.ask(&self.feed, &self.path));
-        if batch.is_none() && question.is_none() {
+        let confirmation_request =
+            self.feed.series.and_then(|_| state.reminder.ask(&self.feed, &self.path));
+        if batch.is_none() && confirmation_request.is_none() {
             state.parked = Some(cx.waker().clone());
             return Poll::Pending;
         }
         if self.feed.series.is_some() {
             state.answers += 1;
         } else {
-            let connection = connection.filter(|_| self.watches).cloned();
+            let connection = connection.filter(|_| self.watches_connection).cloned();
             let mark = self.feed.mark(None).map(|(mark, _)| mark);
             state.given = LastAnswer { mark, is_incomplete: true, connection };
         }
-        Poll::Ready(Polled::Some(batch, question))
+        Poll::Ready(Polled::Some(batch, confirmation_request))
     }
 
     /// Takes back the count of an answer whose content waits for a later one.
-    pub(in crate::server) fn uncount(&self) {
+    pub(in crate::server) fn uncount_answer(&self) {
         let mut state = self.state.lock();
         state.answers = state.answers.saturating_sub(1);
     }

@@ -29,7 +29,7 @@ impl BrowserCookies {
     /// Returns who makes a request, as far as that is known before the gate.
     pub(in crate::server) fn receive(&self, request: &Arc<Parts>) -> Requester {
         let browser = self.cookies.as_ref().and_then(|cookies| cookies.read(&request.headers));
-        let address = request.extensions.get::<ConnectionPermit>().map(|slot| slot.remote);
+        let address = request.extensions.get::<ConnectionPermit>().map(|permit| permit.remote);
         Requester::new(Arc::clone(request), address, browser)
     }
 
@@ -42,9 +42,9 @@ impl BrowserCookies {
         holder: &Holder,
     ) {
         let Some(cookies) = self.cookies.as_ref().filter(|_| self.gives_cookies) else { return };
-        let slot = request.extensions.get::<ConnectionPermit>();
-        let is_secure =
-            slot.is_some_and(|slot| slot.is_secure) || Origin::is_secure(&request.headers);
+        let connection_permit = request.extensions.get::<ConnectionPermit>();
+        let is_secure = connection_permit.is_some_and(|permit| permit.is_secure)
+            || Origin::is_secure(&request.headers);
         let cookie = match holder.browser {
             None => cookies.fresh(is_secure),
             Some(browser) if cookies.domain().is_some() => cookies.of(browser, is_secure),
@@ -124,7 +124,7 @@ impl ConnectPolicy {
 
     /// Returns whether a request may be served, as far as the page that made it is concerned. Logs a refusal.
     pub(in crate::server) fn allows_origin(&self, request: &Parts) -> bool {
-        if !self.is_from_stranger(request) || responses::allows_all(&self.origins) {
+        if !self.is_from_unlisted_origin(request) || responses::allows_all(&self.origins) {
             return true;
         }
         if let Some(requests) = self.refused_origins.count(clock::now()) {
@@ -144,12 +144,12 @@ impl ConnectPolicy {
     /// Removes the cookies of a request, if the page is only allowed because all are. Otherwise
     /// any site could act as the user, since browsers send them with WebSockets and posts.
     pub(in crate::server) fn withhold_cookies(&self, request: &mut Parts) {
-        if responses::allows_all(&self.origins) && self.is_from_stranger(request) {
+        if responses::allows_all(&self.origins) && self.is_from_unlisted_origin(request) {
             request.headers.remove(header::COOKIE);
         }
     }
 
-    fn is_from_stranger(&self, request: &Parts) -> bool {
+    fn is_from_unlisted_origin(&self, request: &Parts) -> bool {
         Origin::read(&request.uri, &request.headers) == Origin::Foreign
             && !responses::is_listed(&request.headers, &self.origins)
             && !PageOfPeer::is_in(&request.extensions)
@@ -160,7 +160,7 @@ impl ConnectPolicy {
     /// serve the page's host too, or the proxy would undo the protection against DNS rebinding.
     fn is_page_of_proxy(&self, request: &Parts) -> bool {
         let Some(original) = Origin::before_proxy(&request.headers) else { return false };
-        let local = request.extensions.get::<ConnectionPermit>().and_then(|slot| slot.local);
+        let local = request.extensions.get::<ConnectionPermit>().and_then(|permit| permit.local);
         Origin::read(&request.uri, &original) == Origin::Same
             && self.hosts.check(&request.uri, &original, local).is_ok()
     }
@@ -173,7 +173,7 @@ impl ConnectPolicy {
         warnings: &Warnings,
     ) -> Result<(), Response<Body>> {
         check_head(request)?;
-        let local = request.extensions.get::<ConnectionPermit>().and_then(|slot| slot.local);
+        let local = request.extensions.get::<ConnectionPermit>().and_then(|permit| permit.local);
         let checked = self.hosts.check(&request.uri, &request.headers, local);
         checked.map_err(|host| {
             warnings.note(Incident::Host, "a client", &host);

@@ -18,7 +18,7 @@ use crate::id::BrowserId;
 /// Signs and verifies browser cookies with the cluster's keys.
 pub(crate) struct Cookies {
     /// The keys whose cookies are accepted, at least one. The first one signs new cookies.
-    seals: Vec<CookieKey>,
+    cookie_keys: Vec<CookieKey>,
     /// True if pages of other sites may be clients.
     is_for_other_sites: bool,
     /// The domain whose hosts all get the cookie. Without one, only the host that has given it does.
@@ -68,16 +68,16 @@ impl CookieKey {
         Self { key, name: format!("exosphere-{tag}") }
     }
 
-    fn seal(&self, browser: BrowserId) -> String {
+    fn sign(&self, browser: BrowserId) -> String {
         let id = browser.to_bits().to_be_bytes();
-        let tag = hmac::sign(&self.key, &sealed(id));
+        let tag = hmac::sign(&self.key, &signed_bytes(id));
         URL_SAFE_NO_PAD.encode([&id[..], tag.as_ref()].concat())
     }
 
     fn open(&self, value: &str) -> Option<BrowserId> {
         let bytes = URL_SAFE_NO_PAD.decode(value).ok()?;
         let (id, tag) = bytes.split_first_chunk::<ID_BYTES>()?;
-        hmac::verify(&self.key, &sealed(*id), tag).ok()?;
+        hmac::verify(&self.key, &signed_bytes(*id), tag).ok()?;
         Some(BrowserId::from_bits(u128::from_be_bytes(*id)))
     }
 }
@@ -86,8 +86,8 @@ impl Cookies {
     /// Creates the cookies of a cluster with these keys. The first key signs, and all nodes accept
     /// its cookies. Returns `None` if there are no keys.
     pub(crate) fn new(keys: &[[u8; 32]], is_for_other_sites: bool) -> Option<Self> {
-        let seals = keys.iter().map(|key| CookieKey::new(key)).collect();
-        (!keys.is_empty()).then_some(Self { seals, is_for_other_sites, domain: None })
+        let cookie_keys = keys.iter().map(|key| CookieKey::new(key)).collect();
+        (!keys.is_empty()).then_some(Self { cookie_keys, is_for_other_sites, domain: None })
     }
 
     pub(crate) fn with_domain(self, domain: Option<CookieDomain>) -> Self {
@@ -105,7 +105,7 @@ impl Cookies {
             cookies.filter_map(|value| value.to_str().ok()).flat_map(|value| value.split(';'));
         let mut browsers = pairs.filter_map(|pair| {
             let (name, value) = pair.trim().split_once('=')?;
-            self.seals.iter().find(|seal| seal.name == name)?.open(value)
+            self.cookie_keys.iter().find(|cookie_key| cookie_key.name == name)?.open(value)
         });
         // Browsers send older cookies first. This host's own from before may differ from the domain's.
         if self.domain.is_some() { browsers.next_back() } else { browsers.next() }
@@ -124,28 +124,31 @@ impl Cookies {
             (true, false) => "; SameSite=Lax; Secure",
             (false, _) => "; SameSite=Lax",
         };
-        let seal = &self.seals[0];
+        let cookie_key = &self.cookie_keys[0];
         let domain =
             self.domain.as_ref().map(|domain| format!("; Domain={domain}")).unwrap_or_default();
-        let cookie =
-            format!("{}={}{domain}; Path=/; HttpOnly{reach}", seal.name, seal.seal(browser));
+        let cookie = format!(
+            "{}={}{domain}; Path=/; HttpOnly{reach}",
+            cookie_key.name,
+            cookie_key.sign(browser)
+        );
         HeaderValue::try_from(cookie).expect("a cookie is ASCII")
     }
 }
 
 /// Returns the bytes that are signed for a browser's id. Nothing else that this key signs begins
 /// with a zero.
-fn sealed(id: [u8; ID_BYTES]) -> [u8; ID_BYTES + 1] {
-    let mut sealed = [0; ID_BYTES + 1];
-    sealed[1..].copy_from_slice(&id);
-    sealed
+fn signed_bytes(id: [u8; ID_BYTES]) -> [u8; ID_BYTES + 1] {
+    let mut signed_bytes = [0; ID_BYTES + 1];
+    signed_bytes[1..].copy_from_slice(&id);
+    signed_bytes
 }
 
 const ID_BYTES: usize = 16;
 
 impl fmt::Debug for Cookies {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Cookies").field("name", &self.seals[0].name).finish_non_exhaustive()
+        f.debug_struct("Cookies").field("name", &self.cookie_keys[0].name).finish_non_exhaustive()
     }
 }
 
@@ -208,7 +211,7 @@ mod tests {
         assert_eq!(read(&one, &format!("{whole}A")), None);
         let foreign = cookies(&[[2; 32]], false);
         let value = shown(&foreign).split_once('=').unwrap().1.to_owned();
-        assert_eq!(read(&one, &format!("{}={value}", one.seals[0].name)), None);
+        assert_eq!(read(&one, &format!("{}={value}", one.cookie_keys[0].name)), None);
         assert_eq!(read(&one, &shown(&foreign)), None, "the name differs");
     }
 
@@ -229,8 +232,11 @@ mod tests {
     fn the_released_cookie_is_written_and_read() {
         let cookies = cookies(&[derived::bytes("key cookies").try_into().unwrap()], false);
         let browser = BrowserId::from_bits(7);
-        let seal = &cookies.seals[0];
-        assert_eq!(format!("{}={}", seal.name, seal.seal(browser)), derived::text("cookie"));
+        let cookie_key = &cookies.cookie_keys[0];
+        assert_eq!(
+            format!("{}={}", cookie_key.name, cookie_key.sign(browser)),
+            derived::text("cookie")
+        );
         assert_eq!(read(&cookies, &derived::text("cookie")), Some(browser));
     }
 }

@@ -62,7 +62,7 @@ impl Hosts {
         };
         let named = named.ok_or_else(|| "?".to_owned())?;
         let host = named.host().to_ascii_lowercase();
-        if is_safe(&host) || self.0.iter().any(|allowed| is_meant(allowed, &host)) {
+        if is_safe(&host) || self.0.iter().any(|allowed| matches_pattern(allowed, &host)) {
             Ok(())
         } else {
             Err(host)
@@ -77,7 +77,7 @@ fn is_safe(host: &str) -> bool {
     host == "localhost" || host.ends_with(".localhost") || address.parse::<IpAddr>().is_ok()
 }
 
-fn is_meant(allowed: &str, host: &str) -> bool {
+fn matches_pattern(allowed: &str, host: &str) -> bool {
     let host = host.strip_suffix('.').unwrap_or(host);
     match allowed.strip_prefix('.') {
         Some(name) => host == name || host.ends_with(allowed),

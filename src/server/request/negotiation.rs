@@ -122,8 +122,8 @@ impl Negotiation {
         };
         if negotiation.position.is_none() {
             let is_event_source = negotiation.uses(Transport::EventStream) && !negotiation.postman;
-            let place = ResumePoint::read(&parameters, headers, is_event_source);
-            negotiation.position = negotiation.purpose.start(place)?;
+            let resume_point = ResumePoint::read(&parameters, headers, is_event_source);
+            negotiation.position = negotiation.purpose.start(resume_point)?;
         }
         negotiation.series = negotiation.series.filter(|_| negotiation.postman);
         negotiation.check_version()?;
@@ -205,7 +205,7 @@ impl Negotiation {
     /// Checks that the transport supports postman, if asked for, and has the parameters that it
     /// needs.
     fn check_transport(&self) -> Result<(), NegotiationError> {
-        let is_spoken = match self.purpose {
+        let supports_postman = match self.purpose {
             Purpose::Connect(Transport::WebSocket) => true,
             // Refuse a stock Atmosphere client here: it does not count the answers that it receives, so
             // the node would resend them endlessly.
@@ -214,7 +214,7 @@ impl Negotiation {
             Purpose::Close | Purpose::Undefined => true,
             _ => false,
         };
-        if self.postman && !is_spoken {
+        if self.postman && !supports_postman {
             return Err(NegotiationError::PostmanTransport);
         }
         match (self.purpose, &self.callback) {
@@ -367,12 +367,12 @@ impl Purpose {
         matches!(self, Self::Polling | Self::Connect(LongPolling | Jsonp | SocketIoPolling))
     }
 
-    /// Returns the start position for a client that reports the resume point `place`.
+    /// Returns the start position for a client that reports the resume point `resume_point`.
     ///
     /// A client whose position cannot be read gets everything that is kept, and a gap if its
     /// transport can carry one. A poll cannot, so it is refused.
-    fn start(self, place: ResumePoint) -> Result<Option<Position>, NegotiationError> {
-        match (place, self) {
+    fn start(self, resume_point: ResumePoint) -> Result<Option<Position>, NegotiationError> {
+        match (resume_point, self) {
             (ResumePoint::Missing, _) => Ok(None),
             (ResumePoint::At(position), _) => Ok(Some(position)),
             // Ignore the value: these requests read no topic, and the ETag may be the application's own.

@@ -32,16 +32,16 @@ impl PendingConnects {
     }
 
     pub(in crate::server) fn is_busy(&self, now: Instant) -> bool {
-        self.0.lock().as_ref().is_some_and(|stretch| now > stretch.since + BUSY_AFTER)
+        self.0.lock().as_ref().is_some_and(|period| now > period.since + BUSY_AFTER)
     }
 }
 
 impl Drop for PendingConnect<'_> {
     fn drop(&mut self) {
-        let mut stretch = self.0.0.lock();
-        match &mut *stretch {
+        let mut period = self.0.0.lock();
+        match &mut *period {
             Some(BusyPeriod { requests: requests @ 2.., .. }) => *requests -= 1,
-            _ => *stretch = None,
+            _ => *period = None,
         }
     }
 }

@@ -23,19 +23,19 @@ const PROTECTED_FOR: Duration = Duration::from_secs(1);
 
 /// A limit on the memory of messages that are being received. Cheap to clone: clones share the same limit.
 #[derive(Clone, Debug)]
-pub(crate) struct UploadPool(Arc<Mutex<State>>);
+pub(crate) struct UploadPool(Arc<Mutex<PoolState>>);
 
 #[derive(Debug, Default)]
-struct State {
+struct PoolState {
     limit_bytes: usize,
     bytes: usize,
     /// The messages that may lose their place, in the order in which they do.
-    incomplete: BTreeMap<Rank, Incomplete>,
+    incomplete: BTreeMap<EvictionOrder, Incomplete>,
     begun: u64,
 }
 
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-struct Rank {
+struct EvictionOrder {
     is_small: bool,
     number: u64,
 }
@@ -54,7 +54,7 @@ pub(crate) struct NoRoom;
 
 impl UploadPool {
     pub(crate) fn new(limit_bytes: usize) -> Self {
-        Self(Arc::new(Mutex::new(State { limit_bytes, ..State::default() })))
+        Self(Arc::new(Mutex::new(PoolState { limit_bytes, ..PoolState::default() })))
     }
 
     /// Changes the limit. Messages beyond a lower limit keep their memory until another one needs it.
@@ -64,20 +64,20 @@ impl UploadPool {
 
     /// Returns an empty reservation.
     pub(crate) fn reservation(&self) -> Reservation {
-        Reservation { pool: self.clone(), place: Place::None }
+        Reservation { pool: self.clone(), allocation: Allocation::None }
     }
 }
 
-impl State {
+impl PoolState {
     /// Makes room for `more` bytes of the message with this rank. Returns the tasks whose messages lost their place.
-    fn make_room(&mut self, more: usize, rank: Rank, now: Instant) -> Vec<Waker> {
+    fn make_room(&mut self, more: usize, order: EvictionOrder, now: Instant) -> Vec<Waker> {
         let mut evicted = Vec::new();
         while self.bytes + more > self.limit_bytes
             && more <= self.limit_bytes
             && let Some(first) = self.incomplete.first_entry()
         {
             let is_stalled = now.saturating_duration_since(first.get().since) >= PROTECTED_FOR;
-            let is_larger = rank.is_small && !first.key().is_small;
+            let is_larger = order.is_small && !first.key().is_small;
             if !is_stalled && !is_larger {
                 break;
             }
@@ -93,14 +93,14 @@ impl State {
 #[derive(Debug)]
 pub(crate) struct Reservation {
     pool: UploadPool,
-    place: Place,
+    allocation: Allocation,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Place {
+enum Allocation {
     None,
     /// It has lost its place if the pool no longer lists this rank.
-    Incomplete(Rank),
+    Incomplete(EvictionOrder),
     Complete {
         bytes: usize,
     },
@@ -127,31 +127,31 @@ impl Reservation {
 
     /// Frees the memory, so that the reservation can serve the next message.
     pub(crate) fn release(&mut self) {
-        if !matches!(self.place, Place::None) {
-            let _ = take(&mut self.place, &mut self.pool.0.lock()); // It may have lost its place.
+        if !matches!(self.allocation, Allocation::None) {
+            let _ = take(&mut self.allocation, &mut self.pool.0.lock()); // It may have lost its place.
         }
     }
 
     fn set(&mut self, bytes: usize, waker: Option<&Waker>) -> Result<(), NoRoom> {
         let now = clock::now();
         let mut state = self.pool.0.lock();
-        let (number, since) = take(&mut self.place, &mut state)?.unwrap_or_else(|| {
+        let (number, since) = take(&mut self.allocation, &mut state)?.unwrap_or_else(|| {
             state.begun += 1;
             (state.begun, now)
         });
-        let rank = Rank { is_small: bytes < LARGE_BYTES, number };
-        let evicted = state.make_room(bytes, rank, now);
+        let order = EvictionOrder { is_small: bytes < LARGE_BYTES, number };
+        let evicted = state.make_room(bytes, order, now);
         let fits = bytes == 0 || state.bytes + bytes <= state.limit_bytes;
         if fits {
             state.bytes += bytes;
-            self.place = match waker {
+            self.allocation = match waker {
                 Some(waker) => {
                     state
                         .incomplete
-                        .insert(rank, Incomplete { bytes, since, waker: waker.clone() });
-                    Place::Incomplete(rank)
+                        .insert(order, Incomplete { bytes, since, waker: waker.clone() });
+                    Allocation::Incomplete(order)
                 }
-                None => Place::Complete { bytes },
+                None => Allocation::Complete { bytes },
             };
         }
         drop(state);
@@ -169,17 +169,20 @@ impl Drop for Reservation {
 }
 
 /// Takes a message out of the pool. Returns the number of an incomplete one, and when it began.
-fn take(place: &mut Place, state: &mut State) -> Result<Option<(u64, Instant)>, NoRoom> {
-    match std::mem::replace(place, Place::None) {
-        Place::None => Ok(None),
-        Place::Complete { bytes } => {
+fn take(
+    allocation: &mut Allocation,
+    state: &mut PoolState,
+) -> Result<Option<(u64, Instant)>, NoRoom> {
+    match std::mem::replace(allocation, Allocation::None) {
+        Allocation::None => Ok(None),
+        Allocation::Complete { bytes } => {
             state.bytes -= bytes;
             Ok(None)
         }
-        Place::Incomplete(rank) => {
-            let incomplete = state.incomplete.remove(&rank).ok_or(NoRoom)?;
+        Allocation::Incomplete(order) => {
+            let incomplete = state.incomplete.remove(&order).ok_or(NoRoom)?;
             state.bytes -= incomplete.bytes;
-            Ok(Some((rank.number, incomplete.since)))
+            Ok(Some((order.number, incomplete.since)))
         }
     }
 }

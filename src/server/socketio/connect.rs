@@ -142,14 +142,14 @@ impl EngineConnection {
         if self.state.lock().channels.len() >= MAX_NAMESPACES {
             return Err(Rejection::new("too many namespaces on one connection").into());
         }
-        let had: RecoveryRequest = serde_json::from_str(&auth)
+        let recovery_request: RecoveryRequest = serde_json::from_str(&auth)
             .map_err(|_| Rejection::new("`auth` must be a JSON object"))?;
         let permit = self.admit(namespace, &auth, Intent::Connect).await?;
-        if matches!(self.state.lock().carrier, EngineTransport::Ended { .. }) {
+        if matches!(self.state.lock().transport, EngineTransport::Ended { .. }) {
             return Err(Denied::Elsewhere); // The client may have resumed its session on a new connection.
         }
-        let resumed = match had.session().filter(|_| endpoint.settings.recovery) {
-            Some(session) => self.resume(session, had.offset(), &permit).await,
+        let resumed = match recovery_request.session().filter(|_| endpoint.settings.recovery) {
+            Some(session) => self.resume(session, recovery_request.offset(), &permit).await,
             None => None,
         };
         let recovered = resumed.is_some();
@@ -189,7 +189,8 @@ impl EngineConnection {
         let form = endpoint.application.event_form(permit.topic());
         let mut channel =
             Channel::new(namespace.to_owned(), feed, &permit, form, offsets, greeting);
-        if endpoint.application.has_guards() && self.state.lock().carrier != EngineTransport::Socket
+        if endpoint.application.has_guards()
+            && self.state.lock().transport != EngineTransport::Socket
         {
             channel.auth = Some(permit.requester().auth().into());
         }
@@ -227,8 +228,10 @@ impl EngineConnection {
     pub(super) fn add(self: &Arc<Self>, channel: Channel) {
         self.endpoint.register(channel.feed.session(), self);
         let mut state = self.state.lock();
-        let is_over =
-            matches!(state.carrier, EngineTransport::Ended { .. } | EngineTransport::Moved { .. });
+        let is_over = matches!(
+            state.transport,
+            EngineTransport::Ended { .. } | EngineTransport::Moved { .. }
+        );
         if !is_over {
             return state.insert(channel);
         }
@@ -295,7 +298,7 @@ impl EngineConnection {
         permit: &AccessPermit,
     ) -> Feed {
         let endpoint = &self.endpoint;
-        let transport = match self.state.lock().carrier {
+        let transport = match self.state.lock().transport {
             EngineTransport::Socket => Transport::SocketIoWebSocket,
             _ => Transport::SocketIoPolling,
         };
@@ -360,10 +363,10 @@ mod tests {
 
     #[test]
     fn a_malformed_pid_or_offset_is_ignored() {
-        let had = |json: &str| serde_json::from_str::<RecoveryRequest>(json).unwrap();
-        assert!(had("{}").session().is_none());
-        assert!(had(r#"{"pid":7,"offset":{}}"#).session().is_none());
-        assert!(had(r#"{"pid":"a","offset":"a"}"#).offset().is_none());
+        let recovery_request = |json: &str| serde_json::from_str::<RecoveryRequest>(json).unwrap();
+        assert!(recovery_request("{}").session().is_none());
+        assert!(recovery_request(r#"{"pid":7,"offset":{}}"#).session().is_none());
+        assert!(recovery_request(r#"{"pid":"a","offset":"a"}"#).offset().is_none());
     }
 
     #[test]

@@ -54,15 +54,15 @@ pub(super) struct EngineConnection {
     pub(super) endpoint: Arc<Endpoint>,
     /// The parser of POST bodies, until a WebSocket takes it. Its lock serializes concurrent POSTs.
     pub(super) parser: tokio::sync::Mutex<Parser>,
-    pub(super) state: Mutex<State>,
+    pub(super) state: Mutex<ConnectionState>,
 }
 
 /// Pending work that must finish before the client's next packet is handled.
 pub(super) type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// The mutable state of a connection.
-pub(super) struct State {
-    pub(super) carrier: EngineTransport,
+pub(super) struct ConnectionState {
+    pub(super) transport: EngineTransport,
     pub(super) channels: Vec<Channel>,
     /// The queue of outgoing Engine.IO packets.
     pub(super) out: VecDeque<EnginePacket>,
@@ -155,14 +155,14 @@ impl EngineConnection {
 
     pub(super) fn new(
         sid: String,
-        carrier: EngineTransport,
+        transport: EngineTransport,
         client: Requester,
         endpoint: Arc<Endpoint>,
     ) -> Arc<Self> {
         let now = clock::now();
         let Settings { ping_interval, connect_timeout, .. } = endpoint.settings;
-        let state = State {
-            carrier,
+        let state = ConnectionState {
+            transport,
             channels: Vec::new(),
             out: VecDeque::new(),
             heartbeat: Heartbeat { due: now + ping_interval, is_waiting: false, has_heard: false },
@@ -315,21 +315,21 @@ impl EngineConnection {
                 .channel_in(&namespace)
                 .map(|channel| channel.feed.session());
             if current.is_none_or(|current| current == session) {
-                connection.push(&namespace, DirectPacket { is_event: false, id, payload });
+                connection.try_push(&namespace, DirectPacket { is_event: false, id, payload });
             }
         })
     }
 
     /// Queues a packet for a namespace, on whichever node the connection is now. Returns false if the client
     /// is not connected to the namespace.
-    pub(super) fn push(&self, namespace: &str, direct: DirectPacket) -> bool {
+    pub(super) fn try_push(&self, namespace: &str, direct: DirectPacket) -> bool {
         let mut state = self.state.lock();
-        if let EngineTransport::Moved { to, .. } = state.carrier {
+        if let EngineTransport::Moved { to, .. } = state.transport {
             drop(state);
             let sid = self.sid.clone();
             let namespace = namespace.to_owned();
             self.endpoint
-                .tell_peer(to, PeerRequest::Push { sid, namespace, packet: direct.into() });
+                .notify_peer(to, PeerRequest::Push { sid, namespace, packet: direct.into() });
             return true;
         }
         let is_there = state.channel_in(namespace).map(|channel| channel.push(direct)).is_some();
@@ -358,7 +358,7 @@ impl EngineConnection {
             reader.wake();
         }
         drop(state);
-        self.push(&namespace, DirectPacket { is_event: true, id, payload }).then_some(answer)
+        self.try_push(&namespace, DirectPacket { is_event: true, id, payload }).then_some(answer)
     }
 
     /// Queues an Engine.IO packet. Drops it if the queue is full because the client does not read.
@@ -378,10 +378,10 @@ impl EngineConnection {
     /// [`End`]: the connection must end, or another task has ended it.
     pub(super) fn write(&self, sink: &mut dyn Sink, cx: &Context<'_>) -> Result<bool, End> {
         let mut state = self.state.lock();
-        if let EngineTransport::Ended { why, .. } = state.carrier {
+        if let EngineTransport::Ended { why, .. } = state.transport {
             return Err(why);
         }
-        let State { out, channels, writer, .. } = &mut *state;
+        let ConnectionState { out, channels, writer, .. } = &mut *state;
         match writer {
             Some(writer) => writer.clone_from(cx.waker()),
             none => *none = Some(cx.waker().clone()),
@@ -423,11 +423,12 @@ impl EngineConnection {
     /// Ends the connection. `last` is the response to the parked poll, or else to the next poll.
     pub(super) fn end(&self, why: End, last: Option<&'static str>) {
         let mut state = self.state.lock();
-        if matches!(state.carrier, EngineTransport::Ended { .. } | EngineTransport::Moved { .. }) {
+        if matches!(state.transport, EngineTransport::Ended { .. } | EngineTransport::Moved { .. })
+        {
             return;
         }
         debug!(?why, "Socket.IO connection ended");
-        state.carrier = EngineTransport::Ended { why, last, since: clock::now() };
+        state.transport = EngineTransport::Ended { why, last, since: clock::now() };
         let channels = std::mem::take(&mut state.channels);
         state.is_parked = false;
         state.asked.clear();
@@ -445,7 +446,7 @@ fn ends_connection(close: &Close) -> bool {
     matches!(close.code, GoingAway | Internal | SlowConsumer | Superseded | TryAgainLater)
 }
 
-impl State {
+impl ConnectionState {
     /// Adds a namespace that the client has connected to.
     pub(super) fn insert(&mut self, channel: Channel) {
         self.connect_by = None;
@@ -496,14 +497,14 @@ impl State {
     }
 
     /// Queues a ping if one is due, and checks all timeouts. Returns false if the client counts as gone.
-    pub(super) fn beat(&mut self, now: Instant, settings: &Settings) -> bool {
+    pub(super) fn try_keep_alive(&mut self, now: Instant, settings: &Settings) -> bool {
         if self.connect_by.is_some_and(|due| due <= now) {
             return false;
         }
-        if let EngineTransport::Probed { until, .. } = self.carrier
+        if let EngineTransport::Probed { until, .. } = self.transport
             && until <= now
         {
-            self.carrier = EngineTransport::Polled;
+            self.transport = EngineTransport::Polled;
         }
         while self.heartbeat.due <= now {
             let has_heard = std::mem::take(&mut self.heartbeat.has_heard);
@@ -522,10 +523,10 @@ impl State {
         true
     }
 
-    /// Returns when [`beat`](Self::beat) has something to do.
+    /// Returns when [`try_keep_alive`](Self::try_keep_alive) has something to do.
     pub(super) fn due(&self) -> Instant {
         let due = self.connect_by.map_or(self.heartbeat.due, |due| due.min(self.heartbeat.due));
-        match self.carrier {
+        match self.transport {
             EngineTransport::Probed { noop_at, .. } if self.is_parked => due.min(noop_at),
             _ => due,
         }

@@ -174,15 +174,15 @@ impl From<PeerPacket> for Payload {
 }
 
 impl From<PeerPacket> for DirectPacket {
-    fn from(carried: PeerPacket) -> Self {
-        Self { is_event: carried.is_event, id: carried.id, payload: carried.into() }
+    fn from(packet: PeerPacket) -> Self {
+        Self { is_event: packet.is_event, id: packet.id, payload: packet.into() }
     }
 }
 
 /// Sends requests to the other nodes.
 pub(crate) trait Peers: Send + Sync {
     /// Asks a node. Returns `None` if it does not answer.
-    fn ask(&self, node: NodeId, question: PeerRequest) -> ResponseFuture<'_>;
+    fn ask(&self, node: NodeId, peer_request: PeerRequest) -> ResponseFuture<'_>;
 
     /// In a simulated cluster, returns a new session id that is derived from the seed.
     fn seeded_session(&self) -> Option<SessionId> {
@@ -207,10 +207,10 @@ const POST_TIMEOUT: Duration = Duration::from_millis(500);
 async fn ask_in_parts(
     peers: &dyn Peers,
     node: NodeId,
-    question: &PeerRequest,
+    peer_request: &PeerRequest,
 ) -> Option<PeerResponse> {
-    if question.bytes() > MAX_PART_BYTES {
-        let json = serde_json::to_string(question).ok()?;
+    if peer_request.bytes() > MAX_PART_BYTES {
+        let json = serde_json::to_string(peer_request).ok()?;
         let mut answer = None;
         for part in parts::split(&json) {
             let is_first = answer.is_none();
@@ -225,7 +225,7 @@ async fn ask_in_parts(
             return answer;
         }
     }
-    peers.ask(node, question.clone()).await
+    peers.ask(node, peer_request.clone()).await
 }
 
 impl Endpoint {
@@ -233,13 +233,13 @@ impl Endpoint {
     pub(super) async fn ask_peer(
         &self,
         node: NodeId,
-        question: PeerRequest,
+        peer_request: PeerRequest,
     ) -> Result<PeerResponse, Refused> {
         let peers = self.peers.get().ok_or(Refused)?;
         let until = clock::now() + BUSY_TIMEOUT;
-        let is_post = matches!(question, PeerRequest::Post { .. });
+        let is_post = matches!(peer_request, PeerRequest::Post { .. });
         loop {
-            match ask_in_parts(&**peers, node, &question).await {
+            match ask_in_parts(&**peers, node, &peer_request).await {
                 Some(PeerResponse::Busy) if is_post || clock::now() < until => {
                     tokio::time::sleep(BUSY_PAUSE).await;
                 }
@@ -257,7 +257,7 @@ impl Endpoint {
     ) -> Result<String, Refused> {
         let dropped = PeerRequest::Dropped { request: request.clone() };
         // If the poll is dropped before its response, the node that owns the connection must learn of it.
-        let abort = OnDrop::new(|| self.tell_peer(node, dropped));
+        let abort = OnDrop::new(|| self.notify_peer(node, dropped));
         let poll = |from, ticket| PeerRequest::Poll { request, from, ticket };
         let answer = self.ask_for_answer(node, poll).await;
         abort.disarm();
@@ -268,13 +268,13 @@ impl Endpoint {
     pub(super) async fn ask_for_answer(
         &self,
         node: NodeId,
-        question: impl FnOnce(NodeId, u64) -> PeerRequest,
+        peer_request: impl FnOnce(NodeId, u64) -> PeerRequest,
     ) -> Result<PeerPacket, Refused> {
         let ticket = Uuid::new_v4().as_u64_pair().0;
         let (sender, answer) = oneshot::channel();
-        self.tickets.lock().insert(ticket, sender);
-        let _unregister = OnDrop::new(|| drop(self.tickets.lock().remove(&ticket)));
-        self.ask_peer(node, question(self.hub.id(), ticket)).await?;
+        self.pending_requests.lock().insert(ticket, sender);
+        let _unregister = OnDrop::new(|| drop(self.pending_requests.lock().remove(&ticket)));
+        self.ask_peer(node, peer_request(self.hub.id(), ticket)).await?;
         tokio::select! {
             biased;
             answer = answer => answer.ok().flatten().ok_or(Refused),
@@ -283,26 +283,29 @@ impl Endpoint {
     }
 
     /// Asks a node in the background, and ignores its answer.
-    pub(super) fn tell_peer(self: &Arc<Self>, node: NodeId, question: PeerRequest) {
+    pub(super) fn notify_peer(self: &Arc<Self>, node: NodeId, peer_request: PeerRequest) {
         let endpoint = Arc::clone(self);
-        self.tasks
-            .spawn(Span::current(), async move { drop(endpoint.ask_peer(node, question).await) });
+        self.tasks.spawn(Span::current(), async move {
+            drop(endpoint.ask_peer(node, peer_request).await)
+        });
     }
 
     /// Answers a question of another node.
-    pub(crate) async fn answer_peer(self: &Arc<Self>, question: PeerRequest) -> PeerResponse {
-        let PeerRequest::Part(part) = question else { return self.answer_whole(question).await };
+    pub(crate) async fn answer_peer(self: &Arc<Self>, peer_request: PeerRequest) -> PeerResponse {
+        let PeerRequest::Part(part) = peer_request else {
+            return self.answer_whole(peer_request).await;
+        };
         let Some(json) = self.parts.lock().push(part, clock::now()) else {
             return PeerResponse::Done;
         };
         match serde_json::from_str(&json) {
-            Ok(question) => self.answer_whole(question).await,
+            Ok(peer_request) => self.answer_whole(peer_request).await,
             Err(_) => PeerResponse::Refused,
         }
     }
 
-    async fn answer_whole(self: &Arc<Self>, question: PeerRequest) -> PeerResponse {
-        let answered = match question {
+    async fn answer_whole(self: &Arc<Self>, peer_request: PeerRequest) -> PeerResponse {
+        let answered = match peer_request {
             PeerRequest::Part(_) => Err(Refused),
             PeerRequest::Poll { request, from, ticket } => self.find(&request).map(|connection| {
                 self.tasks.spawn(
@@ -323,9 +326,9 @@ impl Endpoint {
             PeerRequest::Upgrade { request, to } => return self.hand_over(&request, to).await,
             PeerRequest::Push { sid, namespace, packet } => {
                 // The client may have moved here just now.
-                let connection = self.conns.lock().get(&sid).cloned();
+                let connection = self.connections.lock().get(&sid).cloned();
                 return if connection
-                    .is_some_and(|connection| connection.push(&namespace, packet.into()))
+                    .is_some_and(|connection| connection.try_push(&namespace, packet.into()))
                 {
                     PeerResponse::Done
                 } else {
@@ -347,12 +350,12 @@ impl Endpoint {
                             tokio::time::timeout(patience.unwrap_or(Duration::MAX), answer);
                         let Ok(answer) = answer.await else { return }; // The caller has timed out.
                         let answer = answer.ok().map(PeerPacket::from);
-                        endpoint.tell_peer(from, PeerRequest::Answered { ticket, answer });
+                        endpoint.notify_peer(from, PeerRequest::Answered { ticket, answer });
                     });
                 })
             }
             PeerRequest::Answered { ticket, answer } => {
-                let waiting = self.tickets.lock().remove(&ticket);
+                let waiting = self.pending_requests.lock().remove(&ticket);
                 waiting.and_then(|waiting| waiting.send(answer).ok()).ok_or(Refused)
             }
         };
@@ -413,7 +416,7 @@ impl EngineConnection {
                 self.handle_lost_poll()
             }
             // If that node is still there, its poll must not wait for ever.
-            self.endpoint.tell_peer(from, PeerRequest::Answered { ticket, answer: None });
+            self.endpoint.notify_peer(from, PeerRequest::Answered { ticket, answer: None });
         }
     }
 
@@ -422,9 +425,9 @@ impl EngineConnection {
         let principal = self.client.holder().principal.clone();
         let request = ConnectionRequest { sid: self.sid.clone(), principal, turn: None };
         let first = self.endpoint.remote_owner(&request)?;
-        let question = PeerRequest::Acknowledged { request, id, answer: answer.into() };
+        let peer_request = PeerRequest::Acknowledged { request, id, answer: answer.into() };
         let endpoint = Arc::clone(&self.endpoint);
-        Some(Box::pin(async move { drop(endpoint.ask_peer(first, question).await) }))
+        Some(Box::pin(async move { drop(endpoint.ask_peer(first, peer_request).await) }))
     }
 
     /// Takes the state that another node needs to continue this connection.
@@ -460,7 +463,7 @@ impl EngineConnection {
         }
         drop(state);
         for (namespace, direct) in later {
-            self.push(&namespace, direct); // It would make the answer too long.
+            self.try_push(&namespace, direct); // It would make the answer too long.
         }
         let unfinished = parser.into_unfinished();
         Handover { next: self.endpoint.next_operation(), out, channels, unfinished }

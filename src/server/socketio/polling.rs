@@ -8,7 +8,7 @@ use std::{
 };
 
 use super::{
-    connection::{End, EngineConnection, EngineTransport, State},
+    connection::{ConnectionState, End, EngineConnection, EngineTransport},
     packet::{self, Parser, Sink as _},
 };
 use crate::{
@@ -108,14 +108,14 @@ impl EngineConnection {
                 self.end(End::Silent, None);
             }
         });
-        let mut alarm = ResettableTimer::new(self.state.lock().due());
+        let mut timer = ResettableTimer::new(self.state.lock().due());
         let answer = poll_fn(|cx| {
             loop {
                 if let Poll::Ready(answer) = self.poll_packets(cx) {
                     return Poll::Ready(answer);
                 }
-                alarm.set(self.state.lock().due());
-                ready!(alarm.poll(cx));
+                timer.set(self.state.lock().due());
+                ready!(timer.poll(cx));
             }
         })
         .await;
@@ -139,7 +139,7 @@ impl EngineConnection {
             self.end(End::Malformed, Some(packet::CLOSE));
             return Err(Refused);
         }
-        match &mut state.carrier {
+        match &mut state.transport {
             EngineTransport::Polled => {}
             EngineTransport::Probed { noop_at, pause, .. } => {
                 *noop_at = now + std::mem::replace(pause, PROBED_TIMEOUT);
@@ -159,7 +159,7 @@ impl EngineConnection {
 
     /// Runs the heartbeat, and ends the connection if the client has timed out.
     pub(super) fn check_alive(&self, now: Instant) -> Result<(), Refused> {
-        if self.state.lock().beat(now, &self.endpoint.settings) {
+        if self.state.lock().try_keep_alive(now, &self.endpoint.settings) {
             return Ok(());
         }
         self.end(End::Silent, None);
@@ -238,7 +238,7 @@ impl EngineConnection {
 
     fn is_polling(&self) -> bool {
         matches!(
-            self.state.lock().carrier,
+            self.state.lock().transport,
             EngineTransport::Polled | EngineTransport::Probed { .. }
         )
     }
@@ -251,11 +251,11 @@ impl EngineConnection {
     /// its handler, and would give up while the upgrade waits for that.
     pub(super) fn probe(&self) -> Result<(), Refused> {
         let mut state = self.state.lock();
-        if state.carrier != EngineTransport::Polled || state.is_behind() {
+        if state.transport != EngineTransport::Polled || state.is_behind() {
             return Err(Refused);
         }
         let now = clock::now();
-        state.carrier = EngineTransport::Probed {
+        state.transport = EngineTransport::Probed {
             noop_at: now,
             pause: Duration::ZERO,
             until: now + UPGRADE_TIMEOUT,
@@ -267,8 +267,8 @@ impl EngineConnection {
     /// Cancels the upgrade and returns to polling, because the WebSocket is gone.
     pub(super) fn forget_probe(&self) {
         let mut state = self.state.lock();
-        if let EngineTransport::Probed { .. } = state.carrier {
-            state.carrier = EngineTransport::Polled;
+        if let EngineTransport::Probed { .. } = state.transport {
+            state.transport = EngineTransport::Polled;
         }
     }
 
@@ -278,18 +278,18 @@ impl EngineConnection {
     /// # Errors
     ///
     /// [`Refused`]: the connection is not being upgraded.
-    pub(super) async fn upgrade(&self, carrier: EngineTransport) -> Result<Parser, Refused> {
+    pub(super) async fn upgrade(&self, transport: EngineTransport) -> Result<Parser, Refused> {
         let mut parser = self.parser.lock().await; // Finish earlier POSTs before any WebSocket packet.
         let mut state = self.state.lock();
-        if !matches!(state.carrier, EngineTransport::Probed { .. }) {
+        if !matches!(state.transport, EngineTransport::Probed { .. }) {
             return Err(Refused);
         }
-        state.carrier = carrier;
+        state.transport = transport;
         state.is_parked = false;
         state.answered = None;
         let marks = std::mem::take(&mut state.marks);
         for channel in &state.channels {
-            match carrier {
+            match transport {
                 EngineTransport::Socket => channel.set_upgraded(),
                 _ => channel.set_away(true),
             }
@@ -312,10 +312,10 @@ impl EngineConnection {
     }
 }
 
-impl State {
+impl ConnectionState {
     /// Returns the answer to a poll, once there is one.
     fn answer(&mut self, packets: String, now: Instant) -> Poll<Result<String, Refused>> {
-        let is_noop_due = match &mut self.carrier {
+        let is_noop_due = match &mut self.transport {
             EngineTransport::Ended { last, .. } => {
                 let last = last.take().map(str::to_owned);
                 let answer = if packets.is_empty() { last } else { Some(packets) };

@@ -44,18 +44,18 @@ use crate::{
 const MARK_WITHIN: Duration = Duration::from_millis(750);
 
 /// A WebSocket that a client has opened.
-pub(in crate::server) struct Opening {
+pub(in crate::server) struct EngineUpgrade {
     pub(super) endpoint: Arc<Endpoint>,
     /// The connection that the client upgrades. `None` if the WebSocket starts a new connection.
     pub(super) upgraded: Option<ConnectionRequest>,
     pub(super) client: Requester,
-    pub(super) slot: Option<ConnectionPermit>,
+    pub(super) connection_permit: Option<ConnectionPermit>,
     pub(super) memory: Reservation,
 }
 
-impl Upgrade for Opening {
+impl Upgrade for EngineUpgrade {
     fn serve<IO: Io>(self, io: IO, unread: Bytes) -> impl Future<Output = ()> + Send + 'static {
-        let Self { endpoint, upgraded, client, slot, memory } = self;
+        let Self { endpoint, upgraded, client, connection_permit, memory } = self;
         let mut socket =
             Socket::new(io, unread, FrameReader::new(endpoint.settings.max_bytes())).within(memory);
         async move {
@@ -74,7 +74,7 @@ impl Upgrade for Opening {
             // Continue in a new task, so that the memory of the upgrade's future is freed.
             endpoint.tasks.spawn(Span::current(), async move {
                 task.run(tasks.cancelled().map(|()| End::SentAway)).await;
-                drop(slot);
+                drop(connection_permit);
             });
         }
     }
@@ -85,7 +85,7 @@ impl Endpoint {
     #[cfg(feature = "sim")]
     pub(crate) async fn accept(self: Arc<Self>, io: tokio::io::DuplexStream, client: Requester) {
         let memory = crate::server::UploadPool::new(usize::MAX / 2).reservation();
-        Opening { endpoint: self, upgraded: None, client, slot: None, memory }
+        EngineUpgrade { endpoint: self, upgraded: None, client, connection_permit: None, memory }
             .serve(io, Bytes::new())
             .await;
     }
@@ -110,7 +110,7 @@ impl Endpoint {
     ) -> Option<(Arc<EngineConnection>, Parser)> {
         let owner = self.remote_owner(request);
         if owner.is_none()
-            && self.find(request).ok()?.state.lock().carrier != EngineTransport::Polled
+            && self.find(request).ok()?.state.lock().transport != EngineTransport::Polled
         {
             return None; // Another WebSocket upgrades the connection, or has done so.
         }
@@ -145,7 +145,7 @@ impl Endpoint {
         match owner {
             None => self.find(request).ok()?.forget_probe(),
             Some(owner) => {
-                self.tell_peer(owner, PeerRequest::ForgetProbe { request: request.clone() });
+                self.notify_peer(owner, PeerRequest::ForgetProbe { request: request.clone() });
             }
         }
         None
@@ -329,7 +329,7 @@ impl SocketProtocol for EngineProtocol {
         if now >= self.beat_at {
             let mut state = self.connection.state.lock();
             state.is_busy = self.work.is_some();
-            if !state.beat(now, &self.connection.endpoint.settings) {
+            if !state.try_keep_alive(now, &self.connection.endpoint.settings) {
                 return Err(End::Silent);
             }
             self.beat_at = state.due();

@@ -58,7 +58,7 @@ impl FrameReader {
                 }
                 Stage::Data(payload) => {
                     let message = self.message.as_mut().expect("a data frame belongs to a message");
-                    let is_read = payload.read(input, &mut message.bytes);
+                    let is_read = payload.try_complete(input, &mut message.bytes);
                     let is_last = is_read && payload.is_final;
                     let frame = message.take_frame(is_last)?;
                     if is_read {
@@ -72,7 +72,7 @@ impl FrameReader {
                     }
                 }
                 Stage::Control { payload, bytes } => {
-                    if !payload.read(input, bytes) {
+                    if !payload.try_complete(input, bytes) {
                         return Ok(None);
                     }
                     let frame = match payload.opcode {
@@ -221,7 +221,7 @@ impl Head {
     const MAX_BYTES: usize = 14;
 
     fn read(&mut self, input: &mut &[u8]) -> Result<Option<Payload>, Violation> {
-        if !self.fill(input, 2) {
+        if !self.try_fill(input, 2) {
             return Ok(None);
         }
         let [first, second] = [self.bytes[0], self.bytes[1]];
@@ -232,7 +232,7 @@ impl Head {
             _ => 0,
         };
         let mask_at = 2 + length_bytes;
-        if !self.fill(input, mask_at + 4) {
+        if !self.try_fill(input, mask_at + 4) {
             return Ok(None);
         }
         let fold = |length: u64, byte: &u8| length << 8 | u64::from(*byte);
@@ -250,7 +250,7 @@ impl Head {
     }
 
     /// Buffers bytes from `input` until the header has `upto`. Returns true once it has that many.
-    fn fill(&mut self, input: &mut &[u8], upto: usize) -> bool {
+    fn try_fill(&mut self, input: &mut &[u8], upto: usize) -> bool {
         let count = upto.saturating_sub(self.len).min(input.len());
         let (taken, rest) = input.split_at(count);
         self.bytes[self.len..self.len + count].copy_from_slice(taken);
@@ -283,7 +283,7 @@ struct Payload {
 impl Payload {
     /// Takes the payload's bytes from the front of `input`, and appends them to `bytes` unmasked.
     /// Returns true if the payload is complete.
-    fn read(&mut self, input: &mut &[u8], bytes: &mut Vec<u8>) -> bool {
+    fn try_complete(&mut self, input: &mut &[u8], bytes: &mut Vec<u8>) -> bool {
         let (taken, rest) = input.split_at(self.missing_bytes.min(input.len()));
         *input = rest;
         if self.missing_bytes <= MAX_RESERVED_BYTES {
@@ -292,8 +292,8 @@ impl Payload {
         let start = bytes.len();
         bytes.extend_from_slice(taken);
         unmask(&mut bytes[start..], self.mask);
-        let turn_bits = 8 * (taken.len() % 4) as u32;
-        self.mask = u32::from_be_bytes(self.mask).rotate_left(turn_bits).to_be_bytes();
+        let rotation_bits = 8 * (taken.len() % 4) as u32;
+        self.mask = u32::from_be_bytes(self.mask).rotate_left(rotation_bits).to_be_bytes();
         self.missing_bytes -= taken.len();
         self.missing_bytes == 0
     }

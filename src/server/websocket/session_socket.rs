@@ -44,12 +44,12 @@ use crate::{
         http::Io,
         mark_timer::MarkTimer,
         request::negotiation::AskedHeartbeat,
-        stock::{RETURN_WITHIN, is_graceful_disconnect, is_parting_code},
+        stock::{RETURN_WITHIN, is_graceful_disconnect, is_leaving_code},
     },
 };
 
 /// How often a client gets a sign of life while its long message is arriving, or its handler is behind.
-const SHOW_PROGRESS_EVERY: Duration = Duration::from_secs(1);
+const KEEPALIVE_EVERY: Duration = Duration::from_secs(1);
 
 /// After how many bytes a patient client is asked to confirm promptly. A reconnect repeats little more.
 const MAX_UNMARKED_BYTES: usize = 16 << 10;
@@ -58,7 +58,7 @@ const MAX_UNMARKED_BYTES: usize = 16 << 10;
 const PROMPT_AFTER_RESUME: Duration = Duration::from_secs(30);
 
 /// How long a stock client that is sent off may take to confirm its last messages, and to answer the close frame.
-const PARTING_TIMEOUT: Duration = Duration::from_secs(2);
+const GRACEFUL_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How serving a client ended.
 enum End {
@@ -85,16 +85,16 @@ struct SessionProtocol {
     unmarked_bytes: usize,
     prompt_until: Instant,
     /// The number of the heartbeat ping that is unanswered.
-    beaten: Option<u64>,
+    heartbeat_ping: Option<u64>,
     /// The number of the last ping.
     pings: u64,
     heartbeat: Heartbeat,
-    parting: Option<Box<Parting>>,
+    graceful_close: Option<Box<GracefulClose>>,
 }
 
 /// A stock client that the node [sends off](crate::server::stock). It gets no further message.
 /// What it sends is handled until it answers the close frame.
-struct Parting {
+struct GracefulClose {
     close: Close,
     /// The number of the ping behind its last message.
     ping: u64,
@@ -118,7 +118,7 @@ struct Heartbeat {
     /// How many may be missed. A client that gets them more often has no less time to answer.
     max_missed: u32,
     /// When the client last got a sign of life in place of an answer to its pings.
-    shown: Instant,
+    keepalive_at: Instant,
     /// True if anything was written since the last heartbeat.
     written: bool,
     /// True if the client wants no heartbeat messages.
@@ -149,7 +149,7 @@ pub(in crate::server) fn serve<IO: Io>(
         due: now + every,
         missed: 0,
         max_missed: MAX_MISSED * beats,
-        shown: now,
+        keepalive_at: now,
         written: false,
         is_silent: negotiation.heartbeat == AskedHeartbeat::Off,
     };
@@ -168,10 +168,10 @@ pub(in crate::server) fn serve<IO: Io>(
         marked: None,
         last: None,
         unmarked_bytes: 0,
-        beaten: None,
+        heartbeat_ping: None,
         pings: 0,
         heartbeat,
-        parting: None,
+        graceful_close: None,
     };
     let task = SocketTask::new(socket, protocol);
     hub.set_writable(key, task.target());
@@ -210,9 +210,11 @@ impl SocketProtocol for SessionProtocol {
                 Ok(())
             }
             Incoming::Piece { .. } => unreachable!("a session reads only whole messages"),
-            Incoming::Closed { .. } if self.parting.is_some() => Err(End::Gone(Detachment::Other)),
+            Incoming::Closed { .. } if self.graceful_close.is_some() => {
+                Err(End::Gone(Detachment::Other))
+            }
             Incoming::Closed { code, .. } if code == CloseCode::Normal.get() => Err(End::Done),
-            Incoming::Closed { code, .. } if self.feed.is_stock && is_parting_code(code) => {
+            Incoming::Closed { code, .. } if self.feed.is_stock && is_leaving_code(code) => {
                 self.feed.detach_for(Detachment::Left, Some(RETURN_WITHIN));
                 Err(End::Gone(Detachment::Left))
             }
@@ -227,11 +229,11 @@ impl SocketProtocol for SessionProtocol {
 
     /// A client cannot see the progress of its upload, and its pings wait behind that.
     fn handle_incomplete(&mut self, socket: &mut Socket<impl Io>) {
-        self.show_life(socket, clock::now());
+        self.send_keepalive(socket, clock::now());
     }
 
     fn write(&mut self, socket: &mut Socket<impl Io>, cx: &Context<'_>) -> Result<bool, End> {
-        if self.parting.is_some() {
+        if self.graceful_close.is_some() {
             return Ok(false);
         }
         let topic = self.dialect.mark_topic();
@@ -277,24 +279,28 @@ impl SocketProtocol for SessionProtocol {
     }
 
     fn timeout(&self) -> Instant {
-        if let Some(parting) = &self.parting {
-            return parting.closes_at;
+        if let Some(graceful_close) = &self.graceful_close {
+            return graceful_close.closes_at;
         }
-        let beat = self.sign_due().map_or(self.heartbeat.due, |sign| sign.min(self.heartbeat.due));
+        let beat = self
+            .keepalive_due()
+            .map_or(self.heartbeat.due, |keepalive| keepalive.min(self.heartbeat.due));
         self.mark_due().map_or(beat, |mark| mark.min(beat))
     }
 
     fn handle_timeout(&mut self, socket: &mut Socket<impl Io>, now: Instant) -> Result<(), End> {
-        if let Some(parting) = self.parting.take_if(|parting| parting.closes_at <= now) {
-            return Err(End::Closed(parting.close, Detachment::Other));
+        if let Some(graceful_close) =
+            self.graceful_close.take_if(|graceful_close| graceful_close.closes_at <= now)
+        {
+            return Err(End::Closed(graceful_close.close, Detachment::Other));
         }
         if self.heartbeat.due <= now
             && let Some(close) = self.beat(socket, now)
         {
             return Err(End::Closed(close, Detachment::Lost));
         }
-        if self.sign_due().is_some() {
-            self.show_life(socket, now);
+        if self.keepalive_due().is_some() {
+            self.send_keepalive(socket, now);
         }
         if self.mark_due().is_some_and(|due| due <= now) {
             self.mark(socket, self.feed.mark(self.dialect.mark_topic()));
@@ -332,10 +338,10 @@ impl SessionProtocol {
         if !self.feed.is_stock || !is_graceful_disconnect(&close) {
             return Err(End::Closed(close, Detachment::Other));
         }
-        if self.parting.is_none() {
+        if self.graceful_close.is_none() {
             let ping = self.ping(socket);
-            let closes_at = clock::now() + PARTING_TIMEOUT;
-            self.parting = Some(Box::new(Parting { close, ping, closes_at }));
+            let closes_at = clock::now() + GRACEFUL_CLOSE_TIMEOUT;
+            self.graceful_close = Some(Box::new(GracefulClose { close, ping, closes_at }));
         }
         Ok(())
     }
@@ -354,11 +360,13 @@ impl SessionProtocol {
         if number > self.pings {
             return;
         }
-        if let Some(parting) = self.parting.as_ref().filter(|parting| parting.ping <= number) {
-            self.send_close(socket, &parting.close);
+        if let Some(graceful_close) =
+            self.graceful_close.as_ref().filter(|graceful_close| graceful_close.ping <= number)
+        {
+            self.send_close(socket, &graceful_close.close);
             return self.acknowledge_all();
         }
-        if self.beaten.take_if(|ping| *ping <= number).is_some() {
+        if self.heartbeat_ping.take_if(|ping| *ping <= number).is_some() {
             // The heartbeat call is dropped if the handler's mailbox is full.
             let _ = self.feed.mailbox().try_call(Call::Heartbeat);
         }
@@ -371,11 +379,11 @@ impl SessionProtocol {
     }
 
     /// Shows a client that the node is alive, although it does not read the client's pings.
-    fn show_life(&mut self, socket: &mut Socket<impl Io>, now: Instant) {
-        if !self.dialect.is_postman() || now < self.heartbeat.shown + SHOW_PROGRESS_EVERY {
+    fn send_keepalive(&mut self, socket: &mut Socket<impl Io>, now: Instant) {
+        if !self.dialect.is_postman() || now < self.heartbeat.keepalive_at + KEEPALIVE_EVERY {
             return;
         }
-        self.heartbeat.shown = now;
+        self.heartbeat.keepalive_at = now;
         if socket.has_room() {
             let has_heartbeats = self.dialect.has_heartbeats() && !self.heartbeat.is_silent;
             socket.push(if has_heartbeats { self.dialect.heartbeat() } else { frame::pong(&[]) });
@@ -383,9 +391,10 @@ impl SessionProtocol {
     }
 
     /// Returns when a client that is ahead of its handler needs the next sign of life.
-    fn sign_due(&self) -> Option<Instant> {
+    fn keepalive_due(&self) -> Option<Instant> {
         let is_slowed = matches!(self.blocked, Some(Blocked::Mailbox(_) | Blocked::Push(..)));
-        (is_slowed && self.dialect.is_postman()).then(|| self.heartbeat.shown + SHOW_PROGRESS_EVERY)
+        (is_slowed && self.dialect.is_postman())
+            .then(|| self.heartbeat.keepalive_at + KEEPALIVE_EVERY)
     }
 
     /// Sends a ping, and returns its number.
@@ -401,11 +410,11 @@ impl SessionProtocol {
         message: Message,
     ) -> Result<(), Close> {
         match self.dialect.read(message)? {
-            Decoded::Message(message) => self.tell(Call::Message(message)),
+            Decoded::Message(message) => self.call_handler(Call::Message(message)),
             Decoded::Fleeting(message) => {
                 let _ = self.feed.mailbox().try_call(Call::Message(message)); // Dropped if busy.
             }
-            Decoded::Heartbeat => self.tell(Call::Heartbeat),
+            Decoded::Heartbeat => self.call_handler(Call::Heartbeat),
             Decoded::Confirmed(mark) => self.acknowledge(mark),
             Decoded::Had(id) if self.last == Some(id) => self.acknowledge_all(),
             Decoded::Had(_) => {}
@@ -417,7 +426,7 @@ impl SessionProtocol {
         Ok(())
     }
 
-    fn tell(&mut self, call: Call) {
+    fn call_handler(&mut self, call: Call) {
         if let Err(MailboxFull(call)) = self.feed.mailbox().try_call(call) {
             self.blocked = Some(Blocked::Mailbox(call.into()));
         }
@@ -526,7 +535,7 @@ impl SessionProtocol {
         if self.dialect.has_heartbeats() && is_due && !heartbeat.is_silent {
             socket.push(self.dialect.heartbeat());
         }
-        self.beaten = Some(self.ping(socket));
+        self.heartbeat_ping = Some(self.ping(socket));
         None
     }
 }

@@ -96,23 +96,23 @@ pub(in crate::server) trait SocketProtocol: Send + 'static {
 /// A WebSocket that its task shares with the hub's fan-out loop. The loop never waits for the lock, so the task may
 /// hold it while a handler runs.
 pub(in crate::server) struct SocketTask<IO, P> {
-    state: Mutex<State<IO, P>>,
+    driver: Mutex<Driver<IO, P>>,
     wakers: Wakers,
 }
 
-struct State<IO, P> {
+struct Driver<IO, P> {
     socket: Socket<IO>,
     protocol: P,
     signals: Arc<Signals>,
-    alarm: ResettableTimer,
+    timer: ResettableTimer,
 }
 
 impl<IO: Io, P: SocketProtocol> SocketTask<IO, P> {
     pub(in crate::server) fn new(socket: Socket<IO>, protocol: P) -> Arc<Self> {
-        let (signals, alarm) = (Signals::new(), ResettableTimer::new(protocol.timeout()));
+        let (signals, timer) = (Signals::new(), ResettableTimer::new(protocol.timeout()));
         let wakers = signals.wakers();
-        let state = State { socket, protocol, signals, alarm };
-        Arc::new(Self { state: Mutex::new(state), wakers })
+        let driver = Driver { socket, protocol, signals, timer };
+        Arc::new(Self { driver: Mutex::new(driver), wakers })
     }
 
     /// Returns the socket as the fan-out loop knows it.
@@ -124,17 +124,17 @@ impl<IO: Io, P: SocketProtocol> SocketTask<IO, P> {
     pub(in crate::server) async fn run(self: Arc<Self>, shutdown: impl Future<Output = P::End>) {
         let mut shutdown = pin!(shutdown);
         poll_fn(|cx| {
-            let state = &mut *self.state.lock();
-            state.signals.run();
-            let Err(end) = state.serve(cx, &self.wakers, shutdown.as_mut()) else {
-                state.signals.wait(cx.waker());
+            let driver = &mut *self.driver.lock();
+            driver.signals.run();
+            let Err(end) = driver.serve(cx, &self.wakers, shutdown.as_mut()) else {
+                driver.signals.wait(cx.waker());
                 return Poll::Pending;
             };
-            state.protocol.finish(&mut state.socket, end);
+            driver.protocol.finish(&mut driver.socket, end);
             Poll::Ready(())
         })
         .await;
-        let closed = poll_fn(|cx| self.state.lock().socket.poll_shutdown(cx));
+        let closed = poll_fn(|cx| self.driver.lock().socket.poll_shutdown(cx));
         // Boxed, or every client's task would reserve space for this timer all the time.
         let _ = Box::pin(tokio::time::timeout(CLOSE_TIMEOUT, closed)).await; // The client may be gone.
     }
@@ -142,27 +142,29 @@ impl<IO: Io, P: SocketProtocol> SocketTask<IO, P> {
 
 impl<IO: Io, P: SocketProtocol> FanOutTarget for SocketTask<IO, P> {
     fn try_queue(&self) -> bool {
-        let Some(mut state) = self.state.try_lock() else { return false };
-        let State { socket, protocol, .. } = &mut *state;
+        let Some(mut driver) = self.driver.try_lock() else { return false };
+        let Driver { socket, protocol, .. } = &mut *driver;
         if protocol.is_busy(socket) || !socket.queue().is_empty() {
             return false;
         }
         // On a close, an error or a due alarm, return false: the task sees the same state and handles it.
-        matches!(protocol.write(socket, &Context::from_waker(&self.wakers.turn)), Ok(false))
-            && (!state.update_alarm()
-                || state.alarm.poll(&mut Context::from_waker(&self.wakers.timing)).is_pending())
+        matches!(protocol.write(socket, &Context::from_waker(&self.wakers.writing)), Ok(false))
+            && (!driver.try_reschedule_timer()
+                || driver.timer.poll(&mut Context::from_waker(&self.wakers.timing)).is_pending())
     }
 
     fn try_flush(&self) -> bool {
-        self.state.try_lock().is_some_and(|mut state| state.socket.try_flush(&self.wakers.turn))
+        self.driver
+            .try_lock()
+            .is_some_and(|mut driver| driver.socket.try_flush(&self.wakers.writing))
     }
 
     fn wake(&self) {
-        self.wakers.turn.wake_by_ref();
+        self.wakers.writing.wake_by_ref();
     }
 }
 
-impl<IO: Io, P: SocketProtocol> State<IO, P> {
+impl<IO: Io, P: SocketProtocol> Driver<IO, P> {
     /// Does all that can be done now. `cx` is woken when there is more.
     fn serve(
         &mut self,
@@ -170,24 +172,25 @@ impl<IO: Io, P: SocketProtocol> State<IO, P> {
         wakers: &Wakers,
         mut shutdown: Pin<&mut impl Future<Output = P::End>>,
     ) -> Result<(), P::End> {
-        let turn = Context::from_waker(&wakers.turn);
+        let writing = Context::from_waker(&wakers.writing);
         // A connection that has ended must not be read from, and must close even if the write queue is full.
-        if self.signals.turn.is_set() && (self.signals.reading.is_set() || !self.socket.has_room())
+        if self.signals.writing.is_set()
+            && (self.signals.reading.is_set() || !self.socket.has_room())
         {
-            self.protocol.check_ended(&mut self.socket, &turn)?;
+            self.protocol.check_ended(&mut self.socket, &writing)?;
         }
         self.read(cx, &wakers.reading)?;
         loop {
             if P::WRITES_AFTER_INPUT {
-                self.signals.turn.set();
+                self.signals.writing.set();
             }
-            while self.socket.has_room() && self.signals.turn.take() {
-                if self.protocol.write(&mut self.socket, &turn)? {
-                    self.signals.turn.set();
+            while self.socket.has_room() && self.signals.writing.take() {
+                if self.protocol.write(&mut self.socket, &writing)? {
+                    self.signals.writing.set();
                 }
             }
             let has_all = self.socket.has_room();
-            if self.check_time(&wakers.timing, shutdown.as_mut())? {
+            if self.try_handle_timeout(&wakers.timing, shutdown.as_mut())? {
                 continue;
             }
             match self.socket.poll_flush(cx) {
@@ -234,12 +237,12 @@ impl<IO: Io, P: SocketProtocol> State<IO, P> {
     /// Checks the alarm and the shutdown. Returns whether the protocol has handled a timeout.
     ///
     /// Both are polled only when signalled, not at each delivery: `shutdown` takes locks that all clients share.
-    fn check_time(
+    fn try_handle_timeout(
         &mut self,
         timing: &Waker,
         shutdown: Pin<&mut impl Future<Output = P::End>>,
     ) -> Result<bool, P::End> {
-        self.update_alarm();
+        self.try_reschedule_timer();
         if !self.signals.timing.take() {
             return Ok(false);
         }
@@ -247,18 +250,18 @@ impl<IO: Io, P: SocketProtocol> State<IO, P> {
         if let Poll::Ready(end) = shutdown.poll(timing) {
             return Err(end);
         }
-        let Poll::Ready(now) = self.alarm.poll(timing) else { return Ok(false) };
+        let Poll::Ready(now) = self.timer.poll(timing) else { return Ok(false) };
         self.signals.timing.set();
         self.protocol.handle_timeout(&mut self.socket, now)?;
         Ok(true)
     }
 
     /// Sets the alarm to the protocol's timeout. Returns whether that has changed, so that it must be polled.
-    fn update_alarm(&mut self) -> bool {
+    fn try_reschedule_timer(&mut self) -> bool {
         let due = self.protocol.timeout();
-        let has_changed = self.alarm.due() != due;
+        let has_changed = self.timer.due() != due;
         if has_changed {
-            self.alarm.set(due);
+            self.timer.set(due);
             self.signals.timing.set();
         }
         has_changed

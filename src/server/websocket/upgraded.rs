@@ -54,15 +54,15 @@ pub(in crate::server) struct SessionUpgrade {
     pub(in crate::server) feed: Feed,
     pub(in crate::server) negotiation: Negotiation,
     pub(in crate::server) path: TopicName,
-    pub(in crate::server) slot: Option<ConnectionPermit>,
+    pub(in crate::server) connection_permit: Option<ConnectionPermit>,
     pub(in crate::server) memory: Reservation,
 }
 
 impl Upgrade for SessionUpgrade {
     fn serve<IO: Io>(self, io: IO, unread: Bytes) -> impl Future<Output = ()> + Send + 'static {
-        let Self { feed, negotiation, path, slot, memory } = self;
+        let Self { feed, negotiation, path, connection_permit, memory } = self;
         let socket = Socket::new(io, unread, FrameReader::new(MAX_MESSAGE_BYTES)).within(memory);
-        let permit = slot.map(|slot| slot.permit); // The task does not need the addresses.
+        let permit = connection_permit.map(|connection| connection.permit); // The task does not need the addresses.
         session_socket::serve(socket, feed, &negotiation, &path).map(|()| drop(permit))
     }
 }
@@ -72,7 +72,7 @@ pub(in crate::server) struct BareUpgrade {
     pub(in crate::server) bare: BareSocketParts,
     pub(in crate::server) request: http::Request<()>,
     pub(in crate::server) tasks: Tasks,
-    pub(in crate::server) slot: Option<ConnectionPermit>,
+    pub(in crate::server) connection_permit: Option<ConnectionPermit>,
     pub(in crate::server) memory: Reservation,
     /// How often the client is pinged.
     pub(in crate::server) heartbeat: Duration,
@@ -82,11 +82,11 @@ pub(in crate::server) struct BareUpgrade {
 
 impl Upgrade for BareUpgrade {
     fn serve<IO: Io>(self, io: IO, unread: Bytes) -> impl Future<Output = ()> + Send + 'static {
-        let Self { bare, request, tasks, slot, heartbeat, time_left, memory } = self;
+        let Self { bare, request, tasks, connection_permit, heartbeat, time_left, memory } = self;
         let BareSocketParts { mailbox, queue, whole_bytes, counted } = bare;
         let socket = Socket::new(io, unread, FrameReader::in_pieces(whole_bytes)).within(memory);
         mailbox.post(SocketCall::Opened(request));
-        let permit = slot.map(|slot| slot.permit);
+        let permit = connection_permit.map(|connection| connection.permit);
         bare_socket::serve(socket, queue, mailbox, heartbeat, time_left, tasks)
             .map(|()| drop((counted, permit)))
     }
