@@ -93,7 +93,7 @@ impl WriteQueue {
         // again would be wasted.
         let mut was_partial = false;
         while !self.pieces.is_empty() {
-            let (offered, written) = match self.small_pieces() {
+            let WriteCounts { offered, written } = match self.small_pieces() {
                 count @ 2.. if !was_partial => ready!(self.poll_write_copied(cx, io, count)),
                 _ if !was_partial && self.pieces.len() > 1 && io.is_write_vectored() => {
                     ready!(self.poll_write_vectored_pieces(cx, io))
@@ -187,9 +187,11 @@ impl WriteQueue {
         &self,
         cx: &mut Context<'_>,
         io: &mut IO,
-    ) -> Poll<io::Result<(usize, usize)>> {
+    ) -> Poll<io::Result<WriteCounts>> {
         let first = self.pieces.front().expect("the queue is not empty");
-        Pin::new(io).poll_write(cx, first).map_ok(|written| (first.len(), written))
+        Pin::new(io)
+            .poll_write(cx, first)
+            .map_ok(|written| WriteCounts { offered: first.len(), written })
     }
 
     fn poll_write_copied<IO: AsyncWrite + Unpin>(
@@ -197,7 +199,7 @@ impl WriteQueue {
         cx: &mut Context<'_>,
         io: &mut IO,
         count: usize,
-    ) -> Poll<io::Result<(usize, usize)>> {
+    ) -> Poll<io::Result<WriteCounts>> {
         let mut batch = BATCH.take();
         batch.clear();
         for piece in self.pieces.iter().take(count) {
@@ -206,14 +208,14 @@ impl WriteQueue {
         let polled = Pin::new(io).poll_write(cx, &batch);
         let offered = batch.len();
         BATCH.set(batch);
-        polled.map_ok(|written| (offered, written))
+        polled.map_ok(|written| WriteCounts { offered, written })
     }
 
     fn poll_write_vectored_pieces<IO: AsyncWrite + Unpin>(
         &self,
         cx: &mut Context<'_>,
         io: &mut IO,
-    ) -> Poll<io::Result<(usize, usize)>> {
+    ) -> Poll<io::Result<WriteCounts>> {
         let mut slices = [IoSlice::new(&[]); MAX_SLICES];
         let mut count = 0;
         let mut offered = 0;
@@ -223,7 +225,7 @@ impl WriteQueue {
             offered += piece.len();
         }
         let polled = Pin::new(io).poll_write_vectored(cx, &slices[..count]);
-        polled.map_ok(|written| (offered, written))
+        polled.map_ok(|written| WriteCounts { offered, written })
     }
 
     fn advance(&mut self, written: usize) {
@@ -253,6 +255,29 @@ impl WriteQueue {
         debug_assert_eq!(self.waiting_bytes, self.pieces.iter().map(Bytes::len).sum::<usize>());
         debug_assert!(self.staged.is_empty() || self.pieces.is_empty());
     }
+}
+
+/// Whether a source of output may have more to queue for its client.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(in crate::server) enum Backlog {
+    /// Everything is queued. The task is woken when there is new output.
+    Empty,
+    /// There may be more, so the caller must ask again.
+    More,
+}
+
+impl Backlog {
+    pub(in crate::server) fn of(has_more: bool) -> Self {
+        if has_more { Self::More } else { Self::Empty }
+    }
+}
+
+/// The result of one write to the connection.
+struct WriteCounts {
+    /// How many bytes the queue offered.
+    offered: usize,
+    /// How many bytes the connection accepted.
+    written: usize,
 }
 
 thread_local! {

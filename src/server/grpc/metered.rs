@@ -39,7 +39,10 @@ impl http_body::Body for MeteredBody {
         let polled = Pin::new(body).poll_frame(cx);
         match &polled {
             Poll::Ready(Some(Ok(frame))) => {
-                if frame.data_ref().is_some_and(|data| progress.advance(data)) {
+                if frame
+                    .data_ref()
+                    .is_some_and(|data| progress.advance(data) == Advanced::MessageCompleted)
+                {
                     memory.release();
                 }
             }
@@ -65,10 +68,17 @@ struct Progress {
     received: usize,
 }
 
+/// Whether newly arrived bytes have completed at least one message.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Advanced {
+    WithinMessage,
+    MessageCompleted,
+}
+
 impl Progress {
     /// Follows further bytes. Returns whether they have completed a message.
-    fn advance(&mut self, mut data: &[u8]) -> bool {
-        let mut has_completed = false;
+    fn advance(&mut self, mut data: &[u8]) -> Advanced {
+        let mut advanced = Advanced::WithinMessage;
         while let Some((&byte, rest)) = data.split_first() {
             if self.received < PREFIX_BYTES {
                 self.prefix[self.received] = byte;
@@ -81,10 +91,10 @@ impl Progress {
             }
             if self.received >= PREFIX_BYTES && self.received == self.length() {
                 self.received = 0;
-                has_completed = true;
+                advanced = Advanced::MessageCompleted;
             }
         }
-        has_completed
+        advanced
     }
 
     /// Returns the length of the message with its prefix, once that has arrived.
@@ -103,7 +113,10 @@ mod tests {
         let stream = b"\0\0\0\0\0\0\0\0\0\x02ab\0\0\0\x01\0cde";
         for size in 1..=stream.len() {
             let mut progress = Progress::default();
-            let completed = stream.chunks(size).filter(|piece| progress.advance(piece)).count();
+            let completed = stream
+                .chunks(size)
+                .filter(|piece| progress.advance(piece) == Advanced::MessageCompleted)
+                .count();
             assert_eq!(progress.received, PREFIX_BYTES + 3, "pieces of {size}");
             assert!((1..=2).contains(&completed), "pieces of {size}");
         }

@@ -27,7 +27,7 @@ use crate::{
         AttachmentKey, Batch, Budget, Close, CloseCode, CloseReason, Detachment, Entry, Gap, Mark,
         Offsets, Position, SessionEnd, in_order,
     },
-    server::{Feed, encoding::dialect::form, keyed::AwaitedPushes},
+    server::{Feed, encoding::dialect::form, keyed::AwaitedPushes, write_queue::Backlog},
 };
 
 /// The limit for one read from the topic logs. It is higher than for other transports, because the offset
@@ -130,7 +130,11 @@ impl Channel {
     /// # Errors
     ///
     /// The session is over, or another connection has taken it over.
-    pub(super) fn write(&mut self, sink: &mut dyn Sink, cx: &Context<'_>) -> Result<bool, Close> {
+    pub(super) fn write(
+        &mut self,
+        sink: &mut dyn Sink,
+        cx: &Context<'_>,
+    ) -> Result<Backlog, Close> {
         if self.direct_bytes > Self::MAX_DIRECT_BYTES {
             return Err(Close::new(CloseCode::SlowConsumer, "too many queued acknowledgements"));
         }
@@ -140,12 +144,12 @@ impl Channel {
         let known = self.retried.look_up(&self.feed);
         let written = match self.feed.poll(BUDGET, None, cx) {
             Poll::Ready(Ok((mut batch, _))) => {
-                self.write_batch(&mut batch, sink).map(|()| batch.more)
+                self.write_batch(&mut batch, sink).map(|()| Backlog::of(batch.more))
             }
             Poll::Ready(Err(close)) => Err(close),
-            Poll::Pending => Ok(false),
+            Poll::Pending => Ok(Backlog::Empty),
         };
-        if written != Ok(true) {
+        if written != Ok(Backlog::More) {
             self.retried.conclude(known);
             self.write_answers(sink);
             self.write_direct(None, sink);
@@ -169,7 +173,7 @@ impl Channel {
     /// Returns the rest of a [dismissed](Self::is_dismissed) session, as the answer to a poll.
     pub(super) fn into_last_packets(mut self) -> String {
         let mut packets = String::new();
-        while self.write(&mut packets, &Context::from_waker(Waker::noop())) == Ok(true) {}
+        while self.write(&mut packets, &Context::from_waker(Waker::noop())) == Ok(Backlog::More) {}
         packets.packet(Packet::disconnect(self.namespace));
         packets
     }

@@ -41,6 +41,7 @@ use crate::{
     },
     id::{NodeId, SessionId},
     proto::{AttachmentKey, Close, CloseCode, Detachment, Mark},
+    server::write_queue::Backlog,
 };
 
 /// The reason of a close that also disconnects the client from its other namespaces.
@@ -376,7 +377,7 @@ impl EngineConnection {
     /// # Errors
     ///
     /// [`End`]: the connection must end, or another task has ended it.
-    pub(super) fn write(&self, sink: &mut dyn Sink, cx: &Context<'_>) -> Result<bool, End> {
+    pub(super) fn write(&self, sink: &mut dyn Sink, cx: &Context<'_>) -> Result<Backlog, End> {
         let mut state = self.state.lock();
         if let EngineTransport::Ended { why, .. } = state.transport {
             return Err(why);
@@ -397,10 +398,10 @@ impl EngineConnection {
         while at < channels.len() {
             if !sink.has_room() {
                 channels.rotate_left(at); // So that one busy namespace does not hold up the others.
-                return Ok(true);
+                return Ok(Backlog::More);
             }
             match channels[at].write(sink, cx) {
-                Ok(more) => has_more |= more,
+                Ok(backlog) => has_more |= backlog == Backlog::More,
                 Err(close) => {
                     debug!(code = close.code.get(), reason = %close.reason, "Socket.IO namespace closed");
                     if ends_connection(&close) {
@@ -417,7 +418,7 @@ impl EngineConnection {
             }
             at += 1;
         }
-        Ok(has_more)
+        Ok(Backlog::of(has_more))
     }
 
     /// Ends the connection. `last` is the response to the parked poll, or else to the next poll.

@@ -15,7 +15,7 @@ use crate::{
     base::{OnDrop, clock},
     id::NodeId,
     proto::{AttachmentKey, Mark},
-    server::signals::ResettableTimer,
+    server::{signals::ResettableTimer, write_queue::Backlog},
 };
 
 /// How long each further poll that arrives during an upgrade is parked. The first one is answered at once, because its
@@ -171,11 +171,12 @@ impl EngineConnection {
         let mut packets = String::new();
         let mut has_more = self.check_alive(now).is_ok() && self.is_polling();
         while has_more && packets.has_room() {
-            has_more = self.write(&mut packets, cx).unwrap_or_else(|end| {
+            let backlog = self.write(&mut packets, cx).unwrap_or_else(|end| {
                 // The Python client takes a CLOSE packet as final. All clients reconnect after a refused poll.
                 self.end(end, None);
-                false
+                Backlog::Empty
             });
+            has_more = backlog == Backlog::More;
         }
         self.state.lock().answer(packets, now)
     }

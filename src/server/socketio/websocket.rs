@@ -37,6 +37,7 @@ use crate::{
             socket_task::{CLOSE_TIMEOUT, SocketProtocol, SocketTask},
             upgraded::Upgrade,
         },
+        write_queue::Backlog,
     },
 };
 
@@ -300,12 +301,12 @@ impl SocketProtocol for EngineProtocol {
         Ok(())
     }
 
-    fn write(&mut self, socket: &mut Socket<impl Io>, cx: &Context<'_>) -> Result<bool, End> {
+    fn write(&mut self, socket: &mut Socket<impl Io>, cx: &Context<'_>) -> Result<Backlog, End> {
         let before = socket.queue().waiting_bytes();
-        let mut has_more = true;
-        while has_more && socket.has_room() {
+        let mut backlog = Backlog::More;
+        while backlog == Backlog::More && socket.has_room() {
             // End the connection at once: if the fan-out loop is the caller, the task must find the same error.
-            has_more = self
+            backlog = self
                 .connection
                 .write(socket, cx)
                 .inspect_err(|&why| self.connection.end(why, None))?;
@@ -318,7 +319,7 @@ impl SocketProtocol for EngineProtocol {
                 self.mark(socket, now);
             }
         }
-        Ok(has_more)
+        Ok(backlog)
     }
 
     fn timeout(&self) -> Instant {

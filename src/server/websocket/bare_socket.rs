@@ -30,7 +30,7 @@ use crate::{
     base::{Tasks, clock, logging::debug},
     hub::{EXPIRED, GatedMailbox, SocketCall, SocketQueue, SocketWrite, WebSocketEnd},
     proto::CloseCode,
-    server::{Incoming, Socket, SocketError, http::Io},
+    server::{Incoming, Socket, SocketError, http::Io, write_queue::Backlog},
 };
 
 /// The payload of the pings that the node sends as heartbeats. Their pongs are not passed to the
@@ -139,8 +139,8 @@ impl SocketProtocol for BareProtocol {
         &mut self,
         socket: &mut Socket<impl Io>,
         cx: &Context<'_>,
-    ) -> Result<bool, WebSocketEnd> {
-        let Poll::Ready(write) = self.queue.poll_next(cx) else { return Ok(false) };
+    ) -> Result<Backlog, WebSocketEnd> {
+        let Poll::Ready(write) = self.queue.poll_next(cx) else { return Ok(Backlog::Empty) };
         match write {
             SocketWrite::Message(message) => socket.push(frame::message(&message)),
             SocketWrite::Ping(payload) => {
@@ -149,7 +149,7 @@ impl SocketProtocol for BareProtocol {
             }
             SocketWrite::Close { code, reason } => self.closing = Some((code, reason)),
         }
-        Ok(true)
+        Ok(Backlog::More)
     }
 
     fn handle_flushed(&mut self, _: &mut Socket<impl Io>) -> Result<(), WebSocketEnd> {

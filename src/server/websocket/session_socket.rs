@@ -45,6 +45,7 @@ use crate::{
         mark_timer::MarkTimer,
         request::negotiation::AskedHeartbeat,
         stock::{RETURN_WITHIN, is_graceful_disconnect, is_leaving_code},
+        write_queue::Backlog,
     },
 };
 
@@ -232,17 +233,17 @@ impl SocketProtocol for SessionProtocol {
         self.send_keepalive(socket, clock::now());
     }
 
-    fn write(&mut self, socket: &mut Socket<impl Io>, cx: &Context<'_>) -> Result<bool, End> {
+    fn write(&mut self, socket: &mut Socket<impl Io>, cx: &Context<'_>) -> Result<Backlog, End> {
         if self.graceful_close.is_some() {
-            return Ok(false);
+            return Ok(Backlog::Empty);
         }
         let topic = self.dialect.mark_topic();
         let mut from = self.mark_timer.with_messages_from();
         let mark = self.marked.is_none().then_some(WantedMark { from, topic });
         let (mut batch, now) = match self.feed.poll(BUDGET, mark, cx) {
             Poll::Ready(Ok(polled)) => polled,
-            Poll::Ready(Err(close)) => return self.end(socket, close).map(|()| false),
-            Poll::Pending => return Ok(false),
+            Poll::Ready(Err(close)) => return self.end(socket, close).map(|()| Backlog::Empty),
+            Poll::Pending => return Ok(Backlog::Empty),
         };
         if batch.hurry {
             // Without new messages, a receipt has just begun to wait for earlier ones.
@@ -253,7 +254,7 @@ impl SocketProtocol for SessionProtocol {
         }
         let is_mark_due = self.marked.is_none() && now >= from;
         self.write_batch(socket, &mut batch, is_mark_due, now);
-        Ok(batch.more)
+        Ok(Backlog::of(batch.more))
     }
 
     fn check_ended(&mut self, socket: &mut Socket<impl Io>, cx: &Context<'_>) -> Result<(), End> {

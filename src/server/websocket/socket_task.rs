@@ -28,6 +28,7 @@ use crate::{
         Incoming, Socket,
         http::Io,
         signals::{ResettableTimer, Signals, Wakers},
+        write_queue::Backlog,
     },
 };
 
@@ -68,7 +69,11 @@ pub(in crate::server) trait SocketProtocol: Send + 'static {
     fn handle_incomplete(&mut self, _: &mut Socket<impl Io>) {}
 
     /// Queues some output, and returns whether there may be more. If not, wakes `cx` once there is.
-    fn write(&mut self, socket: &mut Socket<impl Io>, cx: &Context<'_>) -> Result<bool, Self::End>;
+    fn write(
+        &mut self,
+        socket: &mut Socket<impl Io>,
+        cx: &Context<'_>,
+    ) -> Result<Backlog, Self::End>;
 
     /// Checks whether a call of the waker of `write` means the end, before the task reads or waits for room.
     fn check_ended(&mut self, _: &mut Socket<impl Io>, _: &Context<'_>) -> Result<(), Self::End> {
@@ -148,9 +153,11 @@ impl<IO: Io, P: SocketProtocol> FanOutTarget for SocketTask<IO, P> {
             return false;
         }
         // On a close, an error or a due alarm, return false: the task sees the same state and handles it.
-        matches!(protocol.write(socket, &Context::from_waker(&self.wakers.writing)), Ok(false))
-            && (!driver.try_reschedule_timer()
-                || driver.timer.poll(&mut Context::from_waker(&self.wakers.timing)).is_pending())
+        matches!(
+            protocol.write(socket, &Context::from_waker(&self.wakers.writing)),
+            Ok(Backlog::Empty)
+        ) && (!driver.try_reschedule_timer()
+            || driver.timer.poll(&mut Context::from_waker(&self.wakers.timing)).is_pending())
     }
 
     fn try_flush(&self) -> bool {
@@ -185,7 +192,7 @@ impl<IO: Io, P: SocketProtocol> Driver<IO, P> {
                 self.signals.writing.set();
             }
             while self.socket.has_room() && self.signals.writing.take() {
-                if self.protocol.write(&mut self.socket, &writing)? {
+                if self.protocol.write(&mut self.socket, &writing)? == Backlog::More {
                     self.signals.writing.set();
                 }
             }
