@@ -207,7 +207,7 @@ impl Core {
         cause: Option<Cause>,
         now: Instant,
     ) -> Result<MessageId, Refused> {
-        self.check_staying()?;
+        self.check_not_leaving()?;
         check_message(&message, &to)?;
         self.make_room_for(topic, now)?;
         let effect = cause.as_ref().and_then(|cause| self.replica.effect(topic, cause, now));
@@ -429,10 +429,10 @@ impl Core {
     }
 
     fn handle_changes(&mut self, now: Instant) {
-        if self.replica.is_polled() {
+        if self.replica.is_handling_changes() {
             return; // Nested handling of thousands of changes would overflow the stack.
         }
-        self.replica.set_polled(true);
+        self.replica.set_handling_changes(true);
         while let Some(change) = self.replica.poll_change() {
             self.audiences.handle_change(&change, &self.replica, self.limits.presence_grace, now);
             match change {
@@ -490,7 +490,7 @@ impl Core {
                 }
             }
         }
-        self.replica.set_polled(false);
+        self.replica.set_handling_changes(false);
         self.watches.handle_ended(&mut self.replica);
         self.schedule_trim(now);
     }
@@ -510,7 +510,7 @@ impl Core {
         management::report_dismissal(self, &session, reason);
         self.end_attachment(session.id, Ended::Closed(reason));
         self.deadlines.clear(&session.id);
-        self.pushes.forget_giving_up(session.id);
+        self.pushes.cancel_abandonment(session.id);
         self.waits.remove(session.id);
         self.waits.confirmed.remove(&session.id);
         self.watches.handle_session(session.id, &mut self.replica);

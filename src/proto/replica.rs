@@ -170,12 +170,12 @@ pub struct Replica {
     answered: VecDeque<(Instant, SessionId)>,
     origins: Origins,
     /// The view of merged snapshots, until [`take_handled`](Self::take_handled) returns it.
-    told: Position,
+    unfollowed_view: Position,
     /// The same, for good. Any of these operations may have handled a push.
     merged: Position,
     changes: VecDeque<Change>,
     /// True while the core handles `changes`.
-    is_polled: bool,
+    is_handling_changes: bool,
 }
 
 impl Replica {
@@ -201,10 +201,10 @@ impl Replica {
             tombstone_order: VecDeque::new(),
             answered: VecDeque::new(),
             origins: Origins::new(own),
-            told: Position::new(),
+            unfollowed_view: Position::new(),
             merged: Position::new(),
             changes: VecDeque::new(),
-            is_polled: false,
+            is_handling_changes: false,
         }
     }
 
@@ -229,7 +229,7 @@ impl Replica {
                 self.note_effect(cause.as_ref(), id);
                 let mut entry = Entry::new(id, topic, to, message);
                 entry.cause = cause;
-                let entry = self.empty_duplicate(Arc::new(entry), now);
+                let entry = self.deduplicate(Arc::new(entry), now);
                 self.store(entry, now);
             }
             op => self.fold(id, op, now),
@@ -256,9 +256,9 @@ impl Replica {
         }
         let mut position = Cow::Borrowed(position);
         // Nodes retire an origin at different moments.
-        let (had, told, end) =
+        let (had, reported, end) =
             (member.acknowledged.get(PAST), position.get(PAST), open.log.past_end());
-        if told > had.max(end) || had < end && self.is_foreign(&position) {
+        if reported > had.max(end) || had < end && self.is_foreign(&position) {
             self.translate(topic, position.to_mut());
         } else if self.is_foreign(&position) {
             self.strip(position.to_mut());
@@ -449,7 +449,7 @@ impl Replica {
     /// Takes the position that covers a session's `Handled` operations since the last call.
     /// Snapshots report handled pushes without their operations, so their whole view is included.
     pub fn take_handled(&mut self, session: SessionId) -> Position {
-        let mut handled = std::mem::take(&mut self.told);
+        let mut handled = std::mem::take(&mut self.unfollowed_view);
         if let Some(known) = self.known_mut(session) {
             handled.merge(&known.inbox.take_handled());
         }
@@ -487,7 +487,7 @@ impl Replica {
     }
 
     /// Remembers the key of a message. Returns the message emptied if another node has published it, too.
-    fn empty_duplicate(&mut self, mut entry: Arc<Entry>, now: Instant) -> Arc<Entry> {
+    fn deduplicate(&mut self, mut entry: Arc<Entry>, now: Instant) -> Arc<Entry> {
         if entry.original.is_some() {
             entry = entry.unemptied();
         }

@@ -37,7 +37,8 @@ impl Core {
         match frame {
             Frame::Operation { id, op, encoded } => {
                 self.replica.recall(id.origin);
-                let is_next = self.replica.has_room_for(id.origin) && self.apply_next(id, op, now);
+                let is_next =
+                    self.replica.has_room_for(id.origin) && self.try_apply_next(id, op, now);
                 if is_next {
                     self.peers.tails.push(id, encoded, &self.limits, now);
                     self.disk.uptime.load_op(id);
@@ -45,7 +46,7 @@ impl Core {
                 }
                 is_next
             }
-            Frame::Report(report) => self.load_report(&report, now),
+            Frame::Report(report) => self.try_load_report(&report, now),
             Frame::Tick(tick) => {
                 self.replica.keys.skip(tick.elapsed);
                 self.disk.uptime.load_tick(tick, self.calendar.at(now));
@@ -68,7 +69,7 @@ impl Core {
         self.flight_recorder.set_now(now);
         self.flight_recorder.handle_missed();
         if let Some(today) = self.calendar.at(now) {
-            Schedules::date(&mut self.replica, |id| replay.stored_for(id), today, now);
+            Schedules::restore_ages(&mut self.replica, |id| replay.stored_for(id), today, now);
         }
         self.handle_changes(now);
     }
@@ -153,7 +154,7 @@ impl Core {
     }
 
     /// Loads a report, which covers all sessions that were in the topic when it was made.
-    fn load_report(&mut self, report: &Report, now: Instant) -> bool {
+    fn try_load_report(&mut self, report: &Report, now: Instant) -> bool {
         if !self.replica.knows(&report.as_of) {
             return false; // A session that is still here may have ended by then.
         }

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Core, Refused, pauses::may_act};
+use super::{Core, Refused, pauses::may_use_lease};
 use crate::{
     id::MessageId,
     proto::{
@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// How often the reader reports its position to other nodes.
-const TELL_EVERY: Duration = Duration::from_millis(250);
+const REPORT_EVERY: Duration = Duration::from_millis(250);
 
 /// How often an idle reader reports its position, so that the record does not expire.
 const RENEW_EVERY: Duration = Duration::from_secs(86_400);
@@ -67,7 +67,7 @@ impl Core {
         topics: &Selection,
         now: Instant,
     ) -> Result<bool, Refused> {
-        self.check_staying()?;
+        self.check_not_leaving()?;
         self.hand_over_ended(now);
         let name = DurableReaders::record_in(self.replica.records(), topics, name);
         let is_there = self.replica.records().get(&name).is_some();
@@ -95,10 +95,10 @@ impl Core {
     /// Returns whether an exclusive subscription is the one that reads, at the [last known time](Self::set_now).
     pub fn lease_state(&self, key: SubscriptionKey) -> LeaseState {
         match self.exclusives.held(key) {
-            Some(_) if self.flight_recorder.now().is_some_and(|now| !may_act(self, now)) => {
+            Some(_) if self.flight_recorder.now().is_some_and(|now| !may_use_lease(self, now)) => {
                 LeaseState::InDoubt
             }
-            Some(claim) => LeaseState::Holding { epoch: claim.epoch(self.id) },
+            Some(rank) => LeaseState::Holding { epoch: rank.epoch(self.id) },
             None => LeaseState::Waiting,
         }
     }
@@ -146,35 +146,37 @@ impl Core {
 
     fn choose_reader(&mut self, key: SubscriptionKey, name: &Arc<str>, now: Instant) {
         let known = ReaderRecord::read(name, &self.replica);
-        let (holder, rank) = (
+        let (holder, node_rank) = (
             self.exclusives.holder(known.as_ref(), &self.replica, &self.peers, now),
             self.peers.liveness.rank(name),
         );
         let Some(lease) = self.exclusives.lease(key) else { return };
         let is_answered = lease
-            .claimed_by()
+            .requested_by()
             .is_some_and(|id| self.peers.have_answered(id, self.replica.applied()));
-        let step = lease.decide(holder, rank, is_answered, now);
-        if lease.claimed_by().is_some() {
+        let action = lease.decide(holder, node_rank, is_answered, now);
+        if lease.requested_by().is_some() {
             self.exclusives.unanswered.insert(Arc::clone(name));
         }
-        let may_claim = !self.leaving && may_act(self, now);
-        let is_ours = self.subscriptions.reading_from(key).is_some();
-        if matches!(step, LeaseAction::Wait | LeaseAction::Claim)
-            && (is_ours || holder == LeaseHolder::Other)
+        let may_request = !self.leaving && may_use_lease(self, now);
+        let is_reading = self.subscriptions.reading_from(key).is_some();
+        if matches!(action, LeaseAction::Wait | LeaseAction::Request)
+            && (is_reading || holder == LeaseHolder::Other)
         {
             self.subscriptions.wait(key);
         }
-        match (step, known) {
-            (LeaseAction::Claim, known) if may_claim => {
-                self.claim_reader(key, name, known.map(|(_, value)| value), now)
+        match (action, known) {
+            (LeaseAction::Request, known) if may_request => {
+                self.request_lease(key, name, known.map(|(_, value)| value), now)
             }
             (LeaseAction::Begin, Some((_, value))) => {
                 self.subscriptions.resume(key, value.furthest(), &self.replica)
             }
-            (LeaseAction::GoOn, Some(known)) => self.go_on_reading(key, name, known, now),
+            (LeaseAction::Continue, Some(known)) => self.renew_lease(key, name, known, now),
             (LeaseAction::Wait, None)
-                if holder == LeaseHolder::Nobody && may_claim && self.make_room_for_reader(now) =>
+                if holder == LeaseHolder::Nobody
+                    && may_request
+                    && self.try_make_room_for_reader(now) =>
             {
                 // Record this subscription's start position, so that the first reader, on any node, does not begin
                 // after it.
@@ -187,37 +189,38 @@ impl Core {
     }
 
     /// Sets the record, to read on behind its `known` value, or else from the subscription's own position.
-    fn claim_reader(
+    fn request_lease(
         &mut self,
         key: SubscriptionKey,
         name: &Arc<str>,
         known: Option<ReaderRecord>,
         now: Instant,
     ) {
-        if known.is_none() && !self.make_room_for_reader(now) {
+        if known.is_none() && !self.try_make_room_for_reader(now) {
             return;
         }
         let highest = known.as_ref().map_or(0, |known| known.epoch);
         let handled = known.as_ref().map(ReaderRecord::furthest);
         let handled =
             handled.or_else(|| self.subscriptions.handled(key).cloned()).unwrap_or_default();
-        let claim =
+        let rank =
             LeaseRank::new(self.replica.records().next_number(), highest, self.calendar.at(now));
         let id = MessageId::new(self.id, self.replica.applied().get(self.id));
         if let Some(lease) = self.exclusives.lease(key) {
-            lease.handle_claim(id, claim, now);
+            lease.handle_request(id, rank, now);
         }
         // A node that has met nobody may be about to join a cluster that has this record. That one must win.
-        let is_blind = self.peers.liveness.is_alone() && !self.replica.records().contains(name);
-        let number = if is_blind { 1 } else { claim.number() };
-        let epoch = claim.epoch(self.id);
+        let is_requested_alone =
+            self.peers.liveness.is_alone() && !self.replica.records().contains(name);
+        let number = if is_requested_alone { 1 } else { rank.number() };
+        let epoch = rank.epoch(self.id);
         let value =
             Some(ReaderRecord { handled, is_taken: true, epoch, ahead: Position::new() }.encode());
         self.commit(Op::RecordSet { name: Arc::clone(name), number, value }, now);
     }
 
     /// Returns whether there may be another name. At the limit, removes the one that has had no reader for longest.
-    fn make_room_for_reader(&mut self, now: Instant) -> bool {
+    fn try_make_room_for_reader(&mut self, now: Instant) -> bool {
         if self.subscriptions.durable.records().len() < DurableReaders::MAX {
             return true;
         }
@@ -230,11 +233,11 @@ impl Core {
     }
 
     /// Updates the record of the subscription that reads, when that is due.
-    fn go_on_reading(
+    fn renew_lease(
         &mut self,
         key: SubscriptionKey,
         name: &Arc<str>,
-        (record, told): (Record, ReaderRecord),
+        (record, recorded): (Record, ReaderRecord),
         now: Instant,
     ) {
         let Some(mut handled) = self.subscriptions.reading_from(key).cloned() else { return };
@@ -244,24 +247,24 @@ impl Core {
             self.subscriptions.wait(key);
             return self.set_handled(name, handled, false, now);
         }
-        let Some(claim) = lease.held() else { return };
-        let may_be_outranked = lease.is_outdated() || told.epoch > claim.epoch(self.id);
-        let number = claim.number();
-        let every = if handled == told.handled { RENEW_EVERY } else { TELL_EVERY };
-        let is_last_word = self.leaving && handled != told.handled;
-        let is_blind = record.number < number;
-        let has_won = !is_blind || !self.peers.liveness.is_alone() && self.is_caught_up();
-        let may_claim = !self.leaving && may_act(self, now);
-        if handled.merge(&told.ahead) {
+        let Some(rank) = lease.held() else { return };
+        let may_be_outranked = lease.is_outdated() || recorded.epoch > rank.epoch(self.id);
+        let number = rank.number();
+        let interval = if handled == recorded.handled { RENEW_EVERY } else { REPORT_EVERY };
+        let is_final_report = self.leaving && handled != recorded.handled;
+        let is_requested_alone = record.number < number;
+        let has_won = !is_requested_alone || !self.peers.liveness.is_alone() && self.is_caught_up();
+        let may_request = !self.leaving && may_use_lease(self, now);
+        if handled.merge(&recorded.ahead) {
             self.subscriptions.skip_to(key, handled.clone(), &self.replica);
             self.set_handled(name, handled, true, now);
-        } else if may_be_outranked && has_won && may_claim {
-            self.claim_reader(key, name, Some(ReaderRecord { handled, ..told }), now);
-        } else if is_blind && has_won {
+        } else if may_be_outranked && has_won && may_request {
+            self.request_lease(key, name, Some(ReaderRecord { handled, ..recorded }), now);
+        } else if is_requested_alone && has_won {
             // The claim was made alone. Later epochs must be higher than its own.
-            let value = Some(ReaderRecord { handled, ..told }.encode());
+            let value = Some(ReaderRecord { handled, ..recorded }.encode());
             self.commit(Op::RecordSet { name: Arc::clone(name), number, value }, now);
-        } else if is_last_word || now.saturating_duration_since(record.since) >= every {
+        } else if is_final_report || now.saturating_duration_since(record.since) >= interval {
             self.set_handled(name, handled, true, now);
         }
     }

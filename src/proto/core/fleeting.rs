@@ -5,7 +5,7 @@ use crate::proto::Fleeting;
 
 /// How many sessions of a topic are looked at to find the nodes that need a message. If there are more, all
 /// nodes get it.
-const MAX_LOOKED_AT: usize = 256;
+const MAX_SCANNED_SESSIONS: usize = 256;
 
 impl Core {
     /// Sends a message to those sessions of a topic whose clients are connected now, on any node. Nothing of it
@@ -15,7 +15,7 @@ impl Core {
     ///
     /// [`Refused`]: nothing was sent.
     pub fn publish_fleeting(&mut self, message: &Fleeting) -> Result<(), Refused> {
-        self.check_staying()?;
+        self.check_not_leaving()?;
         check_message(message.entry.message(), message.entry.to())?;
         let topic = message.entry.topic();
         if self.is_closed(topic) {
@@ -24,7 +24,7 @@ impl Core {
         if let Some(session) = topic.private_session() {
             self.replica.session(session).ok_or(Refused::NoSession)?;
         }
-        for node in self.peers.readers_of(topic, MAX_LOOKED_AT, &self.replica) {
+        for node in self.peers.readers_of(topic, MAX_SCANNED_SESSIONS, &self.replica) {
             if let Some(peer) = self.peers.get_mut(node).filter(|peer| peer.linked) {
                 let dropped = peer.fleeting.push(message.clone());
                 self.flight_recorder.count_fleeting(0, dropped);

@@ -40,7 +40,7 @@ impl Core {
     }
 
     /// Returns an error if this node is about to leave.
-    pub(super) fn check_staying(&self) -> Result<(), Refused> {
+    pub(super) fn check_not_leaving(&self) -> Result<(), Refused> {
         if self.leaving { Err(Refused::Leaving) } else { Ok(()) }
     }
 

@@ -19,8 +19,8 @@ impl Core {
     pub fn handle_link_up(&mut self, peer: NodeId, mut have: Position, now: Instant) {
         self.handle_link_down(peer);
         self.subscriptions.handle_link(&have, &self.replica);
-        self.recall_those_in(&have);
-        self.recall_origin(peer);
+        self.reinstate_origins_in(&have);
+        self.reinstate_origin(peer);
         self.replica.strip(&mut have);
         self.audiences.departures.handle_link(&have, &self.replica);
         // The peer may know that the messages which it is about to send are handled.
@@ -41,7 +41,7 @@ impl Core {
         }
         self.tell_needs();
         self.peers.push_control(peer, Encoded::answers_queries());
-        self.waits.handle_new_peers(now);
+        self.waits.handle_peers_changed(now);
         self.peers.push_control(peer, Encoded::tick(&self.disk.uptime.for_peer(now)));
         DelayedConfirmation::handle_link_up(self, peer);
         self.handle_live(peer, now);
@@ -61,7 +61,7 @@ impl Core {
         self.queues.note_news();
         if node != self.id {
             if !self.peers.liveness.is_live(node) {
-                self.waits.handle_new_peers(now);
+                self.waits.handle_peers_changed(now);
                 let live = self.peers.liveness.live().len();
                 self.sync.minority.handle_found(node, live, self.limits.session_kept, now);
             }
@@ -70,19 +70,19 @@ impl Core {
             }
             self.peers.handle_live(node);
             self.replica.set_alive(node, true);
-            self.recall_origin(node);
-            self.handle_reachable(false, now);
+            self.reinstate_origin(node);
+            self.handle_live_peers_changed(false, now);
             self.sweeps.soon(now);
         }
     }
 
     /// Notes that membership reports `node` as dead, or as having left.
     pub fn handle_dead(&mut self, node: NodeId, now: Instant) {
-        self.lose(node, true, now);
+        self.handle_node_lost(node, true, now);
     }
 
     /// Handles the loss of a node. `may_return` is true if the node may still be alive.
-    fn lose(&mut self, node: NodeId, may_return: bool, now: Instant) {
+    fn handle_node_lost(&mut self, node: NodeId, may_return: bool, now: Instant) {
         if self.sync.has_unnoticed_pause(now) {
             self.check_pause(now); // Without its last peer, this node would not notice a pause.
         }
@@ -96,15 +96,15 @@ impl Core {
             self.orphans.doubt(node, self.limits.at_once.get(), now);
         }
         if self.peers.liveness.handle_dead(node, now) {
-            self.waits.handle_new_peers(now);
-            self.tell_for(node, now);
+            self.waits.handle_peers_changed(now);
+            self.report_closes_missed_by(node, now);
             self.adopt_orphans(now);
             // Exchange positions now: clients may wait for operations of the lost node that only one survivor
             // has.
             self.peers.confirm_now();
             self.peers.pull_missing(&self.replica, now);
             self.watches.handle_nodes(&self.peers);
-            self.handle_reachable(is_missed, now);
+            self.handle_live_peers_changed(is_missed, now);
             PushScheduler::advance_due(self, now);
             self.check_exclusives(now);
             self.sweeps.soon(now);
@@ -116,11 +116,11 @@ impl Core {
         if self.sync.has_unnoticed_pause(now) {
             self.check_pause(now);
         }
-        pauses::tell_ledger(self, now);
-        let Some(state) = self.peers.get_mut(peer).filter(|peer| peer.linked) else {
+        pauses::update_ledger_freshness(self, now);
+        let Some(peer_state) = self.peers.get_mut(peer).filter(|peer| peer.linked) else {
             return; // It was still on its way when the link went down.
         };
-        state.unreachable = false;
+        peer_state.unreachable = false;
         self.queues.note_news();
         match frame {
             Frame::Operation { id, op, encoded } => self.handle_op(id, op, encoded, now),
@@ -128,10 +128,10 @@ impl Core {
                 DelayedConfirmation::handle_awaits(self, peer, topic, is_awaited)
             }
             Frame::Confirm => {
-                state.confirmation_due = true;
+                peer_state.confirmation_due = true;
                 self.peers.wake(Lane::Progress, Some(peer));
             }
-            Frame::Needs { all_messages } => state.needs_all = Some(all_messages),
+            Frame::Needs { all_messages } => peer_state.needs_all = Some(all_messages),
             Frame::Have(have) => self.handle_have(peer, have, now),
             Frame::Detour { to, from, frame } if to != self.id => {
                 self.peers.pass_on(peer, from, to, Encoded::detour(to, from, frame));
@@ -152,16 +152,16 @@ impl Core {
                 &mut self.flight_recorder,
             ),
             Frame::Tick(tick) => {
-                state.report_lane.may_compress = true;
+                peer_state.report_lane.may_compress = true;
                 if let Some((loaded_at, missed)) = self.disk.uptime.handle_peer(tick, now) {
                     ages::add(self, loaded_at, |_| missed, now);
                 }
             }
-            Frame::Goodbye => self.lose(peer, false, now),
+            Frame::Goodbye => self.handle_node_lost(peer, false, now),
             Frame::Released(released) => {
                 Takeover::of(self, released.session).handle_released(peer, released, now)
             }
-            Frame::AnswersQueries => state.answers_queries = true,
+            Frame::AnswersQueries => peer_state.answers_queries = true,
             Frame::ClaimQuery(query) => {
                 Takeover::of(self, query.session).handle_query(peer, &query, now)
             }
@@ -236,11 +236,11 @@ impl Core {
         limit_bytes: usize,
         now: Instant,
     ) -> Vec<Encoded> {
-        let Some(state) = self.peers.get_mut(peer).filter(|peer| peer.linked) else {
+        let Some(peer_state) = self.peers.get_mut(peer).filter(|peer| peer.linked) else {
             return Vec::new();
         };
         match lane {
-            Lane::Control => state.control.drain(..).collect(),
+            Lane::Control => peer_state.control.drain(..).collect(),
             Lane::Progress => {
                 if self.pushes.confirmations.take_overdue(now) && self.pushes.has_unstored() {
                     self.peers.await_copies(self.limits.durability.peers(), self.replica.applied());
@@ -270,10 +270,12 @@ impl Core {
                 self.peers.transmit_journal(peer, limit_bytes, source, now)
             }
             Lane::Snapshot => {
-                if let Some(offer) = state.offer.as_ref().filter(|_| state.snapshot.is_some()) {
+                if let Some(offer) =
+                    peer_state.offer.as_ref().filter(|_| peer_state.snapshot.is_some())
+                {
                     self.replica.topics_mut().ledger.skipped.clone_from(&offer.view);
                 }
-                state.transmit_snapshot(limit_bytes, now)
+                peer_state.transmit_snapshot(limit_bytes, now)
             }
         }
     }
@@ -302,8 +304,8 @@ impl Core {
         // attribute the progress to a single origin.
         let origin = (!self.dependencies.puts_off_any()).then_some(id.origin);
         let may_wait = op.may_wait();
-        if self.apply(id, op, encoded, now) {
-            self.apply_put_off(now);
+        if self.try_apply(id, op, encoded, now) {
+            self.apply_deferred_ops(now);
             self.peers.answer_origin(id.origin, may_wait);
             self.handle_progress_made(origin, now);
         } else if id.seq > self.replica.applied().get(id.origin) {
@@ -314,16 +316,16 @@ impl Core {
     /// Applies the postponed operations whose dependency will never arrive.
     pub(super) fn give_up_waiting(&mut self, now: Instant) {
         let before = self.replica.applied().clone();
-        self.apply_put_off(now);
+        self.apply_deferred_ops(now);
         if *self.replica.applied() != before {
             self.handle_progress_made(None, now);
         }
     }
 
     /// Applies the postponed operations whose dependencies have arrived.
-    pub(super) fn apply_put_off(&mut self, now: Instant) {
-        let mut is_moving = self.dependencies.puts_off_any();
-        while std::mem::take(&mut is_moving) {
+    pub(super) fn apply_deferred_ops(&mut self, now: Instant) {
+        let mut has_progressed = self.dependencies.puts_off_any();
+        while std::mem::take(&mut has_progressed) {
             for origin in self.dependencies.origins() {
                 let mut waiting = self.dependencies.take(origin);
                 while let Some((id, mut op, mut encoded, since)) =
@@ -336,7 +338,7 @@ impl Core {
                         message.age_ms = message.age_ms.saturating_add(waited.as_millis() as u64);
                         encoded = encoded.older_by(waited);
                     }
-                    is_moving |= self.apply(id, op, encoded, now);
+                    has_progressed |= self.try_apply(id, op, encoded, now);
                 }
                 self.dependencies.put_back(origin, waiting);
             }
@@ -358,25 +360,31 @@ impl Core {
     }
 
     /// Applies an operation if it is the next of its origin. An operation in doubt has no effect for now.
-    pub(super) fn apply_next(&mut self, id: MessageId, op: Op, now: Instant) -> bool {
+    pub(super) fn try_apply_next(&mut self, id: MessageId, op: Op, now: Instant) -> bool {
         let is_next = id.seq == self.replica.applied().get(id.origin);
         let op = if is_next { self.dependencies.believe(id, op, &self.replica) } else { op };
         if is_next {
             self.flight_recorder.set_now(now);
             self.take_final_messages(&op);
             self.note_op(id.origin, &op, now);
-            if let Op::SessionClaimed(state) = &op
-                && let Some(attachment) = self.attachments.of_mut(state.session.id)
+            if let Op::SessionClaimed(claimed) = &op
+                && let Some(attachment) = self.attachments.of_mut(claimed.session.id)
             {
-                attachment.evidence.note_claim(state, self.id, self.replica.known());
+                attachment.evidence.note_claim(claimed, self.id, self.replica.known());
             }
         }
         self.replica.apply(id, op, now)
     }
 
     /// Applies an operation if it is the next of its origin, and keeps it for peers and for the disk.
-    pub(super) fn apply(&mut self, id: MessageId, op: Op, encoded: Encoded, now: Instant) -> bool {
-        let is_next = self.apply_next(id, op, now);
+    pub(super) fn try_apply(
+        &mut self,
+        id: MessageId,
+        op: Op,
+        encoded: Encoded,
+        now: Instant,
+    ) -> bool {
+        let is_next = self.try_apply_next(id, op, now);
         if is_next {
             self.disk.record_time(PRECISION, &self.calendar, now);
             self.disk.record(&encoded);
@@ -397,7 +405,7 @@ impl Core {
     }
 
     fn handle_have(&mut self, peer: NodeId, mut have: Position, now: Instant) {
-        self.recall_those_in(&have);
+        self.reinstate_origins_in(&have);
         self.replica.strip(&mut have);
         if let Some(before) = self.peers.handle_have(peer, &have, &self.replica, now) {
             self.watches.handle_stored(&before, &have, &self.peers);
@@ -408,8 +416,8 @@ impl Core {
         }
         // Missing operations of a linked origin are usually in flight, so they need no early sweep.
         let applied = self.replica.applied();
-        let is_lacked = |(origin, next)| next > applied.get(origin) && !self.is_linked(origin);
-        if have.iter().any(is_lacked) { self.sweeps.soon(now) } else { self.schedule_trim(now) }
+        let is_missing = |(origin, next)| next > applied.get(origin) && !self.is_linked(origin);
+        if have.iter().any(is_missing) { self.sweeps.soon(now) } else { self.schedule_trim(now) }
     }
 }
 

@@ -28,7 +28,7 @@ impl Core {
         from: Recipients,
         now: Instant,
     ) -> Result<(), Refused> {
-        self.check_staying()?;
+        self.check_not_leaving()?;
         let log = self.replica.topics().by_name(topic).map(|topic| &topic.log);
         let withdrawal = log.and_then(|log| log.withdrawal(id, &from)).ok_or(Refused::NoMessage)?;
         if withdrawal.named > Recipients::MAX_NAMED {
@@ -51,7 +51,7 @@ impl Core {
         is_closed: bool,
         now: Instant,
     ) -> Result<(), Refused> {
-        self.check_staying()?;
+        self.check_not_leaving()?;
         let closures = self.replica.closures();
         if closures.are_closed(topic) == is_closed {
             return Ok(());
@@ -72,7 +72,7 @@ impl Core {
     ///
     /// [`Refused`]: nothing happened.
     pub fn resume(&mut self, topic: &TopicName, now: Instant) -> Result<(), Refused> {
-        self.check_staying()?;
+        self.check_not_leaving()?;
         let session = topic.private_session();
         if session.is_some_and(|session| self.replica.session(session).is_none()) {
             return Err(Refused::NoSession);
@@ -88,7 +88,7 @@ impl Core {
     ///
     /// [`Refused`]: nothing happened.
     pub fn dismiss(&mut self, dismissal: Dismissal, now: Instant) -> Result<(), Refused> {
-        self.check_staying()?;
+        self.check_not_leaving()?;
         // The leaves come first, so that the owners of these sessions do not end the channels a second time.
         for (session, consequence) in dismissal.consequences(&self.replica) {
             if let Consequence::Leaves(topic) = consequence {
@@ -169,12 +169,12 @@ impl Core {
         let closed = self.replica.closures().closed().filter_map(|name| topics.find(name));
         let closed: Vec<_> = closed.collect();
         for topic in closed {
-            self.empty(topic, now);
+            self.remove_own_members(topic, now);
         }
     }
 
     /// Makes the sessions of this node leave a topic.
-    fn empty(&mut self, topic: TopicKey, now: Instant) {
+    fn remove_own_members(&mut self, topic: TopicKey, now: Instant) {
         let topic = self.replica.topics().get(topic);
         let staying = topic.members.iter().filter(|(_, member)| member.until.is_none());
         let is_own = |id: &SessionId| {

@@ -111,7 +111,7 @@ impl Core {
     #[inline]
     pub fn outputs(&mut self) -> Outputs<'_> {
         let (wakes, lent) = self.attachments.outputs();
-        let (answers, ended) = self.pushes.outputs();
+        let pushes = self.pushes.outputs();
         let ledger = &mut self.replica.topics_mut().ledger;
         Outputs {
             events: &mut self.queues.events,
@@ -121,8 +121,8 @@ impl Core {
             lanes: self.peers.outputs(),
             verdicts: self.watches.outputs(),
             posted: self.posts.outputs(),
-            answers,
-            ended,
+            answers: pushes.answers,
+            ended: pushes.ended,
             audiences: &mut self.audiences.changed,
             published: &mut self.queues.published,
             has_news: &mut self.queues.has_news,

@@ -16,7 +16,7 @@ impl Core {
         if let Some(pause) = self.sync.handle_awake(!self.peers.liveness.is_alone(), now) {
             handle_pause(self, pause, now);
         }
-        tell_ledger(self, now);
+        update_ledger_freshness(self, now);
         let Some(awaited) = self.sync.awaited() else { return };
         let is_over = match awaited {
             Awaited::Answers(asked) => have_answered(self, asked),
@@ -25,9 +25,9 @@ impl Core {
         if self.sync.poll_caught_up(is_over && self.restoring.is_none(), now) {
             let has_asked = matches!(awaited, Awaited::Answers(_));
             if has_asked && self.peers.iter().all(|(_, peer)| !peer.linked) {
-                self.exclusives.outdate();
+                self.exclusives.mark_outdated();
             }
-            review_duties(self, now);
+            recheck_subscriptions(self, now);
         }
     }
 }
@@ -38,7 +38,7 @@ pub(super) fn freshness(core: &Core, now: Instant) -> Freshness {
 }
 
 /// Lets the ledger know whether its node has heard who has read the messages that it evicts.
-pub(super) fn tell_ledger(core: &mut Core, now: Instant) {
+pub(super) fn update_ledger_freshness(core: &mut Core, now: Instant) {
     core.replica.topics_mut().ledger.is_behind = freshness(core, now) != Freshness::Current;
 }
 
@@ -59,7 +59,7 @@ pub(crate) fn may_lack_sessions(core: &Core, heard_of: &Position, now: Instant) 
 }
 
 /// Returns whether a node may act on a lease.
-pub(super) fn may_act(core: &Core, now: Instant) -> bool {
+pub(super) fn may_use_lease(core: &Core, now: Instant) -> bool {
     freshness(core, now) > Freshness::Behind
 }
 
@@ -70,10 +70,10 @@ fn handle_pause(core: &mut Core, pause: Duration, now: Instant) {
     core.replica.note_pause();
     let asked = ask_peers(core, now);
     core.sync.wait_for(Awaited::Answers(asked), now);
-    review_duties(core, now);
+    recheck_subscriptions(core, now);
 }
 
-fn review_duties(core: &mut Core, now: Instant) {
+fn recheck_subscriptions(core: &mut Core, now: Instant) {
     core.check_exclusives(now);
     core.subscriptions.wake_all();
 }
@@ -91,7 +91,7 @@ pub(crate) fn advance_startup(core: &mut Core, search: Search, now: Instant) -> 
     let was_waiting = core.sync.is_waiting();
     let stage = core.sync.startup.advance(&known, now);
     if core.sync.is_waiting() != was_waiting {
-        review_duties(core, now);
+        recheck_subscriptions(core, now);
     }
     stage
 }

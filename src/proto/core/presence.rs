@@ -66,17 +66,17 @@ impl Core {
         value: Option<&str>,
         now: Instant,
     ) -> Result<(), Refused> {
-        self.check_staying()?;
+        self.check_not_leaving()?;
         let record = self.replica.session(session).ok_or(Refused::NoSession)?;
         let known = self.replica.attributes(session).ok_or(Refused::NoSession)?;
         // The same value is news if another session of the user has set a different one since.
         let user = record.holder.principal.iter();
-        let is_news = known.get(name).map(|known| &**known) != value
+        let is_changed = known.get(name).map(|known| &**known) != value
             || user
                 .flat_map(|user| self.replica.people().sessions_of(user))
                 .filter_map(|other| self.replica.attributes(other))
                 .any(|other| known.is_overridden(name, other));
-        if is_news {
+        if is_changed {
             let name = name.into();
             let value = value.map(Into::into);
             let number = self.replica.next_attribute();

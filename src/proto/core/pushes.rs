@@ -81,19 +81,19 @@ impl Core {
         let is_known = inbox.has(key, now);
         if !is_known {
             // While peers lag behind, each client has one open push. Its handler may wait for an answer.
-            let is_slowed = !inbox.is_idle() && key.answered().is_none() && self.is_ahead(now);
+            let is_throttled = !inbox.is_idle() && key.answered().is_none() && self.is_ahead(now);
             // The client sends this push again in its next session.
             let is_closing =
                 self.replica.deferred_close(session).is_some() && key.answered().is_none();
-            if !inbox.has_room() || Threshold::PeerLag.note(is_slowed) || is_closing {
+            if !inbox.has_room() || Threshold::PeerLag.note(is_throttled) || is_closing {
                 self.pushes.wait_for_room(session, attachment);
                 return Push::Later;
             }
-            let skips = inbox.is_skipped_to(key);
+            let skips_numbers = inbox.is_skipped_to(key);
             #[cfg(feature = "node")]
             let facts = facts.with_sender(&self.replica, session, message);
             self.commit(Op::accepting(session, key.clone(), message.clone(), facts), now);
-            if skips {
+            if skips_numbers {
                 // An earlier owner that was away may have acknowledged the pushes in between.
                 PushScheduler::of(self, session).raise_fence(now);
             }
@@ -104,12 +104,13 @@ impl Core {
         let recorded = is_known.then(|| self.disk.recorded());
         let key = key.clone();
         self.pushes.add(UnacknowledgedPush { next, recorded, attachment, post, key });
-        let mut before = None;
+        let mut previous_push_at = None;
         if let Some(attached) = self.attachments.get_mut(attachment) {
             attached.unstored += 1;
-            before = attached.pushed_at.replace(now).filter(|_| post.is_none() && !is_known);
+            previous_push_at =
+                attached.pushed_at.replace(now).filter(|_| post.is_none() && !is_known);
         }
-        if self.pushes.confirmations.asks(before, now) {
+        if self.pushes.confirmations.must_request(previous_push_at, now) {
             self.peers.await_copies(self.limits.durability.peers(), self.replica.applied());
         }
         self.acknowledge_pushes(now);
@@ -197,7 +198,7 @@ impl Core {
     }
 
     /// Lets the clients push again that were slowed for the sake of peers. A handler may wait for such a client.
-    pub(super) fn wake_slowed(&mut self, now: Instant) {
+    pub(super) fn wake_throttled(&mut self, now: Instant) {
         if !self.is_ahead(now) {
             let has_room = |session| self.replica.inbox(session).is_none_or(Inbox::has_room);
             self.pushes.wake_with_room(has_room, &mut self.attachments);
@@ -217,7 +218,7 @@ impl Core {
     }
 
     /// Handles a change of the number of live peers. `may_return` is true if a lost peer may come back.
-    pub(super) fn handle_reachable(&mut self, may_return: bool, now: Instant) {
+    pub(super) fn handle_live_peers_changed(&mut self, may_return: bool, now: Instant) {
         let are_enough = self.peers.liveness.live().len() >= self.limits.durability.peers();
         self.pushes.handle_peers(are_enough, may_return, now);
         self.acknowledge_pushes(now);
@@ -231,13 +232,13 @@ impl Core {
         if self.lacks_peers() {
             for UnacknowledgedPush { attachment, post, .. } in self.pushes.take_unstored() {
                 if let Some(post) = post {
-                    self.posts.finish_one(post, None, &mut self.peers);
+                    self.posts.finish_pending(post, None, &mut self.peers);
                 }
                 self.ask_to_reconnect(attachment, now);
             }
         }
         let (own, durability) = (self.replica.applied().get(self.id), self.limits.durability);
-        let stored = self.pushes.stored_as_asked(own, durability, &self.peers, &self.disk, now);
+        let stored = self.pushes.durable_until(own, durability, &self.peers, &self.disk, now);
         while let Some(push) = self.pushes.pop_stored(stored, durability, &self.disk) {
             self.acknowledge_push(push);
         }
@@ -248,7 +249,7 @@ impl Core {
         let (key, post) = (push.attachment, push.post);
         let mut acknowledgement = Some(push.acknowledgement(self.id, &self.peers, &self.disk));
         if let Some(post) = post {
-            self.posts.finish_one(post, acknowledgement.take(), &mut self.peers);
+            self.posts.finish_pending(post, acknowledgement.take(), &mut self.peers);
         }
         if let Some(attachment) = self.attachments.get_mut(key) {
             attachment.unstored -= 1;

@@ -35,21 +35,21 @@ impl Core {
         (batch.more, batch.is_partial, batch.is_late) = (false, false, false);
         batch.hurry = false;
         batch.fleeting.clear();
-        let is_slow = self.is_to_close(key);
+        let is_slow = self.is_slow_consumer(key);
         if let Some(attachment) = self.attachments.get_mut(key) {
             batch.shows_life = std::mem::take(&mut attachment.shows_life);
             if !attachment.acknowledged.is_empty() {
                 batch.acknowledged.extend(attachment.acknowledged.drain(..));
             }
             let topic = |topic| self.replica.topics().get(topic);
-            let is_asking = !attachment.has_offset
+            let awaits_position = !attachment.has_offset
                 && self.waits.fence(attachment.session).is_some_and(|fence| fence.holds_reading);
-            if is_slow || is_asking && !attachment.has_told() {
+            if is_slow || awaits_position && !attachment.has_told() {
                 attachment.waiting = true;
                 return;
             }
-            batch.is_partial = is_asking;
-            attachment.read(topic, budget, is_asking, batch);
+            batch.is_partial = awaits_position;
+            attachment.read(topic, budget, awaits_position, batch);
             attachment.waiting = !batch.more;
             let session = attachment.session;
             let skipped = attachment.skip();
@@ -64,7 +64,7 @@ impl Core {
                 let event = || NodeEvent::Gap { session, topic: gap.topic.clone() };
                 self.replica.topics_mut().ledger.events.tell(event);
             }
-            batch.hurry = DelayedConfirmation::ends(self, key, batch);
+            batch.hurry = DelayedConfirmation::take_hurry(self, key, batch);
             if !skipped.is_empty() {
                 self.handle_acknowledged(session, skipped);
             }
@@ -73,7 +73,7 @@ impl Core {
 
     /// Returns whether an attachment is a slow consumer that the next sweep closes. It receives nothing before
     /// that, not even a gap.
-    pub(super) fn is_to_close(&self, key: AttachmentKey) -> bool {
+    pub(super) fn is_slow_consumer(&self, key: AttachmentKey) -> bool {
         let topic = |topic| self.replica.topics().get(topic);
         self.limits.slow_consumers == SlowConsumers::Close
             && self.attachments.get(key).is_some_and(|attachment| attachment.is_overtaken(topic))
@@ -196,8 +196,11 @@ impl Core {
         if self.limits.slow_consumers == SlowConsumers::Gap || !has_lost {
             return;
         }
-        let slow: Vec<_> =
-            self.attachments.direct_readers(topic).filter(|&key| self.is_to_close(key)).collect();
+        let slow: Vec<_> = self
+            .attachments
+            .direct_readers(topic)
+            .filter(|&key| self.is_slow_consumer(key))
+            .collect();
         for key in slow {
             self.flight_recorder.overtake();
             self.detach(key, Detachment::Slow, self.limits.session_kept, now);
@@ -257,7 +260,7 @@ impl Core {
         let usable = asked.and_then(|id| find(id).or_else(|| find(fresh)));
         let known = usable.and_then(|session| self.replica.state_of(session.id));
         let resumed = known.is_some();
-        let mut state = known.unwrap_or_else(|| SessionState {
+        let mut session_state = known.unwrap_or_else(|| SessionState {
             session: SessionRecord {
                 id: fresh,
                 claim: Stamp::new(Epoch::default(), self.id, Seq::FIRST),
@@ -270,15 +273,16 @@ impl Core {
             departed: Vec::new(),
             attributes: Attributes::default(),
         });
-        if let (Some(known), Some(shown)) = (&mut state.session.holder.principal, &holder.principal)
+        if let (Some(known), Some(presented)) =
+            (&mut session_state.session.holder.principal, &holder.principal)
         {
-            known.renew(shown);
+            known.renew(presented);
         }
-        let session = state.session.id;
-        let ready_due = !state.session.ready;
-        let last_owner = state.session.claim.node;
+        let session = session_state.session.id;
+        let ready_due = !session_state.session.ready;
+        let last_owner = session_state.session.claim.node;
         let is_dead = self.peers.liveness.is_lost(last_owner);
-        let was_gone = resumed && (is_dead || state.session.presence != Presence::Attached);
+        let was_gone = resumed && (is_dead || session_state.session.presence != Presence::Attached);
         // The client may have given an old request up, and connected elsewhere.
         let is_old = waited >= ConnectionClaim::OLD_AFTER || self.sync.stale_until(now).is_some();
         let is_weak = resumed && is_old;
@@ -288,10 +292,10 @@ impl Core {
         self.end_attachment(session, if is_weak { Ended::Resumed } else { Ended::Superseded });
         super::SessionEnd::of(self, session).handle_return(now);
         if is_weak {
-            ConnectionClaim::mark_weak(&mut state, self.id);
+            ConnectionClaim::mark_weak(&mut session_state, self.id);
         }
-        state.session.presence = Presence::Attached;
-        let claim = Takeover::of(self, session).claim(state, now);
+        session_state.session.presence = Presence::Attached;
+        let claim = Takeover::of(self, session).claim(session_state, now);
         let key = self.attachments.insert(session, ConnectionClaim::new(claim.epoch, is_weak));
         let from = Some(last_owner).filter(|last| resumed && *last != self.id);
         self.flight_recorder.record(session, SessionEvent::Step(What::Attached { resumed, from }));

@@ -68,7 +68,7 @@ impl Core {
         if is_large && !is_deferring {
             self.large.begin_deferring(topic, peer);
         }
-        if !is_deferring || self.watches.wait_for(topic, &report.common) {
+        if !is_deferring || self.watches.has_watch_before(topic, &report.common) {
             self.apply_report(peer, topic, &report, ..);
         } else if let Some(older) = self.large.defer(topic, peer, report) {
             self.apply_report(peer, topic, &older, ..);
@@ -111,13 +111,13 @@ impl Core {
         sessions: impl RangeBounds<SessionId>,
     ) {
         let members = self.replica.topics().get(topic).members.range(sessions);
-        let news = members.filter_map(|(&id, member)| {
+        let advanced = members.filter_map(|(&id, member)| {
             if member.acknowledged.includes(report.listed(id)) {
                 return None; // Most reports repeat an earlier one, and looking up a session costs more than this.
             }
             Some((id, report.position_of(peer, self.replica.session(id)?, member)?))
         });
-        for (session, position) in news.collect::<Vec<_>>() {
+        for (session, position) in advanced.collect::<Vec<_>>() {
             self.replica.acknowledge(session, topic, position);
             self.watches.handle_session(session, &mut self.replica);
             self.disk.note_progress(topic);

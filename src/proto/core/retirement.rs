@@ -22,11 +22,11 @@ impl Core {
         }
         let mut due = self.replica.inactive();
         // A node that has just started may not have met all live nodes yet.
-        let surely = due.len().saturating_sub(2 * MAX_DEAD);
+        let overdue_count = due.len().saturating_sub(2 * MAX_DEAD);
         due.truncate(due.len().saturating_sub(MAX_DEAD));
         Threshold::DeadNodes.note(!due.is_empty());
         let is_dead =
-            |&(at, node): &(usize, NodeId)| at < surely || self.peers.liveness.is_dead(node);
+            |&(at, node): &(usize, NodeId)| at < overdue_count || self.peers.liveness.is_dead(node);
         let mut due: Vec<_> =
             due.into_iter().enumerate().filter(is_dead).map(|(_, node)| node).collect();
         // Until a peer has the last operations of a node, its journal must stay.
@@ -49,7 +49,7 @@ impl Core {
         }
         due.sort_unstable();
         due.dedup();
-        let is_urgent = surely > 0; // Positions must stay short.
+        let is_urgent = overdue_count > 0; // Positions must stay short.
         let at_most = self.limits.steps_at_once().saturating_mul(MESSAGES_PER_STEP);
         if !is_urgent && !self.replica.topics_mut().summarize(&due, at_most) {
             return; // The next call goes on.
@@ -79,7 +79,7 @@ impl Core {
     }
 
     /// Reinstates a retired origin that has turned out to be alive, or to have done more.
-    pub(super) fn recall_origin(&mut self, origin: NodeId) {
+    pub(super) fn reinstate_origin(&mut self, origin: NodeId) {
         if self.replica.recall(origin) {
             self.large.clear_indexes();
             let topics = self.replica.topics().keys();
@@ -91,13 +91,13 @@ impl Core {
     }
 
     /// Reinstates the retired origins of which a peer has more. They went on beyond a partition.
-    pub(super) fn recall_those_in(&mut self, have: &Position) {
+    pub(super) fn reinstate_origins_in(&mut self, have: &Position) {
         if self.replica.has_retired() && self.restoring.is_none() {
             for (origin, next) in have.iter() {
                 // Without the end of its journal, old operations would count as new.
                 let known = self.replica.known().get(origin);
                 if next > known && known > Seq::FIRST && self.replica.is_recently_retired(origin) {
-                    self.recall_origin(origin);
+                    self.reinstate_origin(origin);
                 }
             }
         }

@@ -29,7 +29,7 @@ impl Core {
         period: Option<Duration>,
         now: Instant,
     ) -> Result<MessageId, Refused> {
-        self.check_staying()?;
+        self.check_not_leaving()?;
         check_message(message, &Recipients::Everyone)?;
         self.make_room_for(topic, now)?;
         if !self.replica.records().have_room(message.len()) {
@@ -59,7 +59,7 @@ impl Core {
         name: &str,
         now: Instant,
     ) -> Result<bool, Refused> {
-        self.check_staying()?;
+        self.check_not_leaving()?;
         let record = record_of(topic, name);
         let is_there = self.replica.records().get(&record).is_some();
         if is_there {

@@ -19,7 +19,7 @@ use crate::{
 
 /// The period before a node's detected death in which that node may have failed to notify handlers of closed
 /// sessions. It is longer than it takes to detect a death.
-const TELL_WITHIN: Duration = Duration::from_secs(5);
+const MISSED_CLOSE_WINDOW: Duration = Duration::from_secs(5);
 
 impl Core {
     /// Schedules a sweep that may find something to drop.
@@ -61,7 +61,7 @@ impl Core {
             let has_pushes =
                 || self.replica.inbox(session.id).is_some_and(|inbox| !inbox.is_idle());
             if self.is_orphan(session)
-                && (has_pushes() || self.orphans.admit(session.claim.node, now))
+                && (has_pushes() || self.orphans.try_admit(session.claim.node, now))
             {
                 orphans.push(session.id);
             }
@@ -80,19 +80,19 @@ impl Core {
 
     /// Notifies handlers in place of the dead `node`. This covers the sessions that other nodes closed just
     /// before it died, and whose close it had not received.
-    pub(super) fn tell_for(&mut self, node: NodeId, now: Instant) {
+    pub(super) fn report_closes_missed_by(&mut self, node: NodeId, now: Instant) {
         let Some(peer) = self.peers.get(node) else { return };
-        let closed = self.replica.closed_for(node, now.checked_sub(TELL_WITHIN));
+        let closed = self.replica.closed_for(node, now.checked_sub(MISSED_CLOSE_WINDOW));
         let due = closed.filter(|(session, closed)| {
-            let has_heard = closed.by.origin == node || peer.have.covers(closed.by);
-            !has_heard && self.peers.liveness.falls_to_us(session.id)
+            let has_received = closed.by.origin == node || peer.have.covers(closed.by);
+            !has_received && self.peers.liveness.falls_to_us(session.id)
         });
-        let told = due.map(|(session, Closed { reason, .. })| {
+        let events = due.map(|(session, Closed { reason, .. })| {
             let session = session.clone();
             CoreEvent::SessionEnded { session, reason }
         });
-        let told: Vec<_> = told.collect();
-        for event in told {
+        let events: Vec<_> = events.collect();
+        for event in events {
             self.queues.push(event);
         }
     }
@@ -114,7 +114,7 @@ impl Core {
         let stable = self.peers.stable(self.replica.applied());
         self.peers.tails.trim(&stable);
         let kept = self.replica.topics().messages();
-        let is_done = self.trim_logs(&stable, now);
+        let is_done = self.try_finish_trimming(&stable, now);
         if self.replica.topics().messages() < kept {
             self.disk.record_time(Duration::ZERO, &self.calendar, now); // What has expired must not come back.
         } else if kept > 0 {
@@ -126,13 +126,13 @@ impl Core {
         }
         self.leave_closed(now); // Sessions may have moved here, or joined before the close was known.
         self.replica.topics_mut().recount(self.limits.steps_at_once());
-        self.keep_limits(&stable, now);
+        self.enforce_limits(&stable, now);
         self.check_exclusives(now);
         self.replica.sweep_tombstones(now);
         self.replica.keys.forget(self.limits.steps_at_once(), now);
         let is_missing = self.peers.pull_missing(&self.replica, now);
         if self.sweeps.take_repeat(now) {
-            self.repeat(now);
+            self.retransmit_and_clean_up(now);
         }
         let at_once = self.limits.at_once.get();
         let report_on = |topic| self.large.report_on(topic, &self.replica, at_once);
@@ -151,7 +151,7 @@ impl Core {
     }
 
     /// Checks the next slice of the topics that are due. Returns whether it was the last one.
-    fn trim_logs(&mut self, stable: &Position, now: Instant) -> bool {
+    fn try_finish_trimming(&mut self, stable: &Position, now: Instant) -> bool {
         let mut steps = 0;
         while steps < self.limits.steps_at_once() {
             let Some(key) = self.replica.topics_mut().next_due(now) else { return true };
@@ -217,7 +217,7 @@ impl Core {
     }
 
     /// Brings the number of topics and their memory within the limits. Other nodes may have exceeded both.
-    fn keep_limits(&mut self, stable: &Position, now: Instant) {
+    fn enforce_limits(&mut self, stable: &Position, now: Instant) {
         self.evict_topics(self.limits.topics, now);
         let limit_bytes = self.limits.logs_bytes;
         let fit = |topics: &mut Topics, readers: &Readers<'_>| topics.fit(limit_bytes, readers);
@@ -233,7 +233,7 @@ impl Core {
         // A snapshot that is being restored, and changes that wait, hold keys of topics.
         if self.replica.topics().named() <= limit
             || self.restoring.is_some()
-            || self.replica.is_polled()
+            || self.replica.is_handling_changes()
         {
             return;
         }
@@ -249,14 +249,14 @@ impl Core {
     }
 
     /// Sends again what peers may have missed, and cleans up after dead nodes.
-    fn repeat(&mut self, now: Instant) {
+    fn retransmit_and_clean_up(&mut self, now: Instant) {
         let unsettled = self.large.next_repeated(self.replica.topics());
         self.peers.repeat(&unsettled, self.replica.applied());
         self.peers.begin_detours(&unsettled, &self.replica);
         self.watch_strangers(now);
         self.tell_needs();
-        DelayedConfirmation::relax(self);
-        self.wake_slowed(now);
+        DelayedConfirmation::announce_unawaited(self);
+        self.wake_throttled(now);
         if self.orphans.due().is_none() {
             self.adopt_orphans(now);
         }
@@ -289,9 +289,13 @@ impl Core {
     /// other known nodes.
     fn is_quiet(&self) -> bool {
         let is_settled = self.replica.topics().messages() == 0;
-        let is_told = !self.replica.topics().ledger.events.has_drops();
+        let are_drops_reported = !self.replica.topics().ledger.events.has_drops();
         let is_alone = self.peers.is_empty();
-        let has_duties = self.exclusives.await_turn() || self.sync.is_waiting();
-        is_settled && is_alone && is_told && !has_duties && !self.replica.topics().has_due()
+        let has_duties = self.exclusives.has_waiting() || self.sync.is_waiting();
+        is_settled
+            && is_alone
+            && are_drops_reported
+            && !has_duties
+            && !self.replica.topics().has_due()
     }
 }

@@ -70,12 +70,12 @@ impl<'a> Takeover<'a> {
     }
 
     /// Makes this node the owner. Returns its claim. [`begin`](Self::begin) must follow.
-    pub(super) fn claim(&mut self, mut state: SessionState, now: Instant) -> Stamp {
+    pub(super) fn claim(&mut self, mut session_state: SessionState, now: Instant) -> Stamp {
         let core = &mut *self.core;
         let seq = core.replica.applied().get(core.id);
-        let claim = Stamp::new(state.session.claim.epoch.next(), core.id, seq);
-        state.session.claim = claim;
-        core.commit(Op::SessionClaimed(state), now);
+        let claim = Stamp::new(session_state.session.claim.epoch.next(), core.id, seq);
+        session_state.session.claim = claim;
+        core.commit(Op::SessionClaimed(session_state), now);
         claim
     }
 
@@ -83,20 +83,20 @@ impl<'a> Takeover<'a> {
     /// gone for the reason `why`.
     pub(super) fn adopt(&mut self, why: Detachment, now: Instant) {
         let session = self.session;
-        let Some(mut state) = self.core.replica.state_of(session) else { return };
-        let last_owner = state.session.claim.node;
-        if state.session.presence == Presence::Attached {
-            state.session.presence = Presence::Detached(why);
+        let Some(mut session_state) = self.core.replica.state_of(session) else { return };
+        let last_owner = session_state.session.claim.node;
+        if session_state.session.presence == Presence::Attached {
+            session_state.session.presence = Presence::Detached(why);
         }
-        let claim = self.claim(state, now);
+        let claim = self.claim(session_state, now);
         self.core
             .flight_recorder
             .record(session, SessionEvent::Step(What::Adopted { from: last_owner }));
-        let mut kept = self.core.limits.session_kept;
+        let mut keep_for = self.core.limits.session_kept;
         if session.is_for_one_connection() {
-            kept = kept.min(UNTIL_SURELY_DEAD);
+            keep_for = keep_for.min(UNTIL_SURELY_DEAD);
         }
-        self.core.deadlines.set(session, now + kept);
+        self.core.deadlines.set(session, now + keep_for);
         self.begin(claim, last_owner, now);
     }
 
@@ -110,7 +110,7 @@ impl<'a> Takeover<'a> {
         if last_owner != core.id {
             let peer = core.peers.get(last_owner).filter(|peer| peer.linked && !peer.unreachable);
             let can_answer = core.peers.liveness.is_live(last_owner) && peer.is_some();
-            let fence = core.waits.raise(*session, &core.peers, now);
+            let fence = core.waits.raise_fence(*session, &core.peers, now);
             fence.last_owner = Some(last_owner);
             fence.holds_reading = can_answer;
             if can_answer && !has_promised {
@@ -119,7 +119,7 @@ impl<'a> Takeover<'a> {
             core.waits.has_asked |= can_answer;
             core.attachments.recall(*session);
         } else if core.is_taking_over(*session) {
-            core.waits.raise(*session, &core.peers, now); // The answers so far were about a lower claim.
+            core.waits.raise_fence(*session, &core.peers, now); // The answers so far were about a lower claim.
         }
         PushScheduler::of(core, *session).advance(now);
     }
@@ -128,30 +128,36 @@ impl<'a> Takeover<'a> {
     pub(super) fn handle_lost_claim(&mut self, now: Instant) {
         let session = self.session;
         self.core.deadlines.clear(&session);
-        let Some(mut state) = self.core.replica.state_of(session) else { return };
-        let winner = state.session.claim.node;
+        let Some(mut session_state) = self.core.replica.state_of(session) else { return };
+        let winner = session_state.session.claim.node;
         if winner == self.core.id {
             return;
         }
-        self.core.pushes.forget_giving_up(session);
+        self.core.pushes.cancel_abandonment(session);
         let attachment = self.core.attachments.of(session);
-        match attachment.map(|attachment| attachment.evidence.judge(&state, attachment.away)) {
+        match attachment.map(|attachment| {
+            attachment.evidence.action_after_loss(&session_state, attachment.away)
+        }) {
             Some(LostClaimAction::Reclaim) => {
-                if state.session.presence != Presence::Attached {
-                    self.core.queues.push(CoreEvent::NeverGone { session: state.session.clone() });
+                if session_state.session.presence != Presence::Attached {
+                    self.core
+                        .queues
+                        .push(CoreEvent::NeverGone { session: session_state.session.clone() });
                     self.core.attachments.note_parting(session, Parting::Lost); // The winner never had the client.
                 }
                 self.release(now); // That node hands the session back.
-                ConnectionClaim::mark_weak(&mut state, self.core.id);
-                state.session.presence = Presence::Attached;
-                let claim = self.claim(state, now);
+                ConnectionClaim::mark_weak(&mut session_state, self.core.id);
+                session_state.session.presence = Presence::Attached;
+                let claim = self.claim(session_state, now);
                 if let Some(attachment) = self.core.attachments.of_mut(session) {
                     attachment.evidence = ConnectionClaim::new(claim.epoch, true);
                 }
                 self.begin(claim, winner, now);
             }
-            Some(LostClaimAction::Reconnect) => self.let_go(Ended::Resumed, now),
-            Some(LostClaimAction::Superseded) | None => self.let_go(Ended::Superseded, now),
+            Some(LostClaimAction::Reconnect) => self.give_up_session(Ended::Resumed, now),
+            Some(LostClaimAction::Superseded) | None => {
+                self.give_up_session(Ended::Superseded, now)
+            }
         }
     }
 
@@ -190,7 +196,7 @@ impl<'a> Takeover<'a> {
             if !core.is_taking_over(*session) {
                 core.replica.note_work(*session);
             }
-            core.waits.raise(*session, &core.peers, now).give_way();
+            core.waits.raise_fence(*session, &core.peers, now).yield_to_higher_claim();
             PushScheduler::of(core, *session).advance(now);
         }
         let mut answer = query.answer(core.replica.awaited_by(*session, claim));
@@ -216,7 +222,7 @@ impl<'a> Takeover<'a> {
     }
 
     /// Ends the connection of a session that another node has won.
-    fn let_go(&mut self, why: Ended, now: Instant) {
+    fn give_up_session(&mut self, why: Ended, now: Instant) {
         let Self { core, session } = self;
         // Only a polling client moves between requests. Any other client has lost its connection, even if
         // this node has not noticed yet.
@@ -245,12 +251,12 @@ impl<'a> Takeover<'a> {
             core.follow_handled(*session, now);
             core.replica.note_work(*session);
         }
-        let Some(state) = core.replica.state_of(*session) else { return };
-        let has_right = wait.fence.is_none() && !is_in_doubt;
-        let next = has_right.then(|| core.replica.applied().get(core.id));
-        let positions = state.memberships.into_iter();
+        let Some(session_state) = core.replica.state_of(*session) else { return };
+        let may_run_pushes = wait.fence.is_none() && !is_in_doubt;
+        let next = may_run_pushes.then(|| core.replica.applied().get(core.id));
+        let positions = session_state.memberships.into_iter();
         let positions = positions.map(|(topic, member)| (topic, member.acknowledged)).collect();
-        let claim = state.session.claim;
+        let claim = session_state.session.claim;
         let mut released = Released::new(*session, claim.epoch, next, positions);
         released.running = wait.running;
         released.left_out.extend(&core.peers.liveness.silent);

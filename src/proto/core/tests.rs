@@ -26,6 +26,7 @@ mod explain;
 mod gaps;
 mod leases;
 mod load;
+mod management;
 mod partitions;
 mod presence;
 mod pushes;
@@ -34,7 +35,6 @@ mod retirement;
 mod returns;
 mod shares;
 mod snapshots;
-mod steering;
 mod takeovers;
 mod trimming;
 
@@ -464,13 +464,16 @@ fn a_settle_watch_rescans_sessions_only_when_the_awaited_one_acknowledges() {
     let id = core.publish(&topic(), Recipients::Everyone, Message::from("m"), now).unwrap();
     let watch = core.watch_settled(id);
     while let Some(key) = keys.pop() {
-        assert_eq!((core.watches.looks, take(core.outputs().verdicts)), (1, vec![]));
+        assert_eq!((core.watches.laggard_searches, take(core.outputs().verdicts)), (1, vec![]));
         core.read(key, ALL);
         let mark = core.mark(key).unwrap();
         core.acknowledge(key, mark);
     }
     let settled = Verdict::Settled(Some(Ending::Acknowledged));
-    assert_eq!((core.watches.looks, take(core.outputs().verdicts)), (2, vec![(watch, settled)]));
+    assert_eq!(
+        (core.watches.laggard_searches, take(core.outputs().verdicts)),
+        (2, vec![(watch, settled)])
+    );
 }
 
 #[test]

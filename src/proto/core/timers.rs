@@ -79,7 +79,7 @@ impl Timer {
             Self::Fences => PushScheduler::advance_due(core, now),
             Self::Presence => {
                 core.audiences.expire(now);
-                core.audiences.fade(&core.replica, now);
+                core.audiences.merge_due_attributes(&core.replica, now);
             }
             Self::Acknowledgements => core.acknowledge_pushes(now),
             Self::Restoration => core.continue_restoration(now),

@@ -105,8 +105,8 @@ impl Exclusives {
         self.named.get(name).into_iter().flatten().copied().collect()
     }
 
-    pub(in crate::proto) fn outdate(&mut self) {
-        self.all.values_mut().for_each(|exclusive| exclusive.lease.outdate());
+    pub(in crate::proto) fn mark_outdated(&mut self) {
+        self.all.values_mut().for_each(|exclusive| exclusive.lease.mark_outdated());
     }
 
     pub(in crate::proto) fn lease(&mut self, key: SubscriptionKey) -> Option<&mut Lease> {
@@ -129,7 +129,7 @@ impl Exclusives {
     }
 
     /// Returns whether any exclusive subscription of this node does not read yet.
-    pub(in crate::proto) fn await_turn(&self) -> bool {
+    pub(in crate::proto) fn has_waiting(&self) -> bool {
         self.named.values().any(|keys| keys.iter().all(|key| self.all[key].lease.held().is_none()))
     }
 
@@ -178,10 +178,10 @@ impl Exclusives {
         after: &str,
     ) -> impl Iterator<Item = ExclusiveReader<'a>> {
         replica.records().of_kind(SUBSCRIPTION, after).filter_map(|(key, record, value)| {
-            let turn = ReaderRecord::decode(value)?;
+            let reader = ReaderRecord::decode(value)?;
             let (topics, name) = key.trim_start_matches('\n').split_once('\n')?;
             let is_live = |node| node == replica.origins().own() || peers.liveness.is_live(node);
-            let node = Some(record.by.origin).filter(|&node| turn.is_taken && is_live(node));
+            let node = Some(record.by.origin).filter(|&node| reader.is_taken && is_live(node));
             Some(ExclusiveReader { key, topics, name, node, since: record.since })
         })
     }

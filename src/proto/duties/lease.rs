@@ -29,17 +29,17 @@ pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One node's part in the choice of the holder.
 #[derive(Debug, Default)]
-pub(crate) struct Lease(State);
+pub(crate) struct Lease(LeasePhase);
 
 #[derive(Debug, Default)]
-enum State {
+enum LeasePhase {
     #[default]
     Waiting,
     /// Nobody has held it since then.
     Free(Instant),
-    Claimed {
+    Requested {
         by: MessageId,
-        claim: LeaseRank,
+        rank: LeaseRank,
         since: Instant,
     },
     Holding(LeaseRank),
@@ -89,70 +89,76 @@ pub(crate) enum LeaseHolder {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum LeaseAction {
     Wait,
-    /// Set the record, and call [`Lease::handle_claim`].
-    Claim,
+    /// Set the record, and call [`Lease::handle_request`].
+    Request,
     Begin,
-    GoOn,
+    Continue,
 }
 
 impl Lease {
-    /// Returns the next step. `rank` is how many live nodes come before this one. `is_answered` says whether all of
+    /// Returns the next step. `node_rank` is how many live nodes come before this one. `is_answered` says whether all of
     /// them have this node's claim, and this node has what they did before.
     pub(crate) fn decide(
         &mut self,
         holder: LeaseHolder,
-        rank: u32,
+        node_rank: u32,
         is_answered: bool,
         now: Instant,
     ) -> LeaseAction {
         match (holder, &self.0) {
             (LeaseHolder::Other, _) => {
-                self.0 = State::Waiting;
+                self.0 = LeasePhase::Waiting;
                 LeaseAction::Wait
             }
-            (LeaseHolder::This, State::Holding(_) | State::Outdated(_)) => LeaseAction::GoOn,
-            (LeaseHolder::This, &State::Claimed { claim, since, .. }) => {
+            (LeaseHolder::This, LeasePhase::Holding(_) | LeasePhase::Outdated(_)) => {
+                LeaseAction::Continue
+            }
+            (LeaseHolder::This, &LeasePhase::Requested { rank, since, .. }) => {
                 if !is_answered && now < since + ANSWER_TIMEOUT {
                     return LeaseAction::Wait;
                 }
-                self.0 = State::Holding(claim);
+                self.0 = LeasePhase::Holding(rank);
                 LeaseAction::Begin
             }
-            (_, state) => {
-                let since = if let State::Free(since) = state { *since } else { now };
-                self.0 = State::Free(since);
-                let doubt =
+            (_, phase) => {
+                let since = if let LeasePhase::Free(since) = phase { *since } else { now };
+                self.0 = LeasePhase::Free(since);
+                let extra_wait =
                     if holder == LeaseHolder::Unknown { ANSWER_TIMEOUT } else { Duration::ZERO };
-                let is_due = now >= since + doubt + WAIT_PER_RANK * rank.min(MAX_RANK);
-                if is_due { LeaseAction::Claim } else { LeaseAction::Wait }
+                let is_due = now >= since + extra_wait + WAIT_PER_RANK * node_rank.min(MAX_RANK);
+                if is_due { LeaseAction::Request } else { LeaseAction::Wait }
             }
         }
     }
 
     /// Notes the operation with which this node has claimed the lease.
-    pub(crate) fn handle_claim(&mut self, by: MessageId, claim: LeaseRank, now: Instant) {
-        self.0 = State::Claimed { by, claim, since: now };
+    pub(crate) fn handle_request(&mut self, by: MessageId, rank: LeaseRank, now: Instant) {
+        self.0 = LeasePhase::Requested { by, rank, since: now };
     }
 
     /// Returns the operation whose answers this node waits for.
-    pub(crate) fn claimed_by(&self) -> Option<MessageId> {
-        if let State::Claimed { by, .. } = self.0 { Some(by) } else { None }
+    pub(crate) fn requested_by(&self) -> Option<MessageId> {
+        if let LeasePhase::Requested { by, .. } = self.0 { Some(by) } else { None }
     }
 
     /// Returns the claim with which this node holds the lease.
     pub(crate) fn held(&self) -> Option<LeaseRank> {
-        if let State::Holding(claim) | State::Outdated(claim) = self.0 { Some(claim) } else { None }
+        if let LeasePhase::Holding(rank) | LeasePhase::Outdated(rank) = self.0 {
+            Some(rank)
+        } else {
+            None
+        }
     }
 
     /// Notes that this node stood still, and that no peer is left to say who has held the lease meanwhile.
-    pub(crate) fn outdate(&mut self) {
-        if let State::Holding(claim) = self.0 {
-            self.0 = State::Outdated(claim);
+    pub(crate) fn mark_outdated(&mut self) {
+        if let LeasePhase::Holding(rank) = self.0 {
+            self.0 = LeasePhase::Outdated(rank);
         }
     }
 
     pub(crate) fn is_outdated(&self) -> bool {
-        matches!(self.0, State::Outdated(_))
+        matches!(self.0, LeasePhase::Outdated(_))
     }
 }
 
@@ -161,7 +167,7 @@ mod tests {
     use super::*;
     use crate::id::Seq;
 
-    const CLAIM: MessageId = MessageId::new(NodeId::from_bits(1), Seq::FIRST);
+    const REQUEST: MessageId = MessageId::new(NodeId::from_bits(1), Seq::FIRST);
 
     #[expect(clippy::disallowed_methods, reason = "some instant to count from")]
     fn start() -> Instant {
@@ -169,18 +175,18 @@ mod tests {
     }
 
     #[test]
-    fn a_node_begins_only_once_its_claim_is_answered_and_has_won() {
-        for (holder, step, epoch) in [
+    fn a_node_begins_only_once_its_lease_request_is_answered_and_has_won() {
+        for (holder, action, epoch) in [
             (LeaseHolder::This, LeaseAction::Begin, Some(LeaseRank(7))),
             (LeaseHolder::Other, LeaseAction::Wait, None),
         ] {
             let (mut lease, start) = (Lease::default(), start());
             assert_eq!(lease.decide(LeaseHolder::Nobody, 1, true, start), LeaseAction::Wait);
             let now = start + WAIT_PER_RANK;
-            assert_eq!(lease.decide(LeaseHolder::Nobody, 1, true, now), LeaseAction::Claim);
-            lease.handle_claim(CLAIM, LeaseRank(7), now);
+            assert_eq!(lease.decide(LeaseHolder::Nobody, 1, true, now), LeaseAction::Request);
+            lease.handle_request(REQUEST, LeaseRank(7), now);
             assert_eq!(lease.decide(LeaseHolder::This, 1, false, now), LeaseAction::Wait);
-            assert_eq!((lease.decide(holder, 1, true, now), lease.held()), (step, epoch));
+            assert_eq!((lease.decide(holder, 1, true, now), lease.held()), (action, epoch));
         }
     }
 
@@ -190,7 +196,7 @@ mod tests {
         assert_eq!(lease.decide(LeaseHolder::Unknown, 0, true, now), LeaseAction::Wait);
         assert_eq!(
             lease.decide(LeaseHolder::Unknown, 0, true, now + ANSWER_TIMEOUT),
-            LeaseAction::Claim
+            LeaseAction::Request
         );
     }
 }

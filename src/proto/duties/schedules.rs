@@ -23,13 +23,13 @@ use crate::{
 };
 
 /// How long each node waits for the node ranked before it to publish a message.
-const TURN: Duration = Duration::from_secs(1);
+const WAIT_PER_RANK: Duration = Duration::from_secs(1);
 
 /// The shortest period of a periodic message.
-const SHORTEST: Duration = Duration::from_millis(100);
+const MIN_PERIOD: Duration = Duration::from_millis(100);
 
 /// The longest delay and period. An instant cannot lie much further ahead.
-const LONGEST: Duration = Duration::from_secs(100 * 365 * 86_400);
+const MAX_DELAY: Duration = Duration::from_secs(100 * 365 * 86_400);
 
 /// A message that is published later.
 #[derive(Debug, Deserialize, Serialize)]
@@ -119,10 +119,10 @@ impl Schedules {
             self.timers.clear(name);
             return None;
         };
-        let turn = due.at + TURN * liveness.rank(name);
-        if turn > now {
-            // This node's rank improves if others die, so check again within one `TURN`.
-            self.timers.set(Arc::clone(name), turn.min(now + TURN));
+        let publish_at = due.at + WAIT_PER_RANK * liveness.rank(name);
+        if publish_at > now {
+            // This node's rank improves if others die, so check again within one `WAIT_PER_RANK`.
+            self.timers.set(Arc::clone(name), publish_at.min(now + WAIT_PER_RANK));
             return None;
         }
         Some(due)
@@ -130,7 +130,7 @@ impl Schedules {
 
     /// Tries a message again later, because it cannot be published now.
     pub(in crate::proto) fn retry(&mut self, name: Arc<str>, now: Instant) {
-        self.timers.set(name, now + TURN);
+        self.timers.set(name, now + WAIT_PER_RANK);
     }
 
     /// Pauses, so that the node can do other things.
@@ -142,7 +142,7 @@ impl Schedules {
     ///
     /// `stored_for` returns how long the store has had an operation, by this machine's clock alone. Only if it
     /// cannot tell does the clock of the scheduling node count, which may differ from this one.
-    pub(in crate::proto) fn date(
+    pub(in crate::proto) fn restore_ages(
         replica: &mut Replica,
         stored_for: impl Fn(MessageId) -> Option<Duration>,
         today: Duration,
@@ -158,7 +158,7 @@ impl Schedules {
             Some((Arc::clone(name), Record { since, ..record.clone() }))
         });
         for (name, record) in dated.collect::<Vec<_>>() {
-            replica.fold_record(&name, record);
+            replica.apply_record(&name, record);
         }
     }
 
@@ -220,8 +220,8 @@ impl ScheduleRecord {
     ) -> Self {
         Self {
             topic,
-            delay: delay.min(LONGEST),
-            period: period.map(|period| period.clamp(SHORTEST, LONGEST)),
+            delay: delay.min(MAX_DELAY),
+            period: period.map(|period| period.clamp(MIN_PERIOD, MAX_DELAY)),
             accepted,
             turn: 0,
             is_text: message.is_text(),
@@ -241,7 +241,8 @@ impl ScheduleRecord {
         let length = u32::from_be_bytes(*value.first_chunk()?) as usize;
         let end = length.checked_add(4).filter(|&end| end <= value.len())?;
         let plan: Self = rmp_serde::from_slice(&value[4..end]).ok()?;
-        let is_valid = plan.delay <= LONGEST && plan.period.is_none_or(|period| period <= LONGEST);
+        let is_valid =
+            plan.delay <= MAX_DELAY && plan.period.is_none_or(|period| period <= MAX_DELAY);
         let body = value.slice(end..);
         let message =
             if plan.is_text { Message::from_utf8(body).ok()? } else { Message::binary(body) };

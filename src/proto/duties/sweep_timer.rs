@@ -24,7 +24,7 @@ pub(crate) struct SweepTimer {
 impl SweepTimer {
     /// Schedules a sweep that other work waits for.
     pub(crate) fn soon(&mut self, now: Instant) {
-        self.by(now + SWEEP_SOON);
+        self.no_later_than(now + SWEEP_SOON);
     }
 
     /// Schedules a sweep that nothing waits for.
@@ -55,7 +55,7 @@ impl SweepTimer {
         is_due
     }
 
-    fn by(&mut self, latest: Instant) {
+    fn no_later_than(&mut self, latest: Instant) {
         self.due = Some(self.due.map_or(latest, |due| due.min(latest)));
     }
 }

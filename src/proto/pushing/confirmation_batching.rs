@@ -7,16 +7,16 @@
 use std::time::{Duration, Instant};
 
 /// Pushes keep coming if they have been more frequent than this for a while.
-const DENSE_EVERY: Duration = Duration::from_millis(10);
+const BUSY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How far they must be ahead of that pace. A short burst shares nothing.
-const DENSE_AHEAD: Duration = Duration::from_secs(1);
+const BUSY_LEAD: Duration = Duration::from_secs(1);
 
 /// A client that pushes again within this time may be waiting for each acknowledgement.
 const EAGER_WITHIN: Duration = Duration::from_millis(100);
 
 /// After this time, the next push asks for all that wait.
-const SHARED_FOR: Duration = Duration::from_millis(15);
+const MAX_BATCH_DELAY: Duration = Duration::from_millis(15);
 
 /// If so many pushes have shared a confirmation, the journal pauses after each datagram. A timer adds up to a millisecond.
 const PAUSE_FROM: u32 = 14;
@@ -24,35 +24,35 @@ const PAUSE: Duration = Duration::from_micros(500);
 
 #[derive(Debug, Default)]
 pub(crate) struct ConfirmationBatching {
-    /// When the pushes so far would have come at the pace of [`DENSE_EVERY`].
+    /// When the pushes so far would have come at the pace of [`BUSY_INTERVAL`].
     paced_until: Option<Instant>,
     /// When the first push came that has not asked.
-    since: Option<Instant>,
+    batch_started_at: Option<Instant>,
     /// How many have come since.
-    count: u32,
+    batch_size: u32,
     pauses_until: Option<Instant>,
 }
 
 impl ConfirmationBatching {
-    /// Returns whether a push asks for a confirmation. `before` is the time of its client's previous push.
-    pub(crate) fn asks(&mut self, before: Option<Instant>, now: Instant) -> bool {
-        let paced_until = self.paced_until.map_or(now, |until| until.max(now)) + DENSE_EVERY;
-        self.paced_until = Some(paced_until.min(now + DENSE_AHEAD + EAGER_WITHIN));
-        let asks = paced_until <= now + DENSE_AHEAD
-            || before.is_none_or(|before| now < before + EAGER_WITHIN)
-            || now >= *self.since.get_or_insert(now) + SHARED_FOR;
-        if asks {
-            self.handle_asked(now);
+    /// Returns whether a push asks for a confirmation. `previous_push_at` is the time of its client's previous push.
+    pub(crate) fn must_request(&mut self, previous_push_at: Option<Instant>, now: Instant) -> bool {
+        let paced_until = self.paced_until.map_or(now, |until| until.max(now)) + BUSY_INTERVAL;
+        self.paced_until = Some(paced_until.min(now + BUSY_LEAD + EAGER_WITHIN));
+        let must_request = paced_until <= now + BUSY_LEAD
+            || previous_push_at.is_none_or(|at| now < at + EAGER_WITHIN)
+            || now >= *self.batch_started_at.get_or_insert(now) + MAX_BATCH_DELAY;
+        if must_request {
+            self.handle_requested(now);
         }
-        self.count += 1;
-        asks
+        self.batch_size += 1;
+        must_request
     }
 
     /// Returns whether the pushes that wait must ask now, because no further push has come to do so.
     pub(crate) fn take_overdue(&mut self, now: Instant) -> bool {
-        let is_overdue = self.since.is_some_and(|since| now >= since + SHARED_FOR);
+        let is_overdue = self.batch_started_at.is_some_and(|start| now >= start + MAX_BATCH_DELAY);
         if is_overdue {
-            self.handle_asked(now);
+            self.handle_requested(now);
         }
         is_overdue
     }
@@ -63,10 +63,10 @@ impl ConfirmationBatching {
         self.pauses_until.filter(|until| now < *until).map(|_| now + PAUSE)
     }
 
-    fn handle_asked(&mut self, now: Instant) {
-        self.since = None;
+    fn handle_requested(&mut self, now: Instant) {
+        self.batch_started_at = None;
         self.pauses_until =
-            (std::mem::take(&mut self.count) >= PAUSE_FROM).then(|| now + SHARED_FOR * 2);
+            (std::mem::take(&mut self.batch_size) >= PAUSE_FROM).then(|| now + MAX_BATCH_DELAY * 2);
     }
 }
 
@@ -80,10 +80,10 @@ mod tests {
         let mut confirmations = ConfirmationBatching::default();
         let start = Instant::now();
         let at = |number| start + Duration::from_millis(every_ms) * number;
-        let asks: Vec<_> = (0..1_000)
-            .map(|number| confirmations.asks(Some(at(number)), at(number + clients)))
+        let requests: Vec<_> = (0..1_000)
+            .map(|number| confirmations.must_request(Some(at(number)), at(number + clients)))
             .collect();
-        asks[900..].iter().filter(|asks| **asks).count()
+        requests[900..].iter().filter(|is_request| **is_request).count()
     }
 
     #[test]
@@ -95,7 +95,7 @@ mod tests {
             let mut now = start;
             for _ in 0..1_000 {
                 now += Duration::from_micros(every_us);
-                confirmations.asks(Some(start), now);
+                confirmations.must_request(Some(start), now);
             }
             assert_eq!(confirmations.pause(now).is_some(), pauses);
             assert_eq!(confirmations.pause(now + EAGER_WITHIN), None);

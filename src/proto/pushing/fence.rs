@@ -50,8 +50,8 @@ pub(crate) struct Fence {
     /// The operations that the answers have named.
     pub(crate) awaited: Position,
     /// When to query the peers next, and how often they were queried.
-    ask_at: Instant,
-    rounds: u32,
+    next_query_at: Instant,
+    query_rounds: u32,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -80,8 +80,8 @@ impl Fence {
             handover: Handover::None,
             unanswered: Vec::new(),
             awaited: Position::new(),
-            ask_at: now,
-            rounds: 0,
+            next_query_at: now,
+            query_rounds: 0,
         }
     }
 
@@ -93,20 +93,20 @@ impl Fence {
         self.query = query;
         self.unanswered = peers.liveness.live().map(|node| (node, 0)).collect();
         self.awaited = Position::new();
-        self.ask_at = now;
-        self.rounds = 0;
+        self.next_query_at = now;
+        self.query_rounds = 0;
     }
 
     /// Lets a handover end the wait, and gives it a moment to arrive.
     pub(crate) fn expect_handover(&mut self, epoch: Epoch) {
         self.handover = Handover::Expected(epoch);
-        self.ask_at += QUERY_BACKOFF.first;
+        self.next_query_at += QUERY_BACKOFF.first;
     }
 
     /// Notes that this node has answered a higher claim. It asks only if that claim does not arrive.
-    pub(crate) fn give_way(&mut self) {
+    pub(crate) fn yield_to_higher_claim(&mut self) {
         self.handover = Handover::None;
-        self.ask_at += QUERY_BACKOFF.first;
+        self.next_query_at += QUERY_BACKOFF.first;
     }
 
     /// Takes the handover, if `released` is one. If not, none will come.
@@ -120,12 +120,12 @@ impl Fence {
         if !matches!(self.handover, Handover::Expected(epoch) if epoch <= released.epoch) {
             return;
         }
-        let is_whole = !released.left_out.iter().any(|&node| peers.liveness.is_live(node))
+        let is_complete = !released.left_out.iter().any(|&node| peers.liveness.is_live(node))
             && !released.running.has_lost_runner(&peers.liveness);
         // An earlier owner may not know that the last one has taken it for dead, and runs the pushes too.
-        let is_last = self.last_owner == Some(from);
-        let Some(next) = released.next.filter(|_| is_whole && is_last) else {
-            self.ask_at = now;
+        let is_from_last_owner = self.last_owner == Some(from);
+        let Some(next) = released.next.filter(|_| is_complete && is_from_last_owner) else {
+            self.next_query_at = now;
             return;
         };
         self.handover = Handover::From(from);
@@ -152,12 +152,12 @@ impl Fence {
         peers: &Peers,
         now: Instant,
     ) -> Vec<NodeId> {
-        if now < self.ask_at {
+        if now < self.next_query_at {
             return Vec::new();
         }
-        let is_repeated = self.rounds > 0;
-        self.ask_at = now + QUERY_BACKOFF.pause(self.rounds);
-        self.rounds = self.rounds.saturating_add(1);
+        let is_repeated = self.query_rounds > 0;
+        self.next_query_at = now + QUERY_BACKOFF.pause(self.query_rounds);
+        self.query_rounds = self.query_rounds.saturating_add(1);
         self.unanswered.retain_mut(|(node, detours)| {
             let Some(peer) = peers.get(*node).filter(|peer| peer.linked) else {
                 *detours += 1;
@@ -178,7 +178,7 @@ impl Fence {
     pub(super) fn poll_timeout(&mut self, now: Instant) -> Instant {
         let held_until = self.since + ASK_FOR;
         self.holds_reading = self.holds_reading && !Threshold::HeldReading.note(now >= held_until);
-        if self.holds_reading { self.ask_at.min(held_until) } else { self.ask_at }
+        if self.holds_reading { self.next_query_at.min(held_until) } else { self.next_query_at }
     }
 
     /// Returns what is still missing, or `None` once the fence is passed. `rival` is a live node whose higher claim this

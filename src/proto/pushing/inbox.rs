@@ -125,11 +125,11 @@ impl Inbox {
 
     /// Records an accepted push and opens it. Returns false if it is a duplicate.
     pub fn accept(&mut self, push: OpenPush, now: Instant) -> bool {
-        let is_news = self.remember(&push.key, now);
-        if is_news {
+        let is_new = self.remember(&push.key, now);
+        if is_new {
             self.insert(push);
         }
-        is_news
+        is_new
     }
 
     /// Records that the handler has returned from a push, as operation `by` reports. This may
@@ -289,20 +289,20 @@ impl Inbox {
         known_here: impl Fn(MessageId) -> bool,
         now: Instant,
     ) {
-        let is_open = |key: &PushKey| open.iter().any(|told| told.key == *key);
-        let is_told = |push: &OpenPush| told_at(push.id) || memory.has(&push.key);
-        self.open.retain(|here| !is_told(here) || is_open(&here.key));
-        for told in open {
-            let is_done = known_here(told.id) || self.has(&told.key, now);
-            match self.find_mut(&told.key) {
-                Some(here) => here.effects.extend(told.effects),
+        let is_open = |key: &PushKey| open.iter().any(|remote| remote.key == *key);
+        let is_known_remotely = |push: &OpenPush| told_at(push.id) || memory.has(&push.key);
+        self.open.retain(|local| !is_known_remotely(local) || is_open(&local.key));
+        for remote in open {
+            let is_done = known_here(remote.id) || self.has(&remote.key, now);
+            match self.find_mut(&remote.key) {
+                Some(local) => local.effects.extend(remote.effects),
                 None if is_done => {}
-                None => self.insert(told),
+                None => self.insert(remote),
             }
         }
         for (run_id, run) in memory.runs {
             match self.runs.get_mut(&run_id) {
-                Some(here) => here.merge(&run),
+                Some(local) => local.merge(&run),
                 None => self.runs.insert(run_id, run),
             }
         }
@@ -333,20 +333,20 @@ impl Inbox {
             return false;
         }
         match key {
-            PushKey::Counted { epoch: run_id, number } => self.count(*run_id, *number),
+            PushKey::Counted { epoch: run_id, number } => self.remember_number(*run_id, *number),
             PushKey::Named(name) => self.named.push(Arc::clone(name), now),
         }
         true
     }
 
-    fn count(&mut self, run_id: u64, number: u64) {
+    fn remember_number(&mut self, run_id: u64, number: u64) {
         if let Some(run) = self.runs.get_mut(&run_id) {
-            return run.take(number);
+            return run.insert(number);
         }
         // A new run may start at any number: the client does not resend pushes that another node has
         // acknowledged.
         let mut run = ClientRun::new(number);
-        run.take(number);
+        run.insert(number);
         self.runs.insert(run_id, run);
         self.forget_runs();
     }
@@ -369,7 +369,7 @@ fn reserve_first<T>(queue: &mut VecDeque<T>) {
 impl ClientRun {
     fn new(next: u64) -> Self {
         let mut run = Self { next: 1, missing: BTreeSet::new() };
-        run.reach(next);
+        run.extend_to(next);
         run
     }
 
@@ -377,17 +377,17 @@ impl ClientRun {
         number < self.next && !self.missing.contains(&number)
     }
 
-    fn take(&mut self, number: u64) {
+    fn insert(&mut self, number: u64) {
         if number == self.next {
             self.next = number.saturating_add(1);
         } else {
-            self.reach(number.saturating_add(1));
+            self.extend_to(number.saturating_add(1));
             self.missing.remove(&number);
         }
     }
 
     /// Marks all numbers below `next` that were not heard of as missing.
-    fn reach(&mut self, next: u64) {
+    fn extend_to(&mut self, next: u64) {
         if next > self.next {
             let first = self.next.max(next.saturating_sub(MAX_MISSING as u64));
             self.missing.extend(first..next);
@@ -399,14 +399,14 @@ impl ClientRun {
     }
 
     fn merge(&mut self, other: &Self) {
-        let here = self.next;
-        let there = other.next;
+        let local_next = self.next;
+        let remote_next = other.next;
         let is_missing = |number: &u64| {
-            (*number >= here || self.missing.contains(number))
-                && (*number >= there || other.missing.contains(number))
+            (*number >= local_next || self.missing.contains(number))
+                && (*number >= remote_next || other.missing.contains(number))
         };
         let missing = self.missing.union(&other.missing).copied().filter(is_missing).collect();
-        (self.next, self.missing) = (here.max(there), missing);
+        (self.next, self.missing) = (local_next.max(remote_next), missing);
     }
 }
 
@@ -429,7 +429,7 @@ impl InboxMemory {
     fn has(&self, key: &PushKey) -> bool {
         match key {
             PushKey::Counted { epoch: run_id, number } => {
-                self.runs.iter().any(|(run, told)| run == run_id && told.has(*number))
+                self.runs.iter().any(|(run, remote)| run == run_id && remote.has(*number))
             }
             PushKey::Named(name) => self.named.contains(name),
         }

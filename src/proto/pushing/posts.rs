@@ -36,21 +36,21 @@ struct OpenPost {
     poster: Poster,
     stored: Vec<StoredPush>,
     /// The number of pushes that are not stored yet, plus one while the post is being accepted.
-    left: usize,
+    pending: usize,
 }
 
 /// The posts that are not answered yet.
 #[derive(Debug, Default)]
 pub(crate) struct Posts {
-    made: u64,
-    taken: BTreeMap<PostKey, OpenPost>,
+    last_key: u64,
+    open_posts: BTreeMap<PostKey, OpenPost>,
     posted: Vec<(PostKey, Posted)>,
 }
 
 impl Posts {
     pub(crate) fn make_key(&mut self) -> PostKey {
-        self.made += 1;
-        PostKey(self.made)
+        self.last_key += 1;
+        PostKey(self.last_key)
     }
 
     /// Returns the results of this node's clients' posts that have not been fetched.
@@ -89,32 +89,32 @@ impl Posts {
     }
 
     /// Opens a post whose pushes are about to be accepted. It is answered after one more call of
-    /// [`finish_one`](Self::finish_one) than of [`begin_one`](Self::begin_one).
+    /// [`finish_pending`](Self::finish_pending) than of [`add_pending`](Self::add_pending).
     pub(crate) fn open(&mut self, poster: Poster) -> PostKey {
         let key = self.make_key();
-        self.taken.insert(key, OpenPost { poster, stored: Vec::new(), left: 1 });
+        self.open_posts.insert(key, OpenPost { poster, stored: Vec::new(), pending: 1 });
         key
     }
 
     /// Notes that an open post waits for one more push.
-    pub(crate) fn begin_one(&mut self, key: PostKey) {
-        if let Some(taken) = self.taken.get_mut(&key) {
-            taken.left += 1;
+    pub(crate) fn add_pending(&mut self, key: PostKey) {
+        if let Some(open_post) = self.open_posts.get_mut(&key) {
+            open_post.pending += 1;
         }
     }
 
     /// Notes that an open post waits for one thing less, and answers it after the last.
-    pub(crate) fn finish_one(
+    pub(crate) fn finish_pending(
         &mut self,
         key: PostKey,
         stored: Option<StoredPush>,
         peers: &mut Peers,
     ) {
-        let Some(taken) = self.taken.get_mut(&key) else { return };
-        taken.stored.extend(stored);
-        taken.left -= 1;
-        if taken.left == 0
-            && let Some(OpenPost { poster, stored, .. }) = self.taken.remove(&key)
+        let Some(open_post) = self.open_posts.get_mut(&key) else { return };
+        open_post.stored.extend(stored);
+        open_post.pending -= 1;
+        if open_post.pending == 0
+            && let Some(OpenPost { poster, stored, .. }) = self.open_posts.remove(&key)
         {
             self.answer(poster, Posted::Stored(stored), peers);
         }
@@ -122,8 +122,8 @@ impl Posts {
 
     /// Answers an open post of which nothing could be accepted.
     pub(crate) fn refuse(&mut self, key: PostKey, peers: &mut Peers) {
-        if let Some(taken) = self.taken.remove(&key) {
-            self.answer(taken.poster, Posted::Later, peers);
+        if let Some(open_post) = self.open_posts.remove(&key) {
+            self.answer(open_post.poster, Posted::Later, peers);
         }
     }
 
@@ -154,10 +154,10 @@ mod tests {
         let stored = StoredPush { key: PushKey::Named("a".into()), level: Level::Local, nodes: 1 };
         let asked = posts.make_key();
         let open = posts.open(Poster::Client(asked));
-        posts.begin_one(open);
-        posts.finish_one(open, Some(stored.clone()), &mut peers);
+        posts.add_pending(open);
+        posts.finish_pending(open, Some(stored.clone()), &mut peers);
         assert_eq!(posts.outputs(), &[]);
-        posts.finish_one(open, None, &mut peers);
+        posts.finish_pending(open, None, &mut peers);
         assert_eq!(posts.outputs(), &[(asked, Posted::Stored(vec![stored]))]);
     }
 

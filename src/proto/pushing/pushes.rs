@@ -47,7 +47,7 @@ pub(crate) struct Pushes {
     /// The pushes that wait to be stored, in the order of this node's journal.
     unstored: VecDeque<UnacknowledgedPush>,
     /// The deadline for lost peers to return, while too few are left for the configured durability.
-    short_until: Option<Instant>,
+    lost_peer_deadline: Option<Instant>,
     /// The attachments that are at the limit of open pushes, and wait for the handler to finish one.
     waiting: BTreeMap<SessionId, AttachmentKey>,
     /// Answers of clients to questions of the application, which may have been asked on this node.
@@ -59,6 +59,15 @@ pub(crate) struct Pushes {
     pub(crate) confirmations: ConfirmationBatching,
     /// True if this node leaves further pushes to its peers.
     pub(crate) is_stopped: bool,
+}
+
+/// The output queues of [`Pushes`].
+#[derive(Debug)]
+pub(crate) struct PushOutputs<'a> {
+    /// The answers of clients to questions of the application.
+    pub(crate) answers: &'a mut Vec<Answer>,
+    /// The sessions whose clients will answer no more questions.
+    pub(crate) ended: &'a mut Vec<SessionId>,
 }
 
 impl UnacknowledgedPush {
@@ -117,7 +126,7 @@ impl Pushes {
     }
 
     /// Returns up to where this node's journal, which ends at `own`, has the `durability`, or the best one available.
-    pub(crate) fn stored_as_asked(
+    pub(crate) fn durable_until(
         &mut self,
         own: Seq,
         durability: Durability,
@@ -125,9 +134,9 @@ impl Pushes {
         disk: &Disk,
         now: Instant,
     ) -> Seq {
-        self.short_until.take_if(|until| Threshold::LostPeerTime.note(*until <= now));
+        self.lost_peer_deadline.take_if(|until| Threshold::LostPeerTime.note(*until <= now));
         let stored = match durability.peers().min(peers.liveness.live().len()) {
-            _ if self.short_until.is_some() => Seq::FIRST,
+            _ if self.lost_peer_deadline.is_some() => Seq::FIRST,
             0 => own,
             reachable => peers.stored_on(reachable),
         };
@@ -153,15 +162,15 @@ impl Pushes {
     /// Notes whether there are enough live peers for the durability. `may_return` is true if a lost one may come back.
     pub(crate) fn handle_peers(&mut self, are_enough: bool, may_return: bool, now: Instant) {
         if are_enough {
-            self.short_until = None;
+            self.lost_peer_deadline = None;
         } else if may_return {
-            self.short_until = Some(now + SHORT_FOR);
+            self.lost_peer_deadline = Some(now + SHORT_FOR);
         }
     }
 
     /// Returns when to stop waiting for peers that should store pushes.
     pub(crate) fn next_due(&self) -> Option<Instant> {
-        self.short_until.filter(|_| self.has_unstored())
+        self.lost_peer_deadline.filter(|_| self.has_unstored())
     }
 
     /// Notes that a client may push again only when its handler has finished a push.
@@ -211,7 +220,7 @@ impl Pushes {
 
     /// Cancels the planned end of an abandoned session, as another node waits for its client now. If the
     /// client said that it is done, the session still ends.
-    pub(crate) fn forget_giving_up(&mut self, session: SessionId) {
+    pub(crate) fn cancel_abandonment(&mut self, session: SessionId) {
         if let Some(CloseReason::Abandoned(_)) = self.close_reason(session) {
             self.cancel_close(session);
         }
@@ -226,9 +235,9 @@ impl Pushes {
         self.ended.push(session);
     }
 
-    /// Returns the queues of answers, and of sessions that give no more.
-    pub(crate) fn outputs(&mut self) -> (&mut Vec<Answer>, &mut Vec<SessionId>) {
-        (&mut self.answers, &mut self.ended)
+    /// Lends the output queues to the driver.
+    pub(crate) fn outputs(&mut self) -> PushOutputs<'_> {
+        PushOutputs { answers: &mut self.answers, ended: &mut self.ended }
     }
 }
 
@@ -246,7 +255,7 @@ mod tests {
         let (peers, own) = (Peers::new(node(1), TailLimits::default()), Seq::new(7));
         pushes.handle_peers(false, true, now);
         let stored = |now| {
-            pushes.stored_as_asked(own, Durability::Replicated(1), &peers, &Disk::default(), now)
+            pushes.durable_until(own, Durability::Replicated(1), &peers, &Disk::default(), now)
         };
         assert_eq!([now, now + SHORT_FOR].map(stored), [Seq::FIRST, own]);
     }
@@ -258,7 +267,7 @@ mod tests {
         pushes.close_later(done, CloseReason::Client);
         pushes.close_later(abandoned, CloseReason::Abandoned(Detachment::Lost));
         for session in sessions {
-            pushes.forget_giving_up(session);
+            pushes.cancel_abandonment(session);
         }
         assert_eq!(
             sessions.map(|session| pushes.close_reason(session)),

@@ -29,15 +29,15 @@ const WARN_AFTER: Duration = Duration::from_secs(5);
 #[derive(Debug, Default)]
 pub(crate) struct Waits {
     sessions: BTreeMap<SessionId, Wait>,
-    looks: Deadlines<SessionId>,
+    timers: Deadlines<SessionId>,
     /// The sessions to look at now, and since when there are any.
     urgent: Vec<SessionId>,
     urgent_since: Option<Instant>,
     /// The first operation that each fence lacks.
-    lacking: BTreeSet<(MessageId, SessionId)>,
+    by_missing_operation: BTreeSet<(MessageId, SessionId)>,
     last_query: u64,
     /// Queries up to this number were sent before the last change of the peers.
-    outdated: u64,
+    last_outdated_query: u64,
     /// The sessions for which all peers have answered since that change, while this node was in doubt.
     pub(crate) confirmed: BTreeSet<SessionId>,
     /// The highest claim that this node has answered for each session, until that claim has arrived.
@@ -56,12 +56,17 @@ pub(crate) struct Wait {
     pub(crate) running: Running,
     /// True if a handler has asked for a push in vain.
     pub(crate) is_held: bool,
-    lacks: Option<MessageId>,
+    missing_operation: Option<MessageId>,
 }
 
 impl Waits {
     /// Starts the fence of a session, or starts it again. A [look](Self::look) must follow.
-    pub(crate) fn raise(&mut self, session: SessionId, peers: &Peers, now: Instant) -> &mut Fence {
+    pub(crate) fn raise_fence(
+        &mut self,
+        session: SessionId,
+        peers: &Peers,
+        now: Instant,
+    ) -> &mut Fence {
         self.last_query += 1;
         self.confirmed.remove(&session);
         let wait = self.sessions.entry(session).or_default();
@@ -78,16 +83,16 @@ impl Waits {
     /// Ends a wait, if there is one.
     pub(crate) fn remove(&mut self, session: SessionId) -> Option<Wait> {
         let mut wait = self.sessions.remove(&session)?;
-        self.looks.clear(&session);
-        if let Some(id) = wait.lacks.take() {
-            self.lacking.remove(&(id, session));
+        self.timers.clear(&session);
+        if let Some(id) = wait.missing_operation.take() {
+            self.by_missing_operation.remove(&(id, session));
         }
         Some(wait)
     }
 
     /// Notes that a peer has come or gone, or that this node was away. No earlier answer counts any more.
-    pub(crate) fn handle_new_peers(&mut self, now: Instant) {
-        self.outdated = self.last_query;
+    pub(crate) fn handle_peers_changed(&mut self, now: Instant) {
+        self.last_outdated_query = self.last_query;
         self.confirmed.clear();
         self.urgent = self.sessions.keys().copied().collect();
         self.urgent_since = (!self.urgent.is_empty()).then_some(now);
@@ -98,7 +103,7 @@ impl Waits {
         for fence in self.sessions.values_mut().filter_map(|wait| wait.fence.as_mut()) {
             fence.since = now.min(fence.since + pause);
         }
-        self.handle_new_peers(now);
+        self.handle_peers_changed(now);
     }
 
     /// Notes that this node has answered the query about a claim that has not arrived yet.
@@ -116,13 +121,13 @@ impl Waits {
 
     /// Notes that operations were applied.
     pub(crate) fn handle_applied(&mut self, replica: &Replica, now: Instant) {
-        if self.lacking.is_empty() {
+        if self.by_missing_operation.is_empty() {
             return;
         }
         for (origin, next) in replica.known().iter() {
             let [first, end] = [Seq::FIRST, next]
                 .map(|seq| (MessageId::new(origin, seq), SessionId::from_bits(0)));
-            for (_, session) in self.lacking.extract_if(first..end, |_| true) {
+            for (_, session) in self.by_missing_operation.extract_if(first..end, |_| true) {
                 self.urgent.push(session);
                 self.urgent_since = Some(now);
             }
@@ -135,7 +140,7 @@ impl Waits {
         if self.urgent.is_empty() {
             self.urgent_since = None;
         }
-        urgent.or_else(|| self.looks.pop_due(now))
+        urgent.or_else(|| self.timers.pop_due(now))
     }
 
     /// Sends the queries that are due for a session, which this node owns by `claim`, and ends what is over. Returns the
@@ -148,18 +153,18 @@ impl Waits {
         replica: &Replica,
         now: Instant,
     ) -> Option<Fence> {
-        if self.fence(session).is_some_and(|fence| fence.query <= self.outdated) {
-            self.raise(session, peers, now);
+        if self.fence(session).is_some_and(|fence| fence.query <= self.last_outdated_query) {
+            self.raise_fence(session, peers, now);
         }
         let mut wait = self.remove(session)?;
         let mut missing = None;
-        let mut next_look = now + QUERY_BACKOFF.longest;
+        let mut next_check = now + QUERY_BACKOFF.longest;
         if let Some(fence) = &mut wait.fence {
             for to in fence.poll_queries(claim, peers, now) {
                 let query = ClaimQuery::new(to, session, fence.query, claim);
                 peers.route(to, Encoded::claim_query(&query));
             }
-            next_look = fence.poll_timeout(now);
+            next_check = fence.poll_timeout(now);
             missing =
                 fence.missing(self.skipped_rival(session, claim, peers, replica), replica, now);
             // Nobody waits for a session that has neither a push nor a client, such as one that was only adopted.
@@ -171,8 +176,8 @@ impl Waits {
             }
         }
         if let Some(Missing::Operation(id)) = missing {
-            wait.lacks = Some(id);
-            self.lacking.insert((id, session));
+            wait.missing_operation = Some(id);
+            self.by_missing_operation.insert((id, session));
         }
         let passed = wait.fence.take_if(|_| missing.is_none());
         // Before that, a push that is named as running may not have arrived.
@@ -181,7 +186,7 @@ impl Waits {
         }
         if wait.fence.is_some() || !wait.running.is_empty() {
             self.sessions.insert(session, wait);
-            self.looks.set(session, next_look);
+            self.timers.set(session, next_check);
         }
         passed
     }
@@ -236,6 +241,6 @@ impl Waits {
 
     /// Returns when the next look is due.
     pub(crate) fn next_due(&self) -> Option<Instant> {
-        earlier(self.urgent_since, self.looks.next())
+        earlier(self.urgent_since, self.timers.next())
     }
 }

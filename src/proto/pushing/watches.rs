@@ -56,7 +56,7 @@ pub enum Verdict {
 /// The messages for which callers wait until they are stored or settled.
 #[derive(Debug, Default)]
 pub(in crate::proto) struct Watches {
-    made: u64,
+    last_number: u64,
     settling: BTreeMap<WatchKey, Settling>,
     laggards: BTreeSet<(SessionId, WatchKey)>,
     /// How many receipts wait in each topic. A topic stays for a moment after its last one, as the next often follows.
@@ -68,7 +68,7 @@ pub(in crate::proto) struct Watches {
     verdicts: Vec<(WatchKey, Verdict)>,
     /// How often a laggard was searched for.
     #[cfg(test)]
-    pub(in crate::proto) looks: usize,
+    pub(in crate::proto) laggard_searches: usize,
 }
 
 /// A message that is watched until it is settled.
@@ -88,7 +88,7 @@ impl Watches {
         id: MessageId,
         replica: &mut Replica,
     ) -> WatchKey {
-        let key = self.make(id);
+        let key = self.new_key(id);
         let ended = replica.topics().ledger.line(id).map(|line| line.ending);
         let ended = if replica.is_withdrawn(id) { Some(Some(WITHDRAWN)) } else { ended };
         match (ended, replica.find_message(id)) {
@@ -96,7 +96,7 @@ impl Watches {
                 replica.topics_mut().ledger.watched.insert(id);
                 let settling = Settling { topic, to, laggard: FIRST_SESSION, awaited: None };
                 self.settling.insert(key, settling);
-                self.look_for_laggard(key, replica);
+                self.find_laggard(key, replica);
             }
             (ended, _) => self.verdicts.push((key, Verdict::Settled(ended.flatten()))),
         }
@@ -104,7 +104,11 @@ impl Watches {
     }
 
     /// Counts an open watch as a receipt. Returns its topic, if that was not awaited. Private topics need no count.
-    pub(in crate::proto) fn insist(&mut self, key: WatchKey, topics: &Topics) -> Option<TopicName> {
+    pub(in crate::proto) fn count_as_receipt(
+        &mut self,
+        key: WatchKey,
+        topics: &Topics,
+    ) -> Option<TopicName> {
         let settling = self.settling.get_mut(&key)?;
         let name = Some(&topics.get(settling.topic).name)
             .filter(|name| name.private_session().is_none())?;
@@ -126,9 +130,9 @@ impl Watches {
         nodes: usize,
         peers: &Peers,
     ) -> WatchKey {
-        let key = self.make(id);
+        let key = self.new_key(id);
         self.storing.insert(key, nodes);
-        self.look_for_nodes(key, peers);
+        self.check_stored(key, peers);
         key
     }
 
@@ -143,7 +147,7 @@ impl Watches {
         id: MessageId,
         disk: Option<&Disk>,
     ) -> WatchKey {
-        let key = self.make(id);
+        let key = self.new_key(id);
         match disk {
             Some(disk) => {
                 self.awaiting_disk.insert(key);
@@ -163,7 +167,7 @@ impl Watches {
         self.storing.remove(&key);
         self.awaiting_disk.remove(&key);
         self.end_settling(key, replica);
-        self.verdicts.retain(|(over, _)| *over != key);
+        self.verdicts.retain(|(watch, _)| *watch != key);
     }
 
     /// Checks the watches whose laggard is `session`, after its position or its topics have changed.
@@ -176,7 +180,7 @@ impl Watches {
         let waiting = waiting.take_while(|(laggard, _)| *laggard == session);
         let keys: Vec<_> = waiting.map(|&(_, key)| key).collect();
         for key in keys {
-            self.look_for_laggard(key, replica);
+            self.find_laggard(key, replica);
         }
     }
 
@@ -192,10 +196,10 @@ impl Watches {
         }
         for (origin, next) in have.iter().filter(|&(origin, next)| next > before.get(origin)) {
             let at = |seq| WatchKey { id: MessageId::new(origin, seq), number: 0 };
-            let news = self.storing.range(at(before.get(origin))..at(next));
-            let keys: Vec<_> = news.map(|(&key, _)| key).collect();
+            let newly_stored = self.storing.range(at(before.get(origin))..at(next));
+            let keys: Vec<_> = newly_stored.map(|(&key, _)| key).collect();
             for key in keys {
-                self.look_for_nodes(key, peers);
+                self.check_stored(key, peers);
             }
         }
     }
@@ -204,7 +208,7 @@ impl Watches {
     pub(in crate::proto) fn handle_nodes(&mut self, peers: &Peers) {
         let keys: Vec<_> = self.storing.keys().copied().collect();
         for key in keys {
-            self.look_for_nodes(key, peers);
+            self.check_stored(key, peers);
         }
     }
 
@@ -238,13 +242,13 @@ impl Watches {
                 self.settle_watch(key, WITHDRAWN, replica);
             } else if let Some(settling) = self.settling.get_mut(&key) {
                 settling.to = to.clone();
-                self.look_for_laggard(key, replica);
+                self.find_laggard(key, replica);
             }
         }
     }
 
     /// Searches for a session that lacks a message, beginning with the last one that did.
-    fn look_for_laggard(&mut self, key: WatchKey, replica: &mut Replica) {
+    fn find_laggard(&mut self, key: WatchKey, replica: &mut Replica) {
         let Some(Settling { topic, to, laggard, .. }) = self.settling.get(&key) else {
             return;
         };
@@ -255,7 +259,7 @@ impl Watches {
         let next = first_from(before).or_else(|| first_from(FIRST_SESSION));
         #[cfg(test)]
         {
-            self.looks += 1;
+            self.laggard_searches += 1;
         }
         self.laggards.remove(&(before, key));
         match (next, self.settling.get_mut(&key)) {
@@ -267,14 +271,14 @@ impl Watches {
         }
     }
 
-    fn look_for_nodes(&mut self, key: WatchKey, peers: &Peers) {
-        let Some(&asked) = self.storing.get(&key) else {
+    fn check_stored(&mut self, key: WatchKey, peers: &Peers) {
+        let Some(&wanted) = self.storing.get(&key) else {
             return;
         };
         let nodes = peers.storing(key.id).count();
-        if nodes >= asked || nodes == peers.liveness.live().len() {
+        if nodes >= wanted || nodes == peers.liveness.live().len() {
             self.storing.remove(&key);
-            self.verdicts.push((key, Verdict::Stored { nodes, short: nodes < asked }));
+            self.verdicts.push((key, Verdict::Stored { nodes, short: nodes < wanted }));
         }
     }
 
@@ -296,7 +300,7 @@ impl Watches {
     }
 
     /// Returns whether a watch waits until a message of `topic` before `position` is settled.
-    pub(in crate::proto) fn wait_for(&self, topic: TopicKey, position: &Position) -> bool {
+    pub(in crate::proto) fn has_watch_before(&self, topic: TopicKey, position: &Position) -> bool {
         self.settling
             .iter()
             .any(|(key, settling)| settling.topic == topic && position.covers(key.id))
@@ -308,8 +312,8 @@ impl Watches {
         self.settling.range(keys).map(|(&key, _)| key)
     }
 
-    fn make(&mut self, id: MessageId) -> WatchKey {
-        self.made += 1;
-        WatchKey { id, number: self.made }
+    fn new_key(&mut self, id: MessageId) -> WatchKey {
+        self.last_number += 1;
+        WatchKey { id, number: self.last_number }
     }
 }

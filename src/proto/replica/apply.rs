@@ -18,7 +18,7 @@ impl Replica {
         if let Some(session) = op.concerned()
             && !self.sessions.contains_key(&session)
         {
-            self.put_aside(session, id, op);
+            self.buffer_early_op(session, id, op);
             return;
         }
         let stamp = |epoch| Stamp::new(epoch, id.origin, id.seq);
@@ -27,7 +27,7 @@ impl Replica {
                 for (_, member) in &mut state.memberships {
                     member.carried = Some(state.session.claim);
                 }
-                self.fold_claim(state, now);
+                self.apply_claim(state, now);
             }
             Op::AttributeSet { session, name, number, value } => {
                 let attribute = Attribute { number, node: id.origin, value };
@@ -47,12 +47,12 @@ impl Replica {
                 }
             }
             Op::SessionClosed { session, owner, reason } => {
-                self.fold_close(session, Closed { owner, reason, by: id }, None, now);
+                self.apply_close(session, Closed { owner, reason, by: id }, None, now);
             }
             Op::ClosedKnowing { session, owner, reason, knew } => {
-                self.fold_close(session, Closed { owner, reason, by: id }, Some(knew), now);
+                self.apply_close(session, Closed { owner, reason, by: id }, Some(knew), now);
             }
-            Op::Departed { session, topic, left } => self.fold_departure(session, topic, left),
+            Op::Departed { session, topic, left } => self.apply_departure(session, topic, left),
             Op::Joined { session, epoch, topic, from } => {
                 self.merge_member(session, &topic, Membership::new(stamp(epoch), from));
             }
@@ -61,17 +61,21 @@ impl Replica {
                 self.merge_member(session, &topic, member);
             }
             Op::Left { session, epoch, topic, until } => {
-                self.fold_leave(session, &topic, stamp(epoch), until);
+                self.apply_leave(session, &topic, stamp(epoch), until);
             }
             Op::Accepted { session, key, message } => {
-                self.fold_push(session, OpenPush::new(key, id, message), now);
+                self.apply_push(session, OpenPush::new(key, id, message), now);
             }
             Op::AcceptedWith { session, key, message, facts } => {
-                self.fold_push(session, OpenPush { facts, ..OpenPush::new(key, id, message) }, now);
+                self.apply_push(
+                    session,
+                    OpenPush { facts, ..OpenPush::new(key, id, message) },
+                    now,
+                );
             }
-            Op::Handled { session, key } => self.fold_handled(session, &key, id, now),
+            Op::Handled { session, key } => self.apply_handled(session, &key, id, now),
             Op::RecordSet { name, number, value } => {
-                self.fold_record(&name, Record { number, by: id, since: now, value });
+                self.apply_record(&name, Record { number, by: id, since: now, value });
             }
             Op::Dismissed(dismissal) => {
                 self.changes.push_back(Change::Dismissed { dismissal, by: id.origin });
@@ -79,14 +83,14 @@ impl Replica {
             Op::Retired { ends } => self.note_retired_elsewhere(&ends),
             Op::Resumed { topic } => self.changes.push_back(Change::Resumed(topic)),
             Op::TopicClosure { topic, turn, is_closed } => {
-                self.fold_closure(&topic, Closure::new(turn, id, is_closed));
+                self.apply_closure(&topic, Closure::new(turn, id, is_closed));
             }
-            Op::Withdrawn { topic, id, from } => self.fold_withdrawal(&topic, id, &from),
+            Op::Withdrawn { topic, id, from } => self.apply_withdrawal(&topic, id, &from),
             Op::Follows { .. } | Op::Published { .. } | Op::Unknown => {}
         }
     }
 
-    fn fold_push(&mut self, session: SessionId, push: OpenPush, now: Instant) {
+    fn apply_push(&mut self, session: SessionId, push: OpenPush, now: Instant) {
         let key = push.key.clone();
         if let Some(known) = self.known_mut(session)
             && known.inbox.accept(push, now)
@@ -96,7 +100,7 @@ impl Replica {
         }
     }
 
-    fn fold_handled(&mut self, session: SessionId, key: &PushKey, by: MessageId, now: Instant) {
+    fn apply_handled(&mut self, session: SessionId, key: &PushKey, by: MessageId, now: Instant) {
         let own = self.origins.own();
         let Some(known) = self.known_mut(session) else { return };
         known.inbox.finish(key, by, now);
@@ -106,7 +110,7 @@ impl Replica {
     }
 
     /// Merges what is known of a record.
-    pub(in crate::proto) fn fold_record(&mut self, name: &Arc<str>, record: Record) {
+    pub(in crate::proto) fn apply_record(&mut self, name: &Arc<str>, record: Record) {
         let merged = ReaderRecord::merged(name, &record, self);
         let is_set = self.records.merge(name, record);
         let is_amended = merged.is_some_and(|value| self.records.amend(name, &value));
@@ -115,18 +119,18 @@ impl Replica {
         }
     }
 
-    pub(super) fn fold_closure(&mut self, topic: &TopicName, closure: Closure) {
-        let is_news = topic.private_session().is_none() && self.closures.merge(topic, closure);
-        if is_news && closure.is_closed {
+    pub(super) fn apply_closure(&mut self, topic: &TopicName, closure: Closure) {
+        let is_changed = topic.private_session().is_none() && self.closures.merge(topic, closure);
+        if is_changed && closure.is_closed {
             self.changes.push_back(Change::TopicClosed);
         }
     }
 
-    pub(super) fn fold_claim(&mut self, state: SessionState, now: Instant) {
+    pub(super) fn apply_claim(&mut self, state: SessionState, now: Instant) {
         let id = state.session.id;
         if !self.tombstones.contains_key(&id) {
             self.upsert(state);
-            self.fold_early(id, now);
+            self.apply_early_ops(id, now);
         }
     }
 
@@ -142,10 +146,10 @@ impl Replica {
         let topics = known.topics.iter().map(|&key| self.topics.get(key));
         let open = topics
             .filter(|topic| topic.members.get(&id).is_some_and(|member| member.until.is_none()));
-        let is_further = |name: &&TopicName| {
+        let is_other_topic = |name: &&TopicName| {
             name.private_session().is_none() && name.as_str() != &*known.session.path
         };
-        open.map(|topic| &topic.name).filter(is_further).cloned().collect()
+        open.map(|topic| &topic.name).filter(is_other_topic).cloned().collect()
     }
 
     /// Returns the channels that a session has, or had at its end.
@@ -161,7 +165,7 @@ impl Replica {
 
     /// Keeps an operation on a session that is not known yet. For example, a handler on a node that
     /// does not own the session may have let it join a topic.
-    fn put_aside(&mut self, session: SessionId, id: MessageId, op: Op) {
+    fn buffer_early_op(&mut self, session: SessionId, id: MessageId, op: Op) {
         if !self.tombstones.contains_key(&session) {
             self.early_ops.push_back((session, id, op));
             if Threshold::EarlyOperations.note(self.early_ops.len() > MAX_EARLY) {
@@ -174,7 +178,7 @@ impl Replica {
 
     /// Applies a leave. There may be no membership, because another node has let the session depart after
     /// an earlier leave. Then the session has received everything, and departs after this leave as well.
-    pub(super) fn fold_leave(
+    pub(super) fn apply_leave(
         &mut self,
         id: SessionId,
         topic: &TopicName,
@@ -187,7 +191,7 @@ impl Replica {
         self.merge_member(id, topic, left);
     }
 
-    pub(super) fn fold_departure(&mut self, session: SessionId, topic: TopicName, left: Stamp) {
+    pub(super) fn apply_departure(&mut self, session: SessionId, topic: TopicName, left: Stamp) {
         if let Some(key) = self.topics.find(&topic)
             && let Some(member) = self.topics.get(key).members.get(&session)
             && member.stamp <= left
@@ -209,11 +213,11 @@ impl Replica {
         }
         let new = || Arc::new(KnownSession::new(session.clone()));
         let known = Arc::make_mut(self.sessions.get_or_insert_with(id, new));
-        if let (Some(here), Some(told)) =
+        if let (Some(here), Some(incoming)) =
             (&mut known.session.holder.principal, &mut session.holder.principal)
         {
-            told.inherit_claims(here);
-            here.inherit_claims(told);
+            incoming.inherit_claims(here);
+            here.inherit_claims(incoming);
         }
         let ready = known.session.ready || session.ready;
         let before = known.session.claim;
@@ -233,7 +237,7 @@ impl Replica {
         }
         self.merge_attributes(id, &attributes);
         for (topic, left) in departed {
-            self.fold_departure(id, topic, left);
+            self.apply_departure(id, topic, left);
         }
         for (topic, member) in memberships {
             // No session leaves its private topic, and the first message there may arrive before
@@ -310,7 +314,7 @@ impl Replica {
     }
 
     /// Applies the operations on a session that arrived before the session was known.
-    fn fold_early(&mut self, session: SessionId, now: Instant) {
+    fn apply_early_ops(&mut self, session: SessionId, now: Instant) {
         let early = std::mem::take(&mut self.early_ops);
         for (concerned, id, op) in early {
             if concerned == session {
@@ -344,7 +348,7 @@ impl Replica {
     }
 
     /// Takes a message back from the sessions in `from`: now if it is kept, otherwise when it arrives.
-    pub(super) fn fold_withdrawal(&mut self, topic: &TopicName, id: MessageId, from: &Recipients) {
+    pub(super) fn apply_withdrawal(&mut self, topic: &TopicName, id: MessageId, from: &Recipients) {
         self.withdrawals.learn(topic, id, from);
         if let Some(key) = self.topics.find(topic) {
             self.withdraw(key, id, from);

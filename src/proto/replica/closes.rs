@@ -64,7 +64,7 @@ impl Replica {
 
     /// Applies a close. It ends every claim, earlier or later, so the outcome does not depend on the order of arrival.
     /// `knew` is `None` for the close of an earlier version.
-    pub(super) fn fold_close(
+    pub(super) fn apply_close(
         &mut self,
         id: SessionId,
         mut closed: Closed,
@@ -72,14 +72,15 @@ impl Replica {
         now: Instant,
     ) {
         let is_deferred = match &knew {
-            Some(knew) => self.keep_unknown_pushes(id, |replica, push| {
-                knew.covers(push) || !names(knew, push) && replica.before_pause.covers(push)
+            Some(knew) => self.try_keep_uncovered_pushes(id, |replica, push| {
+                knew.covers(push) || !has_origin_of(knew, push) && replica.before_pause.covers(push)
             }),
             None => {
                 let is_own = self.owner(id) == Some(self.origins.own());
                 is_own
-                    && self
-                        .keep_unknown_pushes(id, |replica, push| replica.before_pause.covers(push))
+                    && self.try_keep_uncovered_pushes(id, |replica, push| {
+                        replica.before_pause.covers(push)
+                    })
             }
         };
         if is_deferred {
@@ -89,7 +90,7 @@ impl Replica {
             closed.owner = first.owner;
             closed.reason = first.reason;
         }
-        self.bury(id, closed, knew, now);
+        self.replace_with_tombstone(id, closed, knew, now);
     }
 
     /// Applies the close of a snapshot. The pushes that are `handled` may have been accepted a second time, or after it.
@@ -109,7 +110,7 @@ impl Replica {
         } else if self.known.covers(closed.by) && !self.tombstones.contains_key(&id) {
             return; // This node has forgotten the close already.
         }
-        self.fold_close(id, closed, Some(knew), now);
+        self.apply_close(id, closed, Some(knew), now);
         if let Some(tombstone) = self.tombstones.get_mut(&id) {
             tombstone.handled.merge(handled);
         }
@@ -140,12 +141,12 @@ impl Replica {
 
     /// Ends a session that a snapshot lacks, although its sender knew the claim. The sender has forgotten the close, which
     /// is therefore old. Only a push that has waited through a pause of this node can be as old.
-    pub(super) fn fold_absence(&mut self, id: SessionId, view: &Position) {
+    pub(super) fn close_absent(&mut self, id: SessionId, view: &Position) {
         let own = self.origins.own();
         let is_known = |replica: &Self, push| {
-            replica.before_pause.covers(push) && (view.covers(push) || !names(view, push))
+            replica.before_pause.covers(push) && (view.covers(push) || !has_origin_of(view, push))
         };
-        if self.owner(id) == Some(own) && self.keep_unknown_pushes(id, is_known) {
+        if self.owner(id) == Some(own) && self.try_keep_uncovered_pushes(id, is_known) {
             self.defer_close(id, own, CloseReason::Other);
         } else {
             self.remove_session(id, None, CloseReason::Other);
@@ -153,7 +154,7 @@ impl Replica {
     }
 
     /// If a session has open pushes that a close does not cover, drops the others and returns true.
-    fn keep_unknown_pushes(
+    fn try_keep_uncovered_pushes(
         &mut self,
         id: SessionId,
         is_covered: impl Fn(&Self, MessageId) -> bool,
@@ -173,7 +174,13 @@ impl Replica {
     }
 
     /// Replaces a session with its tombstone.
-    fn bury(&mut self, id: SessionId, closed: Closed, mut knew: Option<Position>, now: Instant) {
+    fn replace_with_tombstone(
+        &mut self,
+        id: SessionId,
+        closed: Closed,
+        mut knew: Option<Position>,
+        now: Instant,
+    ) {
         let known = self.sessions.get(&id);
         let session = known.map(|known| known.session.clone());
         let attributes = known.map(|known| known.attributes.clone()).unwrap_or_default();
@@ -216,6 +223,6 @@ impl Replica {
 }
 
 /// Returns false if the node of a position may have retired the origin of an operation.
-fn names(position: &Position, id: MessageId) -> bool {
+fn has_origin_of(position: &Position, id: MessageId) -> bool {
     position.get(id.origin) > Seq::FIRST
 }

@@ -297,7 +297,7 @@ impl Replica {
     }
 
     fn note_retired(&mut self, origin: NodeId) {
-        self.told.forget(origin);
+        self.unfollowed_view.forget(origin);
         self.origins.elsewhere.forget(origin);
         self.applied.forget(origin);
         let Origins { active, order, retired, .. } = &mut self.origins;

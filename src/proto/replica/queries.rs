@@ -10,12 +10,12 @@ use crate::{
 
 impl Replica {
     /// Returns whether the core is handling changes. Those that it causes meanwhile wait for their turn.
-    pub(in crate::proto) fn is_polled(&self) -> bool {
-        self.is_polled
+    pub(in crate::proto) fn is_handling_changes(&self) -> bool {
+        self.is_handling_changes
     }
 
-    pub(in crate::proto) fn set_polled(&mut self, is_polled: bool) {
-        self.is_polled = is_polled;
+    pub(in crate::proto) fn set_handling_changes(&mut self, is_handling_changes: bool) {
+        self.is_handling_changes = is_handling_changes;
     }
 
     /// Returns whether a push that is new to `session` was accepted by `earlier`, a session of the same user.

@@ -48,7 +48,7 @@ impl Replica {
         let Some(mut restoring) = self.begin_restore(view.clone(), parts) else {
             return false;
         };
-        while !self.continue_restore(&mut restoring, usize::MAX, now) {}
+        while !self.try_complete_restore(&mut restoring, usize::MAX, now) {}
         true
     }
 
@@ -69,7 +69,7 @@ impl Replica {
             _ => None,
         });
         let retired = self.merge_origins(origins.unwrap_or_default(), &mut news);
-        self.told.merge(&news);
+        self.unfollowed_view.merge(&news);
         self.merged.meet(&self.applied); // This drops retired origins.
         self.merged.merge(&news);
         let parts = parts.into_values().peekable();
@@ -89,7 +89,7 @@ impl Replica {
     }
 
     /// Merges about `at_most` further parts. Returns whether all are merged.
-    pub(in crate::proto) fn continue_restore(
+    pub(in crate::proto) fn try_complete_restore(
         &mut self,
         restoring: &mut SnapshotMerge,
         at_most: usize,
@@ -119,7 +119,9 @@ impl Replica {
                 restoring.inbox = Some((id, InboxMemory::default(), Vec::new()));
                 self.merge_session(state, &restoring.view, now);
             }
-            SnapshotPart::Closed { session, closed } => self.fold_close(session, closed, None, now),
+            SnapshotPart::Closed { session, closed } => {
+                self.apply_close(session, closed, None, now)
+            }
             SnapshotPart::ClosedKnowing { session, closed, knew, handled } => {
                 self.merge_close(session, closed, knew, handled, now);
             }
@@ -130,7 +132,7 @@ impl Replica {
                     self.note_effect(entry.cause.as_ref(), entry.id);
                     // The keys of old messages are forgotten. Their sender has found the duplicates.
                     if entry.age < KEPT_FOR && !self.is_known_duplicate(&entry) {
-                        entry = self.empty_duplicate(entry, now);
+                        entry = self.deduplicate(entry, now);
                     }
                     self.store(entry, now);
                 }
@@ -157,9 +159,9 @@ impl Replica {
                 self.merge_record(restoring, &name, Record { number, by, since, value });
                 restoring.records.insert(name);
             }
-            SnapshotPart::Closure { topic, closure } => self.fold_closure(&topic, closure),
+            SnapshotPart::Closure { topic, closure } => self.apply_closure(&topic, closure),
             SnapshotPart::Withdrawn { topic, id, from } => {
-                self.fold_withdrawal(&topic, id, &from);
+                self.apply_withdrawal(&topic, id, &from);
             }
             SnapshotPart::LastDropped { topic, id } => {
                 self.topics.handle_last_dropped(&topic, id, Time::NONE)
@@ -189,7 +191,7 @@ impl Replica {
         if !is_known {
             restoring.missed.extend(decision_of(name, record.by.origin));
         }
-        self.fold_record(name, record);
+        self.apply_record(name, record);
     }
 
     /// Returns whether a message of a snapshot is new here.
@@ -197,13 +199,13 @@ impl Replica {
         let origin = entry.id.origin;
         // Skip the messages of an origin that was retired when the merge began. If it has come back since, they
         // arrive from its journal.
-        let is_news = match entry.is_past {
+        let is_new_here = match entry.is_past {
             true => restoring.retired.done.contains(&origin) || !self.is_retired(origin),
             false => restoring.news.covers(entry.id),
         };
         let is_kept =
             || self.topics.by_name(&entry.topic).is_some_and(|topic| topic.log.has_in_past(entry));
-        is_news && !self.applied.covers(entry.id) && !is_kept()
+        is_new_here && !self.applied.covers(entry.id) && !is_kept()
     }
 
     /// Returns whether the sender has emptied a message whose twin is kept here. That twin may be old enough for its
@@ -245,7 +247,7 @@ impl Replica {
         for (origin, before) in missing.iter() {
             self.topics.handle_lost(topic, origin, before);
         }
-        self.tell_of_missing(topic, missing);
+        self.report_missing(topic, missing);
     }
 
     /// Records the messages that the sender dropped as settled, except those that this node has applied.
@@ -253,7 +255,7 @@ impl Replica {
         let missing = self.not_applied(passed);
         if missing != Position::new() {
             self.topics.handle_passed(topic, &missing);
-            self.tell_of_missing(topic, missing);
+            self.report_missing(topic, missing);
         }
     }
 
@@ -263,7 +265,7 @@ impl Replica {
         position.iter().filter(|&(origin, next)| next > self.applied.get(origin)).collect()
     }
 
-    fn tell_of_missing(&mut self, topic: &TopicName, before: Position) {
+    fn report_missing(&mut self, topic: &TopicName, before: Position) {
         self.changes.push_back(match self.topics.find(topic) {
             Some(key) => Change::Grew(key),
             None => Change::Missing { topic: topic.clone(), before },
@@ -278,8 +280,8 @@ impl Replica {
             None => {}
             Some(here) => {
                 for (name, member) in here.memberships {
-                    let told = state.memberships.iter().any(|(told, _)| *told == name);
-                    if !told
+                    let is_in_snapshot = state.memberships.iter().any(|(topic, _)| *topic == name);
+                    if !is_in_snapshot
                         && name.private_session().is_none()
                         && member.is_known_at(view)
                         && let Some(key) = self.topics.find(&name)
@@ -289,7 +291,7 @@ impl Replica {
                 }
             }
         }
-        self.fold_claim(state, now);
+        self.apply_claim(state, now);
     }
 
     /// Merges the pushes of a session, once all of them are there.
@@ -321,8 +323,8 @@ impl Replica {
         let before: BTreeSet<_> = inbox.open().map(|push| push.key.clone()).collect();
         // A sender that had closed the session has ignored later pushes. So a push that it does not remember counts as handled
         // only if it may have forgotten that.
-        let is_forgetful = memory.is_at_limit();
-        let is_forgotten = |id| view.covers(id) && (is_forgetful || before_pause.covers(id));
+        let may_have_forgotten = memory.is_at_limit();
+        let is_forgotten = |id| view.covers(id) && (may_have_forgotten || before_pause.covers(id));
         // While a close waits here, this node may have merged the snapshot of such a sender. Its position then covers pushes
         // that it has never had, so only the inbox's own memory shows that one is handled.
         let was_here = |id| here.covers(id) && !is_closing;
@@ -346,7 +348,7 @@ impl Replica {
             if known.session.claim.is_known_at(view) { gone.push(*id) } else { others.push(*id) }
         }
         for session in gone {
-            self.fold_absence(session, view);
+            self.close_absent(session, view);
         }
         for session in others {
             self.merge_pushes(session, InboxMemory::default(), Vec::new(), view, now);

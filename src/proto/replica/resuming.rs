@@ -16,8 +16,8 @@ impl Replica {
         seen: Option<&Position>,
     ) -> (Position, Option<Gap>) {
         let is_adrift = seen.is_some_and(|seen| self.is_adrift(from, seen));
-        let nothing = Position::new();
-        let seen = seen.unwrap_or(&nothing);
+        let empty = Position::new();
+        let seen = seen.unwrap_or(&empty);
         let mut had = from.clone();
         had.merge(seen);
         let mut position = self.place_in(topic, &had);

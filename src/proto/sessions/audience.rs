@@ -11,7 +11,7 @@
 //! # Invariants
 //!
 //! 1. A present person has an attached session, or a time at which the person leaves.
-//! 2. `dues` has exactly these times, and the times at which unused audiences are forgotten.
+//! 2. `deadlines` has exactly these times, and the times at which unused audiences are forgotten.
 //! 3. `watchers` lists each watched principal with its audience and its watch.
 
 mod changes;
@@ -183,6 +183,14 @@ impl PersonSessions {
     }
 }
 
+/// The result of [`Audiences::enter`].
+#[derive(Debug)]
+pub(in crate::proto) struct EnteredAudience {
+    key: AudienceKey,
+    /// True if the audience has just been created, so that the caller must fill it.
+    is_new: bool,
+}
+
 /// The principals that one caller watches in an audience.
 #[derive(Debug)]
 struct PeopleWatch {
@@ -200,9 +208,9 @@ pub(in crate::proto) struct Audiences {
     topics: BTreeMap<Option<TopicName>, AudienceKey>,
     audiences: BTreeMap<AudienceKey, Audience>,
     /// The times at which people leave. An entry without an identity expires the audience itself.
-    dues: BTreeSet<(Instant, AudienceKey, Option<Identity>)>,
+    deadlines: BTreeSet<(Instant, AudienceKey, Option<Identity>)>,
     /// The times at which the attributes of a person are merged again, as when the grace time of one session ends.
-    fadings: BTreeSet<(Instant, AudienceKey, Identity)>,
+    attribute_merges: BTreeSet<(Instant, AudienceKey, Identity)>,
     watches: BTreeMap<AudienceKey, PeopleWatch>,
     /// An index of the watches: audience, watched principal, and key of the watch.
     watchers: BTreeSet<(AudienceKey, Principal, AudienceKey)>,
@@ -218,7 +226,7 @@ impl Audiences {
 
     /// Returns the audience of a topic, or of the whole cluster, to be used until it is
     /// [left](Self::leave). Also returns whether it is new, so that the caller must fill it.
-    pub(in crate::proto) fn enter(&mut self, topic: Option<&TopicName>) -> (AudienceKey, bool) {
+    pub(in crate::proto) fn enter(&mut self, topic: Option<&TopicName>) -> EnteredAudience {
         let known = self.find(topic);
         let key = known.unwrap_or_else(|| self.fresh_key());
         self.topics.insert(topic.cloned(), key);
@@ -226,9 +234,9 @@ impl Audiences {
         audience.topic = topic.cloned();
         audience.users += 1;
         if let Some(at) = audience.forgotten_at.take() {
-            self.dues.remove(&(at, key, None));
+            self.deadlines.remove(&(at, key, None));
         }
-        (key, known.is_none())
+        EnteredAudience { key, is_new: known.is_none() }
     }
 
     /// Ends one use of an audience, or a watch. Returns whether nobody uses it any more.
@@ -245,7 +253,7 @@ impl Audiences {
         if audience.users == 0 {
             let at = now + UNUSED_FOR;
             audience.forgotten_at = Some(at);
-            self.dues.insert((at, key, None));
+            self.deadlines.insert((at, key, None));
         }
         audience.users == 0
     }
@@ -317,9 +325,9 @@ impl Audiences {
             (Entry::Occupied(mut here), true) => {
                 let here = here.get_mut();
                 if let Some(at) = here.leaves_at.take() {
-                    self.dues.remove(&(at, key, Some(identity.clone())));
+                    self.deadlines.remove(&(at, key, Some(identity.clone())));
                     here.sessions.clear();
-                    self.fadings.insert((now, key, identity.clone()));
+                    self.attribute_merges.insert((now, key, identity.clone()));
                 }
                 if let Err(at) = here.sessions.binary_search(session) {
                     here.sessions.insert(at, *session);
@@ -338,9 +346,9 @@ impl Audiences {
                 }
                 let leaves_at = here.leaves_at.map_or(seen.leaves_at, |at| at.min(seen.leaves_at));
                 if let Some(before) = here.leaves_at.replace(leaves_at) {
-                    self.dues.remove(&(before, key, Some(identity.clone())));
+                    self.deadlines.remove(&(before, key, Some(identity.clone())));
                 }
-                self.dues.insert((leaves_at, key, Some(identity.clone())));
+                self.deadlines.insert((leaves_at, key, Some(identity.clone())));
                 self.expire(now);
             }
             (Entry::Vacant(_), false) => {}
@@ -354,22 +362,22 @@ impl Audiences {
         if here.sessions.binary_search(&seen.session).is_err()
             && here.attributes.overlaps(&seen.attributes)
         {
-            self.fadings.insert((now, key, seen.identity.clone()));
+            self.attribute_merges.insert((now, key, seen.identity.clone()));
         }
     }
 
     /// Merges the attributes of those people again for whom that is due.
-    pub(in crate::proto) fn fade(&mut self, replica: &Replica, now: Instant) {
-        while self.fadings.first().is_some_and(|(due, ..)| *due <= now)
-            && let Some((_, key, identity)) = self.fadings.pop_first()
+    pub(in crate::proto) fn merge_due_attributes(&mut self, replica: &Replica, now: Instant) {
+        while self.attribute_merges.first().is_some_and(|(due, ..)| *due <= now)
+            && let Some((_, key, identity)) = self.attribute_merges.pop_first()
         {
-            self.merge_again(key, &identity, replica, now);
+            self.merge_attributes_again(key, &identity, replica, now);
         }
     }
 
     /// Gives a person the attributes of the attached sessions, and of the detached ones that are within their grace time.
     /// A person without an attached session loses none.
-    fn merge_again(
+    fn merge_attributes_again(
         &mut self,
         key: AudienceKey,
         person: &Identity,
@@ -390,25 +398,25 @@ impl Audiences {
             here.attributes.merge(attributes);
         }
         if let Some(until) = here.gone.iter().map(|&(_, until)| until).min() {
-            self.fadings.insert((until, key, person.clone()));
+            self.attribute_merges.insert((until, key, person.clone()));
         }
         if !before.iter().eq(here.attributes.iter()) {
             self.report(key, person);
         }
     }
 
-    /// Returns when [`expire`](Self::expire) or [`fade`](Self::fade) is due.
+    /// Returns when [`expire`](Self::expire) or [`merge_due_attributes`](Self::merge_due_attributes) is due.
     pub(in crate::proto) fn next_due(&self) -> Option<Instant> {
-        let leaving = self.dues.first().map(|&(due, ..)| due);
-        leaving.into_iter().chain(self.fadings.first().map(|&(due, ..)| due)).min()
+        let leaving = self.deadlines.first().map(|&(due, ..)| due);
+        leaving.into_iter().chain(self.attribute_merges.first().map(|&(due, ..)| due)).min()
     }
 
     /// Removes the people whose grace time is over, and drops unused audiences.
     pub(in crate::proto) fn expire(&mut self, now: Instant) {
         self.departures.expire(now);
-        while let Some((due, ..)) = self.dues.first()
+        while let Some((due, ..)) = self.deadlines.first()
             && *due <= now
-            && let Some((_, key, identity)) = self.dues.pop_first()
+            && let Some((_, key, identity)) = self.deadlines.pop_first()
         {
             match identity {
                 None => self.forget(key),
@@ -449,7 +457,7 @@ impl Audiences {
         self.topics.remove(&audience.topic);
         for (identity, person_sessions) in audience.people {
             if let Some(at) = person_sessions.leaves_at {
-                self.dues.remove(&(at, key, Some(identity)));
+                self.deadlines.remove(&(at, key, Some(identity)));
             }
         }
         self.changed.remove(&key);
@@ -479,8 +487,8 @@ mod tests {
     #[test]
     fn a_person_leaves_when_the_last_session_has_been_away_for_the_grace_time() {
         let (mut audiences, now) = (Audiences::default(), start());
-        let (key, is_new) = audiences.enter(None);
-        assert!(is_new && !audiences.enter(None).1);
+        let EnteredAudience { key, is_new } = audiences.enter(None);
+        assert!(is_new && !audiences.enter(None).is_new);
         let mut see = |session, is_attached, now| {
             audiences.update(key, &seen(session, Some("ana"), is_attached, now), true, now);
             audiences.expire(now);
@@ -493,18 +501,18 @@ mod tests {
         assert_eq!(see(3, true, now + GRACE / 2), (1, false), "the page was loaded again");
         assert_eq!(see(3, false, now + GRACE), (1, false));
         assert_eq!(see(9, false, now + 2 * GRACE), (0, true));
-        assert_eq!(audiences.dues.len(), 0);
+        assert_eq!(audiences.deadlines.len(), 0);
     }
 
     #[test]
     fn a_watch_reports_only_watched_principals_and_leaves_no_state_behind() {
         let (mut audiences, now) = (Audiences::default(), start());
-        let (key, _) = audiences.enter(None);
+        let key = audiences.enter(None).key;
         let people = ["ana", "bob"].map(|name| Principal::new(name).unwrap());
         let [ana, bob] = people.clone();
         let watch = audiences.watch(key, people.into());
         assert_eq!(audiences.take_watched(watch), [(ana, false), (bob.clone(), false)]);
-        let (elsewhere, _) = audiences.enter(Some(&TopicName::parse("/chat").unwrap()));
+        let elsewhere = audiences.enter(Some(&TopicName::parse("/chat").unwrap())).key;
         audiences.update(elsewhere, &seen(1, Some("ana"), true, now), true, now);
         assert!(audiences.take_watched(watch).is_empty(), "ana is only in another audience");
         for (session, name) in [(1, Some("bob")), (2, Some("cid")), (3, None)] {
@@ -517,6 +525,8 @@ mod tests {
         audiences.update(key, &seen(2, Some("cid"), false, now), true, now);
         assert!(audiences.leave(watch, now) && audiences.leave(elsewhere, now));
         audiences.expire(now + UNUSED_FOR);
-        assert!(audiences.is_empty() && audiences.watchers.is_empty() && audiences.dues.is_empty());
+        assert!(
+            audiences.is_empty() && audiences.watchers.is_empty() && audiences.deadlines.is_empty()
+        );
     }
 }

@@ -74,7 +74,7 @@ impl ConnectionClaim {
     }
 
     /// Judges the claim that has won. `is_away` is true for a polling client between two requests.
-    pub(crate) fn judge(self, winner: &SessionState, is_away: bool) -> LostClaimAction {
+    pub(crate) fn action_after_loss(self, winner: &SessionState, is_away: bool) -> LostClaimAction {
         let epoch = winner.session.claim.epoch;
         let is_weak = winner.attributes.get(WEAK).is_some_and(|weak| **weak == epoch.to_string());
         if winner.session.presence != Presence::Attached {

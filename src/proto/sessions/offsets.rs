@@ -80,7 +80,7 @@ pub(crate) struct Offsets {
     earlier: Position,
     /// What the client has received while other messages, perhaps earlier ones, were still unread.
     ahead: Position,
-    faded: Option<Instant>,
+    period_started_at: Option<Instant>,
     /// This node's applied position and the client's position when it connected, if the client was ahead.
     head_start: Option<Box<(Position, Position)>>,
 }
@@ -95,7 +95,7 @@ impl Offsets {
         let nothing = Position::new();
         let earlier = nothing.clone();
         let ahead = nothing;
-        Self { whole: had, earlier, ahead, faded: None, head_start: None }
+        Self { whole: had, earlier, ahead, period_started_at: None, head_start: None }
     }
 
     /// Creates the offsets of a resuming client, whose position `had` may be ahead of this node's
@@ -148,12 +148,15 @@ impl Offsets {
 
     /// Starts a new period if `KEPT` has passed, and forgets what was received before the last one.
     pub(crate) fn fade(&mut self, now: Instant) {
-        if self.faded.is_none_or(|faded| now >= faded + Self::KEPT) {
+        if self
+            .period_started_at
+            .is_none_or(|period_started_at| now >= period_started_at + Self::KEPT)
+        {
             let recent =
                 self.whole.iter().filter(|&(origin, next)| next > self.earlier.get(origin));
             self.earlier = recent.collect();
             self.whole = self.earlier.clone();
-            self.faded = Some(now);
+            self.period_started_at = Some(now);
         }
     }
 }

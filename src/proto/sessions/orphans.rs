@@ -27,14 +27,14 @@ pub(crate) struct Orphans {
 }
 
 impl Orphans {
-    /// Notes a death that may be false. Only `few` sessions of that node are adopted for now.
-    pub(crate) fn doubt(&mut self, node: NodeId, few: usize, now: Instant) {
+    /// Notes a death that may be false. Only `at_most` sessions of that node are adopted for now.
+    pub(crate) fn doubt(&mut self, node: NodeId, at_most: usize, now: Instant) {
         self.doubts.retain(|_, (until, _)| now < *until);
-        self.doubts.insert(node, (now + DOUBT_FOR, few));
+        self.doubts.insert(node, (now + DOUBT_FOR, at_most));
     }
 
     /// Returns whether a session of the dead `owner` may be adopted now, and counts it if so.
-    pub(crate) fn admit(&mut self, owner: NodeId, now: Instant) -> bool {
+    pub(crate) fn try_admit(&mut self, owner: NodeId, now: Instant) -> bool {
         match self.doubts.get_mut(&owner).filter(|(until, _)| now < *until) {
             Some((_, 0)) => {
                 Threshold::Adoptions.cross();
@@ -72,8 +72,8 @@ mod tests {
         let (mut orphans, now) = (Orphans::default(), Instant::now());
         let [doubted, left] = [1, 2].map(NodeId::from_bits);
         orphans.doubt(doubted, 2, now);
-        assert_eq!([(); 3].map(|()| orphans.admit(doubted, now)), [true, true, false]);
-        assert!(orphans.admit(left, now));
-        assert!(orphans.admit(doubted, now + DOUBT_FOR));
+        assert_eq!([(); 3].map(|()| orphans.try_admit(doubted, now)), [true, true, false]);
+        assert!(orphans.try_admit(left, now));
+        assert!(orphans.try_admit(doubted, now + DOUBT_FOR));
     }
 }

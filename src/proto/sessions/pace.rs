@@ -42,7 +42,7 @@ impl Pace {
             Self::PerSecond(clients) => Duration::from_secs(1) * number / clients.get(),
             Self::Within(time) => (time / total).saturating_mul(number),
             Self::Grace(time) => {
-                let between = (time / 3 * 2 / total).min(UNHURRIED);
+                let between = (time / 3 * 2 / total).min(DEFAULT_INTERVAL);
                 between.saturating_mul(number)
             }
         }
@@ -56,7 +56,7 @@ impl Default for Pace {
 }
 
 /// The time between two clients if there is enough time for all. This makes 200 clients a second.
-const UNHURRIED: Duration = Duration::from_millis(5);
+const DEFAULT_INTERVAL: Duration = Duration::from_millis(5);
 
 #[cfg(test)]
 mod tests {

@@ -31,21 +31,21 @@ impl Core {
                 self.flight_recorder
                     .record(*session, SessionEvent::Left { topic: topic.clone(), until });
             }
-            Op::SessionClaimed(state) => {
-                if state.session.presence == Presence::Attached {
-                    let SessionRecord { id, ref path, .. } = state.session;
+            Op::SessionClaimed(claimed) => {
+                if claimed.session.presence == Presence::Attached {
+                    let SessionRecord { id, ref path, .. } = claimed.session;
                     let resumed = self.replica.session(id).is_some();
-                    self.tell(|| {
+                    self.emit_event(|| {
                         let path = path.as_ref().into();
                         NodeEvent::SessionAttached { session: id, node, path, resumed }
                     });
                 }
-                for (topic, _) in &state.memberships {
-                    if self.replica.membership(state.session.id, topic).is_none()
+                for (topic, _) in &claimed.memberships {
+                    if self.replica.membership(claimed.session.id, topic).is_none()
                         && topic.private_session().is_none()
                     {
                         let joined = SessionEvent::Joined { topic: topic.clone(), from: None };
-                        self.flight_recorder.record(state.session.id, joined);
+                        self.flight_recorder.record(claimed.session.id, joined);
                     }
                 }
             }
@@ -58,7 +58,7 @@ impl Core {
                 if claim.is_some_and(|claim| (claim.epoch, claim.node) == (*epoch, node)) {
                     let session = *session;
                     let why = *why;
-                    self.tell(|| NodeEvent::SessionDetached { session, node, why });
+                    self.emit_event(|| NodeEvent::SessionDetached { session, node, why });
                 }
             }
             _ => {}
@@ -79,10 +79,10 @@ impl Core {
         self.pushes.note_ended(session.id);
         self.flight_recorder.record(session.id, SessionEvent::Step(What::Closed(reason)));
         let (session, node) = (session.id, session.claim.node);
-        self.tell(|| NodeEvent::SessionClosed { session, node, reason });
+        self.emit_event(|| NodeEvent::SessionClosed { session, node, reason });
     }
 
-    fn tell(&mut self, event: impl FnOnce() -> NodeEvent) {
+    fn emit_event(&mut self, event: impl FnOnce() -> NodeEvent) {
         self.replica.topics_mut().ledger.events.tell(event);
     }
 

@@ -87,7 +87,7 @@ impl Core {
         self.queues.note_news(); // Clients may wait for their sessions.
         let before = self.replica.applied().clone();
         let at_once = self.limits.at_once.get();
-        if self.replica.continue_restore(&mut restoration.restoring, at_once, now) {
+        if self.replica.try_complete_restore(&mut restoration.restoring, at_once, now) {
             self.end_restoration(&before, restoration, now);
             self.begin_restoration(now);
         } else {
@@ -113,16 +113,16 @@ impl Core {
     /// Starts to restore the next complete snapshot, unless one is being restored.
     fn begin_restoration(&mut self, now: Instant) {
         while self.restoring.is_none()
-            && let Some((peer, whole)) = self.peers.take_snapshot()
+            && let Some((peer, snapshot)) = self.peers.take_snapshot()
         {
-            let bytes = whole.kept_bytes();
-            let (view, parts) = whole.into_parts(now);
+            let bytes = snapshot.kept_bytes();
+            let (view, parts) = snapshot.into_parts(now);
             if !self.peers.is_credible(peer, &view, self.replica.applied())
                 || !self.replica.has_room_for_all(&view)
             {
                 continue;
             }
-            self.recall_those_in(&view);
+            self.reinstate_origins_in(&view);
             if let Some(restoring) = self.replica.begin_restore(view, parts) {
                 self.large.clear_indexes();
                 self.disk.record_all(); // No journal has the snapshot's content, so a checkpoint is needed.
@@ -149,7 +149,7 @@ impl Core {
         let named = named.chain(self.peers.liveness.dead());
         let retired: BTreeSet<_> = named.filter(|&node| self.replica.is_retired(node)).collect();
         self.forget_nodes(&Vec::from_iter(retired), now);
-        self.apply_put_off(now);
+        self.apply_deferred_ops(now);
         self.handle_progress_made(None, now);
         self.subscriptions.handle_restored(before, &self.replica);
         super::ages::drop_expired(self, now);

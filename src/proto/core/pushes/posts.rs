@@ -16,7 +16,7 @@ impl Core {
     pub fn post(&mut self, post: Post, now: Instant) -> PostKey {
         let key = self.posts.make_key();
         match self.replica.owner(post.session) {
-            Some(owner) if owner == self.id => self.take_post(Poster::Client(key), post, now),
+            Some(owner) if owner == self.id => self.accept_post(Poster::Client(key), post, now),
             Some(owner) => self.posts.forward(key, owner, &post, &mut self.peers),
             None => self.posts.put_off(key),
         }
@@ -49,14 +49,14 @@ impl Core {
     ) {
         let owner = self.replica.owner(post.session);
         if owner == Some(self.id) {
-            self.take_post(Poster::Peer(peer, number), post, now)
+            self.accept_post(Poster::Peer(peer, number), post, now)
         } else {
             self.posts.answer(Poster::Peer(peer, number), Posted::Later, &mut self.peers)
         }
     }
 
     /// Accepts a post's pushes in order, up to the first one that cannot be accepted now.
-    fn take_post(&mut self, poster: Poster, post: Post, now: Instant) {
+    fn accept_post(&mut self, poster: Poster, post: Post, now: Instant) {
         if post.is_done {
             // The attachment may be gone already, as it ended with the client's connection.
             SessionEnd::of(self, post.session).close_for_client(now);
@@ -69,26 +69,27 @@ impl Core {
             self.confirm_posted(attachment, series, mark);
         }
         let key = self.posts.open(poster);
-        let mut is_taken = post.pushes.is_empty();
-        for (name, message) in &post.pushes {
-            self.posts.begin_one(key);
-            let mut facts = PushFacts::of_key(name);
+        let mut is_accepted = post.pushes.is_empty();
+        for (push_key, message) in &post.pushes {
+            self.posts.add_pending(key);
+            let mut facts = PushFacts::of_key(push_key);
             facts.has_unique_key |= post.has_unique_keys;
-            if self.push_for(attachment, Some(key), name, message, facts, now) != Push::Accepted {
-                self.posts.finish_one(key, None, &mut self.peers);
+            if self.push_for(attachment, Some(key), push_key, message, facts, now) != Push::Accepted
+            {
+                self.posts.finish_pending(key, None, &mut self.peers);
                 break; // Later pushes must not overtake it.
             }
-            is_taken = true;
+            is_accepted = true;
         }
         // The client tests its connection with a push, which waits behind the others.
-        if self.replica.inbox(post.session).is_some_and(|inbox| !is_taken && !inbox.has_room())
+        if self.replica.inbox(post.session).is_some_and(|inbox| !is_accepted && !inbox.has_room())
             && let Some(attached) = self.attachments.get_mut(attachment)
         {
             attached.shows_life = true;
             self.attachments.wake(attachment);
         }
-        if is_taken {
-            self.posts.finish_one(key, None, &mut self.peers)
+        if is_accepted {
+            self.posts.finish_pending(key, None, &mut self.peers)
         } else {
             self.posts.refuse(key, &mut self.peers)
         }

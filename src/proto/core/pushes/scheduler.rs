@@ -34,12 +34,12 @@ impl<'a> PushScheduler<'a> {
 
     /// See [`Core::begin_push`].
     pub(in crate::proto::core) fn begin(&mut self, now: Instant) -> Option<(PushKey, Message)> {
-        self.take(false, now)
+        self.begin_next(false, now)
     }
 
     /// Returns the client's next request about its channels, and marks it as begun.
     pub(crate) fn begin_request(&mut self, now: Instant) -> Option<(PushKey, Message)> {
-        self.take(true, now)
+        self.begin_next(true, now)
     }
 
     /// Leaves a push that this node has begun to whichever node owns the session.
@@ -72,18 +72,18 @@ impl<'a> PushScheduler<'a> {
         if wait.fence.is_none() && wait.running.has_lost_runner(&core.peers.liveness) {
             return self.raise_fence(now);
         }
-        let was_asking = core.is_asking(*session);
+        let was_holding_reads = core.is_asking(*session);
         let passed = core.waits.advance(*session, claim, &mut core.peers, &core.replica, now);
-        if passed.is_some() || was_asking && !core.is_asking(*session) {
+        if passed.is_some() || was_holding_reads && !core.is_asking(*session) {
             core.attachments.wake_session(*session);
             core.queues.note_news();
         }
-        let is_over = core.waits.get(*session).is_none();
+        let has_wait_ended = core.waits.get(*session).is_none();
         if let Some(fence) = &passed {
-            self.pass(fence, now);
+            self.handle_fence_passed(fence, now);
         }
-        if passed.is_some() || is_over {
-            self.announce();
+        if passed.is_some() || has_wait_ended {
+            self.report_open_pushes();
             self.handle_progress(now);
         }
     }
@@ -107,11 +107,11 @@ impl<'a> PushScheduler<'a> {
         {
             self.raise_fence(now); // That node has believed that it owns the session, and may run the push.
         }
-        self.report(key);
+        self.report_push(key);
     }
 
     /// Reports an open push: to a caller that waits for it as an answer, and to the session's owner.
-    fn report(&mut self, key: &PushKey) {
+    fn report_push(&mut self, key: &PushKey) {
         let Self { core, session } = self;
         let Some(push) = core.replica.open_push(*session, key) else { return };
         if key.answered().is_some() {
@@ -189,11 +189,11 @@ impl<'a> PushScheduler<'a> {
     /// Gives up the right to run the session's pushes, until all peers have answered.
     pub(super) fn raise_fence(&mut self, now: Instant) {
         self.core.replica.note_work(self.session);
-        self.core.waits.raise(self.session, &self.core.peers, now);
+        self.core.waits.raise_fence(self.session, &self.core.peers, now);
         self.advance(now);
     }
 
-    fn take(&mut self, is_request: bool, now: Instant) -> Option<(PushKey, Message)> {
+    fn begin_next(&mut self, is_request: bool, now: Instant) -> Option<(PushKey, Message)> {
         if !self.may_begin(is_request, now) {
             return None;
         }
@@ -210,7 +210,7 @@ impl<'a> PushScheduler<'a> {
     }
 
     /// Orders this node's next operations after those of the earlier owners.
-    fn pass(&mut self, fence: &Fence, now: Instant) {
+    fn handle_fence_passed(&mut self, fence: &Fence, now: Instant) {
         if fence.handed_over_by().is_none() && self.is_in_doubt(now) {
             self.core.waits.confirmed.insert(self.session);
         }
@@ -230,11 +230,11 @@ impl<'a> PushScheduler<'a> {
     }
 
     /// Reports all open pushes again.
-    fn announce(&mut self) {
+    fn report_open_pushes(&mut self) {
         let inbox = self.core.replica.inbox(self.session).into_iter();
         let open = inbox.flat_map(|inbox| inbox.open().map(|push| push.key.clone()));
         for key in open.collect::<Vec<_>>() {
-            self.report(&key);
+            self.report_push(&key);
         }
     }
 }

@@ -54,7 +54,7 @@ impl<'a> SessionEnd<'a> {
             if owner != core.id {
                 core.deadlines.set(*session, now + OWNER_TIMEOUT);
             }
-            self.set(ENDED, true, now);
+            self.set_attribute(ENDED, true, now);
         }
     }
 
@@ -130,11 +130,11 @@ impl<'a> SessionEnd<'a> {
         let Some(close) = core.replica.deferred_close(*session) else { return };
         let Some(owner) = core.replica.owner(*session) else { return };
         let mut open = core.replica.inbox(*session).into_iter().flat_map(Inbox::open);
-        let will_run =
+        let owner_will_run =
             open.any(|push| push.id.origin == owner) && !core.peers.is_gone(owner, &core.replica);
         drop(open);
         let is_due = close.claimed_at.is_none_or(|then| now >= then + OWNER_TIMEOUT);
-        if owner != core.id && !will_run && is_due && !core.leaving {
+        if owner != core.id && !owner_will_run && is_due && !core.leaving {
             core.replica.note_closing_claim(*session, now);
             Takeover::of(core, *session).adopt(Detachment::Other, now);
         }
@@ -144,7 +144,7 @@ impl<'a> SessionEnd<'a> {
     /// Closes a session once its pushes are handled, because its client is done.
     pub(crate) fn close_for_client(&mut self, now: Instant) {
         self.core.close_when_idle(self.session, CloseReason::Client, now);
-        self.set(DONE, true, now);
+        self.set_attribute(DONE, true, now);
     }
 
     /// Returns whether the client has closed its session, which may still wait for its pushes.
@@ -157,12 +157,12 @@ impl<'a> SessionEnd<'a> {
     /// Keeps the session open, because its client is back.
     pub(in crate::proto::core) fn handle_return(&mut self, now: Instant) {
         self.core.pushes.cancel_close(self.session);
-        self.set(DONE, false, now);
+        self.set_attribute(DONE, false, now);
     }
 
     /// Does this node's part, if the session has ended or its client is done.
     pub(in crate::proto::core) fn check(&mut self, now: Instant) {
-        if self.has(DONE) == Some(true)
+        if self.has_attribute(DONE) == Some(true)
             && self.core.replica.owner(self.session) == Some(self.core.id)
         {
             self.core.close_when_idle(self.session, CloseReason::Client, now);
@@ -199,14 +199,14 @@ impl<'a> SessionEnd<'a> {
     }
 
     /// Returns whether the session has an attribute, or `None` if the session is not open.
-    fn has(&self, name: &str) -> Option<bool> {
+    fn has_attribute(&self, name: &str) -> Option<bool> {
         self.core.replica.session(self.session)?;
         Some(self.core.replica.attributes(self.session)?.get(name).is_some())
     }
 
     /// Sets or removes an attribute of an open session, unless that changes nothing.
-    fn set(&mut self, name: &str, is_set: bool, now: Instant) {
-        if self.has(name) == Some(!is_set) {
+    fn set_attribute(&mut self, name: &str, is_set: bool, now: Instant) {
+        if self.has_attribute(name) == Some(!is_set) {
             let number = self.core.replica.next_attribute();
             let value = is_set.then(|| "true".into());
             let op = Op::AttributeSet { session: self.session, name: name.into(), number, value };

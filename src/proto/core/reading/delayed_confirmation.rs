@@ -37,17 +37,17 @@ impl DelayedConfirmation {
     /// Watches a message until it is settled, and lets all nodes hurry its recipients.
     pub(crate) fn await_settled(core: &mut Core, id: MessageId) -> WatchKey {
         let key = core.watch_settled(id);
-        if let Some(topic) = core.watches.insist(key, core.replica.topics()) {
-            Self::tell_peers(core, &topic, true);
+        if let Some(topic) = core.watches.count_as_receipt(key, core.replica.topics()) {
+            Self::send_awaits(core, &topic, true);
             Self::wake(core, &topic);
         }
         key
     }
 
     /// Tells the peers for which topics no receipt waits any more.
-    pub(in crate::proto::core) fn relax(core: &mut Core) {
+    pub(in crate::proto::core) fn announce_unawaited(core: &mut Core) {
         for topic in core.watches.take_unawaited() {
-            Self::tell_peers(core, &topic, false);
+            Self::send_awaits(core, &topic, false);
         }
     }
 
@@ -78,19 +78,23 @@ impl DelayedConfirmation {
     }
 
     /// Returns whether an attachment that has just read `batch` must be hurried. That happens once for each mark.
-    pub(in crate::proto::core) fn ends(core: &mut Core, key: AttachmentKey, batch: &Batch) -> bool {
+    pub(in crate::proto::core) fn take_hurry(
+        core: &mut Core,
+        key: AttachmentKey,
+        batch: &Batch,
+    ) -> bool {
         let is_due = core.attachments.get(key).is_some_and(|attachment| {
             attachment.is_patient()
                 && (!batch.gaps.is_empty()
                     || batch.entries.iter().any(|entry| entry.topic().private_session().is_some())
                     || attachment.is_leaving_any()
-                    || Self::are_urgent(core, attachment.topics()))
+                    || Self::is_any_urgent(core, attachment.topics()))
         });
         is_due && core.attachments.get_mut(key).is_some_and(|attachment| attachment.hurry())
     }
 
     /// Returns whether the readers of any of these topics must confirm promptly.
-    pub(in crate::proto::core) fn are_urgent(
+    pub(in crate::proto::core) fn is_any_urgent(
         core: &Core,
         mut keys: impl Iterator<Item = TopicKey>,
     ) -> bool {
@@ -110,7 +114,7 @@ impl DelayedConfirmation {
             })
     }
 
-    fn tell_peers(core: &mut Core, topic: &TopicName, is_awaited: bool) {
+    fn send_awaits(core: &mut Core, topic: &TopicName, is_awaited: bool) {
         for peer in core.peers.linked() {
             core.peers.push_control(peer, Encoded::awaits(Some(topic), is_awaited));
         }

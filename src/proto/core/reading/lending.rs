@@ -32,7 +32,7 @@ impl Core {
         live: &mut LiveTopic<W>,
         waiter: W,
     ) -> Option<Loan> {
-        if self.is_to_close(key) || self.is_asking(self.session_of(key)?) {
+        if self.is_slow_consumer(key) || self.is_asking(self.session_of(key)?) {
             return None;
         }
         let log = &self.replica.topics().try_get(live.topic)?.log;
@@ -61,7 +61,7 @@ impl Core {
     pub fn supply<W: Clone>(&mut self, live: &mut LiveTopic<W>, now: Instant) -> Vec<W> {
         let log = self.replica.topics().try_get(live.topic).map(|topic| &topic.log);
         let must_hurry =
-            live.has_patient && DelayedConfirmation::are_urgent(self, [live.topic].into_iter());
+            live.has_patient && DelayedConfirmation::is_any_urgent(self, [live.topic].into_iter());
         if let Some(log) = log.filter(|log| !must_hurry && live.can_append(log)) {
             self.flight_recorder.set_now(now);
             let has_grown = live.append(log, now, self.flight_recorder.micros());

@@ -71,7 +71,7 @@ impl<'a> Memberships<'a> {
         now: Instant,
     ) -> Result<(), Refused> {
         let Self { core, session } = self;
-        core.check_staying()?;
+        core.check_not_leaving()?;
         let claim = core.replica.session(*session).ok_or(Refused::NoSession)?.claim;
         if let Some(before) = core.replica.choice(*session, topic) {
             // An earlier owner may have a leave that has not arrived here. The subscription must outrank it.
@@ -79,8 +79,8 @@ impl<'a> Memberships<'a> {
             let is_outdated = choice.has(Choice::CHANNEL)
                 && core.replica.membership(*session, topic).is_some_and(is_older);
             let choice = before.joined_again(choice);
-            let is_news = choice != before || is_outdated;
-            return if is_news { self.record(topic, choice, None, now) } else { Ok(()) };
+            let is_changed = choice != before || is_outdated;
+            return if is_changed { self.commit_join(topic, choice, None, now) } else { Ok(()) };
         }
         let left = core.replica.membership(*session, topic);
         let unread = left.filter(|_| !choice.has(Choice::CHANNEL));
@@ -89,12 +89,12 @@ impl<'a> Memberships<'a> {
             return Err(Refused::TooManyTopics);
         }
         // The membership that is ending covers messages that the client may have dropped since.
-        let again = from.clone().filter(|_| left.is_some() && choice.has(Choice::CHANNEL));
+        let rewind_to = from.clone().filter(|_| left.is_some() && choice.has(Choice::CHANNEL));
         core.make_room_for(topic, now)?;
         let start = || core.replica.topics().start_of(topic, core.replica.applied());
         let from = unread.or(from).unwrap_or_else(start);
-        self.record(topic, choice, Some(from), now)?;
-        if let Some(from) = again
+        self.commit_join(topic, choice, Some(from), now)?;
+        if let Some(from) = rewind_to
             && let Some(key) = self.core.replica.topics().find(topic)
             && let Some(attachment) = self.core.attachments.of_mut(self.session)
         {
@@ -140,7 +140,7 @@ impl<'a> Memberships<'a> {
         reason: &str,
         now: Instant,
     ) -> Result<(), Refused> {
-        self.core.check_staying()?;
+        self.core.check_not_leaving()?;
         self.core.replica.session(self.session).ok_or(Refused::NoSession)?;
         if self.core.replica.is_member(self.session, topic) {
             let until = self.core.replica.topics().end_of(topic, self.core.replica.applied());
@@ -176,7 +176,7 @@ impl<'a> Memberships<'a> {
         reason: Option<&str>,
         now: Instant,
     ) -> Result<(), Refused> {
-        self.core.check_staying()?;
+        self.core.check_not_leaving()?;
         let member = self.core.replica.membership(self.session, topic);
         let Some(member) = member.filter(|member| member.is_gated()) else { return Ok(()) };
         let (choice, is_open) = (member.choice, member.until.is_none());
@@ -184,7 +184,7 @@ impl<'a> Memberships<'a> {
             self.tell_end(topic, reason);
         }
         if is_open && choice.has(Choice::APPLICATION) {
-            self.record(topic, Choice::APPLICATION, None, now)?;
+            self.commit_join(topic, Choice::APPLICATION, None, now)?;
         } else {
             // No message lies before the empty position, whatever another node knows of the client's.
             self.commit_leave(topic, Position::new(), now)?;
@@ -248,7 +248,7 @@ impl<'a> Memberships<'a> {
     }
 
     /// Writes a join. Without `from`, a member goes on where it is.
-    fn record(
+    fn commit_join(
         &mut self,
         topic: &TopicName,
         choice: Choice,
@@ -284,11 +284,12 @@ impl<'a> Memberships<'a> {
     /// Clients ignore news of channels that they do not have.
     pub(in crate::proto::core) fn tell_end(&mut self, topic: &TopicName, reason: &str) {
         let replica = &self.core.replica;
-        let is_further = replica.session(self.session).is_some_and(|known| *known.path != **topic);
+        let is_other_topic =
+            replica.session(self.session).is_some_and(|known| *known.path != **topic);
         let may_be_channel = replica.membership(self.session, topic).is_some_and(|member| {
             let is_unrecorded = member.choice == Choice::UNRECORDED;
             member.choice.has(Choice::CHANNEL)
-                || is_unrecorded && is_further && topic.starts_with(['/', '@'])
+                || is_unrecorded && is_other_topic && topic.starts_with(['/', '@'])
         });
         if may_be_channel {
             let (session, topic, reason) = (self.session, topic.clone(), reason.into());

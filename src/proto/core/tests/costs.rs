@@ -266,7 +266,7 @@ fn a_new_link_gets_the_progress_reports_of_all_topics_in_batches() {
 
 /// Goal: a patient client is hurried whenever a receipt of any node waits for it, and soon left alone again.
 #[test]
-fn a_patient_client_is_hurried_exactly_while_somebody_waits() {
+fn a_client_confirms_promptly_exactly_while_a_receipt_waits() {
     for seed in 0..50 {
         let mut dice = crate::proto::dice::Dice::new(seed);
         let mut nodes = Nodes::new([1, 2]);
@@ -298,7 +298,7 @@ fn a_patient_client_is_hurried_exactly_while_somebody_waits() {
 }
 
 #[test]
-fn a_filling_topic_and_an_earlier_version_hurry_a_patient_client_also_while_it_is_lent() {
+fn a_filling_topic_or_an_earlier_version_makes_even_a_lent_reader_confirm_promptly() {
     let fill = |nodes: &mut Nodes| (0..1_250).for_each(|_| nodes.publish(1));
     let link = |nodes: &mut Nodes| {
         let now = nodes.now;
@@ -421,7 +421,7 @@ fn a_frozen_readers_node_delays_an_acknowledgement_until_the_next_beats() {
         (0..110).for_each(|_| nodes.publish(1));
         let now = nodes.now;
         if is_shared {
-            (0..110).for_each(|_| _ = nodes.get(1).pushes.confirmations.asks(None, now));
+            (0..110).for_each(|_| _ = nodes.get(1).pushes.confirmations.must_request(None, now));
         }
         let attachment = nodes.get(1).attachment_of(SessionId::from_bits(98)).unwrap();
         assert!(is_acknowledged(&mut nodes, attachment));

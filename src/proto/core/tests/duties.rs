@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{ALL, Core, CoreLimits, Nodes, session, steering::tell, topic};
+use super::{ALL, Core, CoreLimits, Nodes, management::tell, session, topic};
 use crate::{
     id::{MessageId, NodeId, Seq},
     proto::{

@@ -176,7 +176,7 @@ fn epoch(core: &Core, key: SubscriptionKey) -> Option<u64> {
 }
 
 #[test]
-fn a_holder_begins_a_new_turn_if_a_node_that_started_alone_had_a_higher_epoch() {
+fn a_holder_takes_a_new_epoch_if_a_node_that_started_alone_had_a_higher_one() {
     for stable_ops in [1, 1_000] {
         let mut nodes = Nodes::new([]);
         for id in [1, 2] {

@@ -17,8 +17,9 @@ impl Audiences {
         grace: Duration,
         now: Instant,
     ) -> AudienceKey {
-        let (key, is_new) = self.enter(topic);
-        if !is_new {
+        let entered = self.enter(topic);
+        let key = entered.key;
+        if !entered.is_new {
             return key;
         }
         for seen in self.departures.of(topic) {
@@ -30,7 +31,7 @@ impl Audiences {
             }
         }
         let add = |session: &SessionRecord| {
-            let seen = see(replica, session, grace, now);
+            let seen = seen_session(replica, session, grace, now);
             self.update(key, &seen, true, now);
         };
         match topic.map(|name| replica.topics().by_name(name)) {
@@ -41,7 +42,7 @@ impl Audiences {
             }
             Some(None) => {}
         }
-        self.fade(replica, now);
+        self.merge_due_attributes(replica, now);
         key
     }
 
@@ -71,7 +72,7 @@ impl Audiences {
             }
             _ => return,
         }
-        self.fade(replica, now);
+        self.merge_due_attributes(replica, now);
     }
 
     fn note_presence(
@@ -83,7 +84,7 @@ impl Audiences {
         now: Instant,
     ) {
         let Some(session) = replica.session(id) else { return };
-        let seen = see(replica, session, grace, now);
+        let seen = seen_session(replica, session, grace, now);
         if let Some(cluster) = self.find(None) {
             self.update(cluster, &seen, true, now);
             self.drop_attributes(cluster, &seen, now);
@@ -104,7 +105,7 @@ impl Audiences {
         grace: Duration,
         now: Instant,
     ) {
-        let mut seen = see(replica, session, grace, now);
+        let mut seen = seen_session(replica, session, grace, now);
         if session.holder.principal.is_none() {
             seen.leaves_at = now; // No grace period: no client can return as this session.
         }
@@ -118,7 +119,7 @@ impl Audiences {
     }
 }
 
-pub(super) fn see(
+pub(super) fn seen_session(
     replica: &Replica,
     session: &SessionRecord,
     grace: Duration,

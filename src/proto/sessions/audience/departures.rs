@@ -9,7 +9,7 @@ use std::{
 
 use super::{
     SeenSession,
-    changes::{is_in, see},
+    changes::{is_in, seen_session},
 };
 use crate::{
     id::{NodeId, TopicName},
@@ -61,7 +61,7 @@ impl RecentDepartures {
         {
             return;
         }
-        let seen = Arc::new(see(replica, session, grace, now));
+        let seen = Arc::new(seen_session(replica, session, grace, now));
         let topics = replica.topics_of(id).iter().map(|&key| replica.topics().get(key));
         let topics =
             topics.filter(|topic| is_in(topic, id) && topic.name.private_session().is_none());
