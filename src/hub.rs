@@ -36,7 +36,8 @@ pub(crate) use self::{
     load::{Load, LoadFigures},
     locked::{
         AttachmentStep, CountedSocket, EXPIRED, HEARTBEAT, Hub, LISTED, LastLoan, OnlineFeed,
-        Presence, PresenceFeed, PresenceSharing, PushCork, WantedMark, tell, tell_failure,
+        Presence, PresenceFeed, PresenceSharing, PushCork, WantedMark, send_outcome,
+        send_push_failure,
     },
     mailbox::{
         AccessNews, BoundHandler, Call, EventReceivers, HandlerCall, HandlerFault, Handlers,

@@ -96,10 +96,9 @@ impl Presence {
     /// Changes are gathered for 200 ms and reported together. If people are only counted, they are gathered
     /// for a second.
     pub fn changes(&self) -> PresenceChanges {
-        let following = PresenceFeed::new(Arc::clone(&self.inner), self.limit);
-        let changes = stream::unfold(following, async |mut following| {
-            following.next().await.map(|change| (change, following))
-        });
+        let feed = PresenceFeed::new(Arc::clone(&self.inner), self.limit);
+        let changes =
+            stream::unfold(feed, async |mut feed| feed.next().await.map(|change| (change, feed)));
         PresenceChanges(changes.fuse().boxed())
     }
 }
@@ -127,10 +126,9 @@ impl ClusterHandle {
     /// in any topic, and when each goes offline. The cost depends on how often these people come and go, and
     /// not on how many others there are.
     pub fn watch_people(&self, people: impl IntoIterator<Item = Principal>) -> OnlineChanges {
-        let watching = self.directory.hub.watch_people(None, people.into_iter().collect());
-        let changes = stream::unfold(watching, async |mut watching| {
-            watching.next().await.map(|change| (change, watching))
-        });
+        let feed = self.directory.hub.watch_people(None, people.into_iter().collect());
+        let changes =
+            stream::unfold(feed, async |mut feed| feed.next().await.map(|change| (change, feed)));
         OnlineChanges(changes.fuse().boxed())
     }
 }

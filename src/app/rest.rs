@@ -141,10 +141,13 @@ where
         if status.as_u16() >= 400 && current_question(session.id()).is_some() {
             let reason = Some(String::from_utf8_lossy(&body)).filter(|reason| !reason.is_empty());
             let reason = reason.unwrap_or_else(|| status.to_string().into());
-            let may_pass = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
-            return Err(
-                if may_pass { Refusal::temporary(reason) } else { Refusal::new(reason) }.into()
-            );
+            let is_temporary = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
+            return Err(if is_temporary {
+                Refusal::temporary(reason)
+            } else {
+                Refusal::new(reason)
+            }
+            .into());
         }
         if !body.is_empty() {
             session.answer(to_message(body)).await?;

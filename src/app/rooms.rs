@@ -218,7 +218,7 @@ impl Handler for Rooms {
         let grace = hub.read(|core| core.limits().presence_grace);
         hub.tasks().clone().spawn(Span::current(), async move {
             let waited = hub.tasks().until_cancelled(tokio::time::sleep(grace)).await;
-            if waited.is_some() && hub.absence(absent.id()).is_some() {
+            if waited.is_some() && hub.why_detached(absent.id()).is_some() {
                 set_away(&absent, true).await;
             }
         });

@@ -112,12 +112,12 @@ impl Routes {
     fn session_mailbox(
         &self,
         session: SessionId,
-        queue: MailboxKind,
+        kind: MailboxKind,
         path: &str,
         principal: Option<&Principal>,
     ) -> Option<Arc<Mailbox>> {
         let mut mailboxes = self.mailboxes.lock();
-        if let Some(mailbox) = mailboxes.by_session.get(&(session, queue)).and_then(Weak::upgrade) {
+        if let Some(mailbox) = mailboxes.by_session.get(&(session, kind)).and_then(Weak::upgrade) {
             return Some(mailbox);
         }
         let bound = BoundSession::new(&self.directory, session, path, principal);
@@ -129,7 +129,7 @@ impl Routes {
             mailboxes.by_session.retain(|_, mailbox| mailbox.strong_count() > 0);
             mailboxes.sweep_at = 64 + 2 * mailboxes.by_session.len();
         }
-        mailboxes.by_session.insert((session, queue), Arc::downgrade(&mailbox));
+        mailboxes.by_session.insert((session, kind), Arc::downgrade(&mailbox));
         Some(mailbox)
     }
 }
@@ -159,12 +159,12 @@ impl ClusterLookup {
 
 impl EventReceivers for Routes {
     fn mailbox_for(&self, session: &SessionRecord, call: &Call) -> Option<Arc<Mailbox>> {
-        let queue = if matches!(call, Call::Request) {
+        let kind = if matches!(call, Call::Request) {
             MailboxKind::Requests
         } else {
             MailboxKind::Handler
         };
-        self.session_mailbox(session.id, queue, &session.path, session.holder.principal.as_ref())
+        self.session_mailbox(session.id, kind, &session.path, session.holder.principal.as_ref())
     }
 
     fn handle_access(&self, news: AccessNews) {
@@ -173,7 +173,9 @@ impl EventReceivers for Routes {
                 self.directory.bare_sockets.dismiss(&dismissal, at)
             }
             AccessNews::InDoubt => self.directory.bare_sockets.reconnect_all(),
-            AccessNews::Held { session, topic } => self.directory.check_later(session, topic, None),
+            AccessNews::Held { session, topic } => {
+                self.directory.spawn_reauthorization(session, topic, None)
+            }
         }
     }
 }
@@ -250,7 +252,7 @@ impl Application for Routes {
             || self.has_guards && route().is_some_and(|route| route.handler().names_topics());
         if names_topics && directory.requesters.insert(id, &mailbox, permit.requester()) {
             for topic in hub.with(|core, _| Memberships::of(core, id).hold_all()) {
-                directory.check_later(id, topic, None);
+                directory.spawn_reauthorization(id, topic, None);
             }
         }
         Some(GatedMailbox::new(mailbox, permit, session, hub))

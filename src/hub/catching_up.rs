@@ -91,7 +91,7 @@ impl Hub {
 
     /// Returns how far this node is behind, while it catches up after its start.
     fn why_behind(&self) -> Option<String> {
-        let Stage::Behind(operations) = self.stage() else { return None };
+        let Stage::Behind(operations) = self.advance_stage() else { return None };
         let why =
             format!("this node is catching up with the cluster: it lacks {operations} operations");
         Some(match self.read(|core| linked_peers(core).max().unwrap_or(0)) >> 10 {
@@ -101,7 +101,7 @@ impl Hub {
     }
 
     /// Tells the core how the search for the cluster stands. Returns how far the node is with that.
-    fn stage(&self) -> Stage {
+    fn advance_stage(&self) -> Stage {
         if self.has_caught_up() {
             return Stage::Done;
         }
@@ -120,20 +120,21 @@ impl Hub {
         stage
     }
 
-    /// Waits until this node is first ready: for a few seconds while it looks for its cluster, and then for `patience`.
+    /// Waits until this node is first ready: for a few seconds while it looks for its cluster, and then for `catch_up_timeout`.
     /// Returns why it is not ready then.
     ///
     /// # Cancel safety
     ///
     /// Dropping the future changes nothing.
-    pub(crate) async fn until_ready(&self, patience: Duration) -> Option<String> {
+    pub(crate) async fn until_ready(&self, catch_up_timeout: Duration) -> Option<String> {
         if self.has_caught_up() {
             return self.join_status().lacking_seat();
         }
         // Boxed, because each request has this future.
         Box::pin(async {
             self.until_phase(|phase| phase != Phase::Searching).await;
-            let ready = timeout(patience, self.until_phase(|phase| phase == Phase::Ready)).await;
+            let ready =
+                timeout(catch_up_timeout, self.until_phase(|phase| phase == Phase::Ready)).await;
             if ready.is_ok() { self.join_status().lacking_seat() } else { self.why_starting() }
         })
         .await
@@ -154,9 +155,9 @@ impl Hub {
     /// Keeps the phase up to date until the node has caught up.
     pub(crate) async fn watch_catching_up(&self) {
         while !self.tasks().is_cancelled() {
-            let is_last_look = self.has_caught_up();
-            self.phase();
-            if is_last_look {
+            let was_caught_up = self.has_caught_up();
+            self.refresh_phase();
+            if was_caught_up {
                 return;
             }
             self.tasks().until_cancelled(tokio::time::sleep(ADVANCE_EVERY)).await;
@@ -167,20 +168,22 @@ impl Hub {
         loop {
             let mut changed = pin!(self.catching_up.changed.notified());
             changed.as_mut().enable();
-            if is_awaited(self.phase()) || self.tasks().until_cancelled(changed).await.is_none() {
+            if is_awaited(self.refresh_phase())
+                || self.tasks().until_cancelled(changed).await.is_none()
+            {
                 return;
             }
         }
     }
 
     /// Returns the phase, and wakes those who wait if it has changed.
-    fn phase(&self) -> Phase {
+    fn refresh_phase(&self) -> Phase {
         let now = clock::now();
         // First, because the peer that ends the search may have more than this node.
-        let has_arrived = self.join_status().obstacle(now).is_none();
-        let phase = match self.stage() {
+        let has_joined = self.join_status().obstacle(now).is_none();
+        let phase = match self.advance_stage() {
             Stage::Behind(_) => Phase::Behind,
-            _ if has_arrived => Phase::Ready,
+            _ if has_joined => Phase::Ready,
             Stage::Meeting => Phase::Searching,
             Stage::Stranded | Stage::TimedOut(_) | Stage::Done => Phase::Stranded,
         };

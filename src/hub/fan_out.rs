@@ -55,12 +55,12 @@ pub(super) fn write_to(
         }
         return;
     }
-    let mut waiting = Unwritten(clients.collect());
+    let mut waiting = PendingClients(clients.collect());
     while waiting.0.len() >= MIN_CLIENTS {
         let first = waiting.0.len().saturating_sub(CLIENTS_PER_LOOP);
-        let share = Unwritten(waiting.0.split_off(first));
+        let chunk = PendingClients(waiting.0.split_off(first));
         // Tokio's cooperative scheduling budget would make sockets look full.
-        tasks.spawn(Span::none(), unconstrained(async move { share.write() }));
+        tasks.spawn(Span::none(), unconstrained(async move { chunk.write() }));
     }
 }
 
@@ -82,7 +82,7 @@ impl DirectWrites {
         let began = clock::now();
         let paced_until = self.paced_until.lock().map_or(began, |until| until.max(began));
         if paced_until < began + DIRECT_AHEAD {
-            Unwritten(clients.split_off(0)).write();
+            PendingClients(clients.split_off(0)).write();
             let taken = clock::now().saturating_duration_since(began);
             // A thread that was stopped during a write has not worked for all that time.
             *self.paced_until.lock() = Some(paced_until + taken.min(DIRECT_AHEAD) * DIRECT_SHARE);
@@ -91,9 +91,9 @@ impl DirectWrites {
 }
 
 /// Clients that have new messages. Dropping this wakes their tasks, so none is forgotten after a panic.
-struct Unwritten(Vec<Weak<dyn FanOutTarget>>);
+struct PendingClients(Vec<Weak<dyn FanOutTarget>>);
 
-impl Unwritten {
+impl PendingClients {
     fn write(mut self) {
         let mut group: Vec<Arc<dyn FanOutTarget>> = Vec::with_capacity(CLIENTS_PER_GROUP);
         while !self.0.is_empty() {
@@ -106,7 +106,7 @@ impl Unwritten {
     }
 }
 
-impl Drop for Unwritten {
+impl Drop for PendingClients {
     fn drop(&mut self) {
         self.0.iter().filter_map(Weak::upgrade).for_each(|client| client.wake());
     }

@@ -26,7 +26,7 @@ use crate::{
 pub(crate) struct Filters {
     inner: RwLock<Arc<[Named]>>,
     /// All filters. A removed one keeps its place here. Changes take this lock before that of `inner`.
-    all: Mutex<Vec<Slot>>,
+    all: Mutex<Vec<RegisteredFilter>>,
     /// Whether any filter exists, and whether any filters deliveries. A node without filters pays nothing.
     has_filters: AtomicBool,
     filters_deliveries: AtomicBool,
@@ -41,7 +41,7 @@ pub(crate) struct Named {
 }
 
 /// A place in the order of filters.
-struct Slot {
+struct RegisteredFilter {
     named: Named,
     is_removed: bool,
 }
@@ -50,14 +50,17 @@ impl Filters {
     /// Replaces all filters with these, in this order.
     pub(crate) fn set(&self, filters: impl IntoIterator<Item = Named>) {
         let mut all = self.all.lock();
-        *all = filters.into_iter().map(|named| Slot { named, is_removed: false }).collect();
+        *all = filters
+            .into_iter()
+            .map(|named| RegisteredFilter { named, is_removed: false })
+            .collect();
         self.activate(&all);
     }
 
     /// Lets messages pass the filters that are not removed.
-    fn activate(&self, all: &[Slot]) {
-        let active = all.iter().filter(|slot| !slot.is_removed);
-        let filters: Arc<[Named]> = active.map(|slot| slot.named.clone()).collect();
+    fn activate(&self, all: &[RegisteredFilter]) {
+        let active = all.iter().filter(|registered| !registered.is_removed);
+        let filters: Arc<[Named]> = active.map(|registered| registered.named.clone()).collect();
         let mut inner = self.inner.write();
         self.has_filters.store(!filters.is_empty(), Ordering::Relaxed);
         let filters_deliveries = filters.iter().any(|named| named.info.deliveries);
@@ -121,14 +124,19 @@ impl Filters {
     /// Returns descriptions of the filters that were removed.
     pub(crate) fn removed(&self) -> Vec<FilterInfo> {
         let all = self.all.lock();
-        all.iter().filter(|slot| slot.is_removed).map(|slot| slot.named.info.clone()).collect()
+        all.iter()
+            .filter(|registered| registered.is_removed)
+            .map(|registered| registered.named.info.clone())
+            .collect()
     }
 
     /// Removes the filter with this name.
     pub(crate) fn remove(&self, name: &str) -> Result<(), FilterError> {
         let mut all = self.all.lock();
-        let slot = all.iter_mut().find(|slot| slot.named.info.name == name && !slot.is_removed);
-        slot.ok_or(FilterError::NoFilter)?.is_removed = true;
+        let registered = all
+            .iter_mut()
+            .find(|registered| registered.named.info.name == name && !registered.is_removed);
+        registered.ok_or(FilterError::NoFilter)?.is_removed = true;
         self.activate(&all);
         Ok(())
     }
@@ -136,8 +144,8 @@ impl Filters {
     /// Puts a filter back in its place, if it was removed.
     pub(crate) fn restore(&self, name: &str) -> Result<(), FilterError> {
         let mut all = self.all.lock();
-        let slot = all.iter_mut().find(|slot| slot.named.info.name == name);
-        slot.ok_or(FilterError::NoFilter)?.is_removed = false;
+        let registered = all.iter_mut().find(|registered| registered.named.info.name == name);
+        registered.ok_or(FilterError::NoFilter)?.is_removed = false;
         self.activate(&all);
         Ok(())
     }
@@ -153,9 +161,9 @@ impl Filters {
         let ordered =
             names.iter().map(|name| filters.iter().find(|named| named.info.name == *name));
         let ordered: Option<Vec<_>> = ordered.collect();
-        let slots = all.iter_mut().filter(|slot| !slot.is_removed);
-        for (slot, named) in slots.zip(ordered.ok_or(FilterError::NoFilter)?) {
-            slot.named = named.clone();
+        let slots = all.iter_mut().filter(|registered| !registered.is_removed);
+        for (registered, named) in slots.zip(ordered.ok_or(FilterError::NoFilter)?) {
+            registered.named = named.clone();
         }
         self.activate(&all);
         Ok(())

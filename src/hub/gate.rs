@@ -97,7 +97,7 @@ pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 const REMEMBERED_FOR: Duration = Duration::from_secs(10);
 
 /// How often the guards are asked for a person who is removed each time that they decide.
-const MAX_ASKINGS: usize = 3;
+const MAX_ATTEMPTS: usize = 3;
 
 const OTHER_USER: &str = "the client is no longer signed in as this user: connect again";
 
@@ -111,8 +111,8 @@ pub(crate) struct Gate {
     pub(crate) channels: ChannelGuards,
     pub(crate) limiter: RateLimiter,
     pub(crate) states: SharedStateLoader,
-    reads: PageMemory,
-    recent: DecisionCache,
+    page_memory: PageMemory,
+    decisions: DecisionCache,
     /// How long a pass for pushes to a channel may be used again, if the application says so.
     pub(crate) remembers_for: Option<Duration>,
     refusals: Refusals,
@@ -232,12 +232,12 @@ impl Gate {
     }
 
     /// Returns whether any pass for pushes is used again.
-    pub(crate) fn remembers_any(&self) -> bool {
+    pub(crate) fn caches_permits(&self) -> bool {
         self.remembers_for.map_or_else(|| !self.channels.is_empty(), |time| !time.is_zero())
     }
 
     /// Returns how long a pass for pushes may be used again.
-    pub(crate) fn remembers(&self, permit: &AccessPermit) -> Duration {
+    pub(crate) fn permit_lifetime(&self, permit: &AccessPermit) -> Duration {
         let default = if permit.allowed.is_some() { REMEMBERED_FOR } else { Duration::ZERO };
         self.remembers_for.unwrap_or(default)
     }
@@ -260,7 +260,7 @@ impl Gate {
     }
 
     pub(crate) fn reads(&self) -> &PageMemory {
-        &self.reads
+        &self.page_memory
     }
 
     pub(crate) fn refusals(&self) -> &Refusals {
@@ -328,7 +328,7 @@ impl Gate {
         let mut permit = AccessPermit::new(requester, topic, route);
         let is_guarded = has_guard || self.has_guards();
         let (mut denial, mut was_signed_out) = (None, false);
-        for asked in 0..MAX_ASKINGS {
+        for asked in 0..MAX_ATTEMPTS {
             if asked > 0 {
                 permit.requester = requester.clone();
             }
@@ -367,8 +367,8 @@ impl Gate {
         (session, topic, intent): (SessionId, &TopicName, Intent),
     ) -> Result<AccessPermit, Denial> {
         let key = (session, topic.clone());
-        let asker = CacheKey::now(hub, requester.holder().principal.as_ref());
-        if let Some(answer) = self.recent.get(&key, &asker, clock::now()) {
+        let cache_key = CacheKey::now(hub, requester.holder().principal.as_ref());
+        if let Some(answer) = self.decisions.get(&key, &cache_key, clock::now()) {
             let CachedGrant { principal, writing, allowed } =
                 answer.map_err(|(cause, close)| Denial::of_close(cause, close))?;
             let mut permit = AccessPermit {
@@ -388,7 +388,7 @@ impl Gate {
             }),
             Err(denial) => Err((denial.cause(), denial.close().clone())),
         };
-        self.recent.insert(key, asker, answer, clock::now());
+        self.decisions.insert(key, cache_key, answer, clock::now());
         admitted
     }
 
@@ -441,7 +441,7 @@ impl Gate {
             permit.set_identity(hub, principal, intent)?;
         }
         if has_guard && intent.asks_route() {
-            permit.granted = in_time(|| routes.ask_guard(&permit.requester, &topic)).await??;
+            permit.granted = run_guard(|| routes.ask_guard(&permit.requester, &topic)).await??;
         }
         if intent.reads() {
             self.authorize(&permit.requester, &topic, false).await?;
@@ -463,7 +463,7 @@ impl Gate {
             && permit.route.as_ref().is_some_and(|route| !self.guards_route(route))
         {
             let session = SessionId::random();
-            let tried = in_time(|| routes.try_ready(&permit.requester, &topic, session)).await?;
+            let tried = run_guard(|| routes.try_ready(&permit.requester, &topic, session)).await?;
             permit.visitor = tried.map_err(Denial::of_dry_run)?.map(|visit| (session, visit));
         }
         Ok(())
@@ -487,7 +487,7 @@ impl Gate {
                     }
                     authenticate(request)
                 };
-                in_time(ask).await?.map_err(Denial::of_response)?
+                run_guard(ask).await?.map_err(Denial::of_response)?
             }
             // The server that the node is mounted in may have authenticated the request.
             None => (requester.head().extensions.get::<Principal>().cloned(), HeaderMap::new()),
@@ -509,7 +509,7 @@ impl Gate {
         for (template, guard) in &self.guards {
             let Some(params) = template.params(topic) else { continue };
             let access = || Access::new(requester.clone(), topic.clone(), params, is_write);
-            in_time(|| guard(access())).await?.map_err(Denial::from)?;
+            run_guard(|| guard(access())).await?.map_err(Denial::from)?;
         }
         Ok(())
     }
@@ -522,7 +522,7 @@ impl fmt::Debug for Gate {
 }
 
 /// Waits for a guard's answer. Only a guard that has to wait gets a timer.
-async fn in_time<'a, T>(ask: impl FnOnce() -> BoxFuture<'a, T>) -> Result<T, Denial> {
+async fn run_guard<'a, T>(ask: impl FnOnce() -> BoxFuture<'a, T>) -> Result<T, Denial> {
     let panicked = |panic: Box<dyn Any + Send>| {
         Denial::failed(format!("it panicked: {}", message_of(&*panic)))
     };

@@ -137,9 +137,9 @@ impl JoinStatus {
     }
 
     fn update(&self, now: Instant, change: impl FnOnce(&mut Search)) {
-        let mut state = self.search.lock();
-        state.take_if(|search| search.obstacle(now).is_none());
-        if let Some(search) = &mut *state {
+        let mut current = self.search.lock();
+        current.take_if(|search| search.obstacle(now).is_none());
+        if let Some(search) = &mut *current {
             change(search);
         }
     }
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_waits_for_its_first_lookup_for_ever_and_for_a_dead_address_not() {
+    fn a_node_waits_without_limit_for_its_first_lookup_but_not_for_a_dead_address() {
         let (join_status, start) = (JoinStatus::default(), clock::now());
         join_status.begin(false);
         let late = start + 10 * NAMED_WITHIN;

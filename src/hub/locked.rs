@@ -69,7 +69,7 @@ use lending::{LiveTopics, SharedLoan};
 use presence::{PresenceBoard, PresenceView};
 
 pub(crate) use attachment_steps::WantedMark;
-pub(crate) use channel_news::{tell, tell_failure};
+pub(crate) use channel_news::{send_outcome, send_push_failure};
 pub(crate) use cork::PushCork;
 pub(crate) use counters::CountedSocket;
 use failing::OnDrop;
@@ -107,7 +107,7 @@ pub(crate) struct Hub {
     load: Load,
     /// Broadcasts node events to the receivers from `follow`.
     followers: broadcast::Sender<NodeEvent>,
-    state: Mutex<State>,
+    state: Mutex<LockedState>,
     lanes: deferred_work::AllLanes,
     direct_writes: DirectWrites,
     changes: conditions::ChangeSignal,
@@ -137,7 +137,7 @@ pub(crate) struct Hub {
 }
 
 #[derive(Debug)]
-struct State {
+struct LockedState {
     core: Core,
     /// One for each task that serves an attachment, until that task drops the attachment.
     ///
@@ -162,7 +162,7 @@ struct State {
     /// The close that new attachments receive, once the node turns clients away.
     closing: Option<Close>,
     /// Calls that are buffered until the [handlers](Hub::set_handlers) are set. `None` after that.
-    early: Option<Vec<(SessionRecord, Call)>>,
+    buffered_calls: Option<Vec<(SessionRecord, Call)>>,
     /// The attachments whose credentials expire, ordered by expiry time.
     expiries: BTreeSet<(Instant, AttachmentKey)>,
     /// When the sweeper runs next.
@@ -209,7 +209,7 @@ impl Hub {
             counters: Counters::default(),
             load: Load::new(),
             followers: broadcast::Sender::new(MAX_FOLLOWED),
-            state: Mutex::new(State {
+            state: Mutex::new(LockedState {
                 core,
                 slots: HashMap::default(),
                 live: LiveTopics::default(),
@@ -222,7 +222,7 @@ impl Hub {
                 removals: Arc::clone(&removals),
                 missed_ends: Default::default(),
                 closing: None,
-                early: Some(Vec::new()),
+                buffered_calls: Some(Vec::new()),
                 expiries: BTreeSet::new(),
                 sweep_at: None,
                 samples: Samples::default(),
@@ -309,13 +309,13 @@ impl Hub {
     }
 
     /// Locks, runs `act`, collects the core's outputs, unlocks, and carries them out.
-    fn change<T>(&self, act: impl FnOnce(&mut State, Instant) -> T) -> T {
+    fn change<T>(&self, act: impl FnOnce(&mut LockedState, Instant) -> T) -> T {
         self.try_change(act).unwrap_or_else(|panic| resume_unwind(panic))
     }
 
     /// Does the same as [`change`](Self::change) for a `drop`, which must not panic. It may ignore the error,
     /// because the node has already failed then.
-    fn try_change<T>(&self, act: impl FnOnce(&mut State, Instant) -> T) -> thread::Result<T> {
+    fn try_change<T>(&self, act: impl FnOnce(&mut LockedState, Instant) -> T) -> thread::Result<T> {
         self.change_held(self.state.lock(), Writer::Tasks, act)
     }
 
@@ -324,7 +324,7 @@ impl Hub {
         let waker = self.locked(|state| {
             let slot = state.slots.get_mut(&key)?;
             act(slot);
-            slot.alert()
+            slot.interrupt()
         });
         if let Some(waker) = waker {
             waker.wake();
@@ -406,14 +406,14 @@ impl Hub {
         why: Detachment,
         at_most: Option<Duration>,
     ) {
-        let (session, sent_away) = self.let_go(key);
+        let (session, sent_away) = self.remove_slot(key);
         let why = sent_away.unwrap_or(why);
         let has_left = why == Detachment::Lost && session.is_some_and(|id| self.has_left(id));
         self.counters.detached(if has_left { Detachment::Left } else { why });
         let call = self.try_change(|state, now| {
             let kept = state.core.limits().session_kept.min(at_most.unwrap_or(Duration::MAX));
             state.core.detach(key, why, kept, now);
-            let (session, why) = state.absence(session?)?;
+            let (session, why) = state.detached_session(session?)?;
             Some((session.clone(), Call::Detached(why)))
         });
         self.call(call.unwrap_or_default());
@@ -461,7 +461,7 @@ impl Hub {
     }
 
     /// Waits until `is_so` returns true. `is_so` is called again each time that `changed` is notified.
-    async fn until_state(&self, changed: &Notify, is_so: impl Fn(&State) -> bool) {
+    async fn until_state(&self, changed: &Notify, is_so: impl Fn(&LockedState) -> bool) {
         loop {
             let mut changed = std::pin::pin!(changed.notified());
             changed.as_mut().enable();
@@ -484,7 +484,7 @@ impl Hub {
             state.watchers.insert(key, sender);
             key
         });
-        let _unwatch = OnDrop(self, |state: &mut State| {
+        let _unwatch = OnDrop(self, |state: &mut LockedState| {
             state.core.unwatch(key);
             state.watchers.remove(&key);
         });
@@ -503,7 +503,7 @@ impl Hub {
             state.posters.insert(key, sender);
             key
         });
-        let _forget = OnDrop(self, |state: &mut State| {
+        let _forget = OnDrop(self, |state: &mut LockedState| {
             state.core.forget_post(key);
             state.posters.remove(&key);
         });
@@ -522,8 +522,8 @@ impl Hub {
     /// Sets the handlers, which run in `span`, and passes them the calls that were buffered so far.
     pub(crate) fn set_handlers(&self, receivers: Weak<dyn EventReceivers>, span: Span) {
         self.handlers.set(receivers, span);
-        let early = self.locked(|state| state.early.take());
-        self.call(early.unwrap_or_default());
+        let buffered_calls = self.locked(|state| state.buffered_calls.take());
+        self.call(buffered_calls.unwrap_or_default());
     }
 
     /// Calls the handlers of sessions, until the node ends.
@@ -567,7 +567,7 @@ impl Drop for Hub {
     }
 }
 
-impl State {
+impl LockedState {
     /// Returns the slot of a session whose client is attached here.
     fn slot_of(&mut self, session: SessionId) -> Option<&mut AttachmentSlot> {
         self.slots.get_mut(&self.core.attachment_of(session)?)

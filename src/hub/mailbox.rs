@@ -80,12 +80,12 @@ pub(crate) trait HandlerCall: Send + 'static {
     fn is_message(&self) -> bool;
 
     /// Returns whether this is for a channel, whose own guards decide whether the client may write.
-    fn has_own_gate(&self) -> bool {
+    fn is_channel_envelope(&self) -> bool {
         false
     }
 
     /// Merges this call into a queued one, if they can be coalesced. Returns whether it did.
-    fn join<'a>(&self, waiting: impl DoubleEndedIterator<Item = &'a mut Self>) -> bool {
+    fn try_merge<'a>(&self, waiting: impl DoubleEndedIterator<Item = &'a mut Self>) -> bool {
         let _ = waiting;
         false
     }
@@ -116,7 +116,7 @@ impl HandlerCall for Call {
         matches!(self, Self::Disconnect(_))
     }
 
-    fn has_own_gate(&self) -> bool {
+    fn is_channel_envelope(&self) -> bool {
         matches!(self, Self::Message(message) if crate::proto::wire::channels::Envelope::is_one(message))
     }
 
@@ -131,7 +131,7 @@ impl HandlerCall for Call {
     /// Merges a gap into the queued gap of the same topic, and `Resumed` or `Detached` into a queued call of
     /// the same kind, which reports the client's state at the time it runs. So few of these calls queue up,
     /// however slow the handler is.
-    fn join<'a>(&self, mut waiting: impl DoubleEndedIterator<Item = &'a mut Self>) -> bool {
+    fn try_merge<'a>(&self, mut waiting: impl DoubleEndedIterator<Item = &'a mut Self>) -> bool {
         let gap = match self {
             Self::Gap(gap) => gap,
             Self::Detached(_) => return waiting.any(|call| matches!(call, Self::Detached(_))),
@@ -212,7 +212,7 @@ impl<C: HandlerCall> Mailbox<C> {
 
     /// Queues a call even if there is no room. This is for calls that cannot be refused.
     pub(crate) fn post(self: &Arc<Self>, call: C) {
-        self.put(QueuedCall { call, answer: None }, &Span::current());
+        self.enqueue(QueuedCall { call, answer: None }, &Span::current());
     }
 
     /// Does the same as [`post`](Self::post), and returns where the handler's result arrives.
@@ -222,7 +222,7 @@ impl<C: HandlerCall> Mailbox<C> {
         call: C,
     ) -> oneshot::Receiver<Result<(), Close>> {
         let (answer, answered) = oneshot::channel();
-        self.put(QueuedCall { call, answer: Some(answer) }, &Span::current());
+        self.enqueue(QueuedCall { call, answer: Some(answer) }, &Span::current());
         answered
     }
 
@@ -248,9 +248,9 @@ impl<C: HandlerCall> Mailbox<C> {
         let (answer, answered) = oneshot::channel();
         let queued = QueuedCall { call, answer: Some(answer) };
         if self.try_start() {
-            self.open_here(queued);
+            self.run_call_inline(queued);
         } else {
-            self.put(queued, &Span::current());
+            self.enqueue(queued, &Span::current());
         }
         let going = || Err(Close::new(CloseCode::GoingAway, "the node is shutting down"));
         answered.await.unwrap_or_else(|_| going())
@@ -277,9 +277,9 @@ impl<C: HandlerCall> Mailbox<C> {
 
     /// Queues a call. If the mailbox is idle, spawns a task in `span` that runs calls until the queue is
     /// empty.
-    fn put(self: &Arc<Self>, queued: QueuedCall<C>, span: &Span) {
+    fn enqueue(self: &Arc<Self>, queued: QueuedCall<C>, span: &Span) {
         let mut queue = self.queue.lock();
-        if queued.call.join(queue.calls.iter_mut().map(|waiting| &mut waiting.call)) {
+        if queued.call.try_merge(queue.calls.iter_mut().map(|waiting| &mut waiting.call)) {
             return;
         }
         queue.bytes += queued.call.bytes();
@@ -293,28 +293,28 @@ impl<C: HandlerCall> Mailbox<C> {
 
     async fn run(self: Arc<Self>) {
         while let Some(queued) = self.take() {
-            self.open(queued).await;
+            self.run_call(queued).await;
         }
     }
 
-    async fn open(&self, QueuedCall { call, answer }: QueuedCall<C>) {
+    async fn run_call(&self, QueuedCall { call, answer }: QueuedCall<C>) {
         let ended = self.queue.lock().ended.clone();
-        let said = match ended {
+        let result = match ended {
             Some(close) if !call.is_last() => Err(*close),
-            _ => self.tell(call).await,
+            _ => self.call_handler(call).await,
         };
         if let Some(answer) = answer {
-            let _ = answer.send(said); // The caller may have stopped waiting.
+            let _ = answer.send(result); // The caller may have stopped waiting.
         }
     }
 
     /// Calls the handler. After a panic, or an error that ends the session, the handler receives
     /// only the last call.
-    async fn tell(&self, call: C) -> Result<(), Close> {
+    async fn call_handler(&self, call: C) -> Result<(), Close> {
         let is_last = call.is_last();
-        let said = AssertUnwindSafe(async { self.handler.call(call).await }).catch_unwind().await;
+        let result = AssertUnwindSafe(async { self.handler.call(call).await }).catch_unwind().await;
         // Handlers run under the application's own subscriber, which may panic.
-        if let Ok(Err(close)) = &said {
+        if let Ok(Err(close)) = &result {
             if let Some(failure) = &close.failure {
                 let fault = match close.code {
                     CloseCode::Forbidden
@@ -328,18 +328,18 @@ impl<C: HandlerCall> Mailbox<C> {
             }
             quietly(|| self.handler.log(HandlerFault::Error(close)));
         }
-        let said = said.unwrap_or_else(|panic| {
+        let result = result.unwrap_or_else(|panic| {
             quietly(|| self.handler.log(HandlerFault::Panic(&message_of(&*panic))));
             Err(Close::new(CloseCode::Internal, "the handler failed"))
         });
         let over = || Close::new(CloseCode::Normal, "the session is over");
-        if let Some(close) = said.as_ref().err().cloned().or_else(|| is_last.then(over)) {
+        if let Some(close) = result.as_ref().err().cloned().or_else(|| is_last.then(over)) {
             self.queue.lock().ended.get_or_insert_with(|| Box::new(close));
         }
-        if let Err(close) = &said {
+        if let Err(close) = &result {
             self.handler.end(close.clone());
         }
-        said
+        result
     }
 
     /// Dequeues the next call. If the queue is empty, marks the mailbox as idle.
@@ -416,11 +416,11 @@ impl Handlers {
         if let Some(mailbox) =
             receivers.upgrade().and_then(|receivers| receivers.mailbox_for(session, &call))
         {
-            mailbox.put(QueuedCall { call, answer: None }, span);
+            mailbox.enqueue(QueuedCall { call, answer: None }, span);
         }
     }
 
-    pub(crate) fn tell(&self, news: AccessNews) {
+    pub(crate) fn notify_access(&self, news: AccessNews) {
         if let Some(receivers) = self.0.get().and_then(|(receivers, _)| receivers.upgrade()) {
             receivers.handle_access(news);
         }

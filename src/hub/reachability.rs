@@ -379,21 +379,21 @@ impl Reachability {
         self.links.answered.iter().find(|(_, peer)| **peer == node).map(|(addr, _)| *addr)
     }
 
-    /// Finds what is missing. A node that is missing from now on has `patience`.
-    fn update(&mut self, patience: Duration, now: Instant) {
+    /// Finds what is missing. A node that is missing from now on has `warn_after`.
+    fn update(&mut self, warn_after: Duration, now: Instant) {
         let Self { named, own, links, min_nodes, missing, .. } = self;
         own.retain(|addr| named.values().flatten().any(|peer| peer.contains(addr)));
         let before = std::mem::take(missing);
-        let mut add = |what, patience| {
-            let from = before.get(&what).copied().unwrap_or(now + patience);
+        let mut add = |what, warn_after| {
+            let from = before.get(&what).copied().unwrap_or(now + warn_after);
             missing.insert(what, from);
         };
         if links.count + 1 < *min_nodes {
-            add(Missing::Nodes, patience);
+            add(Missing::Nodes, warn_after);
         }
         let answers = |addr| own.contains(addr) || links.answered.contains_key(addr);
         for peer in named.values().flatten().filter(|peer| !peer.iter().any(answers)) {
-            add(Missing::Named(peer.clone()), patience);
+            add(Missing::Named(peer.clone()), warn_after);
         }
         for (&node, &addr) in links.members.iter().filter(|(_, addr)| !answers(addr)) {
             add(Missing::Advertised(node, addr), WARN_AFTER);

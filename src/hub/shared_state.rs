@@ -56,7 +56,7 @@ const NO_STATE: &str =
 pub(crate) struct SharedStateLoader {
     loaders: Vec<(Template, Loader)>,
     versions: Vec<(Template, Loader, Duration)>,
-    crowds: Mutex<HashMap<TopicName, Arc<WaitingClients>>>,
+    waiting_by_topic: Mutex<HashMap<TopicName, Arc<WaitingClients>>>,
     loads: usize,
     permits: Arc<Semaphore>,
     checks: Arc<Semaphore>,
@@ -99,7 +99,7 @@ struct WaitingClients {
     /// How many have asked.
     asked: Mutex<u64>,
     last: tokio::sync::Mutex<LastLoad>,
-    share: Arc<Semaphore>,
+    quota: Arc<Semaphore>,
 }
 
 #[derive(Default)]
@@ -117,7 +117,7 @@ impl Default for SharedStateLoader {
         Self {
             loaders: Vec::new(),
             versions: Vec::new(),
-            crowds: Mutex::default(),
+            waiting_by_topic: Mutex::default(),
             loads: LOADS,
             permits: Arc::new(Semaphore::new(LOADS)),
             checks: Arc::new(Semaphore::new(LOADS / 2)),
@@ -182,13 +182,13 @@ impl SharedStateLoader {
         Some(own.map_or(CHECK_EVERY, |(.., every)| *every))
     }
 
-    async fn turn(&self, share: &Arc<Semaphore>) -> Permits {
+    async fn acquire_permits(&self, quota: &Arc<Semaphore>) -> Permits {
         let acquire = |of: &Arc<Semaphore>| {
             Arc::clone(of)
                 .acquire_owned()
                 .map(|permit| permit.expect("no semaphore is ever closed"))
         };
-        [acquire(share).await, acquire(&self.permits).await]
+        [acquire(quota).await, acquire(&self.permits).await]
     }
 }
 
@@ -207,30 +207,34 @@ impl ClientLoader<'_> {
     /// # Errors
     ///
     /// The application refuses the client, or has failed.
-    pub(crate) async fn state(&self, need: LoadRequest) -> Option<Result<Loaded, Denial>> {
+    pub(crate) async fn state(&self, request: LoadRequest) -> Option<Result<Loaded, Denial>> {
         let Self { hub, topic, .. } = *self;
         let states = &hub.gate().states;
         let new = || {
-            let share = Arc::new(Semaphore::new((states.loads * 3 / 4).max(1)));
-            Arc::new(WaitingClients { asked: Mutex::new(0), last: Default::default(), share })
+            let quota = Arc::new(Semaphore::new((states.loads * 3 / 4).max(1)));
+            Arc::new(WaitingClients { asked: Mutex::new(0), last: Default::default(), quota })
         };
-        let crowd = Arc::clone(states.crowds.lock().entry(topic.clone()).or_insert_with(new));
+        let waiting =
+            Arc::clone(states.waiting_by_topic.lock().entry(topic.clone()).or_insert_with(new));
         // A crowd outlasts its last client for a moment, so that a steady trickle of clients is spaced, too.
         let _leaving = OnDrop::new(|| {
-            let (hub, topic, crowd) = (Arc::clone(hub), topic.clone(), Arc::clone(&crowd));
+            let (hub, topic, waiting) = (Arc::clone(hub), topic.clone(), Arc::clone(&waiting));
             self.hub.tasks().spawn(Span::current(), async move {
                 sleep(SPACING).await;
-                drop(crowd);
-                let mut crowds = hub.gate().states.crowds.lock();
-                if crowds.get(&topic).is_some_and(|crowd| Arc::strong_count(crowd) == 1) {
-                    crowds.remove(&topic);
+                drop(waiting);
+                let mut waiting_by_topic = hub.gate().states.waiting_by_topic.lock();
+                if waiting_by_topic
+                    .get(&topic)
+                    .is_some_and(|waiting| Arc::strong_count(waiting) == 1)
+                {
+                    waiting_by_topic.remove(&topic);
                 }
             });
         });
-        let answer = self.answer(&crowd, need).await;
+        let answer = self.answer(&waiting, request).await;
         match &answer {
             None => hub.warnings().note(Incident::StateLoads, topic, "a client must ask again"),
-            Some(Ok(loaded)) => self.note(loaded),
+            Some(Ok(loaded)) => self.record_version(loaded),
             Some(Err(_)) => {}
         }
         Some(answer?.map_err(|denial| hub.gate().coded(topic, denial)))
@@ -243,69 +247,71 @@ impl ClientLoader<'_> {
     /// The application refuses the client, or has failed.
     pub(crate) async fn version(&self, every: Duration) -> Result<Option<u64>, Denial> {
         let states = &self.hub.gate().states;
-        let mut turn = pin!(states.turn(&states.checks));
-        let permits = match timeout(every.max(CHECK_EVERY), turn.as_mut()).await {
+        let mut acquiring = pin!(states.acquire_permits(&states.checks));
+        let permits = match timeout(every.max(CHECK_EVERY), acquiring.as_mut()).await {
             Ok(permits) => permits,
             Err(_) => {
                 self.hub.warnings().note(Incident::StateChecks, self.topic, "its check is late");
-                turn.await
+                acquiring.await
             }
         };
-        let loaded = self.call(permits, Rows::newest(0), false).await?;
-        self.note(&loaded);
+        let loaded = self.run_loader(permits, Rows::newest(0), false).await?;
+        self.record_version(&loaded);
         Ok(loaded.version)
     }
 
-    fn note(&self, loaded: &Loaded) {
-        if let Some(watch) = self.hub.gate().states.watched.lock().get_mut(self.topic) {
-            watch.served = watch.served.max(loaded.version.unwrap_or(0));
-            watch.is_unversioned = loaded.version.is_none();
+    fn record_version(&self, loaded: &Loaded) {
+        if let Some(activity) = self.hub.gate().states.watched.lock().get_mut(self.topic) {
+            activity.served = activity.served.max(loaded.version.unwrap_or(0));
+            activity.is_unversioned = loaded.version.is_none();
         }
     }
 
     async fn answer(
         &self,
-        crowd: &WaitingClients,
-        need: LoadRequest,
+        waiting: &WaitingClients,
+        request: LoadRequest,
     ) -> Option<Result<Loaded, Denial>> {
         let states = &self.hub.gate().states;
         let end = clock::now() + WAIT_TIMEOUT;
-        let turn = || timeout_at(end.into(), states.turn(&crowd.share)).map(Result::ok);
-        let alone = |permits| {
-            self.call(permits, need.rows, true)
-                .map(|loaded| Some(loaded.map(|loaded| need.take(&loaded).unwrap_or(loaded))))
+        let wait_for_permits =
+            || timeout_at(end.into(), states.acquire_permits(&waiting.quota)).map(Result::ok);
+        let load_alone = |permits| {
+            self.run_loader(permits, request.rows, true).map(|loaded| {
+                Some(loaded.map(|loaded| request.answer_from(&loaded).unwrap_or(loaded)))
+            })
         };
-        if need.rows.is_page() {
-            return alone(turn().await?).await;
+        if request.rows.is_page() {
+            return load_alone(wait_for_permits().await?).await;
         }
         let number = {
-            let mut asked = crowd.asked.lock();
+            let mut asked = waiting.asked.lock();
             *asked += 1;
             *asked
         };
         let mut last = tokio::select! {
             biased;
-            last = crowd.last.lock() => last,
-            permits = sleep(OVERTAKE_AFTER).then(|()| turn()) => return alone(permits?).await,
+            last = waiting.last.lock() => last,
+            permits = sleep(OVERTAKE_AFTER).then(|()| wait_for_permits()) => return load_alone(permits?).await,
         };
         loop {
             let known = last.loaded.as_ref().filter(|_| last.answers >= number);
-            if let Some(answer) = known.and_then(|known| need.take(known)) {
+            if let Some(answer) = known.and_then(|known| request.answer_from(known)) {
                 return Some(Ok(answer));
             }
-            let is_whole = known.is_some() || need.known.is_none();
+            let is_whole = known.is_some() || request.known.is_none();
             let is_private = last.loaded.as_ref().is_some_and(|loaded| loaded.is_private);
             if is_whole && is_private || known.is_some_and(|known| known.rows.is_some()) {
                 drop(last);
-                return alone(turn().await?).await;
+                return load_alone(wait_for_permits().await?).await;
             }
             if let Some(next_at) = last.next_at.filter(|_| known.is_none()) {
                 sleep_until(next_at.into()).await;
             }
-            let permits = turn().await?;
-            let answers = *crowd.asked.lock();
+            let permits = wait_for_permits().await?;
+            let answers = *waiting.asked.lock();
             let next_at = clock::now() + SPACING;
-            let loaded = self.call(permits, need.rows, is_whole).await;
+            let loaded = self.run_loader(permits, request.rows, is_whole).await;
             if !loaded.as_ref().is_err_and(Denial::is_final) {
                 last.next_at = Some(next_at);
             }
@@ -313,14 +319,19 @@ impl ClientLoader<'_> {
             last.answers = answers;
             last.loaded =
                 Some(Loaded { json: loaded.json.clone().filter(|_| !loaded.is_private), ..loaded });
-            if let Some(answer) = need.take(&loaded) {
+            if let Some(answer) = request.answer_from(&loaded) {
                 return Some(Ok(answer));
             }
         }
     }
 
     /// Calls the application for a state. Unless `is_whole`, the function for versions will do.
-    async fn call(&self, permits: Permits, rows: Rows, is_whole: bool) -> Result<Loaded, Denial> {
+    async fn run_loader(
+        &self,
+        permits: Permits,
+        rows: Rows,
+        is_whole: bool,
+    ) -> Result<Loaded, Denial> {
         let Self { hub, requester, topic, allowed } = *self;
         let states = &hub.gate().states;
         let cheap =
@@ -361,7 +372,7 @@ impl ClientLoader<'_> {
 
 impl LoadRequest {
     /// Returns the answer to this need, if a load has it.
-    fn take(self, loaded: &Loaded) -> Option<Loaded> {
+    fn answer_from(self, loaded: &Loaded) -> Option<Loaded> {
         if self.known.is_some() && self.known == loaded.version {
             return Some(Loaded { json: None, ..*loaded });
         }

@@ -58,7 +58,7 @@ pub(crate) struct SocketQueue {
 
 #[derive(Debug, Default)]
 struct Queue {
-    sayings: VecDeque<SocketWrite>,
+    writes: VecDeque<SocketWrite>,
     /// True once the queue was closed or the connection is gone. Nothing more is queued then.
     is_over: bool,
     /// The task that writes.
@@ -91,7 +91,7 @@ impl SocketQueue {
                 return Err(QueueClosed);
             }
             room.forget();
-            queue.sayings.push_back(write);
+            queue.writes.push_back(write);
             queue.writer.take()
         };
         if let Some(waker) = writer {
@@ -107,7 +107,7 @@ impl SocketQueue {
         if mem::replace(&mut queue.is_over, true) {
             return;
         }
-        queue.sayings.push_back(SocketWrite::Close { code, reason });
+        queue.writes.push_back(SocketWrite::Close { code, reason });
         let writer = queue.writer.take();
         drop(queue);
         self.room.close();
@@ -119,12 +119,12 @@ impl SocketQueue {
     /// Removes and returns what is to be written next.
     pub(crate) fn poll_next(&self, cx: &Context<'_>) -> Poll<SocketWrite> {
         let mut queue = self.queue.lock();
-        let Some(write) = queue.sayings.pop_front() else {
+        let Some(write) = queue.writes.pop_front() else {
             queue.writer = Some(cx.waker().clone());
             return Poll::Pending;
         };
-        if queue.sayings.is_empty() {
-            queue.sayings = VecDeque::new(); // An idle connection keeps no buffer.
+        if queue.writes.is_empty() {
+            queue.writes = VecDeque::new(); // An idle connection keeps no buffer.
         }
         drop(queue);
         self.room.add_permits(write.cost() as usize);
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_sender_waits_while_the_line_is_full() {
+    async fn a_sender_waits_while_the_queue_is_full() {
         let queue = SocketQueue::new();
         queue.push(message(SocketQueue::LIMIT_BYTES / 2)).await.unwrap();
         let mut long = pin!(queue.push(message(4 * SocketQueue::LIMIT_BYTES)));

@@ -349,10 +349,10 @@ impl Browser {
             ("CriOS/", Self::Chrome),
             ("Safari/", Self::Safari),
         ];
-        let Some(said) = user_agent.filter(|said| !said.is_empty()) else {
+        let Some(agent) = user_agent.filter(|agent| !agent.is_empty()) else {
             return Self::Unnamed;
         };
-        let found = names.into_iter().find(|(name, _)| said.contains(name));
+        let found = names.into_iter().find(|(name, _)| agent.contains(name));
         found.map_or(Self::Other, |(_, browser)| browser)
     }
 
@@ -477,12 +477,12 @@ mod tests {
     #[test]
     fn a_browser_is_recognized_though_its_user_agent_names_others() {
         let like = "Mozilla/5.0 (X11; Linux x86_64) AppleWebKit/537.36 (KHTML, like Gecko)";
-        let said = |rest: &str| Browser::of(Some(&format!("{like} {rest}")));
-        assert_eq!(said("Chrome/126.0.0.0 Safari/537.36"), Browser::Chrome);
-        assert_eq!(said("Chrome/126.0.0.0 Safari/537.36 Edg/126.0"), Browser::Edge);
-        assert_eq!(said("Chrome/126.0.0.0 Safari/537.36 OPR/111.0"), Browser::Opera);
-        assert_eq!(said("Version/17.5 Safari/605.1.15"), Browser::Safari);
-        assert_eq!(said("CriOS/126.0 Mobile/15E148 Safari/604.1"), Browser::Chrome);
+        let agent = |rest: &str| Browser::of(Some(&format!("{like} {rest}")));
+        assert_eq!(agent("Chrome/126.0.0.0 Safari/537.36"), Browser::Chrome);
+        assert_eq!(agent("Chrome/126.0.0.0 Safari/537.36 Edg/126.0"), Browser::Edge);
+        assert_eq!(agent("Chrome/126.0.0.0 Safari/537.36 OPR/111.0"), Browser::Opera);
+        assert_eq!(agent("Version/17.5 Safari/605.1.15"), Browser::Safari);
+        assert_eq!(agent("CriOS/126.0 Mobile/15E148 Safari/604.1"), Browser::Chrome);
         let firefox = "Mozilla/5.0 (X11; Linux x86_64; rv:127.0) Gecko/20100101 Firefox/127.0";
         assert_eq!(Browser::of(Some(firefox)), Browser::Firefox);
         assert_eq!(Browser::of(Some("curl/8.8.0")), Browser::Other);

@@ -37,7 +37,7 @@ const BACKOFF: Backoff = Backoff::from_millis(1_000, 30_000);
 /// How often the node looks whether a write has returned, and after how many looks the disk counts as stalled.
 /// Counting looks, and not time, keeps a pause of the whole process from counting.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
-const STALLED_FROM_LOOKS: u32 = 10;
+const STALLED_FROM_CHECKS: u32 = 10;
 
 const STALLED: &str = "a write has not returned for 5 s";
 
@@ -139,7 +139,7 @@ impl StoreWriter {
 /// Reports a write that does not return, so that nothing waits for it and operators see it.
 async fn watch_for_stalls(hub: Weak<Hub>, status: Arc<StoreStatus>) {
     let mut last_step: u64 = 0;
-    let mut looks: u32 = 0;
+    let mut checks: u32 = 0;
     loop {
         if last_step.is_multiple_of(2) {
             status.write_began.notified().await;
@@ -149,8 +149,8 @@ async fn watch_for_stalls(hub: Weak<Hub>, status: Arc<StoreStatus>) {
         let step = status.steps.load(Ordering::Acquire);
         let is_same_write = step % 2 == 1 && step == last_step;
         last_step = step;
-        looks = if is_same_write { looks.saturating_add(1) } else { 0 };
-        let is_stalled = looks >= STALLED_FROM_LOOKS;
+        checks = if is_same_write { checks.saturating_add(1) } else { 0 };
+        let is_stalled = checks >= STALLED_FROM_CHECKS;
         if status.is_stalled.swap(is_stalled, Ordering::AcqRel) == is_stalled {
             continue;
         }
@@ -178,7 +178,7 @@ fn write(hub: &Weak<Hub>, status: &StoreStatus, mut store: DiskStore<impl Files>
             }
             let pause = BACKOFF.pause(failures);
             fail(hub, status, &error, pause);
-            if is_last_try || !back_off(hub, status, pause) {
+            if is_last_try || !try_back_off(hub, status, pause) {
                 return;
             }
             failures = failures.saturating_add(1);
@@ -216,7 +216,7 @@ fn fail(hub: &Weak<Hub>, status: &StoreStatus, error: &io::Error, pause: Duratio
 }
 
 /// Waits until the disk is to be tried again, or the store is closed. Returns false if the node ends before that.
-fn back_off(hub: &Weak<Hub>, status: &StoreStatus, pause: Duration) -> bool {
+fn try_back_off(hub: &Weak<Hub>, status: &StoreStatus, pause: Duration) -> bool {
     let until = clock::now() + pause;
     loop {
         if hub.strong_count() == 0 {

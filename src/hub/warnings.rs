@@ -37,16 +37,16 @@ const MAX_DETAIL_CHARS: usize = 256;
 
 /// How often each incident has happened. Cheap to clone: clones share the counts.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Warnings(Arc<Mutex<BTreeMap<Subject, Count>>>);
+pub(crate) struct Warnings(Arc<Mutex<BTreeMap<CountKey, Count>>>);
 
 /// What is counted together. Each of a node's own files has its own count, so that none hides another.
 #[derive(Debug, Eq, Ord, PartialEq, PartialOrd)]
-struct Subject {
+struct CountKey {
     incident: Incident,
     file: Option<String>,
 }
 
-impl Subject {
+impl CountKey {
     fn new(incident: Incident, who: impl Display) -> Self {
         let is_file = matches!(
             incident,
@@ -71,7 +71,7 @@ impl Warnings {
     pub(crate) fn note(&self, incident: Incident, who: impl Display, why: impl Display) {
         let (kind, sentence) = incident.texts();
         let detail = format!("{who}: {why}").chars().take(MAX_DETAIL_CHARS).collect();
-        match self.count(Subject::new(incident, &who), detail, clock::now()) {
+        match self.count(CountKey::new(incident, &who), detail, clock::now()) {
             Some(times) if incident <= Incident::Gossip => {
                 warn!(target: OF_PEERS, kind, %who, %why, times, "{sentence}")
             }
@@ -87,7 +87,8 @@ impl Warnings {
     pub(crate) fn note_file(&self, incident: Incident, path: &Path, problem: Option<impl Display>) {
         if let Some(why) = problem {
             self.note(incident, path.display(), why);
-        } else if let Some(count) = self.0.lock().get_mut(&Subject::new(incident, path.display())) {
+        } else if let Some(count) = self.0.lock().get_mut(&CountKey::new(incident, path.display()))
+        {
             count.last = None;
         }
     }
@@ -95,7 +96,7 @@ impl Warnings {
     /// Returns the kind and the text of each current warning.
     pub(crate) fn current(&self, now: Instant) -> Vec<(&'static str, String)> {
         let counts = self.0.lock();
-        let current = counts.iter().filter_map(|(Subject { incident, .. }, count)| {
+        let current = counts.iter().filter_map(|(CountKey { incident, .. }, count)| {
             let (kind, sentence) = incident.texts();
             let (at, detail) = count.last.as_ref()?;
             // Other clusters may share a machine or a network, and an application may want such a topic.
@@ -112,16 +113,16 @@ impl Warnings {
     pub(crate) fn totals(&self) -> impl Iterator<Item = (&'static str, u64)> {
         let total = |incident: &Incident| {
             let counts = self.0.lock();
-            let of_kind = counts.iter().filter(|(subject, _)| subject.incident == *incident);
+            let of_kind = counts.iter().filter(|(key, _)| key.incident == *incident);
             of_kind.map(|(_, count)| count.throttle.total()).sum()
         };
         Incident::ALL.iter().map(move |incident| (incident.texts().0, total(incident)))
     }
 
     /// Counts an incident. If a warning is due, returns the number of such incidents since the last warning.
-    fn count(&self, subject: Subject, detail: String, now: Instant) -> Option<u64> {
+    fn count(&self, key: CountKey, detail: String, now: Instant) -> Option<u64> {
         let mut counts = self.0.lock();
-        let count = counts.entry(subject).or_default();
+        let count = counts.entry(key).or_default();
         count.last = Some((now, detail));
         count.throttle.count(WARN_EVERY, now)
     }
@@ -203,7 +204,7 @@ mod tests {
     fn each_incident_is_logged_at_once_and_then_once_a_minute_with_its_count() {
         let warnings = Warnings::default();
         let start = clock::now();
-        let count = |incident, at| warnings.count(Subject::new(incident, ""), String::new(), at);
+        let count = |incident, at| warnings.count(CountKey::new(incident, ""), String::new(), at);
         assert_eq!(count(Incident::Beacon, start), Some(1));
         assert_eq!(count(Incident::Gossip, start), Some(1));
         for _ in 0..1000 {
@@ -218,7 +219,7 @@ mod tests {
         let warnings = Warnings::default();
         let start = clock::now();
         for (who, at) in [("node1", start), ("node2", start + WARN_EVERY / 2)] {
-            warnings.count(Subject::new(Incident::Lookup, who), who.to_owned(), at);
+            warnings.count(CountKey::new(Incident::Lookup, who), who.to_owned(), at);
         }
         assert!(warnings.current(start + WARN_EVERY)[0].1.ends_with("(node2)"));
         assert_eq!(warnings.current(start + 2 * WARN_EVERY), []);

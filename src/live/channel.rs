@@ -203,14 +203,13 @@ impl<S: Clone + Send + Sync + 'static> Channel<S> {
         self
     }
 
-    fn add(mut self, offer: HandlerInfo, handler: Unbound<S, Outcome>) -> Self {
-        self.handlers.push((offer, handler));
+    fn add(mut self, info: HandlerInfo, handler: Unbound<S, Outcome>) -> Self {
+        self.handlers.push((info, handler));
         self
     }
 
     pub(super) fn bind(self, pattern: &str, state: &S) -> BoundChannel {
-        let handlers =
-            self.handlers.into_iter().map(|(offer, handler)| (offer, handler.bind(state)));
+        let handlers = self.handlers.into_iter().map(|(info, handler)| (info, handler.bind(state)));
         BoundChannel {
             pattern: pattern.to_owned(),
             guard: self.guard.bind(state),
@@ -224,7 +223,7 @@ impl<S: Clone + Send + Sync + 'static> Channel<S> {
 
 impl<S> fmt::Debug for Channel<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let calls: Vec<_> = self.handlers.iter().map(|(offer, _)| offer.name).collect();
+        let calls: Vec<_> = self.handlers.iter().map(|(info, _)| info.name).collect();
         f.debug_struct("Channel").field("calls", &calls).finish_non_exhaustive()
     }
 }

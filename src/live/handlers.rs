@@ -52,7 +52,7 @@ pub(super) struct Handlers {
 }
 
 struct NamedHandler {
-    offer: HandlerInfo,
+    info: HandlerInfo,
     function: Bound<Outcome>,
     counts: Counts,
     delay_warnings: WarningLimiter,
@@ -78,8 +78,8 @@ struct Run<'a> {
 
 impl Handlers {
     pub(super) fn new(channel: &BoundChannel) -> Self {
-        let all = channel.handlers.iter().map(|(offer, function)| NamedHandler {
-            offer: *offer,
+        let all = channel.handlers.iter().map(|(info, function)| NamedHandler {
+            info: *info,
             function: function.clone(),
             counts: Counts::default(),
             delay_warnings: WarningLimiter::default(),
@@ -111,7 +111,7 @@ impl Handlers {
         let Some(Named { name, data }) = Named::parse(message) else {
             return refuse(code::INVALID_DATA, r#"a call is the JSON text ["name", data]"#);
         };
-        match self.all.iter().find(|handler| handler.offer.name == name) {
+        match self.all.iter().find(|handler| handler.info.name == name) {
             Some(handler) => Ok((handler, data)),
             None => {
                 refuse(code::UNKNOWN_EVENT, format!("this channel has no handler \"{name:.64}\""))
@@ -123,9 +123,9 @@ impl Handlers {
 impl Run<'_> {
     /// Runs the call, and counts its outcome.
     async fn finish(&self) -> Result<(), Close> {
-        let NamedHandler { offer, counts, .. } = self.handler;
+        let NamedHandler { info, counts, .. } = self.handler;
         let began = clock::now();
-        let span = || info_span!("call", channel = self.pattern, event = offer.name);
+        let span = || info_span!("call", channel = self.pattern, event = info.name);
         let running = AssertUnwindSafe(async { self.answer().instrument(span()).await });
         let mut running = pin!(running.catch_unwind());
         let in_time = timeout(SLOW_AFTER, running.as_mut()).await;
@@ -158,7 +158,7 @@ impl Run<'_> {
         let Self { handler, session, data, .. } = *self;
         let may_call = session
             .allowed()
-            .is_some_and(|allowed| allowed.may_write || handler.offer.is_for_readers);
+            .is_some_and(|allowed| allowed.may_write || handler.info.is_for_readers);
         if !may_call {
             return refuse(code::FORBIDDEN, "you may only read this channel");
         }
@@ -182,7 +182,7 @@ impl Run<'_> {
 
     /// Counts an error, and adds the event's name to its cause, which the session logs.
     fn report(&self, mut close: Close) -> Close {
-        let NamedHandler { offer, counts, .. } = self.handler;
+        let NamedHandler { info, counts, .. } = self.handler;
         let count =
             if close.code == CloseCode::Internal { &counts.failed } else { &counts.refused };
         count.fetch_add(1, Relaxed);
@@ -190,14 +190,14 @@ impl Run<'_> {
             if close.is_retry {
                 self.warn_of_delay(&format!("it asks for another run: {cause}"));
             }
-            *cause = format!("call {:?}: {cause}", offer.name).into();
+            *cause = format!("call {:?}: {cause}", info.name).into();
         }
         close
     }
 
     fn warn_of_delay(&self, cause: &str) {
         if let Some(times) = self.handler.delay_warnings.count(clock::now()) {
-            let (channel, event) = (self.pattern, self.handler.offer.name);
+            let (channel, event) = (self.pattern, self.handler.info.name);
             let topic = self.session.path().as_str();
             warn!(
                 channel,
@@ -213,9 +213,9 @@ impl AnyHandler for Handlers {
     }
 
     fn call_counts(&self) -> Vec<CallCount> {
-        let counts = self.all.iter().map(|NamedHandler { offer, counts, .. }| CallCount {
+        let counts = self.all.iter().map(|NamedHandler { info, counts, .. }| CallCount {
             pattern: Arc::clone(&self.pattern),
-            event: offer.name,
+            event: info.name,
             ok: counts.ok.load(Relaxed),
             refused: counts.refused.load(Relaxed),
             failed: counts.failed.load(Relaxed),

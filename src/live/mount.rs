@@ -151,7 +151,7 @@ impl BoundChannel {
             ));
         }
         let mut names = BTreeSet::new();
-        for name in self.handlers.iter().map(|(offer, _)| offer.name) {
+        for name in self.handlers.iter().map(|(info, _)| info.name) {
             if !is_valid_name(name) {
                 return Err(format!("the handler {name:?} is invalid: {NAME_RULE}"));
             }
@@ -226,7 +226,7 @@ impl BoundChannel {
 
     fn describe(&self) -> Vec<(&'static str, String)> {
         let Self { pattern, settings, .. } = self;
-        let names: Vec<_> = self.handlers.iter().map(|(offer, _)| offer.name).collect();
+        let names: Vec<_> = self.handlers.iter().map(|(info, _)| info.name).collect();
         let size = settings.max_message_bytes.map(|bytes| format!(" of up to {bytes} bytes"));
         let size = size.unwrap_or_default();
         let shown = [

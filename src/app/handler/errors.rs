@@ -20,12 +20,12 @@ use crate::{
 impl Close {
     const NO_TOPICS: &str = "the limit of topics is reached; try again later";
 
-    fn for_want_of_topics() -> Self {
+    fn of_topic_limit() -> Self {
         Self::of_message(CloseCode::TryAgainLater, Self::NO_TOPICS, Self::NO_TOPICS)
     }
 
     /// Returns whether a handler has failed because all topics of the node are in use.
-    pub(in crate::app) fn is_for_want_of_topics(&self) -> bool {
+    pub(in crate::app) fn is_topic_limit(&self) -> bool {
         self.failure.as_deref() == Some(Self::NO_TOPICS)
     }
 }
@@ -39,7 +39,7 @@ impl From<AttributeError> for Close {
 impl From<JoinError> for Close {
     fn from(err: JoinError) -> Self {
         if err == JoinError::NoRoom {
-            return Self::for_want_of_topics();
+            return Self::of_topic_limit();
         }
         Self::of_message(CloseCode::Policy, err.to_string(), &err.to_string())
     }
@@ -62,7 +62,7 @@ impl From<PublishError> for Close {
         let code = match err {
             PublishError::TooLarge { .. } => CloseCode::TooLarge,
             PublishError::Json(invalid) => return invalid.into(),
-            PublishError::TooManyTopics => return Self::for_want_of_topics(),
+            PublishError::TooManyTopics => return Self::of_topic_limit(),
             // The client should continue on another node.
             PublishError::ShuttingDown => return Self::new(CloseCode::GoingAway, cause),
             // The client must not learn the names of the application's filters.

@@ -45,7 +45,7 @@ const READY_ELSEWHERE_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) struct BoundSession {
     pub(super) session: Session,
     pub(super) route: Arc<SessionRoute>,
-    pub(super) share: BucketOwner,
+    pub(super) bucket_owner: BucketOwner,
     pub(super) permissions: CachedPermissions,
     /// True if the session's own path is a channel of an `App`. Its messages then pass the gate as those to any channel do.
     pub(super) is_channel: bool,
@@ -104,7 +104,7 @@ impl BoundSession {
     pub(super) fn of_route(session: Session, route: Arc<SessionRoute>) -> Self {
         let limiter = session.hub().gate().limiter();
         Self {
-            share: limiter.share_of(session.path(), session.id(), session.principal()),
+            bucket_owner: limiter.buckets_of(session.path(), session.id(), session.principal()),
             session,
             is_channel: route.handler().is_channel(),
             route,
@@ -123,7 +123,7 @@ impl BoundSession {
     ) -> Option<Self> {
         let id = permit.visitor().map_or_else(SessionId::random, |(id, _)| *id);
         let mut bound = Self::admitted(directory, id, permit)?;
-        bound.share = directory.hub.gate().limiter().share_of_visitor(permit);
+        bound.bucket_owner = directory.hub.gate().limiter().buckets_of_visitor(permit);
         bound.was_ready = true.into(); // The gate has called `ready`, or a guard has decided instead.
         bound._visit = permit.visitor().map(|(_, visit)| Arc::clone(visit));
         Some(bound)
@@ -138,10 +138,10 @@ impl BoundSession {
     pub(super) async fn request(&self, request: Request<Bytes>) -> Option<Response<Bytes>> {
         let written = Some(request.body().len()).filter(|_| !request.method().is_safe());
         if written.is_some() {
-            self.wait_for_rate().await;
+            self.try_wait_for_rate().await;
         }
         let handler = self.route.handler();
-        let answer = self.metered(async { handler.request(&self.session, request).await });
+        let answer = self.charging_topics(async { handler.request(&self.session, request).await });
         let answer = AssertUnwindSafe(answer).catch_unwind().await.unwrap_or_else(|panic| {
             let route = &*self.route.template;
             let panic = message_of(&*panic);
@@ -163,7 +163,7 @@ impl BoundSession {
             let topic =
                 Envelope::topic_of(&push.message).and_then(|name| TopicName::parse(name).ok());
             let subject = topic.map_or_else(|| self.subject(), |topic| self.subject_in(&topic));
-            hub.gate().refusals().drop_push(&subject, &denial, aborted.is_connected);
+            hub.gate().refusals().record_dropped_push(&subject, &denial, aborted.is_connected);
         }
     }
 
@@ -174,16 +174,16 @@ impl BoundSession {
     {
         let mut began = clock::now();
         if is_written && self.must_wait(began) {
-            if !Box::pin(self.wait_for_rate()).await {
+            if !Box::pin(self.try_wait_for_rate()).await {
                 return Ok(());
             }
             began = clock::now();
         }
-        // `metered` holds copies of its argument, so it gets a pointer.
-        let result = self.metered(pin!(call(began))).await;
+        // `charging_topics` holds copies of its argument, so it gets a pointer.
+        let result = self.charging_topics(pin!(call(began))).await;
         self.session.hub().counters().end_call(began);
         if let Err(close) = &result
-            && close.is_for_want_of_topics()
+            && close.is_topic_limit()
         {
             let _ = self.refuse(close.clone());
         }
@@ -195,22 +195,22 @@ impl BoundSession {
         self.session.hub().counters().received();
         self.charge(call.bytes(), now);
         self.ready_for_message().await?;
-        if self.is_channel && !call.has_own_gate() {
+        if self.is_channel && !call.is_channel_envelope() {
             return Box::pin(self.call_own_channel(call)).await;
         }
         let Call::Message(message) = &call else {
             return self.route.handler().call(&self.session, call).await;
         };
-        if call.has_own_gate() {
+        if call.is_channel_envelope() {
             // This one is fleeting, so it gets no further run. Boxed, so that other messages reserve no memory for it.
-            return Box::pin(self.open(message, None)).await.unwrap_or(Ok(()));
+            return Box::pin(self.handle_envelope(message, None)).await.unwrap_or(Ok(()));
         }
         let mut retries = Retries::default();
         loop {
             let result =
                 self.route.handler().call(&self.session, Call::Message(message.clone())).await;
             match retries.pause_after(&result) {
-                Some(pause) if self.pause(&result, pause).await => {}
+                Some(pause) if self.try_pause(&result, pause).await => {}
                 _ => return result,
             }
         }
@@ -223,7 +223,7 @@ impl BoundSession {
             Call::Ready => self.ready().await,
             Call::Request => Box::pin(self.answer_request()).await,
             // The client may have reconnected or left since this was queued. Report its current state.
-            Call::Detached(_) => match hub.absence(self.id()) {
+            Call::Detached(_) => match hub.why_detached(self.id()) {
                 Some(why) => {
                     if hub.read(|core| core.is_taking_over(self.id())) {
                         self.keep_request();
@@ -232,11 +232,13 @@ impl BoundSession {
                 }
                 None => Ok(()),
             },
-            Call::Resumed if hub.absence(self.id()).is_some() => Ok(()),
-            Call::Subscribed(_) | Call::Unsubscribed(_) => Box::pin(self.tell_channel(call)).await,
+            Call::Resumed if hub.why_detached(self.id()).is_some() => Ok(()),
+            Call::Subscribed(_) | Call::Unsubscribed(_) => {
+                Box::pin(self.notify_channel_handler(call)).await
+            }
             Call::Disconnect(_) if hub.gate().covers_any() => {
                 for topic in hub.read(|core| core.replica().channels_of(self.id())) {
-                    let _ = Box::pin(self.tell_channel(Call::Unsubscribed(topic))).await; // The session is over.
+                    let _ = Box::pin(self.notify_channel_handler(Call::Unsubscribed(topic))).await; // The session is over.
                 }
                 self.route.handler().call(&self.session, call).await
             }
@@ -245,13 +247,13 @@ impl BoundSession {
     }
 
     /// Tells the handler of a channel that it has begun or ended. A panic at its beginning ends the channel.
-    async fn tell_channel(&self, call: Call) -> Result<(), Close> {
+    async fn notify_channel_handler(&self, call: Call) -> Result<(), Close> {
         let (Call::Subscribed(topic) | Call::Unsubscribed(topic)) = &call else { return Ok(()) };
         let principal = self.session.latest_principal();
         let channel = Self::new(self.session.directory(), self.id(), topic, principal.as_ref());
         let Some(channel) = channel else { return Ok(()) };
         let has_begun = matches!(call, Call::Subscribed(_));
-        channel.call_for(self, call).await.unwrap_or_else(|Panicked| {
+        channel.call_channel_handler(self, call).await.unwrap_or_else(|Panicked| {
             if has_begun {
                 self.end_channel(channel.session.path().clone(), Panicked.to_close().to_refusal());
             }
@@ -259,25 +261,31 @@ impl BoundSession {
         })
     }
 
-    /// Handles a message that a client at the path of `connected` has pushed to this route as a channel. The rate
+    /// Handles a message that a client at the path of `sender` has pushed to this route as a channel. The rate
     /// limits of both paths apply.
-    pub(super) async fn handle_from(&self, connected: &Self, call: Call) -> Result<(), Close> {
-        if self.share != connected.share {
-            if !self.wait_for_rate().await {
+    pub(super) async fn handle_channel_call(&self, sender: &Self, call: Call) -> Result<(), Close> {
+        if self.bucket_owner != sender.bucket_owner {
+            if !self.try_wait_for_rate().await {
                 return Ok(());
             }
             self.charge(call.bytes(), clock::now());
         }
-        self.call_for(connected, call).await.unwrap_or_else(|panicked| Err(panicked.to_close()))
+        self.call_channel_handler(sender, call)
+            .await
+            .unwrap_or_else(|panicked| Err(panicked.to_close()))
     }
 
-    /// Calls the handler of a channel. If it fails, the session of `connected` logs that with this route.
-    async fn call_for(&self, connected: &Self, call: Call) -> Result<Result<(), Close>, Panicked> {
-        *connected.channel_route.lock() = Some(Arc::clone(&self.route));
+    /// Calls the handler of a channel. If it fails, the session of `sender` logs that with this route.
+    async fn call_channel_handler(
+        &self,
+        sender: &Self,
+        call: Call,
+    ) -> Result<Result<(), Close>, Panicked> {
+        *sender.channel_route.lock() = Some(Arc::clone(&self.route));
         let calling = async { self.route.handler().call(&self.session, call).await };
-        let result = AssertUnwindSafe(self.metered(calling)).catch_unwind().await;
+        let result = AssertUnwindSafe(self.charging_topics(calling)).catch_unwind().await;
         if matches!(result, Ok(Ok(()))) {
-            *connected.channel_route.lock() = None;
+            *sender.channel_route.lock() = None;
         }
         result.map_err(|panic| {
             let (route, topic) = (&*self.route.template, self.session.path().as_str());
@@ -336,32 +344,31 @@ impl BoundSession {
     /// Records an error of `ready`. Any such error ends the session, because a session that has not joined its
     /// topics is useless.
     fn refuse(&self, close: Close) -> Close {
-        let cause =
-            if close.is_for_want_of_topics() { RefusalCause::Topics } else { RefusalCause::Ready };
+        let cause = if close.is_topic_limit() { RefusalCause::Topics } else { RefusalCause::Ready };
         let refusals = self.session.hub().gate().refusals();
         refusals.refuse(&self.subject(), Denial::of_close(cause, close)).close().clone()
     }
 
-    /// Returns whether [`wait_for_rate`](Self::wait_for_rate) would wait.
+    /// Returns whether [`try_wait_for_rate`](Self::try_wait_for_rate) would wait.
     fn must_wait(&self, now: Instant) -> bool {
         let hub = self.session.hub();
-        hub.load().is_behind(now) || hub.gate().limiter().wait(self.share, now).is_some()
+        hub.load().is_behind(now) || hub.gate().limiter().wait(self.bucket_owner, now).is_some()
     }
 
     /// Returns whether this is a channel of an `App` with a rate of its own, which its client has used up.
-    pub(super) fn exceeds_own_rate(&self, connected: &Self) -> bool {
+    pub(super) fn exceeds_own_rate(&self, sender: &Self) -> bool {
         let limiter = self.session.hub().gate().limiter();
         self.is_channel
-            && self.share != connected.share
-            && limiter.wait(self.share, clock::now()).is_some()
+            && self.bucket_owner != sender.bucket_owner
+            && limiter.wait(self.bucket_owner, clock::now()).is_some()
     }
 
     /// Waits until the client's rate limits allow its next message. Returns false if the application has ended the
     /// session, so that the backlog of a flood ends with it.
-    async fn wait_for_rate(&self) -> bool {
+    async fn try_wait_for_rate(&self) -> bool {
         let directory = self.session.directory();
         directory.hub.load().turn().await;
-        if directory.hub.gate().limiter().wait(self.share, clock::now()).is_none() {
+        if directory.hub.gate().limiter().wait(self.bucket_owner, clock::now()).is_none() {
             return true;
         }
         let is_dismissed = || {
@@ -369,17 +376,17 @@ impl BoundSession {
             closed.is_some_and(|closed| closed.reason == CloseReason::Application)
         };
         if !is_dismissed() {
-            Box::pin(directory.slow_down(self.share, &self.subject())).await;
+            Box::pin(directory.wait_for_rate_limits(self.bucket_owner, &self.subject())).await;
         }
         !is_dismissed()
     }
 
     pub(super) fn charge(&self, bytes: usize, now: Instant) {
-        self.session.hub().gate().limiter().charge_message(self.share, bytes, now);
+        self.session.hub().gate().limiter().charge_message(self.bucket_owner, bytes, now);
     }
 
-    fn metered<T>(&self, call: impl Future<Output = T>) -> impl Future<Output = T> {
-        self.session.directory().metered(self.share, call)
+    fn charging_topics<T>(&self, call: impl Future<Output = T>) -> impl Future<Output = T> {
+        self.session.directory().charging_topics(self.bucket_owner, call)
     }
 
     pub(super) fn subject(&self) -> RefusedClient {
@@ -455,9 +462,13 @@ impl BoundHandler for BoundSession {
 
 impl ClusterLookup {
     /// Waits until a client's rate limits allow its next message, or the node shuts down.
-    pub(super) async fn slow_down(&self, share: BucketOwner, subject: &RefusedClient) {
+    pub(super) async fn wait_for_rate_limits(
+        &self,
+        bucket_owner: BucketOwner,
+        subject: &RefusedClient,
+    ) {
         let gate = self.hub.gate();
-        while let Some((wait, cause)) = gate.limiter().wait(share, clock::now()) {
+        while let Some((wait, cause)) = gate.limiter().wait(bucket_owner, clock::now()) {
             gate.refusals().slow(subject, cause);
             if self.clients.until_cancelled(tokio::time::sleep(wait)).await.is_none() {
                 return;
@@ -466,10 +477,14 @@ impl ClusterLookup {
     }
 
     /// Runs a handler, and charges the topics that it opens to its client.
-    pub(super) async fn metered<T>(&self, share: BucketOwner, call: impl Future<Output = T>) -> T {
+    pub(super) async fn charging_topics<T>(
+        &self,
+        bucket_owner: BucketOwner,
+        call: impl Future<Output = T>,
+    ) -> T {
         let (result, topics) = counting_topics(call).await;
         if topics > 0 {
-            self.hub.gate().limiter().charge_topics(share, topics, clock::now());
+            self.hub.gate().limiter().charge_topics(bucket_owner, topics, clock::now());
         }
         result
     }

@@ -27,11 +27,13 @@ impl BoundSession {
             let call = Call::Asked(message.clone(), answer.clone());
             // A client without a session has just passed the gate.
             let result = match self.session.allowed() {
-                Some(_) => self.handle_from(self, call).await,
-                None => self.pass_on(self.session.path(), call, None).await.unwrap_or(Ok(())),
+                Some(_) => self.handle_channel_call(self, call).await,
+                None => {
+                    self.route_to_channel(self.session.path(), call, None).await.unwrap_or(Ok(()))
+                }
             };
             match retries.pause_after(&result) {
-                Some(pause) if self.pause(&result, pause).await => {}
+                Some(pause) if self.try_pause(&result, pause).await => {}
                 _ => return result,
             }
         }

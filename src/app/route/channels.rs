@@ -66,7 +66,7 @@ impl BoundSession {
             Ok(())
         });
         left?;
-        let is_ready = self.wait_for_ready().await;
+        let is_ready = self.try_wait_for_ready().await;
         let earlier = hub.read(|core| PushScheduler::last_before(core, id, &question));
         let deciding =
             subscribe.iter().map(|wanted| self.outcome_of(wanted, is_ready, earlier.as_ref()));
@@ -76,7 +76,7 @@ impl BoundSession {
             earlier.filter(|_| !outcomes.is_empty() && outcomes.iter().all(is_undecided))
         {
             // After the timeout, the client asks again.
-            let _ = timeout(UNDECIDED_FOR, hub.until(|| !self.is_open(&key))).await;
+            let _ = timeout(UNDECIDED_FOR, hub.until(|| !self.is_push_open(&key))).await;
         }
         let has_pages = outcomes.iter().any(|outcome| outcome.page.is_some());
         let to = if has_pages { Recipients::only([id]) } else { Recipients::Everyone };
@@ -116,14 +116,15 @@ impl BoundSession {
         is_ready: bool,
         earlier: Option<&PushKey>,
     ) -> Outcome {
-        let outcome = if is_ready { self.subscribe(wanted, earlier).await } else { Err(moving()) };
+        let outcome =
+            if is_ready { self.subscribe(wanted, earlier).await } else { Err(client_moving()) };
         let outcome = outcome.unwrap_or_else(|refusal| *refusal);
         let topic = wanted.topic.chars().take(TopicName::MAX_BYTES + 1).collect();
         Outcome { topic, joined: self.is_joined_anyway(&wanted.topic), ..outcome }
     }
 
     /// Waits for the handler's `ready`, which may refuse the client. Returns false if the client leaves first.
-    async fn wait_for_ready(&self) -> bool {
+    async fn try_wait_for_ready(&self) -> bool {
         let is_ready = |core: &Core| match core.replica().session(self.id()) {
             Some(known) if known.ready => Some(true),
             _ => core.attachment_of(self.id()).is_none().then_some(false),
@@ -138,7 +139,7 @@ impl BoundSession {
         decided == Some(true)
     }
 
-    fn is_open(&self, key: &PushKey) -> bool {
+    fn is_push_open(&self, key: &PushKey) -> bool {
         self.session.hub().read(|core| core.replica().is_open_push(self.id(), key))
     }
 
@@ -175,20 +176,20 @@ impl BoundSession {
     ) -> Result<Outcome, JoinRefusal> {
         let topic = self.channel_topic(&wanted.topic)?;
         let requesters = &self.session.directory().requesters;
-        let put_off = |key| {
-            requesters.doubt(self.id(), &topic, key);
+        let defer = |key| {
+            requesters.defer_refusal(self.id(), &topic, key);
             undecided(wanted)
         };
         // A client that keeps pushing must get its refusal, so only the pushes before its first request count.
-        let earlier = match requesters.take_doubt(self.id(), &topic) {
-            Some(key) if self.is_open(&key) => return Err(put_off(key)),
+        let earlier = match requesters.take_deferred_refusal(self.id(), &topic) {
+            Some(key) if self.is_push_open(&key) => return Err(defer(key)),
             Some(_) => None,
             None => earlier,
         };
         let (hub, principal) = (self.session.hub(), self.session.principal());
         let limiter = hub.gate().limiter();
         let reading = limiter.share_for_reading(self.session.path(), &topic, self.id());
-        let opening = limiter.share_of(&topic, self.id(), principal);
+        let opening = limiter.buckets_of(&topic, self.id(), principal);
         let (key, exists, was_member) = hub.read(|core| {
             let exists = core.replica().topics().find(&topic).is_some();
             (core.attachment_of(self.id()), exists, core.replica().is_member(self.id(), &topic))
@@ -196,7 +197,7 @@ impl BoundSession {
         self.check_rates(&topic, reading, Some(opening).filter(|_| !exists))?;
         let outcome = async {
             let permit = self.admit(&topic).await.map_err(|refused| match earlier {
-                Some(key) if !refused.again && !refused.renew => put_off(key.clone()),
+                Some(key) if !refused.again && !refused.renew => defer(key.clone()),
                 _ => refused,
             })?;
             self.begin_channel(key, &topic, wanted, permit)
@@ -213,7 +214,7 @@ impl BoundSession {
         // A page's first subscriptions are free. Asking the guards for nothing is not.
         if outcome.is_err() || was_member {
             limiter.charge_message(reading, 0, clock::now());
-        } else if !exists && opening != self.share {
+        } else if !exists && opening != self.bucket_owner {
             limiter.charge_topics(opening, 1, clock::now());
         }
         outcome
@@ -250,7 +251,7 @@ impl BoundSession {
         // A node that has adopted the session lacks the request that guards read.
         let is_away = || directory.hub.read(|core| core.attachment_of(self.id())).is_none();
         if latest.is_none() && gate.covers(topic) && is_away() {
-            return Err(moving());
+            return Err(client_moving());
         }
         let requester = latest.map_or_else(|| self.session.requester(), |(requester, _)| requester);
         let permit = directory.admit_to_channel(&requester, topic, Intent::Subscribe).await;
@@ -288,7 +289,7 @@ impl BoundSession {
         let here = hub.with(|core, now| {
             // While the guards decided, another node may have answered, and the client may have left again.
             if question.is_none_or(|question| !core.replica().is_open_push(id, &question)) {
-                return Err(moving());
+                return Err(client_moving());
             }
             join(core, id, (topic, choice), wanted, &mut outcome, now)?;
             if let Some(key) = key {
@@ -345,7 +346,7 @@ fn join(
     if let Some(gap) = gap {
         Memberships::of(core, session).begin_with(gap);
     }
-    let member = core.replica().membership(session, topic).ok_or_else(moving)?;
+    let member = core.replica().membership(session, topic).ok_or_else(client_moving)?;
     outcome.position = Some(member.acknowledged.token());
     outcome.kept = kept;
     outcome.name = topic.starts_with(USERS).then(|| topic.to_string());
@@ -397,6 +398,6 @@ fn is_undecided(outcome: &Outcome) -> bool {
     outcome.again && outcome.error.is_none() && outcome.page.is_none()
 }
 
-fn moving() -> JoinRefusal {
+fn client_moving() -> JoinRefusal {
     Box::new(Outcome { again: true, ..*refusal("the client is moving to another node") })
 }

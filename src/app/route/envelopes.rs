@@ -17,8 +17,8 @@ use super::{
 use crate::{
     base::clock,
     hub::{
-        AccessPermit, Call, Denial, Intent, Refusal, RefusalCause, RefusedClient, tell,
-        tell_failure,
+        AccessPermit, Call, Denial, Intent, Refusal, RefusalCause, RefusedClient, send_outcome,
+        send_push_failure,
     },
     id::{PushKey, TopicName},
     message::Message,
@@ -59,7 +59,7 @@ struct CheckContext {
 impl BoundSession {
     /// Does what an envelope asks for. `key` is that of its push, if it is stored. Returns `None` if the push is left
     /// to another node.
-    pub(super) async fn open(
+    pub(super) async fn handle_envelope(
         &self,
         message: &Message,
         key: Option<&PushKey>,
@@ -68,7 +68,7 @@ impl BoundSession {
             Some(Envelope::Request(request)) => return Some(self.change_channels(request).await),
             Some(Envelope::Push { topic, message }) => (TopicName::parse(&topic), message),
             None => {
-                return self.refuse_stray(
+                return self.refuse_unroutable(
                     &self.subject(),
                     key,
                     "invalid envelope of a channel".into(),
@@ -76,14 +76,14 @@ impl BoundSession {
             }
         };
         match topic {
-            Ok(topic) => self.pass_on(&topic, Call::Message(message), key).await,
-            Err(error) => self.refuse_stray(&self.subject(), key, error.to_string()),
+            Ok(topic) => self.route_to_channel(&topic, Call::Message(message), key).await,
+            Err(error) => self.refuse_unroutable(&self.subject(), key, error.to_string()),
         }
     }
 
     /// Passes a client's message through the gate of a channel to its handler. `key` and the result are as for
-    /// [`open`](Self::open).
-    pub(super) async fn pass_on(
+    /// [`handle_envelope`](Self::handle_envelope).
+    pub(super) async fn route_to_channel(
         &self,
         topic: &TopicName,
         call: Call,
@@ -108,10 +108,10 @@ impl BoundSession {
         match Self::admitted(self.session.directory(), self.id(), &permit) {
             // A fleeting call that waited for its rate would be stale, and would delay all calls behind it.
             Some(channel) if is_fleeting && channel.exceeds_own_rate(self) => Some(Ok(())),
-            Some(channel) => Some(channel.handle_from(self, call).await),
+            Some(channel) => Some(channel.handle_channel_call(self, call).await),
             None => {
                 let reason = "no route handles pushes to this topic".into();
-                self.refuse_stray(&self.subject_in(topic), key, reason)
+                self.refuse_unroutable(&self.subject_in(topic), key, reason)
             }
         }
     }
@@ -119,7 +119,7 @@ impl BoundSession {
     async fn admit_unstored(&self, topic: &TopicName) -> Result<AccessPermit, Denial> {
         let (directory, requester) = (self.session.directory(), self.session.requester());
         let hub = &directory.hub;
-        directory.check_open(&requester, topic)?;
+        directory.check_is_channel(&requester, topic)?;
         let asked = (self.id(), topic, hub.read(|core| self.intent_for(core, topic)));
         hub.gate().admit_again(hub, directory, &requester, asked).await
     }
@@ -133,25 +133,25 @@ impl BoundSession {
         use SessionPhase::{Away, Connected, Elsewhere, Ended, Ending};
         let (directory, hub) = (self.session.directory(), self.session.hub());
         if !hub.gate().covers(topic)
-            && let Err(denial) = directory.check_open(&self.session.requester(), topic)
+            && let Err(denial) = directory.check_is_channel(&self.session.requester(), topic)
         {
             return Some(Err(denial));
         }
         let mut give_up_at: Option<Instant> = None;
         let mut renewed_by: Option<Instant> = None;
         for pause in GUARD_BACKOFF.pauses() {
-            let case = hub.read(|core| self.case(core, topic, key))?;
-            let answer = self.ask_gate(topic, case).await;
+            let context = hub.read(|core| self.check_context(core, topic, key))?;
+            let answer = self.ask_gate(topic, context).await;
             let (phase, kept) =
                 hub.read(|core| Some((self.phase(core, key)?, core.limits().session_kept)))?;
             let Err(denial) = &answer else { return Some(answer) };
             // The client may have a newer request, or its credential has ended with its session. But a client that
             // polls is elsewhere after each slow answer, and must still get its refusal.
-            if phase != case.phase && (case.phase, phase) != (Connected, Elsewhere) {
+            if phase != context.phase && (context.phase, phase) != (Connected, Elsewhere) {
                 continue;
             }
             let now = clock::now();
-            let is_decided = match case.phase {
+            let is_decided = match context.phase {
                 Connected if denial.is_about_credential() => {
                     phase == Connected
                         && *renewed_by.get_or_insert_with(|| self.ask_for_renewal(topic)) <= now
@@ -178,7 +178,7 @@ impl BoundSession {
     async fn ask_gate(
         &self,
         topic: &TopicName,
-        case: CheckContext,
+        context: CheckContext,
     ) -> Result<AccessPermit, Denial> {
         let directory = self.session.directory();
         let mut requester = self.session.requester();
@@ -188,10 +188,10 @@ impl BoundSession {
         let has_expired =
             user.and_then(|user| user.time_left(clock::calendar())) == Some(Duration::ZERO);
         // A sign-out revokes the credential. The push is still that of its sender.
-        if case.is_from_writer
-            && (lacks_request && !has_expired || case.phase == SessionPhase::Ended)
+        if context.is_from_writer
+            && (lacks_request && !has_expired || context.phase == SessionPhase::Ended)
         {
-            requester.vouch_for(topic);
+            requester.mark_authenticated_for(topic);
         } else if lacks_request && has_expired {
             let reason = "the client's credential has expired, and the client is gone";
             return Err(Denial::new(RefusalCause::Authentication, reason));
@@ -199,13 +199,13 @@ impl BoundSession {
             let reason = "the client had not subscribed with the right to write, and is gone";
             return Err(Denial::new(RefusalCause::Authentication, reason));
         }
-        let is_remembered = directory.hub.gate().remembers_any()
-            && (case.phase, case.intent) == (SessionPhase::Connected, Intent::Member)
+        let is_remembered = directory.hub.gate().caches_permits()
+            && (context.phase, context.intent) == (SessionPhase::Connected, Intent::Member)
             && !lacks_request;
         let asked = is_remembered.then(|| PermissionCheck::now(&requester));
-        let permit = directory.admit_to_channel(&requester, topic, case.intent).await?;
+        let permit = directory.admit_to_channel(&requester, topic, context.intent).await?;
         if let Some(asked) = asked
-            && !directory.hub.gate().remembers(&permit).is_zero()
+            && !directory.hub.gate().permit_lifetime(&permit).is_zero()
             && let Some(channel) = Self::admitted(directory, self.id(), &permit)
         {
             self.permissions.keep(CachedPermission::new(channel, &permit, asked), clock::now());
@@ -216,7 +216,7 @@ impl BoundSession {
     /// Asks the client to connect again, with its latest credential. Returns until when it has time for that.
     fn ask_for_renewal(&self, topic: &TopicName) -> Instant {
         let outcome = Outcome { topic: topic.to_string(), renew: true, ..Outcome::default() };
-        self.session.hub().with(|core, now| tell(core, self.id(), outcome, now));
+        self.session.hub().with(|core, now| send_outcome(core, self.id(), outcome, now));
         clock::now() + RENEWAL_TIMEOUT
     }
 
@@ -229,7 +229,7 @@ impl BoundSession {
     }
 
     /// Returns `None` if a push no longer waits.
-    fn case(&self, core: &Core, topic: &TopicName, key: &PushKey) -> Option<CheckContext> {
+    fn check_context(&self, core: &Core, topic: &TopicName, key: &PushKey) -> Option<CheckContext> {
         let facts = core.replica().open_push(self.id(), key)?.facts;
         Some(CheckContext {
             phase: self.phase(core, key)?,
@@ -271,7 +271,7 @@ impl BoundSession {
         {
             let refused = Some(denial.reason().to_string());
             let outcome = Outcome { topic: topic.to_string(), refused, ..Outcome::default() };
-            self.session.hub().with(|core, now| tell(core, self.id(), outcome, now));
+            self.session.hub().with(|core, now| send_outcome(core, self.id(), outcome, now));
         }
     }
 
@@ -281,11 +281,11 @@ impl BoundSession {
             return;
         }
         let (hub, refusal) = (self.session.hub(), close.to_refusal());
-        hub.with(|core, now| tell_failure(core, self.id(), (key, message), &refusal, now));
+        hub.with(|core, now| send_push_failure(core, self.id(), (key, message), &refusal, now));
     }
 
     /// Refuses a message that no route can take. `key` is that of its push, if it is stored.
-    fn refuse_stray(
+    fn refuse_unroutable(
         &self,
         subject: &RefusedClient,
         key: Option<&PushKey>,
@@ -300,7 +300,7 @@ impl BoundSession {
     /// Records that no handler gets an acknowledged push.
     fn count_drop(&self, subject: &RefusedClient, denial: &Denial) {
         let hub = self.session.hub();
-        let is_told = !hub.read(|core| core.is_ending(self.id()));
-        hub.gate().refusals().drop_push(subject, denial, is_told);
+        let is_client_notified = !hub.read(|core| core.is_ending(self.id()));
+        hub.gate().refusals().record_dropped_push(subject, denial, is_client_notified);
     }
 }

@@ -98,8 +98,8 @@ impl Drop for DryRunVisit {
         let dry_run = Arc::clone(&self.dry_run);
         let call = Call::Disconnect(self.reason);
         self.session.spawn(Span::current(), async move {
-            let parting = dry_run.run(async { handler.call(&session, call).await });
-            if let Err(panic) = AssertUnwindSafe(parting).catch_unwind().await {
+            let disconnecting = dry_run.run(async { handler.call(&session, call).await });
+            if let Err(panic) = AssertUnwindSafe(disconnecting).catch_unwind().await {
                 let path = session.path().as_str();
                 let panic = message_of(&*panic);
                 error!(path, panic, "`disconnect` panicked after a post without a session");

@@ -30,9 +30,9 @@ impl ClusterLookup {
         };
         let gate = self.hub.gate();
         // The topic is no path, so `authenticate` gets the client's own request again.
-        let mut vouched = requester.clone();
-        vouched.vouch_for(&topic);
-        let permit = gate.admit(&self.hub, self, &vouched, &topic, Intent::Read).await?;
+        let mut authenticated = requester.clone();
+        authenticated.mark_authenticated_for(&topic);
+        let permit = gate.admit(&self.hub, self, &authenticated, &topic, Intent::Read).await?;
         if let Ok(path) = path::read(requester.head().uri.path()) {
             let mut requester = requester.clone();
             if requester.is_signed_out(&self.hub) {

@@ -34,7 +34,7 @@ pub(super) struct CachedPermission {
     /// The channel's handler, bound to the user whom the gate has seen.
     pub(super) channel: BoundSession,
     asked: PermissionCheck,
-    lasts: Duration,
+    lifetime: Duration,
     /// The count of the user's removals before the guards were asked.
     removals: Option<u32>,
 }
@@ -62,7 +62,7 @@ impl CachedPermissions {
         let is_for_topic =
             |permission: &&Arc<CachedPermission>| **permission.channel.session.path() == *topic;
         let permission = self.0.lock().iter().find(is_for_topic).cloned()?;
-        permission.holds(now).then_some(permission)
+        permission.is_valid(now).then_some(permission)
     }
 }
 
@@ -72,17 +72,17 @@ impl CachedPermission {
         permit: &AccessPermit,
         asked: PermissionCheck,
     ) -> Self {
-        let allowed = channel.session.hub().gate().remembers(permit);
+        let allowed = channel.session.hub().gate().permit_lifetime(permit);
         let left = permit.principal().and_then(|user| user.time_left(clock::calendar()));
-        let lasts = left.map_or(allowed, |left| left.min(allowed));
-        Self { channel, asked, lasts, removals: permit.removals() }
+        let lifetime = left.map_or(allowed, |left| left.min(allowed));
+        Self { channel, asked, lifetime, removals: permit.removals() }
     }
 
     fn is_fresh(&self, now: Instant) -> bool {
-        now.saturating_duration_since(self.asked.at) < self.lasts
+        now.saturating_duration_since(self.asked.at) < self.lifetime
     }
 
-    fn holds(&self, now: Instant) -> bool {
+    fn is_valid(&self, now: Instant) -> bool {
         let session = &self.channel.session;
         let removals = session.principal().map(|user| session.hub().removals_of(user));
         self.is_fresh(now)

@@ -73,7 +73,7 @@ impl BoundSession {
             .begin_push(id, now)
             .ok_or_else(|| !was_held && PushScheduler::are_held(core, id))?;
         let facts = core.replica().open_push(id, &key).map(|push| push.facts).unwrap_or_default();
-        let may_skip_gate = self.session.hub().gate().remembers_any()
+        let may_skip_gate = self.session.hub().gate().caches_permits()
             && Envelope::topic_of(&message)
                 .or_else(|| self.own_channel())
                 .is_some_and(|topic| Memberships::is_connected_writer(core, id, topic));
@@ -104,7 +104,7 @@ impl BoundSession {
                 return result;
             };
             // Another node has handled the push if it has taken this one for dead.
-            if !self.pause(&result, pause).await
+            if !self.try_pause(&result, pause).await
                 || !hub.read(|core| core.replica().is_open_push(id, key))
             {
                 break;
@@ -136,13 +136,13 @@ impl BoundSession {
         retries: &mut Retries,
     ) -> Option<(Result<(), Close>, Option<Duration>)> {
         let StartedPush { key, message, .. } = push;
-        let result = if let Some((permission, pushed)) = self.consented(push, retries) {
-            permission.channel.handle_from(self, Call::Message(pushed)).await
+        let result = if let Some((permission, pushed)) = self.cached_permission(push, retries) {
+            permission.channel.handle_channel_call(self, Call::Message(pushed)).await
         } else if Envelope::is_one(message) {
-            Box::pin(self.open(message, Some(key))).await?
+            Box::pin(self.handle_envelope(message, Some(key))).await?
         } else if self.is_channel {
             let call = Call::Message(message.clone());
-            Box::pin(self.pass_on(self.session.path(), call, Some(key))).await?
+            Box::pin(self.route_to_channel(self.session.path(), call, Some(key))).await?
         } else {
             self.route.handler().call(&self.session, Call::Message(message.clone())).await
         };
@@ -158,7 +158,7 @@ impl BoundSession {
 
     /// Returns the gate's consent to the channel of a push, if it holds, and the message in the envelope. A further run
     /// comes after a pause, so it asks the gate.
-    fn consented(
+    fn cached_permission(
         &self,
         push: &StartedPush,
         retries: &Retries,
@@ -180,7 +180,7 @@ impl BoundSession {
     }
 
     /// Waits before a handler's next run. Returns false if the node shuts down first.
-    pub(super) async fn pause(&self, result: &Result<(), Close>, pause: Duration) -> bool {
+    pub(super) async fn try_pause(&self, result: &Result<(), Close>, pause: Duration) -> bool {
         let cause = result.as_ref().err().and_then(|close| close.failure.as_deref());
         debug!(cause, ?pause, "handler asks for another run");
         let clients = &self.session.directory().clients;

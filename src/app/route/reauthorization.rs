@@ -45,14 +45,14 @@ impl ClusterLookup {
         topic: &TopicName,
         intent: Intent,
     ) -> Result<AccessPermit, Denial> {
-        self.check_open(requester, topic)?;
+        self.check_is_channel(requester, topic)?;
         let permit = self.hub.gate().admit(&self.hub, self, requester, topic, intent).await?;
         self.watch_version(topic);
         Ok(permit)
     }
 
     /// Refuses a topic that cannot be a channel.
-    pub(super) fn check_open(
+    pub(super) fn check_is_channel(
         &self,
         requester: &Requester,
         topic: &TopicName,
@@ -96,7 +96,7 @@ impl ClusterLookup {
         }
         let (asking, mut asked) = mpsc::channel::<()>(1);
         for topic in held {
-            self.check_later(session, topic, Some(asking.clone()));
+            self.spawn_reauthorization(session, topic, Some(asking.clone()));
         }
         Some(Box::pin(async move {
             let _ = tokio::time::timeout(FIRST_ROUND_TIMEOUT, asked.recv()).await;
@@ -104,7 +104,7 @@ impl ClusterLookup {
     }
 
     /// Asks the gate about a held topic until it decides, or the connection ends. Drops `first` after the first answer.
-    pub(super) fn check_later(
+    pub(super) fn spawn_reauthorization(
         self: &Arc<Self>,
         session: SessionId,
         topic: TopicName,
@@ -115,7 +115,7 @@ impl ClusterLookup {
         self.hub.tasks().spawn(Span::current(), async move {
             let checking = async {
                 for pause in GUARD_BACKOFF.pauses() {
-                    if directory.check(session, key, &topic).await {
+                    if directory.try_reauthorize(session, key, &topic).await {
                         return;
                     }
                     first.take();
@@ -127,7 +127,7 @@ impl ClusterLookup {
     }
 
     /// Asks the gate once about a held topic. Returns false if it must be asked again.
-    async fn check(
+    async fn try_reauthorize(
         self: &Arc<Self>,
         session: SessionId,
         key: AttachmentKey,
@@ -210,7 +210,7 @@ struct LatestRequest {
     requester: Requester,
     at: Instant,
     /// The channels that were refused while a push was open, and that push.
-    doubts: Vec<(TopicName, PushKey)>,
+    deferred_refusals: Vec<(TopicName, PushKey)>,
 }
 
 impl LatestRequests {
@@ -224,11 +224,12 @@ impl LatestRequests {
         let mailbox = Arc::downgrade(mailbox);
         let lasting = server::lasting(requester, true);
         let mut all = self.0.lock();
-        let doubts = all
+        let deferred_refusals = all
             .get_mut(&session)
-            .map(|before| std::mem::take(&mut before.doubts))
+            .map(|before| std::mem::take(&mut before.deferred_refusals))
             .unwrap_or_default();
-        let latest = LatestRequest { mailbox, requester: lasting, at: clock::now(), doubts };
+        let latest =
+            LatestRequest { mailbox, requester: lasting, at: clock::now(), deferred_refusals };
         let before = all.insert(session, Box::new(latest));
         before.is_some_and(|before| !is_alike(&before.requester, requester))
     }
@@ -242,19 +243,27 @@ impl LatestRequests {
     }
 
     /// Notes that the gate must be asked about a channel again once the push `key` is handled.
-    pub(super) fn doubt(&self, session: SessionId, topic: &TopicName, key: PushKey) {
+    pub(super) fn defer_refusal(&self, session: SessionId, topic: &TopicName, key: PushKey) {
         if let Some(latest) = self.0.lock().get_mut(&session)
-            && latest.doubts.len() < SessionState::MAX_TOPICS
+            && latest.deferred_refusals.len() < SessionState::MAX_TOPICS
         {
-            latest.doubts.push((topic.clone(), key));
+            latest.deferred_refusals.push((topic.clone(), key));
         }
     }
 
     /// Takes the push for which a channel waits, if it does.
-    pub(super) fn take_doubt(&self, session: SessionId, topic: &TopicName) -> Option<PushKey> {
+    pub(super) fn take_deferred_refusal(
+        &self,
+        session: SessionId,
+        topic: &TopicName,
+    ) -> Option<PushKey> {
         let mut all = self.0.lock();
-        let doubts = &mut all.get_mut(&session)?.doubts;
-        Some(doubts.swap_remove(doubts.iter().position(|(doubted, _)| doubted == topic)?).1)
+        let deferred_refusals = &mut all.get_mut(&session)?.deferred_refusals;
+        Some(
+            deferred_refusals
+                .swap_remove(deferred_refusals.iter().position(|(deferred, _)| deferred == topic)?)
+                .1,
+        )
     }
 
     /// Returns the mailbox that keeps a session's request.

@@ -26,7 +26,7 @@ pub(super) struct BoundSocket {
     directory: Arc<ClusterLookup>,
     /// Stands for the session that a bare WebSocket does not have.
     id: SessionId,
-    share: BucketOwner,
+    bucket_owner: BucketOwner,
     subject: RefusedClient,
 }
 
@@ -50,7 +50,11 @@ impl BoundSocket {
             queue: Arc::clone(queue),
             directory: Arc::clone(directory),
             id,
-            share: directory.hub.gate().limiter().share_of(permit.topic(), id, permit.principal()),
+            bucket_owner: directory.hub.gate().limiter().buckets_of(
+                permit.topic(),
+                id,
+                permit.principal(),
+            ),
             subject: permit.subject(None),
         }
     }
@@ -69,12 +73,14 @@ impl BoundHandler<SocketCall> for BoundSocket {
         Box::pin(async move {
             if call.is_message() {
                 self.directory.hub.load().turn().await;
-                self.directory.slow_down(self.share, &self.subject).await;
+                self.directory.wait_for_rate_limits(self.bucket_owner, &self.subject).await;
                 let limiter = self.directory.hub.gate().limiter();
-                limiter.charge_message(self.share, call.bytes(), clock::now());
+                limiter.charge_message(self.bucket_owner, call.bytes(), clock::now());
             }
             let is_opening = matches!(call, SocketCall::Opened(_));
-            self.directory.metered(self.share, self.handler.call(&self.socket, call)).await?;
+            self.directory
+                .charging_topics(self.bucket_owner, self.handler.call(&self.socket, call))
+                .await?;
             if is_opening {
                 self.broadcasts.start(self.socket.clone(), &self.directory.clients);
             }

@@ -51,23 +51,23 @@ impl ClusterLookup {
             let is_read = self.hub.read(|core| next_reader(core, name, None)).is_some();
             {
                 let mut watched = self.hub.gate().states.watched.lock();
-                let watch = watched.entry(name.clone()).or_default();
-                if !take(&mut watch.has_new_client) && !is_read {
+                let activity = watched.entry(name.clone()).or_default();
+                if !take(&mut activity.has_new_client) && !is_read {
                     watched.remove(name);
                     return;
                 }
-                if watch.is_unversioned {
+                if activity.is_unversioned {
                     continue;
                 }
-                served = take(&mut watch.served).max(served);
+                served = take(&mut activity.served).max(served);
             }
             let published = || self.hub.read(|core| published_version(core, name));
-            let had = served.max(published());
+            let highest_known = served.max(published());
             let Some(checked) = self.version_of(name, every, &mut failed_for).await else {
                 continue;
             };
-            let told = match checked {
-                VersionCheck::Version(version) if version < had => {
+            let publish_result = match checked {
+                VersionCheck::Version(version) if version < highest_known => {
                     topic.publish_reset(version).await
                 }
                 _ if Some(checked) == announced => continue,
@@ -79,7 +79,7 @@ impl ClusterLookup {
                 }
                 VersionCheck::Version(version) => topic.publish_version(version).await,
             };
-            if told.is_ok() {
+            if publish_result.is_ok() {
                 announced = Some(checked);
                 served = 0;
             }

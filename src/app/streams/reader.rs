@@ -52,7 +52,7 @@ pub(super) enum Piece {
 #[derive(Debug)]
 pub struct StreamReader {
     topic: Topic,
-    progress: RunDecoder,
+    decoder: RunDecoder,
     /// What comes before `entries`.
     backlog: Option<Backlog>,
     entries: Subscription,
@@ -153,23 +153,23 @@ impl TextStream {
 
     fn reader(&self, latest: StreamRun, from: Option<(u64, usize)>) -> StreamReader {
         let (run, parts) = from.unwrap_or((latest.number, 0));
-        let mut progress =
+        let mut decoder =
             RunDecoder { run, parts, ends_itself: latest.ends_itself, ..RunDecoder::default() };
         if latest.number > run {
-            progress.end(StreamEnd::Stopped);
+            decoder.end(StreamEnd::Stopped);
         }
         let writer =
             WriterNode { id: latest.writer, members: self.cluster.members(), gone_since: None };
         let entries = self.topic.subscribe(StartAt::Position(latest.end.clone()));
         let backlog = Some(latest.into_entries(self.topic.clone()));
-        StreamReader { topic: self.topic.clone(), progress, backlog, entries, writer }
+        StreamReader { topic: self.topic.clone(), decoder, backlog, entries, writer }
     }
 }
 
 impl StreamReader {
     /// Returns the id of the run, as its [writer](super::StreamWriter::id) does.
     pub fn id(&self) -> String {
-        self.progress.run.to_string()
+        self.decoder.run.to_string()
     }
 
     /// Returns the next event. Returns `None` after the [end](StreamEvent::End), and without one if this node
@@ -188,7 +188,7 @@ impl StreamReader {
 
     /// Does the same as [`next`](Self::next), and skips no JSON.
     pub(super) async fn next_piece(&mut self) -> Option<Piece> {
-        while !self.is_ready() && !self.progress.has_ended {
+        while !self.is_ready() && !self.decoder.has_ended {
             tokio::select! {
                 biased;
                 event = self.entries.next() => {
@@ -196,28 +196,28 @@ impl StreamReader {
                     if let SubscriptionEvent::Message(message) = event?
                         && let Some(entry) = StreamEntry::of(&message)
                     {
-                        self.progress.handle(entry);
+                        self.decoder.handle(entry);
                     }
                 }
                 () = self.writer.until_gone() => {
-                    self.progress.end(writer_gone());
-                    if !self.progress.is_given_up {
-                        let notice = StreamEntry::new(self.progress.run, EntryKind::Notice(WriterNotice::Gone));
+                    self.decoder.end(writer_gone());
+                    if !self.decoder.is_given_up {
+                        let notice = StreamEntry::new(self.decoder.run, EntryKind::Notice(WriterNotice::Gone));
                         let _ = notice.publish(&self.topic); // This node may be shutting down.
                     }
                 }
             }
         }
-        self.progress.ready.pop_front()
+        self.decoder.ready.pop_front()
     }
 
     /// Takes the next piece, if it is a text and [ready](Self::is_ready).
     pub(super) fn take_text(&mut self) -> Option<String> {
         self.is_ready();
-        match self.progress.ready.pop_front()? {
+        match self.decoder.ready.pop_front()? {
             Piece::Event(StreamEvent::Part(text)) => Some(text),
             other => {
-                self.progress.ready.push_front(other);
+                self.decoder.ready.push_front(other);
                 None
             }
         }
@@ -225,17 +225,17 @@ impl StreamReader {
 
     /// Returns whether [`next_piece`](Self::next_piece) returns without waiting.
     pub(super) fn is_ready(&mut self) -> bool {
-        while self.progress.ready.is_empty()
-            && !self.progress.has_ended
+        while self.decoder.ready.is_empty()
+            && !self.decoder.has_ended
             && let Some(backlog) = &mut self.backlog
         {
             match backlog.next() {
-                Some(entry) => self.progress.handle(entry),
-                None if self.writer.id.is_none() => self.progress.end(not_kept()),
+                Some(entry) => self.decoder.handle(entry),
+                None if self.writer.id.is_none() => self.decoder.end(not_kept()),
                 None => self.backlog = None,
             }
         }
-        !self.progress.ready.is_empty()
+        !self.decoder.ready.is_empty()
     }
 }
 
@@ -301,12 +301,12 @@ mod tests {
     use super::*;
 
     fn events(had: usize, entries: Vec<(u64, EntryKind)>) -> Vec<StreamEvent> {
-        let mut progress = RunDecoder { run: 5, parts: had, ..RunDecoder::default() };
+        let mut decoder = RunDecoder { run: 5, parts: had, ..RunDecoder::default() };
         for (run, step) in entries {
-            progress.handle(StreamEntry::new(run, step));
+            decoder.handle(StreamEntry::new(run, step));
         }
         let event = |piece| if let Piece::Event(event) = piece { Some(event) } else { None };
-        progress.ready.into_iter().filter_map(event).collect()
+        decoder.ready.into_iter().filter_map(event).collect()
     }
 
     fn parts(first: usize, letters: &str) -> EntryKind {

@@ -64,7 +64,7 @@ impl TextStream {
             ResponseTexts {
                 start: format!("retry: 500\nid: {run}.{parts}\n\n"),
                 alive: "event: alive\ndata: \"\"\n\n",
-                farewell: String::new(),
+                on_shutdown: String::new(),
             },
             move |piece, _| {
                 parts += 1;
@@ -104,9 +104,9 @@ impl TextStream {
             &json!({ "type": "start", "messageId": reader.id(), "messageMetadata": metadata }),
         );
         // Behind a proxy that speaks HTTP/1.0, a body that breaks looks like one that ends.
-        let farewell = chunk(&json!({ "type": "error", "errorText": SHUTTING_DOWN }));
+        let on_shutdown = chunk(&json!({ "type": "error", "errorText": SHUTTING_DOWN }));
         let mut message = AiMessage::default();
-        let texts = ResponseTexts { start, alive: ":\n\n", farewell };
+        let texts = ResponseTexts { start, alive: ":\n\n", on_shutdown };
         let mut response =
             respond(reader, texts, move |piece, reader| message.encode(joined(piece, reader)));
         let version = HeaderName::from_static("x-vercel-ai-ui-message-stream");
@@ -176,36 +176,37 @@ struct ResponseTexts {
     /// Comes after each silence of [`KEEP_ALIVE`].
     alive: &'static str,
     /// Comes if the node shuts down before the end. The body then fails.
-    farewell: String,
+    on_shutdown: String,
 }
 
 /// Returns an event stream of each piece as `encode` writes it.
 fn respond(
     reader: StreamReader,
-    ResponseTexts { start, alive, farewell }: ResponseTexts,
+    ResponseTexts { start, alive, on_shutdown }: ResponseTexts,
     encode: impl FnMut(Piece, &mut StreamReader) -> String + Send + 'static,
 ) -> Response<StreamBody> {
-    let writes = stream::unfold(Some((reader, encode, Some(farewell))), move |state| async move {
-        let (mut reader, mut encode, mut farewell) = state?;
-        let mut text = String::new();
-        while text.is_empty() || text.len() < WRITE_BYTES && reader.is_ready() {
-            match tokio::time::timeout(KEEP_ALIVE, reader.next_piece()).await {
-                Err(_) => text += alive,
-                Ok(Some(end @ Piece::Event(StreamEvent::End(_)))) => {
-                    return Some((Ok((text + &encode(end, &mut reader)).into()), None));
-                }
-                Ok(Some(part)) => text += &encode(part, &mut reader),
-                Ok(None) => {
-                    let Some(farewell) = farewell.take() else {
-                        tokio::task::yield_now().await; // The server drops what it has not written when a body fails.
-                        return Some((Err(io::Error::other(SHUTTING_DOWN)), None));
-                    };
-                    text += &farewell;
+    let writes =
+        stream::unfold(Some((reader, encode, Some(on_shutdown))), move |state| async move {
+            let (mut reader, mut encode, mut on_shutdown) = state?;
+            let mut text = String::new();
+            while text.is_empty() || text.len() < WRITE_BYTES && reader.is_ready() {
+                match tokio::time::timeout(KEEP_ALIVE, reader.next_piece()).await {
+                    Err(_) => text += alive,
+                    Ok(Some(end @ Piece::Event(StreamEvent::End(_)))) => {
+                        return Some((Ok((text + &encode(end, &mut reader)).into()), None));
+                    }
+                    Ok(Some(part)) => text += &encode(part, &mut reader),
+                    Ok(None) => {
+                        let Some(on_shutdown) = on_shutdown.take() else {
+                            tokio::task::yield_now().await; // The server drops what it has not written when a body fails.
+                            return Some((Err(io::Error::other(SHUTTING_DOWN)), None));
+                        };
+                        text += &on_shutdown;
+                    }
                 }
             }
-        }
-        Some((Ok(text.into()), Some((reader, encode, farewell))))
-    });
+            Some((Ok(text.into()), Some((reader, encode, on_shutdown))))
+        });
     event_stream(stream::iter([Ok(start.into())]).chain(writes).boxed())
 }
 

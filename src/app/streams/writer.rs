@@ -28,7 +28,7 @@ use crate::{
 
 /// How long parts are gathered into one message, at first. Each message adds [`SLOWER_EACH`], so that the messages
 /// of an hour fit into a history.
-const GATHER_FOR: Duration = Duration::from_millis(30);
+const BATCH_FOR: Duration = Duration::from_millis(30);
 const SLOWER_EACH: Duration = Duration::from_micros(100);
 
 /// The most messages and bytes of a run. With the overhead of messages, they fit into a topic's default limits.
@@ -50,7 +50,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How often an idle writer looks at the clock, and after how long without a look readers may have given it up.
 const AWAKE_EVERY: Duration = Duration::from_millis(500);
-const STILL_FROM: Duration = Duration::from_secs(2);
+const PAUSED_FROM: Duration = Duration::from_secs(2);
 
 /// Among how many numbers a run picks its own, if the time of day is too low.
 const RUN_SPREAD: u64 = 1 << 16;
@@ -65,7 +65,7 @@ const WAITING_PARTS: usize = 256;
 #[must_use = "a writer that is dropped fails its stream"]
 pub struct StreamWriter {
     run: u64,
-    orders: mpsc::Sender<WriterCommand>,
+    commands: mpsc::Sender<WriterCommand>,
     ended: watch::Receiver<Option<StreamEnd>>,
 }
 
@@ -113,7 +113,7 @@ impl TextStream {
         let others = self.topic.subscribe(StartAt::Now);
         let (id, _) =
             StreamEntry::new(run, EntryKind::Start(hub.id().to_string())).publish(&self.topic)?;
-        let (orders, taken) = mpsc::channel(WAITING_PARTS);
+        let (commands, taken) = mpsc::channel(WAITING_PARTS);
         let (end, ended) = watch::channel(None);
         let task = WriterTask {
             topic: self.topic.clone(),
@@ -132,7 +132,7 @@ impl TextStream {
         let receipt = Receipt::new(id, Arc::clone(hub));
         let others = self.cluster.members().current().members().len().saturating_sub(1);
         let _ = tokio::time::timeout(KNOWN_TIMEOUT, receipt.stored(others)).await; // A node may just have died.
-        Ok(StreamWriter { run, orders, ended })
+        Ok(StreamWriter { run, commands, ended })
     }
 
     /// Stops the stream, on whichever node its writer is. What was written stays readable, and the writer's next
@@ -237,7 +237,7 @@ impl StreamWriter {
         let mut rest = part.as_ref();
         while !rest.is_empty() {
             let (piece, after) = rest.split_at(rest.floor_char_boundary(PART_BYTES));
-            if self.orders.send(WriterCommand::Append(piece.to_owned())).await.is_err() {
+            if self.commands.send(WriterCommand::Append(piece.to_owned())).await.is_err() {
                 return Err(self.stopped().await);
             }
             rest = after;
@@ -259,13 +259,13 @@ impl StreamWriter {
     /// Dropping the future may leave out the part.
     pub async fn append_json(&mut self, part: impl Serialize) -> Result<(), StreamError> {
         let failure = |reason| WriterCommand::End(StreamEnd::Failed(reason));
-        let order = match serde_json::to_value(part).map(|part| (part.to_string().len(), part)) {
+        let command = match serde_json::to_value(part).map(|part| (part.to_string().len(), part)) {
             Ok((bytes, part)) if bytes <= JSON_BYTES => WriterCommand::AppendJson(part, bytes),
             Ok(_) => failure("a part of JSON has more than 512 KiB".to_owned()),
             Err(error) => failure(format!("a part cannot be written as JSON: {error}")),
         };
-        let is_part = matches!(order, WriterCommand::AppendJson(..));
-        if self.orders.send(order).await.is_ok() && is_part {
+        let is_part = matches!(command, WriterCommand::AppendJson(..));
+        if self.commands.send(command).await.is_ok() && is_part {
             Ok(())
         } else {
             Err(self.stopped().await)
@@ -282,7 +282,7 @@ impl StreamWriter {
     ///
     /// If the future is dropped, the stream ends as finished or as failed.
     pub async fn finish(mut self) -> Result<(), StreamError> {
-        let _ = self.orders.send(WriterCommand::End(StreamEnd::Finished)).await; // The end below says why not.
+        let _ = self.commands.send(WriterCommand::End(StreamEnd::Finished)).await; // The end below says why not.
         let end = self.end().await;
         if end == StreamEnd::Finished { Ok(()) } else { Err(error_of(end)) }
     }
@@ -295,7 +295,7 @@ impl StreamWriter {
     /// If the future is dropped, the stream fails with a general reason.
     pub async fn fail(mut self, reason: &str) {
         let reason = reason[..reason.floor_char_boundary(1_000)].to_owned();
-        let _ = self.orders.send(WriterCommand::End(StreamEnd::Failed(reason))).await; // It has ended before.
+        let _ = self.commands.send(WriterCommand::End(StreamEnd::Failed(reason))).await; // It has ended before.
         self.end().await;
     }
 
@@ -340,36 +340,36 @@ impl WriterTask {
     /// Returns how the run has ended. `others` has all entries of the stream.
     async fn run(
         mut self,
-        mut orders: mpsc::Receiver<WriterCommand>,
+        mut commands: mpsc::Receiver<WriterCommand>,
         mut others: Subscription,
     ) -> StreamEnd {
         let mut due = clock::now();
         let mut peers = 0;
         let end = loop {
             let awake_at = clock::now();
-            let stood_still = || clock::now() > awake_at + STILL_FROM;
+            let was_paused = || clock::now() > awake_at + PAUSED_FROM;
             peers = self.members.current().members().len().saturating_sub(1).max(peers);
             let next = async {
                 tokio::time::sleep_until(due.into()).await;
-                orders.recv().await
+                commands.recv().await
             };
             let first = tokio::select! {
                 biased;
-                end = ended_elsewhere(self.run, &mut others, stood_still) => break end,
-                order = tokio::time::timeout(AWAKE_EVERY, next) => order,
+                end = ended_elsewhere(self.run, &mut others, was_paused) => break end,
+                command = tokio::time::timeout(AWAKE_EVERY, next) => command,
             };
-            if stood_still() && peers > 0 {
+            if was_paused() && peers > 0 {
                 tokio::select! {
                     biased;
                     end = ended_elsewhere(self.run, &mut others, || true) => break end,
-                    () = self.hear_from(peers) => {}
+                    () = self.wait_for_peers(peers) => {}
                 }
             }
             let Ok(first) = first else { continue };
-            if let Some(end) = self.publish(first, &mut orders) {
+            if let Some(end) = self.publish(first, &mut commands) {
                 break end;
             }
-            due = clock::now() + GATHER_FOR + SLOWER_EACH * self.messages;
+            due = clock::now() + BATCH_FOR + SLOWER_EACH * self.messages;
         };
         let entry = StreamEntry::new(self.run, EntryKind::End(end.clone()));
         let end = entry.publish(&self.topic).map_or_else(|_| shutting_down(), |_| end);
@@ -384,7 +384,7 @@ impl WriterTask {
     }
 
     /// Waits until so many peers have answered, and this node has what they have published meanwhile.
-    async fn hear_from(&self, peers: usize) {
+    async fn wait_for_peers(&self, peers: usize) {
         let nothing = StreamEntry::new(self.run, EntryKind::Parts(self.parts, Vec::new()));
         let Ok((id, _)) = nothing.publish(&self.topic) else { return };
         let heard = self
@@ -398,13 +398,13 @@ impl WriterTask {
     fn publish(
         &mut self,
         first: Option<WriterCommand>,
-        orders: &mut mpsc::Receiver<WriterCommand>,
+        commands: &mut mpsc::Receiver<WriterCommand>,
     ) -> Option<StreamEnd> {
         let (mut parts, mut bytes) = (Vec::new(), 0);
         let mut json = Vec::new();
-        let mut order = first;
+        let mut command = first;
         let end = loop {
-            match order {
+            match command {
                 None => break Some(StreamEnd::Failed("the writer has given up".to_owned())),
                 Some(WriterCommand::End(end)) => break Some(end),
                 Some(WriterCommand::Append(part)) => {
@@ -420,8 +420,8 @@ impl WriterTask {
             if bytes >= PART_BYTES {
                 break None;
             }
-            let Ok(next) = orders.try_recv() else { break None };
-            order = Some(next);
+            let Ok(next) = commands.try_recv() else { break None };
+            command = Some(next);
         };
         if parts.is_empty() {
             return end;
@@ -443,12 +443,12 @@ impl WriterTask {
 
 /// Waits until a run is stopped or replaced, or its node ends.
 ///
-/// A reader that has given the writer up counts only if the writer `stood_still`. Otherwise a node that was cut off
+/// A reader that has given the writer up counts only if the writer `was_paused`. Otherwise a node that was cut off
 /// would end the run for everybody.
 async fn ended_elsewhere(
     run: u64,
     entries: &mut Subscription,
-    stood_still: impl Fn() -> bool,
+    was_paused: impl Fn() -> bool,
 ) -> StreamEnd {
     while let Some(event) = entries.next().await {
         let SubscriptionEvent::Message(message) = event else { continue };
@@ -458,7 +458,7 @@ async fn ended_elsewhere(
         match entry.step {
             _ if entry.run > run => return StreamEnd::Stopped,
             EntryKind::End(_) | EntryKind::Notice(WriterNotice::Stop) => return StreamEnd::Stopped,
-            EntryKind::Notice(WriterNotice::Gone) if stood_still() => return writer_gone(),
+            EntryKind::Notice(WriterNotice::Gone) if was_paused() => return writer_gone(),
             _ => {}
         }
     }

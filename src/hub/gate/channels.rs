@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::time::timeout;
 use tracing::Span;
 
-use super::{Access, CacheKey, Denial, GUARD_TIMEOUT, Requester, Template, in_time};
+use super::{Access, CacheKey, Denial, GUARD_TIMEOUT, Requester, Template, run_guard};
 use crate::{
     base::clock,
     hub::Hub,
@@ -62,7 +62,7 @@ type GuardCall = (Option<Principal>, TopicName);
 
 /// A guard for which its client has stopped waiting.
 struct LateGuard {
-    asker: CacheKey,
+    cache_key: CacheKey,
     /// `None` while the guard runs.
     answer: Option<Result<Allowed, Denial>>,
     until: Instant,
@@ -124,28 +124,28 @@ impl ChannelGuards {
         guard: &ChannelGuard,
         access: Access,
     ) -> Result<Allowed, Denial> {
-        let asker = CacheKey::now(hub, access.principal());
-        let question = (asker.principal.clone(), access.topic().clone());
-        if let Some(answer) = self.take_late(&question, &asker) {
+        let cache_key = CacheKey::now(hub, access.principal());
+        let call = (cache_key.principal.clone(), access.topic().clone());
+        if let Some(answer) = self.take_late(&call, &cache_key) {
             return answer;
         }
         let guard = Arc::clone(guard);
         let mut deciding =
-            Box::pin(async move { in_time(|| guard(access)).await?.map_err(Denial::of_error) });
+            Box::pin(async move { run_guard(|| guard(access)).await?.map_err(Denial::of_error) });
         if let Ok(answer) = timeout(PATIENCE, &mut deciding).await {
             return answer;
         }
-        if self.begin_late(&question, asker) {
+        if self.try_track_late(&call, cache_key) {
             let (all, tasks) = (Arc::clone(&self.late), hub.tasks().clone());
             hub.tasks().spawn(Span::current(), async move {
                 let answer = tasks.until_cancelled(deciding).await;
                 let mut all = all.lock();
-                match (answer.filter(is_decision), all.get_mut(&question)) {
+                match (answer.filter(is_decision), all.get_mut(&call)) {
                     (Some(answer), Some(late)) => {
                         late.answer = Some(answer);
                         late.until = clock::now() + KEPT_FOR;
                     }
-                    _ => drop(all.remove(&question)),
+                    _ => drop(all.remove(&call)),
                 }
             });
         }
@@ -153,25 +153,25 @@ impl ChannelGuards {
     }
 
     /// Returns what a slow guard says to a client that asks again, unless the guard must be asked anew.
-    fn take_late(&self, question: &GuardCall, asker: &CacheKey) -> Option<Result<Allowed, Denial>> {
+    fn take_late(&self, call: &GuardCall, cache_key: &CacheKey) -> Option<Result<Allowed, Denial>> {
         let mut all = self.late.lock();
-        let late = all.get(question)?;
+        let late = all.get(call)?;
         if late.answer.is_none() {
-            return late.asker.is_like(asker).then(|| Err(slow()));
+            return late.cache_key.is_like(cache_key).then(|| Err(slow()));
         }
-        let late = all.remove(question)?;
-        late.answer.filter(|_| late.asker.is_like(asker) && clock::now() < late.until)
+        let late = all.remove(call)?;
+        late.answer.filter(|_| late.cache_key.is_like(cache_key) && clock::now() < late.until)
     }
 
     /// Notes that a guard runs on. Returns false if there is no room, or another run has the same question.
-    fn begin_late(&self, question: &GuardCall, asker: CacheKey) -> bool {
+    fn try_track_late(&self, call: &GuardCall, cache_key: CacheKey) -> bool {
         let (mut all, now) = (self.late.lock(), clock::now());
         all.retain(|_, late| late.answer.is_none() || now < late.until);
-        let has_room = all.len() < MAX_LATE && !all.contains_key(question);
+        let has_room = all.len() < MAX_LATE && !all.contains_key(call);
         if has_room {
             all.insert(
-                question.clone(),
-                LateGuard { asker, answer: None, until: now + GUARD_TIMEOUT },
+                call.clone(),
+                LateGuard { cache_key, answer: None, until: now + GUARD_TIMEOUT },
             );
         }
         has_room

@@ -23,10 +23,10 @@ const MAX_ANSWERS: usize = 65_536;
 
 /// The answers of the last [`REUSED_FOR`].
 #[derive(Debug, Default)]
-pub(super) struct DecisionCache(Mutex<State>);
+pub(super) struct DecisionCache(Mutex<Entries>);
 
 #[derive(Debug, Default)]
-struct State {
+struct Entries {
     answers: HashMap<(SessionId, TopicName), (Instant, CacheKey, CachedDecision)>,
     /// When old answers are removed next.
     sweep_at: Option<Instant>,
@@ -70,29 +70,29 @@ impl DecisionCache {
     pub(super) fn get(
         &self,
         key: &(SessionId, TopicName),
-        asker: &CacheKey,
+        cache_key: &CacheKey,
         now: Instant,
     ) -> Option<CachedDecision> {
-        let state = self.0.lock();
-        let (until, known, answer) = state.answers.get(key)?;
-        (now < *until && known.is_like(asker)).then(|| answer.clone())
+        let entries = self.0.lock();
+        let (until, known, answer) = entries.answers.get(key)?;
+        (now < *until && known.is_like(cache_key)).then(|| answer.clone())
     }
 
     pub(super) fn insert(
         &self,
         key: (SessionId, TopicName),
-        asker: CacheKey,
+        cache_key: CacheKey,
         answer: CachedDecision,
         now: Instant,
     ) {
-        let mut state = self.0.lock();
-        if state.sweep_at.is_none_or(|due| due <= now) {
-            state.answers.retain(|_, (until, ..)| now < *until);
-            state.answers.shrink_to_fit();
-            state.sweep_at = Some(now + REUSED_FOR);
+        let mut entries = self.0.lock();
+        if entries.sweep_at.is_none_or(|due| due <= now) {
+            entries.answers.retain(|_, (until, ..)| now < *until);
+            entries.answers.shrink_to_fit();
+            entries.sweep_at = Some(now + REUSED_FOR);
         }
-        if state.answers.len() < MAX_ANSWERS {
-            state.answers.insert(key, (now + REUSED_FOR, asker, answer));
+        if entries.answers.len() < MAX_ANSWERS {
+            entries.answers.insert(key, (now + REUSED_FOR, cache_key, answer));
         }
     }
 }
@@ -103,19 +103,19 @@ mod tests {
     use crate::base::clock;
 
     #[test]
-    fn an_answer_ends_with_its_time_with_a_removal_and_with_other_claims() {
+    fn a_cached_decision_ends_on_expiry_on_removal_and_when_claims_change() {
         let (answers, now) = (DecisionCache::default(), clock::now());
         let key = (SessionId::from_bits(1), TopicName::parse("/a").unwrap());
-        let asker = |claims: &str, removals| {
+        let cache_key = |claims: &str, removals| {
             let mut principal = Principal::new("ana").unwrap();
             principal.set_claims_json(claims.to_owned());
             CacheKey { principal: Some(principal), removals: Some(removals) }
         };
         let agreed = CachedGrant { principal: None, writing: WriteAccess::Allowed, allowed: None };
-        answers.insert(key.clone(), asker("1", 0), Ok(agreed), now);
-        assert!(answers.get(&key, &asker("1", 0), now + REUSED_FOR / 2).is_some());
-        assert!(answers.get(&key, &asker("1", 0), now + REUSED_FOR).is_none());
-        assert!(answers.get(&key, &asker("1", 1), now).is_none());
-        assert!(answers.get(&key, &asker("2", 0), now).is_none());
+        answers.insert(key.clone(), cache_key("1", 0), Ok(agreed), now);
+        assert!(answers.get(&key, &cache_key("1", 0), now + REUSED_FOR / 2).is_some());
+        assert!(answers.get(&key, &cache_key("1", 0), now + REUSED_FOR).is_none());
+        assert!(answers.get(&key, &cache_key("1", 1), now).is_none());
+        assert!(answers.get(&key, &cache_key("2", 0), now).is_none());
     }
 }

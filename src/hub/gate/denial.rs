@@ -72,11 +72,12 @@ impl Denial {
     /// Creates the refusal of a handler's `ready`, or of a limit that it has met.
     pub(crate) fn of_close(cause: Cause, close: Close) -> Self {
         use CloseCode::{GoingAway, Internal, SlowConsumer, TryAgainLater};
-        let may_pass = matches!(close.code, GoingAway | Internal | SlowConsumer | TryAgainLater);
+        let is_temporary =
+            matches!(close.code, GoingAway | Internal | SlowConsumer | TryAgainLater);
         Self(Box::new(Details {
             cause,
             close: Close { refusal: close.refusal, ..Close::new(close.code, close.reason) },
-            retry_after: may_pass.then_some(RETRY_AFTER),
+            retry_after: is_temporary.then_some(RETRY_AFTER),
             fault: None,
             response: None,
             #[cfg(feature = "socketio")]

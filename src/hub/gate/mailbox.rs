@@ -130,7 +130,7 @@ impl<C: HandlerCall> GatedMailbox<C> {
     }
 
     fn check(&self, call: &C) -> Result<(), Close> {
-        if call.is_message() && !call.has_own_gate() { self.check_write() } else { Ok(()) }
+        if call.is_message() && !call.is_channel_envelope() { self.check_write() } else { Ok(()) }
     }
 }
 
@@ -142,7 +142,7 @@ impl GatedMailbox {
         permit: &AccessPermit,
         call: Call,
     ) -> Result<Option<Message>, Close> {
-        if permit.allowed.is_none() || call.has_own_gate() {
+        if permit.allowed.is_none() || call.is_channel_envelope() {
             return self.ask(call).await.map(|()| None);
         }
         let Call::Message(message) = call else { return self.ask(call).await.map(|()| None) };

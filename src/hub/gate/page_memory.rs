@@ -17,10 +17,10 @@ const ANONYMOUS_BYTES: usize = 16 << 20;
 
 /// The memory of the pages that are on their way.
 #[derive(Debug, Default)]
-pub(crate) struct PageMemory(Arc<Mutex<State>>);
+pub(crate) struct PageMemory(Arc<Mutex<Usage>>);
 
 #[derive(Debug, Default)]
-struct State {
+struct Usage {
     bytes: usize,
     by_user: HashMap<Option<Principal>, usize>,
 }
@@ -28,7 +28,7 @@ struct State {
 /// The memory of one page, which is free again when this is dropped.
 #[derive(Debug)]
 pub(crate) struct HeldPage {
-    state: Arc<Mutex<State>>,
+    usage: Arc<Mutex<Usage>>,
     user: Option<Principal>,
     bytes: usize,
 }
@@ -36,31 +36,31 @@ pub(crate) struct HeldPage {
 impl PageMemory {
     /// Returns whether a user may get another page now.
     pub(crate) fn has_room(&self, user: Option<&Principal>) -> bool {
-        let state = self.0.lock();
-        let share = if user.is_some() { USER_BYTES } else { ANONYMOUS_BYTES };
-        let held = state.by_user.get(&user.cloned()).copied().unwrap_or(0);
+        let usage = self.0.lock();
+        let user_limit = if user.is_some() { USER_BYTES } else { ANONYMOUS_BYTES };
+        let held = usage.by_user.get(&user.cloned()).copied().unwrap_or(0);
         // The last quarter is for those who hold nothing.
         let total = if held == 0 { TOTAL_BYTES } else { TOTAL_BYTES / 4 * 3 };
-        state.bytes < total && held < share
+        usage.bytes < total && held < user_limit
     }
 
     /// Counts a page of a user.
     pub(crate) fn hold(&self, user: Option<&Principal>, bytes: usize) -> HeldPage {
-        let mut state = self.0.lock();
-        state.bytes += bytes;
-        *state.by_user.entry(user.cloned()).or_default() += bytes;
-        HeldPage { state: Arc::clone(&self.0), user: user.cloned(), bytes }
+        let mut usage = self.0.lock();
+        usage.bytes += bytes;
+        *usage.by_user.entry(user.cloned()).or_default() += bytes;
+        HeldPage { usage: Arc::clone(&self.0), user: user.cloned(), bytes }
     }
 }
 
 impl Drop for HeldPage {
     fn drop(&mut self) {
-        let mut state = self.state.lock();
-        state.bytes -= self.bytes;
-        if let Some(held) = state.by_user.get_mut(&self.user) {
+        let mut usage = self.usage.lock();
+        usage.bytes -= self.bytes;
+        if let Some(held) = usage.by_user.get_mut(&self.user) {
             *held -= self.bytes;
             if *held == 0 {
-                state.by_user.remove(&self.user);
+                usage.by_user.remove(&self.user);
             }
         }
     }

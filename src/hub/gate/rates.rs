@@ -206,30 +206,30 @@ impl RateLimiter {
     }
 
     /// Returns the share of a session, or of a bare WebSocket.
-    pub(crate) fn share_of(
+    pub(crate) fn buckets_of(
         &self,
         path: &str,
         session: SessionId,
         principal: Option<&Principal>,
     ) -> BucketOwner {
         let session = ClientIdentity::Session(session);
-        self.share(path, session, principal.map_or(session, ClientIdentity::Principal))
+        self.owner_for(path, session, principal.map_or(session, ClientIdentity::Principal))
     }
 
     /// Returns the share of a client without a session: that of its principal, of the application's key for it, or
     /// else of its connection.
-    pub(crate) fn share_of_visitor(&self, permit: &AccessPermit) -> BucketOwner {
+    pub(crate) fn buckets_of_visitor(&self, permit: &AccessPermit) -> BucketOwner {
         let key_of = self.visitor_key.as_ref().filter(|_| permit.principal().is_none());
         let key = key_of.and_then(|key_of| {
             catch_unwind(AssertUnwindSafe(|| key_of(permit.requester().head()))).ok()?
         });
-        let who = match (permit.principal(), &key, permit.requester().address()) {
+        let client = match (permit.principal(), &key, permit.requester().address()) {
             (Some(principal), ..) => ClientIdentity::Principal(principal),
             (None, Some(key), _) => ClientIdentity::Named(key),
             (None, None, Some(address)) => ClientIdentity::Connection(address),
             (None, None, None) => ClientIdentity::Session(SessionId::random()),
         };
-        self.share(permit.topic(), who, who)
+        self.owner_for(permit.topic(), client, client)
     }
 
     /// Returns the share with which a session at `path` reads a topic: by the topic's limits, or else by the path's.
@@ -240,41 +240,52 @@ impl RateLimiter {
         session: SessionId,
     ) -> BucketOwner {
         let has_rule = self.rules.iter().any(|(template, _)| template.matches(topic));
-        let who = ClientIdentity::Reader(session);
-        self.share(if has_rule { topic } else { path }, who, who)
+        let client = ClientIdentity::Reader(session);
+        self.owner_for(if has_rule { topic } else { path }, client, client)
     }
 
     /// Refuses a client that would have to [wait](Self::wait).
-    pub(crate) fn check(&self, share: BucketOwner, now: Instant) -> Result<(), Denial> {
-        self.wait(share, now).map_or(Ok(()), |(wait, cause)| Err(Denial::of_rate(cause, wait)))
+    pub(crate) fn check(&self, bucket_owner: BucketOwner, now: Instant) -> Result<(), Denial> {
+        self.wait(bucket_owner, now)
+            .map_or(Ok(()), |(wait, cause)| Err(Denial::of_rate(cause, wait)))
     }
 
     /// Refuses a client that may open no further topic now.
-    pub(crate) fn check_topics(&self, share: BucketOwner, now: Instant) -> Result<(), Denial> {
-        let wait = self.wait_for(&self.buckets.lock(), share, Cause::TopicRate, now);
+    pub(crate) fn check_topics(
+        &self,
+        bucket_owner: BucketOwner,
+        now: Instant,
+    ) -> Result<(), Denial> {
+        let wait = self.time_until_token(&self.buckets.lock(), bucket_owner, Cause::TopicRate, now);
         wait.map_or(Ok(()), |wait| Err(Denial::of_rate(Cause::TopicRate, wait)))
     }
 
     /// Returns how long a client must wait before its next message, and why. `None` if it need not wait.
-    pub(crate) fn wait(&self, share: BucketOwner, now: Instant) -> Option<(Duration, Cause)> {
+    pub(crate) fn wait(
+        &self,
+        bucket_owner: BucketOwner,
+        now: Instant,
+    ) -> Option<(Duration, Cause)> {
         let buckets = self.buckets.lock();
         let causes = [Cause::MessageRate, Cause::ByteRate, Cause::TopicRate];
         causes
             .into_iter()
-            .filter_map(|cause| Some((self.wait_for(&buckets, share, cause, now)?, cause)))
+            .filter_map(|cause| {
+                Some((self.time_until_token(&buckets, bucket_owner, cause, now)?, cause))
+            })
             .max()
     }
 
     /// Charges a message.
-    pub(crate) fn charge_message(&self, share: BucketOwner, bytes: usize, now: Instant) {
+    pub(crate) fn charge_message(&self, bucket_owner: BucketOwner, bytes: usize, now: Instant) {
         let mut buckets = self.buckets.lock();
-        self.charge(&mut buckets, share, Cause::MessageRate, 1, now);
-        self.charge(&mut buckets, share, Cause::ByteRate, bytes as u64, now);
+        self.charge(&mut buckets, bucket_owner, Cause::MessageRate, 1, now);
+        self.charge(&mut buckets, bucket_owner, Cause::ByteRate, bytes as u64, now);
     }
 
     /// Charges topics that were opened for a client.
-    pub(crate) fn charge_topics(&self, share: BucketOwner, topics: u64, now: Instant) {
-        self.charge(&mut self.buckets.lock(), share, Cause::TopicRate, topics, now);
+    pub(crate) fn charge_topics(&self, bucket_owner: BucketOwner, topics: u64, now: Instant) {
+        self.charge(&mut self.buckets.lock(), bucket_owner, Cause::TopicRate, topics, now);
     }
 
     /// Charges a new session.
@@ -286,12 +297,12 @@ impl RateLimiter {
         if permit.principal().is_none() {
             return Ok(());
         }
-        let share = self.share_of_visitor(permit);
+        let bucket_owner = self.buckets_of_visitor(permit);
         let mut buckets = self.buckets.lock();
-        if let Some(wait) = self.wait_for(&buckets, share, Cause::SessionRate, now) {
+        if let Some(wait) = self.time_until_token(&buckets, bucket_owner, Cause::SessionRate, now) {
             return Err(Denial::of_rate(Cause::SessionRate, wait));
         }
-        self.charge(&mut buckets, share, Cause::SessionRate, 1, now);
+        self.charge(&mut buckets, bucket_owner, Cause::SessionRate, 1, now);
         Ok(())
     }
 
@@ -306,9 +317,9 @@ impl RateLimiter {
         if !is_message && permit.principal().is_none() {
             return Ok(()); // It will have a new session, or one whose messages are slowed.
         }
-        let share = self.share_of_visitor(permit);
+        let bucket_owner = self.buckets_of_visitor(permit);
         let now = clock::now();
-        let wait = |cause| self.wait_for(&self.buckets.lock(), share, cause, now);
+        let wait = |cause| self.time_until_token(&self.buckets.lock(), bucket_owner, cause, now);
         for cause in [Cause::MessageRate, Cause::ByteRate] {
             if is_message && let Some(wait) = wait(cause) {
                 return Err(Denial::of_rate(cause, wait));
@@ -324,7 +335,7 @@ impl RateLimiter {
         }
     }
 
-    fn share(
+    fn owner_for(
         &self,
         path: &str,
         sender: ClientIdentity<'_>,
@@ -332,30 +343,31 @@ impl RateLimiter {
     ) -> BucketOwner {
         let rule = self.rules.iter().position(|(template, _)| template.matches(path));
         let rule = rule.unwrap_or(self.rules.len());
-        let key = |who: ClientIdentity<'_>| self.hasher.hash_one((rule, who));
+        let key = |client: ClientIdentity<'_>| self.hasher.hash_one((rule, client));
         BucketOwner { rule, sender: key(sender), owner: key(owner) }
     }
 
     /// Returns the key and the rate of one bucket.
-    fn bucket(&self, share: BucketOwner, cause: Cause) -> ((u64, Cause), Rate) {
-        let rates = self.rules.get(share.rule).map_or_else(Rates::default, |(_, rates)| *rates);
+    fn bucket(&self, bucket_owner: BucketOwner, cause: Cause) -> ((u64, Cause), Rate) {
+        let rates =
+            self.rules.get(bucket_owner.rule).map_or_else(Rates::default, |(_, rates)| *rates);
         let (key, rate) = match cause {
-            Cause::ByteRate => (share.sender, rates.bytes),
-            Cause::SessionRate => (share.owner, rates.sessions),
-            Cause::TopicRate => (share.owner, rates.topics),
-            _ => (share.sender, rates.messages),
+            Cause::ByteRate => (bucket_owner.sender, rates.bytes),
+            Cause::SessionRate => (bucket_owner.owner, rates.sessions),
+            Cause::TopicRate => (bucket_owner.owner, rates.topics),
+            _ => (bucket_owner.sender, rates.messages),
         };
         ((key, cause), rate)
     }
 
-    fn wait_for(
+    fn time_until_token(
         &self,
         buckets: &Buckets,
-        share: BucketOwner,
+        bucket_owner: BucketOwner,
         cause: Cause,
         now: Instant,
     ) -> Option<Duration> {
-        let (key, rate) = self.bucket(share, cause);
+        let (key, rate) = self.bucket(bucket_owner, cause);
         let debt = *buckets.full_at.get(&key).filter(|full_at| **full_at > now)? - now;
         (debt + rate.cost(1)).checked_sub(rate.period).filter(|wait| !wait.is_zero())
     }
@@ -363,7 +375,7 @@ impl RateLimiter {
     fn charge(
         &self,
         buckets: &mut Buckets,
-        share: BucketOwner,
+        bucket_owner: BucketOwner,
         cause: Cause,
         amount: u64,
         now: Instant,
@@ -373,7 +385,7 @@ impl RateLimiter {
             buckets.sweep_at = 64 + 2 * buckets.full_at.len();
             buckets.full_at.shrink_to(buckets.sweep_at);
         }
-        let (key, rate) = self.bucket(share, cause);
+        let (key, rate) = self.bucket(bucket_owner, cause);
         let full_at = buckets.full_at.entry(key).or_insert(now);
         *full_at = now.max(*full_at) + rate.cost(amount);
     }
@@ -406,15 +418,15 @@ mod tests {
         limiter
     }
 
-    fn share(limiter: &RateLimiter, path: &str, session: u128) -> BucketOwner {
+    fn owner_for(limiter: &RateLimiter, path: &str, session: u128) -> BucketOwner {
         let ana = Principal::new("ana").unwrap();
-        limiter.share_of(path, SessionId::from_bits(session), Some(&ana))
+        limiter.buckets_of(path, SessionId::from_bits(session), Some(&ana))
     }
 
     #[test]
     fn a_burst_passes_and_then_the_average_rate() {
         let limiter = limiter(Rates::default().messages(Rate::per_second(4)));
-        let tight = share(&limiter, "/tight", 1);
+        let tight = owner_for(&limiter, "/tight", 1);
         let now = clock::now();
         for _ in 0..4 {
             assert_eq!(limiter.wait(tight, now), None);
@@ -422,7 +434,7 @@ mod tests {
         }
         assert_eq!(limiter.wait(tight, now), Some((SECOND / 4, Cause::MessageRate)));
         assert_eq!(limiter.wait(tight, now + SECOND / 4), None);
-        for other in [share(&limiter, "/tight", 2), share(&limiter, "/other", 1)] {
+        for other in [owner_for(&limiter, "/tight", 2), owner_for(&limiter, "/other", 1)] {
             assert_eq!(limiter.wait(other, now), None);
         }
     }
@@ -430,7 +442,7 @@ mod tests {
     #[test]
     fn a_message_beyond_the_limit_of_bytes_passes_and_delays_the_next() {
         let limiter = limiter(Rates::default().bytes(Rate::per_second(1_000)));
-        let tight = share(&limiter, "/tight", 1);
+        let tight = owner_for(&limiter, "/tight", 1);
         let now = clock::now();
         limiter.charge_message(tight, 3_000, now);
         let wait = 2 * SECOND + SECOND / 1_000;
@@ -441,8 +453,8 @@ mod tests {
     fn the_sessions_of_a_principal_share_their_limit_of_topics() {
         let limiter = limiter(Rates::default().topics(Rate::per_second(2)));
         let now = clock::now();
-        limiter.charge_topics(share(&limiter, "/tight", 1), 2, now);
-        let wait = limiter.wait(share(&limiter, "/tight", 2), now);
+        limiter.charge_topics(owner_for(&limiter, "/tight", 1), 2, now);
+        let wait = limiter.wait(owner_for(&limiter, "/tight", 2), now);
         assert_eq!(wait, Some((SECOND / 2, Cause::TopicRate)));
     }
 
@@ -453,7 +465,7 @@ mod tests {
         for session in 0..10_000 {
             let path = ["/tight", "/other"][session as usize % 2];
             limiter.charge_message(
-                share(&limiter, path, session.into()),
+                owner_for(&limiter, path, session.into()),
                 1 << 20,
                 start + SECOND * session,
             );

@@ -97,9 +97,14 @@ impl Refusals {
         self.record(subject, Action::Slowed, cause, cause.excess());
     }
 
-    /// Records that an acknowledged push will not reach its handler. `is_told` is false if its client is gone.
-    pub(crate) fn drop_push(&self, subject: &RefusedClient, denial: &Denial, is_told: bool) {
-        let action = if is_told { Action::Dropped } else { Action::Lost };
+    /// Records that an acknowledged push will not reach its handler. `is_client_notified` is false if its client is gone.
+    pub(crate) fn record_dropped_push(
+        &self,
+        subject: &RefusedClient,
+        denial: &Denial,
+        is_client_notified: bool,
+    ) {
+        let action = if is_client_notified { Action::Dropped } else { Action::Lost };
         self.record(subject, action, denial.cause(), denial.explanation());
     }
 

@@ -26,7 +26,7 @@ pub(crate) struct Requester {
     holder: Holder,
     /// The request, with its credentials.
     head: Arc<Parts>,
-    kept: Kept,
+    kept: KeptRequest,
     /// The other end of the client's connection, if the node's own server has accepted it.
     address: Option<SocketAddr>,
     /// The `auth` object of a Socket.IO client.
@@ -43,7 +43,7 @@ pub(crate) struct Requester {
 
 /// Whether a requester is a [lasting](Requester::lasting) copy.
 #[derive(Clone)]
-enum Kept {
+enum KeptRequest {
     No,
     /// It has had the whole request since this time.
     Whole(SystemTime),
@@ -62,7 +62,7 @@ impl Requester {
         Self {
             holder,
             head,
-            kept: Kept::No,
+            kept: KeptRequest::No,
             address,
             auth: None,
             signs_in_later: false,
@@ -92,11 +92,11 @@ impl Requester {
         is_guarded: bool,
         keep: impl FnOnce(&mut http::Extensions),
     ) -> Self {
-        if !matches!(self.kept, Kept::No) {
+        if !matches!(self.kept, KeptRequest::No) {
             return self.clone(); // It is such a copy already.
         }
         if !is_guarded {
-            let kept = Kept::Redacted(self.redacted());
+            let kept = KeptRequest::Redacted(self.redacted());
             return Self { head: Arc::clone(&NO_REQUEST), kept, ..self.clone() };
         }
         let mut copy = Parts::clone(&self.head);
@@ -109,7 +109,7 @@ impl Requester {
             *value = HeaderValue::from_bytes(value.as_bytes()).expect("it was a valid value");
         }
         copy.uri = copy.uri.to_string().parse().unwrap_or(copy.uri);
-        Self { head: Arc::new(copy), kept: Kept::Whole(clock::calendar()), ..self.clone() }
+        Self { head: Arc::new(copy), kept: KeptRequest::Whole(clock::calendar()), ..self.clone() }
     }
 
     /// Returns a copy that has sent this `auth` object.
@@ -143,7 +143,7 @@ impl Requester {
     }
 
     /// Records that `authenticate` has accepted this client for a topic before.
-    pub(crate) fn vouch_for(&mut self, topic: &TopicName) {
+    pub(crate) fn mark_authenticated_for(&mut self, topic: &TopicName) {
         self.identified_for = Some(topic.clone());
         self.sign_outs = u32::MAX;
     }
@@ -181,9 +181,9 @@ impl Requester {
     /// Returns the request as handlers and operators may see it.
     pub(crate) fn redacted(&self) -> ClientRequest {
         let since = match &self.kept {
-            Kept::No => clock::calendar(),
-            Kept::Whole(since) => *since,
-            Kept::Redacted(request) => return request.clone(),
+            KeptRequest::No => clock::calendar(),
+            KeptRequest::Whole(since) => *since,
+            KeptRequest::Redacted(request) => return request.clone(),
         };
         ClientRequest::new(&self.head.uri, &self.head.headers, self.address, since)
     }

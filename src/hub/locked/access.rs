@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use super::{Hub, State, tell_failure};
+use super::{Hub, LockedState, send_push_failure};
 use crate::{
     base::clock,
     hub::{AccessPermit, Denial, DryRun, Gate, RefusalCause, connection::Transport},
@@ -88,13 +88,19 @@ impl Hub {
             let refusal = close.to_refusal();
             // A question fails with its session.
             for push in dropped.iter().filter(|push| !push.key.is_question()) {
-                tell_failure(&mut state.core, session, (&push.key, &push.message), &refusal, now);
+                send_push_failure(
+                    &mut state.core,
+                    session,
+                    (&push.key, &push.message),
+                    &refusal,
+                    now,
+                );
             }
             state.end(session, close, now);
             // Otherwise one whose acknowledgement is lost would run in the next session, although its client was told.
-            let told = dropped.iter().filter(|push| is_connected && !push.key.is_question());
+            let notified = dropped.iter().filter(|push| is_connected && !push.key.is_question());
             // The running push is finished last, because a new owner of the session begins the next one then.
-            for key in told.rev().map(|push| &push.key).chain(last) {
+            for key in notified.rev().map(|push| &push.key).chain(last) {
                 state.core.finish_push(session, key, now);
             }
             state.core.close(session, CloseReason::Application, now);
@@ -110,7 +116,7 @@ pub(crate) struct Aborted {
     pub(crate) is_connected: bool,
 }
 
-impl State {
+impl LockedState {
     fn end(&mut self, session: SessionId, close: Close, now: Instant) {
         // A client that polls may ask another node next.
         let is_polled = self

@@ -5,7 +5,7 @@ use std::{
     time::Instant,
 };
 
-use super::{AttachmentStep, Hub, LastLoan, State, failing};
+use super::{AttachmentStep, Hub, LastLoan, LockedState, failing};
 use crate::{
     id::{SessionId, TopicName},
     proto::{AttachmentKey, Batch, Budget, Close, Core, Mark, Position},
@@ -35,19 +35,19 @@ impl Hub {
         cx: &Context<'_>,
     ) -> Poll<AttachmentStep> {
         batch.mark = None;
-        let turn = loop {
+        let step = loop {
             if self.filters.let_all_pass() {
                 let lent = self.poll_lent(loan, budget, mark, batch, cx);
                 break lent
                     .unwrap_or_else(|| self.poll_core((key, Some(loan)), budget, mark, batch, cx));
             }
-            let turn = self.poll_core((key, None), budget, None, batch, cx);
+            let step = self.poll_core((key, None), budget, None, batch, cx);
             if batch.entries.is_empty() && batch.fleeting.is_empty() {
-                break turn;
+                break step;
             }
             self.filter(key, batch);
             if !batch.is_empty() {
-                break turn;
+                break step;
             }
             self.with(|core, _| core.forgo(key));
             if !batch.more {
@@ -56,10 +56,10 @@ impl Hub {
         };
         #[cfg(feature = "otel")]
         self.trace(key, batch);
-        turn
+        step
     }
 
-    /// Does the same as [`poll_step`](Self::poll_turn) under the lock of the core, but includes messages that
+    /// Does the same as [`poll_step`](Self::poll_step) under the lock of the core, but includes messages that
     /// filters will withhold. With `loan`, the reader may be lent afterwards.
     fn poll_core(
         &self,
@@ -69,7 +69,7 @@ impl Hub {
         batch: &mut Batch,
         cx: &Context<'_>,
     ) -> Poll<AttachmentStep> {
-        self.locked(|State { core, slots, live, now, samples, .. }| {
+        self.locked(|LockedState { core, slots, live, now, samples, .. }| {
             let Some(slot) = slots.get_mut(&key) else {
                 return Poll::Ready(AttachmentStep::End(failing::close()));
             };
@@ -155,9 +155,9 @@ impl Hub {
             batch.fleeting.retain(|entry| self.filters.deliver(session, entry));
             let mut withheld = Vec::new();
             batch.entries.retain(|entry| {
-                let is_let_pass = self.filters.deliver(session, entry);
-                withheld.extend((!is_let_pass).then(|| entry.id()));
-                is_let_pass
+                let is_delivered = self.filters.deliver(session, entry);
+                withheld.extend((!is_delivered).then(|| entry.id()));
+                is_delivered
             });
             if !withheld.is_empty() {
                 self.with(|core, _| core.note_withheld(session, withheld));

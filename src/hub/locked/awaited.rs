@@ -39,7 +39,7 @@ impl Hub {
     pub(crate) fn awaited(self: &Arc<Self>) -> Option<u64> {
         if !self.awaited.is_counting.swap(true, Relaxed) {
             let mut count = Count::default();
-            if self.continue_count(&mut count) {
+            if self.try_complete_count(&mut count) {
                 self.awaited.is_counting.store(false, Relaxed);
             } else {
                 let hub = Arc::clone(self);
@@ -54,7 +54,7 @@ impl Hub {
     async fn finish_count(&self, mut count: Count) {
         loop {
             tokio::time::sleep(PAUSE).await;
-            if self.continue_count(&mut count) {
+            if self.try_complete_count(&mut count) {
                 break;
             }
         }
@@ -63,8 +63,8 @@ impl Hub {
     }
 
     /// Counts one slice. Returns whether it was the last, and then records the result.
-    fn continue_count(&self, count: &mut Count) -> bool {
-        let is_complete = self.read(|core| count.add_slice(core));
+    fn try_complete_count(&self, count: &mut Count) -> bool {
+        let is_complete = self.read(|core| count.try_add_remaining(core));
         if is_complete {
             *self.awaited.messages.lock() = Some(count.messages);
         }
@@ -81,7 +81,7 @@ struct Count {
 
 impl Count {
     /// Adds the next topics. Returns whether they were the last.
-    fn add_slice(&mut self, core: &Core) -> bool {
+    fn try_add_remaining(&mut self, core: &Core) -> bool {
         let last = self.last.take();
         let from = last.as_ref().map_or(Bound::Unbounded, |last| Bound::Excluded(last.as_str()));
         let mut steps = 0;

@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// Tells the client of a session that a channel has ended, if it has channels. `reason` is an encoded [`Refusal`].
-pub(super) fn tell_end(
+pub(super) fn send_channel_end(
     core: &mut Core,
     session: SessionId,
     topic: &TopicName,
@@ -23,7 +23,7 @@ pub(super) fn tell_end(
     if attributes.is_some_and(|attributes| attributes.get(ATTRIBUTE).is_some()) {
         let name = if topic.starts_with(USERS) { OWN_USER } else { topic.as_str() };
         let refusal = Refusal::decode(reason).or_code(code::FORBIDDEN);
-        tell(
+        send_outcome(
             core,
             session,
             Outcome { topic: name.to_owned(), ..Outcome::of_refusal(&refusal) },
@@ -33,7 +33,7 @@ pub(super) fn tell_end(
 }
 
 /// Tells a client that one of its pushes was refused, has failed or was dropped.
-pub(crate) fn tell_failure(
+pub(crate) fn send_push_failure(
     core: &mut Core,
     session: SessionId,
     (key, message): (&PushKey, &Message),
@@ -49,11 +49,11 @@ pub(crate) fn tell_failure(
         None => (known.path.to_string(), message.clone(), None),
     };
     let failed = Some(FailedPush::new(key, &message, refusal));
-    tell(core, session, Outcome { topic, refused, failed, ..Outcome::default() }, now);
+    send_outcome(core, session, Outcome { topic, refused, failed, ..Outcome::default() }, now);
 }
 
 /// Sends news to a client that speaks postman.
-pub(crate) fn tell(core: &mut Core, session: SessionId, outcome: Outcome, now: Instant) {
+pub(crate) fn send_outcome(core: &mut Core, session: SessionId, outcome: Outcome, now: Instant) {
     let message = Message::json(&[outcome]).expect("an outcome can be written as JSON");
     let key = news_key(SessionId::random().to_bits() as u64);
     let cause = Cause::answer(session, key, Answer::Message);

@@ -35,8 +35,8 @@ impl PushCork {
     /// Runs `push`, which accepts a push and polls its handler once.
     pub(crate) fn run<T>(&mut self, hub: &Hub, push: impl FnOnce() -> T) -> T {
         let until = clock::now() + CORK_FOR;
-        let is_gathered = !self.was_slow && hub.lanes.has_any();
-        let _sends_when_dropped = if is_gathered { Some(begin(hub, until)) } else { None };
+        let is_corked = !self.was_slow && hub.lanes.has_any();
+        let _sends_when_dropped = if is_corked { Some(begin(hub, until)) } else { None };
         let result = push();
         self.was_slow = clock::now() >= until;
         result
@@ -44,7 +44,7 @@ impl PushCork {
 
     /// Returns whether the caller's thread gathers the operations of a node.
     pub(super) fn is_on(node: NodeId, now: Instant) -> bool {
-        CORKED.get().is_some_and(|(gathered, until)| gathered == node && now < until)
+        CORKED.get().is_some_and(|(corked, until)| corked == node && now < until)
     }
 }
 
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_handler_that_keeps_its_thread_is_not_gathered_until_it_is_quick_again() {
+    async fn the_pushes_of_a_slow_handler_are_not_corked_until_it_is_quick_again() {
         let (hub, lanes) = linked(1);
         let mut cork = PushCork::default();
         let mut wakes_after = |time| {

@@ -9,7 +9,7 @@ use std::{
 use tokio::sync::broadcast;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::{Hub, State};
+use super::{Hub, LockedState};
 use crate::{
     base::clock,
     hub::{
@@ -139,7 +139,7 @@ impl Hub {
 
     /// Switches counting on or off.
     pub(crate) fn count_statistics(&self, on: bool) {
-        self.locked(|State { core, slots, live, .. }| {
+        self.locked(|LockedState { core, slots, live, .. }| {
             slots.values_mut().for_each(|slot| live.take_back(core, slot));
             core.count_deliveries(on);
             self.counters.switch(on);
@@ -154,7 +154,7 @@ impl Hub {
     }
 
     /// Broadcasts node events. The core stops collecting events once there are no receivers.
-    pub(super) fn tell(&self, events: Vec<NodeEvent>) {
+    pub(super) fn broadcast_events(&self, events: Vec<NodeEvent>) {
         for event in events {
             if self.followers.send(event).is_err() {
                 let is_followed = self.followers.receiver_count() > 0;

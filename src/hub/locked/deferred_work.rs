@@ -17,7 +17,9 @@ use std::{
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 
-use super::{Hub, PushCork, State, channel_news, disconnects, missed_ends::MissedEnd, questions};
+use super::{
+    Hub, LockedState, PushCork, channel_news, disconnects, missed_ends::MissedEnd, questions,
+};
 use crate::{
     base::clock,
     hub::{AccessNews, Call, FanOutTarget, Load, fan_out},
@@ -83,75 +85,75 @@ struct Notices {
     events: Vec<NodeEvent>,
 }
 
-impl State {
+impl LockedState {
     /// Turns the core's outputs into work.
-    fn collect(&mut self, due: &mut DeferredWork, load: &Load) {
+    fn collect_outputs(&mut self, work: &mut DeferredWork, load: &Load) {
         let now = self.now;
         if self.core.outputs().has_notices() {
-            self.collect_events(due, now);
-            if let Some(early) = &mut self.early {
-                early.append(&mut due.calls);
+            self.collect_events(work, now);
+            if let Some(buffered_calls) = &mut self.buffered_calls {
+                buffered_calls.append(&mut work.calls);
             }
             if self.core.outputs().has_notices() {
-                self.collect_results(due.notices(), now);
+                self.collect_results(work.notices(), now);
             }
         }
-        self.collect_readers(due, now);
+        self.collect_readers(work, now);
         let out = self.core.outputs();
-        due.has_news = take(out.has_news);
-        due.has_asked = take(out.has_asked);
-        due.is_store_due = self.core.has_work();
-        due.have_peers_caught_up = load.set_ahead(self.core.is_ahead(now));
+        work.has_news = take(out.has_news);
+        work.has_asked = take(out.has_asked);
+        work.is_store_due = self.core.has_work();
+        work.have_peers_caught_up = load.set_ahead(self.core.is_ahead(now));
         let next = self.next_timeout();
-        due.is_sweep_earlier =
+        work.is_sweep_earlier =
             next.is_some_and(|next| self.sweep_at.is_none_or(|planned| next < planned));
-        if due.is_sweep_earlier {
+        if work.is_sweep_earlier {
             self.sweep_at = next;
         }
     }
 
-    fn collect_lanes(&mut self, due: &mut DeferredWork) {
+    fn collect_lanes(&mut self, work: &mut DeferredWork) {
         let lanes = self.core.outputs().lanes;
         while !lanes.is_empty() {
-            due.lanes.extend(lanes.pop_first());
+            work.lanes.extend(lanes.pop_first());
         }
     }
 
     /// Collects what callers wait for.
-    fn collect_results(&mut self, due: &mut Notices, now: Instant) {
+    fn collect_results(&mut self, work: &mut Notices, now: Instant) {
         let mut out = self.core.outputs();
         for (key, verdict) in take(out.verdicts) {
-            due.settled.extend(self.samples.settle(key, verdict, now));
-            due.verdicts.extend(self.watchers.remove(&key).map(|watcher| (watcher, verdict)));
+            work.settled.extend(self.samples.settle(key, verdict, now));
+            work.verdicts.extend(self.watchers.remove(&key).map(|watcher| (watcher, verdict)));
         }
         for (key, posted) in take(out.posted) {
-            due.posted.extend(self.posters.remove(&key).map(|poster| (poster, posted)));
+            work.posted.extend(self.posters.remove(&key).map(|poster| (poster, posted)));
         }
         for answer in take(out.answers) {
-            due.answered.extend(self.questions.take(answer));
+            work.answered.extend(self.questions.take(answer));
         }
         for session in take(out.ended) {
-            due.answered.extend(self.questions.end(session));
+            work.answered.extend(self.questions.end(session));
         }
         while let Some(key) = out.audiences.pop_first() {
-            due.audiences.extend(self.audiences.get(&key).cloned());
+            work.audiences.extend(self.audiences.get(&key).cloned());
         }
-        due.events = out.node_events(now);
+        work.events = out.node_events(now);
     }
 
     /// Collects what the core's events ask for.
-    fn collect_events(&mut self, due: &mut DeferredWork, now: Instant) {
+    fn collect_events(&mut self, work: &mut DeferredWork, now: Instant) {
         while let Some(event) = self.core.outputs().events.pop_front() {
             match event {
                 CoreEvent::SessionEnded { session, reason } => {
-                    due.calls.push((session, Call::Disconnect(reason)));
+                    work.calls.push((session, Call::Disconnect(reason)));
                 }
-                CoreEvent::Pushed { session } => due.calls.push((session, Call::Push)),
-                CoreEvent::Requested { session } => due.calls.push((session, Call::Request)),
+                CoreEvent::Pushed { session } => work.calls.push((session, Call::Push)),
+                CoreEvent::Requested { session } => work.calls.push((session, Call::Request)),
                 CoreEvent::NodeDied { session } => {
-                    due.calls.push((session, Call::Detached(Detachment::NodeDied)));
+                    work.calls.push((session, Call::Detached(Detachment::NodeDied)));
                 }
-                CoreEvent::NeverGone { session } => due.calls.push((session, Call::Resumed)),
+                CoreEvent::NeverGone { session } => work.calls.push((session, Call::Resumed)),
                 CoreEvent::Dismissed { dismissal, attachments } => {
                     for key in attachments {
                         if let Some(slot) = self.slots.get_mut(&key) {
@@ -159,7 +161,7 @@ impl State {
                         }
                     }
                     self.removals.note(&dismissal);
-                    due.notices().access.push(AccessNews::Dismissed { dismissal, at: now });
+                    work.notices().access.push(AccessNews::Dismissed { dismissal, at: now });
                 }
                 CoreEvent::DismissedBefore { dismissal, at, attachment } => {
                     let slot = attachment.and_then(|key| self.slots.get_mut(&key));
@@ -167,25 +169,25 @@ impl State {
                         slot.ended.get_or_insert_with(|| dismissal.close.clone());
                     }
                     self.removals.note(&dismissal);
-                    due.notices().access.push(AccessNews::Dismissed { dismissal, at });
+                    work.notices().access.push(AccessNews::Dismissed { dismissal, at });
                 }
                 CoreEvent::Dismissing { session, close, news } => {
                     self.missed_ends.insert(session, MissedEnd { news, close }, now);
                 }
-                CoreEvent::DismissalsMissed => due.notices().access.push(AccessNews::InDoubt),
+                CoreEvent::DismissalsMissed => work.notices().access.push(AccessNews::InDoubt),
                 CoreEvent::Held { session, topic } => {
                     // Usually the same change has brought the gate's consent.
                     if !Memberships::is_admitted(&self.core, session, &topic) {
-                        due.notices().access.push(AccessNews::Held { session, topic });
+                        work.notices().access.push(AccessNews::Held { session, topic });
                     }
                 }
                 CoreEvent::ChannelChanged { session, topic, is_open } => {
                     let call =
                         if is_open { Call::Subscribed(topic) } else { Call::Unsubscribed(topic) };
-                    due.calls.push((session, call));
+                    work.calls.push((session, call));
                 }
                 CoreEvent::ChannelEnded { session, topic, reason } => {
-                    channel_news::tell_end(&mut self.core, session, &topic, &reason, now);
+                    channel_news::send_channel_end(&mut self.core, session, &topic, &reason, now);
                 }
                 CoreEvent::LastWords { key, batch } => {
                     if let Some(slot) = self.slots.get_mut(&key) {
@@ -196,7 +198,7 @@ impl State {
                     if let Some(slot) = self.slots.get_mut(&key) {
                         self.live.take_back(&mut self.core, slot);
                         slot.ended.get_or_insert_with(|| disconnects::closing(why));
-                        due.wakers.extend(slot.waker.take());
+                        work.wakers.extend(slot.waker.take());
                     }
                 }
             }
@@ -204,27 +206,27 @@ impl State {
     }
 
     /// Collects the clients and the subscriptions that have news.
-    fn collect_readers(&mut self, due: &mut DeferredWork, now: Instant) {
+    fn collect_readers(&mut self, work: &mut DeferredWork, now: Instant) {
         for key in self.core.outputs().subscriptions.drain(..) {
-            due.wakers.extend(self.subscribers.remove(&key));
+            work.wakers.extend(self.subscribers.remove(&key));
         }
         for at in 0..self.core.outputs().wakes.len() {
             let key = self.core.outputs().wakes[at];
             let Some(slot) = self.slots.get_mut(&key) else { continue };
             self.live.take_back(&mut self.core, slot);
             match &slot.writable {
-                Some(writable) => due.writables.push(Weak::clone(writable)),
-                None => due.wakers.extend(slot.waker.take()),
+                Some(writable) => work.writables.push(Weak::clone(writable)),
+                None => work.wakers.extend(slot.waker.take()),
             }
         }
         self.core.outputs().wakes.clear();
         while let Some(topic) = self.core.outputs().lent.pop() {
             let mut waiting = self.live.supply(&mut self.core, topic, now);
             // Append the shorter list to the longer one.
-            if waiting.len() > due.writables.len() {
-                swap(&mut waiting, &mut due.writables);
+            if waiting.len() > work.writables.len() {
+                swap(&mut waiting, &mut work.writables);
             }
-            due.writables.append(&mut waiting);
+            work.writables.append(&mut waiting);
         }
     }
 }
@@ -233,19 +235,19 @@ impl Hub {
     /// Runs `act` under the lock that the caller has taken, releases it, and does the work that follows.
     pub(super) fn change_held<T>(
         &self,
-        state: MutexGuard<'_, State>,
+        state: MutexGuard<'_, LockedState>,
         writer: Writer,
-        act: impl FnOnce(&mut State, Instant) -> T,
+        act: impl FnOnce(&mut LockedState, Instant) -> T,
     ) -> thread::Result<T> {
-        let mut due = DeferredWork::empty();
+        let mut work = DeferredWork::empty();
         let value = self.hold(state, |state| {
             state.core.set_now(state.now);
             let is_corked = PushCork::is_on(self.id, state.now);
             Copies::set_corked(&mut state.core, is_corked);
             let value = act(state, state.now);
-            state.collect(&mut due, &self.load);
+            state.collect_outputs(&mut work, &self.load);
             if !is_corked {
-                state.collect_lanes(&mut due);
+                state.collect_lanes(&mut work);
             }
             value
         });
@@ -253,63 +255,63 @@ impl Hub {
         let value = value?;
         // Filters are the application's code, which may block.
         if writer == Writer::Caller && self.filters.let_all_pass() {
-            self.direct_writes.try_write(&mut due.writables);
+            self.direct_writes.try_write(&mut work.writables);
         }
-        self.carry_out(due);
+        self.carry_out(work);
         Ok(value)
     }
 
-    fn carry_out(&self, mut due: Box<DeferredWork>) {
-        due.wakers.drain(..).for_each(Waker::wake);
-        if !due.writables.is_empty() {
-            fan_out::write_to(due.writables.drain(..), &self.tasks);
+    fn carry_out(&self, mut work: Box<DeferredWork>) {
+        work.wakers.drain(..).for_each(Waker::wake);
+        if !work.writables.is_empty() {
+            fan_out::write_to(work.writables.drain(..), &self.tasks);
         }
-        self.lanes.wake(&due.lanes);
-        due.lanes.clear();
-        if due.is_sweep_earlier {
+        self.lanes.wake(&work.lanes);
+        work.lanes.clear();
+        if work.is_sweep_earlier {
             self.timeout.notify_one();
         }
-        if due.is_store_due
+        if work.is_store_due
             && let Some(store_writer) = self.store_writer.get()
         {
             store_writer.wake();
         }
-        if !due.calls.is_empty() {
-            self.call(due.calls.drain(..));
+        if !work.calls.is_empty() {
+            self.call(work.calls.drain(..));
         }
-        if let Some(notices) = due.notices.take() {
-            self.give_notices(*notices);
+        if let Some(notices) = work.notices.take() {
+            self.send_notices(*notices);
         }
-        if due.has_news {
+        if work.has_news {
             self.news.notify_waiters();
         }
-        if due.has_asked {
+        if work.has_asked {
             self.asked.notify_one();
         }
-        if due.have_peers_caught_up {
+        if work.have_peers_caught_up {
             self.load.resume();
         }
-        let _ = SPARE.try_with(|spare| spare.set(Some(due))); // The thread may be ending.
+        let _ = SPARE.try_with(|spare| spare.set(Some(work))); // The thread may be ending.
     }
 
-    fn give_notices(&self, due: Notices) {
-        for news in due.access {
-            self.handlers.tell(news);
+    fn send_notices(&self, work: Notices) {
+        for news in work.access {
+            self.handlers.notify_access(news);
         }
-        self.tell(due.events);
-        for time in due.settled {
+        self.broadcast_events(work.events);
+        for time in work.settled {
             self.counters.settled.record(time);
         }
-        for (watcher, verdict) in due.verdicts {
+        for (watcher, verdict) in work.verdicts {
             let _ = watcher.send(verdict); // The caller may have stopped waiting.
         }
-        for (poster, posted) in due.posted {
+        for (poster, posted) in work.posted {
             let _ = poster.send(posted);
         }
-        for (caller, answer) in due.answered {
+        for (caller, answer) in work.answered {
             let _ = caller.send(answer);
         }
-        due.audiences.iter().for_each(|changed| changed.notify_waiters());
+        work.audiences.iter().for_each(|changed| changed.notify_waiters());
     }
 
     /// Tells the core the time of day, which may have been set since the last call. Does nothing in a simulation.

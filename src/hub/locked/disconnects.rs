@@ -2,7 +2,7 @@
 
 use std::{task::Waker, time::Instant};
 
-use super::{Hub, State};
+use super::{Hub, LockedState};
 use crate::{
     id::SessionId,
     proto::{
@@ -52,7 +52,10 @@ impl Hub {
 
     /// Removes an attachment's slot. Returns its session (`None` if the slot was already removed), and
     /// why this node has sent the client away, if it has.
-    pub(super) fn let_go(&self, key: AttachmentKey) -> (Option<SessionId>, Option<Detachment>) {
+    pub(super) fn remove_slot(
+        &self,
+        key: AttachmentKey,
+    ) -> (Option<SessionId>, Option<Detachment>) {
         self.locked(|state| {
             state.take_back(key);
             let Some(slot) = state.slots.remove(&key) else { return (None, None) };
@@ -60,7 +63,7 @@ impl Hub {
                 state.expiries.remove(&(end, key));
             }
             self.counters.ended(Some(slot.connection.transport));
-            state.end_view(key, &slot);
+            state.end_presence_view(key, &slot);
             let why = match &slot.ended {
                 Some(_) if state.closing.is_some() => Some(Detachment::NodeLeft),
                 Some(close) if *close == Close::connect_again() => Some(Detachment::Resumed),
@@ -78,9 +81,9 @@ impl Hub {
 
     /// Returns why the client of a session is away, if it was connected to this node last. `None` for a
     /// session that is not ready.
-    pub(crate) fn absence(&self, session: SessionId) -> Option<Detachment> {
+    pub(crate) fn why_detached(&self, session: SessionId) -> Option<Detachment> {
         self.locked(|state| {
-            state.absence(session).and_then(|(absent, why)| absent.ready.then_some(why))
+            state.detached_session(session).and_then(|(absent, why)| absent.ready.then_some(why))
         })
     }
 
@@ -98,10 +101,13 @@ impl Hub {
     }
 }
 
-impl State {
+impl LockedState {
     /// Returns a session's record and why it is detached. `None` unless it is detached and its client was last
     /// connected to this node.
-    pub(super) fn absence(&self, session: SessionId) -> Option<(&SessionRecord, Detachment)> {
+    pub(super) fn detached_session(
+        &self,
+        session: SessionId,
+    ) -> Option<(&SessionRecord, Detachment)> {
         let replica = self.core.replica();
         let known = replica.session(session).filter(|_| !replica.is_ended(session))?;
         match known.presence {
@@ -116,7 +122,7 @@ impl State {
         self.closing = Some(close.clone());
         for slot in self.slots.values_mut() {
             slot.ended.get_or_insert_with(|| close.clone());
-            wakers.extend(slot.alert());
+            wakers.extend(slot.interrupt());
         }
         // Wake the subscribers too: after a panic, the replacement core does not know them and would
         // never wake them.

@@ -14,7 +14,7 @@ use std::{
 
 use parking_lot::MutexGuard;
 
-use super::{Hub, Samples, State};
+use super::{Hub, LockedState, Samples};
 use crate::{
     base::{clock, message_of},
     proto::{Close, CloseCode, Core},
@@ -31,12 +31,15 @@ impl Hub {
     /// # Panics
     ///
     /// Panics if `act` does. The node then fails.
-    pub(super) fn locked<T>(&self, act: impl FnOnce(&mut State) -> T) -> T {
+    pub(super) fn locked<T>(&self, act: impl FnOnce(&mut LockedState) -> T) -> T {
         self.try_locked(act).unwrap_or_else(|panic| resume_unwind(panic))
     }
 
     /// Does the same as [`locked`](Self::locked), but returns a panic of `act` instead of passing it on.
-    pub(super) fn try_locked<T>(&self, act: impl FnOnce(&mut State) -> T) -> thread::Result<T> {
+    pub(super) fn try_locked<T>(
+        &self,
+        act: impl FnOnce(&mut LockedState) -> T,
+    ) -> thread::Result<T> {
         self.hold(self.state.lock(), act)
     }
 
@@ -44,15 +47,15 @@ impl Hub {
     #[inline(never)] // So that a profile shows what runs under the lock.
     pub(super) fn hold<T>(
         &self,
-        mut state: MutexGuard<'_, State>,
-        act: impl FnOnce(&mut State) -> T,
+        mut state: MutexGuard<'_, LockedState>,
+        act: impl FnOnce(&mut LockedState) -> T,
     ) -> thread::Result<T> {
         let began = clock::now();
         state.now = began;
         let done = catch_unwind(AssertUnwindSafe(|| act(&mut state)));
         self.load.add_hold(clock::now().saturating_duration_since(began));
         if let Err(panic) = &done {
-            let (wakers, waiting) = state.start_over();
+            let (wakers, waiting) = state.replace_core();
             drop(state);
             self.tasks.fail("core", message_of(&**panic));
             drop(waiting);
@@ -75,10 +78,10 @@ impl Hub {
     }
 }
 
-impl State {
+impl LockedState {
     /// Replaces a core that has panicked with an empty one, and ends every attachment. Returns the
     /// tasks to wake, and the watches and posts that will have no outcome.
-    fn start_over(&mut self) -> (Vec<Waker>, impl Sized + use<>) {
+    fn replace_core(&mut self) -> (Vec<Waker>, impl Sized + use<>) {
         let mut core = Core::new(self.core.id(), *self.core.limits());
         core.begin_leaving();
         self.core = core;
@@ -93,9 +96,9 @@ impl State {
 }
 
 /// A guard that cleans up under the lock when a caller stops waiting.
-pub(super) struct OnDrop<'a, F: FnMut(&mut State)>(pub(super) &'a Hub, pub(super) F);
+pub(super) struct OnDrop<'a, F: FnMut(&mut LockedState)>(pub(super) &'a Hub, pub(super) F);
 
-impl<F: FnMut(&mut State)> Drop for OnDrop<'_, F> {
+impl<F: FnMut(&mut LockedState)> Drop for OnDrop<'_, F> {
     fn drop(&mut self) {
         // A panic here has already failed the node, so it need not propagate.
         let _ = self.0.try_locked(&mut self.1);

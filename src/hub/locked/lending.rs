@@ -13,7 +13,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use super::{AttachmentSlot, AttachmentStep, Hub, State, WantedMark};
+use super::{AttachmentSlot, AttachmentStep, Hub, LockedState, WantedMark};
 use crate::{
     base::clock,
     hub::{FanOutTarget, statistics::SAMPLE_EVERY},
@@ -51,7 +51,7 @@ impl LastLoan {
 }
 
 impl Hub {
-    /// Does the same as [`poll_step`](Self::poll_turn) under the lock of a topic. Returns `None` if only the
+    /// Does the same as [`poll_step`](Self::poll_step) under the lock of a topic. Returns `None` if only the
     /// core can decide.
     ///
     /// # Panics
@@ -174,7 +174,7 @@ impl LiveTopics {
     }
 }
 
-impl State {
+impl LockedState {
     /// Ends the loan of an attachment, if it has one.
     pub(super) fn take_back(&mut self, key: AttachmentKey) {
         if let Some(slot) = self.slots.get_mut(&key) {
@@ -193,7 +193,7 @@ impl AttachmentSlot {
     }
 
     /// Returns the waker of a connection for which the slot has news. Its next turn reads the slot.
-    pub(super) fn alert(&mut self) -> Option<Waker> {
+    pub(super) fn interrupt(&mut self) -> Option<Waker> {
         if let Some(shared) = &self.loan {
             shared.topic.lock().interrupt(shared.loan);
         }

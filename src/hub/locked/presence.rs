@@ -8,7 +8,7 @@ use std::{
 
 use tokio::sync::{Notify, oneshot};
 
-use super::{AttachmentSlot, Hub, State};
+use super::{AttachmentSlot, Hub, LockedState};
 use crate::{
     base::clock,
     id::{Principal, TopicName},
@@ -19,7 +19,7 @@ use crate::{
 pub(crate) const LISTED: usize = 100;
 
 /// How long changes are batched while everybody is listed.
-const GATHER_FOR: Duration = Duration::from_millis(200);
+const BATCH_FOR: Duration = Duration::from_millis(200);
 
 /// How long changes are batched while people are only counted.
 const COUNT_EVERY: Duration = Duration::from_secs(1);
@@ -54,7 +54,7 @@ impl Hub {
         people: BTreeSet<Principal>,
     ) -> OnlineFeed {
         let presence = self.use_audience(|core, now| core.watch_people(topic, people, now));
-        OnlineFeed { presence, online: BTreeSet::new(), looked_at: None }
+        OnlineFeed { presence, online: BTreeSet::new(), read_at: None }
     }
 
     fn use_audience(
@@ -76,28 +76,28 @@ impl Presence {
     }
 
     /// Calls `look` until it returns a value, again after each change of the audience. The first call waits
-    /// until `gather_for` after `looked_at`, which batches changes. Returns `None` once the node has ended.
+    /// until `batch_for` after `read_at`, which batches changes. Returns `None` once the node has ended.
     async fn until<T>(
         &self,
-        gather_for: Duration,
-        looked_at: &mut Option<Instant>,
+        batch_for: Duration,
+        read_at: &mut Option<Instant>,
         mut read: impl FnMut() -> Option<T>,
     ) -> Option<T> {
         let tasks = self.hub.tasks();
-        if let Some(last) = *looked_at {
-            tokio::time::sleep_until((last + gather_for).into()).await;
+        if let Some(last) = *read_at {
+            tokio::time::sleep_until((last + batch_for).into()).await;
         }
         loop {
             let mut changed = std::pin::pin!(self.changed.notified());
             changed.as_mut().enable();
-            *looked_at = Some(clock::now());
+            *read_at = Some(clock::now());
             if let Some(found) = read() {
                 return Some(found);
             }
             tokio::select! {
                 biased;
                 () = tasks.cancelled() => return None,
-                () = changed => tokio::time::sleep(gather_for).await,
+                () = changed => tokio::time::sleep(batch_for).await,
             }
         }
     }
@@ -139,12 +139,12 @@ pub(crate) struct PresenceFeed {
     count: Option<usize>,
     /// The last reported list.
     people: Vec<Person>,
-    looked_at: Option<Instant>,
+    read_at: Option<Instant>,
 }
 
 impl PresenceFeed {
     pub(crate) fn new(presence: Arc<Presence>, limit: usize) -> Self {
-        Self { presence, limit, count: None, people: Vec::new(), looked_at: None }
+        Self { presence, limit, count: None, people: Vec::new(), read_at: None }
     }
 
     /// Waits for the next change. The first call returns the current state. Returns `None` once the node has
@@ -154,10 +154,10 @@ impl PresenceFeed {
     ///
     /// Dropping the future misses nothing.
     pub(crate) async fn next(&mut self) -> Option<PresenceChange> {
-        let Self { presence, limit, count, people, looked_at } = self;
+        let Self { presence, limit, count, people, read_at } = self;
         let is_large = count.is_some_and(|count| count > *limit);
-        let gather_for = if is_large { COUNT_EVERY } else { GATHER_FOR };
-        let change = presence.until(gather_for, looked_at, || {
+        let batch_for = if is_large { COUNT_EVERY } else { BATCH_FOR };
+        let change = presence.until(batch_for, read_at, || {
             let (now, listed) = presence.read(|audience| {
                 let is_listed = audience.len() <= *limit;
                 (audience.len(), is_listed.then(|| audience.people().collect::<Vec<_>>()))
@@ -213,7 +213,7 @@ pub(crate) struct OnlineFeed {
     presence: Presence,
     /// Who was online when it was last reported.
     online: BTreeSet<Principal>,
-    looked_at: Option<Instant>,
+    read_at: Option<Instant>,
 }
 
 impl OnlineFeed {
@@ -224,9 +224,9 @@ impl OnlineFeed {
     ///
     /// Dropping the future misses nothing.
     pub(crate) async fn next(&mut self) -> Option<OnlineChange> {
-        let Self { presence, online, looked_at } = self;
-        let mut is_first = looked_at.is_none();
-        let change = presence.until(GATHER_FOR, looked_at, || {
+        let Self { presence, online, read_at } = self;
+        let mut is_first = read_at.is_none();
+        let change = presence.until(BATCH_FOR, read_at, || {
             let watched = presence.hub.locked(|state| state.core.take_watched(presence.key));
             let mut change = OnlineChange::default();
             for (principal, is_online) in watched {
@@ -249,10 +249,10 @@ impl OnlineFeed {
     ///
     /// Dropping the future misses nothing.
     pub(crate) async fn next_people(&mut self) -> Option<Vec<Person>> {
-        let Self { presence, looked_at, .. } = self;
-        let is_first = looked_at.is_none();
-        let people = presence.until(GATHER_FOR, looked_at, || {
-            presence.hub.locked(|State { core, .. }| {
+        let Self { presence, read_at, .. } = self;
+        let is_first = read_at.is_none();
+        let people = presence.until(BATCH_FOR, read_at, || {
+            presence.hub.locked(|LockedState { core, .. }| {
                 let is_changed = !core.take_watched(presence.key).is_empty() || is_first;
                 is_changed.then(|| core.watched(presence.key))
             })
@@ -315,7 +315,7 @@ impl Hub {
             } else {
                 (view.topic, view.news) = (Some(topic.clone()), news);
             }
-            (is_first, slot.alert())
+            (is_first, slot.interrupt())
         });
         if let Some(waker) = waker {
             waker.wake();
@@ -342,7 +342,7 @@ impl Hub {
     /// Queues the new presence frame, if there is one, for all subscribed clients of a topic. Returns false
     /// if none is left. The calling task must then end.
     pub(crate) fn tell_presence(&self, topic: &TopicName, text: Option<Arc<str>>) -> bool {
-        let wakers = self.locked(|State { boards, slots, core, .. }| {
+        let wakers = self.locked(|LockedState { boards, slots, core, .. }| {
             let board = boards.get_mut(topic)?;
             // Who has left a channel no longer sees who is there.
             let members = core.replica().topics().by_name(topic).map(|topic| &topic.members);
@@ -374,7 +374,7 @@ impl Hub {
                     {
                         *view.channels.get_mut(topic).unwrap_or(&mut view.news) =
                             Some(Arc::clone(&text));
-                        wakers.extend(slot.alert());
+                        wakers.extend(slot.interrupt());
                     }
                 }
                 board.latest = Some(text);
@@ -389,9 +389,9 @@ impl Hub {
     }
 }
 
-impl State {
+impl LockedState {
     /// Unsubscribes a disconnected client from presence updates.
-    pub(super) fn end_view(&mut self, key: AttachmentKey, slot: &AttachmentSlot) {
+    pub(super) fn end_presence_view(&mut self, key: AttachmentKey, slot: &AttachmentSlot) {
         let Some(view) = &slot.view else { return };
         for topic in view.topic.iter().chain(view.channels.keys()) {
             if let Some(board) = self.boards.get_mut(topic) {

@@ -2,7 +2,7 @@
 
 use std::{task::Waker, time::Instant};
 
-use super::{EXPIRED, Hub, State};
+use super::{EXPIRED, Hub, LockedState};
 use crate::{
     hub::Incident,
     proto::{AttachmentKey, Close, CloseCode, Core, Detachment, Missing, PushScheduler},
@@ -50,7 +50,7 @@ impl Hub {
                             break;
                         }
                     }
-                    for waker in self.change(State::end_expired) { waker.wake(); }
+                    for waker in self.change(LockedState::end_expired) { waker.wake(); }
                     self.warn_of_waits();
                 }
             }
@@ -74,7 +74,7 @@ fn sweep_slice(core: &mut Core, now: Instant) -> (bool, impl Sized + use<>) {
     (core.poll_timeout().is_some_and(|due| due <= now), core.outputs().discarded.take())
 }
 
-impl State {
+impl LockedState {
     /// Returns when the sweeper has something to do.
     pub(super) fn next_timeout(&self) -> Option<Instant> {
         let expiry = self.expiries.first().map(|(end, _)| *end);
@@ -93,7 +93,7 @@ impl State {
             self.core.detach(key, Detachment::Resumed, kept, now);
             if let Some(slot) = self.slots.get_mut(&key) {
                 slot.ended.get_or_insert_with(|| Close::new(CloseCode::GoingAway, EXPIRED));
-                wakers.extend(slot.alert());
+                wakers.extend(slot.interrupt());
             }
         }
         wakers

@@ -11,9 +11,9 @@ use crate::{
 #[tokio::test]
 async fn a_local_publish_does_not_wake_a_task_that_waits_for_peers() {
     let hub = Hub::new(NodeId::from_bits(1), CoreLimits::default(), Tasks::default());
-    let (looks, peer) = (Cell::new(0), NodeId::from_bits(2));
+    let (checks, peer) = (Cell::new(0), NodeId::from_bits(2));
     let waits = hub.until_reported(|core| {
-        looks.set(looks.get() + 1);
+        checks.set(checks.get() + 1);
         core.is_linked(peer)
     });
     let happens = async {
@@ -23,11 +23,11 @@ async fn a_local_publish_does_not_wake_a_task_that_waits_for_peers() {
             hub.with(|core, now| core.publish(&topic, to, "m".into(), now)).unwrap();
             tokio::task::yield_now().await;
         }
-        assert_eq!(looks.get(), 1);
+        assert_eq!(checks.get(), 1);
         hub.with(|core, now| core.handle_link_up(peer, Position::new(), now));
     };
     tokio::join!(waits, happens);
-    assert_eq!(looks.get(), 2);
+    assert_eq!(checks.get(), 2);
 }
 
 #[tokio::test]

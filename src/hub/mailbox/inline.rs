@@ -22,7 +22,7 @@ impl<C: HandlerCall> Mailbox<C> {
         if !self.try_start() {
             return self.try_post(call);
         }
-        self.open_here(QueuedCall { call, answer: None });
+        self.run_call_inline(QueuedCall { call, answer: None });
         Ok(())
     }
 
@@ -31,7 +31,7 @@ impl<C: HandlerCall> Mailbox<C> {
         let is_idle = self.try_start();
         let result = cause();
         if is_idle && let Some(queued) = self.take() {
-            self.open_here(queued);
+            self.run_call_inline(queued);
         }
         result
     }
@@ -43,14 +43,14 @@ impl<C: HandlerCall> Mailbox<C> {
 
     /// Calls the handler after [`try_start`](Self::try_start). Spawns a task if the handler has to wait, or if
     /// more calls were queued meanwhile.
-    pub(super) fn open_here(self: &Arc<Self>, queued: QueuedCall<C>) {
+    pub(super) fn run_call_inline(self: &Arc<Self>, queued: QueuedCall<C>) {
         let mailbox = Arc::clone(self);
         let mut first = Box::pin(async move {
-            mailbox.open(queued).await;
+            mailbox.run_call(queued).await;
             mailbox
         });
         match first.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(mailbox) if mailbox.is_idle() => {}
+            Poll::Ready(mailbox) if mailbox.try_mark_idle() => {}
             Poll::Ready(mailbox) => self.tasks.spawn(Span::current(), mailbox.run()),
             // The spawned task polls the future again at once, which registers that task's waker.
             Poll::Pending => {
@@ -60,7 +60,7 @@ impl<C: HandlerCall> Mailbox<C> {
     }
 
     /// Returns whether the queue is empty, and if so marks it as not running.
-    fn is_idle(&self) -> bool {
+    fn try_mark_idle(&self) -> bool {
         let mut queue = self.queue.lock();
         queue.running = !queue.calls.is_empty();
         if !queue.running {

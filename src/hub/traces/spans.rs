@@ -23,11 +23,11 @@ use crate::{
 };
 
 /// For how long a thread creates no spans of publishes after it found that its subscriber records no traces.
-const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(1);
+const RECHECK_AFTER: Duration = Duration::from_secs(1);
 
 thread_local! {
     /// When this thread creates the next span of a publish, to see whether its subscriber records traces.
-    static LOOK_AGAIN: Cell<Option<Instant>> = const { Cell::new(None) };
+    static RECHECK_AT: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
 /// The span of a publish in progress.
@@ -36,7 +36,7 @@ pub(super) struct Publish(Span);
 impl Publish {
     /// Begins the span of a publish. If the trace is recorded, the returned message carries it.
     pub(super) fn begin(topic: &TopicName, message: Message) -> (Self, Message) {
-        if LOOK_AGAIN.get().is_some_and(|at| clock::now() < at) {
+        if RECHECK_AT.get().is_some_and(|at| clock::now() < at) {
             return (Self(Span::none()), message);
         }
         let span = info_span!(
@@ -60,7 +60,7 @@ impl Publish {
         }
         let context = span.with_subscriber(|(id, subscriber)| get_otel_context(id, subscriber));
         let records_none = matches!(context, Some(None));
-        LOOK_AGAIN.set(records_none.then(|| clock::now() + LOOK_AGAIN_AFTER));
+        RECHECK_AT.set(records_none.then(|| clock::now() + RECHECK_AFTER));
         let context = context.flatten().unwrap_or_default().span().span_context().clone();
         let message = if context.is_sampled() && context.is_valid() {
             message.traced(trace_context(&context))
