@@ -47,7 +47,7 @@ pub(crate) use table::{CallCount, Route, RouteTable};
 pub use table::{InvalidRoute, RouteInfo, SwapError};
 
 use bound::BoundSession;
-use reauthorization::LatestRequests;
+use reauthorization::{LatestRequests, UserClaims};
 use sockets::{BareSockets, BoundSocket};
 
 /// The routes of a node, and the mailboxes of the sessions that are in use.
@@ -250,7 +250,9 @@ impl Application for Routes {
         let route = || self.table().sessions_at(permit.topic());
         let names_topics = hub.gate().covers_any()
             || self.has_guards && route().is_some_and(|route| route.handler().names_topics());
-        if names_topics && directory.requesters.insert(id, &mailbox, permit.requester()) {
+        if names_topics
+            && directory.requesters.insert(id, &mailbox, permit.requester()) == UserClaims::Changed
+        {
             for topic in hub.with(|core, _| Memberships::of(core, id).hold_all()) {
                 directory.spawn_reauthorization(id, topic, None);
             }

@@ -54,8 +54,10 @@ pub(crate) struct Load {
     turns: Semaphore,
     /// How often a client has waited for a turn.
     waits: AtomicU64,
-    /// How long the core's lock was held, in nanoseconds: in all, and the longest hold since the last probe.
-    held: [AtomicU64; 2],
+    /// How long the core's lock was held in all.
+    held_nanos: AtomicU64,
+    /// The longest hold of the core's lock since the last probe.
+    longest_hold_nanos: AtomicU64,
     probes: Mutex<Probes>,
 }
 
@@ -81,7 +83,8 @@ impl Load {
             work_arrived: Notify::new(),
             turns: Semaphore::new(TURNS),
             waits: 0.into(),
-            held: Default::default(),
+            held_nanos: 0.into(),
+            longest_hold_nanos: 0.into(),
             probes: Mutex::default(),
         }
     }
@@ -126,7 +129,7 @@ impl Load {
             delay = now.saturating_duration_since(due);
             let is_busy = self.has_work.swap(false, Relaxed) || delay >= LATE_FROM;
             idle_probes = if is_busy { 0 } else { idle_probes.saturating_add(1) };
-            let hold = Duration::from_nanos(self.held[1].swap(0, Relaxed));
+            let hold = Duration::from_nanos(self.longest_hold_nanos.swap(0, Relaxed));
             self.probes.lock().add(Longest { delay, hold }, self.waits.load(Relaxed), now);
         }
     }
@@ -145,7 +148,7 @@ impl Load {
             is_late: probes.late != 0,
             longest_delay: before.delay.max(current.delay),
             longest_hold: before.hold.max(current.hold),
-            held: Duration::from_nanos(self.held[0].load(Relaxed)),
+            held: Duration::from_nanos(self.held_nanos.load(Relaxed)),
             waits: self.waits.load(Relaxed),
         }
     }
@@ -153,16 +156,17 @@ impl Load {
     /// Records a hold of the core's lock. The caller still holds it, so no other thread adds one meanwhile.
     pub(super) fn add_hold(&self, time: Duration) {
         let nanos = time.as_nanos() as u64;
-        self.held[0].store(self.held[0].load(Relaxed).wrapping_add(nanos), Relaxed);
-        if nanos > self.held[1].load(Relaxed) {
-            self.held[1].store(nanos, Relaxed);
+        self.held_nanos.store(self.held_nanos.load(Relaxed).wrapping_add(nanos), Relaxed);
+        if nanos > self.longest_hold_nanos.load(Relaxed) {
+            self.longest_hold_nanos.store(nanos, Relaxed);
         }
     }
 
-    /// Sets whether a peer lags far behind, under the core's lock. If that has just ended, returns true, and the
-    /// caller must [resume](Self::resume) the clients once it has released the lock.
-    pub(super) fn set_ahead(&self, is_ahead: bool) -> bool {
-        self.is_ahead.load(Relaxed) != is_ahead && self.is_ahead.swap(is_ahead, Relaxed)
+    /// Sets whether a peer lags far behind. Call it under the core's lock.
+    pub(super) fn set_ahead(&self, is_ahead: bool) -> PeerLag {
+        let has_ended =
+            self.is_ahead.load(Relaxed) != is_ahead && self.is_ahead.swap(is_ahead, Relaxed);
+        if has_ended { PeerLag::JustEnded } else { PeerLag::NotJustEnded }
     }
 
     /// Wakes the clients that wait for peers.
@@ -187,6 +191,15 @@ impl Load {
     fn nanos(&self, time: Instant) -> u64 {
         time.saturating_duration_since(self.started).as_nanos() as u64
     }
+}
+
+/// Whether the lag of peers has ended with a call of [`Load::set_ahead`].
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum PeerLag {
+    /// The caller must [resume](Load::resume) the clients once it has released the lock.
+    JustEnded,
+    /// A peer lags now, or none lagged before.
+    NotJustEnded,
 }
 
 /// The load of a node, for operators.
@@ -293,13 +306,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn clients_wait_until_peers_have_caught_up() {
         let load = probed().await;
-        assert!(!load.set_ahead(true));
+        assert_eq!(load.set_ahead(true), PeerLag::NotJustEnded);
         let mut turn = pin!(load.turn());
         for _ in 0..3 {
             assert!(poll!(&mut turn).is_pending());
             sleep(PERIOD).await;
         }
-        assert!(load.set_ahead(false));
+        assert_eq!(load.set_ahead(false), PeerLag::JustEnded);
         load.resume();
         turn.await;
     }

@@ -406,7 +406,7 @@ impl Hub {
         why: Detachment,
         at_most: Option<Duration>,
     ) {
-        let (session, sent_away) = self.remove_slot(key);
+        let disconnects::RemovedSlot { session, sent_away } = self.remove_slot(key);
         let why = sent_away.unwrap_or(why);
         let has_left = why == Detachment::Lost && session.is_some_and(|id| self.has_left(id));
         self.counters.detached(if has_left { Detachment::Left } else { why });

@@ -252,7 +252,7 @@ fn write_all(
         status.write_began.notify_one();
         let written = write_batch(&hub, status, store, &mut is_checkpointing);
         status.steps.fetch_add(1, Ordering::AcqRel);
-        let is_busy = written?;
+        let is_busy = written? == BatchOutcome::Wrote;
         if !is_busy && is_closing {
             return Ok(());
         }
@@ -263,13 +263,20 @@ fn write_all(
     }
 }
 
-/// Stores all queued records, and a part of a checkpoint. Returns whether there was anything to do.
+/// Whether [`write_batch`] had anything to write.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum BatchOutcome {
+    Wrote,
+    Idle,
+}
+
+/// Stores all queued records, and a part of a checkpoint.
 fn write_batch(
     hub: &Hub,
     status: &StoreStatus,
     store: &mut DiskStore<impl Files>,
     is_checkpointing: &mut bool,
-) -> io::Result<bool> {
+) -> io::Result<BatchOutcome> {
     let work = hub.with(|core, _| core.poll_work());
     let is_busy = work.is_some() || *is_checkpointing;
     if let Some(Work { records, checkpoint, up_to, .. }) = work {
@@ -289,7 +296,7 @@ fn write_batch(
             status.state.send_replace(StoreState::Working);
         }
     }
-    Ok(is_busy)
+    Ok(if is_busy { BatchOutcome::Wrote } else { BatchOutcome::Idle })
 }
 
 impl StoreStatus {

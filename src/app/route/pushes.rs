@@ -27,6 +27,15 @@ struct StartedPush {
     may_skip_gate: bool,
 }
 
+/// The result of trying to begin a session's next push.
+enum NextPush {
+    Started(StartedPush),
+    /// The session's pushes have just begun to wait for another node.
+    NewlyHeld,
+    /// No push may begin here now.
+    Nothing,
+}
+
 impl BoundSession {
     /// Passes the next push to the handler. Does nothing if no push is pending, or if it is another node's turn.
     pub(super) async fn push(&self) -> Result<(), Close> {
@@ -36,14 +45,13 @@ impl BoundSession {
         }
         let _running = hub.begin_run();
         self.ready_for_message().await?;
-        match &hub.with(|core, now| self.begin(core, now)) {
-            Ok(push) => self.run(push).await,
-            Err(is_newly_held) => {
-                if *is_newly_held {
-                    self.keep_request();
-                }
+        match &hub.with(|core, now| self.begin_next_push(core, now)) {
+            NextPush::Started(push) => self.run(push).await,
+            NextPush::NewlyHeld => {
+                self.keep_request();
                 Ok(())
             }
+            NextPush::Nothing => Ok(()),
         }
     }
 
@@ -65,19 +73,20 @@ impl BoundSession {
         }
     }
 
-    /// Begins the next push. Without one, the error says whether the pushes have just begun to wait for another node.
-    fn begin(&self, core: &mut Core, now: Instant) -> Result<StartedPush, bool> {
+    /// Begins the session's next push, if one may run on this node now.
+    fn begin_next_push(&self, core: &mut Core, now: Instant) -> NextPush {
         let id = self.id();
         let was_held = PushScheduler::are_held(core, id);
-        let (key, message) = core
-            .begin_push(id, now)
-            .ok_or_else(|| !was_held && PushScheduler::are_held(core, id))?;
+        let Some((key, message)) = core.begin_push(id, now) else {
+            let is_newly_held = !was_held && PushScheduler::are_held(core, id);
+            return if is_newly_held { NextPush::NewlyHeld } else { NextPush::Nothing };
+        };
         let facts = core.replica().open_push(id, &key).map(|push| push.facts).unwrap_or_default();
         let may_skip_gate = self.session.hub().gate().caches_permits()
             && Envelope::topic_of(&message)
                 .or_else(|| self.own_channel())
                 .is_some_and(|topic| Memberships::is_connected_writer(core, id, topic));
-        Ok(StartedPush { key, message, facts, at: now, may_skip_gate })
+        NextPush::Started(StartedPush { key, message, facts, at: now, may_skip_gate })
     }
 
     /// Handles a push that this node has begun, or leaves it to the session's next owner.

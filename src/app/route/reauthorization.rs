@@ -213,14 +213,21 @@ struct LatestRequest {
     deferred_refusals: Vec<(TopicName, PushKey)>,
 }
 
+/// Whether a request has another user or other claims than the session's previous one. The first has not.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum UserClaims {
+    Changed,
+    Unchanged,
+}
+
 impl LatestRequests {
-    /// Remembers a request. Returns whether it has other claims than the one before.
+    /// Stores the latest request of a session, and compares its user and claims with those of the previous one.
     pub(super) fn insert(
         &self,
         session: SessionId,
         mailbox: &Arc<Mailbox>,
         requester: &Requester,
-    ) -> bool {
+    ) -> UserClaims {
         let mailbox = Arc::downgrade(mailbox);
         let lasting = server::lasting(requester, true);
         let mut all = self.0.lock();
@@ -231,7 +238,8 @@ impl LatestRequests {
         let latest =
             LatestRequest { mailbox, requester: lasting, at: clock::now(), deferred_refusals };
         let before = all.insert(session, Box::new(latest));
-        before.is_some_and(|before| !is_alike(&before.requester, requester))
+        let has_changed = before.is_some_and(|before| !is_alike(&before.requester, requester));
+        if has_changed { UserClaims::Changed } else { UserClaims::Unchanged }
     }
 
     /// Forgets the request of a session, unless it has a mailbox.

@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     base::clock,
-    hub::{AccessNews, Call, FanOutTarget, Load, fan_out},
+    hub::{AccessNews, Call, FanOutTarget, Load, fan_out, load::PeerLag},
     id::NodeId,
     proto::{
         Budget, Copies, CoreEvent, Detachment, Lane, LeaseState, Memberships, NodeEvent, Position,
@@ -91,9 +91,11 @@ impl LockedState {
         let now = self.now;
         if self.core.outputs().has_notices() {
             self.collect_events(work, now);
+            // Until the handlers are set, their calls wait in a buffer.
             if let Some(buffered_calls) = &mut self.buffered_calls {
                 buffered_calls.append(&mut work.calls);
             }
+            // The events are taken now, so any remaining notices are results for callers.
             if self.core.outputs().has_notices() {
                 self.collect_results(work.notices(), now);
             }
@@ -103,7 +105,7 @@ impl LockedState {
         work.has_news = take(out.has_news);
         work.has_asked = take(out.has_asked);
         work.is_store_due = self.core.has_work();
-        work.have_peers_caught_up = load.set_ahead(self.core.is_ahead(now));
+        work.have_peers_caught_up = load.set_ahead(self.core.is_ahead(now)) == PeerLag::JustEnded;
         let next = self.next_timeout();
         work.is_sweep_earlier =
             next.is_some_and(|next| self.sweep_at.is_none_or(|planned| next < planned));

@@ -50,26 +50,22 @@ impl Hub {
         self.change_slot(key, |slot| _ = slot.ended.get_or_insert(close));
     }
 
-    /// Removes an attachment's slot. Returns its session (`None` if the slot was already removed), and
-    /// why this node has sent the client away, if it has.
-    pub(super) fn remove_slot(
-        &self,
-        key: AttachmentKey,
-    ) -> (Option<SessionId>, Option<Detachment>) {
+    /// Removes an attachment's slot, with its loan, its expiry and its presence updates.
+    pub(super) fn remove_slot(&self, key: AttachmentKey) -> RemovedSlot {
         self.locked(|state| {
             state.take_back(key);
-            let Some(slot) = state.slots.remove(&key) else { return (None, None) };
+            let Some(slot) = state.slots.remove(&key) else { return RemovedSlot::default() };
             if let Some(end) = slot.expires {
                 state.expiries.remove(&(end, key));
             }
             self.counters.ended(Some(slot.connection.transport));
             state.end_presence_view(key, &slot);
-            let why = match &slot.ended {
+            let sent_away = match &slot.ended {
                 Some(_) if state.closing.is_some() => Some(Detachment::NodeLeft),
                 Some(close) if *close == Close::connect_again() => Some(Detachment::Resumed),
                 _ => None,
             };
-            (Some(slot.session), why)
+            RemovedSlot { session: Some(slot.session), sent_away }
         })
     }
 
@@ -99,6 +95,15 @@ impl Hub {
             waker.wake();
         }
     }
+}
+
+/// The result of [`Hub::remove_slot`].
+#[derive(Default)]
+pub(super) struct RemovedSlot {
+    /// The attachment's session. `None` if the slot was already removed.
+    pub(super) session: Option<SessionId>,
+    /// Why this node has sent the client away, if it has.
+    pub(super) sent_away: Option<Detachment>,
 }
 
 impl LockedState {

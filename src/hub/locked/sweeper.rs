@@ -45,8 +45,8 @@ impl Hub {
                 () = sleep => {
                     self.read_calendar();
                     for _ in 0..SLICES_AT_ONCE {
-                        let (is_more_due, _discarded) = self.with(sweep_slice);
-                        if !is_more_due {
+                        let slice = self.with(sweep_slice);
+                        if !slice.is_more_due {
                             break;
                         }
                     }
@@ -67,11 +67,22 @@ impl Hub {
     }
 }
 
-/// Runs the core's timeouts. Returns whether more are due, and the messages to free outside the lock.
-fn sweep_slice(core: &mut Core, now: Instant) -> (bool, impl Sized + use<>) {
+/// The result of [`sweep_slice`].
+struct SweptSlice<D> {
+    /// True if further timeouts are due already.
+    is_more_due: bool,
+    /// The discarded messages, which are freed outside the lock.
+    _discarded: D,
+}
+
+/// Runs one slice of the core's timeouts.
+fn sweep_slice(core: &mut Core, now: Instant) -> SweptSlice<impl Sized + use<>> {
     *core.outputs().discarded = Some(Vec::with_capacity(1_024));
     core.handle_timeout(now);
-    (core.poll_timeout().is_some_and(|due| due <= now), core.outputs().discarded.take())
+    SweptSlice {
+        is_more_due: core.poll_timeout().is_some_and(|due| due <= now),
+        _discarded: core.outputs().discarded.take(),
+    }
 }
 
 impl LockedState {
