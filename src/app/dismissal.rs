@@ -68,6 +68,7 @@ impl ClusterHandle {
     }
 }
 
+/// Removes a user from a topic on all nodes, or without a topic ends all of the user's sessions.
 fn dismiss(
     hub: &Hub,
     person: &Principal,

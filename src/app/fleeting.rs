@@ -15,8 +15,8 @@ impl Topic {
     /// read this topic, on every node.
     ///
     /// The message is never kept, acknowledged or sent again. It is the first to be dropped for a client that reads
-    /// slowly: at most 512 such messages, or 64 KiB, wait for a client. At most 1,024, or 2 MiB, wait for another node. Beyond
-    /// that, the oldest is dropped. A [filter](crate::Builder::filter) sees it as any other message.
+    /// slowly: at most 512 such messages, or 64 KiB, wait for a client. At most 1,024, or 2 MiB, wait for another node.
+    /// Beyond that, the oldest is dropped. A [filter](crate::Builder::filter) sees it as any other message.
     ///
     /// It may overtake ordinary messages, but a slow client receives ordinary messages first. A `Subscription` never
     /// receives it. Clients other than `exosphere.js` and `exosphere::client` see an ordinary message without an id
@@ -45,8 +45,9 @@ impl Session {
     /// Sends a best-effort message to everyone else in the topic of this session's [path](Self::path): see
     /// [`Topic::publish_fleeting`].
     ///
-    /// If the session does so again while the message still waits for a slow client, that client gets only the
-    /// latest one. Named events replace only those of the same name. If the topic [shares its presence](crate::Builder::share_presence), pages learn who has sent it.
+    /// If the session does so again while the message still waits for a slow client, that client gets only the latest
+    /// one. Named events replace only those of the same name. If the topic [shares its
+    /// presence](crate::Builder::share_presence), pages learn who has sent it.
     ///
     /// # Errors
     ///
@@ -94,6 +95,7 @@ impl Session {
         Ok(self.hub().effect(|core, _| core.publish_fleeting(&message))?)
     }
 
+    /// Sends an ephemeral message to the other sessions of a topic. Names the sender if the topic shares presence.
     fn send_others(&self, topic: &Topic, message: Message) -> Result<(), PublishError> {
         let others = Recipients::except([self.id()]);
         // Only where the readers know each other's names anyway.

@@ -85,7 +85,7 @@ pub trait Handler: Send + Sync + 'static {
     /// A client that posts without a session, subscribes to this path as a channel, or joins it as a Socket.IO room,
     /// must pass this method too, and [`disconnect`](Self::disconnect) follows. What these two calls join, send,
     /// publish or close then has no effect. Only a [guard](crate::Builder::authorize) with this route's own pattern
-    /// replaces this trial. For a channel, the trial runs on every subscription, reconnect and history request, but
+    /// replaces this dry run. For a channel, it happens on every subscription, reconnect and history request, but
     /// not on pushes to a channel that has admitted the session.
     fn ready(&self, session: &Session) -> impl Future<Output = Result<(), Close>> + Send {
         async { Ok(session.join(session.path().as_str()).await?) }
@@ -179,9 +179,9 @@ pub trait Handler: Send + Sync + 'static {
 
     /// Handles the end of a channel: its client has unsubscribed, was taken out, or its session has ended.
     ///
-    /// This method and [`subscribed`](Self::subscribed) are not called if the session's node dies at that moment, and are
-    /// called on two nodes if that node was taken for dead by mistake. So do not count with them, or rely on them for
-    /// anything that must happen. [`Presence`](crate::Presence) is always right.
+    /// This method and [`subscribed`](Self::subscribed) are not called if the session's node dies at that moment, and
+    /// are called on two nodes if that node was taken for dead by mistake. So do not count with them, or rely on them
+    /// for anything that must happen. [`Presence`](crate::Presence) is always right.
     #[doc(alias = "leave")]
     fn unsubscribed(&self, session: &Session) -> impl Future<Output = ()> + Send {
         let _ = session;

@@ -88,6 +88,7 @@ impl Session {
         }))
     }
 
+    /// Sends the answer to a client's question, and marks the question as answered.
     fn answer_to(
         &self,
         question: PushKey,

@@ -28,10 +28,10 @@ use crate::{
 /// messages itself, so the service receives those requests unchanged.
 ///
 /// A text is sent as `text/plain`, unless [`Rest::texts_as`] sets another type, and bytes as
-/// `application/octet-stream`. A client that used `ask` gets the response as its answer, or a refusal if the
-/// status is 400 or higher. That is temporary for 429, and for 500 or higher. The request does not repeat the headers and the query with which the client
-/// connected. [`Builder::authenticate`](crate::Builder::authenticate) and layers run only when the client
-/// connects. So the service alone decides who may send to a subpath.
+/// `application/octet-stream`. A client that used `ask` gets the response as its answer, or a refusal if the status is
+/// 400 or higher. That is temporary for 429, and for 500 or higher. The request does not repeat the headers and the
+/// query with which the client connected. [`Builder::authenticate`](crate::Builder::authenticate) and layers run only
+/// when the client connects. So the service alone decides who may send to a subpath.
 ///
 /// Every request carries the client's [`Session`] as an extension, with which the service can publish. It
 /// also carries the client's [`Principal`](crate::Principal), if there is one. A response can carry a

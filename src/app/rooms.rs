@@ -92,6 +92,7 @@ impl Rooms {
         Self { authorize: Box::new(authorize), last: AtomicU64::new(0) }
     }
 
+    /// Adds a member to a room, sends it the member list and the replay, and announces it to the others.
     async fn join(
         &self,
         session: &Session,
@@ -128,6 +129,7 @@ impl Rooms {
         Ok(())
     }
 
+    /// Carries out a member's action in a room that it has joined.
     async fn act(&self, session: &Session, room: &str, action: Action) -> Result<(), Close> {
         let here = Room::new(session, room)?;
         let Some(member) = rooms_of(session).remove(room) else {
@@ -228,7 +230,7 @@ impl Handler for Rooms {
         set_away(session, false).await;
     }
 
-    /// The client may have come back to this node just before its last node gave it up.
+    /// Marks the client as present. It may have returned to this node just before its last node marked it as away.
     async fn heartbeat(&self, session: &Session) {
         set_away(session, false).await;
     }

@@ -109,6 +109,7 @@ impl Routes {
         self.directory.session(id)
     }
 
+    /// Returns a session's mailbox of this kind, and creates it if none is in use. `None` if the path has no handler.
     fn session_mailbox(
         &self,
         session: SessionId,

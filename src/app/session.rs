@@ -186,6 +186,7 @@ impl Session {
         self.send_because(message.into(), next_cause)
     }
 
+    /// Sends a message to this client, with `cause` as its deduplication tag. Sends nothing in a dry run.
     pub(super) fn send_because(
         &self,
         message: Message,
@@ -406,6 +407,7 @@ impl Session {
         read(self.hub().with(|core, _| find(core)).as_deref())
     }
 
+    /// Sets or removes an attribute, within the limits of size. A dry run changes only its own copy.
     fn change_attribute(&self, name: &str, value: Option<&str>) -> Result<(), AttributeError> {
         if !(1..=MAX_NAME_BYTES).contains(&name.len()) {
             return Err(AttributeError::InvalidName { bytes: name.len() });

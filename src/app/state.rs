@@ -78,6 +78,7 @@ impl Versioned {
         Self { is_shared: true, ..self }
     }
 
+    /// Encodes the shared state as the JSON that clients receive, and checks its version and size.
     fn encode(self, rows: Rows) -> Result<Loaded, HandlerError> {
         let version = checked_version(self.version.unwrap_or(0))?;
         let json = match self.cursor {
@@ -118,6 +119,7 @@ pub(crate) fn checked_version(version: u64) -> Result<u64, HandlerError> {
     Ok(version)
 }
 
+/// Wraps the application's load function as a [`Loader`].
 pub(crate) fn state_loader<Fut>(load: impl Fn(Access) -> Fut + Send + Sync + 'static) -> Loader
 where
     Fut: Future<Output = Result<Versioned, HandlerError>> + Send + 'static,
@@ -129,6 +131,7 @@ where
     })
 }
 
+/// Wraps the application's version function as a [`Loader`] that returns no data.
 pub(crate) fn version_loader<Fut>(load: impl Fn(Access) -> Fut + Send + Sync + 'static) -> Loader
 where
     Fut: Future<Output = Result<u64, HandlerError>> + Send + 'static,

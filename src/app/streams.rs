@@ -1,6 +1,6 @@
 //! [`TextStream`]: a text that one writer produces piece by piece, and that ends.
 //!
-//! A stream is a topic with a history. Its messages are the [`Entry`]s of its runs: a start, parts, and an end.
+//! A stream is a topic with a history. Its messages are the entries of its runs: a start, parts, and an end.
 //! Each call of `start` begins a new run, and readers read the latest one.
 //!
 //! Messages of different nodes have no common order. So only the writer ends a run, and others ask it to.

@@ -195,6 +195,7 @@ impl Subscription {
         self.epoch
     }
 
+    /// Updates the epoch from the lease, and queues `Lost` and `Acquired` events if the application has asked for them.
     fn note_lease(&mut self, state: LeaseState) {
         let epoch = match state {
             LeaseState::Holding { epoch } => Some(epoch),
@@ -223,6 +224,7 @@ impl Subscription {
         &self.position
     }
 
+    /// Moves the position past a reading, and converts the reading to an event.
     fn advance(&mut self, reading: Reading) -> SubscriptionEvent {
         match reading {
             Reading::Message { entry, position } => {
@@ -295,8 +297,8 @@ impl Topic {
     /// on all nodes, within the limits of the topic. [`Subscription::with_epochs`] says when its turn begins and ends.
     ///
     /// At startup, a node with seeds or a store waits up to 2 s for its peers before reading. After a pause of its
-    /// process, it waits up to 5 s. It cannot notice a pause that also stops its monotonic clock, as a suspend of the machine
-    /// does. Tower Control's `GET /api/v1/subscriptions` shows which node is reading.
+    /// process, it waits up to 5 s. It cannot notice a pause that also stops its monotonic clock, as a suspend of the
+    /// machine does. Tower Control's `GET /api/v1/subscriptions` shows which node is reading.
     ///
     /// # Examples
     ///

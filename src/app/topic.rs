@@ -283,6 +283,7 @@ impl Topic {
         self.hub.with(|core, _| core.is_waiting(self.name(), name))
     }
 
+    /// Filters and schedules a message, and waits until another node has it, if there is one.
     async fn publish_later(
         &self,
         name: &str,
@@ -347,6 +348,7 @@ impl Topic {
         self.publish_because(&[path, &self.name], Recipients::Everyone, message, next_cause)
     }
 
+    /// Filters and publishes a message, with `cause` as its deduplication tag. Publishes nothing in a dry run.
     fn publish_because(
         &self,
         filtered_as: &[&TopicName],

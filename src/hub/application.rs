@@ -1,4 +1,5 @@
-//! [`Application`]: how transports reach the application. Whatever concerns a topic takes a [`AccessPermit`] of the gate.
+//! [`Application`]: how transports reach the application. Each method that concerns a topic takes an [`AccessPermit`]
+//! from the gate.
 
 use std::sync::Arc;
 
@@ -84,8 +85,8 @@ pub(crate) trait Application: Send + Sync {
         request: Request<Bytes>,
     ) -> BoxFuture<'a, Option<Response<Bytes>>>;
 
-    /// Admits a client to see who is present at its own path. Returns what it may see, or `None` if
-    /// the path shares no presence.
+    /// Admits a client to see who is present at its own path. Returns which attributes and how many people it may see,
+    /// or `None` if the path shares no presence.
     fn admit_to_presence<'a>(
         &'a self,
         permit: &'a AccessPermit,
@@ -99,8 +100,8 @@ pub(crate) trait Application: Send + Sync {
     #[cfg(feature = "socketio")]
     fn event_form(&self, path: &str) -> super::EventForm;
 
-    /// Returns the client's key for an event at `path`, and the event as a message. `None` if it has no key, so that the
-    /// handler gets the event each time that it is sent.
+    /// Returns the client's key for an event at `path`, and the event as a message. `None` if it has no key, so that
+    /// the handler gets the event each time that it is sent.
     #[cfg(feature = "socketio")]
     fn to_push(
         &self,

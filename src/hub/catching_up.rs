@@ -18,16 +18,16 @@ use crate::{
     proto::{Search, Stage, advance_startup, is_returning, linked_peers},
 };
 
-/// How often one task of a starting node looks how far it is.
+/// How often the watcher task of a starting node checks the node's progress.
 const ADVANCE_EVERY: Duration = Duration::from_millis(25);
 
-/// Those who wait for a starting node.
+/// The startup phase of a node, and the signal for the tasks that wait for it to change.
 #[derive(Debug)]
 pub(super) struct StartupWaiters {
     /// True once the core has reached [`Stage::Done`], so that requests need not lock it to ask.
     is_done: AtomicBool,
     phase: Mutex<Phase>,
-    /// Wakes those who wait for another phase, in a fixed order, so that a simulation can be repeated.
+    /// Wakes the tasks that wait for another phase, in a fixed order, so that a simulation can be repeated.
     changed: Notify,
 }
 
@@ -41,7 +41,7 @@ impl Default for StartupWaiters {
 enum Phase {
     /// The node has just started, and will probably find its cluster in a moment.
     Searching,
-    /// It has not found its cluster in that time.
+    /// The node has not found its cluster in that time.
     Stranded,
     Behind,
     Ready,
@@ -63,7 +63,7 @@ impl Hub {
         clients.is_cancelled() || self.turned_away().is_some()
     }
 
-    /// Returns why this node cannot keep its promises for a new message, if it cannot.
+    /// Returns why this node cannot give its delivery guarantees for a new message, if it cannot.
     pub(crate) fn why_unable(&self) -> Option<String> {
         let why = if let Some(why) = self.why_starting() {
             return Some(why);
@@ -84,7 +84,7 @@ impl Hub {
         why.or_else(|| self.join_status().lacking_seat())
     }
 
-    /// Returns whether this node has found its cluster.
+    /// Returns the status of this node's search for its cluster.
     pub(crate) fn join_status(&self) -> &Arc<JoinStatus> {
         &self.join_status
     }
@@ -100,7 +100,7 @@ impl Hub {
         })
     }
 
-    /// Tells the core how the search for the cluster stands. Returns how far the node is with that.
+    /// Reports the status of the search for the cluster to the core, and returns the resulting startup stage.
     fn advance_stage(&self) -> Stage {
         if self.has_caught_up() {
             return Stage::Done;
@@ -120,8 +120,8 @@ impl Hub {
         stage
     }
 
-    /// Waits until this node is first ready: for a few seconds while it looks for its cluster, and then for `catch_up_timeout`.
-    /// Returns why it is not ready then.
+    /// Waits until this node is first ready: for a few seconds while it searches for its cluster, and then for
+    /// `catch_up_timeout`. Returns the reason if the node is still not ready.
     ///
     /// # Cancel safety
     ///
@@ -140,7 +140,8 @@ impl Hub {
         .await
     }
 
-    /// Waits until the application may take "unknown" for "none". A node without its cluster has nothing to wait for.
+    /// Waits until this node has caught up, so that the application may treat data that the node lacks as nonexistent.
+    /// A node that has not found its cluster has nothing to wait for.
     ///
     /// # Cancel safety
     ///
@@ -152,7 +153,7 @@ impl Hub {
         }
     }
 
-    /// Keeps the phase up to date until the node has caught up.
+    /// Refreshes the phase periodically until the node has caught up. Each change wakes the tasks in `until_phase`.
     pub(crate) async fn watch_catching_up(&self) {
         while !self.tasks().is_cancelled() {
             let was_caught_up = self.has_caught_up();
@@ -164,6 +165,7 @@ impl Hub {
         }
     }
 
+    /// Waits until `is_awaited` accepts the phase, or the node shuts down.
     async fn until_phase(&self, is_awaited: fn(Phase) -> bool) {
         loop {
             let mut changed = pin!(self.catching_up.changed.notified());
@@ -176,10 +178,10 @@ impl Hub {
         }
     }
 
-    /// Returns the phase, and wakes those who wait if it has changed.
+    /// Computes the current phase and returns it. Wakes the waiting tasks if it has changed.
     fn refresh_phase(&self) -> Phase {
         let now = clock::now();
-        // First, because the peer that ends the search may have more than this node.
+        // Read this first, because the peer that ends the search may have operations that this node lacks.
         let has_joined = self.join_status().obstacle(now).is_none();
         let phase = match self.advance_stage() {
             Stage::Behind(_) => Phase::Behind,

@@ -149,6 +149,7 @@ impl<'a> DecodedEvent<'a> {
         Some(Self { json, attachments: Vec::new() })
     }
 
+    /// Decodes a text as an event. Returns `None` if it is no encoded event, or its name is reserved.
     fn read_event(text: &'a str) -> Option<Self> {
         if !text.starts_with("[\"") {
             return None;

@@ -27,13 +27,12 @@ const CLIENTS_PER_GROUP: usize = 32;
 /// The cluster thread spends at most one part in this many of its time on writes to clients.
 const DIRECT_SHARE: u32 = 4;
 
-/// For how long it may be ahead of that share.
+/// For how long the cluster thread may exceed that share in a burst.
 const DIRECT_AHEAD: Duration = Duration::from_millis(20);
 
 /// A connection that other tasks can write to.
 pub(crate) trait FanOutTarget: Send + Sync {
-    /// Queues what the hub has for the client, without waiting. Returns false if work is left for the
-    /// client's task.
+    /// Queues the client's new messages, without waiting. Returns false if work is left for the client's task.
     fn try_queue(&self) -> bool;
 
     /// Writes the queue to the socket, without waiting. Returns false if work is left for the client's task.
@@ -66,7 +65,8 @@ pub(super) fn write_to(
 
 /// Lets the cluster thread write a peer's message or confirmation to a few clients, which saves waking another thread.
 ///
-/// Its time for that is limited, because it must keep up with peers, and must not be the only writer of a large machine.
+/// Its time for that is limited, because it must keep up with peers, and must not be the only writer of a large
+/// machine.
 #[derive(Debug, Default)]
 pub(super) struct DirectWrites {
     /// When the writes so far would have ended at the pace of [`DIRECT_SHARE`].
@@ -94,6 +94,7 @@ impl DirectWrites {
 struct PendingClients(Vec<Weak<dyn FanOutTarget>>);
 
 impl PendingClients {
+    /// Queues and flushes the clients' messages, group by group. Wakes the task of each client with work left.
     fn write(mut self) {
         let mut group: Vec<Arc<dyn FanOutTarget>> = Vec::with_capacity(CLIENTS_PER_GROUP);
         while !self.0.is_empty() {

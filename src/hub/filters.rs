@@ -40,7 +40,7 @@ pub(crate) struct Named {
     pub(crate) filter: Arc<dyn Filter>,
 }
 
-/// A place in the order of filters.
+/// A filter at its place in the order. A removed filter keeps its place, so that it can be restored.
 struct RegisteredFilter {
     named: Named,
     is_removed: bool,
@@ -57,7 +57,7 @@ impl Filters {
         self.activate(&all);
     }
 
-    /// Lets messages pass the filters that are not removed.
+    /// Makes the filters that are not removed the active list, which messages pass through.
     fn activate(&self, all: &[RegisteredFilter]) {
         let active = all.iter().filter(|registered| !registered.is_removed);
         let filters: Arc<[Named]> = active.map(|registered| registered.named.clone()).collect();

@@ -2,12 +2,12 @@
 //!
 //! ```text
 //!             identify                 admit
-//!   request ----------> Applicant -------------> Pass ---> Hub::attach_after, Application::mailbox, Application::request, ...
+//!   request ----------> Requester -------------> AccessPermit ---> Hub::attach_after, Application::mailbox, ...
 //!                |                       |
 //!                +-------> Denial <------+
 //! ```
 //!
-//! Everything that attaches a client or hands its message to a handler takes a [`AccessPermit`], and only
+//! Everything that attaches a client or hands its message to a handler takes an [`AccessPermit`], and only
 //! [`Gate::admit`] makes one. So a transport cannot skip the gate. It asks these guards, in this order:
 //!
 //! 1. `authenticate`, again, if the transport has named the topic after its request. Its latest answer counts. The
@@ -16,11 +16,11 @@
 //! 3. Each `Builder::authorize` whose pattern matches.
 //! 4. The guard of an `App`'s channel.
 //! 5. The handler's `ready`, in a [`DryRun`], for a client without a session at that path. Only a guard with
-//!    the route's own pattern replaces the trial.
+//!    the route's own pattern replaces the dry run.
 //!
 //! A guard that panics or takes too long refuses. If the person is removed meanwhile, all are asked again.
 //!
-//! If the application allows it, the pass of one push also covers later pushes: see `app/route/permission_cache.rs`.
+//! If the application allows it, the permit of one push also covers later pushes: see `app/route/permission_cache.rs`.
 
 mod access;
 mod channels;
@@ -93,10 +93,10 @@ const GUARD_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a client waits for a node that is not ready yet, before it is sent to another one.
 pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a pass for calls to a channel of an `App` is used again, by default.
+/// How long a permit for calls to a channel of an `App` is used again, by default.
 const REMEMBERED_FOR: Duration = Duration::from_secs(10);
 
-/// How often the guards are asked for a person who is removed each time that they decide.
+/// How often the gate asks the guards, if the user is removed during each attempt.
 const MAX_ATTEMPTS: usize = 3;
 
 const OTHER_USER: &str = "the client is no longer signed in as this user: connect again";
@@ -113,7 +113,7 @@ pub(crate) struct Gate {
     pub(crate) states: SharedStateLoader,
     page_memory: PageMemory,
     decisions: DecisionCache,
-    /// How long a pass for pushes to a channel may be used again, if the application says so.
+    /// How long a permit for pushes to a channel may be used again, if the application says so.
     pub(crate) remembers_for: Option<Duration>,
     refusals: Refusals,
     /// Set once the node has its secret.
@@ -171,7 +171,7 @@ pub(crate) trait RouteGuards: Sync {
         topic: &'a TopicName,
     ) -> BoxFuture<'a, Result<Granted, Denial>>;
 
-    /// Calls the handler's `ready` in a trial. The handler's `disconnect` follows when the result is dropped.
+    /// Calls the handler's `ready` in a [`DryRun`]. Its `disconnect` follows when the result is dropped.
     fn try_ready<'a>(
         &'a self,
         requester: &'a Requester,
@@ -188,7 +188,7 @@ pub(crate) struct GuardedRoute {
     pub(crate) has_guard: bool,
 }
 
-/// The visit of a client without a session. It ends when the last clone is dropped.
+/// Represents a client without a session for which `ready` was called. Dropping the last clone calls `disconnect`.
 pub(crate) type Visit = Arc<dyn Send + Sync>;
 
 impl Gate {
@@ -231,12 +231,12 @@ impl Gate {
         self.templates().next().is_some()
     }
 
-    /// Returns whether any pass for pushes is used again.
+    /// Returns whether the permit of any push is cached for later pushes.
     pub(crate) fn caches_permits(&self) -> bool {
         self.remembers_for.map_or_else(|| !self.channels.is_empty(), |time| !time.is_zero())
     }
 
-    /// Returns how long a pass for pushes may be used again.
+    /// Returns how long this permit may be reused for later pushes.
     pub(crate) fn permit_lifetime(&self, permit: &AccessPermit) -> Duration {
         let default = if permit.allowed.is_some() { REMEMBERED_FOR } else { Duration::ZERO };
         self.remembers_for.unwrap_or(default)
@@ -247,7 +247,7 @@ impl Gate {
         if self.channels.covers(topic) { denial.with_code() } else { denial }
     }
 
-    /// Returns the key that tells a client who it is, if the application authenticates.
+    /// Returns the key by which a client notices a change of its user, if the application authenticates.
     pub(crate) fn key_of(&self, principal: Option<&Principal>) -> Option<String> {
         // The users of an `App` may come from a middleware.
         let has_users = self.authenticate.is_some() || !self.channels.is_empty();
@@ -306,7 +306,7 @@ impl Gate {
         }
     }
 
-    /// Admits a client to a topic. If the node is behind, the client first waits for its turn.
+    /// Admits a client to a topic. If the node is behind, the client first waits in the load queue.
     ///
     /// # Errors
     ///
@@ -338,7 +338,7 @@ impl Gate {
             permit.removals =
                 permit.principal().filter(|_| is_guarded).map(|user| hub.removals_of(user));
             match self.ask_guards(hub, routes, &mut permit, has_guard, intent).await {
-                // A sign-out ends a session by itself. It does not find a client that has none yet.
+                // A sign-out ends existing sessions, but misses a client without one. So authenticate again.
                 Ok(()) if !intent.has_session() && permit.requester.is_signed_out(hub) => {
                     was_signed_out = true;
                 }
@@ -358,7 +358,7 @@ impl Gate {
         Err(self.refusals.refuse(&permit.subject(None), denial))
     }
 
-    /// Does the same as [`admit`](Self::admit) for a message that is not stored, with a recent answer if there is one.
+    /// Does the same as [`admit`](Self::admit) for a message that is not stored, but reuses a cached decision.
     pub(crate) async fn admit_again(
         &self,
         hub: &Hub,
@@ -396,7 +396,7 @@ impl Gate {
     ///
     /// # Errors
     ///
-    /// It is not. That is counted and logged.
+    /// The client is no longer that user. That is counted and logged.
     pub(crate) async fn confirm_user(
         &self,
         requester: &Requester,
@@ -422,6 +422,7 @@ impl Gate {
         self.guards.iter().map(|(template, _)| template).chain(self.channels.templates())
     }
 
+    /// Asks all guards in the order that the module's comment lists, and records their answers in `permit`.
     async fn ask_guards(
         &self,
         hub: &Hub,
@@ -521,7 +522,7 @@ impl fmt::Debug for Gate {
     }
 }
 
-/// Waits for a guard's answer. Only a guard that has to wait gets a timer.
+/// Runs a guard, and turns a panic or a timeout into a denial. Only a guard that has to wait gets a timer.
 async fn run_guard<'a, T>(ask: impl FnOnce() -> BoxFuture<'a, T>) -> Result<T, Denial> {
     let panicked = |panic: Box<dyn Any + Send>| {
         Denial::failed(format!("it panicked: {}", message_of(&*panic)))
@@ -543,6 +544,7 @@ impl Intent {
         matches!(self, Self::Further { .. } | Self::Subscribe | Self::Member)
     }
 
+    /// Returns whether the client wants to read the topic.
     fn reads(self) -> bool {
         !matches!(
             self,
@@ -558,6 +560,7 @@ impl Intent {
         !matches!(self, Self::Read | Self::Further { is_write: false })
     }
 
+    /// Returns whether the route's own guard must be asked.
     fn asks_route(self) -> bool {
         #[cfg(feature = "socketio")]
         if self == Self::Move {

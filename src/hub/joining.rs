@@ -1,5 +1,5 @@
-//! Whether a node has arrived in the cluster that it was told to join. Until then it is not ready, so that a rollout
-//! with a wrong password, secret or network stops before it has replaced the nodes that have the sessions.
+//! Whether a node has joined the cluster that it is configured for. Until then it is not ready, so that a rollout with
+//! a wrong password, secret or network stops before it has replaced the nodes that have the sessions.
 
 use std::{
     sync::atomic::{AtomicUsize, Ordering},
@@ -19,7 +19,7 @@ const FAILURE_COUNTS_FOR: Duration = Duration::from_secs(15);
 /// How long a node waits for nodes that discovery names. An address may be that of a program that cannot start.
 const NAMED_WITHIN: Duration = Duration::from_secs(60);
 
-/// What a node that looks for its cluster has found. Once it has arrived, that never changes.
+/// The progress of a node's search for its cluster. Once the node has joined, the search never begins again.
 #[derive(Debug, Default)]
 pub(crate) struct JoinStatus {
     search: Mutex<Option<Search>>,
@@ -44,7 +44,7 @@ struct Search {
 }
 
 impl JoinStatus {
-    /// Begins the search of a node that was told where to look.
+    /// Begins the search, for a node that is configured to find other nodes.
     pub(crate) fn begin(&self, has_backplane: bool) {
         *self.search.lock() =
             Some(Search { since: None, has_backplane, refused: None, named: None, is_seed: false });
@@ -92,6 +92,7 @@ impl JoinStatus {
         self.update(now, |search| search.is_seed = true);
     }
 
+    /// Records the current links. Any link ends the search, and enough links satisfy `min_nodes`.
     pub(crate) fn handle_links(&self, links: Links, now: Instant) {
         if links.count > 0 {
             *self.search.lock() = None;
@@ -136,6 +137,7 @@ impl JoinStatus {
         of_search.or_else(|| self.is_too_small().then_some(TOO_SMALL))
     }
 
+    /// Ends the search if nothing keeps the node waiting. Otherwise applies `change` to it.
     fn update(&self, now: Instant, change: impl FnOnce(&mut Search)) {
         let mut current = self.search.lock();
         current.take_if(|search| search.obstacle(now).is_none());
@@ -146,6 +148,7 @@ impl JoinStatus {
 }
 
 impl Search {
+    /// Returns why the search must continue, if it must.
     fn obstacle(&self, now: Instant) -> Option<&'static str> {
         let counts = |at: Option<Instant>| at.is_some_and(|at| now < at + FAILURE_COUNTS_FOR);
         match self.since {

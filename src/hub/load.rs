@@ -139,7 +139,7 @@ impl Load {
         (self.late_at.load(Relaxed) != u64::MAX).then(|| self.probes.lock().count)
     }
 
-    /// Returns what operators see of the load.
+    /// Returns the load figures for operators.
     pub(crate) fn figures(&self) -> LoadFigures {
         let probes = self.probes.lock();
         let [before, current] = probes.longest;
@@ -174,6 +174,7 @@ impl Load {
         self.peers_caught_up.notify_waiters();
     }
 
+    /// Waits for one of the [`TURNS`] permits, and then until no peer lags far behind.
     async fn queue(&self) {
         self.waits.fetch_add(1, Relaxed);
         let _turn = self.turns.acquire().await;
@@ -184,7 +185,7 @@ impl Load {
             }
             caught_up.await;
         }
-        // All that is ready goes first, and the turn is taken until then.
+        // Let all ready tasks run first, and hold the permit until then.
         tokio::task::yield_now().await;
     }
 
@@ -240,6 +241,7 @@ struct Longest {
 }
 
 impl Probes {
+    /// Records the result of one probe, and begins a new period if the current one is over.
     fn add(&mut self, found: Longest, waits: u64, now: Instant) {
         self.count += 1;
         self.slowed = self.slowed << 1 | u16::from(waits != self.waits);

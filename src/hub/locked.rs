@@ -1,6 +1,6 @@
 //! The node's core behind one lock, shared by the node's tasks.
 //!
-//! Every change goes through [`Hub::change`]: lock, act, collect what is due, unlock, wake. While the
+//! Every change goes through [`Hub::change`]: lock, act, collect the outputs, unlock, wake. While the
 //! lock is held, nothing is awaited, no task is woken, and no application code runs: no handler, no
 //! filter, and no subscriber of log lines. So a panic under the lock is a bug in the core. The core
 //! cannot be trusted after that, and the node fails.
@@ -136,12 +136,13 @@ pub(crate) struct Hub {
     store_writer: OnceLock<StoreWriter>,
 }
 
+/// Everything that the hub's lock guards: the core, and the tasks and callers that wait for it.
 #[derive(Debug)]
 struct LockedState {
     core: Core,
     /// One for each task that serves an attachment, until that task drops the attachment.
     ///
-    /// A slot outlives the core's attachment, to tell the task why that ended. The core may reuse the key's
+    /// A slot outlives the core's attachment, so that the task learns why that ended. The core may reuse the key's
     /// index in the meantime, so this cannot be a `Vec` with that index.
     /// The hasher needs no defence against chosen keys, because this node assigns them by counting.
     slots: FxHashMap<AttachmentKey, AttachmentSlot>,
@@ -155,7 +156,7 @@ struct LockedState {
     questions: questions::OpenQuestions,
     /// For each audience in use, notified when a person joins or leaves.
     audiences: BTreeMap<AudienceKey, Arc<Notify>>,
-    /// The presence state that is sent to clients, by topic.
+    /// The latest presence frame and its viewers, by topic.
     boards: BTreeMap<TopicName, PresenceBoard>,
     removals: Arc<super::gate::Removals>,
     missed_ends: missed_ends::MissedEnds,
@@ -193,7 +194,7 @@ struct AttachmentSlot {
     expires: Option<Instant>,
     /// The client's presence updates, if it has requested them.
     view: Option<Box<PresenceView>>,
-    /// Where the client is, if it wants to know the nodes.
+    /// The client's network location, if it has asked for the list of nodes.
     location: Option<ClientLocation>,
 }
 
@@ -291,8 +292,8 @@ impl Hub {
     }
 
     /// Does the same as [`with`](Self::with), but lets other tasks of this thread run while the lock is busy. This is
-    /// for the thread that talks to peers, whose heartbeats must not wait for the lock. If a few clients have news
-    /// afterwards, this thread [writes to them](DirectWrites).
+    /// for the thread that talks to peers, whose heartbeats must not wait for the lock. If a few clients have new
+    /// messages afterwards, this thread [writes to them](DirectWrites).
     ///
     /// # Cancel safety
     ///
@@ -399,7 +400,8 @@ impl Hub {
         self.detach_for(key, why, None);
     }
 
-    /// Like [`detach`](Self::detach), but keeps the session for `at_most`.
+    /// Does the same as [`detach`](Self::detach), but keeps the session for `at_most`. Calls the handler's `detached`
+    /// if the session continues without a client.
     pub(crate) fn detach_for(
         &self,
         key: AttachmentKey,
@@ -491,7 +493,7 @@ impl Hub {
         self.receive(verdict).await
     }
 
-    /// Gives the core what a client has posted, and waits for the outcome: see [`Core::post`].
+    /// Passes a client's post to the core, and waits for the outcome: see [`Core::post`].
     ///
     /// # Cancel safety
     ///

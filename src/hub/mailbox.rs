@@ -79,7 +79,7 @@ pub(crate) trait HandlerCall: Send + 'static {
     /// Returns whether this is something that the client has written.
     fn is_message(&self) -> bool;
 
-    /// Returns whether this is for a channel, whose own guards decide whether the client may write.
+    /// Returns whether this is for a channel, whose guards decide whether the client may write.
     fn is_channel_envelope(&self) -> bool {
         false
     }
@@ -297,6 +297,8 @@ impl<C: HandlerCall> Mailbox<C> {
         }
     }
 
+    /// Runs a queued call, and sends the result to a waiting caller. Once the session has ended, only the last call
+    /// reaches the handler.
     async fn run_call(&self, QueuedCall { call, answer }: QueuedCall<C>) {
         let ended = self.queue.lock().ended.clone();
         let result = match ended {
@@ -389,7 +391,7 @@ pub(crate) trait EventReceivers: Send + Sync {
     fn handle_access(&self, news: AccessNews);
 }
 
-/// News of who has access. It does not wait in a mailbox.
+/// A change of access rights. It is handled at once, and does not wait in a mailbox.
 #[derive(Debug)]
 pub(crate) enum AccessNews {
     /// Close the bare WebSockets from before `at` that a dismissal concerns. The core does not know them.

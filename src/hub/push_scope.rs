@@ -16,13 +16,13 @@ use crate::{
 /// The length of a push id, in digest bytes. It is long enough to rule out collisions.
 const ID_BYTES: usize = 16;
 
-/// The pushes among which a key names only one.
+/// The set of pushes within which a push key is unique.
 #[derive(Clone, Debug)]
 pub(crate) enum PushScope {
     /// Those of one session.
     Session(SessionId),
-    /// Those of one user's sessions with this path. All guests share a scope, in which their random keys keep them apart:
-    /// no client learns the keys of another.
+    /// Those of one user's sessions with this path. All guests share a scope, in which their random keys keep them
+    /// apart: no client learns the keys of another.
     User { path: TopicName, principal: Option<Principal> },
 }
 
@@ -97,7 +97,7 @@ pub(crate) fn current_push() -> Option<(PushKey, PushScope)> {
     PUSH.try_with(|push| (push.key.clone(), push.scope.clone())).ok()
 }
 
-/// Takes the answer to a call that is no push, and so has no key by which an answer could find its client.
+/// Holds the answer to a call that is not a push, and so has no key by which an answer could find its client.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AnswerSlot(Arc<OnceLock<Message>>);
 

@@ -38,7 +38,7 @@ pub(crate) struct Reachability {
     own: BTreeSet<SocketAddr>,
     links: Links,
     min_nodes: usize,
-    /// Each with the time from which the node warns.
+    /// The missing nodes and addresses, each with the time from which this node warns about it.
     missing: BTreeMap<Missing, Instant>,
     causes: Causes,
     /// When the node lost its last link. `None` while it has one, and before its first.
@@ -50,7 +50,7 @@ pub(crate) struct Reachability {
     awaited: BTreeSet<NodeId>,
 }
 
-/// What the mesh knows at one moment.
+/// A snapshot of the mesh's links and members.
 #[derive(Debug, Default)]
 pub(crate) struct Links {
     /// How many peers have a link.
@@ -172,6 +172,7 @@ impl Reachability {
         self.update(WARN_AFTER_START, now);
     }
 
+    /// Records a failed lookup of a discovery source, and classifies the failure.
     pub(crate) fn handle_lookup_failed(&mut self, source: usize, now: Instant) -> FailedLookup {
         let Some(&since) = self.failing.get(&source) else {
             self.failing.insert(source, now);
@@ -194,6 +195,7 @@ impl Reachability {
         }
     }
 
+    /// Records whether the backplane works, and the time if that has changed.
     pub(crate) fn handle_backplane(&mut self, works: bool, now: Instant) {
         match (self.backplane, works) {
             (Backplane::Working(_), true) | (Backplane::Away(_), false) => {}
@@ -212,6 +214,7 @@ impl Reachability {
         may_return
     }
 
+    /// Takes the members that were lost with the backplane, once the backplane no longer explains their absence.
     pub(crate) fn take_not_returned(&mut self, now: Instant) -> BTreeSet<NodeId> {
         if self.backplane.explains_losses(now) {
             BTreeSet::new()
@@ -226,6 +229,7 @@ impl Reachability {
         self.update(WARN_AFTER_START, now);
     }
 
+    /// Replaces the snapshot of the links, and updates which nodes are missing and why.
     pub(crate) fn handle_links(&mut self, links: Links, now: Instant) {
         self.causes.handle_links(&self.links, &links, now);
         self.awaited.retain(|node| !links.members.contains_key(node) && !links.left.contains(node));
@@ -292,6 +296,7 @@ impl Reachability {
         current.map(|(kind, findings)| (kind, self.sentence(kind, findings))).collect()
     }
 
+    /// Joins the first findings and their advice into the text of one warning.
     fn sentence(&self, kind: &str, findings: Vec<(String, Advice)>) -> String {
         let (mut facts, advice): (Vec<_>, BTreeSet<_>) =
             findings.into_iter().take(MAX_LISTED).unzip();
@@ -319,7 +324,7 @@ impl Reachability {
         last.map(finding).collect()
     }
 
-    /// Returns what to say about something that is missing. `None` if it needs no warning, or has one of its own.
+    /// Returns the finding and the advice for something missing. `None` if it needs no warning, or has one of its own.
     fn explain(&self, missing: &Missing, now: Instant) -> Option<(String, Advice)> {
         let is_explained =
             |addr: &SocketAddr| self.links.explained.get(addr).is_some_and(|until| now < *until);
@@ -358,6 +363,7 @@ impl Reachability {
         }
     }
 
+    /// Chooses the advice for a cluster that has fewer nodes than `min_nodes`.
     fn advice_on_size(&self, now: Instant) -> Advice {
         // Beacons are encrypted, so only a node that depends on them cannot see a node with another secret.
         let has_only_beacons =
@@ -379,7 +385,8 @@ impl Reachability {
         self.links.answered.iter().find(|(_, peer)| **peer == node).map(|(addr, _)| *addr)
     }
 
-    /// Finds what is missing. A node that is missing from now on has `warn_after`.
+    /// Recomputes what is missing. A newly missing node causes a warning after `warn_after`, and an advertised address
+    /// after [`WARN_AFTER`].
     fn update(&mut self, warn_after: Duration, now: Instant) {
         let Self { named, own, links, min_nodes, missing, .. } = self;
         own.retain(|addr| named.values().flatten().any(|peer| peer.contains(addr)));

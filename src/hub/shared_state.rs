@@ -1,10 +1,11 @@
-//! Loads the states of topics from the application, so that a crowd of clients causes few loads.
+//! Loads the shared states of topics from the application, so that many clients cause few loads.
 //!
-//! Clients of one topic take turns. A load answers all who had asked before it began: those who have its version, and
-//! everybody if the state is shared. No older load is ever used, because its client would miss the changes in between.
+//! The clients of one topic load one at a time. A load answers the clients that had asked before it began: those that
+//! have its version, and all of them unless the state is private. No older load is ever used, because its client would
+//! miss the changes in between.
 //!
-//! Each load needs a permit of the node, and one of its share: that of its topic, or that of the checks in the
-//! background. No share has all of the node's permits, so the user of another topic waits for one load at most.
+//! Each load needs a permit of the node, and one of a quota: that of its topic, or that of the background checks. No
+//! quota covers all of the node's permits, so a client of another topic waits for one load at most.
 
 use std::{
     collections::HashMap,
@@ -43,10 +44,11 @@ const OVERTAKE_AFTER: Duration = Duration::from_secs(2);
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 const LOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// When a load is dropped. Until then it keeps its permits, because the database goes on with a query that nobody awaits.
+/// When a load is dropped. Until then it keeps its permits, because the database goes on with a query that nobody
+/// awaits.
 const ABANDON_AFTER: Duration = Duration::from_secs(60);
 
-/// How often a node looks for changes that nobody has published, unless the application says so.
+/// How often a node checks for changes that nobody has published, unless the application says so.
 const CHECK_EVERY: Duration = Duration::from_secs(10);
 
 const NO_STATE: &str =
@@ -87,7 +89,7 @@ pub(crate) struct Loaded {
     pub(crate) rows: Option<Rows>,
 }
 
-/// What a client needs: the state, unless it has the `known` version.
+/// A client's request for a shared state. It needs no data if the state still has the `known` version.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LoadRequest {
     pub(crate) known: Option<u64>,
@@ -104,7 +106,7 @@ struct WaitingClients {
 
 #[derive(Default)]
 struct LastLoad {
-    /// How many had asked when it began.
+    /// How many clients had asked when the load began. The load may answer these.
     answers: u64,
     loaded: Option<Loaded>,
     next_at: Option<Instant>,
@@ -147,7 +149,8 @@ impl SharedStateLoader {
         Ok(())
     }
 
-    /// Adds the functions of a pattern so that they win over those that were added before. The error says what is invalid.
+    /// Adds the functions of a pattern so that they win over those that were added before. The error says what is
+    /// invalid.
     #[cfg(feature = "live")]
     pub(crate) fn prefer(
         &mut self,
@@ -182,6 +185,7 @@ impl SharedStateLoader {
         Some(own.map_or(CHECK_EVERY, |(.., every)| *every))
     }
 
+    /// Waits for a permit of `quota`, and then for one of the node.
     async fn acquire_permits(&self, quota: &Arc<Semaphore>) -> Permits {
         let acquire = |of: &Arc<Semaphore>| {
             Arc::clone(of)
@@ -202,7 +206,7 @@ pub(crate) struct ClientLoader<'a> {
 }
 
 impl ClientLoader<'_> {
-    /// Returns the state as it is after this call began. Returns `None` if the client's turn has not come in time.
+    /// Returns the state as it is after this call began. Returns `None` if no load could begin in time.
     ///
     /// # Errors
     ///
@@ -216,7 +220,7 @@ impl ClientLoader<'_> {
         };
         let waiting =
             Arc::clone(states.waiting_by_topic.lock().entry(topic.clone()).or_insert_with(new));
-        // A crowd outlasts its last client for a moment, so that a steady trickle of clients is spaced, too.
+        // The entry outlasts its last client for a moment, so that a steady trickle of clients is spaced, too.
         let _leaving = OnDrop::new(|| {
             let (hub, topic, waiting) = (Arc::clone(hub), topic.clone(), Arc::clone(&waiting));
             self.hub.tasks().spawn(Span::current(), async move {
@@ -260,6 +264,7 @@ impl ClientLoader<'_> {
         Ok(loaded.version)
     }
 
+    /// Records a loaded version for the periodic check of this topic.
     fn record_version(&self, loaded: &Loaded) {
         if let Some(activity) = self.hub.gate().states.watched.lock().get_mut(self.topic) {
             activity.served = activity.served.max(loaded.version.unwrap_or(0));
@@ -267,6 +272,8 @@ impl ClientLoader<'_> {
         }
     }
 
+    /// Answers a request from the last load if that began after the client asked, and otherwise runs a load. Returns
+    /// `None` if no permit became free in time.
     async fn answer(
         &self,
         waiting: &WaitingClients,
@@ -325,7 +332,8 @@ impl ClientLoader<'_> {
         }
     }
 
-    /// Calls the application for a state. Unless `is_whole`, the function for versions will do.
+    /// Runs the application's loader in a task, and waits for its result. Unless `is_whole`, the function for versions
+    /// is enough.
     async fn run_loader(
         &self,
         permits: Permits,
@@ -371,7 +379,7 @@ impl ClientLoader<'_> {
 }
 
 impl LoadRequest {
-    /// Returns the answer to this need, if a load has it.
+    /// Returns the answer to this request, if `loaded` is sufficient for it.
     fn answer_from(self, loaded: &Loaded) -> Option<Loaded> {
         if self.known.is_some() && self.known == loaded.version {
             return Some(Loaded { json: None, ..*loaded });

@@ -34,8 +34,8 @@ const TASK: &str = "store";
 /// The pauses before the disk is tried again after a failure.
 const BACKOFF: Backoff = Backoff::from_millis(1_000, 30_000);
 
-/// How often the node looks whether a write has returned, and after how many looks the disk counts as stalled.
-/// Counting looks, and not time, keeps a pause of the whole process from counting.
+/// How often the node checks whether a write has returned, and after how many checks the disk counts as stalled.
+/// Counting checks, and not time, keeps a pause of the whole process from counting.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 const STALLED_FROM_CHECKS: u32 = 10;
 
@@ -49,7 +49,7 @@ pub(crate) struct StoreWriter {
     recovered: Recovered,
 }
 
-/// The state that the node and the thread share.
+/// The status of the store, shared by the node and the thread.
 #[derive(Debug)]
 struct StoreStatus {
     state: watch::Sender<StoreState>,

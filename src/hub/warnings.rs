@@ -62,7 +62,7 @@ impl CountKey {
 #[derive(Debug, Default)]
 struct Count {
     throttle: LogThrottle,
-    /// The time and the details of the last incident, until its cause is mended.
+    /// The time and the details of the last incident, until its cause is fixed.
     last: Option<(Instant, String)>,
 }
 
@@ -83,7 +83,7 @@ impl Warnings {
         }
     }
 
-    /// Notes the result of a look at one of the node's files. A good one ends the file's warning.
+    /// Notes the result of checking one of the node's files. A good result ends the file's warning.
     pub(crate) fn note_file(&self, incident: Incident, path: &Path, problem: Option<impl Display>) {
         if let Some(why) = problem {
             self.note(incident, path.display(), why);

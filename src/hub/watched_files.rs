@@ -25,7 +25,7 @@ impl WatchedFiles {
         FileWatch { kind, path: path.display().to_string(), requests, waiting: None }
     }
 
-    /// Has all files checked now, and returns the results.
+    /// Triggers a check of all files now, and returns the results.
     pub(crate) async fn reload(&self) -> Vec<FileReport> {
         let all = self.0.lock().clone();
         let checks = all.into_iter().map(async |watch| {

@@ -13,7 +13,8 @@ use crate::{
     proto::{Close, CloseCode},
 };
 
-/// What sign-ins, guards, loads and handlers return. `?` takes any error: the log shows it, and the client does not see it.
+/// What sign-ins, guards, loads and handlers return. `?` takes any error: the log shows it, and the client does not see
+/// it.
 ///
 /// With two arguments, this is the `Result` of the standard library.
 pub type Result<T = (), E = HandlerError> = std::result::Result<T, E>;
@@ -124,8 +125,8 @@ impl Answer for Changed {
 }
 
 impl HandlerError {
-    /// Returns the error as an `App` reports it. Of a text that is not the expected JSON, the client learns nothing: it
-    /// is the application's, because [`Data`](super::Data) refuses the client's.
+    /// Converts the error as an `App` reports it. A JSON error counts as internal and is hidden from the client,
+    /// because [`Data`](super::Data) has already refused invalid JSON from the client.
     pub(super) fn into_close(self) -> Close {
         match self.origin {
             ErrorOrigin::Json => {

@@ -39,8 +39,8 @@ impl<S: Clone + Send + Sync + 'static> App<S> {
     /// Sets the function that says who a client is. It may take any axum extractor that reads no body. It returns a
     /// [`Principal`], or an `Option` of one to let guests in.
     ///
-    /// It runs once for each HTTP request: once for a WebSocket, whatever its channels and calls. So a revoked cookie does
-    /// not end an open connection. Call [`close_sessions`](crate::ClusterHandle::close_sessions) for that, or set
+    /// It runs once for each HTTP request: once for a WebSocket, whatever its channels and calls. So a revoked cookie
+    /// does not end an open connection. Call [`close_sessions`](crate::ClusterHandle::close_sessions) for that, or set
     /// [`Principal::until`]. It also serves the node's raw routes.
     ///
     /// A refusal, an invalid name, and an extractor that rejects the request give 401. After any other error, the
@@ -81,15 +81,15 @@ impl<S: Clone + Send + Sync + 'static> App<S> {
 
     /// Adds a kind of [`Channel`](super::Channel). Each path that matches the pattern is a topic of its own.
     ///
-    /// In a pattern, `{name}` stands for any one segment, and `{*name}` at the end for all that follow. No path may match
-    /// the patterns of two channels.
+    /// In a pattern, `{name}` stands for any one segment, and `{*name}` at the end for all that follow. No path may
+    /// match the patterns of two channels.
     pub fn channel(mut self, pattern: &str, channel: impl ChannelFor<S>) -> Self {
         self.apps.channels.push(channel.into_channel().bind(pattern, &self.state));
         self
     }
 
-    /// Gives each [user](crate::User) an inbox of this size and age, which keeps events while the user is away. A page reads
-    /// it as the history of the channel `@me`. Without it, only users with a session get their events.
+    /// Gives each [user](crate::User) an inbox of this size and age, which keeps events while the user is away. A page
+    /// reads it as the history of the channel `@me`. Without it, only users with a session get their events.
     pub fn inbox(mut self, history: History) -> Self {
         self.apps.inbox = Some(history);
         self

@@ -13,8 +13,8 @@ use crate::{
     proto::History,
 };
 
-/// One kind of channel: who may subscribe, which calls it handles, and what it keeps. [`App::channel`](super::App::channel)
-/// gives it a pattern.
+/// One kind of channel: who may subscribe, which calls it handles, and what it keeps.
+/// [`App::channel`](super::App::channel) gives it a pattern.
 ///
 /// `S` is the state of its [`App`](super::App). Call the methods in any order. The node's `start` reports any mistake.
 ///
@@ -81,13 +81,14 @@ impl<S: Clone + Send + Sync + 'static> Channel<S> {
     /// Creates a channel with a guard, which decides what each client may do, whatever its transport.
     ///
     /// The guard may take [`State`](super::State), [`Path`](super::Path), [`Principal`](super::Principal),
-    /// `Option<Principal>` and [`Claims`](super::Claims). [`signed_in`](super::signed_in) and [`anyone`](super::anyone) are
-    /// ready-made guards.
+    /// `Option<Principal>` and [`Claims`](super::Claims). [`signed_in`](super::signed_in) and [`anyone`](super::anyone)
+    /// are ready-made guards.
     ///
     /// It runs when a client subscribes or reconnects, before loads, and for calls. For calls, the node remembers its
     /// answer for up to 10 s. [`Topic::remove_person`](crate::Topic::remove_person) ends access at once.
     ///
-    /// If the guard fails or takes more than 3 s, a call is refused as `unavailable`, and a page keeps trying to subscribe.
+    /// If the guard fails or takes more than 3 s, a call is refused as `unavailable`, and a page keeps trying to
+    /// subscribe.
     pub fn new<A, F>(guard: F) -> Self
     where
         A: Arguments<S, Guard>,
@@ -134,9 +135,9 @@ impl<S: Clone + Send + Sync + 'static> Channel<S> {
     /// Gives each topic a shared state, which pages load and then follow. Your database numbers the changes of a topic
     /// 1, 2, 3, and handlers return them as [`Changed`](super::Changed).
     ///
-    /// The function may take what a guard takes, and [`Granted`](super::Granted) and [`Rows`](crate::Rows). It also runs
-    /// every 10 s while a topic has subscribers, to find changes that nobody has published: [`version`](Self::version)
-    /// makes that cheaper.
+    /// The function may take what a guard takes, and [`Granted`](super::Granted) and [`Rows`](crate::Rows). It also
+    /// runs every 10 s while a topic has subscribers, to find changes that nobody has published:
+    /// [`version`](Self::version) makes that cheaper.
     #[doc(alias = "state")]
     pub fn load<A, F>(self, load: F) -> Self
     where
@@ -156,8 +157,8 @@ impl<S: Clone + Send + Sync + 'static> Channel<S> {
         Self { version: Some((every, Unbound::new(version, Ok))), ..self }
     }
 
-    /// Keeps events for later subscribers, and for clients that were away for longer than their session lasts. By default,
-    /// an event is dropped soon after all subscribers have it.
+    /// Keeps events for later subscribers, and for clients that were away for longer than their session lasts. By
+    /// default, an event is dropped soon after all subscribers have it.
     pub fn history(mut self, history: History) -> Self {
         self.settings.history = Some(history);
         self
@@ -177,8 +178,8 @@ impl<S: Clone + Send + Sync + 'static> Channel<S> {
         self
     }
 
-    /// Turns [`presence`](Self::presence) on, and lists up to this many people, at most 10,000. If more are there, or their
-    /// list has over 1 MiB, subscribers get only the count. Defaults to 100.
+    /// Turns [`presence`](Self::presence) on, and lists up to this many people, at most 10,000. If more are there, or
+    /// their list has over 1 MiB, subscribers get only the count. Defaults to 100.
     ///
     /// Each change sends the whole list to each subscriber that watches it. So a long list is sent less often: one of
     /// 1,000 people about every 2 s.
@@ -195,8 +196,9 @@ impl<S: Clone + Send + Sync + 'static> Channel<S> {
         self
     }
 
-    /// Limits how often a client may call, with a [`Rate`](crate::Rate), or sets all its [`Rates`]. A client with a session
-    /// is slowed, and its ephemeral calls beyond the rate are dropped. A POST gets 429. Defaults to [`Rates::default`].
+    /// Limits how often a client may call, with a [`Rate`](crate::Rate), or sets all its [`Rates`]. A client with a
+    /// session is slowed, and its ephemeral calls beyond the rate are dropped. A POST gets 429. Defaults to
+    /// [`Rates::default`].
     #[doc(alias = "throttle", alias = "rate_limit")]
     pub fn rate(mut self, rates: impl Into<Rates>) -> Self {
         self.settings.rates = Some(rates.into());

@@ -33,8 +33,8 @@ impl Topic {
         self.emit_to(Recipients::Everyone, event, data)
     }
 
-    /// Publishes a committed change of this topic's [shared state](super::Channel::load), from a route or a job. A handler
-    /// returns [`Changed`](super::Changed) instead.
+    /// Publishes a committed change of this topic's [shared state](super::Channel::load), from a route or a job. A
+    /// handler returns [`Changed`](super::Changed) instead.
     ///
     /// # Errors
     ///
@@ -94,7 +94,8 @@ impl Caller {
         Self { session }
     }
 
-    /// Returns the id of the client's session. Show it to no other client: with it, the same user can take the session over.
+    /// Returns the id of the client's session. Show it to no other client: with it, the same user can take the session
+    /// over.
     pub fn id(&self) -> SessionId {
         self.session.id()
     }
@@ -127,8 +128,8 @@ impl Caller {
         self.session.topic().emit_to(Recipients::only([self.id()]), event, data)
     }
 
-    /// Sends an event to all other subscribers of this channel. If the channel has [presence](super::Channel::presence),
-    /// pages learn who has sent an [ephemeral](Event::fleeting) one.
+    /// Sends an event to all other subscribers of this channel. If the channel has
+    /// [presence](super::Channel::presence), pages learn who has sent an [ephemeral](Event::fleeting) one.
     ///
     /// Use it for ephemeral events: a stored one would be missing from the caller's own history.
     ///
@@ -152,8 +153,9 @@ impl Caller {
         }
     }
 
-    /// Shows an attribute of this client, such as a status, in the [presence](super::Channel::presence) of this channel and
-    /// of no other. It lasts until the client unsubscribes, or its session ends. It hides the guard's value of that name.
+    /// Shows an attribute of this client, such as a status, in the [presence](super::Channel::presence) of this channel
+    /// and of no other. It lasts until the client unsubscribes, or its session ends. It hides the guard's value of that
+    /// name.
     ///
     /// # Errors
     ///
@@ -168,6 +170,7 @@ impl Caller {
         self.session.hub().with(|core, now| self.show_value(core, name, value, now))
     }
 
+    /// Sets one field in the JSON object that this channel's presence shows of the caller.
     fn show_value(
         &self,
         core: &mut Core,

@@ -154,6 +154,7 @@ impl Run<'_> {
         Err(self.report(error.into_failed_call()))
     }
 
+    /// Checks the caller's right to write, runs the handler, publishes its change, and delivers its answer.
     async fn answer(&self) -> Result {
         let Self { handler, session, data, .. } = *self;
         let may_call = session
@@ -195,6 +196,7 @@ impl Run<'_> {
         close
     }
 
+    /// Logs a throttled warning that this handler delays its client's later calls.
     fn warn_of_delay(&self, cause: &str) {
         if let Some(times) = self.handler.delay_warnings.count(clock::now()) {
             let (channel, event) = (self.pattern, self.handler.info.name);

@@ -177,6 +177,7 @@ impl BoundChannel {
         Ok(())
     }
 
+    /// Adds this channel's guard, route, presence, history, rates and loads to a node.
     fn install(&self, target: &mut Target<'_>) -> Result<(), String> {
         let Self { pattern, settings, .. } = self;
         target.gate.channels.add(pattern, gate_guard(&self.guard, settings.presence.is_some()))?;
@@ -206,7 +207,8 @@ impl BoundChannel {
         Ok(())
     }
 
-    /// Returns a load as the node calls it. A periodic check has passed no guard, so this asks it if the load needs its value.
+    /// Wraps a load function for the node. A periodic check has passed no guard, so the wrapper first runs the guard if
+    /// the load needs the guard's value.
     fn loader<T: Send + 'static>(
         &self,
         load: &Bound<T>,
@@ -224,6 +226,7 @@ impl BoundChannel {
         }
     }
 
+    /// Returns the names and values of this channel's settings, for operators.
     fn describe(&self) -> Vec<(&'static str, String)> {
         let Self { pattern, settings, .. } = self;
         let names: Vec<_> = self.handlers.iter().map(|(info, _)| info.name).collect();
@@ -250,7 +253,7 @@ fn describe_presence(pattern: &str, listed: usize) -> String {
     if listed == LISTED { pattern.to_owned() } else { format!("{pattern}: up to {listed} people") }
 }
 
-/// Returns a guard as the gate calls it. Without presence, nobody would see what it shows.
+/// Wraps a channel's guard for the gate. Drops the guard's presence attributes if the channel has no presence.
 fn gate_guard(guard: &Bound<Allowed>, has_presence: bool) -> ChannelGuard {
     let guard = guard.clone();
     Arc::new(move |access| {

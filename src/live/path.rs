@@ -1,7 +1,7 @@
 //! Reads the parameters of a channel's path into a type: one value, a tuple or a struct.
 //!
-//! A number or a UUID has only one valid spelling. `/board/07` is another topic than `/board/7`. If both meant the same row,
-//! the subscribers of one would miss its changes, and escape `remove_person`.
+//! A number or a UUID has only one valid spelling. `/board/07` is another topic than `/board/7`. If both meant the same
+//! row, the subscribers of one would miss its changes, and escape `remove_person`.
 
 use std::{any::type_name, fmt::Display, str::FromStr};
 

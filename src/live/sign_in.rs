@@ -29,6 +29,7 @@ pub(super) type SignIn = Arc<
     dyn Fn(Parts) -> BoxFuture<'static, Result<Option<Principal>, Response<Bytes>>> + Send + Sync,
 >;
 
+/// Binds a sign-in function to the application's state. The result extracts its arguments from each request.
 pub(super) fn bind<S, A, F, T>(sign_in: F, state: S) -> SignIn
 where
     S: Send + Sync + 'static,
@@ -52,6 +53,7 @@ where
     })
 }
 
+/// Converts the error of a sign-in to the refusal for its client.
 fn of_error(error: HandlerError) -> Refusal {
     if error.origin == ErrorOrigin::Principal {
         return Refusal::new(error.to_string()).with_code(code::UNAUTHORIZED);
@@ -64,7 +66,8 @@ fn of_error(error: HandlerError) -> Refusal {
     }
 }
 
-/// Returns the refusal for the response of an extractor. A client of a WebSocket can follow no redirect to a login page.
+/// Returns the refusal for the response of an extractor. A client of a WebSocket can follow no redirect to a login
+/// page.
 async fn of_rejection(response: axum::response::Response) -> Refusal {
     let status = response.status();
     let kind = response.headers().get(header::CONTENT_TYPE);

@@ -1,4 +1,4 @@
-//! [`Retry`]: a handler's wish for another run, and the pauses between its runs.
+//! [`Retry`]: a handler's request for another run, and the pauses between its runs.
 
 use std::{error::Error as StdError, time::Duration};
 
@@ -17,11 +17,12 @@ const MAX_RETRIES: u32 = 6;
 
 /// An error with which a handler asks to get its message again, for example because its database is restarting.
 ///
-/// The node runs the handler up to six more times, after pauses that grow from 0.25 s to 8 s. The client's later messages
-/// wait meanwhile. If the last run asks again, the message fails as with any other error.
+/// The node runs the handler up to six more times, after pauses that grow from 0.25 s to 8 s. The client's later
+/// messages wait meanwhile. If the last run asks again, the message fails as with any other error.
 ///
-/// What an earlier run has published or answered for a push is not published again, if each run does so in the same order.
-/// Writes to your database are repeated: give them [`Session::push_id`](crate::Session::push_id) as a unique key.
+/// What an earlier run has published or answered for a push is not published again, if each run does so in the same
+/// order. Writes to your database are repeated: give them [`Session::push_id`](crate::Session::push_id) as a unique
+/// key.
 ///
 /// Only [`Handler::message`](crate::Handler::message) is run again. Elsewhere this is an ordinary error.
 ///

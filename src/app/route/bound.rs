@@ -1,7 +1,7 @@
 //! Handlers that are bound to one client. They call the application, within the client's rate limits.
 //!
-//! A rate limit delays the next call, and so does a node that is behind. The client's mailbox then fills, and its transport stops reading, as it does
-//! for a slow handler. So one wait here slows every transport, and drops nothing.
+//! A rate limit delays the next call, and so does a node that is behind. The client's mailbox then fills, and its
+//! transport stops reading, as it does for a slow handler. So one wait here slows every transport, and drops nothing.
 
 use std::{
     panic::AssertUnwindSafe,
@@ -47,7 +47,8 @@ pub(super) struct BoundSession {
     pub(super) route: Arc<SessionRoute>,
     pub(super) bucket_owner: BucketOwner,
     pub(super) permissions: CachedPermissions,
-    /// True if the session's own path is a channel of an `App`. Its messages then pass the gate as those to any channel do.
+    /// True if the session's own path is a channel of an `App`. Its messages then pass the gate as those to any channel
+    /// do.
     pub(super) is_channel: bool,
     /// The route of the channel whose handler runs, or has just failed.
     channel_route: Mutex<Option<Arc<SessionRoute>>>,
@@ -85,6 +86,8 @@ impl BoundSession {
         )
     }
 
+    /// Binds the handler of `path` to a session, with the guard's answer if there is one. `None` if no route of
+    /// sessions matches.
     fn with_access(
         directory: &Arc<ClusterLookup>,
         id: SessionId,
@@ -101,6 +104,7 @@ impl BoundSession {
         Some(Self::of_route(session, Arc::clone(route)))
     }
 
+    /// Binds a route's handler to a session.
     pub(super) fn of_route(session: Session, route: Arc<SessionRoute>) -> Self {
         let limiter = session.hub().gate().limiter();
         Self {
@@ -154,7 +158,8 @@ impl BoundSession {
         answer
     }
 
-    /// Ends the session for its handler, and counts the pushes that this drops. The handler has returned `close` for `last`.
+    /// Ends the session for its handler, and counts the pushes that this drops. The handler has returned `close` for
+    /// `last`.
     pub(super) fn abort(&self, close: Close, last: Option<&PushKey>) {
         let hub = self.session.hub();
         let denial = Denial::of_close(RefusalCause::Handler, close.clone());
@@ -167,7 +172,7 @@ impl BoundSession {
         }
     }
 
-    /// Runs a call and counts it. One that the client has written first waits for its rate limits.
+    /// Runs a call and records its duration. If the client has sent it (`is_written`), first waits for the rate limits.
     async fn serve<F>(&self, is_written: bool, call: impl FnOnce(Instant) -> F) -> Result<(), Close>
     where
         F: Future<Output = Result<(), Close>>,
@@ -246,7 +251,7 @@ impl BoundSession {
         }
     }
 
-    /// Tells the handler of a channel that it has begun or ended. A panic at its beginning ends the channel.
+    /// Calls a channel's handler with `Subscribed` or `Unsubscribed`. A panic during `Subscribed` ends the channel.
     async fn notify_channel_handler(&self, call: Call) -> Result<(), Close> {
         let (Call::Subscribed(topic) | Call::Unsubscribed(topic)) = &call else { return Ok(()) };
         let principal = self.session.latest_principal();
@@ -261,8 +266,8 @@ impl BoundSession {
         })
     }
 
-    /// Handles a message that a client at the path of `sender` has pushed to this route as a channel. The rate
-    /// limits of both paths apply.
+    /// Calls this channel's handler with a message from `sender`, the session at the path where the client is
+    /// connected. If the channel has other rate limit buckets than that path, they are charged too.
     pub(super) async fn handle_channel_call(&self, sender: &Self, call: Call) -> Result<(), Close> {
         if self.bucket_owner != sender.bucket_owner {
             if !self.try_wait_for_rate().await {
@@ -275,7 +280,8 @@ impl BoundSession {
             .unwrap_or_else(|panicked| Err(panicked.to_close()))
     }
 
-    /// Calls the handler of a channel. If it fails, the session of `sender` logs that with this route.
+    /// Calls this channel's handler, and catches a panic. Sets `sender.channel_route`, so that `sender` logs a failure
+    /// under this route.
     async fn call_channel_handler(
         &self,
         sender: &Self,
@@ -389,6 +395,7 @@ impl BoundSession {
         self.session.directory().charging_topics(self.bucket_owner, call)
     }
 
+    /// Describes this client at its own path, for refusal statistics and logs.
     pub(super) fn subject(&self) -> RefusedClient {
         RefusedClient {
             route: Some(Arc::clone(&self.route.template)),
@@ -398,7 +405,7 @@ impl BoundSession {
         }
     }
 
-    /// Returns the subject of what concerns one of the session's channels.
+    /// Describes this client in one of its channels, for refusal statistics and logs.
     pub(super) fn subject_in(&self, topic: &TopicName) -> RefusedClient {
         let route = self.session.directory().table.sessions_at(topic);
         let route = route.map(|route| Arc::clone(&route.template));
@@ -490,8 +497,8 @@ impl ClusterLookup {
     }
 }
 
-/// Returns whether another node may have called `ready` for a session, although this one has not heard so. A client
-/// can arrive before that news.
+/// Returns whether another node may have called `ready` for a session without this node knowing yet. A client can
+/// arrive before that fact is replicated.
 fn may_be_ready_elsewhere(core: &Core, id: SessionId) -> bool {
     core.replica().session(id).is_some_and(|session| {
         !session.ready && (core.is_linked(session.claim.node) || core.is_taking_over(id))

@@ -10,6 +10,7 @@ use crate::{
 };
 
 impl BoundSession {
+    /// Handles a call that is not stored, from a client whose own path is the channel.
     pub(super) async fn call_own_channel(&self, call: Call) -> Result<(), Close> {
         match call {
             Call::Message(message) => self.call_until_done(message, AnswerSlot::default()).await,
@@ -39,6 +40,7 @@ impl BoundSession {
         }
     }
 
+    /// Runs a Socket.IO event as a call, and acknowledges it with the answer or the refusal.
     #[cfg(feature = "socketio")]
     async fn call_and_acknowledge(&self, event: crate::hub::Emitted) -> Result<(), Close> {
         use crate::hub::Payload;

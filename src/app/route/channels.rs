@@ -1,8 +1,9 @@
 //! A client's requests to change its channels: further topics that its session reads and writes. The session joins
-//! them through the gate. `proto/wire/channels.rs` has what is said.
+//! them through the gate. `proto/wire/channels.rs` defines the messages.
 //!
-//! A request overtakes the pushes before it, and one of those may grant the right to a channel. So a refusal counts only
-//! once they are handled. The client asks again meanwhile, because its other channels would wait for a late answer.
+//! A request overtakes the pushes before it, and one of those may grant the right to a channel. So a refusal counts
+//! only once they are handled. The client asks again meanwhile, because its other channels would wait for a late
+//! answer.
 
 use std::{
     sync::Arc,
@@ -40,16 +41,18 @@ const SEEN_ORIGINS: usize = 256;
 /// For how many channels of a request the guards run side by side. A client can exceed its rates by so many.
 const DECIDED_AT_ONCE: usize = 16;
 
-/// How long an answer that decides nothing waits for earlier pushes.
+/// How long an answer in which all channels are undecided waits for earlier pushes.
 const UNDECIDED_FOR: Duration = Duration::from_millis(200);
 
 /// How long the end of a channel waits for the answers to the client's requests.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
 
-/// What a client is told if its session has not joined a topic.
+/// The outcome that a client receives if its session has not joined a topic.
 type JoinRefusal = Box<Outcome>;
 
 impl BoundSession {
+    /// Handles a client's request: leaves and joins the named channels, and answers with an outcome for each
+    /// subscription.
     pub(super) async fn change_channels(&self, request: Request) -> Result<(), Close> {
         let Request { unsubscribe, subscribe } = request;
         if unsubscribe.len().max(subscribe.len()) > SessionState::MAX_TOPICS {
@@ -93,8 +96,8 @@ impl BoundSession {
         Ok(())
     }
 
-    /// Ends a channel whose handler has failed to begin it. The news waits for the answer to the client's request, which
-    /// would undo it otherwise.
+    /// Ends a channel whose handler has failed in `subscribed`. First waits until the client's requests are answered,
+    /// because a later answer would undo the end.
     pub(super) fn end_channel(&self, topic: TopicName, refusal: Refusal) {
         let (id, hub) = (self.id(), Arc::clone(self.session.hub()));
         self.session.spawn(Span::current(), async move {
@@ -110,6 +113,7 @@ impl BoundSession {
         });
     }
 
+    /// Subscribes to one channel if the session is ready, and returns the outcome for the client.
     async fn outcome_of(
         &self,
         wanted: &Wanted,
@@ -143,7 +147,7 @@ impl BoundSession {
         self.session.hub().read(|core| core.replica().is_open_push(self.id(), key))
     }
 
-    /// Returns whether the session reads a topic whatever its client wants.
+    /// Returns whether the session is in a topic independently of its client's subscriptions.
     fn is_joined_anyway(&self, name: &str) -> bool {
         let Ok(topic) = TopicName::parse(name) else { return false };
         let choice = self.session.hub().read(|core| core.replica().choice(self.id(), &topic));
@@ -211,7 +215,7 @@ impl BoundSession {
             let _ =
                 hub.with(|core, now| Memberships::of(core, self.id()).withdraw(&topic, None, now));
         }
-        // A page's first subscriptions are free. Asking the guards for nothing is not.
+        // First subscriptions cost no message token. Refused and repeated ones do, because they run the guards.
         if outcome.is_err() || was_member {
             limiter.charge_message(reading, 0, clock::now());
         } else if !exists && opening != self.bucket_owner {
@@ -220,6 +224,7 @@ impl BoundSession {
         outcome
     }
 
+    /// Refuses a subscription that exceeds the rate for reading, or with `opening` the rate for new topics.
     fn check_rates(
         &self,
         topic: &TopicName,
@@ -235,7 +240,7 @@ impl BoundSession {
         checked.map_err(|denial| of_denial(&gate.refusals().refuse(&subject, denial)))
     }
 
-    /// Asks the gate whether this session may subscribe. The topic of its own user needs no pass.
+    /// Asks the gate whether this session may subscribe. The topic of its own user needs no permit.
     async fn admit(&self, topic: &TopicName) -> Result<Option<AccessPermit>, JoinRefusal> {
         let directory = self.session.directory();
         let gate = directory.hub.gate();
@@ -258,8 +263,8 @@ impl BoundSession {
         permit.map(Some).map_err(|denial| of_denial(&denial))
     }
 
-    /// Does what the client wants, now that the gate has agreed for the connection `key`. A client that polls may be on
-    /// another node by now, which then asks the gate again.
+    /// Joins a channel, or plans a page of its history, after the gate has admitted the connection `key`. A client that
+    /// polls may be on another node by now, which then asks the gate again.
     fn begin_channel(
         &self,
         key: Option<AttachmentKey>,
@@ -353,7 +358,7 @@ fn join(
     Ok(())
 }
 
-/// Sets the attribute by which nodes know that a session's client understands news of channels.
+/// Sets the attribute by which nodes know that a session's client understands channel notifications.
 fn mark_session(
     core: &mut Core,
     session: SessionId,
@@ -369,8 +374,8 @@ fn mark_session(
     Ok(())
 }
 
-/// Returns an outcome to which the node that delivers it adds the page. A node that cannot do so delivers it as it
-/// is, and the client asks again.
+/// Returns an outcome with a planned page of history, which the delivering node fills in. A node that cannot do so
+/// delivers the outcome unchanged, and the client asks again.
 fn with_page(outcome: Outcome, topic: &TopicName, wanted: &Wanted) -> Outcome {
     let error = wanted.before.is_some().then(|| "this node cannot show the page: ask again".into());
     let before = wanted.before.clone();
@@ -387,7 +392,8 @@ fn of_denial(denial: &Denial) -> JoinRefusal {
     Box::new(Outcome { again, renew, ..Outcome::of_refusal(&denial.to_refusal()) })
 }
 
-/// Returns the outcome that makes a client ask again. For a page it pauses first, and has a reason to give up with.
+/// Returns the outcome that makes a client ask again. For a page of history it has an error, so that the client pauses
+/// first and has a reason if it gives up.
 fn undecided(wanted: &Wanted) -> JoinRefusal {
     let error =
         wanted.before.is_some().then(|| "earlier pushes are still being handled".to_owned());

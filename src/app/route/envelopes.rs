@@ -1,11 +1,12 @@
 //! Takes a client's envelopes to the routes of its channels, and reports a push that was not handled.
 //!
-//! The client has its acknowledgement before a channel's guard sees the push, and will not push again. So a stored
-//! push waits until the gate has decided. Only a call to an `App` fails with its guard, if its client is there to learn that.
+//! The client has its acknowledgement before a channel's guard sees the push, and will not push again. So a stored push
+//! waits until the gate has decided. Only a call to an `App` fails with its guard, if its client is there to learn
+//! that.
 //!
 //! A client's request, with its credential, stays on the node that has received it. A node without that request does
-//! not ask `authenticate` about a sender whom the gate had [let write](crate::proto::PushFacts) to the channel. It asks all
-//! other guards. Only their consent counts while the client may still return with its request.
+//! not ask `authenticate` about a sender whom the gate had [let write](crate::proto::PushFacts) to the channel. It asks
+//! all other guards. Only their approval is final while the client may still return with its request.
 
 use std::time::{Duration, Instant};
 
@@ -28,11 +29,11 @@ use crate::{
     },
 };
 
-/// How long a stored push waits for its client to connect again, once `authenticate` has refused the old request.
-/// The client's next poll may hang on a frozen node, so this must outlast the time after which a client gives a poll up.
+/// How long a stored push waits for its client to connect again, once `authenticate` has refused the old request. The
+/// client's next poll may hang on a frozen node, so this must outlast the time after which a client gives a poll up.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How a session stands while one of its pushes waits.
+/// The phase of a session while one of its pushes waits for the gate.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum SessionPhase {
     /// Its client is connected here.
@@ -47,7 +48,7 @@ enum SessionPhase {
     Elsewhere,
 }
 
-/// What decides how the gate is asked about a stored push.
+/// The facts that determine how the gate checks a stored push.
 #[derive(Clone, Copy, Debug)]
 struct CheckContext {
     phase: SessionPhase,
@@ -57,8 +58,8 @@ struct CheckContext {
 }
 
 impl BoundSession {
-    /// Does what an envelope asks for. `key` is that of its push, if it is stored. Returns `None` if the push is left
-    /// to another node.
+    /// Handles an envelope: a request about channels, or a push to one. `key` is that of its push, if it is stored.
+    /// Returns `None` if the push is left to another node.
     pub(super) async fn handle_envelope(
         &self,
         message: &Message,
@@ -116,6 +117,7 @@ impl BoundSession {
         }
     }
 
+    /// Asks the gate about a message that is not stored. The gate may reuse a cached decision.
     async fn admit_unstored(&self, topic: &TopicName) -> Result<AccessPermit, Denial> {
         let (directory, requester) = (self.session.directory(), self.session.requester());
         let hub = &directory.hub;
@@ -124,7 +126,7 @@ impl BoundSession {
         hub.gate().admit_again(hub, directory, &requester, asked).await
     }
 
-    /// Waits for the gate's decision about a stored push. Returns `None` if the push is left to another node.
+    /// Asks the gate about a stored push until it decides. Returns `None` if the push is left to another node.
     async fn admit_stored(
         &self,
         topic: &TopicName,
@@ -174,7 +176,7 @@ impl BoundSession {
         None
     }
 
-    /// Asks the gate about a stored push.
+    /// Asks the gate once about a stored push, and caches the permit if that is allowed.
     async fn ask_gate(
         &self,
         topic: &TopicName,
@@ -220,6 +222,7 @@ impl BoundSession {
         clock::now() + RENEWAL_TIMEOUT
     }
 
+    /// Returns the intent for a write to `topic`, which depends on whether the session is admitted to it already.
     fn intent_for(&self, core: &Core, topic: &TopicName) -> Intent {
         if Memberships::is_admitted(core, self.id(), topic) {
             Intent::Member
@@ -228,7 +231,7 @@ impl BoundSession {
         }
     }
 
-    /// Returns `None` if a push no longer waits.
+    /// Collects the facts for checking a stored push. Returns `None` if the push no longer waits.
     fn check_context(&self, core: &Core, topic: &TopicName, key: &PushKey) -> Option<CheckContext> {
         let facts = core.replica().open_push(self.id(), key)?.facts;
         Some(CheckContext {
@@ -240,7 +243,8 @@ impl BoundSession {
         })
     }
 
-    /// Returns `None` if a push no longer waits, because another node has handled it or the session has ended.
+    /// Returns the session's phase. Returns `None` if the push no longer waits, because another node has handled it or
+    /// the session has ended.
     fn phase(&self, core: &Core, key: &PushKey) -> Option<SessionPhase> {
         let id = self.id();
         if !core.replica().is_open_push(id, key) {
@@ -259,8 +263,8 @@ impl BoundSession {
         })
     }
 
-    /// Records that the gate has refused a push. Tells its channel of one that [`report_failure`](Self::report_failure)
-    /// leaves out.
+    /// Records that the gate has refused a push. Notifies the client if [`report_failure`](Self::report_failure) does
+    /// not, which is the case for a push with a named key.
     fn report_denial(&self, topic: &TopicName, key: Option<&PushKey>, denial: &Denial) {
         if key.is_some() {
             self.count_drop(&self.subject_in(topic), denial);
@@ -275,7 +279,8 @@ impl BoundSession {
         }
     }
 
-    /// Tells the client that a push was refused or has failed. A client that has asked gets that as its answer.
+    /// Notifies the client that a push was refused or has failed. A client that waits for an answer gets it there
+    /// instead.
     pub(super) fn report_failure(&self, key: &PushKey, message: &Message, close: &Close) {
         if close.failure.is_none() || !matches!(key, PushKey::Counted { .. }) {
             return;

@@ -1,14 +1,14 @@
 //! Remembers that a session may push to a channel, if that belongs to an `App`, or the application
 //! [allows it](crate::Builder::remember_access). Such a push skips the gate.
 //!
-//! A consent holds while all of this is true:
+//! A cached permission is valid while all of this is true:
 //!
 //! 1. Its time is not up, and the credential has not expired.
 //! 2. This node has heard of no removal or sign-out of the user since it asked the guards.
 //! 3. The client's latest request has the same user and the same claims.
 //! 4. The client is connected here, has the channel, and may write to it.
 //!
-//! Otherwise the gate decides, as it does without consents. So a refusal is never remembered.
+//! Otherwise the gate decides, as it does without the cache. So a refusal is never remembered.
 
 use std::{
     sync::Arc,
@@ -25,11 +25,11 @@ use crate::{
     proto::SessionState,
 };
 
-/// The consents of one session.
+/// The cached permissions of one session.
 #[derive(Default)]
 pub(super) struct CachedPermissions(Mutex<Vec<Arc<CachedPermission>>>);
 
-/// The gate's consent to pushes to one channel.
+/// The gate's permission to push to one channel.
 pub(super) struct CachedPermission {
     /// The channel's handler, bound to the user whom the gate has seen.
     pub(super) channel: BoundSession,
@@ -39,14 +39,14 @@ pub(super) struct CachedPermission {
     removals: Option<u32>,
 }
 
-/// With whose request the gate was asked, and when.
+/// The user for whom the gate was asked, and the time of that check.
 pub(super) struct PermissionCheck {
     user: Option<Principal>,
     at: Instant,
 }
 
 impl CachedPermissions {
-    /// Keeps a consent in place of the channel's earlier one. At the limit of channels, it is not kept.
+    /// Caches a permission in place of the channel's earlier one. At the limit of channels, it is not kept.
     pub(super) fn keep(&self, permission: CachedPermission, now: Instant) {
         let topic = permission.channel.session.path();
         let mut all = self.0.lock();
@@ -57,7 +57,7 @@ impl CachedPermissions {
         }
     }
 
-    /// Returns the consent for a channel, if the first three conditions hold.
+    /// Returns the permission for a channel, if conditions 1 to 3 of the module's comment hold.
     pub(super) fn find(&self, topic: &str, now: Instant) -> Option<Arc<CachedPermission>> {
         let is_for_topic =
             |permission: &&Arc<CachedPermission>| **permission.channel.session.path() == *topic;
@@ -67,6 +67,7 @@ impl CachedPermissions {
 }
 
 impl CachedPermission {
+    /// Creates a permission that lasts as long as the gate allows, and at most until the credential expires.
     pub(super) fn new(
         channel: BoundSession,
         permit: &AccessPermit,
@@ -82,6 +83,7 @@ impl CachedPermission {
         now.saturating_duration_since(self.asked.at) < self.lifetime
     }
 
+    /// Returns whether conditions 1 to 3 of the module's comment hold.
     fn is_valid(&self, now: Instant) -> bool {
         let session = &self.channel.session;
         let removals = session.principal().map(|user| session.hub().removals_of(user));

@@ -37,7 +37,7 @@ enum NextPush {
 }
 
 impl BoundSession {
-    /// Passes the next push to the handler. Does nothing if no push is pending, or if it is another node's turn.
+    /// Passes the next push to the handler. Does nothing if no push is pending, or if another node must run it.
     pub(super) async fn push(&self) -> Result<(), Close> {
         let hub = self.session.hub();
         if self.has_left_push.load(Ordering::Relaxed) {
@@ -112,7 +112,7 @@ impl BoundSession {
                 }
                 return result;
             };
-            // Another node has handled the push if it has taken this one for dead.
+            // If the other nodes took this node for dead during the pause, one of them has handled the push.
             if !self.try_pause(&result, pause).await
                 || !hub.read(|core| core.replica().is_open_push(id, key))
             {
@@ -126,8 +126,8 @@ impl BoundSession {
         Ok(())
     }
 
-    /// Returns where the key of a push is unique. That follows from what the accepting node has recorded, so a push that a
-    /// node of an earlier version has accepted keeps the id that it has there.
+    /// Returns the scope in which a push's key is unique. It follows from the facts that the accepting node has
+    /// recorded, so a push that a node of an earlier version has accepted keeps the same id.
     fn scope(&self, facts: PushFacts) -> PushScope {
         if facts.has_unique_key {
             let principal = self.session.principal().cloned();
@@ -137,8 +137,8 @@ impl BoundSession {
         }
     }
 
-    /// Returns the handler's result, and the pause before its next run if there is one. Returns `None` if the push is left
-    /// to another node.
+    /// Runs a push's handler once. Returns the result, and the pause before a retry if one is due. Returns `None` if
+    /// the push is left to another node.
     async fn run_once(
         &self,
         push: &StartedPush,
@@ -165,8 +165,8 @@ impl BoundSession {
         Some((result, pause))
     }
 
-    /// Returns the gate's consent to the channel of a push, if it holds, and the message in the envelope. A further run
-    /// comes after a pause, so it asks the gate.
+    /// Returns the valid cached permission for a push's channel, and the message without its envelope. Returns `None`
+    /// for a retry, which comes after a pause and so must ask the gate.
     fn cached_permission(
         &self,
         push: &StartedPush,

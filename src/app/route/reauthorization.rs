@@ -80,7 +80,8 @@ impl ClusterLookup {
         self.table.sessions_at(topic)?.presence_sharing.get()
     }
 
-    /// Begins to ask the gate for all that a session's new connection holds. The future waits for the first answers.
+    /// Starts to reauthorize each topic that is held back for a session's new connection. The future waits for the
+    /// first answers.
     pub(super) fn resume_channels(
         self: &Arc<Self>,
         session: SessionId,
@@ -177,8 +178,8 @@ impl ClusterLookup {
     }
 }
 
-/// Writes the records of the channels that a node of `784da0be` has joined. It wrote none, and took each topic for a
-/// channel that a guard covers, if the session has the attribute.
+/// Adds the missing channel records of a session that joined on a node of version `784da0be`. That version wrote none.
+/// It treated each guarded topic as a channel if the session had the channel attribute.
 pub(super) fn adopt_unrecorded(core: &mut Core, gate: &Gate, session: SessionId, now: Instant) {
     let replica = core.replica();
     let Some(kind) = replica.attributes(session).and_then(|all| all.get(ATTRIBUTE)) else { return };
@@ -250,7 +251,7 @@ impl LatestRequests {
         }
     }
 
-    /// Notes that the gate must be asked about a channel again once the push `key` is handled.
+    /// Defers the refusal of a channel: the gate is asked again once the push `key` is handled.
     pub(super) fn defer_refusal(&self, session: SessionId, topic: &TopicName, key: PushKey) {
         if let Some(latest) = self.0.lock().get_mut(&session)
             && latest.deferred_refusals.len() < SessionState::MAX_TOPICS

@@ -31,6 +31,7 @@ pub(super) struct BoundSocket {
 }
 
 impl BoundSocket {
+    /// Binds a handler to a socket. Lists the socket under its user, so that a dismissal can close it.
     pub(super) fn new(
         directory: &Arc<ClusterLookup>,
         socket: WebSocket,

@@ -26,7 +26,7 @@ enum VersionCheck {
 }
 
 impl ClusterLookup {
-    /// Notes that the gate has admitted a client to a channel.
+    /// Records that a channel has a new client, and starts the periodic version check if its shared state has none yet.
     pub(super) fn watch_version(self: &Arc<Self>, topic: &TopicName) {
         let Some(every) = self.hub.gate().states.interval(topic) else { return };
         let mut watched = self.hub.gate().states.watched.lock();
@@ -41,6 +41,8 @@ impl ClusterLookup {
         }
     }
 
+    /// Checks the version of a topic's shared state periodically, and publishes a new version or a reset. Ends once the
+    /// topic has no clients here.
     async fn check_versions(self: &Arc<Self>, name: &TopicName, every: Duration) {
         let Ok(topic) = ClusterHandle::new(Arc::clone(self)).topic(name) else { return };
         let mut announced = None;
@@ -86,7 +88,8 @@ impl ClusterLookup {
         }
     }
 
-    /// Asks for a version in the name of a reader. The application may refuse some, so this goes on after `failed_for`.
+    /// Loads the version on behalf of one of the topic's readers. If the application refuses a reader, tries the next.
+    /// `failed_for` holds the last reader that failed, so that the next check continues after it.
     async fn version_of(
         &self,
         topic: &TopicName,

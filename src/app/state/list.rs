@@ -7,8 +7,8 @@ use serde_json::value::RawValue;
 use super::{MAX_BYTES, MAX_VERSION};
 use crate::proto::wire::rows::Rows;
 
-/// Returns the JSON fields `state`, `cursor` and, if there may be older rows, `start`. The error says what is wrong with
-/// the rows.
+/// Returns the JSON fields `state`, `cursor` and, if there may be older rows, `start`. The error says what is wrong
+/// with the rows.
 pub(super) fn window(json: &str, cursor: &str, wanted: Rows) -> Result<String, String> {
     let all: Option<Vec<&RawValue>> =
         serde_json::from_str(json).map_err(|_| "the rows of a list must be an array")?;

@@ -52,7 +52,7 @@ pub(super) enum EntryKind {
     Notice(WriterNotice),
 }
 
-/// What others tell the writer of a run. It is no part of the run.
+/// A notice from others to the writer of a run. It is not a part of the run.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum WriterNotice {

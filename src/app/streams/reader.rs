@@ -25,7 +25,7 @@ use crate::{
 /// How long a node waits for a stream of which it has not heard.
 const NEWS_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// How long a node waits for what the others know.
+/// How long a node waits to catch up with its peers.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long the writer's node must be gone until its stream has failed. Its last parts may come by another node.
@@ -142,7 +142,7 @@ impl TextStream {
         }
     }
 
-    /// Waits until a node that stood still knows the runs that have begun meanwhile.
+    /// Waits until a node whose process was paused knows the runs that have begun meanwhile.
     async fn until_current(&self) {
         let hub = &self.topic.hub;
         let Some(until) = hub.read(|core| core.view().stale_until(clock::now())) else { return };
@@ -151,6 +151,7 @@ impl TextStream {
         let _ = tokio::time::timeout_at(until.into(), answered).await; // The peers may have died.
     }
 
+    /// Creates a reader of `latest`. `from` names a run and the number of its parts to skip.
     fn reader(&self, latest: StreamRun, from: Option<(u64, usize)>) -> StreamReader {
         let (run, parts) = from.unwrap_or((latest.number, 0));
         let mut decoder =
@@ -240,6 +241,7 @@ impl StreamReader {
 }
 
 impl RunDecoder {
+    /// Turns an entry into ready pieces, or ends the run. Skips other runs' parts and repeated parts.
     fn handle(&mut self, StreamEntry { run, step, mut json, .. }: StreamEntry) {
         match step {
             _ if self.has_ended || run < self.run => {}

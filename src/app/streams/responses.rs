@@ -135,6 +135,7 @@ struct AiMessage {
 }
 
 impl AiMessage {
+    /// Returns the chunks for one piece, with a `text-start` or `text-end` chunk where a text begins or ends.
     fn encode(&mut self, piece: Piece) -> String {
         let id = if self.texts == 0 { "text".to_owned() } else { format!("text-{}", self.texts) };
         let is_text = matches!(piece, Piece::Event(StreamEvent::Part(_)));
@@ -170,7 +171,7 @@ fn chunk(json: &Value) -> String {
     format!("data: {json}\n\n")
 }
 
-/// What a response has besides the pieces of its stream.
+/// The fixed texts that a response sends in addition to the pieces of its stream.
 struct ResponseTexts {
     start: String,
     /// Comes after each silence of [`KEEP_ALIVE`].

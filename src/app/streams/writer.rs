@@ -45,10 +45,11 @@ const JSON_BYTES: usize = 512 << 10;
 /// How long a start waits until all nodes know of it.
 const KNOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a stop waits for the writer, and a writer that stood still for its peers.
+/// How long a stop waits for the writer, and a writer whose process was paused for its peers.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How often an idle writer looks at the clock, and after how long without a look readers may have given it up.
+/// How often an idle writer reads the clock, and from which delay it assumes that its process was paused. Readers may
+/// have given it up then.
 const AWAKE_EVERY: Duration = Duration::from_millis(500);
 const PAUSED_FROM: Duration = Duration::from_secs(2);
 
@@ -184,6 +185,7 @@ impl TextStream {
             && hub.runs() == 0
     }
 
+    /// Stops the latest run if `is_meant` accepts it. Returns whether this call has stopped a running stream.
     async fn stop_if(&self, is_meant: impl Fn(&StreamRun) -> bool) -> Result<bool, PublishError> {
         let Some(run) = self.find(is_meant).await.filter(|run| !run.has_ended()) else {
             return Ok(false);
@@ -337,7 +339,8 @@ struct WriterTask {
 }
 
 impl WriterTask {
-    /// Returns how the run has ended. `others` has all entries of the stream.
+    /// Publishes the writer's parts in batches until the run ends, and returns how it ended. `others` receives all
+    /// entries of the stream.
     async fn run(
         mut self,
         mut commands: mpsc::Receiver<WriterCommand>,

@@ -25,7 +25,7 @@ impl Receipt {
         Self { id, hub }
     }
 
-    /// Returns the receipt of a message that a [trial](crate::hub::DryRun) has not published.
+    /// Returns the receipt of a message that a [dry run](crate::hub::DryRun) has not published.
     pub(crate) fn of_dry_run(hub: Arc<Hub>) -> Self {
         Self { id: MessageId::new(hub.id(), NEVER), hub }
     }

@@ -67,7 +67,8 @@ impl WebSocket {
         TopicName::parse(topic.strip_prefix(PREFIX).filter(|path| path.starts_with('/'))?).ok()
     }
 
-    /// All versions must agree on the name. A path that does not fit is replaced by its digest.
+    /// Returns the topic for this path's broadcasts. All versions must agree on its name. A path that does not fit is
+    /// replaced by its digest.
     fn shared_topic(&self) -> Topic {
         let name = TopicName::parse(&format!("{PREFIX}{}", self.path())).unwrap_or_else(|_| {
             let digest = URL_SAFE_NO_PAD.encode(digest(&SHA256, self.path().as_bytes()));
@@ -106,6 +107,7 @@ impl Drop for BroadcastReader {
     }
 }
 
+/// Sends each broadcast to the socket. Closes the socket after a gap.
 async fn forward(mut subscription: Subscription, socket: WebSocket) {
     while let Some(event) = subscription.next().await {
         let SubscriptionEvent::Message(published) = event else {

@@ -117,6 +117,7 @@ pub(super) fn names_credential(name: &str) -> bool {
     !USUAL_NAMES.contains(&name) && (USUAL_CREDENTIALS.contains(&name) || has_credential_word(name))
 }
 
+/// Splits a name into words, and returns whether any of them means a credential.
 fn has_credential_word(name: &str) -> bool {
     // Percent-encoding may hide a word.
     let Ok(name) = percent_decode_str(name).decode_utf8() else { return true };

@@ -11,7 +11,7 @@ use crate::{
     id::{Principal, TopicName},
 };
 
-/// A client's wish to read or to write a topic: see [`Builder::authorize`](crate::Builder::authorize).
+/// A client's request to read or to write a topic: see [`Builder::authorize`](crate::Builder::authorize).
 #[derive(Clone)]
 pub struct Access {
     requester: Requester,

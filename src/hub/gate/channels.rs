@@ -1,8 +1,9 @@
 //! The guards of an `App`. Unlike a raw guard, one answers for reading and writing at once, and its answer reaches
 //! the channel's handlers.
 //!
-//! A client's channels share its queues, so nobody waits for a guard longer than [`PATIENCE`]. A slower guard runs on in
-//! a task. Until it answers, the same question fails at once. The first one after that gets its answer.
+//! A client's channels share its queues, so no client waits for a guard longer than [`PATIENCE`]. A slower guard
+//! continues in a task. Until it answers, each check for the same user and topic fails at once. The first check after
+//! that gets the guard's answer.
 #![cfg_attr(not(feature = "live"), allow(dead_code, reason = "only an `App` has such guards"))]
 
 use std::{
@@ -31,7 +32,7 @@ const PATIENCE: Duration = Duration::from_secs(3);
 /// How long a late answer waits to be used. Clients ask again within 5 s.
 const KEPT_FOR: Duration = Duration::from_secs(6);
 
-/// How many slow guards run on, or have left an answer. Beyond that, a slow guard is cancelled.
+/// How many slow guards may be running, or may have left an answer. Beyond that, a slow guard is cancelled.
 const MAX_LATE: usize = 4_096;
 
 /// The guard of a kind of channel.
@@ -118,6 +119,8 @@ impl ChannelGuards {
         Some(self.decide(hub, guard, access))
     }
 
+    /// Runs a guard for up to [`PATIENCE`], or takes the late answer of an earlier run. A slower guard continues in a
+    /// task, and this check fails.
     async fn decide(
         &self,
         hub: &Hub,
@@ -152,7 +155,8 @@ impl ChannelGuards {
         Err(slow())
     }
 
-    /// Returns what a slow guard says to a client that asks again, unless the guard must be asked anew.
+    /// Takes the answer of a slow guard's earlier run, or returns an error while that run continues. Returns `None` if
+    /// the guard must be asked again.
     fn take_late(&self, call: &GuardCall, cache_key: &CacheKey) -> Option<Result<Allowed, Denial>> {
         let mut all = self.late.lock();
         let late = all.get(call)?;
@@ -163,7 +167,8 @@ impl ChannelGuards {
         late.answer.filter(|_| late.cache_key.is_like(cache_key) && clock::now() < late.until)
     }
 
-    /// Notes that a guard runs on. Returns false if there is no room, or another run has the same question.
+    /// Records that a slow guard continues. Returns false at the limit, or if a run for this user and topic is
+    /// recorded.
     fn try_track_late(&self, call: &GuardCall, cache_key: CacheKey) -> bool {
         let (mut all, now) = (self.late.lock(), clock::now());
         all.retain(|_, late| late.answer.is_none() || now < late.until);

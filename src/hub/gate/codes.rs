@@ -1,4 +1,5 @@
-//! Converts between a [`Refusal`], which clients see, and the [`Close`] that carries it through handlers and transports.
+//! Converts between a [`Refusal`], which clients see, and the [`Close`] that carries it through handlers and
+//! transports.
 
 use std::sync::Arc;
 
@@ -22,18 +23,18 @@ impl From<Refusal> for Close {
 }
 
 impl Close {
-    /// Returns whether this error of one message may pass, so that its sender should try again.
+    /// Returns whether this error of one message is temporary, so that its sender should try again.
     pub(crate) fn is_temporary(&self) -> bool {
         matches!(self.code, CloseCode::Internal | CloseCode::TryAgainLater)
     }
 
-    /// Returns what the client learns of this error.
+    /// Converts this error to the refusal that the client receives.
     pub(crate) fn to_refusal(&self) -> Refusal {
         let details = self.refusal.as_ref().map(|refusal| refusal.details().clone());
         Refusal::of_parts(self.reason.to_string(), self.is_temporary(), details.unwrap_or_default())
     }
 
-    /// Returns what the client learns of this error, if it has a code.
+    /// Returns the refusal that the client receives, if this error has a code.
     pub(crate) fn coded(&self) -> Option<Refusal> {
         self.refusal.as_ref()?.code()?;
         Some(self.to_refusal())

@@ -32,7 +32,7 @@ struct Entries {
     sweep_at: Option<Instant>,
 }
 
-/// Who has asked. An answer holds only while this stays the same.
+/// The user for whom a decision was made. The decision is valid only while this stays the same.
 #[derive(Debug)]
 pub(super) struct CacheKey {
     pub(super) principal: Option<Principal>,
@@ -48,17 +48,17 @@ impl CacheKey {
         }
     }
 
-    /// Returns whether an answer for this asker holds for the other one.
+    /// Returns whether a decision that was cached under this key is valid for `other`.
     pub(super) fn is_like(&self, other: &Self) -> bool {
         self.removals == other.removals
             && Principal::are_alike(self.principal.as_ref(), other.principal.as_ref())
     }
 }
 
-/// What the gate has agreed to, or why it has refused.
+/// A decision of the gate: a grant, or the cause and the close of a refusal.
 pub(super) type CachedDecision = Result<CachedGrant, (Cause, Close)>;
 
-/// Who the client has turned out to be, and what it may do.
+/// The identity and the rights that the gate has established for a client.
 #[derive(Clone, Debug)]
 pub(super) struct CachedGrant {
     pub(super) principal: Option<Principal>,
@@ -67,6 +67,7 @@ pub(super) struct CachedGrant {
 }
 
 impl DecisionCache {
+    /// Returns the cached decision for a session and topic, unless it has expired or the user has changed.
     pub(super) fn get(
         &self,
         key: &(SessionId, TopicName),
@@ -78,6 +79,7 @@ impl DecisionCache {
         (now < *until && known.is_like(cache_key)).then(|| answer.clone())
     }
 
+    /// Caches a decision, unless the cache is full. Removes expired decisions from time to time.
     pub(super) fn insert(
         &self,
         key: (SessionId, TopicName),

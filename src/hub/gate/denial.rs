@@ -10,7 +10,7 @@ use crate::{
     proto::{Close, CloseCode},
 };
 
-/// How long a client should wait after a refusal that may pass, unless a rate limit says how long.
+/// How long a client should wait after a temporary refusal, unless a rate limit says how long.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
 /// Why a client is refused.
@@ -23,7 +23,7 @@ struct Details {
     close: Close,
     /// When another try may help. `None` if the refusal is final.
     retry_after: Option<Duration>,
-    /// What went wrong in the application, which only the log may say.
+    /// The application's error. It is logged, and never sent to the client.
     fault: Option<String>,
     /// The answer that `authenticate` has made.
     response: Option<Response<Bytes>>,
@@ -59,7 +59,7 @@ impl Denial {
         Self::of_close(cause, Close::new(CloseCode::Forbidden, reason))
     }
 
-    /// Creates a refusal that may pass.
+    /// Creates a temporary refusal.
     pub(crate) fn for_now(cause: Cause, reason: impl Into<Cow<'static, str>>) -> Self {
         Self::of_close(cause, Close::new(CloseCode::TryAgainLater, reason))
     }
@@ -69,7 +69,8 @@ impl Denial {
         Self::for_now(Cause::Guard, "the user's access is changing: try again")
     }
 
-    /// Creates the refusal of a handler's `ready`, or of a limit that it has met.
+    /// Creates a refusal from a close, such as the error of a handler's `ready`. The close code decides whether it is
+    /// temporary.
     pub(crate) fn of_close(cause: Cause, close: Close) -> Self {
         use CloseCode::{GoingAway, Internal, SlowConsumer, TryAgainLater};
         let is_temporary =
@@ -95,6 +96,7 @@ impl Denial {
         }
     }
 
+    /// Converts the application's refusal, which may be temporary or final.
     fn of_refusal(cause: Cause, refusal: Refusal) -> Self {
         let reason = refusal.reason().to_owned();
         let mut denial = if refusal.is_temporary() {
@@ -196,7 +198,7 @@ impl Denial {
         Arc::from(&*self.0.close.reason)
     }
 
-    /// Returns what the client learns.
+    /// Returns the refusal that the client receives.
     pub(crate) fn to_refusal(&self) -> Refusal {
         let refusal = self.0.close.to_refusal();
         Refusal::of_parts(refusal.reason().to_owned(), !self.is_final(), refusal.details().clone())
@@ -269,7 +271,7 @@ impl Cause {
         matches!(self, Self::MessageRate | Self::ByteRate | Self::SessionRate | Self::TopicRate)
     }
 
-    /// Returns what a client has done that exceeds this rate limit.
+    /// Returns the text that says which rate limit the client has exceeded.
     pub(super) fn excess(self) -> &'static str {
         match self {
             Self::ByteRate => "too many bytes in a short time",
@@ -279,7 +281,7 @@ impl Cause {
         }
     }
 
-    /// Returns what an operator can do. `None` for what an application does on purpose.
+    /// Returns advice for operators. `None` for a refusal that the application makes on purpose.
     pub(super) fn advice(self) -> Option<&'static str> {
         match self {
             Self::Authentication

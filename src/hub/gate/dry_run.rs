@@ -13,7 +13,7 @@ tokio::task_local! {
     static DRY_RUN: Arc<DryRun>;
 }
 
-/// What a handler sees of a session that does not exist, and what it has done to it.
+/// The stand-in for a session that does not exist: its request, and the handler's changes to it.
 #[derive(Debug)]
 pub(crate) struct DryRun {
     session: SessionId,
@@ -29,17 +29,17 @@ impl DryRun {
         Arc::new(Self { session, request, attributes: Mutex::default(), closed: Mutex::default() })
     }
 
-    /// Runs a call of the handler in this trial. Tasks that the handler spawns are outside of it.
+    /// Runs a call of the handler in this dry run. Tasks that the handler spawns are outside of it.
     pub(crate) async fn run<T>(self: &Arc<Self>, call: impl Future<Output = T>) -> T {
         DRY_RUN.scope(Arc::clone(self), call).await
     }
 
-    /// Returns whether this task runs a trial.
+    /// Returns whether this task is in a dry run.
     pub(crate) fn is_running() -> bool {
         DRY_RUN.try_with(|_| ()).is_ok()
     }
 
-    /// Returns the trial that this task runs, if it is that of `session`.
+    /// Returns this task's dry run, if it is for `session`.
     pub(crate) fn of(session: SessionId) -> Option<Arc<Self>> {
         DRY_RUN.try_with(Arc::clone).ok().filter(|dry_run| dry_run.session == session)
     }

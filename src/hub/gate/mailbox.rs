@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// A mailbox for one client. It takes the client's messages only if its [`AccessPermit`] allows writing, and drops the
-/// others. A transport that can tell its client so asks [`check_write`](Self::check_write) first.
+/// others. To report that to its client, a transport calls [`check_write`](Self::check_write) first.
 #[derive(Debug)]
 pub(crate) struct GatedMailbox<C = Call> {
     mailbox: Arc<Mailbox<C>>,
@@ -37,6 +37,7 @@ struct ReadOnly {
 }
 
 impl<C: HandlerCall> GatedMailbox<C> {
+    /// Wraps a mailbox with the write access of `permit`.
     pub(crate) fn new(
         mailbox: Arc<Mailbox<C>>,
         permit: &AccessPermit,

@@ -39,7 +39,7 @@ impl PageMemory {
         let usage = self.0.lock();
         let user_limit = if user.is_some() { USER_BYTES } else { ANONYMOUS_BYTES };
         let held = usage.by_user.get(&user.cloned()).copied().unwrap_or(0);
-        // The last quarter is for those who hold nothing.
+        // The last quarter is reserved for users who have no page in memory.
         let total = if held == 0 { TOTAL_BYTES } else { TOTAL_BYTES / 4 * 3 };
         usage.bytes < total && held < user_limit
     }

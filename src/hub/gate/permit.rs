@@ -29,7 +29,7 @@ pub(crate) struct AccessPermit {
     pub(super) removals: Option<u32>,
 }
 
-/// Whether the holder of a pass may write.
+/// Whether the holder of a permit may write.
 #[derive(Clone, Debug)]
 pub(super) enum WriteAccess {
     Allowed,
@@ -40,7 +40,7 @@ pub(super) enum WriteAccess {
 }
 
 impl AccessPermit {
-    /// Returns a pass that the guards have yet to fill in. Only the gate may call this.
+    /// Returns a permit that the guards have yet to fill in. Only the gate may call this.
     pub(super) fn new(
         requester: &Requester,
         topic: &TopicName,
@@ -58,7 +58,7 @@ impl AccessPermit {
         }
     }
 
-    /// Returns a pass that no guard has seen, for tests of what lies behind the gate.
+    /// Returns a permit that no guard has seen, for tests of what lies behind the gate.
     #[cfg(test)]
     pub(crate) fn unchecked(path: &str) -> Self {
         let (requester, topic) =
@@ -66,12 +66,12 @@ impl AccessPermit {
         Self { writing: WriteAccess::Allowed, ..Self::new(&requester, &topic, None) }
     }
 
-    /// Returns a pass to read the topic of the holder's own user, which has no guard.
+    /// Returns a permit to read the topic of the holder's own user, which has no guard.
     pub(crate) fn for_own_user(&self, topic: TopicName) -> Self {
         Self::new(&self.requester, &topic, None)
     }
 
-    /// Takes the latest answer of `authenticate`.
+    /// Sets the principal that `authenticate` has just returned.
     ///
     /// # Errors
     ///
@@ -147,14 +147,15 @@ impl AccessPermit {
         }
     }
 
-    /// Lets the presence of a channel show what its guard says of the client. Warns if the session has no room for that.
+    /// Stores the guard's presence attributes for the client in this channel. Warns if the session has no room for
+    /// them.
     pub(crate) fn show(&self, hub: &Hub, session: SessionId) {
         if let Some(allowed) = &self.allowed {
             allowed.show(hub, session, &self.topic);
         }
     }
 
-    /// Returns what statistics and logs say about the holder of this pass.
+    /// Returns the description of this permit's client for refusal statistics and logs.
     pub(crate) fn subject(&self, session: Option<SessionId>) -> RefusedClient {
         RefusedClient {
             route: self.route.clone(),

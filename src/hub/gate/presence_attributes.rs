@@ -17,7 +17,7 @@ const MAX_ATTRIBUTES: usize = Attributes::MAX_NAMES - 4;
 #[derive(Debug)]
 #[cfg_attr(not(feature = "live"), expect(dead_code, reason = "only a `Caller` reports these"))]
 pub(crate) enum ShowError {
-    /// They would be too many, or have this many bytes, which is too much.
+    /// The attributes would be too many, or too large. `bytes` is the size that they would have.
     NoRoom {
         bytes: usize,
     },
@@ -48,7 +48,7 @@ pub(crate) fn show(
 }
 
 impl Allowed {
-    /// Lets the presence of a topic show what the guard says of a session. Warns if the session has no room for that.
+    /// Stores the guard's presence attributes for a session in a topic. Warns if the session has no room for them.
     pub(crate) fn show(&self, hub: &Hub, session: SessionId, topic: &TopicName) {
         static WARNINGS: LazyLock<WarningLimiter> = LazyLock::new(WarningLimiter::default);
         let place = (topic, ShownBy::Guard);

@@ -140,7 +140,7 @@ impl Rate {
     }
 }
 
-/// Whose buckets a client draws from.
+/// Identifies the token buckets that a client is charged to.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct BucketOwner {
     /// The index of the pattern whose limits apply. It is beyond the patterns for the defaults.
@@ -184,6 +184,7 @@ struct Buckets {
 }
 
 impl RateLimiter {
+    /// Adds the limits for a pattern. The error says which values are valid.
     pub(super) fn add(&mut self, template: Template, rates: Rates) -> Result<(), String> {
         let is_valid = |rate: Rate| {
             rate.count > 0 && (Duration::from_millis(1)..=Rate::MAX_PERIOD).contains(&rate.period)
@@ -205,7 +206,7 @@ impl RateLimiter {
         Ok(())
     }
 
-    /// Returns the share of a session, or of a bare WebSocket.
+    /// Returns the buckets of a session, or of a bare WebSocket.
     pub(crate) fn buckets_of(
         &self,
         path: &str,
@@ -216,7 +217,7 @@ impl RateLimiter {
         self.owner_for(path, session, principal.map_or(session, ClientIdentity::Principal))
     }
 
-    /// Returns the share of a client without a session: that of its principal, of the application's key for it, or
+    /// Returns the buckets of a client without a session: those of its principal, of the application's key for it, or
     /// else of its connection.
     pub(crate) fn buckets_of_visitor(&self, permit: &AccessPermit) -> BucketOwner {
         let key_of = self.visitor_key.as_ref().filter(|_| permit.principal().is_none());
@@ -232,7 +233,7 @@ impl RateLimiter {
         self.owner_for(permit.topic(), client, client)
     }
 
-    /// Returns the share with which a session at `path` reads a topic: by the topic's limits, or else by the path's.
+    /// Returns the buckets for a session at `path` that reads a topic: by the topic's limits, or else by the path's.
     pub(crate) fn share_for_reading(
         &self,
         path: &str,
@@ -306,7 +307,8 @@ impl RateLimiter {
         Ok(())
     }
 
-    /// Refuses what cannot be slowed: a message without a session, and a request for a new topic.
+    /// Checks the rates of requests that cannot be delayed, and refuses those over the limit: a message without a
+    /// session, and a request for a new topic.
     pub(super) fn check_request(
         &self,
         hub: &Hub,
@@ -335,6 +337,7 @@ impl RateLimiter {
         }
     }
 
+    /// Finds the first rule that matches `path`, and derives the client's bucket keys under that rule.
     fn owner_for(
         &self,
         path: &str,
@@ -360,6 +363,7 @@ impl RateLimiter {
         ((key, cause), rate)
     }
 
+    /// Returns how long it takes until a bucket has a token again. `None` if it has one now.
     fn time_until_token(
         &self,
         buckets: &Buckets,
@@ -372,6 +376,7 @@ impl RateLimiter {
         (debt + rate.cost(1)).checked_sub(rate.period).filter(|wait| !wait.is_zero())
     }
 
+    /// Takes `amount` tokens from a bucket. First removes the entries of full buckets if the map has grown.
     fn charge(
         &self,
         buckets: &mut Buckets,

@@ -62,7 +62,7 @@ struct Record {
 enum Action {
     Refused,
     Slowed,
-    /// An acknowledged push was not handled, and its client is told so.
+    /// An acknowledged push was not handled, and its client is notified.
     Dropped,
     /// The same, for a client that is gone.
     Lost,
@@ -97,7 +97,8 @@ impl Refusals {
         self.record(subject, Action::Slowed, cause, cause.excess());
     }
 
-    /// Records that an acknowledged push will not reach its handler. `is_client_notified` is false if its client is gone.
+    /// Records that an acknowledged push will not reach its handler. `is_client_notified` is false if its client is
+    /// gone.
     pub(crate) fn record_dropped_push(
         &self,
         subject: &RefusedClient,
@@ -143,6 +144,7 @@ impl Refusals {
         reports.collect()
     }
 
+    /// Counts a refusal, adds it to the recent ones, and logs it unless the log is throttled.
     fn record(&self, subject: &RefusedClient, action: Action, cause: Cause, reason: &str) {
         let reason = &reason[..reason.floor_char_boundary(MAX_REASON_BYTES)];
         let mut record = self.0.lock();
@@ -180,6 +182,7 @@ impl Refusals {
 }
 
 impl Record {
+    /// Appends a refusal to the recent ones, and merges it with an equal one among the latest.
     fn remember(&mut self, subject: &RefusedClient, action: Action, cause: Cause, reason: &str) {
         let is_same = |recent: &RecentRefusal| {
             let RefusedClient { route, principal, session, .. } = &recent.subject;

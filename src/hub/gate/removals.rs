@@ -1,5 +1,5 @@
-//! Notices that a person was removed while a guard was deciding, or signed out since a sign-in began. These may then have
-//! read what no longer holds, and the removal has found nothing to end.
+//! Detects that a user was removed while a guard was deciding, or signed out since a sign-in began. The guard or the
+//! sign-in may then have read stale data, and the removal has found no session to end.
 
 use std::{
     hash::BuildHasher,
@@ -22,7 +22,7 @@ pub(in crate::hub) struct Removals {
     counts: [AtomicU32; COUNTERS],
     /// How many people were signed out in all.
     sign_outs: AtomicU32,
-    /// That number, after the latest sign-out of a person.
+    /// For each counter, the value of `sign_outs` after the latest sign-out of one of its users.
     signed_out_at: [AtomicU32; COUNTERS],
 }
 
@@ -34,6 +34,7 @@ impl Default for Removals {
 }
 
 impl Removals {
+    /// Counts a dismissal, if it removes a user from a topic or signs the user out.
     pub(in crate::hub) fn note(&self, dismissal: &Dismissal) {
         let Dismissed::Person { principal, topic } = &dismissal.whom else { return };
         if topic.is_none() {

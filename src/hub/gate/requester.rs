@@ -41,7 +41,7 @@ pub(crate) struct Requester {
     sign_outs: u32,
 }
 
-/// Whether a requester is a [lasting](Requester::lasting) copy.
+/// How much of the request a [lasting](Requester::lasting) copy keeps. `No` if the requester is no such copy.
 #[derive(Clone)]
 enum KeptRequest {
     No,
@@ -148,7 +148,7 @@ impl Requester {
         self.sign_outs = u32::MAX;
     }
 
-    /// Forgets what `authenticate` has said, so that it is asked now.
+    /// Discards the result of `authenticate`, so that the gate calls it again.
     pub(crate) fn begin_sign_in(&mut self, hub: &Hub) {
         self.identified_for = None;
         self.is_signed_in = false;

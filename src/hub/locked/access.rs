@@ -1,4 +1,4 @@
-//! The hub's part in who has access: it holds the gate, has room for sessions or not, and takes access away.
+//! The hub's part in access control: it holds the gate, checks the limit of sessions, and ends sessions.
 
 use std::time::Instant;
 
@@ -24,8 +24,8 @@ impl Hub {
         &self.gate
     }
 
-    /// Checks the limits for a client that asks for this session, or for a new one. With `evicts`, a session whose
-    /// client is away gives way at the limit of sessions.
+    /// Checks the limits for a client that asks for this session, or for a new one. With `evicts`, the session whose
+    /// client has been away longest is closed if the limit of sessions is reached.
     ///
     /// # Errors
     ///
@@ -72,7 +72,7 @@ impl Hub {
         self.change(|state, now| state.end(session, close, now));
     }
 
-    /// Does the same as [`end`](Self::end) for a handler that takes no more messages. The client is told of each
+    /// Does the same as [`end`](Self::end) for a handler that takes no more messages. The client learns of each
     /// acknowledged push that this drops. `last` is the push for which the handler has returned `close`.
     pub(crate) fn abort(
         &self,
@@ -97,7 +97,8 @@ impl Hub {
                 );
             }
             state.end(session, close, now);
-            // Otherwise one whose acknowledgement is lost would run in the next session, although its client was told.
+            // Finish the pushes that were reported as dropped. Otherwise one whose acknowledgement is lost would run in
+            // the next session.
             let notified = dropped.iter().filter(|push| is_connected && !push.key.is_question());
             // The running push is finished last, because a new owner of the session begins the next one then.
             for key in notified.rev().map(|push| &push.key).chain(last) {
@@ -109,14 +110,16 @@ impl Hub {
     }
 }
 
-/// What the abrupt end of a session has cost.
+/// The acknowledged pushes that aborting a session has dropped.
 pub(crate) struct Aborted {
     pub(crate) dropped: Vec<OpenPush>,
-    /// True if the client was there to be told.
+    /// True if the client was connected, and so is notified of the dropped pushes.
     pub(crate) is_connected: bool,
 }
 
 impl LockedState {
+    /// Begins to end a session. Passes `close` to the client's connection here, or to the other nodes if it may be
+    /// there.
     fn end(&mut self, session: SessionId, close: Close, now: Instant) {
         // A client that polls may ask another node next.
         let is_polled = self

@@ -21,8 +21,8 @@ pub(crate) struct WantedMark<'a> {
 }
 
 impl Hub {
-    /// Returns what an attachment does next, and puts what it is to write into `batch`. Unless
-    /// there is [more](Batch::more), its task is woken once there is something to do.
+    /// Returns an attachment's next step, and fills `batch` with the messages to write. Unless there is
+    /// [more](Batch::more), its task is woken once there is something to do.
     ///
     /// The batch may end with a mark. If filters withhold messages, it has no mark, and the caller may
     /// [ask](Self::mark) for one.
@@ -116,7 +116,7 @@ impl Hub {
         })
     }
 
-    /// Waits until this node ends an attachment. Its next turn may still have messages.
+    /// Waits until this node ends an attachment. Its next step may still have messages.
     pub(crate) fn poll_ended(&self, key: AttachmentKey, cx: &Context<'_>) -> Poll<Close> {
         self.locked(|state| {
             let Some(slot) = state.slots.get_mut(&key) else {
@@ -166,6 +166,7 @@ impl Hub {
     }
 }
 
+/// Adds a mark to an attachment, and returns it with the marked position in `topic`.
 fn mark_in(
     core: &mut Core,
     key: AttachmentKey,

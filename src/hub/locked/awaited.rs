@@ -51,6 +51,7 @@ impl Hub {
         *self.awaited.messages.lock()
     }
 
+    /// Counts the remaining slices with pauses between them, and then allows the next count.
     async fn finish_count(&self, mut count: Count) {
         loop {
             tokio::time::sleep(PAUSE).await;
@@ -80,7 +81,7 @@ struct Count {
 }
 
 impl Count {
-    /// Adds the next topics. Returns whether they were the last.
+    /// Counts the remaining topics. Returns false if the slice is used up first.
     fn try_add_remaining(&mut self, core: &Core) -> bool {
         let last = self.last.take();
         let from = last.as_ref().map_or(Bound::Unbounded, |last| Bound::Excluded(last.as_str()));

@@ -1,4 +1,5 @@
-//! News of channels: what a node tells a client without being asked. It is stored as any message to the session is.
+//! Notifications about channels, which a node sends to a client unasked. They are stored like any message to the
+//! session.
 
 use std::time::Instant;
 
@@ -11,7 +12,7 @@ use crate::{
     },
 };
 
-/// Tells the client of a session that a channel has ended, if it has channels. `reason` is an encoded [`Refusal`].
+/// Notifies a session's client that a channel has ended, if it has channels. `reason` is an encoded [`Refusal`].
 pub(super) fn send_channel_end(
     core: &mut Core,
     session: SessionId,
@@ -32,7 +33,7 @@ pub(super) fn send_channel_end(
     }
 }
 
-/// Tells a client that one of its pushes was refused, has failed or was dropped.
+/// Notifies a client that one of its pushes was refused, has failed or was dropped.
 pub(crate) fn send_push_failure(
     core: &mut Core,
     session: SessionId,
@@ -52,7 +53,7 @@ pub(crate) fn send_push_failure(
     send_outcome(core, session, Outcome { topic, refused, failed, ..Outcome::default() }, now);
 }
 
-/// Sends news to a client that speaks postman.
+/// Sends an outcome as a notification to a client that speaks the postman protocol.
 pub(crate) fn send_outcome(core: &mut Core, session: SessionId, outcome: Outcome, now: Instant) {
     let message = Message::json(&[outcome]).expect("an outcome can be written as JSON");
     let key = news_key(SessionId::random().to_bits() as u64);

@@ -1,4 +1,4 @@
-//! Tells clients the nodes of the cluster, and each change of them.
+//! Sends clients the list of the cluster's nodes, and each change of it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,7 +10,7 @@ use crate::proto::{
     wire::postman::{ClusterView, FromNode},
 };
 
-/// How many clients are told of a change before each pause. When a peer has died, its clients are more urgent.
+/// How many clients receive a change before each pause. When a peer has died, its clients are more urgent.
 const CLIENTS_AT_ONCE: usize = 100;
 const PAUSE: Duration = Duration::from_millis(20);
 
@@ -19,7 +19,7 @@ impl Hub {
         &self.public_urls
     }
 
-    /// Returns the nodes as a client may know them, and tells it each later change.
+    /// Returns the list of nodes for a client at `location`, and subscribes the client to later changes.
     pub(crate) fn show_cluster(
         &self,
         key: AttachmentKey,
@@ -29,7 +29,7 @@ impl Hub {
         self.public_urls.read().view(location)
     }
 
-    /// Takes a new roster, and tells the clients for which it changes something.
+    /// Applies a new roster, and sends the new list of nodes to each client whose list has changed.
     pub(crate) async fn tell_cluster(&self, roster: &Roster) {
         let before = self.public_urls.read().clone();
         self.public_urls.write().handle_roster(roster);

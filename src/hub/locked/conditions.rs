@@ -20,7 +20,8 @@ impl Hub {
     /// Waits until `condition` returns true. It is checked at once, and again after the core has changed. So it must
     /// depend only on what the hub's lock guards, and not on the time.
     ///
-    /// A busy core changes all the time. So the checks become rarer as the wait goes on, which can prolong it by a sixteenth.
+    /// A busy core changes all the time. So the checks become rarer as the wait goes on, which can prolong it by a
+    /// sixteenth.
     ///
     /// # Cancel safety
     ///

@@ -15,19 +15,19 @@ use crate::{
     id::NodeId,
 };
 
-/// How long the operations of a push are gathered at most. A handler that publishes at once takes microseconds.
+/// How long the operations of a push are held back at most. A handler that publishes at once takes microseconds.
 const CORK_FOR: Duration = Duration::from_millis(2);
 
 thread_local! {
-    /// The node whose operations this thread gathers, and until when.
+    /// The node whose operations this thread holds back, and until when.
     static CORKED: Cell<Option<(NodeId, Instant)>> = const { Cell::new(None) };
 }
 
-/// Gathers the operations of one client's pushes.
+/// Holds back the operations of a client's push, as `TCP_CORK` does, so that they reach peers together.
 #[derive(Debug, Default)]
 pub(crate) struct PushCork {
     /// True if the last push has kept its thread for too long. A handler that publishes and then blocks would delay
-    /// its message, so the next push is not gathered.
+    /// its message, so the next push is not corked.
     was_slow: bool,
 }
 
@@ -42,13 +42,13 @@ impl PushCork {
         result
     }
 
-    /// Returns whether the caller's thread gathers the operations of a node.
+    /// Returns whether the caller's thread holds back the operations of a node.
     pub(super) fn is_on(node: NodeId, now: Instant) -> bool {
         CORKED.get().is_some_and(|(corked, until)| corked == node && now < until)
     }
 }
 
-/// Begins to gather. Dropping the result sends what was gathered.
+/// Begins to hold back operations. Dropping the result sends them.
 fn begin(hub: &Hub, until: Instant) -> OnDrop<impl FnOnce()> {
     CORKED.set(Some((hub.id, until)));
     OnDrop::new(|| {

@@ -70,7 +70,7 @@ impl DeferredWork {
     }
 }
 
-/// What the application and its callers are told. Most changes have nothing for them.
+/// Results and events for the application and for waiting callers. Most changes produce none.
 #[derive(Default)]
 struct Notices {
     access: Vec<AccessNews>,
@@ -86,7 +86,7 @@ struct Notices {
 }
 
 impl LockedState {
-    /// Turns the core's outputs into work.
+    /// Moves the core's outputs into `work`, and notes which background tasks must be woken.
     fn collect_outputs(&mut self, work: &mut DeferredWork, load: &Load) {
         let now = self.now;
         if self.core.outputs().has_notices() {
@@ -114,6 +114,7 @@ impl LockedState {
         }
     }
 
+    /// Collects the lanes of peer links that may have something to send.
     fn collect_lanes(&mut self, work: &mut DeferredWork) {
         let lanes = self.core.outputs().lanes;
         while !lanes.is_empty() {
@@ -121,7 +122,7 @@ impl LockedState {
         }
     }
 
-    /// Collects what callers wait for.
+    /// Pairs the core's results with the callers that wait for them, and collects presence changes and node events.
     fn collect_results(&mut self, work: &mut Notices, now: Instant) {
         let mut out = self.core.outputs();
         for (key, verdict) in take(out.verdicts) {
@@ -143,7 +144,7 @@ impl LockedState {
         work.events = out.node_events(now);
     }
 
-    /// Collects what the core's events ask for.
+    /// Applies the core's events to the attachment slots, and collects the resulting handler calls and access changes.
     fn collect_events(&mut self, work: &mut DeferredWork, now: Instant) {
         while let Some(event) = self.core.outputs().events.pop_front() {
             match event {
@@ -178,7 +179,7 @@ impl LockedState {
                 }
                 CoreEvent::DismissalsMissed => work.notices().access.push(AccessNews::InDoubt),
                 CoreEvent::Held { session, topic } => {
-                    // Usually the same change has brought the gate's consent.
+                    // Usually the gate has admitted the session in the same change.
                     if !Memberships::is_admitted(&self.core, session, &topic) {
                         work.notices().access.push(AccessNews::Held { session, topic });
                     }
@@ -207,7 +208,7 @@ impl LockedState {
         }
     }
 
-    /// Collects the clients and the subscriptions that have news.
+    /// Collects the clients and the subscriptions that have something new to read.
     fn collect_readers(&mut self, work: &mut DeferredWork, now: Instant) {
         for key in self.core.outputs().subscriptions.drain(..) {
             work.wakers.extend(self.subscribers.remove(&key));
@@ -263,6 +264,7 @@ impl Hub {
         Ok(value)
     }
 
+    /// Does the deferred work outside the lock: wakes tasks, starts writes and calls handlers.
     fn carry_out(&self, mut work: Box<DeferredWork>) {
         work.wakers.drain(..).for_each(Waker::wake);
         if !work.writables.is_empty() {
@@ -296,6 +298,7 @@ impl Hub {
         let _ = SPARE.try_with(|spare| spare.set(Some(work))); // The thread may be ending.
     }
 
+    /// Delivers results to waiting callers, and events to the application.
     fn send_notices(&self, work: Notices) {
         for news in work.access {
             self.handlers.notify_access(news);
@@ -316,7 +319,7 @@ impl Hub {
         work.audiences.iter().for_each(|changed| changed.notify_waiters());
     }
 
-    /// Tells the core the time of day, which may have been set since the last call. Does nothing in a simulation.
+    /// Passes the wall-clock time to the core, because it may have been adjusted. Does nothing in a simulation.
     pub(crate) fn read_calendar(&self) {
         if !clock::is_paused() {
             self.locked(|state| {
@@ -348,8 +351,8 @@ impl Hub {
         self.with(|core, now| core.subscribe_exclusively(name, topics, start, now))
     }
 
-    /// Returns what a subscription has to read, or `None` once the node has failed. If that is nothing, wakes the task
-    /// once there is something, or once the subscription's lease has changed.
+    /// Returns a subscription's next events and the state of its lease, or `None` once the node has failed. If there
+    /// are no events, the task is woken once there are some, or once the lease has changed.
     pub(crate) fn read_subscription(
         &self,
         key: SubscriptionKey,

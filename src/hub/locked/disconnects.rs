@@ -69,7 +69,7 @@ impl Hub {
         })
     }
 
-    /// Returns whether a client has closed its session. Its connection then ends in any way.
+    /// Returns whether the client itself has closed its session. How its connection then ends does not matter.
     pub(super) fn has_left(&self, session: SessionId) -> bool {
         let asked = self.try_locked(|state| SessionEnd::of(&mut state.core, session).is_clients());
         asked.unwrap_or(false)
@@ -83,7 +83,7 @@ impl Hub {
         })
     }
 
-    /// Returns whether a client is still attached that has come by `time`.
+    /// Returns whether any client that attached at or before `time` is still attached.
     pub(crate) fn has_client_from(&self, time: Instant) -> bool {
         self.locked(|state| state.slots.values().any(|slot| slot.since <= time))
     }

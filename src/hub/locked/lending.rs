@@ -31,7 +31,7 @@ type LockedTopic = Arc<Mutex<LiveTopic<Writable>>>;
 #[derive(Debug, Default)]
 pub(super) struct LiveTopics(BTreeMap<TopicKey, LockedTopic>);
 
-/// A loan, as its slot and its connection know it.
+/// A reader's loan to a busy topic, shared by the attachment's slot and its connection.
 #[derive(Debug)]
 pub(super) struct SharedLoan {
     topic: LockedTopic,
@@ -69,6 +69,8 @@ impl Hub {
         catch_unwind(read).unwrap_or_else(|panic| self.locked(|_| resume_unwind(panic)))
     }
 
+    /// Reads a batch from the topic that the reader is lent to. Returns `None` if the caller must read from the core:
+    /// there is no valid loan, a mark is due, or the waker has changed.
     fn read_lent(
         &self,
         last: &LastLoan,
@@ -150,7 +152,7 @@ impl LiveTopics {
             self.remove_if_empty(&topic);
         }
         drop(topic);
-        slot.loan = None; // Only now, so that the connection can still be alerted after a panic above.
+        slot.loan = None; // Only now, so that the connection can still be interrupted after a panic above.
     }
 
     /// Gives a topic its new messages, and returns the clients to write to.
@@ -192,7 +194,7 @@ impl AttachmentSlot {
         self.final_messages = Some(batch);
     }
 
-    /// Returns the waker of a connection for which the slot has news. Its next turn reads the slot.
+    /// Makes the connection's next step read this slot, and not only its busy topic. Returns the waker to wake.
     pub(super) fn interrupt(&mut self) -> Option<Waker> {
         if let Some(shared) = &self.loan {
             shared.topic.lock().interrupt(shared.loan);

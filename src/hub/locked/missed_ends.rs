@@ -1,7 +1,7 @@
 //! [`MissedEnds`]: why sessions have just ended, for clients that poll.
 //!
-//! Such a client counts as connected between two polls, and its next poll may reach any node. So each node remembers for a
-//! moment what the client would have been told.
+//! Such a client counts as connected between two polls, and its next poll may reach any node. So each node briefly
+//! keeps the close and the last notifications for the client.
 
 use std::{
     collections::VecDeque,
@@ -22,10 +22,10 @@ const KEPT_FOR: Duration = Duration::from_secs(30);
 const MAX_ENDS: usize = 4096;
 const MAX_BYTES: usize = 16 << 20;
 
-/// What a client is told of its session's end.
+/// The close and the last notifications for the client of an ended session.
 #[derive(Clone, Debug)]
 pub(crate) struct MissedEnd {
-    /// What has become of its pushes. It may have got some of this already.
+    /// The outcomes of the client's pushes. It may have received some of them already.
     pub(crate) news: Vec<Arc<Entry>>,
     pub(crate) close: Close,
 }
@@ -44,6 +44,7 @@ pub(super) struct MissedEnds {
 }
 
 impl MissedEnds {
+    /// Records a session's end, and removes the oldest ends beyond the limits of age, number and size.
     pub(super) fn insert(&mut self, session: SessionId, end: MissedEnd, now: Instant) {
         self.bytes += end.bytes();
         self.ends.push_back((session, now, end));

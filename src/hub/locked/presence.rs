@@ -57,6 +57,7 @@ impl Hub {
         OnlineFeed { presence, online: BTreeSet::new(), read_at: None }
     }
 
+    /// Registers a use of an audience with `enter`, and returns a handle that ends the use when dropped.
     fn use_audience(
         self: &Arc<Self>,
         enter: impl FnOnce(&mut Core, Instant) -> AudienceKey,
@@ -70,12 +71,12 @@ impl Hub {
 }
 
 impl Presence {
-    /// Calls `look` with the audience. Returns the default if the node has failed.
+    /// Calls `read` with the audience. Returns the default if the node has failed.
     pub(crate) fn read<T: Default>(&self, read: impl FnOnce(&Audience) -> T) -> T {
         self.hub.locked(|state| state.core.audience(self.key).map(read)).unwrap_or_default()
     }
 
-    /// Calls `look` until it returns a value, again after each change of the audience. The first call waits
+    /// Calls `read` until it returns a value, again after each change of the audience. The first call waits
     /// until `batch_for` after `read_at`, which batches changes. Returns `None` once the node has ended.
     async fn until<T>(
         &self,
@@ -261,7 +262,7 @@ impl OnlineFeed {
     }
 }
 
-/// The presence state that is sent to the clients of one topic.
+/// The latest presence frame of one topic, and the clients that receive its updates.
 #[derive(Debug, Default)]
 pub(super) struct PresenceBoard {
     latest: Option<Arc<str>>,
@@ -344,7 +345,7 @@ impl Hub {
     pub(crate) fn tell_presence(&self, topic: &TopicName, text: Option<Arc<str>>) -> bool {
         let wakers = self.locked(|LockedState { boards, slots, core, .. }| {
             let board = boards.get_mut(topic)?;
-            // Who has left a channel no longer sees who is there.
+            // A client that has left a channel no longer receives its presence.
             let members = core.replica().topics().by_name(topic).map(|topic| &topic.members);
             let is_member = |session| {
                 members

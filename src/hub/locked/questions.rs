@@ -34,6 +34,7 @@ impl OpenQuestions {
         id
     }
 
+    /// Removes an open question, and returns its caller.
     fn close(&mut self, session: SessionId, id: &str) -> Option<Caller> {
         let asked = self.open.get_mut(&session)?;
         let caller = asked.remove(id);

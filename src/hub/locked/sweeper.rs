@@ -57,6 +57,7 @@ impl Hub {
         }
     }
 
+    /// Warns if pushes have waited too long for another node.
     fn warn_of_waits(&self) {
         let (node, why) = match self.locked(|state| PushScheduler::take_overdue(&mut state.core)) {
             Some(Missing::Answer(node)) => (node, "it has not answered"),

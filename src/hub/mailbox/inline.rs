@@ -26,7 +26,8 @@ impl<C: HandlerCall> Mailbox<C> {
         Ok(())
     }
 
-    /// Runs `cause`, which may queue a call here. An idle handler then gets that call as with [`try_call`](Self::try_call).
+    /// Runs `cause`, which may queue a call here. An idle handler then gets that call as with
+    /// [`try_call`](Self::try_call).
     pub(crate) fn call_after<T>(self: &Arc<Self>, cause: impl FnOnce() -> T) -> T {
         let is_idle = self.try_start();
         let result = cause();
