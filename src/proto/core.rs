@@ -89,7 +89,7 @@ use super::limits::{CoreLimits, Refused};
 pub use outputs::{CoreEvent, Ended, Outputs};
 pub use pushes::Push;
 
-/// What the client of a channel is told after [`Core::leave`].
+/// The reason that the client of a channel receives after [`Core::leave`].
 const LEFT: &str = "the application has taken this client out of the topic";
 
 /// The result of attaching a client.
@@ -428,6 +428,7 @@ impl Core {
         id
     }
 
+    /// Handles the replica's queued changes in order, including those that the handling itself causes.
     fn handle_changes(&mut self, now: Instant) {
         if self.replica.is_handling_changes() {
             return; // Nested handling of thousands of changes would overflow the stack.

@@ -1,4 +1,4 @@
-//! The replica: what one node knows of the whole cluster, as the fold of all journals.
+//! The replica: what one node knows of the whole cluster, after applying all journals.
 //!
 //! Operations of one origin are applied in their order and without gaps. Operations of different
 //! origins are applied in any order. All nodes that have applied the same operations know the same
@@ -127,6 +127,7 @@ impl KnownSession {
         }
     }
 
+    /// Remembers that the session has departed from a topic, which it left at `left`.
     fn depart(&mut self, topic: TopicName, left: Stamp) {
         match self.departed.iter_mut().find(|(name, _)| *name == topic) {
             Some((_, stamp)) => *stamp = left.max(*stamp),
@@ -138,7 +139,7 @@ impl KnownSession {
     }
 }
 
-/// The fold of all journals.
+/// What one node knows of the cluster: the result of applying all journals.
 #[derive(Debug)]
 pub struct Replica {
     applied: Position,
@@ -152,7 +153,7 @@ pub struct Replica {
     topics: Topics,
     tombstones: BTreeMap<SessionId, Tombstone>,
     deferred_closes: BTreeMap<SessionId, DeferredClose>,
-    /// What this node knew when it last stood still.
+    /// What this node knew when it was last paused.
     before_pause: Position,
     /// For each session that is not known yet, the first direct message that was sent to it.
     early: VecDeque<(SessionId, MessageId)>,
@@ -171,7 +172,7 @@ pub struct Replica {
     origins: Origins,
     /// The view of merged snapshots, until [`take_handled`](Self::take_handled) returns it.
     unfollowed_view: Position,
-    /// The same, for good. Any of these operations may have handled a push.
+    /// The view of all merged snapshots, which is never taken. Any of these operations may have handled a push.
     merged: Position,
     changes: VecDeque<Change>,
     /// True while the core handles `changes`.
@@ -415,7 +416,7 @@ impl Replica {
         self.known_mut(session)?.inbox.begin(runner, is_request)
     }
 
-    /// Notes that this node stops to work for a session. The next owner must follow all that it has done so far.
+    /// Records that this node stops working for a session. The next owner must follow all that it has done so far.
     pub(super) fn note_work(&mut self, session: SessionId) {
         let own = self.origins.own();
         let next = self.applied.get(own);
@@ -486,7 +487,7 @@ impl Replica {
         &mut self.topics
     }
 
-    /// Remembers the key of a message. Returns the message emptied if another node has published it, too.
+    /// Remembers the idempotency key of a message. Returns an emptied copy if another node has published the same key.
     fn deduplicate(&mut self, mut entry: Arc<Entry>, now: Instant) -> Arc<Entry> {
         if entry.original.is_some() {
             entry = entry.unemptied();
@@ -500,6 +501,7 @@ impl Replica {
         entry
     }
 
+    /// Appends a message to its topic's log. A private message also makes its session a member of the private topic.
     fn store(&mut self, entry: Arc<Entry>, now: Instant) {
         let key = self.topics.open(&entry.topic);
         let addressee = entry.topic.private_session();
@@ -558,6 +560,7 @@ impl Replica {
         }
     }
 
+    /// Asserts the invariants that are listed at the top of this file.
     fn check(&self) {
         debug_assert_eq!(self.owners.values().sum::<usize>(), self.sessions.len());
         debug_assert!(self.known.includes(&self.applied));

@@ -58,7 +58,7 @@ impl Core {
 
     /// Ends the loading, after the last record.
     pub fn finish_loading(&mut self, now: Instant) {
-        self.audiences.departures.clear(); // They have left before this node began.
+        self.audiences.departures.clear(); // These sessions left before this node started.
         self.replica.keys.finish_loading(self.disk.uptime.downtime());
         let replay = self.disk.uptime.finish_loading(now);
         ages::add(self, now, |id| replay.age_of(id), now);
@@ -84,7 +84,7 @@ impl Core {
     /// Returns what must be stored next, if there is anything.
     pub fn poll_work(&mut self) -> Option<Work> {
         if self.restoring.is_some() {
-            return None; // This node's state is incomplete.
+            return None; // The replica is incomplete.
         }
         let journal = self.replica.applied().get(self.id);
         self.disk.poll_work(&self.replica, journal, self.flight_recorder.now())
@@ -153,7 +153,8 @@ impl Core {
         self.disk.is_idle()
     }
 
-    /// Loads a report, which covers all sessions that were in the topic when it was made.
+    /// Loads a report, which covers all sessions that were in the topic when it was made. Returns false if operations
+    /// that the report depends on are missing.
     fn try_load_report(&mut self, report: &Report, now: Instant) -> bool {
         if !self.replica.knows(&report.as_of) {
             return false; // A session that is still here may have ended by then.

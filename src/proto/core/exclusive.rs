@@ -40,7 +40,7 @@ impl Core {
         now: Instant,
     ) -> (SubscriptionKey, Position) {
         let name = DurableReaders::record_in(self.replica.records(), &topics, name);
-        self.exclusives.count_job(&name); // Before peers are told what this node needs.
+        self.exclusives.count_job(&name); // Before `subscribe` reports this node's needs to peers.
         let (key, position) = self.subscribe(topics, start);
         self.subscriptions.make_exclusive(key);
         self.exclusives.insert(key, &name);
@@ -77,7 +77,7 @@ impl Core {
         Ok(is_there)
     }
 
-    /// Notes that this new node was told of peers. Its exclusive subscriptions wait a moment for those.
+    /// Notes that this new node expects peers. Its exclusive subscriptions wait a moment for those.
     pub fn expect_peers(&mut self, now: Instant) {
         self.exclusives.expect_peers(now);
     }
@@ -144,6 +144,7 @@ impl Core {
         }
     }
 
+    /// Decides whether the subscription `key` waits, requests the lease `name`, begins to read or keeps reading.
     fn choose_reader(&mut self, key: SubscriptionKey, name: &Arc<str>, now: Instant) {
         let known = ReaderRecord::read(name, &self.replica);
         let (holder, node_rank) = (
@@ -188,7 +189,8 @@ impl Core {
         }
     }
 
-    /// Sets the record, to read on behind its `known` value, or else from the subscription's own position.
+    /// Requests the lease by setting its record. Reading will continue at the position in the `known` record, or else
+    /// at the subscription's own position.
     fn request_lease(
         &mut self,
         key: SubscriptionKey,
@@ -209,7 +211,8 @@ impl Core {
         if let Some(lease) = self.exclusives.lease(key) {
             lease.handle_request(id, rank, now);
         }
-        // A node that has met nobody may be about to join a cluster that has this record. That one must win.
+        // A node that has met nobody may be about to join a cluster that has this record. That cluster's record must
+        // win.
         let is_requested_alone =
             self.peers.liveness.is_alone() && !self.replica.records().contains(name);
         let number = if is_requested_alone { 1 } else { rank.number() };
@@ -219,7 +222,8 @@ impl Core {
         self.commit(Op::RecordSet { name: Arc::clone(name), number, value }, now);
     }
 
-    /// Returns whether there may be another name. At the limit, removes the one that has had no reader for longest.
+    /// Makes room for one more record of an exclusive subscription, and returns true on success. At the limit, removes
+    /// the record that has had no reader for longest.
     fn try_make_room_for_reader(&mut self, now: Instant) -> bool {
         if self.subscriptions.durable.records().len() < DurableReaders::MAX {
             return true;
@@ -232,7 +236,8 @@ impl Core {
         oldest.map(|name| self.set_record(&name.into(), None, now)).is_some()
     }
 
-    /// Updates the record of the subscription that reads, when that is due.
+    /// Updates the record of the subscription that holds the lease, when that is due. Releases the lease if this node
+    /// is leaving, and requests it again if another node may have had a higher epoch.
     fn renew_lease(
         &mut self,
         key: SubscriptionKey,
@@ -261,7 +266,7 @@ impl Core {
         } else if may_be_outranked && has_won && may_request {
             self.request_lease(key, name, Some(ReaderRecord { handled, ..recorded }), now);
         } else if is_requested_alone && has_won {
-            // The claim was made alone. Later epochs must be higher than its own.
+            // This node requested the lease while it was alone. Later epochs must be higher than that request's.
             let value = Some(ReaderRecord { handled, ..recorded }.encode());
             self.commit(Op::RecordSet { name: Arc::clone(name), number, value }, now);
         } else if is_final_report || now.saturating_duration_since(record.since) >= interval {

@@ -3,8 +3,7 @@
 use super::{Core, Lane, Refused, check_message};
 use crate::proto::Fleeting;
 
-/// How many sessions of a topic are looked at to find the nodes that need a message. If there are more, all
-/// nodes get it.
+/// How many sessions of a topic are scanned to find the nodes that need a message. If there are more, all nodes get it.
 const MAX_SCANNED_SESSIONS: usize = 256;
 
 impl Core {

@@ -64,7 +64,8 @@ impl Core {
         }
     }
 
-    /// Returns an error if a topic is closed, or if it does not exist and no other topic can give way to it.
+    /// Returns an error if a topic is closed, or if it does not exist and no other topic can be evicted to make room
+    /// for it.
     pub(super) fn make_room_for(&mut self, topic: &TopicName, now: Instant) -> Result<(), Refused> {
         if self.is_closed(topic) {
             return Err(Refused::TopicClosed);

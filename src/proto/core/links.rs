@@ -29,7 +29,7 @@ impl Core {
             self.sync.wait_for(Awaited::Peers, now);
         }
         self.sync.handle_link(peer, &have);
-        // The peer's sessions may be here before the snapshot leaves that it needs.
+        // The peer needs a snapshot, and its sessions may arrive here before that snapshot is sent.
         if self.peers.tails.has_dropped(MessageId::new(self.id, have.get(self.id))) {
             let known = self.replica.known().clone();
             self.replica.topics_mut().ledger.skipped = known;
@@ -212,7 +212,7 @@ impl Core {
         self.peers.is_ahead(self.replica.applied(), now)
     }
 
-    /// Tells the peers whether this node needs every message at once.
+    /// Reports to the peers whether this node needs every message at once.
     pub(super) fn tell_needs(&mut self) {
         self.peers.tell_needs(self.subscriptions.len() > self.exclusives.jobs());
     }
@@ -280,6 +280,7 @@ impl Core {
         }
     }
 
+    /// Applies another node's operation. Holds it back during a restore, and defers it while a dependency is missing.
     pub(super) fn handle_op(&mut self, id: MessageId, mut op: Op, encoded: Encoded, now: Instant) {
         if id.origin == self.id || !self.replica.has_room_for(id.origin) {
             return;
@@ -294,14 +295,14 @@ impl Core {
             return;
         }
         if matches!(op, Op::Follows { after } if after.origin == self.id) {
-            self.peers.hurry_batch(); // Other nodes cannot go on with that journal without it.
+            self.peers.hurry_batch(); // Other nodes need this node's operation to continue that journal.
         }
         if self.must_wait(id, &op, now) {
             self.dependencies.put_off(id, op, encoded, now);
             return;
         }
-        // This operation may release postponed operations of other origins. If any are postponed, do not
-        // attribute the progress to a single origin.
+        // This operation may release deferred operations of other origins. If any are deferred, do not attribute the
+        // progress to a single origin.
         let origin = (!self.dependencies.puts_off_any()).then_some(id.origin);
         let may_wait = op.may_wait();
         if self.try_apply(id, op, encoded, now) {
@@ -313,7 +314,7 @@ impl Core {
         }
     }
 
-    /// Applies the postponed operations whose dependency will never arrive.
+    /// Applies the deferred operations whose dependency will never arrive.
     pub(super) fn give_up_waiting(&mut self, now: Instant) {
         let before = self.replica.applied().clone();
         self.apply_deferred_ops(now);
@@ -322,7 +323,7 @@ impl Core {
         }
     }
 
-    /// Applies the postponed operations whose dependencies have arrived.
+    /// Applies the deferred operations whose dependencies have arrived.
     pub(super) fn apply_deferred_ops(&mut self, now: Instant) {
         let mut has_progressed = self.dependencies.puts_off_any();
         while std::mem::take(&mut has_progressed) {
@@ -359,7 +360,8 @@ impl Core {
         }
     }
 
-    /// Applies an operation if it is the next of its origin. An operation in doubt has no effect for now.
+    /// Applies an operation if it is the next of its origin, and returns true if so. An operation in doubt has no
+    /// effect for now.
     pub(super) fn try_apply_next(&mut self, id: MessageId, op: Op, now: Instant) -> bool {
         let is_next = id.seq == self.replica.applied().get(id.origin);
         let op = if is_next { self.dependencies.believe(id, op, &self.replica) } else { op };
@@ -376,7 +378,8 @@ impl Core {
         self.replica.apply(id, op, now)
     }
 
-    /// Applies an operation if it is the next of its origin, and keeps it for peers and for the disk.
+    /// Applies an operation if it is the next of its origin, and keeps it for peers and for the disk. Returns true if
+    /// it was applied.
     pub(super) fn try_apply(
         &mut self,
         id: MessageId,
@@ -404,6 +407,7 @@ impl Core {
         PushScheduler::advance_due(self, now);
     }
 
+    /// Handles a peer's report of what it has stored, which may complete watches, pushes and lease requests.
     fn handle_have(&mut self, peer: NodeId, mut have: Position, now: Instant) {
         self.reinstate_origins_in(&have);
         self.replica.strip(&mut have);

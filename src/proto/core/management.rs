@@ -103,7 +103,7 @@ impl Core {
         Ok(())
     }
 
-    /// Carries a dismissal out for this node's sessions. The node that decided it does so for all that it knows,
+    /// Carries out a dismissal for this node's sessions. The deciding node `by` does so for all sessions that it knows,
     /// because their owners may be dead, or of an earlier version.
     pub(super) fn handle_dismissal(&mut self, dismissal: Dismissal, by: NodeId, now: Instant) {
         // A node that catches up must not deliver this node's later messages before it has the dismissal.
@@ -196,8 +196,8 @@ impl Core {
     }
 }
 
-/// Asks all clients of a node to connect again, so that they pass the guards. It has missed dismissals, and no peer
-/// remembers whose.
+/// Asks all clients of a node to connect again, so that they pass the guards. The node has missed dismissals, and no
+/// peer remembers whom they concerned.
 pub(super) fn reconnect_all(core: &mut Core, now: Instant) {
     for key in core.attachments.keys() {
         core.ask_to_reconnect(key, now);

@@ -153,7 +153,7 @@ pub enum CoreEvent {
         /// True if it has begun.
         is_open: bool,
     },
-    /// This node has ended a channel, and must tell its client.
+    /// This node has ended a channel, and must notify its client.
     ChannelEnded {
         /// The session.
         session: SessionId,
@@ -193,7 +193,7 @@ pub enum CoreEvent {
     Dismissing {
         /// The session.
         session: SessionId,
-        /// What its client is told.
+        /// The code and the reason that its client receives.
         close: Close,
         /// What has become of its pushes and channels, as far as the client has not confirmed that.
         news: Vec<Arc<Entry>>,

@@ -11,7 +11,8 @@ use crate::{
 };
 
 impl Core {
-    /// Notes that this node runs. If it stood still, asks its peers for an answer before it acts for the cluster.
+    /// Detects whether this node was paused. After a pause, the node asks its peers for an answer before it acts for
+    /// the cluster. Ends the wait for peers once they have answered, or the node has caught up.
     pub(super) fn check_pause(&mut self, now: Instant) {
         if let Some(pause) = self.sync.handle_awake(!self.peers.liveness.is_alone(), now) {
             handle_pause(self, pause, now);
@@ -32,17 +33,17 @@ impl Core {
     }
 }
 
-/// Returns how far a node can trust what it knows.
+/// Returns how up to date this node's replica is.
 pub(super) fn freshness(core: &Core, now: Instant) -> Freshness {
     core.sync.freshness(&core.peers.liveness, &core.replica, now)
 }
 
-/// Lets the ledger know whether its node has heard who has read the messages that it evicts.
+/// Marks the ledger as behind while this node may not know who has read the messages that it evicts.
 pub(super) fn update_ledger_freshness(core: &mut Core, now: Instant) {
     core.replica.topics_mut().ledger.is_behind = freshness(core, now) != Freshness::Current;
 }
 
-/// Returns whether a node has stood still, and is still fetching what its peers did meanwhile.
+/// Returns whether a node was paused, and is still fetching what its peers did meanwhile.
 #[cfg(feature = "node")]
 pub(crate) fn is_returning(core: &Core, now: Instant) -> bool {
     core.sync.is_returning(&core.peers.liveness, &core.replica, now)
@@ -63,7 +64,7 @@ pub(super) fn may_use_lease(core: &Core, now: Instant) -> bool {
     freshness(core, now) > Freshness::Behind
 }
 
-/// Takes the time in which a node did not run out of its timeouts, and asks its peers what it has missed.
+/// Extends the timeouts by the time for which this node was paused, and asks the peers what it has missed.
 fn handle_pause(core: &mut Core, pause: Duration, now: Instant) {
     core.deadlines.postpone_all(pause);
     core.waits.handle_pause(pause, now);
@@ -78,7 +79,7 @@ fn recheck_subscriptions(core: &mut Core, now: Instant) {
     core.subscriptions.wake_all();
 }
 
-/// Returns how far a node is that has just started. The driver calls this until it is done.
+/// Advances the startup of this node, and returns its stage. The driver calls this until the startup is done.
 #[cfg(feature = "node")]
 pub(crate) fn advance_startup(core: &mut Core, search: Search, now: Instant) -> Stage {
     let known = StartupFacts {
@@ -103,7 +104,8 @@ pub(crate) fn ask_peers(core: &mut Core, now: Instant) -> MessageId {
     asked
 }
 
-/// Returns whether a node has peers, all have confirmed `asked`, and it has what they did before.
+/// Returns whether this node has peers, all of them have confirmed `asked`, and it has applied their earlier
+/// operations.
 pub(crate) fn have_answered(core: &Core, asked: MessageId) -> bool {
     !core.peers.liveness.is_alone() && core.peers.have_answered(asked, core.replica.applied())
 }
@@ -130,7 +132,7 @@ pub(crate) fn vanished(core: &Core) -> impl Iterator<Item = crate::id::NodeId> {
     core.peers.liveness.silent.iter().copied()
 }
 
-/// Notes that a dead node will not return. Gossip may report a node's death although that has said goodbye.
+/// Notes that a dead node will not return. Gossip may report a node's death although the node has said goodbye.
 #[cfg(feature = "node")]
 pub(crate) fn note_gone(core: &mut Core, node: crate::id::NodeId) {
     core.peers.liveness.silent.remove(&node);

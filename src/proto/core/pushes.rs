@@ -197,7 +197,8 @@ impl Core {
             .is_none_or(|inbox| inbox.is_idle() && !self.is_taking_over(session))
     }
 
-    /// Lets the clients push again that were slowed for the sake of peers. A handler may wait for such a client.
+    /// Wakes the clients that were throttled because peers lagged, once the peers have caught up. A handler may wait
+    /// for such a client.
     pub(super) fn wake_throttled(&mut self, now: Instant) {
         if !self.is_ahead(now) {
             let has_room = |session| self.replica.inbox(session).is_none_or(Inbox::has_room);

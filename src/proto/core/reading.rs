@@ -136,6 +136,7 @@ impl Core {
         }
     }
 
+    /// Records that the client has everything before `mark`, if that mark is outstanding.
     fn confirm(&mut self, key: AttachmentKey, mark: Mark) {
         if let Some(attachment) = self.attachments.get_mut(key)
             && let Some((messages, positions)) = attachment.confirm(mark)
@@ -213,6 +214,7 @@ impl Core {
         self.subscriptions.handle_change(topic, self.replica.topics());
     }
 
+    /// Advances a session's acknowledged positions, and updates watches and progress reports for each that has moved.
     pub(super) fn handle_acknowledged(
         &mut self,
         session: SessionId,

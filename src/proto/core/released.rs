@@ -1,4 +1,4 @@
-//! The released names of what [`View`](crate::proto::View) does now.
+//! Deprecated methods of the core, which forward to [`View`](crate::proto::View).
 
 #![expect(missing_docs, reason = "the view has the documentation")]
 

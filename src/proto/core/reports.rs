@@ -32,6 +32,7 @@ impl Core {
         self.peers.report(topic);
     }
 
+    /// Accepts a peer's progress report, or holds it until the operations that it depends on have arrived.
     pub(super) fn handle_report(&mut self, peer: NodeId, report: Report, now: Instant) {
         let Some(missing) = self.replica.missing(&report.as_of) else {
             return self.accept_report(peer, report, now);
@@ -75,7 +76,7 @@ impl Core {
         }
     }
 
-    /// Applies the deferred reports on a topic. Returns how many members that has looked at.
+    /// Applies the deferred reports on a topic. Returns how many members were visited.
     pub(super) fn apply_deferred_reports(&mut self, topic: TopicKey) -> usize {
         let mut members = 0;
         for (peer, report) in self.large.take_all(topic) {
@@ -103,6 +104,7 @@ impl Core {
         }
     }
 
+    /// Advances the acknowledged positions of a topic's members in `sessions`, as a report of `peer` states them.
     fn apply_report(
         &mut self,
         peer: NodeId,

@@ -52,9 +52,9 @@ impl Core {
         let is_urgent = overdue_count > 0; // Positions must stay short.
         let at_most = self.limits.steps_at_once().saturating_mul(MESSAGES_PER_STEP);
         if !is_urgent && !self.replica.topics_mut().summarize(&due, at_most) {
-            return; // The next call goes on.
+            return; // The next call continues the summary.
         }
-        // A node of an earlier version knows no past, and would take it for unread.
+        // A node of an earlier version does not know a topic's past, and would count those messages as unread.
         let has_old_peer = self.peers.live().any(|peer| peer.needs_all.is_none());
         for batch in self.replica.topics().keys_in_memory_order().chunks(preload::BATCH) {
             self.replica.topics().preload_positions(batch);
@@ -90,7 +90,8 @@ impl Core {
         }
     }
 
-    /// Reinstates the retired origins of which a peer has more. They went on beyond a partition.
+    /// Reinstates the retired origins of which a peer has more operations. Those origins kept running on the other side
+    /// of a partition.
     pub(super) fn reinstate_origins_in(&mut self, have: &Position) {
         if self.replica.has_retired() && self.restoring.is_none() {
             for (origin, next) in have.iter() {
@@ -166,6 +167,7 @@ impl Core {
         needed
     }
 
+    /// Retires nodes in the replica, the subscriptions and the attachments.
     fn retire(&mut self, nodes: &[NodeId], now: Instant) {
         let retired = self.replica.retire(nodes);
         self.subscriptions.retire(&retired, self.replica.topics());

@@ -97,6 +97,8 @@ impl Core {
         }
     }
 
+    /// Closes a session whose deadline has passed, once its pushes are handled: an ended one, or a detached one of this
+    /// node.
     pub(super) fn close_abandoned(&mut self, session: SessionId, now: Instant) {
         if self.replica.is_ended(session) {
             SessionEnd::of(self, session).handle_timeout(now);
@@ -110,6 +112,7 @@ impl Core {
         }
     }
 
+    /// Trims logs, enforces limits, retransmits to peers, and schedules the next sweep.
     pub(super) fn sweep(&mut self, now: Instant) {
         let stable = self.peers.stable(self.replica.applied());
         self.peers.tails.trim(&stable);
@@ -150,7 +153,7 @@ impl Core {
         }
     }
 
-    /// Checks the next slice of the topics that are due. Returns whether it was the last one.
+    /// Checks the next slice of the topics that are due. Returns true if no due topic is left.
     fn try_finish_trimming(&mut self, stable: &Position, now: Instant) -> bool {
         let mut steps = 0;
         while steps < self.limits.steps_at_once() {
@@ -163,7 +166,7 @@ impl Core {
         false
     }
 
-    /// Drops what a topic need not keep any more. Returns how many members and messages that has looked at.
+    /// Drops what a topic need not keep any more. Returns how many members and messages were visited.
     pub(super) fn trim_log(&mut self, key: TopicKey, stable: &Position, now: Instant) -> usize {
         let before = self.replica.topics().get(key).log.len();
         let mut steps = 0;
@@ -223,7 +226,7 @@ impl Core {
         let fit = |topics: &mut Topics, readers: &Readers<'_>| topics.fit(limit_bytes, readers);
         for key in self.replica.with_readers(&self.subscriptions, stable, fit) {
             self.wake_readers(key);
-            // An emptied topic must free its place now: nothing else may be left that could give way.
+            // An emptied topic must free its place now: nothing else may be left that could be evicted.
             self.finish_check(key, now);
         }
     }

@@ -1,4 +1,4 @@
-//! [`Takeover`]: how a session moves from node to node, and what its earlier owners tell the new one.
+//! [`Takeover`]: how a session moves from node to node, and what its earlier owners report to the new one.
 
 use std::{
     collections::BTreeSet,
@@ -57,7 +57,7 @@ impl Core {
     }
 }
 
-/// The owners of one session.
+/// Changes the owner of one session: claims, handovers, and queries about claims.
 #[derive(Debug)]
 pub(super) struct Takeover<'a> {
     core: &'a mut Core,
@@ -145,7 +145,7 @@ impl<'a> Takeover<'a> {
                         .push(CoreEvent::NeverGone { session: session_state.session.clone() });
                     self.core.attachments.note_parting(session, Parting::Lost); // The winner never had the client.
                 }
-                self.release(now); // That node hands the session back.
+                self.release(now); // The winner hands the session back.
                 ConnectionClaim::mark_weak(&mut session_state, self.core.id);
                 session_state.session.presence = Presence::Attached;
                 let claim = self.claim(session_state, now);
@@ -161,7 +161,8 @@ impl<'a> Takeover<'a> {
         }
     }
 
-    /// Handles what an earlier owner says as it learns of this node's claim.
+    /// Handles the handover that an earlier owner sends when it learns of this node's claim. It has the client's
+    /// positions and the pushes that are still running.
     pub(super) fn handle_released(&mut self, peer: NodeId, released: Released, now: Instant) {
         let Self { core, session } = self;
         if core.replica.owner(*session) != Some(core.id) {
@@ -181,7 +182,8 @@ impl<'a> Takeover<'a> {
         PushScheduler::of(core, *session).advance(now);
     }
 
-    /// Answers a query that has come from `peer`, or passes it on.
+    /// Answers a query about a claim, or forwards it if it is for another node. If the claim is higher than this node's
+    /// own, this node stops beginning the session's pushes.
     pub(super) fn handle_query(&mut self, peer: NodeId, query: &ClaimQuery, now: Instant) {
         let Self { core, session } = self;
         let ClaimQuery { to, claim, .. } = *query;
@@ -204,7 +206,7 @@ impl<'a> Takeover<'a> {
         self.core.peers.push_control(peer, Encoded::claim_answer(&answer));
     }
 
-    /// Handles an answer that has come from `peer`, or passes it on.
+    /// Gives the answer to a query to the session's fence, or forwards it if it is for another node.
     pub(super) fn handle_answer(&mut self, peer: NodeId, answer: ClaimAnswer, now: Instant) {
         let Self { core, session } = self;
         if answer.to != core.id {
@@ -221,7 +223,7 @@ impl<'a> Takeover<'a> {
         PushScheduler::of(core, *session).advance(now);
     }
 
-    /// Ends the connection of a session that another node has won.
+    /// Ends the connection of a session that another node has won, and sends that node the handover.
     fn give_up_session(&mut self, why: Ended, now: Instant) {
         let Self { core, session } = self;
         // Only a polling client moves between requests. Any other client has lost its connection, even if
@@ -238,7 +240,8 @@ impl<'a> Takeover<'a> {
         self.release(now);
     }
 
-    /// Tells the new owner how far the client has read. Hands the right to run pushes over, if this node has it.
+    /// Sends the handover to the new owner. It says how far the client has read, and passes on the right to run pushes
+    /// if this node has that right.
     fn release(&mut self, now: Instant) {
         let is_in_doubt = PushScheduler::of(self.core, self.session).is_in_doubt(now);
         let running = self.own_runs();
@@ -265,6 +268,7 @@ impl<'a> Takeover<'a> {
         }
     }
 
+    /// Returns the session's pushes that this node's handler is running.
     fn own_runs(&self) -> Running {
         self.core.replica.inbox(self.session).map(|inbox| inbox.running()).unwrap_or_default()
     }

@@ -33,7 +33,7 @@ pub enum LeaseState {
         /// A number that is higher for each later reader.
         epoch: u64,
     },
-    /// It was, but its node stood still and may have been replaced.
+    /// It was, but its node was paused and may have been replaced.
     InDoubt,
 }
 
@@ -61,9 +61,9 @@ pub(in crate::proto) struct Exclusives {
     named: BTreeMap<Arc<str>, BTreeSet<SubscriptionKey>>,
     /// The subscriptions that ended while they were reading, each with its last position.
     ended: Vec<(Arc<str>, Position)>,
-    /// The names whose claims wait for the answers of peers.
+    /// The names whose lease requests wait for the answers of peers.
     pub(in crate::proto) unanswered: BTreeSet<Arc<str>>,
-    /// Until when a new node waits for the peers that it was told of.
+    /// Until when a new node waits for the peers that it expects.
     expects_peers_until: Option<Instant>,
     /// How many subscriptions are jobs, and read no messages.
     jobs: usize,
@@ -113,7 +113,7 @@ impl Exclusives {
         self.all.get_mut(&key).map(|exclusive| &mut exclusive.lease)
     }
 
-    /// Returns the claim with which a subscription reads.
+    /// Returns the rank with which a subscription holds its lease, if it does.
     pub(in crate::proto) fn held(&self, key: SubscriptionKey) -> Option<LeaseRank> {
         self.all.get(&key)?.lease.held()
     }
@@ -123,7 +123,7 @@ impl Exclusives {
         std::mem::take(&mut self.ended)
     }
 
-    /// Lets a new node wait a moment for the peers that it was told of.
+    /// Lets a new node wait a moment for the peers that it expects.
     pub(in crate::proto) fn expect_peers(&mut self, now: Instant) {
         self.expects_peers_until = Some(now + ANSWER_TIMEOUT);
     }

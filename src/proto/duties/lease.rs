@@ -1,26 +1,27 @@
 //! The rule for "which one node does this".
 //!
 //! ```text
-//!            it is free, and this node's turn          all live nodes have the claim
-//!   Waiting ---------------------------------> Claimed -----------------------------> Holding
+//!            it is free, and this node's turn          all live nodes have the request
+//!   Waiting ---------------------------------> Requested ---------------------------> Holding
 //!      ^                                          |                                      |
 //!      +------------------------------------------+--------------------------------------+
-//!                                  another node's claim is higher
+//!                                  another node's rank is higher
 //! ```
 //!
-//! A claim is a replicated record, and the highest one wins on every node. A node acts only once its peers have
-//! answered its claim, so two nodes that can reach each other never begin at once. There is no quorum: each side of a
-//! partition has a holder. The epoch of a claim lets a database refuse the older one. A holder that learns of a
-//! higher epoch than its own claims again.
+//! A request for the lease is a replicated record, and the one with the highest [`LeaseRank`] wins on every node. A
+//! node acts only once its peers have answered its request, so two nodes that can reach each other never begin at once.
+//! There is no quorum: each side of a partition has a holder. The epoch of a request lets a database refuse the older
+//! holder. A holder that learns of a higher epoch than its own requests the lease again.
 //!
-//! A node that stood still may have been replaced meanwhile. It acts on no lease while it is
-//! [behind](crate::proto::replication::sync_state). If no peer is left to tell it, it claims again.
+//! A node that was paused may have been replaced meanwhile. It acts on no lease while it is
+//! [behind](crate::proto::replication::sync_state). If no peer is left to report a newer holder, it requests the lease
+//! again.
 
 use std::time::{Duration, Instant};
 
 use crate::id::{MessageId, NodeId};
 
-/// The delay per rank before a node claims, and the rank at which the delay stops growing.
+/// The delay per node rank before a node requests the lease, and the rank at which the delay stops growing.
 const WAIT_PER_RANK: Duration = Duration::from_millis(100);
 const MAX_RANK: u32 = 5;
 
@@ -35,7 +36,7 @@ pub(crate) struct Lease(LeasePhase);
 enum LeasePhase {
     #[default]
     Waiting,
-    /// Nobody has held it since then.
+    /// Nobody has held the lease since this time.
     Free(Instant),
     Requested {
         by: MessageId,
@@ -43,22 +44,22 @@ enum LeasePhase {
         since: Instant,
     },
     Holding(LeaseRank),
-    /// It holds the lease, but a node that is gone may have had a higher epoch.
+    /// This node holds the lease, but a node that is gone may have had a higher epoch.
     Outdated(LeaseRank),
 }
 
-/// The rank of a claim. It follows the time of day, so that it also grows if a whole cluster loses its memory.
+/// The rank of a lease request. It follows the time of day, so that it also grows if a whole cluster loses its memory.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct LeaseRank(u64);
 
 impl LeaseRank {
-    /// A record with a lower number was set by a node that knew of no claim.
+    /// A record with a lower number was set by a node that knew of no lease request.
     pub(crate) const LOWEST_NUMBER: u64 = 1 << 16;
 
     /// The highest epoch that JavaScript can tell from the next one.
     pub(crate) const MAX_EPOCH: u64 = (1 << 53) - 1;
 
-    /// Creates a claim whose record has at least the number `next`, and whose epoch is above `epoch`.
+    /// Creates a rank whose record has at least the number `next`, and whose epoch is above `epoch`.
     pub(crate) fn new(next: u64, epoch: u64, since_1970: Option<Duration>) -> Self {
         let millis = since_1970.map_or(0, |since| since.as_millis().min(1 << 42) as u64);
         Self(millis.max(next >> 16).max((epoch >> 10) + 1))
@@ -69,7 +70,7 @@ impl LeaseRank {
         self.0 << 16
     }
 
-    /// Returns the epoch of this claim of `node`. Of two equal claims, the node with the higher id wins.
+    /// Returns the epoch of a request of `node` with this rank. Of two equal ranks, the node with the higher id wins.
     pub(crate) fn epoch(self, node: NodeId) -> u64 {
         self.0 << 10 | node.to_bits() >> 54
     }
@@ -96,8 +97,8 @@ pub(crate) enum LeaseAction {
 }
 
 impl Lease {
-    /// Returns the next step. `node_rank` is how many live nodes come before this one. `is_answered` says whether all of
-    /// them have this node's claim, and this node has what they did before.
+    /// Advances the lease, and returns what this node must do. `node_rank` is how many live nodes come before this one.
+    /// `is_answered` is true if all live nodes have this node's request, and this node has their earlier operations.
     pub(crate) fn decide(
         &mut self,
         holder: LeaseHolder,
@@ -131,7 +132,7 @@ impl Lease {
         }
     }
 
-    /// Notes the operation with which this node has claimed the lease.
+    /// Notes the operation with which this node has requested the lease.
     pub(crate) fn handle_request(&mut self, by: MessageId, rank: LeaseRank, now: Instant) {
         self.0 = LeasePhase::Requested { by, rank, since: now };
     }
@@ -141,7 +142,7 @@ impl Lease {
         if let LeasePhase::Requested { by, .. } = self.0 { Some(by) } else { None }
     }
 
-    /// Returns the claim with which this node holds the lease.
+    /// Returns the rank with which this node holds the lease.
     pub(crate) fn held(&self) -> Option<LeaseRank> {
         if let LeasePhase::Holding(rank) | LeasePhase::Outdated(rank) = self.0 {
             Some(rank)
@@ -150,7 +151,7 @@ impl Lease {
         }
     }
 
-    /// Notes that this node stood still, and that no peer is left to say who has held the lease meanwhile.
+    /// Notes that this node was paused, and that no peer is left to report who has held the lease meanwhile.
     pub(crate) fn mark_outdated(&mut self) {
         if let LeasePhase::Holding(rank) = self.0 {
             self.0 = LeasePhase::Outdated(rank);

@@ -16,7 +16,7 @@ pub(in crate::proto) struct ReaderRecord {
     pub(in crate::proto) handled: Position,
     /// False if the node that set the record no longer reads.
     pub(in crate::proto) is_taken: bool,
-    /// The highest epoch that any node is known to have claimed.
+    /// The highest epoch that any node is known to have requested the lease with.
     pub(in crate::proto) epoch: u64,
     /// How far other readers have come, for the origins in which they are ahead of `handled`.
     pub(in crate::proto) ahead: Position,

@@ -107,7 +107,8 @@ impl Schedules {
         self.timers.due(now).cloned()
     }
 
-    /// Returns the message of an expired timer if it is this node's turn. Otherwise sets the timer again.
+    /// Returns the message of an expired timer once the nodes ranked before this one have had their time to publish it.
+    /// Otherwise sets the timer again.
     pub(in crate::proto) fn check(
         &mut self,
         name: &Arc<str>,
@@ -209,7 +210,7 @@ impl DueMessage {
 }
 
 impl ScheduleRecord {
-    /// Plans a message that the operation `accepted` will schedule.
+    /// Creates the record for a message that the operation `accepted` will schedule.
     pub(in crate::proto) fn new(
         topic: TopicName,
         message: &Message,
@@ -229,14 +230,14 @@ impl ScheduleRecord {
         }
     }
 
-    /// Returns the plan and the message as the value of a record: the length of the plan, the plan, and the body.
+    /// Encodes the value of the replicated record: the length of this header, the header, and the message's body.
     pub(in crate::proto) fn encode(&self, body: &[u8]) -> Bytes {
         let plan = rmp_serde::to_vec(self).expect("writing to memory does not fail");
         let length = u32::try_from(plan.len()).expect("a topic's name is short").to_be_bytes();
         [&length[..], &plan, body].concat().into()
     }
 
-    /// Reads a plan and its message. Returns `None` if another version has written them differently.
+    /// Decodes the header and the message. Returns `None` if another version has written them differently.
     fn decode(value: &Bytes) -> Option<(Self, Message)> {
         let length = u32::from_be_bytes(*value.first_chunk()?) as usize;
         let end = length.checked_add(4).filter(|&end| end <= value.len())?;

@@ -46,7 +46,7 @@ impl SweepTimer {
         self.due.take_if(|due| *due <= now).is_some()
     }
 
-    /// Returns whether a sweep at this time must also retransmit.
+    /// Returns whether a sweep at this time must also retransmit. If so, schedules the next retransmission.
     pub(crate) fn take_repeat(&mut self, now: Instant) -> bool {
         let is_due = self.repeat_at.is_none_or(|due| due <= now);
         if is_due {

@@ -1,40 +1,45 @@
 //! Lets the pushes of different clients share one confirmation of a peer.
 //!
-//! A confirmation wakes two threads on each node. So while pushes keep coming, one that is the only recent push of its
-//! client does not ask for its own. The next request, or else the peer's next beat, covers it. That delays only its
-//! acknowledgement: the handler runs at once. From about 1,000 such pushes a second, they also share datagrams.
+//! A confirmation wakes two threads on each node. So while the node is busy, a push whose client has sent no other push
+//! lately does not request its own confirmation. The next request, or else the peer's next periodic report, covers it.
+//! That delays only the push's acknowledgement: the handler runs at once. From about 1,000 such pushes a second, they
+//! also share datagrams.
 
 use std::time::{Duration, Instant};
 
-/// Pushes keep coming if they have been more frequent than this for a while.
+/// The node is busy if pushes have arrived at shorter intervals than this for a while.
 const BUSY_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How far they must be ahead of that pace. A short burst shares nothing.
+/// How far pushes must be ahead of that pace before batching begins. So a short burst is not batched.
 const BUSY_LEAD: Duration = Duration::from_secs(1);
 
 /// A client that pushes again within this time may be waiting for each acknowledgement.
 const EAGER_WITHIN: Duration = Duration::from_millis(100);
 
-/// After this time, the next push asks for all that wait.
+/// How long a batch stays open. The next push then requests a confirmation for the whole batch.
 const MAX_BATCH_DELAY: Duration = Duration::from_millis(15);
 
-/// If so many pushes have shared a confirmation, the journal pauses after each datagram. A timer adds up to a millisecond.
+/// After a batch of this many pushes, the journal lane pauses for [`PAUSE`] after each datagram. A timer adds up to a
+/// millisecond.
 const PAUSE_FROM: u32 = 14;
 const PAUSE: Duration = Duration::from_micros(500);
 
+/// Decides which pushes request a confirmation from peers.
 #[derive(Debug, Default)]
 pub(crate) struct ConfirmationBatching {
     /// When the pushes so far would have come at the pace of [`BUSY_INTERVAL`].
     paced_until: Option<Instant>,
-    /// When the first push came that has not asked.
+    /// When the first push arrived that has not requested a confirmation.
     batch_started_at: Option<Instant>,
-    /// How many have come since.
+    /// How many pushes the current batch has.
     batch_size: u32,
+    /// Until when the journal lane pauses after each datagram.
     pauses_until: Option<Instant>,
 }
 
 impl ConfirmationBatching {
-    /// Returns whether a push asks for a confirmation. `previous_push_at` is the time of its client's previous push.
+    /// Counts a push, and returns whether it must request a confirmation now. `previous_push_at` is the time of its
+    /// client's previous push.
     pub(crate) fn must_request(&mut self, previous_push_at: Option<Instant>, now: Instant) -> bool {
         let paced_until = self.paced_until.map_or(now, |until| until.max(now)) + BUSY_INTERVAL;
         self.paced_until = Some(paced_until.min(now + BUSY_LEAD + EAGER_WITHIN));
@@ -48,7 +53,8 @@ impl ConfirmationBatching {
         must_request
     }
 
-    /// Returns whether the pushes that wait must ask now, because no further push has come to do so.
+    /// Ends the batch if it is too old, because no further push has ended it. Returns true if so: the caller must then
+    /// request the confirmation.
     pub(crate) fn take_overdue(&mut self, now: Instant) -> bool {
         let is_overdue = self.batch_started_at.is_some_and(|start| now >= start + MAX_BATCH_DELAY);
         if is_overdue {
@@ -57,12 +63,13 @@ impl ConfirmationBatching {
         is_overdue
     }
 
-    /// Returns until when a lane that sends operations now should gather the next ones.
+    /// Returns until when a lane that sends operations now should buffer the next ones.
     #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node has lanes"))]
     pub(crate) fn pause(&self, now: Instant) -> Option<Instant> {
         self.pauses_until.filter(|until| now < *until).map(|_| now + PAUSE)
     }
 
+    /// Ends the current batch, because a confirmation is requested. A large batch makes the journal lane pause.
     fn handle_requested(&mut self, now: Instant) {
         self.batch_started_at = None;
         self.pauses_until =

@@ -11,7 +11,7 @@ use crate::{
     proto::{Replica, wire::channels::Envelope},
 };
 
-/// What held for a push when it was accepted.
+/// What was true of a push when it was accepted.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct PushFacts {
@@ -30,7 +30,7 @@ impl PushFacts {
         Self { has_unique_key: key.is_random(), ..Self::default() }
     }
 
-    /// Adds what the replica says now about the sender of a message.
+    /// Sets `is_from_writer` from the session's current membership in the message's channel.
     #[cfg(feature = "node")]
     pub(in crate::proto) fn with_sender(
         self,

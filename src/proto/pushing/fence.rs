@@ -1,4 +1,5 @@
-//! [`Fence`]: how the owner of a session makes sure that no other node runs its pushes, and that it knows all they did.
+//! [`Fence`]: how the owner of a session makes sure that no other node runs the session's pushes, and that it has
+//! applied what other nodes did for them.
 //!
 //! ```text
 //!             the handover comes
@@ -10,9 +11,9 @@
 //!             every live peer has answered
 //! ```
 //!
-//! The last owner, if it had the right to run the pushes, hands it over as it learns of the claim. That frame is only a
-//! short cut. Without it, the owner asks every live peer, again and again. A peer that answers has given the right up, or
-//! names a higher claim.
+//! When the last owner learns of the new claim, it sends a handover, if it had the right to run the pushes. The
+//! handover is only a shortcut. Without it, the new owner queries every live peer until that peer answers. A peer that
+//! answers has given the right up, or names a higher claim.
 
 use std::time::{Duration, Instant};
 
@@ -24,16 +25,16 @@ use crate::{
 /// The pauses before a query is repeated. The first query waits one pause for the handover.
 pub(super) const QUERY_BACKOFF: Backoff = Backoff::from_millis(250, 2_000);
 
-/// How long reading is held at most.
+/// How long at most the client gets no messages, while the last owner may still report the client's position.
 const ASK_FOR: Duration = Duration::from_secs(1);
 
-/// How often a peer without a link is asked through other nodes, before it counts as cut off.
+/// How often a peer without a link is queried through other nodes, before it counts as cut off.
 const MAX_DETOURS: u8 = 4;
 
 /// How long to wait for a linked peer that lags.
 const LONGEST_WAIT: Duration = Duration::from_secs(60);
 
-/// What the owner of one session still has to hear, and to apply.
+/// The answers and operations that a session's owner still needs before it may run the session's pushes.
 #[derive(Debug)]
 pub(crate) struct Fence {
     /// When the wait began.
@@ -47,18 +48,21 @@ pub(crate) struct Fence {
     handover: Handover,
     /// The peers that have not answered, and how often each was asked through other nodes.
     unanswered: Vec<(NodeId, u8)>,
-    /// The operations that the answers have named.
+    /// The operations that this node must apply first, as named by the answers or the handover.
     pub(crate) awaited: Position,
-    /// When to query the peers next, and how often they were queried.
+    /// When to query the peers next.
     next_query_at: Instant,
+    /// How often the peers were queried since the fence was last started.
     query_rounds: u32,
 }
 
+/// Whether the last owner's handover is expected, or has arrived.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Handover {
     None,
-    /// One for this epoch or a later one counts.
+    /// A handover for this epoch or a later one will be accepted.
     Expected(Epoch),
+    /// This node's handover was accepted.
     From(NodeId),
 }
 
@@ -97,19 +101,21 @@ impl Fence {
         self.query_rounds = 0;
     }
 
-    /// Lets a handover end the wait, and gives it a moment to arrive.
+    /// Expects a handover for `epoch`, and delays the first query so that the handover can arrive.
     pub(crate) fn expect_handover(&mut self, epoch: Epoch) {
         self.handover = Handover::Expected(epoch);
         self.next_query_at += QUERY_BACKOFF.first;
     }
 
-    /// Notes that this node has answered a higher claim. It asks only if that claim does not arrive.
+    /// Stops expecting a handover, because this node has answered the query about a higher claim. Delays this node's
+    /// own queries, which are needed only if that claim does not arrive.
     pub(crate) fn yield_to_higher_claim(&mut self) {
         self.handover = Handover::None;
         self.next_query_at += QUERY_BACKOFF.first;
     }
 
-    /// Takes the handover, if `released` is one. If not, none will come.
+    /// Accepts a complete handover from the last owner, if one is expected. After an incomplete one, or one from
+    /// another node, all peers are queried at once.
     pub(crate) fn handle_released(
         &mut self,
         from: NodeId,
@@ -122,7 +128,8 @@ impl Fence {
         }
         let is_complete = !released.left_out.iter().any(|&node| peers.liveness.is_live(node))
             && !released.running.has_lost_runner(&peers.liveness);
-        // An earlier owner may not know that the last one has taken it for dead, and runs the pushes too.
+        // Only the last owner's handover counts. An earlier owner may not know that the last owner has taken it for
+        // dead and also runs the pushes.
         let is_from_last_owner = self.last_owner == Some(from);
         let Some(next) = released.next.filter(|_| is_complete && is_from_last_owner) else {
             self.next_query_at = now;
@@ -138,6 +145,7 @@ impl Fence {
         }
     }
 
+    /// Records a peer's answer to the current query, unless a handover has made answers unnecessary.
     pub(crate) fn handle_answer(&mut self, from: NodeId, query: u64, awaited: &Position) {
         if query == self.query && self.handed_over_by().is_none() {
             self.unanswered.retain(|&(node, _)| node != from);
@@ -145,7 +153,8 @@ impl Fence {
         }
     }
 
-    /// Returns the peers to ask now about `claim`, which is this node's.
+    /// Returns the peers to query now about this node's `claim`, and schedules the next round. Stops waiting for peers
+    /// that are cut off, and for peers of an earlier version that have stored the claim.
     pub(super) fn poll_queries(
         &mut self,
         claim: Stamp,
@@ -174,7 +183,8 @@ impl Fence {
         self.unanswered.iter().map(|&(node, _)| node).collect()
     }
 
-    /// Ends the hold on reading once its time is over. Returns when that or the next query is due.
+    /// Ends the hold on reading once its time is over. Returns when the hold ends or the next query is due, whichever
+    /// is first.
     pub(super) fn poll_timeout(&mut self, now: Instant) -> Instant {
         let held_until = self.since + ASK_FOR;
         self.holds_reading = self.holds_reading && !Threshold::HeldReading.note(now >= held_until);
@@ -201,7 +211,7 @@ impl Fence {
         }
     }
 
-    /// Returns the node whose handover has ended the asking, if one has.
+    /// Returns the node whose handover was accepted, if any.
     pub(crate) fn handed_over_by(&self) -> Option<NodeId> {
         if let Handover::From(node) = self.handover { Some(node) } else { None }
     }

@@ -1,7 +1,7 @@
 //! [`HandledKeys`]: the pushes that a closed session has handled, in little memory.
 //!
-//! A client whose acknowledgement was lost sends its push again in its next session. A key that is not remembered here
-//! makes an ordinary push then. A node that has deferred the session's close needs these keys too, to run no push again.
+//! A client whose acknowledgement was lost sends its push again in its next session. If its key is not remembered here,
+//! it counts as a new push. A node that has deferred the session's close needs these keys too, to run no push again.
 
 use std::{ops::Range, sync::Arc};
 
@@ -20,12 +20,13 @@ const MAX_RANGES: usize = 32;
 pub struct HandledKeys {
     /// For each run of the client, its last numbers without a gap.
     runs: Vec<(u64, Range<u64>)>,
-    /// The latest first.
+    /// The named keys, the latest first.
     named: Vec<Arc<str>>,
 }
 
 impl HandledKeys {
-    /// Takes the accepted keys, the oldest name first. Leaves out those that are `open`, since no handler will get them.
+    /// Creates the set from the accepted keys. `named` has the oldest name first. Leaves out those that are `open`,
+    /// since no handler will get them.
     pub(super) fn new<'a>(
         runs: impl Iterator<Item = (u64, Range<u64>)>,
         named: impl DoubleEndedIterator<Item = &'a Arc<str>>,
@@ -68,6 +69,7 @@ impl HandledKeys {
         size_of_val(&self.runs[..]) + size_of_val(&self.named[..]) + names
     }
 
+    /// Returns whether the push with this key is remembered as handled.
     pub(in crate::proto) fn has(&self, key: &PushKey) -> bool {
         match key {
             PushKey::Counted { epoch: run_id, number } => {
@@ -77,6 +79,7 @@ impl HandledKeys {
         }
     }
 
+    /// Adds handled numbers of a client run, and joins them to a range that they touch.
     fn add_range(&mut self, run: u64, new: Range<u64>) {
         let touches = |(other, known): &&mut (u64, Range<u64>)| {
             *other == run && known.start <= new.end && new.start <= known.end

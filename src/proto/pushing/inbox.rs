@@ -78,7 +78,7 @@ pub struct OpenPush {
     pub facts: PushFacts,
     /// The operations that the handler has made for it so far.
     pub effects: BTreeMap<u32, MessageId>,
-    /// This node's run of it, if it has begun one.
+    /// This node's run of the push, if this node has begun one.
     pub(crate) runner: Option<Runner>,
 }
 
@@ -180,7 +180,8 @@ impl Inbox {
         self.open.iter()
     }
 
-    /// Returns the first request, or else the first push for a handler, that this node has not begun. Marks it as begun.
+    /// Marks the first open push that this node has not begun as begun, and returns it. `is_request` selects between
+    /// the client's requests about channels and the pushes for a handler.
     pub(in crate::proto) fn begin(
         &mut self,
         runner: Runner,
@@ -200,7 +201,8 @@ impl Inbox {
         Running(pushes.filter_map(|push| Some((push.key.clone(), push.runner?))).collect())
     }
 
-    /// Notes that this node's journal may have work for the session before `next`.
+    /// Records that this node's operations before `next` may include work for the session, so that the next owner
+    /// awaits them.
     pub(in crate::proto) fn note_work(&mut self, own: NodeId, next: Seq) {
         self.handled.advance(own, next);
     }
@@ -216,7 +218,7 @@ impl Inbox {
         last
     }
 
-    /// Returns who runs a push, if that is open.
+    /// Returns the `runner` field of a push, if the push is open.
     pub(in crate::proto) fn runner_mut(&mut self, key: &PushKey) -> Option<&mut Option<Runner>> {
         self.find_mut(key).map(|push| &mut push.runner)
     }
@@ -264,7 +266,7 @@ impl Inbox {
         }
     }
 
-    /// Returns what is remembered after the session's end.
+    /// Returns the keys of the handled pushes, which the session's tombstone keeps.
     pub(in crate::proto) fn handled_keys(&self) -> HandledKeys {
         let runs = self.runs.iter().map(|(&run_id, run)| {
             let first = run.missing.last().map_or(1, |missing| missing + 1);
@@ -327,7 +329,7 @@ impl Inbox {
         self.open.insert(at.unwrap_or(self.open.len()), push);
     }
 
-    /// Remembers an accepted push. Returns whether it is new.
+    /// Remembers the key of an accepted push. Returns true if the key is new.
     fn remember(&mut self, key: &PushKey, now: Instant) -> bool {
         if self.has(key, now) {
             return false;
@@ -339,6 +341,7 @@ impl Inbox {
         true
     }
 
+    /// Remembers that push `number` of a client run was accepted.
     fn remember_number(&mut self, run_id: u64, number: u64) {
         if let Some(run) = self.runs.get_mut(&run_id) {
             return run.insert(number);
@@ -351,6 +354,7 @@ impl Inbox {
         self.forget_runs();
     }
 
+    /// Forgets the client runs with the lowest next numbers until at most [`MAX_RUNS`] are left.
     fn forget_runs(&mut self) {
         while Threshold::ClientRuns.note(self.runs.len() > MAX_RUNS) {
             let least = self.runs.iter().min_by_key(|(_, run)| run.next).map(|(&run_id, _)| run_id);
@@ -377,6 +381,7 @@ impl ClientRun {
         number < self.next && !self.missing.contains(&number)
     }
 
+    /// Marks a number as accepted, and the numbers that it skips as missing.
     fn insert(&mut self, number: u64) {
         if number == self.next {
             self.next = number.saturating_add(1);
@@ -398,6 +403,7 @@ impl ClientRun {
         }
     }
 
+    /// Merges another node's record of this run. A number stays missing only if neither node has accepted it.
     fn merge(&mut self, other: &Self) {
         let local_next = self.next;
         let remote_next = other.next;

@@ -67,7 +67,8 @@ pub(in crate::proto) struct KeptAnswer {
 }
 
 impl KeptAnswer {
-    /// Returns the answer that a message with this cause is, if it answers a push that its client may send again.
+    /// Returns the message as an answer to keep, if its cause says that it answers a push which the client may send
+    /// again.
     pub(in crate::proto) fn of(cause: &Cause, message: &Message) -> Option<Self> {
         let kind = cause.as_answer().filter(|_| cause.key.failed().is_some())?;
         Some(Self { key: cause.key.clone(), kind, message: message.clone() })

@@ -43,7 +43,9 @@ struct OpenPost {
 #[derive(Debug, Default)]
 pub(crate) struct Posts {
     last_key: u64,
+    /// The posts whose pushes this node is accepting or storing.
     open_posts: BTreeMap<PostKey, OpenPost>,
+    /// The results for local clients that the driver has not fetched yet.
     posted: Vec<(PostKey, Posted)>,
 }
 
@@ -58,7 +60,7 @@ impl Posts {
         &mut self.posted
     }
 
-    /// Tells a client of this node to post again.
+    /// Answers a local client's post with [`Posted::Later`], so that the client posts again.
     pub(crate) fn put_off(&mut self, key: PostKey) {
         self.posted.push((key, Posted::Later));
     }
@@ -103,7 +105,8 @@ impl Posts {
         }
     }
 
-    /// Notes that an open post waits for one thing less, and answers it after the last.
+    /// Counts one pending item of an open post as done: a push, or the acceptance of the post itself. Answers the post
+    /// after the last item.
     pub(crate) fn finish_pending(
         &mut self,
         key: PostKey,
@@ -127,6 +130,7 @@ impl Posts {
         }
     }
 
+    /// Sends the result of a post to its sender: a local client, or the peer that forwarded it if that is still linked.
     pub(crate) fn answer(&mut self, poster: Poster, posted: Posted, peers: &mut Peers) {
         match poster {
             Poster::Client(key) => self.posted.push((key, posted)),

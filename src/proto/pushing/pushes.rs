@@ -71,7 +71,7 @@ pub(crate) struct PushOutputs<'a> {
 }
 
 impl UnacknowledgedPush {
-    /// Returns how safely a push that the node `own` has accepted is stored by now.
+    /// Returns the acknowledgement of this push, with the level that it has reached by now. `own` is this node.
     pub(crate) fn acknowledgement(self, own: NodeId, peers: &Peers, disk: &Disk) -> StoredPush {
         let last = MessageId::new(own, Seq::new(self.next.get().saturating_sub(1)));
         let nodes = 1 + peers.storing(last).count();
@@ -112,7 +112,7 @@ impl Pushes {
         std::mem::take(&mut self.unstored)
     }
 
-    /// Takes the pushes of an attachment that wait to be stored, and whose keys are as wanted.
+    /// Takes the pushes of an attachment that wait to be stored, and whose keys pass `is_wanted`.
     pub(crate) fn take_unstored_of(
         &mut self,
         attachment: AttachmentKey,
@@ -125,7 +125,8 @@ impl Pushes {
         taken
     }
 
-    /// Returns up to where this node's journal, which ends at `own`, has the `durability`, or the best one available.
+    /// Returns up to where this node's journal has reached `durability`, or the best level that is available. `own` is
+    /// the end of the journal. While this node waits for a lost peer, nothing counts as stored.
     pub(crate) fn durable_until(
         &mut self,
         own: Seq,
@@ -147,7 +148,7 @@ impl Pushes {
         }
     }
 
-    /// Takes the oldest push if it has the `durability`, which this node's journal has up to `stored`.
+    /// Takes the oldest push if it has reached `durability`. This node's journal has reached that level up to `stored`.
     pub(crate) fn pop_stored(
         &mut self,
         stored: Seq,
@@ -159,7 +160,8 @@ impl Pushes {
             .pop_front_if(|push| push.next <= stored && (!waits_for_disk || push.is_recorded(disk)))
     }
 
-    /// Notes whether there are enough live peers for the durability. `may_return` is true if a lost one may come back.
+    /// Starts or ends the wait for lost peers. `are_enough` is true if the live peers suffice for the durability.
+    /// `may_return` is true if a lost one may come back.
     pub(crate) fn handle_peers(&mut self, are_enough: bool, may_return: bool, now: Instant) {
         if are_enough {
             self.lost_peer_deadline = None;

@@ -27,7 +27,7 @@ pub(crate) struct Runner(pub(crate) MessageId);
 
 impl Runner {
     /// Returns the key that the runner records as handled if it leaves the push to another node. So the session's inbox
-    /// carries that news, also in snapshots and through nodes of earlier versions.
+    /// carries the resignation, also in snapshots and through nodes of earlier versions.
     pub(crate) fn resignation(self) -> PushKey {
         PushKey::Named(format!("resigned:{}", self.0).into())
     }
@@ -45,7 +45,7 @@ impl Running {
         self.0.dedup();
     }
 
-    /// Keeps the runs of live peers that have not ended.
+    /// Drops the runs that have ended: the push is handled, or its runner is not a live peer or has resigned.
     pub(super) fn retain_live(&mut self, inbox: &Inbox, liveness: &Liveness, now: Instant) {
         self.0.retain(|(key, runner)| {
             let is_open = inbox.open().any(|push| push.key == *key);

@@ -1,7 +1,7 @@
-//! [`Waits`]: the sessions of this node whose pushes wait for other nodes, and when to look at each of them again.
+//! [`Waits`]: the sessions of this node whose pushes wait for other nodes, and when to check each of them again.
 //!
-//! A session waits until its [`Fence`] is passed, and then while a live peer still [runs](super::runner) one of its pushes.
-//! Events make a look due sooner, but every wait has a timer too. So no wait depends on being woken.
+//! A session waits until its [`Fence`] is passed, and then while a live peer still [runs](super::runner) one of its
+//! pushes. Events make a check due sooner, but every wait has a timer too. So no wait depends on being woken.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,19 +22,22 @@ use crate::{
     },
 };
 
-/// From when on a fence is reported as overdue.
+/// How long a fence may wait before it is reported as overdue.
 const WARN_AFTER: Duration = Duration::from_secs(5);
 
 /// The sessions whose pushes wait.
 #[derive(Debug, Default)]
 pub(crate) struct Waits {
     sessions: BTreeMap<SessionId, Wait>,
+    /// When each session is checked next.
     timers: Deadlines<SessionId>,
-    /// The sessions to look at now, and since when there are any.
+    /// The sessions to check at once.
     urgent: Vec<SessionId>,
+    /// Since when `urgent` is not empty.
     urgent_since: Option<Instant>,
-    /// The first operation that each fence lacks.
+    /// The sessions whose fences wait for an operation, ordered by that operation.
     by_missing_operation: BTreeSet<(MessageId, SessionId)>,
+    /// The number of the latest query, of any session.
     last_query: u64,
     /// Queries up to this number were sent before the last change of the peers.
     last_outdated_query: u64,
@@ -42,7 +45,7 @@ pub(crate) struct Waits {
     pub(crate) confirmed: BTreeSet<SessionId>,
     /// The highest claim that this node has answered for each session, until that claim has arrived.
     promised: BTreeMap<SessionId, Stamp>,
-    /// True if a takeover has begun to wait for its last owner since the driver last looked.
+    /// True if a takeover has begun to wait for its last owner since the driver last cleared this flag.
     pub(crate) has_asked: bool,
     /// What an overdue fence was last seen to wait for.
     pub(crate) overdue: Option<Missing>,
@@ -54,13 +57,14 @@ pub(crate) struct Wait {
     pub(crate) fence: Option<Fence>,
     /// The pushes that other nodes have said they run.
     pub(crate) running: Running,
-    /// True if a handler has asked for a push in vain.
+    /// True if a handler has asked for a push, and got none because of this wait.
     pub(crate) is_held: bool,
+    /// The operation under which the session is listed in `Waits::by_missing_operation`.
     missing_operation: Option<MessageId>,
 }
 
 impl Waits {
-    /// Starts the fence of a session, or starts it again. A [look](Self::look) must follow.
+    /// Starts the fence of a session, or starts it again. The caller must then call [`advance`](Self::advance).
     pub(crate) fn raise_fence(
         &mut self,
         session: SessionId,
@@ -75,7 +79,7 @@ impl Waits {
         fence
     }
 
-    /// Returns the wait of a session, which may be new. A [look](Self::look) must follow.
+    /// Returns the wait of a session, and creates it if needed. The caller must then call [`advance`](Self::advance).
     pub(crate) fn entry(&mut self, session: SessionId) -> &mut Wait {
         self.sessions.entry(session).or_default()
     }
@@ -90,7 +94,8 @@ impl Waits {
         Some(wait)
     }
 
-    /// Notes that a peer has come or gone, or that this node was away. No earlier answer counts any more.
+    /// Invalidates all answers so far and makes every wait due, because a peer has come or gone, or this node was
+    /// paused.
     pub(crate) fn handle_peers_changed(&mut self, now: Instant) {
         self.last_outdated_query = self.last_query;
         self.confirmed.clear();
@@ -98,7 +103,7 @@ impl Waits {
         self.urgent_since = (!self.urgent.is_empty()).then_some(now);
     }
 
-    /// Notes that this node stood still. No peer is to blame for that time.
+    /// Extends the fences' timeouts by the time for which this node was paused, and invalidates all answers so far.
     pub(crate) fn handle_pause(&mut self, pause: Duration, now: Instant) {
         for fence in self.sessions.values_mut().filter_map(|wait| wait.fence.as_mut()) {
             fence.since = now.min(fence.since + pause);
@@ -106,20 +111,20 @@ impl Waits {
         self.handle_peers_changed(now);
     }
 
-    /// Notes that this node has answered the query about a claim that has not arrived yet.
+    /// Records that this node has answered the query about a claim that has not arrived yet.
     pub(crate) fn promise(&mut self, session: SessionId, claim: Stamp) {
         let promised = self.promised.entry(session).or_insert(claim);
         *promised = claim.max(*promised);
     }
 
-    /// Forgets the promises that no new claim of this node can break.
+    /// Forgets each promise whose claim has taken effect here, or whose node is no longer live.
     pub(crate) fn forget_promises(&mut self, peers: &Peers, replica: &Replica) {
         self.promised.retain(|&session, claim| {
             replica.lacks_claim(session, *claim) && peers.liveness.is_live(claim.node)
         });
     }
 
-    /// Notes that operations were applied.
+    /// Makes the waits due whose missing operations have now been applied.
     pub(crate) fn handle_applied(&mut self, replica: &Replica, now: Instant) {
         if self.by_missing_operation.is_empty() {
             return;
@@ -134,7 +139,7 @@ impl Waits {
         }
     }
 
-    /// Takes the next session that is due for a look.
+    /// Takes the next session that is due for a check.
     pub(crate) fn pop_due(&mut self, now: Instant) -> Option<SessionId> {
         let urgent = self.urgent.pop();
         if self.urgent.is_empty() {
@@ -143,8 +148,8 @@ impl Waits {
         urgent.or_else(|| self.timers.pop_due(now))
     }
 
-    /// Sends the queries that are due for a session, which this node owns by `claim`, and ends what is over. Returns the
-    /// fence if it is passed now.
+    /// Advances the wait of a session that this node owns by `claim`. Sends the due queries, drops the runs that have
+    /// ended, and ends the wait if nothing is left to wait for. Returns the fence if it is passed now.
     pub(crate) fn advance(
         &mut self,
         session: SessionId,
@@ -180,7 +185,7 @@ impl Waits {
             self.by_missing_operation.insert((id, session));
         }
         let passed = wait.fence.take_if(|_| missing.is_none());
-        // Before that, a push that is named as running may not have arrived.
+        // Until the fence is passed, a push that is named as running may not have arrived.
         if wait.fence.is_none() {
             wait.running.retain_live(replica.inbox(session)?, &peers.liveness, now);
         }
@@ -239,7 +244,7 @@ impl Waits {
         self.sessions.is_empty()
     }
 
-    /// Returns when the next look is due.
+    /// Returns when the next check is due.
     pub(crate) fn next_due(&self) -> Option<Instant> {
         earlier(self.urgent_since, self.timers.next())
     }

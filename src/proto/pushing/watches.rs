@@ -58,6 +58,7 @@ pub enum Verdict {
 pub(in crate::proto) struct Watches {
     last_number: u64,
     settling: BTreeMap<WatchKey, Settling>,
+    /// Each watch in `settling`, ordered by its laggard.
     laggards: BTreeSet<(SessionId, WatchKey)>,
     /// How many receipts wait in each topic. A topic stays for a moment after its last one, as the next often follows.
     pub(in crate::proto) awaited: BTreeMap<TopicName, usize>,
@@ -103,7 +104,8 @@ impl Watches {
         key
     }
 
-    /// Counts an open watch as a receipt. Returns its topic, if that was not awaited. Private topics need no count.
+    /// Counts an open watch as a receipt. Returns its topic if the topic is new in `awaited`. Private topics need no
+    /// count.
     pub(in crate::proto) fn count_as_receipt(
         &mut self,
         key: WatchKey,
@@ -247,7 +249,8 @@ impl Watches {
         }
     }
 
-    /// Searches for a session that lacks a message, beginning with the last one that did.
+    /// Searches for a session that lacks the watched message, beginning with the last laggard. Settles the watch if
+    /// there is none.
     fn find_laggard(&mut self, key: WatchKey, replica: &mut Replica) {
         let Some(Settling { topic, to, laggard, .. }) = self.settling.get(&key) else {
             return;
@@ -271,6 +274,7 @@ impl Watches {
         }
     }
 
+    /// Finishes a watch if enough peers have stored its message, or all live ones.
     fn check_stored(&mut self, key: WatchKey, peers: &Peers) {
         let Some(&wanted) = self.storing.get(&key) else {
             return;
@@ -287,6 +291,7 @@ impl Watches {
         self.verdicts.push((key, Verdict::Settled(Some(how))));
     }
 
+    /// Removes a watch that waits for settlement from all indexes, without a result.
     fn end_settling(&mut self, key: WatchKey, replica: &mut Replica) {
         if let Some(settling) = self.settling.remove(&key) {
             self.laggards.remove(&(settling.laggard, key));

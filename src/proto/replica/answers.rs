@@ -46,6 +46,7 @@ impl Replica {
         }
     }
 
+    /// Keeps the answer to a keyed push with its session, and schedules its expiry.
     pub(super) fn keep_answer(&mut self, session: SessionId, answer: KeptAnswer, now: Instant) {
         let Some(known) = self.known_mut(session) else { return };
         let is_first = known.outcomes.is_empty();

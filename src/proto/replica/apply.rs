@@ -67,11 +67,8 @@ impl Replica {
                 self.apply_push(session, OpenPush::new(key, id, message), now);
             }
             Op::AcceptedWith { session, key, message, facts } => {
-                self.apply_push(
-                    session,
-                    OpenPush { facts, ..OpenPush::new(key, id, message) },
-                    now,
-                );
+                let push = OpenPush { facts, ..OpenPush::new(key, id, message) };
+                self.apply_push(session, push, now);
             }
             Op::Handled { session, key } => self.apply_handled(session, &key, id, now),
             Op::RecordSet { name, number, value } => {
@@ -90,6 +87,7 @@ impl Replica {
         }
     }
 
+    /// Opens an accepted push in its session's inbox, unless it is a duplicate.
     fn apply_push(&mut self, session: SessionId, push: OpenPush, now: Instant) {
         let key = push.key.clone();
         if let Some(known) = self.known_mut(session)
@@ -100,6 +98,7 @@ impl Replica {
         }
     }
 
+    /// Marks a push as handled by operation `by`. Reports the end of another node's run if this node owns the session.
     fn apply_handled(&mut self, session: SessionId, key: &PushKey, by: MessageId, now: Instant) {
         let own = self.origins.own();
         let Some(known) = self.known_mut(session) else { return };
@@ -126,6 +125,7 @@ impl Replica {
         }
     }
 
+    /// Adds or updates a claimed session unless it is closed, and applies the operations that arrived before it.
     pub(super) fn apply_claim(&mut self, state: SessionState, now: Instant) {
         let id = state.session.id;
         if !self.tombstones.contains_key(&id) {
@@ -191,6 +191,7 @@ impl Replica {
         self.merge_member(id, topic, left);
     }
 
+    /// Removes a membership that is not newer than the leave `left`, and remembers the departure.
     pub(super) fn apply_departure(&mut self, session: SessionId, topic: TopicName, left: Stamp) {
         if let Some(key) = self.topics.find(&topic)
             && let Some(member) = self.topics.get(key).members.get(&session)
@@ -256,6 +257,7 @@ impl Replica {
         }
     }
 
+    /// Merges attributes into those of a session, and reports a change if there is one.
     fn merge_attributes(&mut self, session: SessionId, attributes: &Attributes) {
         self.last_attribute = self.last_attribute.max(attributes.last_number());
         if !attributes.is_empty()
@@ -266,6 +268,7 @@ impl Replica {
         }
     }
 
+    /// Adds a membership or merges it into the known one, unless the session is closed or has departed since.
     pub(super) fn merge_member(
         &mut self,
         session: SessionId,

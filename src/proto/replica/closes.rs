@@ -1,8 +1,8 @@
 //! Applies the close of a session, and defers one that would drop an acknowledged push.
 //!
-//! A node closes a session when all pushes that it knows are handled. Another node may have accepted more meanwhile, above
-//! all in a partition. So a close says what its node knew. A node that has further pushes keeps the session until a later
-//! close covers those, too.
+//! A node closes a session when all pushes that it knows are handled. Another node may have accepted more meanwhile,
+//! above all in a partition. So a close names the operations that its node knew. A node that has further pushes keeps
+//! the session until a later close covers those, too.
 
 use std::{collections::btree_map::Entry, time::Instant};
 
@@ -40,7 +40,7 @@ impl Replica {
         }
     }
 
-    /// Notes that this node stood still. Its peers may have handled each push that it has now.
+    /// Notes that this node was paused. Its peers may have handled each push that it has now.
     pub(in crate::proto) fn note_pause(&mut self) {
         self.before_pause = self.known.clone();
     }
@@ -123,7 +123,8 @@ impl Replica {
         }
     }
 
-    /// Does the same for all that a snapshot with this `view` shows as handled, if it has the session with these `open` pushes.
+    /// Records in a session's tombstone which pushes a snapshot shows as handled: those within `view`, up to the ones
+    /// that are still `open`.
     pub(super) fn note_handled_within(
         &mut self,
         id: SessionId,
@@ -153,7 +154,8 @@ impl Replica {
         }
     }
 
-    /// If a session has open pushes that a close does not cover, drops the others and returns true.
+    /// Keeps only the open pushes that a close does not cover, and returns true. Returns false and changes nothing if
+    /// the close covers all of them.
     fn try_keep_uncovered_pushes(
         &mut self,
         id: SessionId,
@@ -216,13 +218,13 @@ impl Replica {
         }
     }
 
-    /// Returns what the closes of a session have covered, if they have said so.
+    /// Returns the operations that a session's closes covered, or `None` if no close named any.
     pub(in crate::proto) fn known_at_close(&self, session: SessionId) -> Option<Position> {
         self.tombstones.get(&session)?.knew.clone()
     }
 }
 
-/// Returns false if the node of a position may have retired the origin of an operation.
+/// Returns whether a position names the origin of `id`. If not, the position's node may have retired that origin.
 fn has_origin_of(position: &Position, id: MessageId) -> bool {
     position.get(id.origin) > Seq::FIRST
 }

@@ -263,7 +263,7 @@ impl Replica {
         bytes.into()
     }
 
-    /// Takes over the origins of a snapshot that brings the operations `news`. Those that its sender has retired are
+    /// Merges the origins of a snapshot that brings the operations `news`. Those that its sender has retired are
     /// retired here, too, unless this node has anything of them. They are removed from `news`.
     pub(super) fn merge_origins(&mut self, mut encoded: &[u8], news: &mut Position) -> Retirements {
         let (retired, active): (Vec<NodeId>, Vec<NodeId>) =
@@ -271,7 +271,7 @@ impl Replica {
         self.topics.horizons_mut().merge(&mut encoded);
         let pending = rmp_serde::from_read(encoded).unwrap_or_default();
         let mut new = BTreeSet::new();
-        // The oldest may be missing here because they have given way, and must not push out the latest.
+        // The oldest may be missing here because they were evicted, and must not push out the latest.
         let taken =
             if self.origins.order.len() < MAX_RETIRED / 2 { MAX_RETIRED } else { MAX_RETIRED / 2 };
         for origin in retired.into_iter().rev().take(taken).rev() {
@@ -296,6 +296,7 @@ impl Replica {
         Retirements { done: new, pending }
     }
 
+    /// Moves an origin from the active to the retired ones, and forgets the oldest retired ones at the limits.
     fn note_retired(&mut self, origin: NodeId) {
         self.unfollowed_view.forget(origin);
         self.origins.elsewhere.forget(origin);

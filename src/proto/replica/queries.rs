@@ -9,7 +9,7 @@ use crate::{
 };
 
 impl Replica {
-    /// Returns whether the core is handling changes. Those that it causes meanwhile wait for their turn.
+    /// Returns whether the core is handling changes. Changes that it causes meanwhile are queued.
     pub(in crate::proto) fn is_handling_changes(&self) -> bool {
         self.is_handling_changes
     }

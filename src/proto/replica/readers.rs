@@ -21,7 +21,7 @@ impl Replica {
         settled(self.topics.get(topic), &self.early)
     }
 
-    /// Lets `act` drop messages, with what it must know about their readers.
+    /// Calls `act` with the topics and with the positions of their readers, which it needs to drop messages.
     pub(in crate::proto) fn with_readers<T>(
         &mut self,
         subscriptions: &Subscriptions,
@@ -41,7 +41,8 @@ impl Replica {
     }
 }
 
-/// `early` are the sessions that got a message before this node knew them.
+/// Returns the position up to which all recipients have a topic's messages. `early` are the sessions that got a message
+/// before this node knew them.
 fn settled(topic: &TopicState, early: &VecDeque<(SessionId, MessageId)>) -> Option<Position> {
     match topic.name.private_session() {
         Some(session) if early.iter().any(|&(early, _)| early == session) => Some(Position::new()),
@@ -49,6 +50,7 @@ fn settled(topic: &TopicState, early: &VecDeque<(SessionId, MessageId)>) -> Opti
     }
 }
 
+/// Returns the person who reads a topic, if all its sessions belong to one person and are few.
 fn only_reader(
     topic: &TopicState,
     sessions: &SharedMap<SessionId, Arc<KnownSession>>,

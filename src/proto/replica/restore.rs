@@ -1,8 +1,8 @@
 //! Merges a snapshot into the replica, some parts at a time.
 //!
-//! Until all parts are merged, `applied` and `known` stay unchanged, so that this node never claims to
-//! have what it lacks. In the meantime, no operation of another node may be applied, and no origin may
-//! be forgotten: only `applied` distinguishes a message of the snapshot from one that was here before.
+//! Until all parts are merged, `applied` and `known` stay unchanged, so that this node never reports having what it
+//! lacks. In the meantime, no operation of another node may be applied, and no origin may be forgotten: only `applied`
+//! distinguishes a message of the snapshot from one that was here before.
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map},
@@ -88,7 +88,7 @@ impl Replica {
         })
     }
 
-    /// Merges about `at_most` further parts. Returns whether all are merged.
+    /// Merges about `at_most` further parts. Returns true if that completes the merge.
     pub(in crate::proto) fn try_complete_restore(
         &mut self,
         restoring: &mut SnapshotMerge,
@@ -110,6 +110,7 @@ impl Replica {
         false
     }
 
+    /// Merges one part of a snapshot. The pushes of a session are collected first, and merged together.
     fn merge_part(&mut self, restoring: &mut SnapshotMerge, part: SnapshotPart, now: Instant) {
         match part {
             SnapshotPart::Session(state) => {
@@ -208,8 +209,8 @@ impl Replica {
         is_new_here && !self.applied.covers(entry.id) && !is_kept()
     }
 
-    /// Returns whether the sender has emptied a message whose twin is kept here. That twin may be old enough for its
-    /// key to be forgotten.
+    /// Returns whether the sender has emptied a message whose duplicate is kept here. That duplicate may be old enough
+    /// for its key to be forgotten.
     fn is_known_duplicate(&self, entry: &Entry) -> bool {
         entry.original.is_some()
             && self.topics.by_name(&entry.topic).is_some_and(|topic| topic.log.has_cause_of(entry))
@@ -305,6 +306,7 @@ impl Replica {
         }
     }
 
+    /// Merges a snapshot's inbox into that of a session, and reports the pushes that are newly open.
     fn merge_pushes(
         &mut self,
         session: SessionId,

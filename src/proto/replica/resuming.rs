@@ -36,7 +36,7 @@ impl Replica {
             return (position, None);
         }
         if !self.has_messages_after(topic, &position) {
-            position = self.topics.end_of(topic, &self.applied); // The next return is beyond doubt.
+            position = self.topics.end_of(topic, &self.applied); // So the client's next resume has no gap.
         }
         (position.clone(), Some(Gap { topic: topic.clone(), from: from.clone(), to: position }))
     }
@@ -78,8 +78,9 @@ impl Replica {
             && !traces.any(|trace| LastDropped::is_covered(trace, had) == Some(true))
     }
 
-    /// Returns whether nothing ties a reader to the nodes of today. After a restart of all nodes without stores, its gap
-    /// ends at a position that names no node. Then only the messages that it has seen can show a further restart.
+    /// Returns whether a reader's position and seen messages name no node that this cluster knows. After a restart of
+    /// all nodes without stores, its gap ends at a position that names no node. Then only the messages that it has seen
+    /// can show a further restart.
     fn is_adrift(&self, from: &Position, seen: &Position) -> bool {
         *from == Position::new()
             && seen.iter().all(|(origin, _)| self.has_lost(origin, Seq::new(1)))

@@ -168,6 +168,7 @@ impl PersonSessions {
         }
     }
 
+    /// Builds the public [`Person`], with at most `at_most` sessions and the attributes that `topic` shows.
     fn describe(&self, identity: &Identity, topic: Option<&TopicName>, at_most: usize) -> Person {
         let attributes = self.attributes.iter();
         Person {
@@ -224,8 +225,8 @@ impl Audiences {
         self.audiences.is_empty()
     }
 
-    /// Returns the audience of a topic, or of the whole cluster, to be used until it is
-    /// [left](Self::leave). Also returns whether it is new, so that the caller must fill it.
+    /// Returns the audience of a topic, or of the whole cluster, to be used until it is [left](Self::leave). The caller
+    /// must fill a new audience.
     pub(in crate::proto) fn enter(&mut self, topic: Option<&TopicName>) -> EnteredAudience {
         let known = self.find(topic);
         let key = known.unwrap_or_else(|| self.fresh_key());
@@ -452,6 +453,7 @@ impl Audiences {
         }
     }
 
+    /// Drops an audience, with the deadlines of its people.
     fn forget(&mut self, key: AudienceKey) {
         let Some(audience) = self.audiences.remove(&key) else { return };
         self.topics.remove(&audience.topic);

@@ -1,8 +1,9 @@
 //! [`ConnectionClaim`]: what a node does with a client's connection when another node's claim wins the session.
 //!
-//! A node cannot tell a quiet connection from one whose end never arrived. So only a client's arrival is evidence of where
-//! it is. A claim without one is *weak*: it was made for an old connection, or for a request that may be old. That
-//! is one that has waited for the node to catch up, or through a standstill. A weak claim ends no connection for good.
+//! A node cannot tell a quiet connection from one whose end never arrived. So only a client's arrival is evidence of
+//! where it is. A claim without one is *weak*: it was made for an old connection, or for a request that may be old. A
+//! request may be old if it has waited for the node to catch up, or through a pause of the node. A weak claim ends no
+//! connection for good.
 
 use std::{sync::Arc, time::Duration};
 
@@ -52,14 +53,15 @@ impl ConnectionClaim {
         state.attributes.merge(&Attributes::of(WEAK.into(), mark));
     }
 
-    /// Notes that this node had heard of a higher claim before it made its own. That one is no successor.
+    /// Notes that this node had heard of a higher claim before it made its own. That claim is a rival, not a successor.
     pub(crate) fn note_rival(&mut self) {
         self.has_rival = true;
     }
 
-    /// Notes the claim in an operation of another node than `own`. Its memberships name the claim that it succeeds: they
-    /// were carried by that claim, or began under it. A join that this node has applied, as `known` shows, is ignored. Any
-    /// node may have made it, and the claim of a rival would have arrived before it.
+    /// Records whether another node's claim is a rival or the successor of this one. `own` is this node. The
+    /// memberships in `claimed` name the previous claim: they were carried by that claim, or began under it. A join
+    /// that this node has applied, as `known` shows, is ignored. Any node may have made it, and the claim of a rival
+    /// would have arrived before it.
     pub(crate) fn note_claim(&mut self, claimed: &SessionState, own: NodeId, known: &Position) {
         let claim = claimed.session.claim;
         let named = |member: &Membership| {
@@ -73,7 +75,8 @@ impl ConnectionClaim {
         }
     }
 
-    /// Judges the claim that has won. `is_away` is true for a polling client between two requests.
+    /// Decides what becomes of the connection, now that the claim in `winner` has won. `is_away` is true for a polling
+    /// client between two requests.
     pub(crate) fn action_after_loss(self, winner: &SessionState, is_away: bool) -> LostClaimAction {
         let epoch = winner.session.claim.epoch;
         let is_weak = winner.attributes.get(WEAK).is_some_and(|weak| **weak == epoch.to_string());

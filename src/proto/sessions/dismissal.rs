@@ -13,7 +13,7 @@ use crate::{
     },
 };
 
-/// A decision to take access away, and what its clients are told.
+/// A decision to take access away, and the close that its clients receive.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Dismissal {

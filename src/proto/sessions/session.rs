@@ -163,7 +163,7 @@ impl Membership {
     pub fn merge(&mut self, other: Self) {
         let (earlier, later) =
             if other.stamp > self.stamp { (&*self, &other) } else { (&other, &*self) };
-        // A leave says nothing of the choice, and an earlier version passes a join on without it.
+        // A leave does not carry the choice, and an earlier version passes a join on without it.
         let is_silent = later.until.is_some() || later.stamp == earlier.stamp;
         self.choice = match later.choice {
             Choice::UNRECORDED if is_silent => earlier.choice,
@@ -225,9 +225,9 @@ pub struct Closed {
 
 /// Why a session ended.
 ///
-/// The end of a connection need not end its session, and so has no reason here. For example, a
-/// newer connection of the same session replaces an older one. The older one is closed with
-/// [`CloseCode::Superseded`](crate::proto::CloseCode), and the session goes on.
+/// The end of a connection need not end its session, and so has no reason here. For example, a newer connection of the
+/// same session replaces an older one. The older one is closed with [`CloseCode::Superseded`](crate::proto::CloseCode),
+/// and the session continues.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(from = "u8", into = "u8")]
 #[non_exhaustive]
@@ -374,7 +374,7 @@ pub struct Released {
     /// The pushes that the handlers of earlier owners are still running.
     #[serde(skip)]
     pub(crate) running: Running,
-    /// The nodes that the sender takes for dead, although they have not said goodbye. It has not asked them.
+    /// The nodes that the sender takes for dead, although they have not said goodbye. The sender has not queried them.
     #[serde(skip)]
     pub(crate) left_out: Vec<NodeId>,
 }
@@ -429,8 +429,8 @@ impl Close {
         }
     }
 
-    /// Creates the failure of one message. If its sender waits for an answer, it gets the code and
-    /// the reason. The cause goes to the log, and the session goes on.
+    /// Creates the failure of one message. If its sender waits for an answer, it gets the code and the reason. The
+    /// cause goes to the log, and the session continues.
     #[cfg(feature = "node")]
     pub(crate) fn of_message(
         code: CloseCode,

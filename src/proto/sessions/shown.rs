@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::id::TopicName;
 
-/// Who has said what a channel shows of a session. The handler's values hide the guard's.
+/// Who has set the attributes that a channel shows of a session. The handler's values hide the guard's.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum ShownBy {
     Guard,
@@ -14,7 +14,7 @@ pub(crate) enum ShownBy {
 }
 
 impl ShownBy {
-    /// The one whose values count comes last.
+    /// Both sources. The values of the later one win.
     pub(crate) const ALL: [Self; 2] = [Self::Guard, Self::Handler];
 
     /// Returns the name of the attribute in a [`Person`](crate::proto::Person).

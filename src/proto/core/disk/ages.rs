@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::{id::MessageId, proto::Core};
 
-/// Makes the messages older that were loaded from the disk, and drops those that have expired.
+/// Adds `age_of` to the age of each message that was loaded from the disk, and drops those that have expired.
 pub(in crate::proto::core) fn add(
     core: &mut Core,
     loaded_at: Instant,

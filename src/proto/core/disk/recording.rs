@@ -1,4 +1,4 @@
-//! Feeds the flight recorder and the events for operators, from which a message's way is explained.
+//! Feeds the flight recorder and the events for operators, which are used to explain what became of a message.
 
 use std::time::Instant;
 
@@ -51,7 +51,7 @@ impl Core {
             }
             Op::SessionDetached { session, epoch, why } => {
                 if self.waits.fence(*session).is_some_and(|fence| fence.last_owner == Some(node)) {
-                    // It lost its connection to the client, perhaps before this node's claim.
+                    // The last owner lost its connection to the client, perhaps before this node's claim.
                     self.attachments.note_parting(*session, Parting::Lost);
                 }
                 let claim = self.replica.session(*session).map(|known| known.claim);

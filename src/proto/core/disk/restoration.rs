@@ -11,9 +11,9 @@
 //! While a snapshot is being restored:
 //!
 //! - Operations of other nodes are held back: see [`Replica::begin_restore`](crate::proto::Replica).
-//! - No snapshot and no checkpoint is made, as this node's state is incomplete.
+//! - No snapshot and no checkpoint is made, as the replica is incomplete.
 //! - Nothing is trimmed or forgotten.
-//! - No reports are sent, as a report names the state that it is based on, which is incomplete.
+//! - No reports are sent, as a report names the replica position that it is based on, which is incomplete.
 
 use std::{collections::BTreeSet, time::Instant};
 
@@ -63,6 +63,7 @@ impl Restoration {
 }
 
 impl Core {
+    /// Stores a part of a peer's snapshot, and begins the restore once the snapshot is complete.
     pub(in crate::proto::core) fn handle_part(
         &mut self,
         peer: NodeId,
@@ -138,6 +139,8 @@ impl Core {
         }
     }
 
+    /// Catches up on the work that the restore held back, and applies the held operations. `before` is what this node
+    /// had applied before the merge ended.
     fn end_restoration(&mut self, before: &Position, restoration: Restoration, now: Instant) {
         let Restoration { held, .. } = restoration;
         self.flight_recorder.set_now(now);

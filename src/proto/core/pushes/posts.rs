@@ -1,4 +1,4 @@
-//! Takes the [posts](crate::proto::pushing::posts) of clients, or forwards them to the owners of their sessions.
+//! Accepts the [posts](crate::proto::pushing::posts) of clients, or forwards them to the owners of their sessions.
 
 use std::time::Instant;
 
@@ -95,6 +95,7 @@ impl Core {
         }
     }
 
+    /// Applies the confirmation in a post, if `series` shows that it is meant for this attachment.
     fn confirm_posted(&mut self, key: AttachmentKey, series: u64, mark: Mark) {
         if self.attachments.get(key).is_some_and(|attachment| attachment.series == Some(series)) {
             self.acknowledge(key, mark);

@@ -1,4 +1,4 @@
-//! Tells callers how safe a message is, now or [later](crate::proto::Verdict).
+//! Reports to callers how safely a message is stored, now or [later](crate::proto::Verdict).
 
 use crate::{
     id::MessageId,

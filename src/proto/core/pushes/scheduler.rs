@@ -20,7 +20,7 @@ use crate::{
     },
 };
 
-/// The open pushes of one session.
+/// Decides when this node runs the open pushes of one session.
 #[derive(Debug)]
 pub(crate) struct PushScheduler<'a> {
     core: &'a mut Core,
@@ -42,7 +42,7 @@ impl<'a> PushScheduler<'a> {
         self.begin_next(true, now)
     }
 
-    /// Leaves a push that this node has begun to whichever node owns the session.
+    /// Gives up this node's run of a push, so that the session's owner can begin the push again.
     pub(crate) fn resign(&mut self, key: &PushKey, now: Instant) {
         let Self { core, session } = self;
         if let Some(runner) = core.replica.take_runner(*session, key)
@@ -52,7 +52,7 @@ impl<'a> PushScheduler<'a> {
         }
     }
 
-    /// Looks at the next waits that are due.
+    /// Advances the next slice of the waits that are due.
     pub(in crate::proto::core) fn advance_due(core: &mut Core, now: Instant) {
         for _ in 0..core.limits.at_once.get() {
             let Some(session) = core.waits.pop_due(now) else { return };
@@ -60,7 +60,8 @@ impl<'a> PushScheduler<'a> {
         }
     }
 
-    /// Goes on with a session that waits, as far as it can.
+    /// Advances the session's wait: sends the due queries, and reports the open pushes again once the fence is passed
+    /// or the wait has ended.
     pub(in crate::proto::core) fn advance(&mut self, now: Instant) {
         let Self { core, session } = self;
         if core.sync.has_unnoticed_pause(now) {
@@ -105,7 +106,7 @@ impl<'a> PushScheduler<'a> {
             && core.replica.owner(*session) == Some(core.id)
             && !core.is_taking_over(*session)
         {
-            self.raise_fence(now); // That node has believed that it owns the session, and may run the push.
+            self.raise_fence(now); // The accepting node took itself for the owner, and may run the push.
         }
         self.report_push(key);
     }
@@ -147,7 +148,7 @@ impl<'a> PushScheduler<'a> {
         }
     }
 
-    /// Returns whether a handler has asked in vain for a push of a session, which still waits.
+    /// Returns whether a handler has asked for a push of a session that still waits, and got none.
     pub(crate) fn are_held(core: &Core, session: SessionId) -> bool {
         core.waits.get(session).is_some_and(|wait| wait.is_held)
     }
@@ -157,7 +158,7 @@ impl<'a> PushScheduler<'a> {
         !core.waits.is_empty()
     }
 
-    /// Takes what pushes have waited for too long, if they have since the last call.
+    /// Takes the answer or operation that an overdue fence waits for, if a fence was overdue since the last call.
     pub(crate) fn take_overdue(core: &mut Core) -> Option<Missing> {
         core.waits.overdue.take()
     }
@@ -173,7 +174,8 @@ impl<'a> PushScheduler<'a> {
         earlier.filter(|push| !push.is_request()).last().map(|push| push.key.clone())
     }
 
-    /// The rule: this node owns the session, stays, and has passed the fence. A handler also waits for other nodes' runs.
+    /// Returns whether this node may begin a push: it owns the session, is not leaving, and has passed the fence. A
+    /// push for a handler also waits for other nodes' runs. Raises the fence if this node is in doubt.
     fn may_begin(&mut self, is_request: bool, now: Instant) -> bool {
         let Self { core, session } = self;
         let is_stopping = core.pushes.is_stopped && !is_request && !core.peers.linked().is_empty();
@@ -193,6 +195,7 @@ impl<'a> PushScheduler<'a> {
         self.advance(now);
     }
 
+    /// Marks the next request, or the next push for a handler, as begun and returns it, if this node may run it now.
     fn begin_next(&mut self, is_request: bool, now: Instant) -> Option<(PushKey, Message)> {
         if !self.may_begin(is_request, now) {
             return None;
@@ -209,7 +212,7 @@ impl<'a> PushScheduler<'a> {
         Some((key, message))
     }
 
-    /// Orders this node's next operations after those of the earlier owners.
+    /// Orders this node's next operations after those of the earlier owners, and checks whether the session must end.
     fn handle_fence_passed(&mut self, fence: &Fence, now: Instant) {
         if fence.handed_over_by().is_none() && self.is_in_doubt(now) {
             self.core.waits.confirmed.insert(self.session);

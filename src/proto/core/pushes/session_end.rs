@@ -11,9 +11,9 @@
 //! node closes it. Nodes of earlier versions carry the attribute along, and close the session for the dismissal.
 //!
 //! A client that is done sets another attribute, so that each later owner closes its session too. That client keeps its
-//! connection meanwhile, and may take its word back by resuming the session.
+//! connection meanwhile, and may cancel the close by resuming the session.
 //!
-//! A close that has overlooked pushes is [deferred](crate::proto::Replica::deferred_close). The session then takes no
+//! A close that has overlooked pushes is [deferred](crate::proto::Replica::deferred_close). The session then accepts no
 //! further ones, and its owner closes it again once they are handled.
 
 use std::time::{Duration, Instant};
@@ -58,7 +58,8 @@ impl<'a> SessionEnd<'a> {
         }
     }
 
-    /// Returns the open pushes for a handler whose client has an acknowledgement, or gets one now. It sends the others again.
+    /// Returns the open pushes for a handler whose client has an acknowledgement, or gets one now. The client sends the
+    /// others again.
     #[cfg(feature = "node")]
     pub(crate) fn acknowledged_pushes(&mut self) -> Vec<crate::proto::OpenPush> {
         self.acknowledge_begun();
@@ -147,7 +148,7 @@ impl<'a> SessionEnd<'a> {
         self.set_attribute(DONE, true, now);
     }
 
-    /// Returns whether the client has closed its session, which may still wait for its pushes.
+    /// Returns whether it is the client that has closed the session, which may still wait for its pushes.
     #[cfg(feature = "node")]
     pub(crate) fn is_clients(&self) -> bool {
         let closed = self.core.replica.closed(self.session).map(|closed| closed.reason);
@@ -160,7 +161,8 @@ impl<'a> SessionEnd<'a> {
         self.set_attribute(DONE, false, now);
     }
 
-    /// Does this node's part, if the session has ended or its client is done.
+    /// Continues the end of a session that has ended, whose close is deferred, or whose client is done. Ends the local
+    /// connection of an ended session. The owner closes the session once its pushes are handled.
     pub(in crate::proto::core) fn check(&mut self, now: Instant) {
         if self.has_attribute(DONE) == Some(true)
             && self.core.replica.owner(self.session) == Some(self.core.id)

@@ -3,7 +3,8 @@
 //! A confirmation costs a client and its node more than the message. So a client that skips duplicates by itself is
 //! asked for one only now and then. It is asked promptly whenever somebody could notice the difference:
 //!
-//! - A receipt waits for a message of one of its topics, on any node. A peer of an earlier version does not say so.
+//! - A receipt waits for a message of one of its topics, on any node. A peer of an earlier version does not report its
+//!   receipts, so all topics count as awaited.
 //! - One of its topics, or the memory of all topics, begins to fill.
 //! - A message could expire before a client that has lost its connection is back, which would look like a gap.
 //! - It has got a message for its session alone or a gap, or is leaving a topic.
@@ -22,19 +23,20 @@ const MARGIN: Duration = Duration::from_secs(90);
 /// For how many topics a peer's receipts are known. Beyond that, all topics count as awaited until its next link.
 const MAX_AWAITED: usize = 1 << 20;
 
-/// The rules for patient clients.
+/// The rules for clients that may delay their confirmations.
 #[derive(Debug)]
 pub(crate) struct DelayedConfirmation;
 
 impl DelayedConfirmation {
-    /// Makes an attachment patient. Its batches then say when it must be [hurried](Batch::hurry).
+    /// Lets an attachment's client delay its confirmations. Its batches then say when it must [confirm
+    /// promptly](Batch::hurry).
     pub(crate) fn allow(core: &mut Core, key: AttachmentKey) {
         if let Some(attachment) = core.attachments.get_mut(key) {
             attachment.allow_patience();
         }
     }
 
-    /// Watches a message until it is settled, and lets all nodes hurry its recipients.
+    /// Watches a message until it is settled, and makes all nodes ask its recipients to confirm promptly.
     pub(crate) fn await_settled(core: &mut Core, id: MessageId) -> WatchKey {
         let key = core.watch_settled(id);
         if let Some(topic) = core.watches.count_as_receipt(key, core.replica.topics()) {
@@ -44,13 +46,14 @@ impl DelayedConfirmation {
         key
     }
 
-    /// Tells the peers for which topics no receipt waits any more.
+    /// Reports to the peers for which topics no receipt waits any more.
     pub(in crate::proto::core) fn announce_unawaited(core: &mut Core) {
         for topic in core.watches.take_unawaited() {
             Self::send_awaits(core, &topic, false);
         }
     }
 
+    /// Sends a newly linked peer the topics in which receipts of this node wait.
     pub(in crate::proto::core) fn handle_link_up(core: &mut Core, peer: NodeId) {
         core.peers.push_control(peer, Encoded::awaits(None, false));
         for topic in core.watches.awaited.keys() {
@@ -77,7 +80,8 @@ impl DelayedConfirmation {
         }
     }
 
-    /// Returns whether an attachment that has just read `batch` must be hurried. That happens once for each mark.
+    /// Returns whether the client must be asked to confirm `batch` promptly, and records that request. Returns true at
+    /// most once for each mark.
     pub(in crate::proto::core) fn take_hurry(
         core: &mut Core,
         key: AttachmentKey,

@@ -13,7 +13,7 @@ use crate::{
     },
 };
 
-/// More than a topic keeps by default.
+/// The budget for a session's final messages. It is more than a topic keeps by default.
 const BUDGET: Budget = Budget { messages: 16_384, bytes: 32 << 20 };
 
 impl Core {
@@ -28,7 +28,7 @@ impl Core {
         }
     }
 
-    /// Does the same for a session whose connection is about to end.
+    /// Reads all unread messages of a session whose connection is about to end, and queues them for the driver.
     pub(in crate::proto::core) fn read_final_messages(&mut self, session: SessionId) {
         let Some(key) = self.attachment_of(session) else { return };
         let mut batch = Box::<Batch>::default();
@@ -57,7 +57,7 @@ impl Core {
     }
 }
 
-/// Returns the news of a session's pushes and channels that its client has not confirmed.
+/// Returns the notices about a session's pushes and channels that its client has not confirmed.
 pub(in crate::proto::core) fn unconfirmed_news(core: &Core, session: SessionId) -> Vec<Arc<Entry>> {
     let Some(own) = core.replica.topics().by_name(&TopicName::private(session)) else {
         return Vec::new();

@@ -1,13 +1,13 @@
-//! [`GracefulDisconnect`]: how a node ends the sound connection of a client that reports no position.
+//! [`GracefulDisconnect`]: how a node ends the working connection of a client that reports no position.
 //!
-//! Such a client would get its last messages again. So its attachment outlasts the request to reconnect, until the driver
-//! has evidence of what has arrived. That is a pong, or the next poll. A streamed response has none: a client
-//! whose line was dead comes back just as soon.
+//! Such a client would get its last messages again. So its attachment outlasts the request to reconnect, until the
+//! driver has evidence of what has arrived. That is a pong, or the next poll. A streamed response has none: a client
+//! whose connection was dead comes back just as soon.
 #![cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node has clients"))]
 
 use crate::proto::{AttachmentKey, Core};
 
-/// The rules for clients that are sent off.
+/// The rules for clients that are asked to reconnect.
 #[derive(Debug)]
 pub(crate) struct GracefulDisconnect;
 

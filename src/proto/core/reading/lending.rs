@@ -8,7 +8,7 @@
 //! 1. It takes back each lent attachment that has ended, or is in [`Outputs::wakes`](crate::proto::core::Outputs::wakes).
 //! 2. It supplies each topic in [`Outputs::lent`](crate::proto::core::Outputs::lent).
 //!
-//! So a lent reader never gets a message before older news from the core.
+//! So a lent reader never gets a message before older output of the core.
 
 use std::time::Instant;
 

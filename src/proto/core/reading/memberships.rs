@@ -34,7 +34,7 @@ impl<'a> Memberships<'a> {
         Self { core, session }
     }
 
-    /// Lets the session read a topic, because the application says so.
+    /// Lets the session read a topic, at the application's request.
     pub(crate) fn add(&mut self, topic: &TopicName, now: Instant) -> Result<(), Refused> {
         let known = self.core.replica.session(self.session);
         let is_own = known.is_some_and(|known| *known.path == *topic.as_str());
@@ -103,8 +103,9 @@ impl<'a> Memberships<'a> {
         Ok(())
     }
 
-    /// Lets a client that is back read `topic` from its own position `from`. A node that cannot ask a client takes
-    /// messages for received after a while, and a proxy may have lost them. Returns the range of those that are gone.
+    /// Lets a client that is back read `topic` from its own position `from`. A node that cannot ask a client for
+    /// confirmations counts messages as received after a while, although a proxy may have lost them. Returns the gap of
+    /// the messages that are no longer kept.
     #[cfg(feature = "node")]
     pub(crate) fn rewind(&mut self, topic: &TopicName, from: &Position) -> Option<Gap> {
         let replica = &self.core.replica;
@@ -126,7 +127,8 @@ impl<'a> Memberships<'a> {
         }
     }
 
-    /// Puts a gap before the messages that follow it. They may overtake the answer that tells the client of it.
+    /// Delivers a gap first if the topic has messages after it. Those could overtake the answer that reports the gap to
+    /// the client.
     pub(crate) fn begin_with(&mut self, gap: Gap) {
         if self.core.replica.has_messages_after(&gap.topic, &gap.to) {
             self.tell_gap(gap);
@@ -157,7 +159,7 @@ impl<'a> Memberships<'a> {
         reason: &str,
         now: Instant,
     ) -> Result<(), Refused> {
-        // A node that got the leave before the join would take those messages for received.
+        // A node that got the leave before the join would count those messages as received.
         let replica = &self.core.replica;
         let member = replica.membership(self.session, topic);
         if let Some(join) = member.and_then(|member| member.source(replica.applied())) {
@@ -202,7 +204,8 @@ impl<'a> Memberships<'a> {
         }
     }
 
-    /// Holds all topics that the client has chosen, because it is somebody else now. Returns those that were not held.
+    /// Holds all topics that the client has chosen, because the client's identity has changed. Returns those that were
+    /// not held.
     pub(crate) fn hold_all(&mut self) -> Vec<TopicName> {
         self.core.attachments.recall(self.session);
         let attachment = self.core.attachments.of_mut(self.session);
@@ -210,7 +213,8 @@ impl<'a> Memberships<'a> {
         held.into_iter().map(|topic| self.core.replica.topics().get(topic).name.clone()).collect()
     }
 
-    /// Lets one node notify the handler of a channel that has begun or ended: the session's owner, if that lives.
+    /// Lets one node notify the handler of a channel that has begun or ended: the session's owner if it is live, or
+    /// else the deciding node `by`.
     pub(in crate::proto::core) fn handle_channel(
         &mut self,
         topic: TopicName,
@@ -238,7 +242,8 @@ impl<'a> Memberships<'a> {
         core.replica.is_member(session, topic) && !core.attachment_of(session).is_some_and(is_held)
     }
 
-    /// Returns whether a session goes on, and has a connection here that the gate has admitted to a channel as a writer.
+    /// Returns whether a session is not ending, and has a connection here that the gate has admitted to a channel as a
+    /// writer.
     #[cfg(feature = "node")]
     pub(crate) fn is_connected_writer(core: &Core, session: SessionId, topic: &str) -> bool {
         let Some(key) = core.attachment_of(session) else { return false };
@@ -247,7 +252,7 @@ impl<'a> Memberships<'a> {
             && !core.is_ending(session)
     }
 
-    /// Writes a join. Without `from`, a member goes on where it is.
+    /// Commits a join. Without `from`, a member keeps its acknowledged position.
     fn commit_join(
         &mut self,
         topic: &TopicName,
@@ -268,6 +273,7 @@ impl<'a> Memberships<'a> {
         Ok(())
     }
 
+    /// Commits a leave. The session still gets the messages before `until`.
     fn commit_leave(
         &mut self,
         topic: &TopicName,
@@ -280,8 +286,8 @@ impl<'a> Memberships<'a> {
         Ok(())
     }
 
-    /// Lets the driver tell the client that a membership ends, if that is a channel. Without a record, it may be one.
-    /// Clients ignore news of channels that they do not have.
+    /// Queues the event that notifies the client of a channel's end. A membership without a recorded choice may be a
+    /// channel, so it gets the event too. Clients ignore notices about channels that they do not have.
     pub(in crate::proto::core) fn tell_end(&mut self, topic: &TopicName, reason: &str) {
         let replica = &self.core.replica;
         let is_other_topic =

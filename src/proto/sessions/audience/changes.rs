@@ -75,6 +75,7 @@ impl Audiences {
         self.merge_due_attributes(replica, now);
     }
 
+    /// Updates a session in the audiences of the cluster and of `topics`.
     fn note_presence(
         &mut self,
         id: SessionId,
@@ -97,6 +98,7 @@ impl Audiences {
         }
     }
 
+    /// Removes a closed session from the audiences of the cluster and of `topics`.
     fn note_absence(
         &mut self,
         session: &SessionRecord,
@@ -119,6 +121,7 @@ impl Audiences {
     }
 }
 
+/// Returns what an audience needs to know of a session.
 pub(super) fn seen_session(
     replica: &Replica,
     session: &SessionRecord,

@@ -39,7 +39,8 @@ impl RecentDepartures {
         replica.strip(&mut self.backlog);
     }
 
-    /// Notes the next operation of `origin`, before it is applied.
+    /// Remembers the attached session that an operation of `origin` detaches, closes or takes out of a topic. Must be
+    /// called before the operation is applied.
     pub(in crate::proto) fn handle_op(
         &mut self,
         origin: NodeId,
@@ -88,7 +89,7 @@ impl RecentDepartures {
         }
     }
 
-    /// Returns those that have left a topic, or the whole cluster, the earliest first.
+    /// Returns the sessions that have left a topic, or the whole cluster, the earliest first.
     pub(super) fn of(&self, topic: Option<&TopicName>) -> Vec<SeenSession> {
         let all = self.sessions.range((topic.cloned(), 0)..(topic.cloned(), u64::MAX));
         all.map(|(_, seen)| SeenSession::clone(seen)).collect()
