@@ -1,9 +1,9 @@
 //! Serves the clients of a node: reads their requests, and writes messages to them over each
 //! transport.
 //!
-//! `dispatch` reads a request into a `Negotiation` and decides what answers it. A WebSocket is a
-//! `Socket`. `frame` encodes a message once for all of its readers. The meaning of topics and
-//! positions is decided in `proto`, not here.
+//! `dispatch` parses a request into a `Negotiation`, and routes it to a transport or a handler. A WebSocket is a
+//! `Socket`. `frame` encodes a message once for all of its readers. The meaning of topics and positions is decided in
+//! `proto`, not here.
 
 mod attaching;
 mod dispatch;

@@ -8,8 +8,9 @@
 //! All random choices come from one seed: how long a message is under way, or when a loss is noticed. So a
 //! failed test can be repeated with its seed, as often as you like.
 //!
-//! This module needs the cargo feature `sim`, which is meant for `[dev-dependencies]`. To test an `App`, add the feature
-//! `client`, pass the `App` to `Builder::mount`, and make real clients with `Cluster::connect`. `docs/testing.md` shows how.
+//! This module needs the cargo feature `sim`, which is meant for `[dev-dependencies]`. To test an `App`, add the
+//! feature `client`, pass the `App` to `Builder::mount`, and make real clients with `Cluster::connect`.
+//! `docs/testing.md` shows how.
 //!
 //! # Examples
 //!
@@ -58,7 +59,8 @@
 //! - Nodes receive each other's frames in order, after 1 to 20 ms. Frames that a partition holds up wait
 //!   until the link is dropped, after some seconds. If a node cannot be reached, not even through others,
 //!   the others take it for dead within about four seconds.
-//! - The clients of [`Cluster::client`] behave like `exosphere::client`: they push a message until it is acknowledged, pass each
+//! - The clients of [`Cluster::client`] behave like `exosphere::client`: they push a message until it is acknowledged,
+//!   pass each
 //!   message to their application once, and come back by themselves. If their node is dead, they go to the
 //!   next one. They send no heartbeats, and lose their connection only with [`Client::disconnect`] and with
 //!   their node.

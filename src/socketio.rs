@@ -93,8 +93,8 @@ impl SocketIo {
     /// request with the header `Authorization: Bearer` and that token. The principal that it returns is the user of the
     /// namespace's session, as for any other client. A client without a token is known by its request alone.
     ///
-    /// The token comes after the client has opened its connection. So a client that `authenticate` refuses may open one,
-    /// but can connect to no namespace. It gets `connect_error` with the status of the refusal as its message.
+    /// The token comes after the client has opened its connection. So a client that `authenticate` refuses may open
+    /// one, but can connect to no namespace. It gets `connect_error` with the status of the refusal as its message.
     pub fn auth_token(mut self, is_on: bool) -> Self {
         self.settings.auth_token = is_on;
         self

@@ -119,7 +119,8 @@ impl Feed {
         feed
     }
 
-    /// Takes the credential of a further poll. It may expire at another time, and have other claims.
+    /// Applies the credential of a later poll to the session. That credential may have another expiry and other
+    /// `Claims`.
     pub(super) fn renew(&self, application: &dyn Application, permit: &AccessPermit) {
         if let Some(principal) = permit.principal() {
             let left = principal.time_left(clock::calendar()).unwrap_or(LONGEST_CREDENTIAL);
@@ -150,7 +151,7 @@ impl Feed {
     }
 }
 
-/// Lets a session go on after its client's position in `path`.
+/// Resumes a session's delivery in `path` from the position that its client reports.
 fn resume(
     core: &mut Core,
     session: SessionId,
@@ -159,7 +160,7 @@ fn resume(
     position: &Position,
 ) {
     core.resume_at(session, path, position);
-    // These two are acknowledged by time, so their own positions are the better evidence.
+    // Event streams and gRPC are acknowledged by a timeout, so the client's own position is more reliable.
     let is_event_stream = negotiation.uses(Transport::EventStream) && !negotiation.postman;
     if is_event_stream || negotiation.uses(Transport::Grpc) {
         let mut memberships = Memberships::of(core, session);
@@ -195,7 +196,8 @@ pub(super) async fn catch_up(hub: &Hub, tasks: &Tasks, asked: SessionId) {
     wait(tasks, CATCH_UP_TIMEOUT, restored).await;
 }
 
-/// Waits until this node knows a session, or can tell that its peers do not. Returns false if it is too far behind for that.
+/// Waits until this node knows a session, or is sure that its peers do not know it. Returns false if the node's
+/// replication lag is too large to decide that.
 pub(super) async fn try_catch_up_for(hub: &Hub, tasks: &Tasks, asked: SessionId) -> bool {
     let is_known = |core: &Core| core.replica().session_or_closed(asked).is_some();
     // The gate holds the clients of a node that is starting.
@@ -216,19 +218,20 @@ pub(super) async fn catch_up_with(hub: &Hub, tasks: &Tasks, position: &Position)
     wait(tasks, CATCH_UP_TIMEOUT, hub.until_reported(|core| has_reached(core, position))).await;
 }
 
-/// Returns whether this node has all within `position` that can still come.
+/// Returns whether this node has applied all operations within `position` whose origin still has a link to it.
 pub(super) fn has_reached(core: &Core, position: &Position) -> bool {
     let mut coming = position.iter().filter(|&(origin, _)| core.is_linked(origin));
     coming.all(|(origin, next)| core.replica().applied().get(origin) >= next)
 }
 
-/// Waits a moment for the operations that this node has heard of.
+/// Waits up to `NEWS_TIMEOUT` until this node has applied the operations that it knows to exist.
 pub(super) async fn catch_up_with_peers(hub: &Hub, tasks: &Tasks) {
     let heard_of = hub.with(|core, _| core.heard_of());
     let applied = hub.until_reported(|core| core.replica().applied().includes(&heard_of));
     wait(tasks, NEWS_TIMEOUT, applied).await;
 }
 
+/// Waits until the record of the session `asked` has replicated to this node, or the node has caught up without it.
 async fn until_session_replicated(hub: &Hub, tasks: &Tasks, asked: SessionId) {
     let is_known = |core: &Core| core.replica().session(asked).is_some();
     let is_here = |core: &Core| {

@@ -257,7 +257,7 @@ impl Server {
         }
     }
 
-    /// Finds out who makes a request, and puts the application's headers for the response into `added`.
+    /// Authenticates a request, and puts the application's headers for the response into `added`.
     async fn identify(
         &self,
         parts: &Arc<Parts>,
@@ -308,7 +308,7 @@ impl Server {
         Ok(self.hub.check_session(permit, negotiation.asked.session(), evicts)?)
     }
 
-    /// Answers a client that waits for messages.
+    /// Answers a client that receives messages without a WebSocket: by a streamed response or by a poll.
     async fn answer_receiver(
         &self,
         negotiation: &Negotiation,
@@ -346,6 +346,7 @@ impl Server {
         }
     }
 
+    /// Attaches the client's session, and responds with an event stream or a streamed response.
     async fn stream(&self, negotiation: &Negotiation, permit: &AccessPermit) -> Answer {
         let path = permit.topic();
         let parts = permit.requester().head();
@@ -433,6 +434,8 @@ impl Server {
         Ok(response)
     }
 
+    /// Answers a poll. Continues with the session's `Poller` if the client has received the last answer. Otherwise
+    /// attaches the session again, with a new `Poller`.
     async fn poll(
         &self,
         negotiation: &Negotiation,
@@ -521,7 +524,7 @@ impl Server {
         Some(responses::text(responses::EVENTS, Body::from(Bytes::from(answer))))
     }
 
-    /// Returns what has answered the earlier polls of the client's session.
+    /// Returns the `Poller` that served the earlier polls of the client's session.
     fn poller_of(&self, negotiation: &Negotiation, path: &TopicName) -> Option<Arc<Poller>> {
         // The session may have ended, with messages that its client is yet to fetch.
         let asked = negotiation.asked.session().filter(|&session| {

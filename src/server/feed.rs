@@ -47,7 +47,7 @@ pub(crate) struct Feed {
     pub(super) series: Option<u64>,
     /// What the client has received in all its topics, if it reports that by a position token.
     pub(super) bookmark: Option<Box<Mutex<Bookmark>>>,
-    /// True for a stock client, which the node [sends off](super::stock).
+    /// True for a stock client, which the node [disconnects gracefully](super::stock).
     pub(super) is_stock: bool,
     loan: LastLoan,
     is_detached: AtomicBool,
@@ -86,7 +86,7 @@ impl Feed {
     /// Takes the next batch, and reports its gaps to the handler. Unless there is [more](Batch::more), the
     /// task is woken once there is another one. `mark` asks for a mark under the same lock.
     ///
-    /// The batch leaves out what the client has by its token, and may be empty for that reason.
+    /// The batch leaves out the messages that the client's position token covers, and may be empty for that reason.
     ///
     /// # Errors
     ///
@@ -334,7 +334,7 @@ impl TimedMark {
     /// A bit longer than the TCP timeout for unacknowledged data.
     pub(super) const SOUND_FOR: Duration = Duration::from_secs(32);
 
-    /// Creates the mark of a connection whose loss shows within `loss_timeout`.
+    /// Creates the mark for a connection whose loss is detected within `loss_timeout`.
     pub(super) fn new(loss_timeout: Duration) -> Self {
         Self { open: None, loss_timeout }
     }

@@ -6,7 +6,7 @@
 //! these sessions.
 //!
 //! ```text
-//!   Stream     Dialogue -------- GrpcSubscription --- Feed, as in every transport
+//!   Stream     StreamCall ------ GrpcSubscription --- Feed, as in every transport
 //!                         \----- GrpcSubscription --- Feed
 //!   Subscribe  SubscribeCall --- GrpcSubscription --- Feed
 //!   Send       Dispatcher

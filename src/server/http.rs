@@ -248,7 +248,8 @@ struct Context {
 }
 
 impl Context {
-    /// Awaits `action`, the client's next action, for at most `timeout`. Returns `None` on timeout.
+    /// Awaits `action`, the client's next action, for at most `timeout`. Returns `None` on timeout, or if the idle
+    /// connection is evicted.
     ///
     /// When the node shuts down, this waits for a moment longer. Otherwise a request that a proxy
     /// has just sent would be lost.
@@ -304,6 +305,7 @@ async fn serve_stream(
     Box::pin(secure).await;
 }
 
+/// Serves a connection with the given HTTP version, and logs how it ended.
 async fn serve_connection(stream: impl Io, is_http2: bool, service: Responder, context: Context) {
     let served = if is_http2 {
         // Boxed, so that the tasks of HTTP/1.1 connections reserve no memory for HTTP/2.
@@ -426,7 +428,8 @@ async fn speaks_http2(stream: &TcpStream, context: &Context) -> io::Result<bool>
     tokio::time::timeout(context.limits.head_timeout, begins).await?
 }
 
-/// Lets the peer of a connection leave data unacknowledged for as long as a proxy needs. Only TCP has such a limit.
+/// Raises the TCP timeout for unacknowledged data to the value for proxies. Does nothing if `io` is neither TCP nor TLS
+/// over TCP.
 fn wait_for_proxy(io: &dyn std::any::Any) {
     let secure = io.downcast_ref::<tokio_rustls::server::TlsStream<TcpStream>>();
     let stream = secure.map(|secure| secure.get_ref().0).or_else(|| io.downcast_ref());

@@ -18,9 +18,9 @@ use crate::{
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[allow(dead_code, reason = "each transport uses one variant, and has a feature of its own")]
 pub(super) enum Rerun {
-    /// After any failure, because the client cannot be told of one.
+    /// After any failure, because the protocol cannot report a failure to the client.
     AfterFailure,
-    /// After a failure that may pass. A retry gets a final refusal again.
+    /// After a temporary failure. If the refusal was final, a retry gets the same refusal.
     AfterTemporaryFailure,
 }
 
@@ -125,8 +125,9 @@ impl<T: PartialEq> AwaitedPushes<T> {
         Some((push.tag, push.outcome))
     }
 
-    /// Returns the outcomes that this node has for the awaited pushes. Call it before the feed is polled. Returns nothing
-    /// while this node asks the previous one for the client's position, because no message can be read until then.
+    /// Returns the outcomes that this node has for the awaited pushes. Call it before the feed is polled. Returns
+    /// nothing while this node asks the previous one for the client's position, because no message can be read until
+    /// then.
     pub(super) fn look_up(&self, feed: &Feed) -> Vec<(PushKey, PushOutcome)> {
         if self.0.is_empty() {
             return Vec::new();
@@ -153,6 +154,7 @@ impl<T: PartialEq> AwaitedPushes<T> {
         self.0.iter().map(|push| (&push.key, &push.tag))
     }
 
+    /// Sets the outcome of the pushes with this key, unless they have one other than a refusal.
     fn decide(&mut self, key: &PushKey, outcome: &PushOutcome) {
         for push in self.0.iter_mut().filter(|push| push.key == *key) {
             if matches!(push.outcome, PushOutcome::Pending | PushOutcome::Refused { .. }) {

@@ -72,8 +72,8 @@ impl MarkTimer {
     }
 }
 
-/// Asks a client that confirms in posts, and asks it again. A post may reach a former owner of the session, which ignores
-/// it. No further mark is made until the open one is confirmed.
+/// Repeats the open mark for a client that confirms in posts. A post may reach a former owner of the session, which
+/// ignores it. No further mark is made until the open one is confirmed.
 #[derive(Debug, Default)]
 pub(super) struct Reminder(Option<OpenMark>);
 

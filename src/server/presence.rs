@@ -52,6 +52,7 @@ pub(super) struct View {
 }
 
 impl View {
+    /// Asks the application whether the client may see presence, and records whose presence the client asks for.
     pub(super) async fn of(
         feed: &Feed,
         application: &dyn Application,
@@ -63,7 +64,8 @@ impl View {
             _ => asked.postman,
         };
         let selection = if can_read { asked.presence.clone() } else { PresenceSelection::Nobody };
-        // The guard is also asked about a client that looks at nobody, because it says what the others see of that one.
+        // The guard is also asked about a client that requests no presence, because the guard decides what others see
+        // of that client.
         let sharing = match application.admit_to_presence(permit, feed.session()).await {
             Ok(Some(sharing)) => Ok(sharing),
             Ok(None) => Err(NOT_SHARED.to_owned()),
@@ -168,6 +170,7 @@ async fn show_to_all(hub: Arc<Hub>, topic: TopicName, sharing: Arc<PresenceShari
     }
 }
 
+/// Encodes a presence update. If the frame would exceed `MAX_LIST_BYTES`, it has only the count.
 fn encode_change(topic: &TopicName, change: &PresenceChange, attributes: &[String]) -> Arc<str> {
     let count = change.count;
     let people = change.people.as_ref();

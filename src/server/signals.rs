@@ -1,9 +1,9 @@
 //! Records why a task was woken, so that the task does only what is due. Also [`ResettableTimer`], the timer of such a
 //! task.
 //!
-//! A task that serves a client is usually woken to write. Reading costs a system call even if
-//! nothing has come, polling a timer costs time too, and a look at the core needs its lock. So the
-//! task does each of these only after its waker was called.
+//! A task that serves a client is usually woken to write. Reading costs a system call even if nothing has come, polling
+//! a timer costs time too, and reading the core needs its lock. So the task does each of these only after its waker was
+//! called.
 
 use std::{
     mem,
@@ -166,8 +166,7 @@ impl ResettableTimer {
         self.due
     }
 
-    /// Waits until the alarm is due, and returns the time then. Must be followed by a
-    /// [set](Self::set).
+    /// Waits until the timer is due, and returns the current time. Must be followed by a [set](Self::set).
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Instant> {
         ready!(self.sleep.as_mut().poll(cx));
         Poll::Ready(clock::now())

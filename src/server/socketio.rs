@@ -1,9 +1,9 @@
 //! Serves Socket.IO 3 and 4 clients: Socket.IO protocol 5 on Engine.IO 4, over long polling or WebSocket.
 //!
 //! ```text
-//!   Endpoint     all connections of this node; also serves requests from peers
-//!     Conn       one client: polls and posts, or a WebSocket
-//!       Channel  one namespace: a session, attached as on every other transport
+//!   Endpoint            all connections of this node; also serves requests from peers
+//!     EngineConnection  one client: polls and posts, or a WebSocket
+//!       Channel         one namespace: a session, attached as on every other transport
 //! ```
 //!
 //! A namespace is a path, and its handler is that of the path's route. So clients of all transports can
@@ -161,7 +161,8 @@ const ANSWER_POST_WITHIN: Duration = Duration::from_secs(10);
 /// How much memory a post takes besides its body, while it waits.
 const POST_OVERHEAD_BYTES: usize = 1 << 10;
 
-/// The default for the largest POST body in bytes, announced as `maxPayload`. Other Socket.IO servers use the same limit.
+/// The default for the largest POST body in bytes, announced as `maxPayload`. Other Socket.IO servers use the same
+/// limit.
 const MAX_PAYLOAD_BYTES: usize = 1_000_000;
 const _: () = assert!(MAX_PAYLOAD_BYTES <= MAX_MESSAGE_BYTES);
 
@@ -214,7 +215,7 @@ pub(crate) struct Endpoint {
     connections: Mutex<HashMap<String, Arc<EngineConnection>>>,
     /// The connection of each session, including WebSocket-only connections.
     by_session: Mutex<HashMap<SessionId, Weak<EngineConnection>>>,
-    /// Requests that wait for the answer of another node.
+    /// The requests that wait for a deferred result from another node, by their correlation id (`ticket`).
     pending_requests: Mutex<HashMap<u64, oneshot::Sender<Option<PeerPacket>>>>,
     parts: Mutex<parts::Joiner>,
     /// Wakes the idle sweep task when a connection is added.
@@ -383,6 +384,7 @@ impl Endpoint {
         self.ask_for_answer(owner, ask).await.ok().map(Payload::from)
     }
 
+    /// Emits an event to a client of this node, and returns the receiver of its acknowledgement.
     fn ask_local(
         &self,
         session: SessionId,
@@ -443,7 +445,7 @@ impl Endpoint {
     /// Waits up to a second until the other nodes have replicated all of this node's operations. A client can then
     /// be reached from any of them, by its id or its rooms, and can resume its session there.
     ///
-    /// A node that has missed this time is not waited for until it has what it missed.
+    /// If a peer has missed this timeout, later calls do not wait for it until it has caught up with that operation.
     pub(crate) async fn until_replicated(&self) {
         let last = Seq::new(self.next_operation().get().saturating_sub(1));
         let last = MessageId::new(self.hub.id(), last);

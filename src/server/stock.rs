@@ -1,4 +1,4 @@
-//! How a node parts from a stock Atmosphere client, in a drain or when it asks the client to connect again.
+//! Disconnects a stock Atmosphere client gracefully, in a drain or when the node asks the client to reconnect.
 //!
 //! Such a client reports no position, and some versions give up after one refusal. So the node
 //!
@@ -18,7 +18,7 @@ use crate::{
     proto::{Close, CloseCode, Core, Detachment, GracefulDisconnect},
 };
 
-/// How soon a client is back whose connection has ended cleanly, if it comes back. Atmosphere's own samples wait for 5 s.
+/// How long a client may take to reconnect after a clean close. Atmosphere's own samples wait for 5 s.
 pub(super) const RETURN_WITHIN: Duration = Duration::from_secs(6);
 
 /// The parameter that counts the redirects of a request.
@@ -48,8 +48,8 @@ pub(super) fn is_leaving_code(code: u16) -> bool {
     code == CloseCode::GoingAway.get() || code == CloseCode::NONE
 }
 
-/// Detaches the session of a client that was sent off once it is back at any node, or has failed to come back.
-/// Returns false if there is no such return to wait for.
+/// Starts a task that detaches the session of a gracefully disconnected client once it has reconnected to any node, or
+/// after `RETURN_WITHIN`. Returns false if there is no such reconnect to wait for.
 pub(super) fn try_detach_after_return(feed: &Feed) -> bool {
     let (hub, key) = (feed.hub(), feed.key());
     let is_awaited = move |core: &Core| GracefulDisconnect::is_awaited(core, key);
@@ -69,7 +69,8 @@ pub(super) fn try_detach_after_return(feed: &Feed) -> bool {
     true
 }
 
-/// Changes the refusal of a stock client into one that does it no harm.
+/// Adapts an error response to a stock client: redirects the client during a drain, or removes a body that it would
+/// take for a message.
 pub(super) fn adapt_refusal(response: &mut Response<Body>, request: &Request<()>, hub: &Hub) {
     let Ok(negotiation) = Negotiation::read(request.uri(), request.headers()) else { return };
     let Purpose::Connect(transport) = negotiation.purpose else { return };

@@ -203,9 +203,9 @@ impl Stream {
         piece.freeze()
     }
 
-    /// Returns a request to confirm everything that was sent, for a client that speaks postman.
-    /// Returns `None` while an earlier request is open, unless it is time to repeat that. The client confirms by a post, which wakes
-    /// this stream.
+    /// Returns a request to confirm everything that was sent, for a client that speaks postman. Returns `None` while an
+    /// earlier request is open, unless it is time to repeat that. The client confirms by a post, which wakes this
+    /// stream.
     fn confirmation_request(&mut self) -> Option<Bytes> {
         let topic = self.dialect.mark_topic()?;
         let (mark, position) = self.reminder.ask(&self.feed, topic)?;

@@ -194,6 +194,7 @@ impl WriteQueue {
             .map_ok(|written| WriteCounts { offered: first.len(), written })
     }
 
+    /// Copies the first `count` pieces into one buffer, and writes that.
     fn poll_write_copied<IO: AsyncWrite + Unpin>(
         &self,
         cx: &mut Context<'_>,
@@ -211,6 +212,7 @@ impl WriteQueue {
         polled.map_ok(|written| WriteCounts { offered, written })
     }
 
+    /// Writes up to `MAX_SLICES` pieces with one vectored write.
     fn poll_write_vectored_pieces<IO: AsyncWrite + Unpin>(
         &self,
         cx: &mut Context<'_>,
@@ -228,6 +230,7 @@ impl WriteQueue {
         polled.map_ok(|written| WriteCounts { offered, written })
     }
 
+    /// Removes `written` bytes from the front of the queue.
     fn advance(&mut self, written: usize) {
         self.unflushed = true;
         self.written_bytes += written as u64;

@@ -44,7 +44,7 @@ impl Client {
         self.send(|state| state.questions.ask(message.into()));
     }
 
-    /// Returns the results of the client's questions, in the order of their join_status. `None` means that the handler
+    /// Returns the results of the client's questions, in the order of their arrival. `None` means that the handler
     /// returned without an answer.
     pub fn answers(&self) -> Vec<Result<Option<Message>, AnswerError>> {
         self.state.lock().questions.answers.clone()
@@ -86,12 +86,12 @@ impl Client {
         self.controls.set(Intent::Over);
     }
 
-    /// Returns the messages that the client received, each once, in the order of their join_status.
+    /// Returns the messages that the client received, each once, in the order of their arrival.
     pub fn received(&self) -> Vec<Message> {
         self.state.lock().received.clone()
     }
 
-    /// Returns the fleeting messages that the client received, in the order of their join_status.
+    /// Returns the fleeting messages that the client received, in the order of their arrival.
     pub fn fleeting(&self) -> Vec<Message> {
         self.state.lock().fleeting.clone()
     }

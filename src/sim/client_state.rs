@@ -22,7 +22,7 @@ const KEY_LIVES_FOR: Duration = Duration::from_secs(600);
 #[derive(Default)]
 pub(super) struct ClientState {
     pub(super) session: Option<SessionId>,
-    /// The epoch of the client's pushes: see [`PushKey::Counted`].
+    /// The run id of the client's pushes: see [`PushKey::Counted`].
     run_id: u64,
     /// The pushes that are not acknowledged yet, by number.
     outbox: BTreeMap<u64, Message>,
@@ -100,6 +100,7 @@ impl ClientState {
         self.acknowledged += usize::from(self.try_remove(key));
     }
 
+    /// Removes a push of the current run from the outbox. Returns whether it was there.
     fn try_remove(&mut self, key: &PushKey) -> bool {
         match *key {
             PushKey::Counted { epoch: run_id, number } if run_id == self.run_id => {
@@ -123,6 +124,7 @@ impl ClientState {
         }
     }
 
+    /// Returns whether a message with this cause is no duplicate, and records the cause if so.
     fn is_first_of(&mut self, cause: &Cause) -> bool {
         let now = clock::now();
         let has_expired =

@@ -36,6 +36,7 @@ impl Cluster {
     }
 }
 
+/// Opens an in-memory connection to the node that `port` stands for. It ends when that node crashes.
 fn dial(network: &Network, tasks: &Tasks, port: u16) -> io::Result<DuplexStream> {
     let node = usize::from(port).checked_sub(1).filter(|&node| node < network.len());
     let sim_node = node.and_then(|node| network.sim_node(node));

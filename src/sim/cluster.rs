@@ -58,6 +58,7 @@ impl Cluster {
         Builder { seed, nodes: 3, settings: NodeSettings::default() }
     }
 
+    /// Starts the runtime and all nodes, and runs the simulation until all nodes have links to each other.
     pub(super) fn start(seed: u64, nodes: usize, settings: NodeSettings) -> Self {
         let mut runtime = runtime::Builder::new_current_thread();
         let runtime = runtime.enable_time().start_paused(true).build();
@@ -98,6 +99,7 @@ impl Cluster {
         self.client_of(Holder::new(Some(principal), None), node, path)
     }
 
+    /// Creates a client with this identity, and spawns the task that runs its connections.
     fn client_of(&self, holder: Holder, node: usize, path: &str) -> Client {
         let sim_nodes = self.network.sim_nodes();
         let has_route = sim_nodes.first().is_none_or(|sim_node| sim_node.routes.has_route(path));
@@ -191,8 +193,8 @@ impl Cluster {
         self.network.heal();
     }
 
-    /// Kills a node. It does nothing more, its clients lose their connections, and the other nodes notice after a while.
-    /// Harmless if the node is dead.
+    /// Kills a node. It does nothing more, its clients lose their connections, and the other nodes notice after a
+    /// while. Harmless if the node is dead.
     pub fn crash(&self, node: usize) {
         if let Some(sim_node) = self.network.put(node, None) {
             sim_node.crash();
@@ -225,7 +227,7 @@ impl Cluster {
         }
     }
 
-    /// Lets a frozen node go on.
+    /// Resumes a frozen node, and unblocks its traffic.
     #[doc(hidden)]
     pub fn thaw(&self, node: usize) {
         self.network.sim_node(node).expect("the node runs").set_frozen(false);
@@ -331,7 +333,8 @@ impl Builder {
         self
     }
 
-    /// Lets every node remember that a client may push: see [`Builder::remember_access`](crate::Builder::remember_access).
+    /// Lets every node remember that a client may push: see
+    /// [`Builder::remember_access`](crate::Builder::remember_access).
     pub fn remember_access(mut self, time: Duration) -> Self {
         let set = move |gate: &mut Gate| {
             gate.remembers_for = Some(time);

@@ -1,6 +1,6 @@
 //! The connections of a simulated client, with both of their ends.
 //!
-//! The node's end does what `server::session_socket` does, without bytes.
+//! The node's end does what `server::websocket::session_socket` does, without encoding anything.
 
 use std::{future::poll_fn, sync::Arc, time::Duration};
 

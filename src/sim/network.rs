@@ -52,9 +52,9 @@ pub(super) struct Network {
 struct NetworkState {
     dice: Dice,
     sim_nodes: Vec<Option<Arc<SimulatedNode>>>,
-    /// The blocked directions, as (from, to) places. A place is a node's index, and survives restarts.
+    /// The blocked directions, as (from, to) node indices. A node keeps its index across restarts.
     cuts: BTreeSet<(usize, usize)>,
-    /// The narrow directions, with the time that each of their lanes takes for a byte.
+    /// The directions with limited bandwidth, with the time that each of their lanes takes for a byte.
     narrow: BTreeMap<(usize, usize), Duration>,
     links: BTreeMap<(usize, usize), Link>,
     /// What each node believes of each other node.
@@ -169,7 +169,7 @@ impl Network {
         self.changed.notify_waiters();
     }
 
-    /// Unblocks and widens everything.
+    /// Removes all cuts and bandwidth limits.
     pub(super) fn heal(&self) {
         self.state.lock().cuts.clear();
         self.state.lock().narrow.clear();
@@ -216,7 +216,7 @@ impl Network {
         }
     }
 
-    /// Waits until a frame has passed a direction, if that is narrow.
+    /// Waits for the time that `bytes` take in a direction with limited bandwidth, or until the limit is removed.
     async fn throttle(&self, direction: (usize, usize), bytes: usize) {
         let Some(per_byte) = self.state.lock().narrow.get(&direction).copied() else { return };
         let widened = self.until(|| !self.state.lock().narrow.contains_key(&direction));
@@ -241,6 +241,7 @@ impl Network {
         self.state.lock().links[&(from.min(to), from.max(to))].generation
     }
 
+    /// Brings links up or down to match the current connectivity, each after a random delay, and notifies their nodes.
     fn update_links(self: &Arc<Self>, now: Instant) {
         let mut state = self.state.lock();
         let mut lost = Vec::new();
@@ -293,6 +294,7 @@ impl Network {
         }
     }
 
+    /// Simulates gossip: after a random delay, each node learns which other nodes have become live or dead.
     fn update_views(&self, now: Instant) {
         let mut state = self.state.lock();
         let groups = state.groups();

@@ -249,6 +249,7 @@ impl SimulatedNode {
         self.update_roster(|member| member.id != other, None);
     }
 
+    /// Keeps the members for which `stays` is true, and adds `new`. Notifies subscribers if the roster has changed.
     fn update_roster(&self, stays: impl Fn(&Member) -> bool, new: Option<Member>) {
         self.roster.send_if_modified(|roster| {
             let others = roster.members().iter().filter(|member| stays(member)).cloned().chain(new);
@@ -275,7 +276,7 @@ impl SimulatedNode {
         self.process.dead.cancelled().await;
     }
 
-    /// Stops the node's timers and handlers, or lets them go on.
+    /// Stops or resumes the node's timers and handlers.
     pub(super) fn set_frozen(&self, is_frozen: bool) {
         let waiting = std::mem::replace(&mut *self.process.frozen.lock(), is_frozen.then(Vec::new));
         for waker in waiting.into_iter().flatten() {

@@ -173,12 +173,12 @@ impl SocketIoClient {
         self.controls.set(Intent::Over);
     }
 
-    /// Returns the names and the arguments of all events, in the order of their join_status. Offsets are left out.
+    /// Returns the names and the arguments of all events, in the order of their arrival. Offsets are left out.
     pub fn received(&self) -> Vec<(String, Arguments)> {
         self.state.lock().received.clone()
     }
 
-    /// Returns the acknowledgements of the client's events, in the order of their join_status.
+    /// Returns the acknowledgements of the client's events, in the order of their arrival.
     pub fn acknowledgements(&self) -> Vec<Arguments> {
         self.state.lock().acknowledgements.clone()
     }
@@ -347,6 +347,7 @@ impl ClientState {
         last
     }
 
+    /// Decodes a WebSocket frame from the node, and handles its packet.
     fn handle_frame(&mut self, parser: &ParserState, frame: Frame) -> Result<(), Malformed> {
         // The server's codecs cannot decode the open packet (`0`) or a connect error (`44`), so do that here.
         let incoming = match frame {
@@ -370,6 +371,7 @@ impl ClientState {
         packet.map_or(Ok(()), |packet| self.handle_packet(packet.inner))
     }
 
+    /// Applies a Socket.IO packet from the node to the client's state.
     fn handle_packet(&mut self, packet: PacketData) -> Result<(), Malformed> {
         match packet {
             PacketData::Connect(greeting) => {

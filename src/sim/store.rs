@@ -23,7 +23,7 @@ struct Contents {
 }
 
 impl Store {
-    /// Gives a new node all that is stored.
+    /// Loads the checkpoint and the later records into a new node.
     pub(super) fn load(&self, core: &mut Core, now: Instant) {
         let contents = self.0.lock();
         let decode =
@@ -40,7 +40,7 @@ impl Store {
         core.handle_disk();
     }
 
-    /// Stores what a node has for its disk, until the future is dropped.
+    /// Writes a node's records and checkpoints as they become due, until the future is dropped.
     pub(super) async fn write(&self, hub: &Hub) {
         loop {
             let work = hub.with(|core, _| core.poll_work());

@@ -169,7 +169,7 @@ impl Broadcast {
         })
     }
 
-    /// Checks that the sender may write to these topics.
+    /// Checks that the sender may write to all [guarded topics](Self::guarded_topics).
     async fn check_write_access(&self) -> Result<(), EmitError> {
         let Some(sender) = &self.sender else { return Ok(()) };
         for topic in self.guarded_topics() {
@@ -188,6 +188,8 @@ impl Broadcast {
         self.publish(message, |topic, to, message| topic.send_fleeting(None, to, message))
     }
 
+    /// Publishes to the chosen clients by `publish`: once to a room's topic if possible, and otherwise to the namespace
+    /// with lists of recipients.
     fn publish(
         &self,
         message: Message,
@@ -316,6 +318,8 @@ impl Broadcast {
         Ok(excluded)
     }
 
+    /// Returns the sessions in the chosen rooms, or in the whole namespace if no room is chosen, without the excluded
+    /// ones.
     fn chosen(&self) -> Result<BTreeSet<SessionId>, InvalidTopicName> {
         let mut chosen = BTreeSet::new();
         for room in &self.rooms {

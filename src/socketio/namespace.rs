@@ -161,6 +161,7 @@ impl Namespace {
         self
     }
 
+    /// Calls the application's function for an event, and logs a refusal.
     async fn handle(&self, socket: Socket, event: Emitted) -> Result<(), Close> {
         let (name, handle) = match (self.events.get_key_value(&event.name), &self.any) {
             (Some((name, handle)), _) => (name.as_str(), handle),
@@ -168,7 +169,8 @@ impl Namespace {
             (None, None) => return Ok(()),
         };
         let handled = handle((socket, Event::new(event))).await.map_err(Close::from);
-        // Other clients are told of such a refusal, so it is not logged elsewhere. Socket.IO has no packet for it.
+        // Clients of other transports receive such a refusal, so it is not logged elsewhere. Socket.IO has no packet
+        // for it.
         if let Err(Close { code: CloseCode::Policy, failure: Some(cause), .. }) = &handled
             && let Some(events) = self.dropped.count(clock::now())
         {

@@ -7,7 +7,7 @@ use crate::id::TopicName;
 /// The characters that are invalid or special in the name of a topic.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'/').add(b'%');
 
-/// Returns the topic that a room is, if that lies outside of its namespace.
+/// Returns the topic with a room's name, if the name begins with a slash. Such a room lies outside of its namespace.
 pub(super) fn shared(room: &str) -> Option<TopicName> {
     TopicName::parse(room).ok().filter(|_| room.starts_with('/'))
 }

@@ -207,7 +207,7 @@ impl Socket {
     }
 }
 
-/// Waits until a change of rooms holds on all nodes, each of which chooses clients by what it knows.
+/// Waits until a change of rooms has replicated, because each node selects recipients from its own replica.
 pub(super) async fn until_replicated(started: &Started) {
     if let Some(endpoint) = started.get().and_then(Weak::upgrade)
         && !DryRun::is_running()

@@ -1,4 +1,4 @@
-//! Answers those who ask how the node is, without a call of the application: balancers, supervisors and clients.
+//! Answers the health checks and probes of load balancers, supervisors and clients, without calling the application.
 
 use bytes::Bytes;
 use http::{HeaderValue, Method, Response, Version, request::Parts};
@@ -50,7 +50,7 @@ impl Server {
         })
     }
 
-    /// Tells a client whether this node is ready, and of which cluster it is.
+    /// Answers a client's probe with this node's readiness and the id of its cluster.
     pub(super) fn answer_probe(&self, parts: &Parts) -> Response<Body> {
         let mut response = match self.hub.why_unready(&self.tasks) {
             Some(why) => responses::elsewhere(&why),
@@ -70,7 +70,7 @@ impl Server {
         response
     }
 
-    /// Shows a client that WebSockets get through.
+    /// Accepts a probe's WebSocket and closes it, which proves to the client that WebSockets reach this node.
     #[expect(clippy::result_large_err, reason = "it is the response, one for each request")]
     pub(super) fn answer_socket_probe(&self, parts: &Parts, upgrade: Option<OnUpgrade>) -> Answer {
         let response = websocket::accept(parts)?;

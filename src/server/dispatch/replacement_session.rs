@@ -11,8 +11,8 @@ use crate::{
     server::{Negotiation, Purpose, TrackingId, encoding::greeting::Greeting},
 };
 
-/// How many successors an id has. A closed one is free again once its close is forgotten. If none is free, the new
-/// session gets a random id.
+/// How many replacement ids are derived from one id. A closed one is free again once its close is forgotten. If none is
+/// free, the new session gets a random id.
 const MAX_REPLACEMENTS: u8 = 16;
 
 /// Returns the id that a request names, if its client would not learn another one.
@@ -24,7 +24,8 @@ pub(super) fn kept_id(negotiation: &Negotiation) -> Option<SessionId> {
     negotiation.asked.session().filter(|_| !reads_new_id)
 }
 
-/// If the session `kept` is gone, lets the request ask for its successor, or names the id for that.
+/// Redirects a request whose session `kept` is gone to its open replacement session. If there is none, chooses the id
+/// for a new one.
 pub(super) fn follow(
     negotiation: &mut Negotiation,
     kept: SessionId,
@@ -46,6 +47,7 @@ pub(super) fn follow(
     }
 }
 
+/// Derives the id of the replacement session `number` from the client's old id, its path and its user.
 fn derive(kept: SessionId, number: u8, path: &TopicName, holder: &Holder) -> SessionId {
     let mut hash = Context::new(&SHA256);
     hash.update(&kept.to_bits().to_be_bytes());

@@ -67,6 +67,7 @@ impl EngineQuery {
     /// The longest `sid` or `t` that is read.
     const MAX_SID_BYTES: usize = 64;
 
+    /// Parses the query, and refuses an unknown transport, an invalid `sid` or an unsupported Engine.IO version.
     fn read(parts: &Parts) -> Result<Self, EngineErrorCode> {
         let parameters = Parameters::new(&parts.uri, &parts.headers);
         let value = |name| parameters.get(name, Self::MAX_SID_BYTES);

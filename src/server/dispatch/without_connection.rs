@@ -83,7 +83,7 @@ impl Server {
         answer
     }
 
-    /// Answers a request for the state of the channel `name`.
+    /// Answers a request for the shared state of the channel `name`.
     async fn answer_state(
         &self,
         negotiation: &Negotiation,

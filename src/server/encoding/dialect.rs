@@ -51,7 +51,7 @@ pub(in crate::server) struct Dialect {
     announces_close: bool,
     /// True if long frames are sent in parts, because a browser shows no progress within a message.
     wants_parts: bool,
-    /// True if the client gets few marks.
+    /// True if the client asked for delayed confirmation, and so is asked to confirm less often.
     pub(in crate::server) is_patient: bool,
 }
 
@@ -66,9 +66,9 @@ pub(in crate::server) enum Decoded {
     Fleeting(Message),
     /// The client's application has received everything before this mark.
     Confirmed(Mark),
-    /// The same up to this message.
+    /// The client's application has received everything up to this message.
     Had(MessageId),
-    /// A sign that the client is there.
+    /// A heartbeat of the client.
     Heartbeat,
 }
 
@@ -282,6 +282,7 @@ impl Dialect {
         }
     }
 
+    /// Encodes a message for this client's protocol, transport and framing, without using the cache of encoded forms.
     fn encode(&self, entry: &Entry) -> Bytes {
         let message = entry.message();
         if self.postman.is_some() && entry.is_fleeting() {
@@ -397,7 +398,7 @@ const MARK_WITHIN: Duration = Duration::from_millis(750);
 /// acknowledges, and others may be waiting for that.
 pub(in crate::server) const POSTMAN_MARK_WITHIN: Duration = Duration::from_millis(50);
 
-/// The same for a patient client, while nobody waits.
+/// The maximum delay of a mark for a client with delayed confirmation, while nobody waits for its acknowledgement.
 const PATIENT_MARK_WITHIN: Duration = Duration::from_secs(6);
 
 #[cfg(test)]

@@ -10,11 +10,10 @@
 //! | an earlier session, over an event stream or a streamed response | nothing | handshake |
 //! | an earlier session, by polling | nothing | nothing |
 //!
-//! A client that does not understand handshakes gets nothing. It does not matter whether the
-//! earlier session still existed: an old client reads only its first handshake, and so keeps the id
-//! that it had, which then leads to that session's successor. A new client that polls waits for a handshake only after it has lost a connection,
-//! which its request does not show. If the node knows of the loss, it sends a
-//! [`Greeting::Handshake`] anyway.
+//! A client that does not understand handshakes gets nothing. It does not matter whether the earlier session still
+//! existed: an old client reads only its first handshake, and so keeps its old id, which then leads to the replacement
+//! session. A new client that polls waits for a handshake only after it has lost a connection, which its request does
+//! not show. If the node knows of the loss, it sends a [`Greeting::Handshake`] anyway.
 
 use std::time::Duration;
 

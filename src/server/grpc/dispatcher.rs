@@ -1,4 +1,4 @@
-//! Carries out what gRPC clients ask for, whichever call they use.
+//! Executes the requests of gRPC clients, for all three methods of the service.
 
 use std::sync::Arc;
 
@@ -89,6 +89,7 @@ impl Dispatcher {
         self.call_handler(&permit, None, call).await
     }
 
+    /// Calls the handler of the permit's topic, and returns its answer.
     async fn call_handler(
         &self,
         permit: &AccessPermit,

@@ -151,8 +151,8 @@ impl AtmosphereMessage {
         delivery.encode_to_vec().into()
     }
 
-    /// Appends the fields of this message to an encoded one. Protobuf reads two encoded messages in a row as one, with the
-    /// fields of both.
+    /// Appends the fields of this message to an encoded one. Protobuf reads two encoded messages in a row as one, with
+    /// the fields of both.
     pub(super) fn append_to(&self, encoded: &[u8]) -> Bytes {
         [encoded, &self.encode_to_vec()].concat().into()
     }
@@ -191,6 +191,7 @@ impl AtmosphereMessage {
             .with_header(HISTORY_OLDER, history_terms::name_of(page.older))
     }
 
+    /// Returns the value of a header. Names are compared without case.
     fn header(&self, name: &str) -> Option<&str> {
         let mut headers = self.headers.iter();
         headers.find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, value)| &**value)
@@ -259,8 +260,8 @@ fn id_of(entry: &Entry) -> String {
     }
 }
 
-/// The application may use a key again after ten minutes, for another message. So the id of a message that was published
-/// with a key includes its period of this length, which is a little shorter.
+/// The application may use a key again after ten minutes, for another message. So the id of a message that was
+/// published with a key includes its period of this length, which is a little shorter.
 const KEY_PERIOD_SECONDS: u64 = 595;
 
 fn parse_position(token: &str) -> Result<Position, Status> {

@@ -76,7 +76,7 @@ enum Advanced {
 }
 
 impl Progress {
-    /// Follows further bytes. Returns whether they have completed a message.
+    /// Counts newly arrived bytes towards the current message, and towards those that follow it.
     fn advance(&mut self, mut data: &[u8]) -> Advanced {
         let mut advanced = Advanced::WithinMessage;
         while let Some((&byte, rest)) = data.split_first() {

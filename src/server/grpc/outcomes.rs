@@ -1,4 +1,4 @@
-//! Tells a client what has become of its messages.
+//! Reports the outcomes of a gRPC client's messages to that client.
 //!
 //! A message with a key is a [keyed push](crate::server::keyed), and always has an outcome. A message without a key is
 //! a plain call of the handler, and its client hears only of a refusal.
@@ -28,13 +28,14 @@ use crate::{
     },
 };
 
-/// A client learns of every failure, so only one that may pass is worth another run.
+/// The client receives every failure, so only a temporary one is worth another run of the handler.
 const RERUN: Rerun = Rerun::AfterTemporaryFailure;
 
-/// How often a stream looks for outcomes whose answers it does not read, because its session has read them before.
+/// How often a stream checks for outcomes that do not arrive in its feed, because its session has read their answers
+/// before.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 
-/// The pause before a `Send` posts its push again that the session has not taken.
+/// The pause before a `Send` posts its push again, if the session has not accepted it.
 const REPOST_AFTER: Duration = Duration::from_millis(32);
 
 /// How long a `Send` tries again if its session takes no push, as during a takeover.
@@ -104,7 +105,7 @@ impl Outcomes {
         Poll::Ready(Ok(()))
     }
 
-    /// Looks for the outcomes that the node has. Call it before the feed is polled.
+    /// Saves the outcomes that this node already knows. Call it before the feed is polled.
     pub(super) fn look_up(&mut self, feed: &Feed) {
         self.known = self.keyed.look_up(feed);
     }
@@ -121,7 +122,7 @@ impl Outcomes {
         self.keyed.take_answer(entry)
     }
 
-    /// Lets the outcomes of [`look_up`](Self::look_up) count, because the feed has no more messages.
+    /// Applies the outcomes that [`look_up`](Self::look_up) has saved. Call it once the feed has no more messages.
     pub(super) fn conclude(&mut self) {
         self.keyed.conclude(std::mem::take(&mut self.known));
     }
@@ -140,7 +141,7 @@ impl Outcomes {
             && let Poll::Ready(result) = Pin::new(first).poll(cx)
         {
             self.plain.pop_front();
-            // Any other error ends the session, and the client is told that.
+            // Any other error ends the session, and the client receives that close.
             if let Ok(Err(close)) = result
                 && close.failure.is_some()
             {
@@ -157,7 +158,7 @@ impl Outcomes {
         !self.keyed.is_empty()
     }
 
-    /// Has the task woken now and then, while an outcome is awaited.
+    /// Wakes the task every `CHECK_EVERY` while an outcome is awaited.
     fn poll_timer(&mut self, cx: &mut Context<'_>) {
         if !self.is_awaited() {
             self.timer = None;
@@ -199,7 +200,7 @@ pub(super) async fn send(
     outcome
 }
 
-/// Returns what has become of a push so far, or the error for a session that has ended.
+/// Returns the current outcome of a push, or the error for a session that has ended.
 fn outcome_of(
     core: &Core,
     session: SessionId,

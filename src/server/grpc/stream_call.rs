@@ -4,8 +4,8 @@
 //! does the node read from the client, one message at a time. So a client that does not read gets
 //! backpressure, and the queue holds at most one batch for each topic and one answer.
 //!
-//! If the client ends its side of the stream, its sessions are closed once its keyed messages have their outcomes. If the
-//! stream is cut, the client may resume them.
+//! If the client ends its side of the stream, its sessions are closed once its keyed messages have their outcomes. If
+//! the stream is cut, the client may resume them.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -36,8 +36,8 @@ use crate::{
 /// stream.
 const MAX_SUBSCRIPTIONS: usize = 64;
 
-/// How long a stream whose client sends may stay silent. HTTP/2 pings only a silent client, and a proxy counts only what the
-/// node sends.
+/// How long a stream whose client sends may stay silent. HTTP/2 pings only a silent client, and a proxy counts only
+/// what the node sends.
 const HEARTBEAT_AFTER: Duration = Duration::from_secs(20);
 
 /// The response stream of a `Stream` call, which also reads the client's messages.
@@ -96,6 +96,7 @@ impl StreamCall {
         }
     }
 
+    /// Queues a heartbeat if one is due and nothing else waits to be sent.
     fn poll_heartbeat(&mut self, cx: &mut Context<'_>) {
         if let Some(timer) = &mut self.heartbeat
             && self.out.is_empty()
@@ -106,6 +107,7 @@ impl StreamCall {
         }
     }
 
+    /// Queues the new messages of all subscriptions, and removes the subscriptions whose sessions have ended.
     fn poll_subscriptions(&mut self, cx: &mut Context<'_>) {
         let mut over = Vec::new();
         for (topic, subscription) in &mut self.subscriptions {
@@ -141,6 +143,7 @@ impl StreamCall {
         }
     }
 
+    /// Handles one message of the client according to its type. Queues an error message if that fails.
     fn handle(&mut self, message: AtmosphereMessage) {
         let due = self.written_at + HEARTBEAT_AFTER;
         self.heartbeat.get_or_insert_with(|| ResettableTimer::new(due));
@@ -166,7 +169,7 @@ impl StreamCall {
         }
     }
 
-    /// Passes the message that waits to its session. Ready once that has taken or refused it.
+    /// Passes the blocked message to its session. Ready once the session has accepted or refused it.
     fn poll_blocked(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let Some((topic, sent)) = &self.blocked else { return Poll::Ready(()) };
         let taken = match self.subscriptions.get_mut(topic) {
@@ -179,6 +182,7 @@ impl StreamCall {
         Poll::Ready(())
     }
 
+    /// Starts subscribing to the message's topic. For an existing subscription, only repeats the `ACK`.
     fn subscribe(&mut self, message: AtmosphereMessage) -> Result<(), Status> {
         if let Some(known) = self.subscriptions.get_mut(&message.topic) {
             self.out.extend(known.ack(message.read_history()?));
@@ -255,6 +259,7 @@ impl StreamCall {
         Ok(())
     }
 
+    /// Applies the result of a finished request, and queues the reply if there is one.
     fn finish(&mut self, done: Done) {
         match done {
             Done::Subscribed(mut subscription, history) => {

@@ -34,7 +34,7 @@ use crate::{
     },
 };
 
-/// A bit longer than the node takes to miss the answer to an HTTP/2 ping. Unlike TCP, that crosses a proxy for TCP.
+/// A bit longer than the timeout of an HTTP/2 ping. Unlike TCP's acknowledgements, such a ping crosses a TCP proxy.
 const SOUND_FOR: Duration = Duration::from_secs(42);
 
 /// A topic that a client reads. Its session is detached when this is dropped.
@@ -53,7 +53,7 @@ pub(super) struct GrpcSubscription {
     outcomes: Outcomes,
 }
 
-/// What a client has confirmed of the messages that were written for it.
+/// Tracks whether a client has acknowledged the messages that were written for it.
 #[derive(Debug, Default)]
 struct AckTracker {
     /// True if the client acknowledges by position.
@@ -145,7 +145,8 @@ impl GrpcSubscription {
     /// the history ends where live delivery begins, so that the client gets each message once. A
     /// session that is not in the topic gets only the ACK.
     pub(super) fn ack(&mut self, asked: AskedHistory) -> Vec<Bytes> {
-        // A client that brings a position may have a gap coming, and must not move past it before it is told.
+        // A client that brings a position may have a gap coming. Its position must not move past the gap before it
+        // receives the notice.
         let brought = self.asked.take().as_ref().and_then(token_of);
         let token = brought.or_else(|| self.feed.token(&self.topic));
         let ack = AtmosphereMessage::ack(&self.name, self.feed.session()).at(token.clone());
@@ -165,6 +166,7 @@ impl GrpcSubscription {
         self.outcomes.is_awaited()
     }
 
+    /// Encodes a batch into `out`: presence, gaps, ephemeral messages and stored messages. Then sets a mark.
     fn write(&mut self, batch: &mut Batch, out: &mut VecDeque<Bytes>) {
         let session = self.feed.session();
         self.outcomes.handle_stored(batch);

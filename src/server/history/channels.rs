@@ -38,8 +38,8 @@ pub(in crate::server) fn fill_pages(
     Some(Arc::new(answer.with_pages(Message::json(&outcomes).ok()?)))
 }
 
-/// Returns the outcome with its page, and takes the page's size from `left`. After an error the client asks again: at
-/// once, or after a pause if there is a reason.
+/// Returns the outcome with its page, and subtracts the page's size from `left`. After an error the client asks again:
+/// at once for `None`, and after a pause if the error has a text.
 fn fill(
     hub: &Hub,
     session: SessionId,

@@ -1,4 +1,4 @@
-//! Answers a client that asks for the state of a channel. That counts as reading a page does.
+//! Answers a client that asks for the shared state of a channel. The same limits apply as for a page of history.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use crate::{
     server::{Body, Parameters, http::responses},
 };
 
-/// Returns what a request needs, if it asks for a state. The error is for invalid rows.
+/// Returns the version and rows that a request names, if it asks for shared state. The error is for invalid rows.
 pub(in crate::server) fn asked(parts: &Parts) -> Option<Result<LoadRequest, Response<Body>>> {
     let parameters = Parameters::new(&parts.uri, &parts.headers);
     let known = parameters.get(STATE_HEADER, 20)?.parse().ok();

@@ -21,7 +21,7 @@ use crate::{
     server::poll::poller::Connection,
 };
 
-/// How long a connection is idle before it gives way. A new one is about to send its request.
+/// How long a connection must be idle before it can be evicted. A new one is about to send its request.
 const EVICTABLE_AFTER: Duration = Duration::from_secs(1);
 
 /// How many clients may be refused with an answer at the same time. Further ones are closed without
@@ -80,7 +80,7 @@ pub(crate) struct ConnectionPermit {
 }
 
 impl ConnectionPermit {
-    /// Returns a weak reference that is dead once all clones of the connection's slot are dropped.
+    /// Returns a weak reference that is dead once all clones of this permit are dropped.
     pub(in crate::server) fn connection(&self) -> Connection {
         let permit: Arc<dyn Send + Sync> = Arc::clone(&self.permit) as _;
         Arc::downgrade(&permit)
@@ -147,7 +147,7 @@ impl ConnectionLimit {
         self.connections.taken()
     }
 
-    /// Takes a slot for this connection, if one is free.
+    /// Takes a permit for this connection, if one is free. Warns if the limit is reached.
     pub(crate) fn take(
         &self,
         stream: &TcpStream,
@@ -188,7 +188,7 @@ pub(crate) struct AdjustableLimit {
 }
 
 impl AdjustableLimit {
-    /// Creates room for `most` units.
+    /// Creates a limit of `most` units.
     pub(crate) fn new(most: usize) -> Self {
         let permits = Arc::new(Semaphore::new(Semaphore::MAX_PERMITS));
         Self { permits, most: Arc::new(AtomicUsize::new(most)) }

@@ -1,9 +1,9 @@
 //! Writes long-running responses without the buffers that hyper keeps for requests.
 //!
-//! hyper holds two buffers of 8 KiB for each connection, whatever it waits for. So hyper writes
-//! only the head of a response that [`LongRunning`]. The body is put into the connection's [`Handover`], and the
-//! task that drives the connection takes both the body and the connection from hyper ([`LongBody`]). If
-//! the client may send another request, hyper gets the connection back.
+//! hyper holds two buffers of 8 KiB for each connection, whatever it waits for. So hyper writes only the head of a
+//! response that is marked [`LongRunning`]. The body is put into the connection's [`Handover`], and the task that
+//! drives the connection takes both the body and the connection from hyper ([`LongBody`]). If the client may send
+//! another request, hyper gets the connection back.
 
 use std::{
     pin::Pin,
@@ -41,7 +41,8 @@ impl Handover {
         Self { long_body: Mutex::new(None), activity: Arc::default(), context }
     }
 
-    /// Returns true if the next response is the last on the connection, because the node leaves or has too many.
+    /// Returns true if the next response is the last on the connection, because the node leaves or has too many open
+    /// connections.
     pub(super) fn is_closing(&self) -> bool {
         self.context.leaving.is_cancelled()
             || self.context.tasks.is_cancelled()

@@ -22,7 +22,7 @@ use super::connection_limit::ConnectionPermit;
 /// A service that answers every request.
 pub(crate) struct Responder {
     respond: Box<dyn Respond>,
-    /// The place of the connection that this copy serves.
+    /// The permit of the connection that this copy serves.
     connection_permit: Option<ConnectionPermit>,
 }
 
@@ -42,7 +42,7 @@ impl Responder {
     }
 
     /// Returns a copy for one connection. Each of its requests carries `connection_permit`, which has the connection's
-    /// addresses. An upgrade takes the slot with it.
+    /// addresses. An upgraded connection keeps the permit.
     pub(super) fn for_connection(&self, connection_permit: ConnectionPermit) -> Self {
         Self { respond: self.respond.copy(), connection_permit: Some(connection_permit) }
     }

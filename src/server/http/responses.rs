@@ -83,7 +83,7 @@ pub(crate) fn error(status: StatusCode, sentence: &str) -> Response<Body> {
     mark_as_own(response)
 }
 
-/// Gives a refusal the header by which a client tells it from that of a proxy.
+/// Adds the header by which a client distinguishes the node's refusal from a proxy's.
 fn mark_as_own(mut response: Response<Body>) -> Response<Body> {
     let reason = response.status().canonical_reason().unwrap_or("Refused");
     response.headers_mut().entry(ERROR).or_insert(HeaderValue::from_static(reason));
@@ -100,6 +100,7 @@ pub(in crate::server) fn ended(close: Close) -> Response<Body> {
     response
 }
 
+/// Returns a plain-text error with the HTTP status that corresponds to a close code.
 fn ended_plainly(code: CloseCode, reason: &str) -> Response<Body> {
     let status = match code {
         CloseCode::TryAgainLater => return unavailable(reason, RETRY_AFTER_SECONDS),

@@ -26,12 +26,12 @@ use crate::{
 
 /// The files of a certificate and its key, in PEM format.
 ///
-/// The node reloads both when one of them changes, so you can renew a certificate while clients are
-/// connected. New connections get the new one. If the node cannot use the new files, or their
-/// certificate is not valid now, it shows the warning `tls_file` and keeps the old certificate. So write the key first, or replace both at once.
+/// The node reloads both when one of them changes, so you can renew a certificate while clients are connected. New
+/// connections get the new one. If the node cannot use the new files, or their certificate is not valid now, it shows
+/// the warning `tls_file` and keeps the old certificate. So write the key first, or replace both at once.
 ///
-/// The warning `certificate_expiry` begins with the last fifth of the certificate's lifetime, and 30 days before its end at
-/// the earliest.
+/// The warning `certificate_expiry` begins with the last fifth of the certificate's lifetime, and 30 days before its
+/// end at the earliest.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct TlsFiles {
     certificates: PathBuf,
@@ -45,11 +45,12 @@ impl TlsFiles {
         Self { certificates: certificates.into(), key: key.into() }
     }
 
+    /// Reads the certificate chain and the key, and builds the TLS configuration from them.
     fn load(&self) -> Result<InUse, TlsError> {
         let hashes = self.hashes();
         let chain = certificates(&self.certificates);
         let chain = chain.map_err(|error| TlsError::of(&self.certificates, error))?;
-        // Further ones may be cross-signatures that clients do without.
+        // Only the first two certificates count. Further ones may be cross-signatures that clients do not need.
         let lifetimes = chain.iter().take(2).filter_map(Lifetime::of).collect();
         let key = private_key(&self.key).map_err(|error| TlsError::of(&self.key, error))?;
         let builder = ServerConfig::builder_with_provider(crypto::provider());
@@ -126,7 +127,7 @@ pub(crate) struct Tls {
 struct InUse {
     config: Arc<ServerConfig>,
     hashes: FileHashes,
-    /// Those of the certificate and of its issuer.
+    /// The validity periods of the certificate and of its issuer.
     lifetimes: Vec<Lifetime>,
 }
 
@@ -172,7 +173,7 @@ impl Tls {
         result.and_then(|()| self.files.check_dates(&lifetimes).map_err(|error| error.to_string()))
     }
 
-    /// Uses the files if they have changed.
+    /// Loads the files if they have changed, and replaces the certificate if the new one is valid now.
     fn reload(&self) -> Result<(), TlsError> {
         let hashes = self.files.hashes();
         if hashes == self.in_use.lock().hashes {

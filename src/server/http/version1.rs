@@ -2,8 +2,8 @@
 //! it during a long-running response, and while the connection is idle.
 //!
 //! ```text
-//!                 a request begins                    an answer goes on
-//!   await_request ----------------> Conversation (hyper) ------------> Chunks
+//!                 a request begins                    a long response
+//!   await_request ----------------> HyperDriver (hyper) -------------> Chunks
 //!     ^    |                          |       ^                          |
 //!     |    | nothing for too long     |       | it has ended             |
 //!     |    v                          |       +--------------------------+
@@ -204,7 +204,7 @@ struct HyperDriver<'a, C> {
 }
 
 impl<C> HyperDriver<'_, C> {
-    /// Waits until no request has come for `RELEASE_BUFFERS_AFTER`. The alarm is not reset for each request.
+    /// Waits until no request has come for `RELEASE_BUFFERS_AFTER`. The timer is not reset for each request.
     fn poll_idle(&mut self, cx: &mut Cx<'_>) -> Poll<()> {
         let activity = &self.handover.activity;
         if !activity.is_idle() {

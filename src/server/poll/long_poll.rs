@@ -26,8 +26,9 @@ use crate::{
     },
 };
 
-/// How long presence waits for messages if a poll has come from another node. Each node begins with the current presence,
-/// so a client behind a balancer would otherwise poll without pause, and move on before it could read.
+/// How long a presence update is held back for messages, if a poll has come from another node. Each node begins by
+/// sending the current presence. So a client behind a load balancer would otherwise poll without pause, and change
+/// nodes before it could read any message.
 const PRESENCE_DELAY: Duration = Duration::from_secs(2);
 
 /// A long poll and its answer.
@@ -58,7 +59,7 @@ pub(in crate::server) struct LongPoll {
     /// The client's position after the answer.
     token: Option<String>,
     timer: ResettableTimer,
-    /// When presence that waits with `hello` is sent.
+    /// When the presence update that is held back with `hello` is sent.
     presence_due: Instant,
     progress: Progress,
 }
@@ -288,6 +289,7 @@ impl LongPoll {
         hello.unwrap_or_else(|| self.idle.clone())
     }
 
+    /// Encodes one answer: the postman greeting if it is still due, the batch, and the request to confirm.
     fn encode(
         &mut self,
         batch: Option<PooledBatch>,

@@ -70,7 +70,8 @@ struct PollerState {
     given: LastAnswer,
     /// The mark that the client of a series must confirm. The next poll repeats it, if that is due.
     reminder: Reminder,
-    /// True if the client has dropped a poll, so that the session is detached, or has been told of its end.
+    /// True if the client has dropped a poll, so that the session is detached, or if a poll has returned the session's
+    /// end.
     is_dropped: bool,
 }
 
@@ -179,7 +180,7 @@ impl Poller {
         away_since.is_some_and(|since| now >= since + transit + AWAY_TIMEOUT || self.is_over())
     }
 
-    /// Gives the client the time to download an answer of so many bytes.
+    /// Extends the deadline for the client's next poll by the time to download an answer of `bytes`.
     pub(in crate::server) fn allow_download_time(&self, number: PollNumber, bytes: usize) {
         let mut state = self.state.lock();
         if state.newest == number.0 {
@@ -218,6 +219,7 @@ impl Poller {
         self.enter(self.state.lock())
     }
 
+    /// Numbers a new poll, and wakes the parked one so that it ends as superseded.
     fn enter(&self, mut state: MutexGuard<'_, PollerState>) -> AcceptedPoll {
         state.newest += 1;
         state.away_since = None;
@@ -314,7 +316,7 @@ impl Poller {
         Poll::Ready(Polled::Some(batch, confirmation_request))
     }
 
-    /// Takes back the count of an answer whose content waits for a later one.
+    /// Undoes the counting of an answer whose content is held back for a later answer.
     pub(in crate::server) fn uncount_answer(&self) {
         let mut state = self.state.lock();
         state.answers = state.answers.saturating_sub(1);
@@ -340,7 +342,7 @@ impl Poller {
                 state.is_dropped = true;
                 self.feed.detach(Detachment::Lost);
             } else {
-                // Otherwise this node would fight for the session, and end the client's next poll elsewhere.
+                // Otherwise this node would claim the session back, and so end the client's next poll on another node.
                 self.feed.hub().with(|core, _| {
                     core.set_away(self.feed.key(), true);
                     core.set_implied(self.feed.key(), implied);

@@ -1,4 +1,4 @@
-//! [`ClusterId`]: the text by which a client tells its cluster from another one that has got the same address.
+//! [`ClusterId`]: lets a client distinguish its cluster from another one that now has the same address.
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use http::request::Parts;

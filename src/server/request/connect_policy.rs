@@ -26,7 +26,7 @@ pub(crate) struct BrowserCookies {
 }
 
 impl BrowserCookies {
-    /// Returns who makes a request, as far as that is known before the gate.
+    /// Returns the requester before authentication: the request, its remote address and its browser cookie.
     pub(in crate::server) fn receive(&self, request: &Arc<Parts>) -> Requester {
         let browser = self.cookies.as_ref().and_then(|cookies| cookies.read(&request.headers));
         let address = request.extensions.get::<ConnectionPermit>().map(|permit| permit.remote);
@@ -81,7 +81,7 @@ pub(crate) struct ConnectPolicy {
     pub(crate) bodies: UploadPool,
     /// The memory limit for incomplete messages of WebSockets and gRPC.
     pub(crate) partial: UploadPool,
-    /// The limit of plain polls that wait for a message.
+    /// The limit of parked plain polls, which wait for a message.
     pub(crate) parking: AdjustableLimit,
 }
 
@@ -149,6 +149,8 @@ impl ConnectPolicy {
         }
     }
 
+    /// Returns whether a request comes from a page of a foreign origin that is neither listed, nor a peer's or a
+    /// proxy's.
     fn is_from_unlisted_origin(&self, request: &Parts) -> bool {
         Origin::read(&request.uri, &request.headers) == Origin::Foreign
             && !responses::is_listed(&request.headers, &self.origins)
@@ -156,8 +158,8 @@ impl ConnectPolicy {
             && !self.is_page_of_proxy(request)
     }
 
-    /// Returns whether a page has the origin of a proxy that replaces `Host`, such as a rewrite of Next.js. The node must
-    /// serve the page's host too, or the proxy would undo the protection against DNS rebinding.
+    /// Returns whether a page has the origin of a proxy that replaces `Host`, such as a rewrite of Next.js. The node
+    /// must serve the page's host too, or the proxy would undo the protection against DNS rebinding.
     fn is_page_of_proxy(&self, request: &Parts) -> bool {
         let Some(original) = Origin::before_proxy(&request.headers) else { return false };
         let local = request.extensions.get::<ConnectionPermit>().and_then(|permit| permit.local);

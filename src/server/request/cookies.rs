@@ -107,7 +107,7 @@ impl Cookies {
             let (name, value) = pair.trim().split_once('=')?;
             self.cookie_keys.iter().find(|cookie_key| cookie_key.name == name)?.open(value)
         });
-        // Browsers send older cookies first. This host's own from before may differ from the domain's.
+        // Browsers send older cookies first. An older cookie for this host alone may differ from the domain's cookie.
         if self.domain.is_some() { browsers.next_back() } else { browsers.next() }
     }
 

@@ -1,4 +1,4 @@
-//! The words in which all transports ask for history, and answer.
+//! Parses and names the history parameters that all transports share.
 
 use crate::proto::Older;
 

@@ -14,7 +14,7 @@ const FORWARDED: [&str; 5] =
 pub(in crate::server) struct PageOfPeer;
 
 impl PageOfPeer {
-    /// Marks the request, if it is one.
+    /// Marks the request if its page was served by another node on this machine, and it has not passed a proxy.
     pub(in crate::server) fn mark(request: &mut Parts, hub: &Hub) {
         let Some(Ok(origin)) = request.headers.get(header::ORIGIN).map(|value| value.to_str())
         else {
@@ -34,8 +34,8 @@ impl PageOfPeer {
     }
 }
 
-/// Returns where a client is, if it asks for the nodes. It names the host that it has dialed, because a proxy may
-/// replace `Host` without a trace.
+/// Returns the client's location relative to this node, if the client asks for the list of nodes. The client names the
+/// host that it has dialed, because a proxy may replace `Host` without a trace.
 pub(in crate::server) fn location_of(request: &Parts, hub: &Hub) -> Option<ClientLocation> {
     let dialed = Parameters::new(&request.uri, &request.headers).get(name::CLUSTER, 300)?;
     let host = direct_host(request).filter(|host| *host == dialed);

@@ -35,11 +35,11 @@ pub(crate) struct Negotiation {
     pub(crate) position: Option<Position>,
     /// True if the client speaks postman.
     pub(crate) postman: bool,
-    /// True if a postman client wants to know that a close is the node's.
+    /// True if a postman client wants a frame before the close of its WebSocket, to know that the node has closed it.
     pub(crate) closes: bool,
     /// True if a postman client wants long frames of its WebSocket in parts.
     pub(crate) parts: bool,
-    /// True if a postman client wants few marks on its WebSocket.
+    /// True if a postman client wants delayed confirmation, and so fewer marks on its WebSocket.
     pub(crate) patient: bool,
     /// Where a postman client is, if it wants to know the nodes. The caller sets this.
     pub(crate) location: Option<ClientLocation>,
@@ -49,7 +49,7 @@ pub(crate) struct Negotiation {
     pub(crate) series: Option<Series>,
     /// The name of the function that a JSONP client wants to be called.
     pub(crate) callback: Option<Callback>,
-    /// The id for a new session, if it is a successor or the simulator chooses it. Otherwise it is random.
+    /// The id for a new session, if it is a replacement session or the simulator chooses it. Otherwise it is random.
     pub(crate) fresh: Option<SessionId>,
     /// The identity of the client. The caller sets this after authentication.
     pub(crate) holder: Holder,

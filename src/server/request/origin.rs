@@ -42,9 +42,9 @@ impl Origin {
 
     /// Returns the headers `Origin` and `Host` as the browser has sent them, if a proxy may have replaced the host.
     ///
-    /// Where the browser says in `Sec-Fetch-Site` whether both are the same, that decides. No page can set this header. It
-    /// is missing on insecure origins, and for some WebSockets. Then the proxy must name the host in `X-Forwarded-Host`,
-    /// which a page of another origin can set only if CORS allows it.
+    /// Where the browser says in `Sec-Fetch-Site` whether both are the same, that decides. No page can set this header.
+    /// It is missing on insecure origins, and for some WebSockets. Then the proxy must name the host in
+    /// `X-Forwarded-Host`, which a page of another origin can set only if CORS allows it.
     pub(crate) fn before_proxy(headers: &HeaderMap) -> Option<HeaderMap> {
         let origin = headers.get(header::ORIGIN)?;
         let host = match headers.get("sec-fetch-site") {

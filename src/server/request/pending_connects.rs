@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// After how long without a break waiting requests make a node busy.
+/// The node counts as busy once requests have been waiting for this long without a break.
 const BUSY_AFTER: Duration = Duration::from_millis(500);
 
 /// Counts the requests to connect that have no answer yet.
 #[derive(Debug, Default)]
 pub(in crate::server) struct PendingConnects(Mutex<Option<BusyPeriod>>);
 
-/// A time in which at least one request has always been waiting.
+/// A period in which at least one request was waiting at all times.
 #[derive(Debug)]
 struct BusyPeriod {
     since: Instant,

@@ -28,7 +28,7 @@ use crate::{
     },
 };
 
-/// How much longer a body may take for each byte that has arrived. So a line of 4 KB a second is fast enough.
+/// How much longer a body may take for each byte that has arrived. So an upload of 4 KB a second is fast enough.
 pub(in crate::server) const TIME_PER_BYTE: Duration = Duration::from_micros(250);
 
 /// A complete body, and the memory that it takes.
@@ -144,12 +144,12 @@ impl ReceiveError {
 /// again.
 const STORED_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a short post waits if another node owns its session. The link to that node may be narrow, and the client's
-/// next try is likely to take another way.
+/// How long a short post waits if another node owns its session. The link to that node may have low bandwidth, and the
+/// client's retry is likely to take another route.
 const FORWARDED_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a post waits for room among its session's open pushes, and how often it looks. Then it is answered without
-/// an acknowledgement, which slows its client down and is no error.
+/// How long a post waits for room among its session's open pushes. Then it is answered without an acknowledgement,
+/// which slows its client down and is no error.
 const ROOM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Handles a post of a client that speaks postman: its pushes, and its confirmation.
@@ -237,7 +237,8 @@ pub(in crate::server) fn is_write(key: &PushKey, message: &Message) -> bool {
     key.answered().is_none() && !Envelope::is_one(message)
 }
 
-/// Refuses the pushes to a channel to which a post's own claims give no right. The session's owner does not know them.
+/// Refuses the pushes to a channel that the `Claims` of this post's user do not allow. The node that owns the session
+/// does not know these `Claims`.
 async fn refuse_channel_writes(
     application: &dyn Application,
     requester: &Requester,
@@ -275,7 +276,7 @@ fn refuse_pushes(
     refused.map(|(key, _)| FromNode::Refused { key, error: reason.to_owned() }).collect()
 }
 
-/// Returns the acknowledgements of a post's first pushes.
+/// Passes a post to the cluster, and returns the acknowledgements of those of its first pushes that are stored.
 async fn store(
     hub: &Hub,
     permit: &AccessPermit,
@@ -301,7 +302,7 @@ pub(in crate::server) fn is_full(hub: &Hub, session: SessionId) -> bool {
     hub.read(|core| core.replica().inbox(session).is_some_and(|inbox| !inbox.has_room()))
 }
 
-/// The frames of a post, by what becomes of them.
+/// The frames of a post, grouped by how they are handled.
 struct Frames {
     post: Post,
     fleeting: Vec<Message>,
@@ -329,7 +330,7 @@ fn read(
             }
             FromClient::Push { key, message, .. } => pushes.push((key, message)),
             FromClient::Fleeting { message, .. } => fleeting.push(message),
-            FromClient::Had(_) => {} // Only WebSockets are patient.
+            FromClient::Had(_) => {} // Only WebSockets delay confirmations.
             FromClient::Confirm(number) => {
                 let Series { name, .. } = series.ok_or(InvalidFrame::Incomplete)?;
                 confirmed = Some((name, Mark::new(number)));

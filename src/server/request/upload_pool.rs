@@ -1,8 +1,8 @@
-//! A limit on the memory of messages that are being received, in which stalled uploads give way to others.
+//! A memory limit for messages that are being received. Stalled uploads are evicted in favor of others.
 //!
-//! When the pool is full, the oldest large message that is still incomplete loses its place: to a small message at
-//! once, and to a large one after a second. So clients that stall uploads cannot keep others out, and uploads that
-//! make progress do not push each other out.
+//! When the pool is full, the oldest large message that is still incomplete is evicted: for a small message at once,
+//! and for a large one after a second. So clients that stall uploads cannot keep others out, and uploads that make
+//! progress do not evict each other.
 
 use std::{
     collections::BTreeMap,
@@ -18,7 +18,7 @@ use crate::base::clock;
 /// The size from which a message is large.
 const LARGE_BYTES: usize = 16 << 10;
 
-/// How long an incomplete message keeps its place against others of its own kind.
+/// How long an incomplete message is protected from eviction by others of its own size class.
 const PROTECTED_FOR: Duration = Duration::from_secs(1);
 
 /// A limit on the memory of messages that are being received. Cheap to clone: clones share the same limit.
@@ -29,7 +29,7 @@ pub(crate) struct UploadPool(Arc<Mutex<PoolState>>);
 struct PoolState {
     limit_bytes: usize,
     bytes: usize,
-    /// The messages that may lose their place, in the order in which they do.
+    /// The messages that may be evicted, in the order of eviction.
     incomplete: BTreeMap<EvictionOrder, Incomplete>,
     begun: u64,
 }
@@ -48,7 +48,7 @@ struct Incomplete {
     waker: Waker,
 }
 
-/// The pool has no room for a message, or the message has lost its place.
+/// The pool has no room for a message, or has evicted it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct NoRoom;
 
@@ -69,7 +69,8 @@ impl UploadPool {
 }
 
 impl PoolState {
-    /// Makes room for `more` bytes of the message with this rank. Returns the tasks whose messages lost their place.
+    /// Evicts incomplete messages until `more` bytes of the message with this `order` fit, as far as that is allowed.
+    /// Returns the wakers of the evicted messages.
     fn make_room(&mut self, more: usize, order: EvictionOrder, now: Instant) -> Vec<Waker> {
         let mut evicted = Vec::new();
         while self.bytes + more > self.limit_bytes
@@ -99,7 +100,7 @@ pub(crate) struct Reservation {
 #[derive(Clone, Copy, Debug)]
 enum Allocation {
     None,
-    /// It has lost its place if the pool no longer lists this rank.
+    /// The message was evicted if the pool no longer lists this key.
     Incomplete(EvictionOrder),
     Complete {
         bytes: usize,
@@ -107,7 +108,7 @@ enum Allocation {
 }
 
 impl Reservation {
-    /// Sets how many bytes an incomplete message takes. `waker` is woken if the message loses its place.
+    /// Sets how many bytes an incomplete message takes. `waker` is woken if the message is evicted.
     ///
     /// # Errors
     ///
@@ -116,7 +117,7 @@ impl Reservation {
         self.set(bytes, Some(waker))
     }
 
-    /// Sets how many bytes a complete message takes. It keeps its place from now on.
+    /// Sets how many bytes a complete message takes. It cannot be evicted from now on.
     ///
     /// # Errors
     ///
@@ -128,10 +129,12 @@ impl Reservation {
     /// Frees the memory, so that the reservation can serve the next message.
     pub(crate) fn release(&mut self) {
         if !matches!(self.allocation, Allocation::None) {
-            let _ = take(&mut self.allocation, &mut self.pool.0.lock()); // It may have lost its place.
+            let _ = take(&mut self.allocation, &mut self.pool.0.lock()); // It may have been evicted.
         }
     }
 
+    /// Resizes the reservation to `bytes`, and evicts other messages if needed. With a `waker`, the message counts as
+    /// incomplete.
     fn set(&mut self, bytes: usize, waker: Option<&Waker>) -> Result<(), NoRoom> {
         let now = clock::now();
         let mut state = self.pool.0.lock();

@@ -170,7 +170,7 @@ impl Channel {
         closed.is_some_and(|closed| closed.reason == CloseReason::Application)
     }
 
-    /// Returns the rest of a [dismissed](Self::is_dismissed) session, as the answer to a poll.
+    /// Returns the remaining packets of a [dismissed](Self::is_dismissed) session, as the answer to a poll.
     pub(super) fn into_last_packets(mut self) -> String {
         let mut packets = String::new();
         while self.write(&mut packets, &Context::from_waker(Waker::noop())) == Ok(Backlog::More) {}
@@ -178,6 +178,7 @@ impl Channel {
         packets
     }
 
+    /// Writes the events of a batch in order, with their offsets if recovery is on. Fails if the batch has a gap.
     fn write_batch(&mut self, batch: &mut Batch, sink: &mut dyn Sink) -> Result<(), Close> {
         for stored in batch.acknowledged.drain(..) {
             self.retried.set_stored(&stored.key);
@@ -236,6 +237,7 @@ impl Channel {
         Close::new(CloseCode::SlowConsumer, "messages were lost")
     }
 
+    /// Writes one message as a Socket.IO event, with `offset` as its last argument if there is one.
     fn write_entry(&self, entry: &Entry, offset: Option<&Position>, sink: &mut dyn Sink) {
         let knows_events = self.form != EventForm::Messages;
         let encode = |entry: &Entry| {

@@ -137,6 +137,8 @@ impl EngineConnection {
         }
     }
 
+    /// Admits the client to a namespace, resumes or begins its session, and calls the connect handler. Then adds the
+    /// channel to this connection.
     async fn try_connect(self: &Arc<Self>, namespace: &str, auth: String) -> Result<(), Denied> {
         let endpoint = &self.endpoint;
         if self.state.lock().channels.len() >= MAX_NAMESPACES {
@@ -291,6 +293,7 @@ impl EngineConnection {
         Some((feed, offsets))
     }
 
+    /// Attaches `session`, or a new session if it is `None`, with this connection's current transport.
     async fn open(
         &self,
         session: Option<SessionId>,

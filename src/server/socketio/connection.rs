@@ -285,8 +285,8 @@ impl EngineConnection {
         }))
     }
 
-    /// Waits until a handler can take another event. Reading goes on while an acknowledgement is awaited, because
-    /// the handler may be waiting for just that.
+    /// Waits until the handler's mailbox has room for another event. While an acknowledgement is awaited, the mailbox's
+    /// reserve is used too, because the handler may be waiting for that acknowledgement.
     fn poll_room(&self, mailbox: &GatedMailbox, cx: &Context<'_>) -> Poll<()> {
         let mut state = self.state.lock();
         if state.awaits_acknowledgement() && mailbox.has_reserve() {
@@ -497,7 +497,7 @@ impl ConnectionState {
         }
     }
 
-    /// Queues a ping if one is due, and checks all timeouts. Returns false if the client counts as gone.
+    /// Queues a ping if one is due, and checks all timeouts. Returns false if the client has timed out.
     pub(super) fn try_keep_alive(&mut self, now: Instant, settings: &Settings) -> bool {
         if self.connect_by.is_some_and(|due| due <= now) {
             return false;

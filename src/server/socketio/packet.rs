@@ -84,7 +84,7 @@ impl Parser {
         Ok(packet)
     }
 
-    /// Returns the texts from which another parser can go on.
+    /// Returns the parts of an incomplete packet as texts, so that another node's parser can complete it.
     pub(super) fn into_unfinished(self) -> Vec<String> {
         self.unfinished.into_iter().map(String::from).collect()
     }

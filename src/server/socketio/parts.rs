@@ -1,4 +1,4 @@
-//! Splits a question that is too long for one message between nodes, and joins it again.
+//! Splits a peer request that is too long for one message between nodes, and joins it again.
 
 use std::{
     collections::HashMap,
@@ -8,10 +8,10 @@ use std::{
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-/// The most text of a question or of a part. Escaped as JSON, that fits a message between nodes.
+/// The maximum length of a request or of a part. Escaped as JSON, that fits a message between nodes.
 pub(super) const MAX_PART_BYTES: usize = 256 << 10;
 
-/// How long the first parts of a question wait for the next one.
+/// How long the first parts of a request are kept while the next one has not arrived.
 const KEPT_FOR: Duration = Duration::from_secs(15);
 
 /// A piece of the JSON of a question.
@@ -37,7 +37,7 @@ pub(super) fn split(mut text: &str) -> impl Iterator<Item = Part> {
     })
 }
 
-/// The questions of which some parts have arrived.
+/// The requests of which some parts have arrived.
 #[derive(Default)]
 pub(super) struct Joiner(HashMap<u64, (Instant, String)>);
 

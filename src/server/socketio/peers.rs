@@ -1,8 +1,8 @@
-//! Requests between nodes ("questions"), for Socket.IO clients whose HTTP requests arrive at a node that
-//! does not own their connection.
+//! Requests between nodes, for Socket.IO clients whose HTTP requests arrive at a node that does not own their
+//! connection.
 //!
-//! A peer replies to each question at once. A slow operation, such as a poll, carries a ticket (a correlation
-//! id), and the peer later sends the result as a question in the other direction.
+//! A peer replies to each request at once. A slow operation, such as a poll, carries a ticket (a correlation id), and
+//! the peer later sends the result as a request in the other direction.
 
 use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 
@@ -194,7 +194,8 @@ pub(crate) trait Peers: Send + Sync {
 pub(crate) type ResponseFuture<'a> =
     Pin<Box<dyn Future<Output = Option<PeerResponse>> + Send + 'a>>;
 
-/// How long a node retries a forwarded request while the connection is busy. A post waits as long as its handler is behind.
+/// How long a node retries a forwarded request while the connection is busy. A post waits as long as its
+/// handler is behind.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The delay between those retries.
@@ -203,7 +204,7 @@ const BUSY_PAUSE: Duration = Duration::from_millis(50);
 /// How long the reply to a forwarded POST waits for its handling. The handling continues after this timeout.
 const POST_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Asks a node once, in parts if the question is long.
+/// Sends a request to a node once, in parts if it is long.
 async fn ask_in_parts(
     peers: &dyn Peers,
     node: NodeId,
@@ -229,7 +230,7 @@ async fn ask_in_parts(
 }
 
 impl Endpoint {
-    /// Asks a node, and asks again while the connection is busy.
+    /// Sends a request to a node, and retries while the connection is busy.
     pub(super) async fn ask_peer(
         &self,
         node: NodeId,
@@ -264,7 +265,7 @@ impl Endpoint {
         answer.map(|answer| answer.json)
     }
 
-    /// Sends a question with a ticket, and waits for the deferred result. Fails if the link is lost.
+    /// Sends a request with a ticket, and waits for the deferred result. Fails if the link is lost.
     pub(super) async fn ask_for_answer(
         &self,
         node: NodeId,
@@ -282,7 +283,7 @@ impl Endpoint {
         }
     }
 
-    /// Asks a node in the background, and ignores its answer.
+    /// Sends a request to a node in the background, and ignores the response.
     pub(super) fn notify_peer(self: &Arc<Self>, node: NodeId, peer_request: PeerRequest) {
         let endpoint = Arc::clone(self);
         self.tasks.spawn(Span::current(), async move {
@@ -290,7 +291,7 @@ impl Endpoint {
         });
     }
 
-    /// Answers a question of another node.
+    /// Answers a request of another node. A request in parts is executed when its last part arrives.
     pub(crate) async fn answer_peer(self: &Arc<Self>, peer_request: PeerRequest) -> PeerResponse {
         let PeerRequest::Part(part) = peer_request else {
             return self.answer_whole(peer_request).await;
@@ -304,6 +305,7 @@ impl Endpoint {
         }
     }
 
+    /// Executes a complete request of another node.
     async fn answer_whole(self: &Arc<Self>, peer_request: PeerRequest) -> PeerResponse {
         let answered = match peer_request {
             PeerRequest::Part(_) => Err(Refused),

@@ -166,6 +166,7 @@ impl EngineConnection {
         Err(Refused)
     }
 
+    /// Collects the pending packets, and returns them as the poll's response once there is one.
     fn poll_packets(&self, cx: &Context<'_>) -> Poll<Result<String, Refused>> {
         let now = clock::now();
         let mut packets = String::new();
@@ -210,6 +211,7 @@ impl EngineConnection {
         self.state.lock().posted_bytes < 2 * self.endpoint.settings.max_bytes()
     }
 
+    /// Handles the packets of a post one after the other.
     async fn receive_all(self: &Arc<Self>, parser: &mut Parser, body: &str) -> Result<(), End> {
         for text in body.split(packet::SEPARATOR) {
             if let Some(work) = self.receive(parser, packet::parse(text)?)? {

@@ -1,7 +1,7 @@
 //! Events that a client may send again, as `socket.io-client` does with its option `retries`.
 //!
-//! Such an event is a [keyed push](crate::server::keyed), and its outcome is the acknowledgement. Only that of an
-//! `App` can carry an error. So if another handler fails, nothing is acknowledged, and the client's next retry is a new push.
+//! Such an event is a [keyed push](crate::server::keyed), and its outcome is the acknowledgement. Only that of an `App`
+//! can carry an error. So if another handler fails, nothing is acknowledged, and the client's next retry is a new push.
 
 use super::{
     channel::Channel,
@@ -17,8 +17,8 @@ use crate::{
     server::keyed::{self, Rerun},
 };
 
-/// The arguments of the acknowledgement for an event whose answer is gone. Without any acknowledgement, the client would
-/// retry until the key is forgotten too, and the handler would run again.
+/// The arguments of the acknowledgement for an event whose answer is gone. Without any acknowledgement, the client
+/// would retry until the key is forgotten too, and the handler would run again.
 const ANSWER_LOST: &str =
     r#"[{"error":"answer_lost","message":"the event was handled, but its answer is not known"}]"#;
 

@@ -1,7 +1,7 @@
 //! Signs a client in with the `token` of its `auth`.
 //!
-//! The token arrives with the CONNECT packet of a namespace, after the request. It becomes that request's `Authorization`
-//! header, so the application's one `authenticate` function serves these clients too.
+//! The token arrives with the CONNECT packet of a namespace, after the request. It becomes that request's
+//! `Authorization` header, so the application's one `authenticate` function serves these clients too.
 
 use http::HeaderValue;
 use serde::Deserialize;

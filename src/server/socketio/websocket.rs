@@ -1,4 +1,4 @@
-//! The WebSocket of a client of Socket.IO: the upgrade from polls, and what is spoken on it.
+//! The WebSocket of a Socket.IO client: the upgrade from polling, and the protocol after it.
 //!
 //! The client confirms delivery by answering WebSocket pings, which its application never sees. Engine.IO
 //! has pings of its own, by which the client notices that the node is gone.
@@ -231,7 +231,8 @@ async fn close<IO: AsyncRead + AsyncWrite + Unpin>(socket: &mut Socket<IO>) {
     let _ = tokio::time::timeout(CLOSE_TIMEOUT, closed).await; // The client may be gone.
 }
 
-/// After a close frame, the Java client ignores the end of the connection until its ping times out.
+/// Returns whether this is the Java client. After a close frame, that client ignores the end of the connection until
+/// its ping times out.
 fn is_java(connection: &EngineConnection) -> bool {
     connection.client.redacted().user_agent().is_some_and(|agent| agent.starts_with("okhttp/"))
 }
@@ -250,7 +251,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Sink for Socket<IO> {
     }
 }
 
-/// What is spoken on a WebSocket that carries a connection.
+/// The protocol of a WebSocket that carries an Engine.IO connection.
 struct EngineProtocol {
     connection: Arc<EngineConnection>,
     parser: Parser,
@@ -261,7 +262,7 @@ struct EngineProtocol {
     /// The marks that the client confirms with its pong to the last ping.
     marks: Vec<(AttachmentKey, Mark)>,
     mark_timer: MarkTimer,
-    /// When the heartbeat is due. A copy, so that a delivery needs no lock to look at it.
+    /// When the heartbeat is due. It is a copy, so that a delivery can read it without a lock.
     beat_at: Instant,
 }
 

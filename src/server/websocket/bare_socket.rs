@@ -1,4 +1,4 @@
-//! What is spoken on a bare WebSocket (one without a session): whatever the client and the WebSocket's own handler say.
+//! The protocol of a bare WebSocket (one without a session): it relays frames between the client and its handler.
 //!
 //! ```text
 //!              the client closes, breaks a rule, or is lost

@@ -103,6 +103,7 @@ impl FrameReader {
         !matches!(self.stage, Stage::Head(Head { len: 0, .. })) || self.message.is_some()
     }
 
+    /// Validates a frame whose header is decoded, and prepares to read its payload.
     fn begin(&mut self, payload: Payload) -> Result<(), Violation> {
         if payload.opcode >= opcode::CLOSE {
             if !payload.is_final {
@@ -134,6 +135,7 @@ impl FrameReader {
     }
 }
 
+/// Decodes the code and the reason of a close frame.
 fn read_close(payload: &[u8]) -> Result<Incoming, Violation> {
     let (code, reason) = match payload {
         [] => return Ok(Incoming::Closed { code: CloseCode::NONE, reason: String::new() }),
@@ -220,6 +222,8 @@ impl Head {
     /// Two bytes, up to eight more for the length, and four for the mask.
     const MAX_BYTES: usize = 14;
 
+    /// Takes header bytes from the front of `input`. Returns the description of the payload once the header is
+    /// complete.
     fn read(&mut self, input: &mut &[u8]) -> Result<Option<Payload>, Violation> {
         if !self.try_fill(input, 2) {
             return Ok(None);

@@ -1,4 +1,4 @@
-//! What is spoken on a WebSocket that is attached to a session.
+//! The protocol of a WebSocket that is attached to a session.
 //!
 //! ```text
 //!            the client closes, breaks a rule, is silent for too long, or is gone
@@ -49,16 +49,18 @@ use crate::{
     },
 };
 
-/// How often a client gets a sign of life while its long message is arriving, or its handler is behind.
+/// How often a client gets a keepalive while its long message is arriving, or its handler is behind.
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(1);
 
-/// After how many bytes a patient client is asked to confirm promptly. A reconnect repeats little more.
+/// After how many bytes a client with delayed confirmation is asked to confirm promptly. So a reconnect resends little
+/// more than this.
 const MAX_UNMARKED_BYTES: usize = 16 << 10;
 
-/// How long a patient client confirms promptly after a reconnect. A line that keeps breaking would fill up with repeats.
+/// How long a client with delayed confirmation confirms promptly after a reconnect. Otherwise resent messages would
+/// fill up a connection that keeps breaking.
 const PROMPT_AFTER_RESUME: Duration = Duration::from_secs(30);
 
-/// How long a stock client that is sent off may take to confirm its last messages, and to answer the close frame.
+/// How long a stock client may take in a graceful close to confirm its last messages, and to answer the close frame.
 const GRACEFUL_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How serving a client ended.
@@ -93,8 +95,8 @@ struct SessionProtocol {
     graceful_close: Option<Box<GracefulClose>>,
 }
 
-/// A stock client that the node [sends off](crate::server::stock). It gets no further message.
-/// What it sends is handled until it answers the close frame.
+/// The [graceful close](crate::server::stock) of a stock client's WebSocket. The client gets no further message. Its
+/// own messages are handled until it answers the close frame.
 struct GracefulClose {
     close: Close,
     /// The number of the ping behind its last message.
@@ -118,7 +120,7 @@ struct Heartbeat {
     missed: u32,
     /// How many may be missed. A client that gets them more often has no less time to answer.
     max_missed: u32,
-    /// When the client last got a sign of life in place of an answer to its pings.
+    /// When the client last got a keepalive in place of an answer to its pings.
     keepalive_at: Instant,
     /// True if anything was written since the last heartbeat.
     written: bool,
@@ -228,7 +230,7 @@ impl SocketProtocol for SessionProtocol {
         }
     }
 
-    /// A client cannot see the progress of its upload, and its pings wait behind that.
+    /// Sends a keepalive, because a client cannot see the progress of its upload, and its pings wait behind the upload.
     fn handle_incomplete(&mut self, socket: &mut Socket<impl Io>) {
         self.send_keepalive(socket, clock::now());
     }
@@ -379,7 +381,7 @@ impl SessionProtocol {
         }
     }
 
-    /// Shows a client that the node is alive, although it does not read the client's pings.
+    /// Sends a keepalive to a postman client whose pings the node cannot read now, at most every `KEEPALIVE_EVERY`.
     fn send_keepalive(&mut self, socket: &mut Socket<impl Io>, now: Instant) {
         if !self.dialect.is_postman() || now < self.heartbeat.keepalive_at + KEEPALIVE_EVERY {
             return;
@@ -391,7 +393,7 @@ impl SessionProtocol {
         }
     }
 
-    /// Returns when a client that is ahead of its handler needs the next sign of life.
+    /// Returns when the next keepalive is due, if reading from a postman client waits for its handler.
     fn keepalive_due(&self) -> Option<Instant> {
         let is_slowed = matches!(self.blocked, Some(Blocked::Mailbox(_) | Blocked::Push(..)));
         (is_slowed && self.dialect.is_postman())
@@ -405,6 +407,7 @@ impl SessionProtocol {
         self.pings
     }
 
+    /// Decodes a message of the client, and handles it as a handler call, a confirmation or a push.
     fn handle_message(
         &mut self,
         socket: &mut Socket<impl Io>,
@@ -466,6 +469,7 @@ impl SessionProtocol {
         self.mark_timer.handle_mark();
     }
 
+    /// Queues the acknowledgements and messages of a batch, and a mark if one is due.
     fn write_batch(
         &mut self,
         socket: &mut Socket<impl Io>,

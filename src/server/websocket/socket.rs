@@ -234,6 +234,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Socket<IO> {
         &self.queue
     }
 
+    /// Reads once from the connection, and decodes at most one frame. Keeps the remaining bytes in `unread`.
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<ReadFrame> {
         let Self { io, reader, unread, has_progressed, .. } = self;
         let polled = poll_read(io, cx, |mut bytes| {
@@ -250,6 +251,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Socket<IO> {
         polled.map(|read| read.unwrap_or_else(|error| Err(SocketError::Io(error.kind()))))
     }
 
+    /// Decodes at most one frame from the bytes that an earlier read has left over.
     fn read_unread(&mut self) -> ReadFrame {
         let unread = mem::take(&mut self.unread);
         let mut rest = &unread[..];
@@ -291,6 +293,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Socket<IO> {
         frame
     }
 
+    /// Stops reading after an error, and queues a close frame if the client can still receive one.
     fn fail(&mut self, error: SocketError) -> Incoming {
         match &error {
             SocketError::Violation(_) | SocketError::NoRoom if self.omits_close => {}

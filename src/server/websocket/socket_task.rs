@@ -6,7 +6,7 @@
 //! 1. It reads from the client, as far as the protocol keeps up.
 //! 2. It lets the protocol fill the write queue, as far as that has room.
 //! 3. It lets the protocol handle its timeout.
-//! 4. It writes the queue, and goes on with step 2 if there was more.
+//! 4. It writes the queue, and returns to step 2 if there was more.
 //!
 //! So a slow client costs one full queue, and a slow handler one message. The hub's fan-out loop may do steps 2
 //! and 4 for an idle task.
@@ -41,7 +41,7 @@ pub(in crate::server) const MAX_MISSED: u32 = 2;
 /// How long a client may take to confirm that the connection is closed.
 pub(in crate::server) const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What is spoken on a WebSocket. A method that returns an error ends the connection.
+/// The protocol on a WebSocket. A method that returns an error ends the connection.
 pub(in crate::server) trait SocketProtocol: Send + 'static {
     /// How a connection ends.
     type End;
@@ -55,7 +55,7 @@ pub(in crate::server) trait SocketProtocol: Send + 'static {
     /// Returns whether earlier input keeps the protocol from taking more.
     fn is_busy(&self, socket: &Socket<impl Io>) -> bool;
 
-    /// Goes on with the input that keeps the protocol busy. Wakes `cx` if it must wait for something.
+    /// Continues to handle the input that keeps the protocol busy. If it must wait, `cx` is woken later.
     fn resume(&mut self, cx: &mut Context<'_>);
 
     /// Handles the client's next input.
@@ -68,14 +68,15 @@ pub(in crate::server) trait SocketProtocol: Send + 'static {
     /// Notes that more of a message has arrived, but not all.
     fn handle_incomplete(&mut self, _: &mut Socket<impl Io>) {}
 
-    /// Queues some output, and returns whether there may be more. If not, wakes `cx` once there is.
+    /// Queues some output. After [`Backlog::Empty`], `cx` is woken once there is more.
     fn write(
         &mut self,
         socket: &mut Socket<impl Io>,
         cx: &Context<'_>,
     ) -> Result<Backlog, Self::End>;
 
-    /// Checks whether a call of the waker of `write` means the end, before the task reads or waits for room.
+    /// Checks whether the waker of `write` fired because the connection has ended. The task calls this before it reads
+    /// or waits for room.
     fn check_ended(&mut self, _: &mut Socket<impl Io>, _: &Context<'_>) -> Result<(), Self::End> {
         Ok(())
     }
@@ -94,7 +95,7 @@ pub(in crate::server) trait SocketProtocol: Send + 'static {
         now: Instant,
     ) -> Result<(), Self::End>;
 
-    /// Ends the conversation, and queues a close frame unless the client is gone.
+    /// Ends the protocol, and queues a close frame unless the client is gone.
     fn finish(&mut self, socket: &mut Socket<impl Io>, end: Self::End);
 }
 
@@ -120,7 +121,7 @@ impl<IO: Io, P: SocketProtocol> SocketTask<IO, P> {
         Arc::new(Self { driver: Mutex::new(driver), wakers })
     }
 
-    /// Returns the socket as the fan-out loop knows it.
+    /// Returns the handle through which the hub's fan-out loop writes to this socket.
     pub(in crate::server) fn target(self: &Arc<Self>) -> Weak<dyn FanOutTarget> {
         Arc::downgrade(self) as _
     }
@@ -152,7 +153,7 @@ impl<IO: Io, P: SocketProtocol> FanOutTarget for SocketTask<IO, P> {
         if protocol.is_busy(socket) || !socket.queue().is_empty() {
             return false;
         }
-        // On a close, an error or a due alarm, return false: the task sees the same state and handles it.
+        // On a close, an error or a due timer, return false: the task sees the same state and handles it.
         matches!(
             protocol.write(socket, &Context::from_waker(&self.wakers.writing)),
             Ok(Backlog::Empty)
@@ -172,7 +173,7 @@ impl<IO: Io, P: SocketProtocol> FanOutTarget for SocketTask<IO, P> {
 }
 
 impl<IO: Io, P: SocketProtocol> Driver<IO, P> {
-    /// Does all that can be done now. `cx` is woken when there is more.
+    /// Reads, writes and handles timeouts as far as possible without waiting. `cx` is woken when there is more to do.
     fn serve(
         &mut self,
         cx: &mut Context<'_>,
@@ -241,7 +242,7 @@ impl<IO: Io, P: SocketProtocol> Driver<IO, P> {
         Ok(())
     }
 
-    /// Checks the alarm and the shutdown. Returns whether the protocol has handled a timeout.
+    /// Polls the timer and the shutdown. Returns whether the protocol has handled a timeout.
     ///
     /// Both are polled only when signalled, not at each delivery: `shutdown` takes locks that all clients share.
     fn try_handle_timeout(
@@ -263,7 +264,8 @@ impl<IO: Io, P: SocketProtocol> Driver<IO, P> {
         Ok(true)
     }
 
-    /// Sets the alarm to the protocol's timeout. Returns whether that has changed, so that it must be polled.
+    /// Sets the timer to the protocol's timeout. Returns true if the deadline has changed, so that the timer must be
+    /// polled.
     fn try_reschedule_timer(&mut self) -> bool {
         let due = self.protocol.timeout();
         let has_changed = self.timer.due() != due;
