@@ -1,0 +1,170 @@
+//! Answers the polls of Atmosphere, postman and plain clients.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::{Response, request::Parts};
+
+use super::{Answer, Server};
+use crate::{
+    hub::{AccessPermit, Incident, connection::Transport},
+    id::TopicName,
+    proto::Parting,
+    server::{
+        Body, ClientVersion, ConnectionPermit, Greeting, Negotiation, Purpose, attaching,
+        encoding::dialect::Dialect,
+        http::responses,
+        poll::{
+            long_poll::LongPoll,
+            poller::{AcceptedPoll, Connection, MissedAnswer, Poller},
+        },
+        request::{local::is_kept_by_client, pending_connects::PendingConnect},
+    },
+};
+
+impl Server {
+    /// Answers a poll. Continues with the session's `Poller` if the client has received the last answer. Otherwise
+    /// attaches the session again, with a new `Poller`.
+    pub(super) async fn poll(
+        &self,
+        negotiation: &Negotiation,
+        permit: &AccessPermit,
+        pending_connect: Option<PendingConnect<'_>>,
+    ) -> Answer {
+        let path = permit.topic();
+        let parts = permit.requester().head();
+        let found = self.poller_of(negotiation, path);
+        if let Some(poller) = &found {
+            poller.feed().renew(&*self.application, permit);
+        }
+        let accepted = found
+            .as_ref()
+            .map(|poller| poller.begin(negotiation.position.as_ref(), negotiation.series));
+        let waits = negotiation.protocol && negotiation.client == ClientVersion::Modern;
+        let mut is_certain = !waits || matches!(accepted, Some(Ok(_)));
+        let (poller, AcceptedPoll { number, is_back }) = match (found, accepted) {
+            (Some(poller), Some(Ok(accepted))) => (poller, accepted),
+            (_, missed) => {
+                let missed = missed.and_then(Result::err);
+                if matches!(missed, Some(MissedAnswer::Series)) {
+                    return Err(responses::series_out_of_sync());
+                }
+                if let Some(answer) = self.answer_missed_end(negotiation, path).await {
+                    return Ok(answer);
+                }
+                let feed = self.open(negotiation, permit).await?;
+                self.count_client(parts);
+                if negotiation.series.is_some() || !negotiation.postman {
+                    feed.finish_move().await;
+                }
+                let parting = if waits && missed.is_none() { feed.parting().await } else { None };
+                is_certain |= parting == Some(Parting::Whole);
+                let session = feed.session();
+                let watches_connection =
+                    !matches!(missed, Some(MissedAnswer::Attachment { watches_connection: false }));
+                let position = negotiation.position.clone();
+                let poller =
+                    Arc::new(Poller::new(feed, path.clone(), watches_connection, position));
+                self.polls.insert(session, Arc::clone(&poller));
+                let accepted = poller.start();
+                let was_gone = poller.feed().attached().was_gone || parting == Some(Parting::Lost);
+                let is_back = missed.is_some() || was_gone;
+                (poller, AcceptedPoll { is_back, ..accepted })
+            }
+        };
+        drop(pending_connect); // From here on, the poll waits only for messages.
+        let greeting = Greeting::of_poll(negotiation, is_back);
+        let connection = connection_of(negotiation, parts);
+        let session = poller.feed().session();
+        let poll = LongPoll::new(poller, number, connection, negotiation, greeting, is_certain);
+        let mut response = match negotiation.purpose {
+            Purpose::Connect(Transport::Jsonp) => {
+                responses::long_running(responses::SCRIPT, Body::from(poll))
+            }
+            _ if negotiation.is_stock() => {
+                responses::long_running(responses::TEXT_PLAIN, Body::from(poll))
+            }
+            _ if negotiation.postman => answer_series(poll).await?,
+            _ => self.answer_whole(poll, negotiation).await?,
+        };
+        responses::name_session(&mut response, session);
+        if negotiation.series.is_none() {
+            self.browser_cookies.offer_cookie(&mut response, parts, &negotiation.holder);
+        }
+        Ok(response)
+    }
+
+    /// Answers the next poll of a series whose session the application has ended, perhaps on another node.
+    async fn answer_missed_end(
+        &self,
+        negotiation: &Negotiation,
+        path: &TopicName,
+    ) -> Option<Response<Body>> {
+        let session = negotiation.asked.session().filter(|_| negotiation.series.is_some())?;
+        attaching::catch_up_with_peers(&self.hub, &self.tasks).await;
+        let end = self.hub.missed_end(session, &negotiation.holder)?;
+        let dialect = Dialect::new(negotiation, path);
+        let mut answer = Vec::new();
+        end.news.iter().for_each(|entry| answer.extend_from_slice(dialect.message(entry)));
+        answer.extend_from_slice(&dialect.closed(&end.close)?);
+        Some(responses::text(responses::EVENTS, Body::from(Bytes::from(answer))))
+    }
+
+    /// Returns the `Poller` that served the earlier polls of the client's session.
+    fn poller_of(&self, negotiation: &Negotiation, path: &TopicName) -> Option<Arc<Poller>> {
+        // The session may have ended, with messages that its client is yet to fetch.
+        let asked = negotiation.asked.session().filter(|&session| {
+            self.hub.read(|core| {
+                let known = core.replica().session_or_closed(session);
+                known.is_some_and(|known| known.holder.admits(&negotiation.holder))
+            })
+        });
+        self.polls.find(asked?, path)
+    }
+
+    /// Answers a plain poll, and adds the position that its client has reached with the answer.
+    async fn answer_whole(&self, mut poll: LongPoll, negotiation: &Negotiation) -> Answer {
+        let place = self.connect_policy.parking.take(1);
+        if place.is_none() {
+            self.hub.warnings().note(Incident::Polls, "a plain poll", "answered at once");
+            poll.hurry();
+        }
+        let (answer, token) = match (poll.answer(true).await, &negotiation.position) {
+            // The claim of a node that the client has polled before may come late. The next poll wins again.
+            (Err(close), Some(position))
+                if close.code == crate::proto::CloseCode::Superseded
+                    || close == crate::proto::Close::connect_again() =>
+            {
+                (Bytes::new(), Some(position.token()))
+            }
+            (answer, _) => answer.map_err(responses::ended)?,
+        };
+        let mut response = match answer.is_empty() {
+            true if place.is_none() => responses::nothing_yet(),
+            true => responses::nothing_new(),
+            false => responses::text(responses::TEXT_PLAIN, Body::from(answer)),
+        };
+        if let Some(token) = token {
+            responses::name_position(&mut response, &token);
+        }
+        Ok(response)
+    }
+}
+
+/// Answers a poll of a postman client, in the event stream format.
+async fn answer_series(mut poll: LongPoll) -> Answer {
+    let (answer, _) = poll.answer(false).await.map_err(responses::ended)?;
+    Ok(if answer.is_empty() {
+        responses::nothing_new()
+    } else {
+        responses::text(responses::EVENTS, Body::from(answer))
+    })
+}
+
+/// Returns the request's connection, if the client is expected to reuse it.
+fn connection_of(negotiation: &Negotiation, parts: &Parts) -> Option<Connection> {
+    let is_own = is_kept_by_client(parts);
+    let permit =
+        parts.extensions.get::<ConnectionPermit>().filter(|_| is_own && negotiation.is_stock());
+    permit.map(ConnectionPermit::connection)
+}
