@@ -75,6 +75,13 @@ impl RecentMessages {
     }
 }
 
+/// A broker's message that is now in its topic.
+struct Imported {
+    receipt: Receipt,
+    /// True if this node had published the message before.
+    is_repeated: bool,
+}
+
 impl BridgeTask {
     /// Publishes messages in their order, and waits until another node has them, too. From then on, the broker
     /// need not keep them for this bridge. Removes the messages that are done.
@@ -97,7 +104,7 @@ impl BridgeTask {
                 has_gap_in_all_topics = matches!(&self.config.direction, Direction::Into(template) if template.contains(TOPIC));
             }
             match self.publish(incoming).await {
-                Ok(Some((receipt, is_repeated))) => {
+                Ok(Some(Imported { receipt, is_repeated })) => {
                     receipts.push(receipt);
                     repeated += usize::from(is_repeated);
                 }
@@ -150,8 +157,8 @@ impl BridgeTask {
     }
 
     /// Publishes a broker's message to its target topic. Skips a message that this cluster sent to the broker
-    /// from that same topic, because the topic already has it. Also returns whether this node has had it before.
-    async fn publish(&self, incoming: &Incoming) -> Result<Option<(Receipt, bool)>, PublishError> {
+    /// from that same topic, because the topic already has it.
+    async fn publish(&self, incoming: &Incoming) -> Result<Option<Imported>, PublishError> {
         let Direction::Into(template) = &self.config.direction else { return Ok(None) };
         let Incoming { id, message, topic, origin, .. } = incoming;
         let target = topic_of(template, topic.as_deref())?;
@@ -167,12 +174,13 @@ impl BridgeTask {
         };
         let known = self.recent.lock().get(&key);
         if let Some(id) = known {
-            return Ok(Some((Receipt::new(id, Arc::clone(&self.hub)), true)));
+            let receipt = Receipt::new(id, Arc::clone(&self.hub));
+            return Ok(Some(Imported { receipt, is_repeated: true }));
         }
         let topic = Topic::new(target, Arc::clone(&self.hub));
         let receipt = topic.publish_once(&key, message.clone()).await?;
         self.recent.lock().insert(&key, receipt.id());
-        Ok(Some((receipt, false)))
+        Ok(Some(Imported { receipt, is_repeated: false }))
     }
 }
 

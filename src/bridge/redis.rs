@@ -457,8 +457,7 @@ async fn append_all(
             batches += 1;
             let sent = SentPosition { batches, position: batch.position.clone() };
             let sent = serde_json::to_vec(&sent)?;
-            let (is_done, now) = match append(task, &batch, &sent_keys, (&key, &sent), redis).await
-            {
+            let appended = match append(task, &batch, &sent_keys, (&key, &sent), redis).await {
                 // A transaction goes on after a command has failed, so the place has moved without the messages.
                 Err(error) if error.to_string().contains("WRONGTYPE") => {
                     if let names @ [_, ..] = &sent_keys.names(&batch.messages)[..] {
@@ -470,8 +469,8 @@ async fn append_all(
                 }
                 appended => appended?,
             };
-            stored = now;
-            if !is_done || stored.as_ref() != Some(&sent) {
+            stored = appended.stored;
+            if !appended.is_committed || stored.as_ref() != Some(&sent) {
                 break; // Another node has written meanwhile. Go on behind it.
             }
             task.handle_sent(batch.messages.len(), &batch.position);
@@ -479,15 +478,23 @@ async fn append_all(
     }
 }
 
-/// Appends messages, unless another node has done so since the last call. Returns whether they were appended,
-/// and what Redis has now at the key of the bridge.
+/// The result of [`append`].
+struct Appended {
+    /// False if Redis has aborted the transaction, because the bridge's key had changed.
+    is_committed: bool,
+    /// The value at the bridge's key after the transaction.
+    stored: Option<Vec<u8>>,
+}
+
+/// Appends messages and stores the `sent` position in one transaction, unless another node has written since the
+/// last call.
 async fn append(
     task: &BridgeTask,
     batch: &BrokerBatch,
     sent_keys: &SentKeys,
     (key, sent): (&str, &[u8]),
     redis: &mut Connection,
-) -> Result<(bool, Option<Vec<u8>>), Failure> {
+) -> Result<Appended, Failure> {
     let mut commands = pipe();
     commands.cmd("MULTI").ignore();
     for outgoing in &batch.messages {
@@ -510,8 +517,8 @@ async fn append(
     }
     commands.cmd("SET").arg(key).arg(sent).ignore();
     commands.cmd("EXEC").cmd("WATCH").arg(key).ignore().cmd("GET").arg(key);
-    let (done, now): (Value, Option<Vec<u8>>) = commands.query_async(redis).await?;
-    Ok((done != Value::Nil, now))
+    let (done, stored): (Value, Option<Vec<u8>>) = commands.query_async(redis).await?;
+    Ok(Appended { is_committed: done != Value::Nil, stored })
 }
 
 /// The fields that bridges add to an entry.

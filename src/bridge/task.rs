@@ -71,6 +71,13 @@ struct Status {
     report: BridgeReport,
 }
 
+/// Whether a bridge has made progress between two failures.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Progress {
+    Made,
+    None,
+}
+
 impl BridgeTask {
     /// Creates a bridge without starting it. An outbound bridge starts with the messages published from now on,
     /// unless another node has run it before: then it resumes from that node's position.
@@ -215,7 +222,8 @@ impl BridgeTask {
                 Err(panic) => message_of(&*panic).into(),
             };
             // Connecting alone does not reset the backoff: the same message may fail on every connection.
-            let has_worked = self.handle_lost(&error) || clock::now() - since >= RECONNECT.longest;
+            let has_worked = self.handle_lost(&error) == Progress::Made
+                || clock::now() - since >= RECONNECT.longest;
             failures = if has_worked { 0 } else { failures.saturating_add(1) };
             sleep(RECONNECT.pause(failures)).await;
         }
@@ -289,7 +297,7 @@ impl BridgeTask {
 
     /// Logs why a connection has ended or was never made, unless the same error was just logged. Returns whether
     /// the bridge has made progress since the last failure.
-    fn handle_lost(&self, error: &Failure) -> bool {
+    fn handle_lost(&self, error: &Failure) -> Progress {
         let text = chain(error);
         let mut status = self.status.lock();
         let now = clock::now();
@@ -312,7 +320,7 @@ impl BridgeTask {
             }
             (_, false) => debug!(bridge, error = text, "bridge still interrupted"),
         }
-        has_progressed
+        if has_progressed { Progress::Made } else { Progress::None }
     }
 
     /// Counts messages that the bridge has forwarded.

@@ -156,7 +156,7 @@ impl Channels {
     /// Ends one hold on a channel, and the channel with its last one.
     pub(super) fn release(&mut self, name: &str, hold: &Hold) {
         let holds = self.all.get_mut(name).map(|channel| &mut channel.holds);
-        if hold.release(holds) {
+        if hold.release(holds) == holds::Release::Last {
             self.unsubscribe(name);
         }
     }

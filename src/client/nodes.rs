@@ -246,16 +246,16 @@ impl Nodes {
             .limit(&self.current, self.race.signs_of_life() == Some(SignsOfLife::Alive))
     }
 
-    /// Handles a probe that has found a node while there is no attempt. Returns whether to dial at once.
-    pub(super) fn handle_probed_while_waiting(
-        &mut self,
-        probed: ProbeResult,
-        now: Instant,
-    ) -> bool {
+    /// Handles a probe that has found a node while there is no attempt. That node becomes the next to dial.
+    pub(super) fn handle_probed_while_waiting(&mut self, probed: ProbeResult, now: Instant) {
         self.race.handle_probed(probed, None, now);
         if self.race.has_winner() && self.search.found.is_none() {
             self.search.found = self.race.finish_attempt();
         }
+    }
+
+    /// Returns whether a probe or a drain has named an address to dial at once.
+    pub(super) const fn has_found_node(&self) -> bool {
         self.search.found.is_some()
     }
 

@@ -128,6 +128,22 @@ struct Post {
     series: Option<String>,
 }
 
+/// What the client does after a poll response.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum AfterPoll {
+    PollAgain,
+    /// The response has messages and switches to a new series, so the client waits for its confirmation to be accepted.
+    AwaitConfirmation,
+}
+
+/// Whether a poll response replaces the current series.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum SeriesChange {
+    /// The response continues the series, or begins the first one.
+    None,
+    Switched,
+}
+
 impl Post {
     fn add(&mut self, frame: &str) {
         if !self.body.is_empty() {
@@ -193,8 +209,8 @@ impl<'a> Polls<'a> {
             confirmed.as_mut().enable();
             match self.handle_answer(answer) {
                 // Confirm first: the next poll may reach a third node, which must know what was consumed.
-                Ok(true) => _ = timeout(CONFIRM_WITHIN, confirmed).await,
-                Ok(false) => {}
+                Ok(AfterPoll::AwaitConfirmation) => _ = timeout(CONFIRM_WITHIN, confirmed).await,
+                Ok(AfterPoll::PollAgain) => {}
                 Err(lost) => return lost,
             }
         }
@@ -301,8 +317,8 @@ impl<'a> Polls<'a> {
         (TRACKING_ID, session.map(|session| session.to_string()))
     }
 
-    /// Handles a poll response. Returns true if it has messages and also switches to a new series.
-    fn handle_answer(&self, answer: HttpResponse) -> Result<bool, ConnectionLoss> {
+    /// Passes the frames of a poll response to the machine. Returns an error if the connection must end.
+    fn handle_answer(&self, answer: HttpResponse) -> Result<AfterPoll, ConnectionLoss> {
         let frames: Vec<_> =
             answer.body.lines().filter_map(|line| line.strip_prefix("data:")).collect();
         match answer.status {
@@ -317,29 +333,34 @@ impl<'a> Polls<'a> {
             }
             _ => return Err(ConnectionLoss::Refused(answer)),
         }
-        let is_next_series = frames.first().is_some_and(|first| self.count_response(first));
+        let series_change = frames.first().map(|first| self.count_response(first));
         let is_connected = self.shared.handle(|machine, now| {
             machine.handle_complete(now);
             frames.iter().for_each(|frame| machine.handle_text(frame, now));
             machine.is_connected()
         });
-        match is_connected {
-            true => Ok(is_next_series && frames.len() > 1),
+        if !is_connected {
             // Stop polling: if another connection has taken the session over, a poll would take it back.
-            false => Err(ConnectionLoss::Closed),
+            return Err(ConnectionLoss::Closed);
+        }
+        if series_change == Some(SeriesChange::Switched) && frames.len() > 1 {
+            Ok(AfterPoll::AwaitConfirmation)
+        } else {
+            Ok(AfterPoll::PollAgain)
         }
     }
 
-    /// Counts a poll response, given its first frame. Returns whether it switches to a new series.
-    fn count_response(&self, first: &str) -> bool {
+    /// Counts a poll response in the current series, or begins a new series if its `first` frame is a hello with one.
+    fn count_response(&self, first: &str) -> SeriesChange {
         let mut series = self.series.lock();
         if let Ok(Some(FromNode::Hello { series: Some(name), .. })) = FromNode::decode(first) {
-            return series.replace(Series { name, answers: 1 }).is_some();
+            let previous = series.replace(Series { name, answers: 1 });
+            return if previous.is_some() { SeriesChange::Switched } else { SeriesChange::None };
         }
         if let Some(series) = &mut *series {
             series.answers += 1;
         }
-        false
+        SeriesChange::None
     }
 
     /// Takes as many outgoing frames from the state machine as fit into one post. It sends the rest later.
@@ -430,7 +451,11 @@ mod tests {
             subscribed: None,
             cluster: None,
         };
-        assert!(!polls.count_response(&hello.encode()), "it is the first series");
+        assert_eq!(
+            polls.count_response(&hello.encode()),
+            SeriesChange::None,
+            "it is the first series"
+        );
         hear(&shared, &hello);
         let mut unconfirmed = None;
         assert!(polls.take_post(&mut unconfirmed).is_none(), "there is nothing to post");

@@ -25,7 +25,7 @@ use tokio::{
 
 pub use self::named::{Committed, Follow, LiveState};
 use self::{
-    follower::{Apply, Follower, Loaded, ReceivedChange, Request},
+    follower::{Apply, Follower, Loaded, ReceivedChange, Request, Revision},
     loading::{load, with_jitter},
     window::Window,
 };
@@ -56,7 +56,7 @@ const MAX_WAITING: usize = 4_096;
 pub struct SharedState<S, C> {
     inner: Arc<Inner<S, C>>,
     /// Changes with the state. It has the reason once the state is no longer followed.
-    status: watch::Receiver<Result<(u64, u64, usize), SubscribeError>>,
+    status: watch::Receiver<Result<Revision, SubscribeError>>,
 }
 
 struct Inner<S, C> {
@@ -402,7 +402,7 @@ impl<S: Clone + DeserializeOwned, C> Inner<S, C> {
     async fn run(
         &self,
         subscription: &mut ChannelSubscription,
-        report: impl Fn((u64, u64, usize)),
+        report: impl Fn(Revision),
     ) -> SubscribeError {
         let mut loading = pin!(Fuse::terminated());
         loop {

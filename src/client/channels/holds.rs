@@ -53,14 +53,22 @@ pub(in crate::client) struct Hold {
     is_released: Arc<AtomicBool>,
 }
 
+/// Whether a release has ended the last hold on a channel.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Release {
+    Last,
+    /// Other holds remain, or this one was already released or belongs to an earlier subscription.
+    NotLast,
+}
+
 impl Hold {
-    /// Gives the share up. Returns whether it was the last one of `holds`.
-    pub(super) fn release(&self, holds: Option<&mut Holds>) -> bool {
+    /// Releases this hold, and removes it from the counts of `holds` if it belongs to them.
+    pub(super) fn release(&self, holds: Option<&mut Holds>) -> Release {
         let was_held = !self.is_released.swap(true, Ordering::Relaxed);
         let own = holds.filter(|holds| was_held && Arc::ptr_eq(&holds.identity, &self.on));
-        let Some(holds) = own else { return false };
+        let Some(holds) = own else { return Release::NotLast };
         *holds.count_of(self.holder) -= 1;
-        holds.subscribers + holds.states == 0
+        if holds.subscribers + holds.states == 0 { Release::Last } else { Release::NotLast }
     }
 
     /// Returns why the node has ended the channel.

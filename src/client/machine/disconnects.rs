@@ -98,7 +98,8 @@ impl ClientMachine {
     pub(in crate::client) fn handle_probed(&mut self, probed: ProbeResult, now: Instant) {
         match &mut self.phase {
             Phase::Waiting { until } => {
-                if self.nodes.handle_probed_while_waiting(probed, now) {
+                self.nodes.handle_probed_while_waiting(probed, now);
+                if self.nodes.has_found_node() {
                     *until = now;
                 }
             }

@@ -62,6 +62,17 @@ pub(super) enum ReceivedChange<S, C> {
     Reset,
 }
 
+/// A value that changes whenever the shown state may have changed.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) struct Revision {
+    version: u64,
+    /// How often the client has made a change, accepted a load or resized the window.
+    edits: u64,
+    /// How many of the client's own changes are shown on top of the confirmed state.
+    unconfirmed: usize,
+}
+
+/// A state or an older page, as a node has returned it.
 pub(super) struct Loaded<S> {
     pub(super) version: u64,
     /// Without a state, the client had this version when it asked.
@@ -239,8 +250,12 @@ impl<S: Clone, C> Follower<S, C> {
     }
 
     /// Returns a value that changes whenever the shown state may have.
-    pub(super) fn revision(&self) -> (u64, u64, usize) {
-        (self.version, self.own_count + self.edits, self.own_changes.len())
+    pub(super) fn revision(&self) -> Revision {
+        Revision {
+            version: self.version,
+            edits: self.own_count + self.edits,
+            unconfirmed: self.own_changes.len(),
+        }
     }
 
     fn is_stale(&self) -> bool {
