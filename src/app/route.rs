@@ -160,12 +160,12 @@ impl ClusterLookup {
 
 impl EventReceivers for Routes {
     fn mailbox_for(&self, session: &SessionRecord, call: &Call) -> Option<Arc<Mailbox>> {
-        let kind = if matches!(call, Call::Request) {
+        let queue = if matches!(call, Call::Request) {
             MailboxKind::Requests
         } else {
             MailboxKind::Handler
         };
-        self.session_mailbox(session.id, kind, &session.path, session.holder.principal.as_ref())
+        self.session_mailbox(session.id, queue, &session.path, session.holder.principal.as_ref())
     }
 
     fn handle_access(&self, news: AccessNews) {
