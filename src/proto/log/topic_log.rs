@@ -142,7 +142,7 @@ impl TopicLog {
     /// Takes a message back from the sessions in `from`. The entry keeps its place, so that readers
     /// continue after it, and loses these recipients. If none are left, it also loses its body.
     /// Returns whether that changed anything.
-    pub(in crate::proto) fn withdraw(
+    pub(in crate::proto) fn try_withdraw(
         &mut self,
         id: MessageId,
         from: &Recipients,

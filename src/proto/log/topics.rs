@@ -282,7 +282,7 @@ impl Topics {
     /// Takes a message back from the sessions in `from`. Returns whether that changed anything.
     pub fn withdraw(&mut self, key: TopicKey, id: MessageId, from: &Recipients) -> bool {
         let (topic, ledger) = self.change(key);
-        topic.log.withdraw(id, from, ledger)
+        topic.log.try_withdraw(id, from, ledger)
     }
 
     /// Drops the messages of a topic that everybody has, and those that have waited too long.

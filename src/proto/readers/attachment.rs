@@ -330,7 +330,8 @@ impl Attachment {
             }
             debug_assert!(!reader.is_lent, "the driver takes a reader back before it reads");
             let before = batch.entries.len();
-            self.skipped |= reader.read(self.session, topic(reader.topic), &mut left, batch);
+            let topic_state = topic(reader.topic);
+            self.skipped |= reader.read(self.session, topic_state, &mut left, batch).has_skipped;
             if batch.entries.len() > before {
                 let streak = if self.streak.0 == reader.topic { self.streak.1 } else { 0 };
                 self.streak = (reader.topic, streak.saturating_add(1));

@@ -25,7 +25,7 @@ use crate::{
         log::{pattern::Selection, topics::Retired},
     },
 };
-use subscription::{Exclusivity, Subscription};
+use subscription::{Exclusivity, Subscription, TopicEnd};
 
 /// A subscription's key on one node. It is never used again.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -287,7 +287,8 @@ impl Subscriptions {
     pub(in crate::proto) fn close_if_idle(&mut self, key: TopicKey, topics: &Topics) {
         let Some(topic) = topics.try_get(key).filter(|topic| topic.is_idle()) else { return };
         for reader in self.of(key, &topic.name) {
-            if self.all.get_mut(&reader).is_some_and(|found| found.handle_closed(key, topic)) {
+            let end = self.all.get_mut(&reader).map(|found| found.handle_closed(key, topic));
+            if end == Some(TopicEnd::GapQueued) {
                 self.wake(reader);
             }
         }

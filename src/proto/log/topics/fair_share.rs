@@ -87,7 +87,7 @@ impl Topics {
     ) -> Vec<TopicKey> {
         let mut shrunk = Vec::new();
         if self.bytes() > limit_bytes {
-            let (people, shared) = self.shares(readers);
+            let Shares { people, shared } = self.shares(readers);
             let fair_bytes = limit_bytes / (people.len() + shared.len()).clamp(1, LEAST_SHARE);
             self.drop_largest(people, (limit_bytes, fair_bytes), readers, &mut shrunk);
         }
@@ -100,7 +100,7 @@ impl Topics {
             self.drop_histories(limit_bytes, readers, &mut shrunk);
         }
         if self.bytes() > limit_bytes {
-            let (people, mut shares) = self.shares(readers);
+            let Shares { people, shared: mut shares } = self.shares(readers);
             shares.extend(people);
             self.drop_largest(shares, (limit_bytes, 0), readers, &mut shrunk);
         }
@@ -131,7 +131,7 @@ impl Topics {
     }
 
     /// Returns the shares of people, and those of all other topics.
-    fn shares(&self, readers: &Readers<'_>) -> (Vec<MemoryShare>, Vec<MemoryShare>) {
+    fn shares(&self, readers: &Readers<'_>) -> Shares {
         let mut shared = Vec::new();
         let mut of_people = BTreeMap::<Identity, MemoryShare>::new();
         for (key, topic) in self.iter().filter(|(_, topic)| !topic.log.is_empty()) {
@@ -140,7 +140,7 @@ impl Topics {
                 None => shared.push(MemoryShare::of(key, topic.log.bytes())),
             }
         }
-        (of_people.into_values().collect(), shared)
+        Shares { people: of_people.into_values().collect(), shared }
     }
 
     /// Shrinks the largest share, until all logs fit into `limit_bytes` or no share exceeds `fair_bytes`. A topic
@@ -184,6 +184,15 @@ impl Topics {
             self.evicted += released;
         }
     }
+}
+
+/// The memory of all topics, divided among its users.
+#[derive(Debug)]
+struct Shares {
+    /// One share for each person, with the topics that only this person reads.
+    people: Vec<MemoryShare>,
+    /// One share for each other topic.
+    shared: Vec<MemoryShare>,
 }
 
 /// The topics that count against one user of memory, the largest first.

@@ -39,6 +39,13 @@ pub(super) enum ReadPermission {
     Granted,
 }
 
+/// The result of [`Reader::read`].
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ReadOutcome {
+    /// True if the reader has skipped messages that the session does not need.
+    pub(super) has_skipped: bool,
+}
+
 impl Reader {
     /// Returns whether the log dropped messages that the cursor had not reached. A new reader is
     /// not affected: it starts at the oldest kept message. A lent reader is judged once it is back.
@@ -49,22 +56,21 @@ impl Reader {
             && !self.log.given.includes(topic.log.lost())
     }
 
-    /// Adds the next messages to `batch`. Returns whether it skipped messages that are not for this
-    /// session.
+    /// Adds the next messages and gaps to `batch`, and deducts the messages from `left`.
     pub(super) fn read(
         &mut self,
         session: SessionId,
         topic: &TopicState,
         left: &mut Budget,
         batch: &mut Batch,
-    ) -> bool {
-        let mut skipped = false;
+    ) -> ReadOutcome {
+        let mut has_skipped = false;
         let given = batch.entries.len();
         let is_withdrawn = self.until.as_ref().is_some_and(|until| *until == Position::new());
         if is_withdrawn
             || self.log.cursor == topic.log.end() && self.log.given.includes(topic.log.lost())
         {
-            return skipped;
+            return ReadOutcome { has_skipped };
         }
         if !self.log.given.includes(topic.log.lost()) {
             batch.is_late |= self.is_overtaken(topic);
@@ -101,9 +107,9 @@ impl Reader {
                 left.spend(entry);
                 batch.entries.push(Arc::clone(entry));
             } else {
-                skipped = true;
+                has_skipped = true;
             }
         }
-        skipped
+        ReadOutcome { has_skipped }
     }
 }

@@ -53,7 +53,15 @@ pub(super) struct Subscription {
     pub(super) exclusive: Option<Exclusivity>,
 }
 
-/// The state of an exclusive subscription.
+/// What the closing of a topic means for a subscription.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum TopicEnd {
+    /// The subscription has missed messages, and has a gap to report.
+    GapQueued,
+    NoGap,
+}
+
+/// The progress and the role of an exclusive subscription.
 #[derive(Debug)]
 pub(super) struct Exclusivity {
     /// The position up to which the application has handled all messages, on any node.
@@ -326,19 +334,19 @@ impl Subscription {
         reader.or_else(|| is_grown.then_some(&self.goal))
     }
 
-    /// Drops the state for a topic that is being closed. Returns whether there is a gap to report.
-    pub(super) fn handle_closed(&mut self, key: TopicKey, topic: &TopicState) -> bool {
+    /// Forgets a topic that is being closed. Queues a gap if the subscription lacks dropped messages of it.
+    pub(super) fn handle_closed(&mut self, key: TopicKey, topic: &TopicState) -> TopicEnd {
         let from = self.lacks(key).filter(|given| topic.log.gone.lacks_after(given)).cloned();
         self.round.remove(&key);
         self.grown.remove(&key);
         self.cursors.remove(&key);
-        let is_new = from.is_some();
+        let end = if from.is_some() { TopicEnd::GapQueued } else { TopicEnd::NoGap };
         self.gaps.extend(from.map(|from| {
             let mut to = from.clone();
             topic.log.gone.skip_missing(&mut to);
             Gap { topic: topic.name.clone(), from, to }
         }));
-        is_new
+        end
     }
 
     /// Updates the positions after origins were retired.
