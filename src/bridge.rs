@@ -1,7 +1,7 @@
 //! Bridges between topics and the streams of a broker: see [`Bridge`].
 //!
 //! One node at a time runs a bridge, and `node` decides which one. [`task`] is a bridge on one node: what it
-//! counts, and how it connects again. Messages from a broker go through [`intake`], which publishes each of
+//! counts, and how it connects again. Messages from a broker go through [`inbound`], which publishes each of
 //! them once. Messages to a broker come from an [`outbox`], which reads topics from the position up to which they
 //! were sent. [`redis`], [`jetstream`] and [`nats`] speak to the brokers.
 //! `emitter` is a bridge from Redis to clients of Socket.IO.

@@ -4,11 +4,10 @@
 //! [`Client::subscribe`] opens a channel, [`Channel::call`] calls its handlers, and [`Channel::on`] hears its events.
 //! [`Client::shared_state`] keeps a copy of a channel's state.
 //!
-//! A `Machine` decides everything, without I/O. It numbers, keeps and resends pushes (`outbox`), and waits
+//! A `ClientMachine` decides everything, without I/O. It numbers, keeps and resends pushes (`outbox`), and waits
 //! for answers (`questions`). It tracks what the application has consumed (`inbox`), and detects duplicates
-//! (`seen`). It keeps further topics subscribed (`channels`). It chooses where and when to connect next (`nodes`),
-//! and which addresses to probe meanwhile (`nodes::race`).
-//! A task supplies the time and a connection
+//! (`duplicates`). It keeps further topics subscribed (`channels`). It chooses where and when to connect next
+//! (`nodes`), and which addresses to probe meanwhile (`nodes::race`). A task supplies the time and a connection
 //! (`connector`): a WebSocket, or else `polls`, which use HTTP `requests`.
 //!
 //! ```text

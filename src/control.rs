@@ -165,8 +165,9 @@ impl Control {
         self
     }
 
-    /// Lets the [publisher](Self::publisher) with this name remove users from the topics that match one of the `patterns`,
-    /// by `POST /api/v1/remove`. A pattern that begins with `@user/` lets it sign those users out, by `POST /api/v1/sign-out`.
+    /// Lets the [publisher](Self::publisher) with this name remove users from the topics that match one of the
+    /// `patterns`, by `POST /api/v1/remove`. A pattern that begins with `@user/` lets it sign those users out, by `POST
+    /// /api/v1/sign-out`.
     ///
     /// # Examples
     ///
@@ -236,6 +237,7 @@ impl Control {
         self.keyring.clone()
     }
 
+    /// Adds a token, and records an error if it is too short, or shared with a token for publishing or metrics.
     fn add(&mut self, token: Token, secret: &str) {
         if secret.len() < MIN_TOKEN_BYTES {
             self.mistake.get_or_insert(ControlError::WeakToken);
@@ -247,6 +249,7 @@ impl Control {
         self.tokens.push(token);
     }
 
+    /// Returns the first mistake in the settings. Without one, gives the publishers their rights to remove users.
     fn check(&mut self) -> Result<(), ControlError> {
         match self.mistake.take() {
             Some(mistake) => Err(mistake),
@@ -255,6 +258,7 @@ impl Control {
         }
     }
 
+    /// Gives each publisher's tokens the scope from `allow_removals`. Fails if no publisher has the name.
     fn grant_removals(&mut self) -> Result<(), ControlError> {
         for (name, scope) in self.removals.drain(..) {
             let is_named = |token: &Token| token.name == name && token.is_of_backend();
@@ -326,6 +330,7 @@ impl Node {
         Box::pin(self.serve_operators(listener, control))
     }
 
+    /// Checks that the settings are valid and safe for the listener's address, and serves Tower Control there.
     async fn serve_operators(
         &self,
         listener: std::net::TcpListener,

@@ -65,7 +65,7 @@ impl Message {
         Ok(Self::of(Content::Text(bytes)))
     }
 
-    /// Lets a short message have memory of its own, so that it does not keep a larger buffer from being freed.
+    /// Copies a short message into its own allocation, so that it does not keep a larger buffer from being freed.
     pub(crate) fn unshare(&mut self) {
         const SHORT_BYTES: usize = 8 << 10;
         let (Content::Binary(bytes) | Content::Text(bytes)) = &mut self.content;
@@ -213,7 +213,8 @@ pub enum AnswerError {
         /// A human-readable reason.
         reason: String,
     },
-    /// The session has ended, or its client has left for good. The question may have been handled. Trying again needs another session.
+    /// The session has ended, or its client has left for good. The question may have been handled. Trying again needs
+    /// another session.
     #[error("the session ended before an answer came; the question may have been handled")]
     SessionOver,
     /// The client's node is shutting down, or runs a version that does not answer questions. Connecting to

@@ -24,7 +24,7 @@ impl Lifetime {
     /// Reads the dates of a certificate. Returns `None` if it cannot be read, as one of version 1.
     pub(crate) fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
         let certificate = EndEntityCert::try_from(certificate).ok()?;
-        // Without authorities this always fails. But it looks at the dates first, and its error names them.
+        // Without authorities this always fails. But it checks the dates first, and its error names them.
         let verify_at = |seconds| {
             let time = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
             let usage = KeyUsage::server_auth();

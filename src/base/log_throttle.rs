@@ -23,7 +23,8 @@ impl LogThrottle {
         self.count_up_to(self.total + 1, interval, now)
     }
 
-    /// Does the same for events that are counted elsewhere. No line is due unless their `total` has risen since the last.
+    /// Sets the total of events that are counted elsewhere. Returns how many a line should report now, if the last line
+    /// is at least `interval` old and the total has risen since.
     pub(crate) fn count_up_to(
         &mut self,
         total: u64,
@@ -40,7 +41,7 @@ impl LogThrottle {
         Some(self.take_unlogged())
     }
 
-    /// Returns how many events no line has reported, for an extra line. The interval goes on.
+    /// Returns how many events no line has reported, for an extra line. Does not restart the interval.
     pub(crate) fn take_unlogged(&mut self) -> u64 {
         self.total - std::mem::replace(&mut self.logged, self.total)
     }

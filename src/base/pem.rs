@@ -2,8 +2,8 @@
 //! changes of their contents.
 //!
 //! A file is first parsed unchanged, except that a byte order mark is stripped: it would hide just the first
-//! certificate. Lines are repaired only if that misses a certificate that is not indented, because a certificate may be indented on
-//! purpose, for example.
+//! certificate. Lines are repaired only if that misses a certificate that is not indented, because a certificate may be
+//! indented on purpose, for example.
 
 use std::{
     fs,
@@ -68,6 +68,7 @@ pub(crate) enum PemError {
 }
 
 impl PemError {
+    /// Returns an error that says what the file holds instead of the `wanted` item, or how that item is damaged.
     fn of(bytes: &[u8], wanted: PemKind, error: pem::Error) -> Self {
         let damaged = || match error {
             pem::Error::MissingSectionEnd { .. } => {
@@ -133,8 +134,8 @@ impl PemKind {
 pub(crate) struct FileHashes(Vec<Option<u64>>);
 
 impl FileHashes {
-    /// Reads the stamps of the files at `paths`, in this order. An unreadable file has no stamp.
-    /// Neither has a pipe, which can be read only once.
+    /// Hashes the files at `paths`, in this order. An unreadable file has no hash. Neither has a pipe, which can be
+    /// read only once.
     pub(crate) fn of<'a>(paths: impl IntoIterator<Item = &'a Path>) -> Self {
         let hash = |path: &Path| {
             let contents = if path.is_file() { fs::read(path).ok() } else { None };
@@ -145,7 +146,7 @@ impl FileHashes {
         Self(paths.into_iter().map(hash).collect())
     }
 
-    /// Returns whether each file has a stamp.
+    /// Returns whether each file has a hash.
     pub(crate) fn are_complete(&self) -> bool {
         self.0.iter().all(Option::is_some)
     }

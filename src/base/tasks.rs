@@ -95,6 +95,7 @@ impl Tasks {
         self.spawn_boxed(span, Box::pin(task));
     }
 
+    /// Starts a task in its span, and supervises it if this handle is essential.
     fn spawn_boxed(&self, span: Span, task: BoxTask) {
         match self.essential {
             Some(name) => self.start(self.clone().supervise(name, task.instrument(span), false)),
@@ -115,6 +116,8 @@ impl Tasks {
         self.start(self.clone().supervise(name, task.instrument(span), true));
     }
 
+    /// Spawns a tracked task with the node's log subscriber. Uses this handle's runtime if it has one, or else the
+    /// application's if the caller's thread has none or is reserved.
     fn start(&self, task: impl Future<Output = ()> + Send + 'static) {
         let is_outside = IS_RESERVED.get() || Handle::try_current().is_err();
         let home = self.shared.runtime.as_ref().filter(|_| is_outside);

@@ -1,6 +1,7 @@
-//! The label that two copies of a message share, although their ids differ.
+//! The key that two copies of a message share, although their ids differ.
 //!
-//! A node may send a message to the broker and fail before a peer has it. A retry at that peer then publishes a second copy.
+//! A node may send a message to the broker and fail before a peer has it. A retry at that peer then publishes a second
+//! copy.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use ring::digest::{SHA256, digest};
 
 use crate::proto::{Entry, TWINS_WITHIN};
 
-/// How many bytes of the digest a label has: enough to avoid collisions.
+/// How many bytes of the digest a key has: enough to avoid collisions.
 const DIGEST_BYTES: usize = 16;
 
 /// Names the key, the schedule or the push that has led to a message.
@@ -22,7 +23,7 @@ pub(super) struct DeduplicationKey {
 }
 
 impl DeduplicationKey {
-    /// Returns the label of a message, if it can have copies. All versions must derive the same one.
+    /// Returns the deduplication key of a message, if it can have copies. All versions must derive the same one.
     pub(super) fn of(entry: &Entry, cluster: &str) -> Option<Self> {
         let (cause, topic) = (entry.cause()?, entry.topic());
         let named = match cause.published_key() {
@@ -34,7 +35,7 @@ impl DeduplicationKey {
         Some(Self { text, keyed_at: entry.keyed_at() })
     }
 
-    /// Returns whether this message is a copy of one with the same label that was published at `other`. Later, the
+    /// Returns whether this message is a copy of one with the same key that was published at `other`. Later, the
     /// application may use the key again.
     #[cfg(feature = "redis")]
     pub(super) fn is_copy_of(&self, other: Duration) -> bool {

@@ -128,6 +128,7 @@ pub(super) async fn read(task: &BridgeTask, redis: &Redis) -> Result<Infallible,
     }
 }
 
+/// Emits the queued Redis messages to Socket.IO clients, and counts each as forwarded or refused.
 async fn emit_all(task: &BridgeTask, queue: &InboundQueue<'_, Msg>) -> Result<Infallible, Failure> {
     loop {
         for QueuedMessage { message, .. } in queue.next(MAX_READ).await {
@@ -151,6 +152,7 @@ async fn watch(mut sink: PubSubSink, patterns: &[String]) -> Failure {
 }
 
 impl BridgeTask {
+    /// Decodes one Redis message, and emits its event or carries out its request.
     async fn handle_emitted(&self, message: &Msg) -> Result<(), Failure> {
         let requests = format!("{}-request#", self.stream());
         let payload = message.get_payload_bytes();
@@ -173,6 +175,7 @@ impl BridgeTask {
         Ok(())
     }
 
+    /// Applies a request to the selected clients: join or leave rooms, disconnect, or emit with acknowledgements.
     async fn handle_request(&self, namespace: &str, request: Request) -> Result<(), Failure> {
         let timeout = Duration::from_millis(request.opts.flags.timeout.unwrap_or(0))
             .clamp(MIN_ACK_WAIT, MAX_ACK_WAIT);

@@ -71,6 +71,7 @@ impl<'a, T> InboundQueue<'a, T> {
         }
     }
 
+    /// Removes up to `at_most` messages from the queue, and reports the messages that were lost since the last call.
     fn take(&self, at_most: usize) -> Vec<QueuedMessage<T>> {
         let mut state = self.state.lock();
         let count = state.messages.len().min(at_most);

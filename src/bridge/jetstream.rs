@@ -83,7 +83,8 @@ impl ConsumerIdentity {
         Self { description: info.config.description.clone(), created: info.created.into() }
     }
 
-    /// A server that has restarted reports a slightly later time of creation: the one at which it wrote its files.
+    /// Returns whether `other` is a new consumer. Allows a slightly later time of creation, because a restarted server
+    /// reports the time at which it wrote its files.
     fn is_replaced_by(&self, other: &Self) -> bool {
         other.description != self.description || other.created > self.created + CREATED_WITHIN
     }
@@ -184,6 +185,7 @@ async fn consumer_of(
     Ok((consumer, cursor, losses))
 }
 
+/// Publishes a stream's messages to topics in batches, and acknowledges each once the cluster has stored it.
 async fn import_stream(task: &BridgeTask, client: &Client) -> Result<Infallible, Failure> {
     let (consumer, mut cursor, mut losses) = consumer_of(task, client).await?;
     task.handle_connected();

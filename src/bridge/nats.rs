@@ -59,6 +59,7 @@ async fn read(task: &BridgeTask, nats: &Nats) -> Result<Infallible, Failure> {
     }
 }
 
+/// Publishes the queued NATS messages to topics. Skips one that fails, because NATS cannot deliver it again.
 async fn publish_all(
     task: &BridgeTask,
     queue: &InboundQueue<'_, async_nats::Message>,

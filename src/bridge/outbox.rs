@@ -82,6 +82,7 @@ pub(super) struct BrokerBatch {
 }
 
 impl BrokerBatch {
+    /// Adds messages from the topics, except those that came through a bridge. Advances the position, and reports gaps.
     fn add(&mut self, read: Vec<Reading>, task: &BridgeTask) {
         for reading in read {
             match reading {

@@ -215,7 +215,7 @@ impl Cursor {
         }
     }
 
-    /// Returns whether a stream has had fewer entries than it should, if the cursor belongs to it.
+    /// Returns whether the cursor counts more entries than the stream has ever had, so the stream was replaced.
     fn is_beyond(&self, info: &StreamInfo) -> bool {
         let unread = u64::from(order(&info.last_id) > self.order());
         info.added.zip(self.count).is_some_and(|(added, read)| added < read + unread)
@@ -302,6 +302,7 @@ impl StreamInfo {
     }
 }
 
+/// Publishes a stream's entries to topics, and saves the cursor after each batch.
 async fn import_stream(task: &BridgeTask, redis: &mut Connection) -> Result<Infallible, Failure> {
     let stream = task.stream();
     let mut cursor = Cursor::load(task, redis).await?;
@@ -423,6 +424,7 @@ struct SentPosition {
     position: Position,
 }
 
+/// Appends the topics' messages to the stream in batches. Restarts at the stored position if another node writes.
 async fn append_all(
     task: &BridgeTask,
     topics: &Selection,
@@ -458,7 +460,7 @@ async fn append_all(
             let sent = SentPosition { batches, position: batch.position.clone() };
             let sent = serde_json::to_vec(&sent)?;
             let appended = match append(task, &batch, &sent_keys, (&key, &sent), redis).await {
-                // A transaction goes on after a command has failed, so the place has moved without the messages.
+                // A transaction continues after a failed command, so the position has moved without the messages.
                 Err(error) if error.to_string().contains("WRONGTYPE") => {
                     if let names @ [_, ..] = &sent_keys.names(&batch.messages)[..] {
                         cmd("DEL").arg(names).exec_async(redis).await?;
@@ -471,7 +473,7 @@ async fn append_all(
             };
             stored = appended.stored;
             if !appended.is_committed || stored.as_ref() != Some(&sent) {
-                break; // Another node has written meanwhile. Go on behind it.
+                break; // Another node has written meanwhile. Resume at its position.
             }
             task.handle_sent(batch.messages.len(), &batch.position);
         }

@@ -188,6 +188,7 @@ impl BridgeTask {
         }
     }
 
+    /// Resets the status when this node takes over the bridge.
     fn begin_running(&self) {
         let mut status = self.status.lock();
         (status.is_running, status.read) = (true, None);
@@ -286,7 +287,7 @@ impl BridgeTask {
         self.status.lock().report.messages > 0
     }
 
-    /// Looks at or changes the set of messages that must not be sent again, although their batch is not complete.
+    /// Runs `act` on the set of messages that must not be sent again, although their batch is not complete.
     #[cfg(feature = "nats")]
     pub(super) fn with_done<T>(
         &self,

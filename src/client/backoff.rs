@@ -19,7 +19,7 @@ impl ReconnectBackoff {
     /// The first wait, before jitter.
     pub(super) const SHORTEST: Duration = Duration::from_millis(50);
 
-    /// The longest time from the beginning of one round to that of the next, unless the client is turned away.
+    /// The longest time from the beginning of one round to that of the next, unless a node refuses the client.
     pub(super) const LONGEST: Duration = Duration::from_secs(4);
 
     /// The longest wait after a 429 that names no time, before jitter.
@@ -106,7 +106,7 @@ impl Renewal {
         self.is_under_way
     }
 
-    /// Ends a renewal, with or without success. Returns whether one was under way.
+    /// Ends the current renewal, whether or not it has connected. Returns false if none was under way.
     pub(super) const fn try_finish(&mut self) -> bool {
         std::mem::replace(&mut self.is_under_way, false)
     }

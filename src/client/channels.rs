@@ -11,9 +11,9 @@
 //!
 //! Each call of `subscribe` or `follow` has a [`Hold`] on its channel. The client leaves the topic with the last one.
 //!
-//! A channel only decides when its frames go on. All messages then take one way, whether they belong to the path of the
-//! connection, to a topic that the application has joined, or to a channel: the inbox drops duplicates and queues
-//! them. One request at a time tells the node what has changed, so none overtakes another.
+//! A channel only decides when its frames reach the inbox. The inbox drops duplicates and queues all messages, whether
+//! they belong to the path of the connection, to a topic that the application has joined, or to a channel. The client
+//! reports changed subscriptions in one request at a time, so no request overtakes another.
 
 mod asking;
 mod holds;
@@ -53,7 +53,7 @@ const MAX_ORIGINS: usize = 256;
 /// How many frames of a channel may wait for the node's answer. Beyond that, the channel begins later.
 const MAX_HELD: usize = 4_096;
 
-/// How long the client waits after a node has put a channel off.
+/// How long the client waits before it repeats a request that the node has deferred.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 
 /// The channels of a client.
@@ -66,7 +66,7 @@ pub(super) struct Channels {
     unreplicated: Option<UnreplicatedRequest>,
     asked_at: Option<Instant>,
     answered_at: Option<Instant>,
-    /// False if nothing has changed since the last look.
+    /// False if no channel has changed since the last call of `sync`.
     may_have_changed: bool,
     retry_at: Option<Instant>,
     /// True if the node wants a newer credential.
@@ -80,12 +80,12 @@ struct Channel {
     holds: Holds,
     /// The topic of its messages. That of `@me` is unknown until a node names it.
     topic: Option<TopicName>,
-    /// True if the node must hear of it.
+    /// True if the next request must name this channel.
     is_due: bool,
     /// True if the session is in the topic anyway, because the application on the node says so.
     is_joined: bool,
     wants_presence: bool,
-    /// How many older messages it begins with, once the node has accepted it. It does so again for another user.
+    /// How many older messages were requested. Set once the node accepts the channel, and reused for a new user.
     accepted: Option<usize>,
     /// True if the client has connected again, because `authenticate` has refused the channel.
     has_renewed: bool,
@@ -112,18 +112,19 @@ struct Open {
     session: Option<SessionId>,
     /// Where the channel continues in a new session, after the messages that it has seen.
     position: String,
-    /// Where the messages begin that the application has.
+    /// The position of the oldest message that the application has received.
     start: String,
     /// Why the client may not push.
     readonly: Option<String>,
-    /// True until the node has said whether that still holds.
+    /// True until the node has confirmed or changed `readonly`.
     is_outdated: bool,
     /// True from the beginning of a new session, or a doubtful move, until the session is in the topic.
     is_rejoining: bool,
 }
 
-/// What the application asks for.
+/// Calls from the application, and queries.
 impl Channels {
+    /// Adds a hold on a channel, and marks the channel for the next request to the node.
     pub(super) fn subscribe(&mut self, name: &str, holder: Holder) -> Hold {
         let channel = self.all.entry(name.to_owned()).or_insert_with(|| Channel::leaving(name));
         if matches!(channel.phase, Phase::Leaving) {
@@ -178,7 +179,7 @@ impl Channels {
         }
     }
 
-    /// Returns whether the node has said for all open channels what the client may do now.
+    /// Returns whether the node has reported the client's current rights for all open channels.
     pub(super) fn has_current_rights(&self) -> bool {
         let mut open = self.all.keys().filter_map(|name| self.open(name));
         open.all(|open| !open.is_outdated) && !self.is_reopening()
@@ -207,7 +208,7 @@ impl Channels {
         Some(&self.open(name)?.start)
     }
 
-    /// Returns the request that lets channels begin again. Pushes wait for it, or they would miss what they lead to.
+    /// Returns the pending request that reopens channels. Pushes wait for it, or the client would miss their events.
     pub(super) fn reopening_request(&self) -> Option<&PushKey> {
         self.pending.as_ref().filter(|_| self.is_reopening()).map(|(key, _)| key)
     }
@@ -232,8 +233,9 @@ impl Channels {
     }
 }
 
-/// What the node says.
+/// Handlers of the node's frames.
 impl Channels {
+    /// Marks the channels to request again: the read-only ones on a new connection, and all in a new session.
     pub(super) fn handle_hello(&mut self, is_new_connection: bool, is_new_session: bool) {
         (self.may_have_changed, self.retry_at) = (true, None);
         for channel in self.all.values_mut().filter(|_| is_new_connection) {
@@ -254,7 +256,7 @@ impl Channels {
         }
     }
 
-    /// Lets all channels begin again, because the client is somebody else now.
+    /// Reopens all channels with their histories, because another user has signed in.
     pub(super) fn handle_new_user(&mut self, questions: &mut ClientQuestions) {
         if let Some((key, _)) = self.pending.take() {
             questions.forget(&key);
@@ -296,12 +298,12 @@ impl Channels {
         inbox.route_frame(frame, has_subscriber);
     }
 
-    /// Returns whether an answer is that to the request of these channels.
+    /// Returns whether `key` belongs to the pending subscription request.
     pub(super) fn is_pending_request(&self, key: &PushKey) -> bool {
         self.pending.as_ref().is_some_and(|(pending, _)| pending == key)
     }
 
-    /// Handles the answer to the request.
+    /// Handles the answer to the pending request. If the answer is missing or invalid, schedules a retry.
     pub(super) fn handle_answer(
         &mut self,
         answer: Option<&Message>,
@@ -342,6 +344,7 @@ impl Channels {
         }
     }
 
+    /// Applies the node's answer for one channel: opens it, ends it, or marks it for another request.
     fn handle_outcome(&mut self, outcome: Outcome, session: SessionId, inbox: &mut ReceiveQueue) {
         let name = outcome.topic.clone();
         let Some(channel) = self.all.get_mut(&name) else { return };
@@ -350,7 +353,7 @@ impl Channels {
             self.needs_renewal = true;
             return;
         }
-        // A decision that is put off may outlast a further credential.
+        // A deferred decision may outlast the next credential too, so it allows another renewal.
         channel.has_renewed &= outcome.error.is_some();
         channel.is_due |= outcome.again;
         channel.is_joined |= outcome.joined;
@@ -373,7 +376,7 @@ impl Channels {
         }
     }
 
-    /// Handles what a node says of channels and pushes without being asked.
+    /// Handles a node's unrequested report of ended channels, failed pushes, or the need for a new credential.
     pub(super) fn handle_news(&mut self, news: &Message, inbox: &mut ReceiveQueue) {
         for outcome in news.parse_json::<Vec<Outcome>>().unwrap_or_default() {
             let refusal = refusal_of(&outcome);
@@ -399,6 +402,7 @@ impl Channels {
         }
     }
 
+    /// Ends a channel that the node has refused, and reports that to its holders and to waiting `subscribe` calls.
     fn end(
         &mut self,
         name: String,
@@ -420,7 +424,8 @@ impl Channels {
         self.settled.push_back((name, Err(error)));
     }
 
-    /// Fails the calls that wait, because the node has no channels. Those that were open come back on another node.
+    /// Fails waiting `subscribe` calls, because the node's version has no channels. Open channels are kept for the next
+    /// node.
     pub(super) fn handle_old_node(&mut self) {
         if mem::take(&mut self.may_have_changed) {
             let due = self.all.iter().filter(|(_, channel)| channel.is_due);
@@ -447,7 +452,7 @@ impl Channel {
         }
     }
 
-    /// Returns what the node is asked for, or `None` if it should leave the topic.
+    /// Returns the subscription to request, or `None` if the session should leave the topic.
     fn wanted(&self, name: &str, seen: &DuplicateFilter) -> Option<Wanted> {
         let presence = self.wants_presence;
         let wanted = Wanted { topic: name.to_owned(), presence, ..Wanted::default() };
@@ -462,8 +467,8 @@ impl Channel {
         }
     }
 
-    /// Handles the node's consent, and returns the frames that have waited for it. Returns `None` if the channel is
-    /// not open after all.
+    /// Opens the channel after the node has accepted it, and returns the frames that were held until then. Returns
+    /// `None` if the channel is not open after all.
     fn begin(
         &mut self,
         outcome: Outcome,
@@ -534,7 +539,7 @@ impl Channel {
         Some(waiting)
     }
 
-    /// Delivers a channel's first page. What lies before its end is no news afterwards.
+    /// Delivers a channel's first page of history. Messages before the page's end count as duplicates afterwards.
     fn deliver_history(&self, page: &OlderPage, inbox: &mut ReceiveQueue) {
         let messages = inbox.accept_page(page.messages.iter().map(|frame| frame.get()));
         let topic = self.topic.as_ref().or_else(|| Some(&messages.first()?.topic));
@@ -561,7 +566,7 @@ impl Channel {
         }
     }
 
-    /// Forgets what was seen of the topic, unless the session reads it anyway.
+    /// Resets duplicate detection for the topic, unless the session reads the topic without this channel too.
     fn forget(&self, inbox: &mut ReceiveQueue) {
         for topic in self.topics(&inbox.seen).iter().filter(|_| !self.is_joined) {
             inbox.forget(topic);

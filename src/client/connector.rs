@@ -139,7 +139,7 @@ impl Address {
         Some(Self { uri: moved.uri, ..self.clone() })
     }
 
-    /// Returns this address as one that a cluster has named.
+    /// Returns this address with a cluster id, so that a node of another cluster refuses requests to it.
     pub(super) fn named_by(&self, cluster_id: Option<&str>) -> Self {
         Self { cluster_id: cluster_id.and_then(|id| id.parse().ok()), ..self.clone() }
     }
@@ -158,7 +158,7 @@ impl Address {
             && self.is_secure() == other.is_secure()
     }
 
-    /// Returns whether the host is this machine, whichever machine that is.
+    /// Returns whether the host is `localhost`, a loopback address or an unspecified address.
     pub(super) fn is_loopback(&self) -> bool {
         let host = self.uri.host().unwrap_or_default().trim_matches(['[', ']', '.']);
         match host.parse::<IpAddr>() {
@@ -169,7 +169,7 @@ impl Address {
         }
     }
 
-    /// Returns the header that asks a node for the others.
+    /// Returns the header that asks a node for the URLs of its peers.
     pub(super) fn cluster_header(&self) -> OwnHeader {
         ("X-Exosphere-Cluster", Some(self.host().to_owned()))
     }
@@ -304,7 +304,7 @@ impl Connector {
         self.tls.get_or_init(|| client_config(self.ca_file.as_deref())).clone()
     }
 
-    /// Asks the application for its headers. It does not await a value again that `earlier` has.
+    /// Asks the application for its headers. Reuses the value of an asynchronous header if `earlier` has one.
     pub(super) async fn credentials(&self, earlier: &HeaderMap) -> io::Result<HeaderMap> {
         let mut headers = HeaderMap::new();
         for (name, header) in &self.headers {
@@ -317,7 +317,8 @@ impl Connector {
         Ok(headers)
     }
 
-    /// Opens a connection to a node, whose host has these addresses. It reports its progress to `watcher`.
+    /// Connects to one of the resolved addresses in `found`, with TLS if `address` needs it. The connection reports its
+    /// progress to `watcher`.
     pub(super) async fn open(
         &self,
         address: &Address,
@@ -428,7 +429,8 @@ pub(super) const POSITION: &str = "X-Exosphere-Position";
 /// Returns whether to fall back to polling after a WebSocket upgrade failed with this status.
 ///
 /// Proxies without WebSocket support return various statuses, or forward a plain request. But 401 means that
-/// the credentials are refused, 421 that the node is of another cluster, and 429 and 503 that no node accepts the client now.
+/// the credentials are refused, 421 that the node is of another cluster, and 429 and 503 that no node accepts the
+/// client now.
 fn may_poll(status: StatusCode) -> bool {
     !matches!(
         status,

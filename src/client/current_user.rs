@@ -1,7 +1,8 @@
-//! Whose pushes a client keeps. The node's hello names the user, and `renew` is when that may change.
+//! Tracks which user a client's pushes and questions (its *writes*) belong to. The node's hello names the user, who may
+//! change with each call of `renew`.
 //!
-//! No hello names the user between two renewals without a connection. Those writes are [`Unnamed`]: they wait until a
-//! node has said whether the credentials of that time are those of the current user.
+//! If two renewals happen without a connection in between, no hello names the user of the writes between them. Those
+//! writes are [`Unnamed`]. They wait until a node has checked that their credentials belong to the current user.
 
 use std::{collections::VecDeque, mem, ops::Range};
 
@@ -14,7 +15,7 @@ use super::outbox::PushSerial;
 pub(super) struct CurrentUser {
     /// The key in the last hello that had one.
     key: Option<String>,
-    /// Where the writes begin that belong to whomever the next hello names.
+    /// The counts at the last renewal. Later writes belong to the user whom the next hello names.
     renewed_at: Option<SentCounts>,
     /// True if a connection has failed since then.
     has_failed: bool,
@@ -40,7 +41,7 @@ pub(super) struct SentCounts {
     pub(super) questions: u64,
 }
 
-/// Whoever has begun a call: the user of that time, or the one whom a renewal was about to name.
+/// Identifies the user who began a call: the current one, or the one whom a pending renewal will name.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Author {
     changes: u64,
@@ -51,7 +52,8 @@ impl CurrentUser {
     /// For how many renewals the writes may wait. Those of further ones are given up.
     const MAX_UNNAMED: usize = 64;
 
-    /// Handles a call of `renew`. Returns the writes whose user will never be known, if there are such.
+    /// Starts a new range of writes, because the user may have changed. Returns the earlier writes that must be
+    /// discarded because their user will never be known.
     pub(super) fn renew(&mut self, written: SentCounts) -> Option<Range<SentCounts>> {
         let credentials = self.credentials.take();
         if !mem::take(&mut self.has_failed) && credentials.is_none() && self.renewed_at.is_some() {
@@ -117,7 +119,7 @@ impl CurrentUser {
         self.renewals += 1;
     }
 
-    /// Handles a hello. If the user has changed, returns where the writes of the user before end.
+    /// Records the user whom a hello names. If the user has changed, returns the end of the previous user's writes.
     pub(super) fn handle_hello(
         &mut self,
         key: Option<String>,
@@ -142,12 +144,13 @@ impl CurrentUser {
         self.key.is_none() || self.key() == key || has_signed_in
     }
 
-    /// Returns who writes now, for a call that waits before it writes.
+    /// Returns the author of a call that begins now, so that the call can detect a change of user while it waits.
     pub(super) fn author(&self) -> Author {
         Author { changes: self.changes, renewal: self.renewed_at.map(|_| self.renewals) }
     }
 
-    /// Returns whether a write of `writer` would still be sent for the right user. `None` until a renewal has shown that.
+    /// Returns whether a write of `author` would still be sent as that user. `None` while a pending renewal leaves that
+    /// open.
     pub(super) fn is_current_author(&self, author: Author) -> Option<bool> {
         if author.renewal == Some(self.renewals) {
             Some(self.changes <= author.changes + 1)

@@ -4,7 +4,8 @@
 //! published. So one number for each topic and origin shows which messages are new.
 //!
 //! Only messages that a push caused may be published twice, under two ids, if a node was wrongly
-//! taken for dead. Both then have the same cause. So have two messages with one key, unless the key has expired between them.
+//! taken for dead. Both then have the same cause. So have two messages with one key, unless the key has expired between
+//! them.
 
 use std::{collections::BTreeSet, hash::Hash, num::NonZeroUsize};
 
@@ -105,14 +106,14 @@ impl DuplicateFilter {
         self.progress.iter_mut().for_each(|(_, progress)| progress.live = None);
     }
 
-    /// Records news of the node, which has a key and no id. Returns whether it is new.
+    /// Records an unrequested report of the node, which has a key and no id. Returns whether it is new.
     pub(super) fn try_record_news(&mut self, key: &PushKey) -> bool {
         self.causes
             .put(key.to_string(), (MessageId::new(NodeId::from_bits(0), Seq::FIRST), None))
             .is_none()
     }
 
-    /// Records that the messages of an origin before `next` are no news.
+    /// Marks the messages of an origin before `next` as received, so that they count as duplicates.
     pub(super) fn skip_to(&mut self, topic: &TopicName, next: MessageId) {
         let progress = self.progress_of(topic, next.origin);
         progress.next = progress.next.max(next.seq);
@@ -146,6 +147,8 @@ impl DuplicateFilter {
         self.progress.get_or_insert_mut((topic.clone(), origin), OriginProgress::default)
     }
 
+    /// Records `id` as the first message of its cause, unless another one came before. Returns false for such a
+    /// duplicate. A key counts as a new cause once `TWINS_WITHIN` has passed.
     fn is_first_of(&mut self, cause: NamedCause, id: MessageId) -> bool {
         let first = self.causes.get_or_insert_mut(cause.name, || (id, cause.keyed_at));
         match first.1.zip(cause.keyed_at) {

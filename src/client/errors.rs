@@ -10,8 +10,8 @@ use crate::message::{JsonError, Refusal, refusal::code};
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
 #[non_exhaustive]
 pub enum ConnectError {
-    /// The sign-in of an `App` has refused the client, with a code. Trying again helps only if the refusal is temporary,
-    /// or with other credentials.
+    /// The sign-in of an `App` has refused the client, with a code. Trying again helps only if the refusal is
+    /// temporary, or with other credentials.
     #[error("{}", .0.reason())]
     Denied(Refusal),
     /// A header is invalid, or one that the client sets itself. Trying again does not help.
@@ -37,7 +37,8 @@ pub enum ConnectError {
     /// No URL was given. Trying again does not help.
     #[error("there is no URL to connect to")]
     NoUrl,
-    /// A node has refused the client's credentials without a code, and none has accepted them. Trying again needs other ones.
+    /// A node has refused the client's credentials without a code, and none has accepted them. Trying again needs other
+    /// ones.
     #[error("{reason}")]
     Refused {
         /// The HTTP status: 401 or 403.
@@ -103,8 +104,8 @@ pub enum PushError {
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
 #[non_exhaustive]
 pub enum SubscribeError {
-    /// An `App` has refused the channel or its state, with a code. The refusal is temporary if a guard or a load has kept
-    /// failing. Only then does trying again help.
+    /// An `App` has refused the channel or its state, with a code. The refusal is temporary if a guard or a load has
+    /// kept failing. Only then does trying again help.
     #[error("the channel was refused: {}", .0.reason())]
     Denied(Refusal),
     /// The session has ended.
@@ -116,7 +117,7 @@ pub enum SubscribeError {
     /// A raw guard has refused the client, or the name is invalid. Trying again does not help.
     #[error("the channel was refused: {reason}")]
     Refused {
-        /// What the node has said.
+        /// The reason that the node gave.
         reason: String,
     },
     /// No node has accepted the channel within 30 s. A client whose queue of events is full reads no answer.
@@ -191,10 +192,11 @@ pub enum ListenError {
     /// The application has ended the channel or the state, or the client has ended. No more events come.
     #[error("the channel has ended")]
     Ended,
-    /// Events may be missing here, or the client is another user now and the channel begins again. The listener goes on.
+    /// Events may be missing here, or the client is another user now and the channel begins again. The listener
+    /// continues.
     #[error("events may be lost")]
     Gap,
-    /// An event has data of another type. The listener goes on.
+    /// An event has data of another type. The listener continues.
     #[error(transparent)]
     Json(#[from] JsonError),
     /// The node has ended the channel, or has refused its presence. No more events come.

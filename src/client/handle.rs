@@ -206,6 +206,7 @@ impl Client {
         let _ = timeout(super::task::CLOSE_WITHIN, &mut self.ended).await;
     }
 
+    /// Confirms the last event, and polls for the next one. Returns `None` once the client has ended.
     fn poll_event(&mut self, cx: &Context<'_>) -> Poll<Option<Event>> {
         self.shared.poll_news(cx, |shared| {
             let (event, is_ended) =
@@ -426,8 +427,8 @@ impl ClientBuilder {
 
     /// Connects to the first node that answers, and begins a session there.
     ///
-    /// Each node is tried once, until it is silent for 3 s, or for 1.5 s while another one is ready. After that has succeeded, the client reconnects by
-    /// itself, however long that takes.
+    /// Each node is tried once, until it is silent for 3 s, or for 1.5 s while another one is ready. After that has
+    /// succeeded, the client reconnects by itself, however long that takes.
     ///
     /// # Errors
     ///

@@ -66,8 +66,8 @@ impl Client {
     /// Returns the last `at_most` older messages of the topic of the client's path, or those before the
     /// [start](OlderMessages::start) of another page. `at_most` is 1 to 1,000.
     ///
-    /// Each message comes once: on one of these pages, or from [`next`](Self::next). No message is missing between them.
-    /// After [`Event::Expired`](super::Event::Expired), begin with the last page again.
+    /// Each message comes once: on one of these pages, or from [`next`](Self::next). No message is missing between
+    /// them. After [`Event::Expired`](super::Event::Expired), begin with the last page again.
     ///
     /// `Builder::history` on the nodes sets how much is kept.
     ///
@@ -123,7 +123,7 @@ impl Channel {
         before: Option<&str>,
         at_most: usize,
     ) -> Result<OlderMessages, HistoryError> {
-        // It begins again for another user.
+        // After a change of user the channel reopens, and its start is unknown until then.
         self.shared.wait_for_channels(|machine| !machine.channels.is_opening(&self.name)).await;
         let start =
             self.shared.read(|machine| machine.channels.start(&self.name).map(str::to_owned));
@@ -145,6 +145,7 @@ struct PageReader<'a> {
 }
 
 impl PageReader<'_> {
+    /// Returns the page that ends at `end`. Skips pages whose messages the client has all received.
     async fn read(&self, mut end: Option<String>) -> PageResult {
         loop {
             let page = self.read_page(end).await?;
@@ -155,6 +156,7 @@ impl PageReader<'_> {
         }
     }
 
+    /// Requests one page, and retries temporary failures with a backoff. Fails if the user changes meanwhile.
     async fn read_page(&self, end: Option<String>) -> PageResult {
         let own = [
             (POSITION, end),
@@ -228,7 +230,7 @@ impl PageReader<'_> {
     }
 }
 
-/// Returns how often a page is worth asking for again after this refusal.
+/// Returns how many retries this error response allows.
 fn retries_after(answer: &HttpResponse) -> u32 {
     match answer.status.as_u16() {
         408 | 410 | 429 | 500.. => RETRIES,

@@ -98,7 +98,7 @@ impl ReceiveQueue {
         self.seen.handle_new_session();
     }
 
-    /// Drops all that the user before has not read, and forgets what that user has seen.
+    /// Drops the previous user's unread events, and resets duplicate detection.
     pub(super) fn clear(&mut self) {
         self.listeners.clear();
         *self = Self { listeners: mem::take(&mut self.listeners), ..Self::new(self.is_push_only) };
@@ -110,8 +110,8 @@ impl ReceiveQueue {
         self.live_since.as_deref()
     }
 
-    /// Passes a change or a gap to the states of its topic. The application gets all other frames, and with
-    /// `has_subscribed` these too.
+    /// Passes a change or a gap to the shared states that follow its topic, and with `has_subscribed` to the
+    /// application too. All other frames go only to the application.
     pub(super) fn route_frame(&mut self, frame: FromNode, has_subscribed: bool) {
         let has_version = |json: serde_json::Value| json["version"].is_u64();
         match &frame {
@@ -144,7 +144,7 @@ impl ReceiveQueue {
         }
     }
 
-    /// Passes a change or a gap that is not for `next` to its listeners, now or later.
+    /// Passes a shared state's change or gap to the channel's listeners, or buffers it for later ones.
     fn deliver_state_event(&mut self, event: Event) {
         let queued = QueuedEvent::from(event);
         let is_gap = matches!(queued.event, Event::Gap { .. });
@@ -215,6 +215,7 @@ impl ReceiveQueue {
         }
     }
 
+    /// Passes a fleeting message to its listeners, or else queues it for `next`. At the limit, drops the oldest.
     fn queue_fleeting(&mut self, queued: QueuedEvent) {
         if !self.listeners.try_deliver(&queued, false) && !self.is_push_only {
             self.fleeting.push_back(queued);
@@ -262,7 +263,7 @@ impl ReceiveQueue {
         self.check();
     }
 
-    /// Handles a mark from the node.
+    /// Attaches a mark to the last unconsumed event, or passes the mark at once if no event holds it back.
     pub(super) fn handle_mark(&mut self, mark: ReceivedMark) {
         if self.live_since.is_none() {
             self.live_since.clone_from(&mark.position);
@@ -344,12 +345,15 @@ impl ReceiveQueue {
         self.followers.iter().any(|(followed, _)| followed == topic)
     }
 
+    /// Sends an event to the shared states that follow `topic`. A state whose queue is full misses it.
     pub(super) fn notify_followers(&self, topic: &str, event: &Event) {
         for (_, follower) in self.followers.iter().filter(|(followed, _)| followed == topic) {
             let _ = follower.try_send(event.clone()); // The next version shows the hole.
         }
     }
 
+    /// Appends an event to the queue of `next`. While the application only uses listeners, buffers a counted event for
+    /// those instead.
     fn add(&mut self, event: Event, bytes: usize) {
         if is_counted(&event) {
             if self.listeners.is_buffering() {
@@ -419,6 +423,7 @@ impl ReceiveQueue {
     }
 }
 
+/// Returns whether an event counts toward the queue's limits. Events about the connection do not.
 const fn is_counted(event: &Event) -> bool {
     matches!(
         event,
@@ -444,8 +449,8 @@ pub enum Event {
         message: Message,
     },
     /// Messages of this topic that the session was to get are gone, because a limit was hit. The session
-    /// continues after them. The missing messages lie between two positions, given as tokens. Those are empty if this client
-    /// has dropped the messages, because it had never called `next`.
+    /// continues after them. The missing messages lie between two positions, given as tokens. Those are empty if this
+    /// client has dropped the messages, because it had never called `next`.
     Gap {
         /// The topic.
         topic: TopicName,
@@ -476,26 +481,26 @@ pub enum Event {
     ChannelEnded {
         /// The name by which the client has subscribed.
         channel: String,
-        /// What the node has said.
+        /// The reason that the node gave.
         reason: String,
     },
     /// The node has refused a channel's presence, or has not handled a push to it: [`PushFailed`](Self::PushFailed)
-    /// then follows. The channel goes on.
+    /// then follows. The channel stays open.
     ChannelError {
         /// The name by which the client has subscribed.
         channel: String,
-        /// What the node has said.
+        /// The reason that the node gave.
         reason: String,
     },
-    /// A push was acknowledged, and then a guard or the handler has refused it, or the handler has failed. The node does
-    /// not try again.
+    /// A push was acknowledged, and then a guard or the handler has refused it, or the handler has failed. The node
+    /// does not try again.
     #[non_exhaustive]
     PushFailed {
         /// The channel that it was pushed to, or the path of the connection.
         topic: String,
         /// What was pushed. `None` if it has more than 64 KiB.
         message: Option<Message>,
-        /// What the node has said.
+        /// The reason that the node gave.
         reason: String,
         /// True if the handler has failed, so that pushing again may help. False for a refusal.
         is_temporary: bool,
@@ -559,8 +564,8 @@ pub struct Received {
     pub topic: TopicName,
     /// The message itself.
     pub message: Message,
-    /// Its place in the topic's history. Messages from different nodes can arrive in another order. A node of an earlier
-    /// version sends none.
+    /// Its place in the topic's history. Messages from different nodes can arrive in another order. A node of an
+    /// earlier version sends none.
     pub order: Option<SortKey>,
 }
 

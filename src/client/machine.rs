@@ -66,7 +66,7 @@ pub(super) struct ClientMachine {
     pub(super) questions: ClientQuestions,
     /// True if the application answers questions. Otherwise it gets them as messages.
     pub(super) takes_questions: bool,
-    /// True if the application tells a handler's failure from its refusal.
+    /// True if `ask` reports a handler's failure and its refusal as different errors.
     pub(super) reports_failures: bool,
     /// True if the node is of an earlier version, which answers no questions.
     is_old_node: bool,
@@ -105,7 +105,7 @@ pub(super) struct ClientMachine {
 enum Phase {
     /// There is no connection, and the client does not dial before `until`.
     Waiting { until: Instant },
-    /// The client connects to a node, which is silent `since`.
+    /// The client is connecting to a node, which has sent nothing since `since`.
     Dialing { since: Instant },
     /// There is a connection, but the node has not identified itself.
     Greeting { since: Instant },
@@ -199,7 +199,7 @@ impl ClientMachine {
         }
     }
 
-    /// Handles the beginning of an attempt on the network, once the application has given its credentials.
+    /// Starts the timers of an attempt, once the application has supplied its credentials.
     pub(super) fn handle_dialing(&mut self, now: Instant) {
         if matches!(self.phase, Phase::Dialing { .. }) {
             self.nodes.connect_timeout.handle_dialing(now);
@@ -221,7 +221,7 @@ impl ClientMachine {
         }
     }
 
-    /// Handles bytes of a frame that may not be complete yet.
+    /// Counts received bytes as a sign of life, and pauses the wait clock until their frame is complete.
     pub(super) fn handle_bytes(&mut self, now: Instant) {
         if let Phase::Dialing { since } | Phase::Greeting { since } = &mut self.phase {
             *since = now;
@@ -231,7 +231,7 @@ impl ClientMachine {
         self.wait_clock.handle_receiving(true, now);
     }
 
-    /// Handles the end of a frame, or of the answer to a poll.
+    /// Resumes the wait clock at the end of a frame or of a poll response.
     pub(super) fn handle_complete(&mut self, now: Instant) {
         self.handle_heard(now);
         self.wait_clock.handle_receiving(false, now);
@@ -243,7 +243,9 @@ impl ClientMachine {
         self.read_text(text, now);
     }
 
-    /// Does the same for a frame that proves nothing about the connection, because it has answered a post.
+    /// Decodes and handles a frame, without counting it as a sign of life. The response to a post proves nothing about
+    /// the polls. Drops the connection if the frame is invalid, or if a learned node's hello does not match this
+    /// client.
     pub(super) fn read_text(&mut self, text: &str, now: Instant) {
         match (FromNode::decode(text), &self.phase) {
             (Ok(Some(FromNode::Hello { cluster, resumed: false, .. })), Phase::Greeting { .. })
@@ -270,7 +272,7 @@ impl ClientMachine {
             }
             (Ok(Some(frame)), Phase::Live { .. }) => self.handle_frame(frame, now),
             (Ok(None), Phase::Live { .. }) => {}
-            // It would come again on each connection, and nothing behind it ever would.
+            // Reconnecting would deliver this frame again, and block all later ones.
             (Err(error), Phase::Live { .. }) if frames::is_content(text) => {
                 tracing::warn!(%error, "skipped a message that cannot be read");
             }
@@ -314,14 +316,15 @@ impl ClientMachine {
         }
     }
 
-    /// Handles a read whose credential has expired, or is not that of the session's user.
+    /// Reconnects after a node has refused an HTTP read, unless the connection is new. The credential has expired, or
+    /// does not belong to the session's user.
     pub(super) fn handle_stale(&mut self, now: Instant) {
         if self.is_live_for(Self::STALE_AFTER, now) {
             self.reconnect(now);
         }
     }
 
-    /// Connects again at once, as whoever the application's credentials name now.
+    /// Reconnects at once with the application's current credentials, which may belong to another user.
     pub(super) fn renew(&mut self, now: Instant) {
         if let Some(writes) = self.current_user.renew(self.sent_counts()) {
             self.discard_writes(writes, now);
@@ -333,7 +336,7 @@ impl ClientMachine {
         self.reconnect(now);
     }
 
-    /// Gives up the session and all else of its user, and connects again.
+    /// Discards the session with its user's writes and unread events, and reconnects.
     pub(super) fn forget(&mut self, now: Instant) {
         if self.is_ended() {
             return;
@@ -367,7 +370,7 @@ impl ClientMachine {
         SentCounts { pushes: self.outbox.serials(), questions: self.questions.asked() }
     }
 
-    /// Gives up what the user before has written.
+    /// Discards the previous user's writes up to `end`, and reopens the channels.
     fn drop_user(&mut self, end: SentCounts, now: Instant) {
         self.channels.handle_new_user(&mut self.questions);
         for writes in self.current_user.named_before(end) {
@@ -406,7 +409,7 @@ impl ClientMachine {
         self.push_fleeting_as(String::new(), message);
     }
 
-    /// Does the same, and replaces only a message of this kind.
+    /// Queues a fleeting message if there is a connection. It replaces an unsent one of the same `kind`.
     pub(super) fn push_fleeting_as(&mut self, kind: String, message: Message) {
         if self.is_live() {
             self.fleeting.retain(|(other, _)| *other != kind);
@@ -467,6 +470,7 @@ impl ClientMachine {
         matches!(self.phase, Phase::Live { .. })
     }
 
+    /// Returns the connection's state for the application. A renewal in progress counts as connected.
     pub(super) const fn connection_state(&self) -> ConnectionState {
         if self.is_ended() {
             ConnectionState::Closed
@@ -515,7 +519,7 @@ impl ClientMachine {
         position.filter(|token| token.len() <= Position::MAX_TOKEN_CHARS).map(str::to_owned)
     }
 
-    /// Returns whether the client has connected, once that is so or all nodes have failed.
+    /// Returns `Ok` once the client is connected, or the error once all nodes have failed. `None` until then.
     pub(super) fn outcome(&self) -> Option<Result<(), ConnectError>> {
         if self.is_live() {
             return Some(Ok(()));

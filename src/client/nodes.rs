@@ -1,8 +1,8 @@
 //! Chooses the node to dial: one of the application's own, or one that the cluster has named.
 //!
-//! The client makes one attempt at a time, in *rounds*, with a [`ReconnectBackoff`] between them. The first round has the node
-//! of the last connection, the own URLs and the learned ones. Later rounds have only the own URLs, and the learned ones
-//! are probed. An address that a drain names or that the [`ProbeRace`] finds is dialed out of turn.
+//! The client makes one attempt at a time, in *rounds*, with a [`ReconnectBackoff`] between them. The first round has
+//! the node of the last connection, the own URLs and the learned ones. Later rounds have only the own URLs, and the
+//! learned ones are probed. An address that a drain names or that the [`ProbeRace`] finds is dialed first.
 
 mod connect_timeout;
 mod race;
@@ -46,9 +46,9 @@ pub(super) struct Nodes {
 #[derive(Debug)]
 struct Search {
     round: Round,
-    /// The address to dial at once, before the round goes on.
+    /// The address to dial at once, before the round continues.
     found: Option<Address>,
-    /// The addresses that have asked for a pause, and its end.
+    /// The addresses that have answered with `Retry-After`, and when each may be dialed again.
     postponed: Vec<(Address, Instant)>,
     is_redirected: bool,
     has_tried_all: bool,
@@ -57,11 +57,11 @@ struct Search {
 #[derive(Debug)]
 struct Round {
     untried: VecDeque<Address>,
-    /// When it begins, or goes on after a refusal.
+    /// When the round begins, or continues after a refusal.
     from: Instant,
-    /// True if a node has turned this client away. The client does not go around that.
+    /// True if a node has answered 401, 403 or 429. The client then tries no learned nodes in this round.
     is_refused: bool,
-    /// True once the learned nodes have had their turn, by attempts or by probes.
+    /// True once the learned nodes have been dialed or probed in this round.
     covers_learned: bool,
     /// True if a node that is alive may only have had too little time.
     had_short_timeout: bool,
@@ -84,7 +84,8 @@ impl Rejection {
         matches!(self.status, 401 | 403)
     }
 
-    /// Returns the longest wait, if this is about the client and not about the node.
+    /// Returns the longest backoff for a status that refuses this client: 401, 403 or 429. `None` if the node has
+    /// failed.
     const fn longest_wait(self) -> Option<Duration> {
         match self.status {
             401 | 403 => Some(ReconnectBackoff::LONGEST_REFUSED),
@@ -115,6 +116,7 @@ impl Nodes {
         }
     }
 
+    /// Records that the current node has accepted the client, stops the probes, and learns the cluster's other nodes.
     pub(super) fn handle_hello(
         &mut self,
         view: Option<&ClusterView>,
@@ -204,7 +206,8 @@ impl Nodes {
         self.next_dial_time(dice, now)
     }
 
-    /// Returns whether the current attempt, which is silent `since`, has timed out or is overtaken.
+    /// Ends the current attempt, silent since `since`, if it has timed out or a probe has found a ready node. Returns
+    /// false if the attempt continues.
     pub(super) fn try_give_up(&mut self, since: Instant, now: Instant) -> bool {
         if let Some(winner) = self.race.overtake(now) {
             if winner.has_origin_of(&self.current) {
@@ -230,6 +233,7 @@ impl Nodes {
         self.race.overtakes_at().map_or(end, |at| at.min(end))
     }
 
+    /// Returns when an attempt that has been silent since `since` times out. A busy node gets more time.
     fn times_out_at(&self, since: Instant) -> Instant {
         let end = since + self.limit();
         match self.race.signs_of_life() {
@@ -290,7 +294,7 @@ impl Nodes {
         self.current.clone()
     }
 
-    /// Returns the address to probe now.
+    /// Returns the address to probe now. Starts a new sweep first, if one is due.
     pub(super) fn poll_probe(&mut self, now: Instant) -> Option<Address> {
         if self.race.is_sweep_due(now) {
             let dialed = self.race.has_attempt().then_some(&self.current);
@@ -325,7 +329,8 @@ impl Nodes {
         all
     }
 
-    /// Returns an address as it is dialed. Any but the application's own must lead to this cluster.
+    /// Adds the cluster's id to an address, unless the application gave it, so that a node of another cluster refuses
+    /// it.
     pub(super) fn named(&self, address: &Address) -> Address {
         address.named_by(self.cluster_id.as_deref().filter(|_| !self.is_own(address)))
     }
@@ -356,7 +361,8 @@ impl Nodes {
         contains(&self.own, address)
     }
 
-    /// Plans the first round. The own URLs take turns, so that the one of the last connection comes last among them.
+    /// Plans the first round. Rotates the application's URLs, so that the one of the last connection comes last among
+    /// them. With `prefers_last`, the node of the last connection comes first instead.
     fn begin_search(&mut self, prefers_last: bool, from: Instant) {
         let mut order = self.all();
         let is_last = |address: &Address| {
@@ -386,6 +392,7 @@ impl Nodes {
         self.search.round.from.max(now)
     }
 
+    /// Plans a round of the application's URLs after a backoff, and schedules probes of the learned nodes.
     fn next_round(&mut self, dice: &mut Dice, now: Instant) {
         let Round { from, is_refused, covers_learned, had_short_timeout, .. } = self.search.round;
         // The time of silent attempts counts as a pause.
@@ -426,6 +433,7 @@ impl Search {
         }
     }
 
+    /// Records that `address` must not be dialed for `time`. Zero removes an earlier delay.
     fn postpone(&mut self, address: &Address, time: Duration, now: Instant) {
         self.postponed.retain(|(other, _)| !other.has_origin_of(address));
         if !time.is_zero() {
@@ -433,7 +441,7 @@ impl Search {
         }
     }
 
-    /// Takes the addresses out of the round whose pause outlasts its next attempt.
+    /// Removes the addresses from the round whose `Retry-After` lasts beyond its next attempt.
     fn skip_postponed(&mut self, now: Instant) {
         let next = self.round.from.max(now);
         for (postponed, _) in self.postponed.iter().filter(|(_, until)| *until > next) {

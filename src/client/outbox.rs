@@ -1,6 +1,6 @@
 //! Pushes that are not acknowledged yet.
 //!
-//! Pushes are numbered from 1 under a random epoch, and kept until they are acknowledged. They are sent in
+//! Pushes are numbered from 1 under a random run id, and kept until they are acknowledged. They are sent in
 //! order, with at most [`WINDOW`](Outbox::WINDOW) of them in flight. On a new connection, and when nothing
 //! was acknowledged for a while, they are sent again from the oldest on. A push that was sent keeps its key in a
 //! new session too, because the id that its handler sees follows from that key.
@@ -106,7 +106,7 @@ impl Outbox {
         self.check();
     }
 
-    /// Gives up the pushes of another user. The range counts all pushes from 0.
+    /// Fails the pushes in a range with `PushError::UserChanged`. The range counts all pushes from 0.
     pub(super) fn discard_writes(&mut self, serials: Range<PushSerial>, now: Instant) {
         for push in &mut self.queue {
             if let Some((serial, _)) = push.take_if(|(serial, _)| serials.contains(&(*serial - 1)))
@@ -129,7 +129,7 @@ impl Outbox {
         self.queue.iter().flatten().map(|(_, message)| message)
     }
 
-    /// Returns the ticket of the first push that is not sent on this connection. That push may not be made yet.
+    /// Returns the serial of the first push that is not sent on this connection. That push may not be made yet.
     pub(super) fn first_unsent(&self) -> PushSerial {
         let sent = self.at(self.cursor).expect("the cursor is not before the oldest push");
         let first = self.queue.range(sent..).flatten().next();
@@ -163,7 +163,7 @@ impl Outbox {
         self.check();
     }
 
-    /// Handles the timeout that [`poll_timeout`](Self::poll_timeout) named.
+    /// Resends the pushes in flight if their acknowledgement is overdue, and doubles the wait for the next one.
     pub(super) fn handle_timeout(&mut self, dice: &mut Dice, now: Instant) {
         if self.due.is_some_and(|due| due <= now) {
             self.rewind();
@@ -200,7 +200,7 @@ impl Outbox {
         self.due
     }
 
-    /// Returns the number of the push with this key, if the key is of this epoch.
+    /// Returns the number of the push with this key, if the key has the current run id.
     fn number(&self, key: &PushKey) -> Option<u64> {
         match *key {
             PushKey::Counted { epoch: run_id, number } if run_id == self.run_id => Some(number),

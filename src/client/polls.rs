@@ -48,7 +48,7 @@ const LONG_POST_BYTES: usize = 16 << 10;
 /// How long a long post must take to count as one that has occupied the line.
 const SLOW_POST: Duration = Duration::from_secs(1);
 
-/// After how long a short post is sent again, beside the first. A balancer may have given that to a frozen node.
+/// After how long a short post is sent a second time, while the first request is still open.
 const POST_AGAIN_AFTER: Duration = Duration::from_secs(4);
 
 /// How long the next poll waits for the client's confirmation to be accepted, after a switch of nodes.
@@ -97,6 +97,7 @@ struct Restarts {
 }
 
 impl Restarts {
+    /// Returns a growing pause if `session` has replaced another one within `RESTART_WITHIN`.
     fn pause_before_poll(&mut self, session: Option<SessionId>, now: Instant) -> Option<Duration> {
         let new = session.filter(|&session| self.last.is_none_or(|(last, _)| last != session))?;
         let (_, since) = self.last.replace((new, now))?;
@@ -216,7 +217,8 @@ impl<'a> Polls<'a> {
         }
     }
 
-    /// Posts all that the machine has to send, whenever there is something.
+    /// Posts the machine's outgoing frames until a post is refused. Retries after network and server errors, and halves
+    /// the batch if a proxy finds it too large.
     pub(super) async fn write(&self) -> ConnectionLoss {
         let mut requests = Requests::new(self.shared, self.endpoint, Purpose::Post);
         let mut unconfirmed = None;
@@ -271,7 +273,9 @@ impl<'a> Polls<'a> {
         }
     }
 
-    /// Sends a post, and returns the first answer to it.
+    /// Sends a post, and returns the first response or error. Sends a short post a second time, on a new connection and
+    /// without its fleeting messages, if it has no response after `POST_AGAIN_AFTER`. A balancer may have given the
+    /// first request to a frozen node.
     async fn send_post(
         &self,
         requests: &mut Requests<'_>,
@@ -402,7 +406,7 @@ impl<'a> Polls<'a> {
         (is_ping || !post.body.is_empty()).then_some(post)
     }
 
-    /// Handles the frames that a post was answered with.
+    /// Passes the frames of a post's response to the machine, and queues all unacknowledged pushes again.
     fn handle_posted<T: AsRef<str>>(&self, frames: impl IntoIterator<Item = T>) {
         self.shared.handle(|machine, now| {
             for frame in frames {

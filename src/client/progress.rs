@@ -1,7 +1,7 @@
-//! Tells a slow line from a silent one.
+//! Distinguishes a slow connection from a silent one.
 //!
-//! [`Metered`] reports the bytes of a connection as signs of life. The [`WaitClock`] stands still while a long frame
-//! occupies the line, because no acknowledgement or answer can pass that frame.
+//! [`Metered`] reports the bytes of a connection as signs of life. The [`WaitClock`] pauses while a long frame occupies
+//! the connection, because no acknowledgement or answer can pass that frame.
 
 use std::{
     io, mem,
@@ -74,12 +74,12 @@ impl WaitClock {
         *self = Self { stopped: self.stopped_by(now), ..Self::new(now) };
     }
 
-    /// Returns what this clock shows.
+    /// Returns `now`, less the time for which this clock was paused.
     pub(super) fn read(&self, now: Instant) -> Instant {
         now - self.stopped_by(now)
     }
 
-    /// Returns when this clock will show `shown`, unless it stands still for an unknown time.
+    /// Returns the real time at which this clock will read `shown`. `None` while it is paused for an unknown time.
     pub(super) fn when(&self, shown: Instant) -> Option<Instant> {
         (!self.is_held()).then(|| shown + self.stopped_by(self.arriving_until))
     }
@@ -135,7 +135,8 @@ impl AsyncWrite for Metered {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
-        // The system takes bytes for a dead line too. Only new room in a full buffer proves that some have arrived.
+        // The kernel accepts bytes for a dead connection too. Only new room in a full buffer proves that some have
+        // arrived.
         let was_blocked = mem::replace(&mut self.is_blocked, written.is_pending());
         if was_blocked && matches!(written, Poll::Ready(Ok(_))) {
             self.shared.with_quietly(ClientMachine::handle_heard);

@@ -47,7 +47,7 @@ pub(super) enum Unanswered {
 }
 
 impl Unanswered {
-    /// Returns the result of `ask`. By default, that does not tell a handler's failure from its refusal.
+    /// Converts this into the result of `ask`. Without `reports_failures`, a handler's failure counts as a refusal.
     pub(super) fn of_ask(self, reports_failures: bool) -> Result<Option<Message>, AnswerError> {
         Err(match self {
             Self::Had => return Ok(None),
@@ -119,14 +119,14 @@ impl ClientQuestions {
         Self { run_id: dice.roll(), ..Self::default() }
     }
 
-    /// Queues a question that may overtake pushes.
+    /// Queues a question that may overtake pushes, and returns its key.
     pub(super) fn ask(&mut self, message: Message) -> PushKey {
         let key = self.open_next();
         self.queue(key.clone(), message, None);
         key
     }
 
-    /// Queues a question to the handler, between the push with this ticket and the next one.
+    /// Queues a question to the handler, between the push with this serial and the next one.
     pub(super) fn ask_after(&mut self, push: PushSerial, message: Message) -> PushKey {
         let key = self.open_next();
         self.queue(key.clone(), message, Some(push));
@@ -204,7 +204,7 @@ impl ClientQuestions {
         }
     }
 
-    /// Fails the questions that wait for a channel for which `refusal_of` has a refusal.
+    /// Fails each unsent question to a channel for which `refusal_of` returns a refusal.
     pub(super) fn refuse_waiting<'a>(&mut self, refusal_of: impl Fn(&str) -> Option<&'a Refusal>) {
         let waiting = self.unacknowledged.iter().filter(|unacknowledged| !unacknowledged.is_sent);
         let refused = waiting.filter_map(|UnacknowledgedQuestion { key, message, .. }| {
@@ -250,7 +250,7 @@ impl ClientQuestions {
         }
     }
 
-    /// Returns the next question to send that the application has asked before the push with this ticket.
+    /// Returns the next question to send that the application has asked before the push with this serial.
     pub(super) fn poll_before(&mut self, push: PushSerial) -> Option<FromClient> {
         self.poll_first(|unacknowledged| unacknowledged.after.is_some_and(|after| after < push))
     }
@@ -314,6 +314,8 @@ impl ClientQuestions {
         });
     }
 
+    /// Returns the first unsent question or answer that `is_due` accepts, and marks it as sent. A resent change names
+    /// the session in which it was first sent, so that no node handles it twice.
     fn poll_first(
         &mut self,
         is_due: impl Fn(&UnacknowledgedQuestion) -> bool,
@@ -333,6 +335,7 @@ impl ClientQuestions {
         Some(push(if fits { vec![earlier] } else { Vec::new() }))
     }
 
+    /// Fails the open questions that `is_selected` accepts. Its argument is true if a node has stored the question.
     fn fail_open_questions(&mut self, is_selected: impl Fn(bool) -> bool, error: &Unanswered) {
         for (key, _) in self.open.extract_if(.., |_, is_stored| is_selected(*is_stored)) {
             self.unacknowledged.retain(|unacknowledged| unacknowledged.key != key);

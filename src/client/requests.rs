@@ -44,7 +44,7 @@ const MAX_REDIRECTS: usize = 5;
 /// How long a request may be silent once the client has lost its node.
 const AFTER_LOSS: Duration = Duration::from_secs(1);
 
-/// A node, or a proxy in front of several, and what the client shows there.
+/// A node or a proxy, and the credentials that the client presents there.
 #[derive(Debug)]
 pub(super) struct Endpoint {
     pub(super) connector: Arc<Connector>,
@@ -78,7 +78,8 @@ impl<'a> HttpReader<'a> {
         Self { shared, progressed: clock::now() }
     }
 
-    /// Makes one attempt. The error is `NotConnected` if the client finds no node for `within`.
+    /// Sends one GET to the node of the current session. The error is `NotConnected` if the client has no connection
+    /// for `within`.
     pub(super) async fn get(
         &mut self,
         own: &[OwnHeader],
@@ -178,6 +179,7 @@ impl<'a> Requests<'a> {
         Err(io::Error::other("too many redirects"))
     }
 
+    /// Sends one request, and reads the whole response. Reuses the idle connection for the endpoint's own origin.
     async fn exchange(
         &mut self,
         address: &Address,
@@ -208,6 +210,7 @@ impl<'a> Requests<'a> {
         answer
     }
 
+    /// Reads a response's body, and reports its progress to the machine as a sign of life.
     async fn receive(
         &mut self,
         body: Incoming,
@@ -230,7 +233,7 @@ impl<'a> Requests<'a> {
         Ok(whole)
     }
 
-    /// Waits for the next step of a request.
+    /// Awaits one step of a request. Fails after `within`, and for a read also soon after the client has lost its node.
     async fn unless_silent<T>(
         &mut self,
         within: Duration,
@@ -251,6 +254,7 @@ impl<'a> Requests<'a> {
 }
 
 impl Connection {
+    /// Returns the `idle` connection if it is still open, and otherwise opens a new one.
     async fn reuse_or_open(
         idle: Option<Self>,
         connector: &Connector,

@@ -138,7 +138,7 @@ impl Shared {
         self.transmit.notify_one();
     }
 
-    /// Returns `Ready` if `look` returns `Some`. Otherwise the caller is woken when the client's state changes.
+    /// Returns `Ready` if `read` returns `Some`. Otherwise the caller is woken when the client's state changes.
     pub(super) fn poll_news<T>(
         &self,
         cx: &Context<'_>,
@@ -148,7 +148,7 @@ impl Shared {
         read(self).map_or(Poll::Pending, Poll::Ready)
     }
 
-    /// Waits until `look` returns something.
+    /// Waits until `read` returns `Some`, and returns that value.
     pub(super) async fn until<T>(&self, read: impl Fn(&ClientMachine) -> Option<T>) -> T {
         loop {
             let changed = self.changed.notified();
@@ -159,7 +159,7 @@ impl Shared {
         }
     }
 
-    /// Waits until `take` returns something. It may make room in the inbox.
+    /// Waits until `take` returns `Some`. Then wakes the reader, because `take` may have made room in the inbox.
     pub(super) async fn take<T>(&self, take: impl Fn(&mut ClientMachine) -> Option<T>) -> T {
         loop {
             let changed = self.changed.notified();
@@ -171,7 +171,7 @@ impl Shared {
         }
     }
 
-    /// Waits for `work`, for `limit` by the machine's `WaitClock`.
+    /// Awaits `work`, or returns `None` once `limit` has passed on the machine's `WaitClock`.
     pub(super) async fn within<T>(
         &self,
         limit: Duration,
@@ -192,8 +192,7 @@ impl Shared {
         }
     }
 
-    /// Waits until `is_done` holds or the client ends, for as long as a node may take to accept a channel. Returns
-    /// false if that time is over.
+    /// Waits until `is_done` holds or the client ends. Returns false after `SUBSCRIBE_TIMEOUT`.
     pub(super) async fn wait_for_channels(&self, is_done: impl Fn(&ClientMachine) -> bool) -> bool {
         let done = self.until(|machine| (machine.is_ended() || is_done(machine)).then_some(()));
         self.within(SUBSCRIBE_TIMEOUT, done).await.is_some()
@@ -260,7 +259,7 @@ impl Shared {
         self.push_in(self.acquire_permit().await?, message).await
     }
 
-    /// Queues `message` once there is room, and ends the turn.
+    /// Queues `message` once there is room, and releases the permit.
     pub(super) async fn push_in(
         &self,
         _permit: QueuePermit<'_>,
@@ -307,7 +306,7 @@ impl Shared {
         self.within(within, asking).await.unwrap_or(Err(AnswerError::TimedOut { within }))
     }
 
-    /// Does the same without a time limit.
+    /// Asks the handler without a time limit, and converts a failure into an `AnswerError`.
     pub(super) async fn ask_raw(
         &self,
         permit: QueuePermit<'_>,
@@ -318,7 +317,8 @@ impl Shared {
         answer.or_else(|why| why.of_ask(self.read(|machine| machine.reports_failures)))
     }
 
-    /// Queues a question, and waits for its answer. With `is_change`, no later session handles it again that an earlier one had.
+    /// Queues a question, and waits for its answer. With `is_change`, a new session does not handle the question again
+    /// if an earlier session has accepted it. Dropping the future cancels the question.
     pub(super) async fn ask(
         &self,
         permit: QueuePermit<'_>,
@@ -392,6 +392,7 @@ impl Shared {
         }
     }
 
+    /// Waits until the push queue has room for `message`, and reserves that room.
     async fn take_room(&self, message: &Message) -> Result<OwnedSemaphorePermit, PushError> {
         let bytes = message.len().max(Self::LEAST_ROOM);
         let room = u32::try_from(bytes).expect("a push has at most 1 MiB");
@@ -403,7 +404,7 @@ impl Shared {
 /// How long a node may take to accept a channel.
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How often a wait that is nearly over looks at a clock that stands still.
+/// The shortest sleep of `within`, so that it does not spin while the wait clock is paused.
 const LEAST_SLEEP: Duration = Duration::from_millis(20);
 
 /// The maximum size of one message byte after JSON escaping, in bytes.

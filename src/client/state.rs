@@ -55,7 +55,7 @@ const MAX_WAITING: usize = 4_096;
 /// Dropping the last clone stops that.
 pub struct SharedState<S, C> {
     inner: Arc<Inner<S, C>>,
-    /// Changes with the state. It has the reason once the state is no longer followed.
+    /// The revision of the state, or the reason why the state is no longer followed.
     status: watch::Receiver<Result<Revision, SubscribeError>>,
 }
 
@@ -73,7 +73,7 @@ struct Inner<S, C> {
     page_error: Mutex<Option<SubscribeError>>,
 }
 
-/// What a state does with its changes.
+/// The functions that parse and apply the changes of a shared state.
 struct Reducers<S, C> {
     read: ChangeParser<C>,
     apply: Apply<S, C>,
@@ -94,9 +94,9 @@ impl Client {
     /// Loads the state of a topic that has a `Builder::state`, and follows it. `apply` gets each change in the order of
     /// the versions. If one is missing, the client loads the state again.
     ///
-    /// The changes and gaps of the topic come from [`next`](Self::next) only if the client also [subscribes](Self::subscribe)
-    /// to it. All other messages do, and hold the
-    /// state up if nobody reads them. A client that wants none uses [`push_only`](super::ClientBuilder::push_only).
+    /// The changes and gaps of the topic come from [`next`](Self::next) only if the client also
+    /// [subscribes](Self::subscribe) to it. All other messages do, and hold the state up if nobody reads them. A client
+    /// that wants none uses [`push_only`](super::ClientBuilder::push_only).
     ///
     /// # Errors
     ///
@@ -212,9 +212,9 @@ where
 }
 
 impl<S: Clone, C: Serialize> SharedState<S, C> {
-    /// Shows a change at once, sends it to the topic's handler, and returns the answer. While the client is offline, the
-    /// change waits. Like a push, it is sent again until a node has stored it, also in a new session. The answer is `None`
-    /// if the earlier session had it already.
+    /// Shows a change at once, sends it to the topic's handler, and returns the answer. While the client is offline,
+    /// the change waits. Like a push, it is sent again until a node has stored it, also in a new session. The answer is
+    /// `None` if the earlier session had it already.
     ///
     /// # Errors
     ///
@@ -250,6 +250,8 @@ impl<S: Clone, C: Serialize> SharedState<S, C> {
         answer.unwrap_or(Err(AnswerError::TimedOut { within }))
     }
 
+    /// Shows a change locally, sends it to the handler, and records the version in the answer. Takes the change back if
+    /// that fails or the future is dropped.
     async fn send_change(&self, change: C) -> Result<Option<Message>, AnswerError> {
         let Inner { channel, follower, wake_task, .. } = &*self.inner;
         let message = Message::json(&change)
@@ -313,7 +315,8 @@ impl<S: Clone, C> SharedState<S, C> {
         self.cleared().unwrap_or_else(|| self.inner.follower.lock().shown())
     }
 
-    /// Returns the latest version, and the state that the database had then. It is emptied as [`state`](Self::state) is.
+    /// Returns the latest version, and the state that the database had then. It is emptied as [`state`](Self::state)
+    /// is.
     pub fn confirmed(&self) -> (u64, S) {
         if let Some(empty) = self.cleared() {
             return (0, empty);
@@ -322,6 +325,7 @@ impl<S: Clone, C> SharedState<S, C> {
         (follower.version, follower.confirmed.clone())
     }
 
+    /// Returns an empty state if the user has lost access or has changed, and if `S` has an empty value.
     fn cleared(&self) -> Option<S> {
         let is_refused = matches!(
             *self.status.borrow(),
@@ -398,7 +402,7 @@ impl<S, C> Inner<S, C> {
 }
 
 impl<S: Clone + DeserializeOwned, C> Inner<S, C> {
-    /// Follows the state, and returns why that has ended.
+    /// Applies changes and runs loads, and passes each revision to `report`. Returns why the state has ended.
     async fn run(
         &self,
         subscription: &mut ChannelSubscription,
@@ -450,7 +454,7 @@ impl<S: Clone + DeserializeOwned, C> Inner<S, C> {
     }
 }
 
-/// Waits until the client has been connected for so long, without a loss.
+/// Waits until the client has been connected for `time` without losing its connection.
 async fn connected_for(shared: &Shared, time: Duration) {
     loop {
         let losses = shared.until(|machine| machine.is_live().then_some(machine.losses)).await;
@@ -465,7 +469,7 @@ fn empty<S: DeserializeOwned>() -> Option<S> {
     ["null", "[]", "{}", "\"\"", "0"].into_iter().find_map(|json| serde_json::from_str(json).ok())
 }
 
-/// Reads a change. One of another type counts as missing.
+/// Parses a message as a change. A change of an unknown type counts as missing, which causes a load.
 fn read_change<S, C>(message: &Message, read: &ChangeParser<C>) -> ReceivedChange<S, C> {
     let json: Value = message.parse_json().unwrap_or_default();
     if json["reset"] == true {
@@ -504,6 +508,7 @@ impl ChannelSubscription {
         }
     }
 
+    /// Registers for the topic's changes, and then subscribes to its channel.
     async fn open(shared: &Arc<Shared>, topic: &str) -> Result<Self, SubscribeError> {
         let _on_failure = OnDrop::new(|| Self::remove_closed_followers(shared));
         let (sender, events) = mpsc::channel(MAX_WAITING);

@@ -22,10 +22,10 @@ use crate::{
 impl Client {
     /// Subscribes to a channel, such as `/project/7`. `@me` is the channel of the client's own user.
     ///
-    /// [`Channel::on`] hears its events. Other messages come from [`next`](Self::next), with their topic. The channel comes back by itself after a lost
-    /// connection and after an expired session: with what it has missed, or with a [gap](super::Event::Gap).
-    /// Any number of channels and [states](Self::follow) may hold one topic. Each message still comes once, so only
-    /// the first channel brings a history.
+    /// [`Channel::on`] hears its events. Other messages come from [`next`](Self::next), with their topic. The channel
+    /// comes back by itself after a lost connection and after an expired session: with what it has missed, or with a
+    /// [gap](super::Event::Gap). Any number of channels and [states](Self::follow) may hold one topic. Each message
+    /// still comes once, so only the first channel brings a history.
     ///
     /// # Examples
     ///
@@ -99,6 +99,7 @@ pub struct Channel {
 }
 
 impl Channel {
+    /// Validates the name, subscribes, and waits for the node's answer.
     pub(super) async fn open(
         shared: Arc<Shared>,
         name: String,
@@ -181,7 +182,7 @@ impl Channel {
         self.shared.handle(|machine, _| machine.channels.release(&self.name, &self.hold));
     }
 
-    /// Returns the turn and the envelope for a question.
+    /// Waits for the permit to queue a question, and returns it with the question's envelope.
     pub(super) async fn question(
         &self,
         message: Message,
@@ -201,6 +202,7 @@ impl Channel {
         Ok(permit)
     }
 
+    /// Wraps a message for this channel. Returns the reason instead if the channel has ended or is read-only.
     fn envelope(&self, message: Message) -> Result<Message, String> {
         if self.hold.is_released() {
             return Err(ENDED.to_owned());

@@ -79,7 +79,7 @@ impl ClientTask {
         }
     }
 
-    /// Starts each probe when it is due. They run beside each other, and beside the attempts.
+    /// Starts each probe when it is due. Probes run concurrently with each other and with the attempts.
     async fn run_probes(&self) -> Infallible {
         let mut probes = FuturesUnordered::new();
         loop {
@@ -102,6 +102,7 @@ impl ClientTask {
         }
     }
 
+    /// Asks an address, without credentials, whether its node is ready. Returns `None` if it is not worth dialing.
     async fn probe(&self, address: Address) -> Option<ProbeResult> {
         let began = clock::now();
         let endpoint = self.endpoint(&address.of_probe(), HeaderMap::new());
@@ -112,6 +113,8 @@ impl ClientTask {
         ProbeResult::read(address, &answer.await.ok()?.ok()?, began)
     }
 
+    /// Makes one connection after another until the client ends. Notifies the cluster of a session that the application
+    /// has given up.
     async fn connect_until_ended(&self) {
         // Where the session was last connected, until the cluster knows of its end.
         let mut last_endpoint: Option<Arc<Endpoint>> = None;
@@ -212,7 +215,8 @@ impl ClientTask {
         }
     }
 
-    /// Lets the unnamed writes of the session's user go on, and gives the others up.
+    /// Checks the credentials of each range of writes whose user is unknown. Releases the writes of the session's user,
+    /// and discards the others. Never returns.
     async fn verify_unnamed_writes(&self, endpoint: &Endpoint) -> Infallible {
         self.shared.until(|machine| machine.is_live().then_some(())).await;
         let next = |machine: &ClientMachine| {
@@ -233,7 +237,8 @@ impl ClientTask {
         std::future::pending().await
     }
 
-    /// Makes an empty post, which a node accepts only from the session's user.
+    /// Returns whether `credentials` belong to the session's user. Sends an empty post, which a node accepts only from
+    /// that user, and tries up to `CHECKS` times.
     async fn may_use_session(&self, address: &Address, credentials: HeaderMap) -> bool {
         let endpoint = self.endpoint(address, credentials);
         let mut requests = Requests::new(&self.shared, &endpoint, Purpose::Check);
@@ -255,6 +260,8 @@ impl ClientTask {
         Endpoint { connector, address: address.clone(), credentials: credentials.into() }
     }
 
+    /// Gets the application's credentials, resolves the host, and opens a WebSocket. Returns no socket if the client
+    /// should poll instead.
     async fn open(
         &self,
         dial: &Dial,
@@ -277,6 +284,7 @@ impl ClientTask {
         Ok((Arc::new(self.endpoint(&dial.address, credentials)), socket))
     }
 
+    /// Reports a failed connection to the machine, with the status, `Retry-After` and drain target of a refusal.
     fn handle_lost(&self, dial: &Dial, lost: &ConnectionLoss) {
         debug!(node = %dial.address, reason = %lost, "connection ended or could not be opened");
         self.shared.handle(|machine, now| {

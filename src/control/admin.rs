@@ -87,6 +87,7 @@ pub(super) async fn name_errors(request: Request, next: Next) -> Response {
     response
 }
 
+/// Returns the cluster's totals for Atmosphere's dashboard.
 async fn overview(State(state): State<SharedState>) -> Json<Value> {
     let cluster = state.node.cluster_report().await;
     let connections: usize = cluster.nodes.iter().map(|node| node.sessions).sum();
@@ -124,6 +125,7 @@ impl BroadcasterQuery {
     }
 }
 
+/// Returns one topic with the sessions that read it.
 async fn broadcaster(
     State(state): State<SharedState>,
     Query(query): Query<BroadcasterQuery>,
@@ -175,6 +177,7 @@ struct AuditQuery {
     limit: Option<usize>,
 }
 
+/// Returns the newest entries of all nodes' audit logs, in Atmosphere's format.
 async fn audit(
     State(node): State<Node>,
     Query(AuditQuery { limit }): Query<AuditQuery>,
@@ -221,6 +224,7 @@ fn transport_of(name: &str) -> String {
     if name == "event_stream" { "SSE".to_owned() } else { name.to_uppercase() }
 }
 
+/// Formats a session as Atmosphere's resource.
 fn resource_of(session: &SessionReport) -> Value {
     let is_attached = session.state == "attached";
     let transport =
@@ -242,6 +246,7 @@ async fn broadcast(operator: Operator, Json(body): Json<Value>) -> Result<Json<V
     Ok(status("broadcast sent"))
 }
 
+/// Publishes a message to one session of a topic, and records that in the audit log.
 async fn unicast(operator: Operator, Json(body): Json<Value>) -> Result<Json<Value>, Problem> {
     let [id, uuid, message] = fields(&body, ["broadcasterId", "uuid", "message"])?;
     let act = async {
@@ -334,6 +339,7 @@ impl DashboardMetrics {
         metrics
     }
 
+    /// Adds the counts of one node.
     fn add(&mut self, node: &NodeReport) {
         self.active += node.member.sessions as u64;
         self.messages.add(&node.published);

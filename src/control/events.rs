@@ -127,8 +127,8 @@ impl Events {
         self.hub.end_attachments(&Close::new(CloseCode::GoingAway, "the node is shutting down"));
     }
 
-    /// Makes all followers show their tokens again when one is removed. A session may have been resumed with any
-    /// token, so each one ends. Those who come back with their positions miss nothing.
+    /// Ends all event streams whenever a token is removed, so that their clients must authenticate again. Any session
+    /// may have been resumed with that token. Clients that reconnect with their positions miss nothing.
     async fn end_streams_after_removals(&self, state: &SharedState) {
         loop {
             state.tokens.removal().await;
@@ -138,6 +138,7 @@ impl Events {
         }
     }
 
+    /// Publishes membership changes, the node's events and audit entries to the event stream.
     async fn forward_events(&self, node: &Node) {
         let mut members = node.member_events();
         let mut events = node.events();
@@ -156,6 +157,7 @@ impl Events {
         }
     }
 
+    /// Publishes an event whenever the licence in force changes.
     async fn forward_licenses(&self, node: &Node) {
         let Some(mut licenses) = node.licenses() else { return };
         licenses.mark_unchanged();
@@ -209,6 +211,7 @@ fn audit_event(entry: AuditEntry) -> EventReport {
     report("audit", node, target, format!("{who}: {what}: {result} {detail}").trim_end())
 }
 
+/// Converts a membership change into a report for the event stream.
 fn member_event(event: &MemberEvent) -> EventReport {
     let (kind, member) = match event {
         MemberEvent::Joined(member) => ("node.joined", member),

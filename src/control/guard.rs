@@ -83,6 +83,8 @@ async fn follow(state: &SharedState, request: Request, next: Next) -> Response {
     }
 }
 
+/// Checks a request's host, origin, token and role. Adds the token's queue, and its operator, publisher or scope, to
+/// the request's extensions for the route.
 fn check(state: &SharedState, request: &mut Request) -> Result<(), Problem> {
     let forbidden = |why: &str| Problem::new(StatusCode::FORBIDDEN, why);
     let permit = request.extensions().get::<ConnectionPermit>();

@@ -39,7 +39,7 @@ impl Publisher {
         self.calls.acquire().await.expect("the semaphore is never closed")
     }
 
-    /// Returns true once in each [`AUDIT_EVERY`].
+    /// Returns whether the audit log should record this call, which is true once in each [`AUDIT_EVERY`].
     pub(super) fn take_due_audit(&self, now: Instant) -> bool {
         let mut audited_at = self.audited_at.lock();
         let is_due = audited_at.is_none_or(|at| at + AUDIT_EVERY <= now);

@@ -145,8 +145,8 @@ pub(super) fn router(node: &Node, control: Control, base: &Base, connections: us
         .with_state(state)
 }
 
-/// Returns the metrics of this node, with the content type that Prometheus defines.
-/// An application's server may outlive the node, whose last view of the cluster would mislead.
+/// Answers GET requests with 410 once the node has ended. An application's server may outlive the node, whose last view
+/// of the cluster would mislead.
 async fn refuse_if_ended(
     State(node): State<Node>,
     request: axum::extract::Request,
@@ -160,6 +160,7 @@ async fn refuse_if_ended(
     next.run(request).await
 }
 
+/// Returns the metrics of this node, with the content type that Prometheus defines.
 async fn metrics(State(node): State<Node>) -> impl IntoResponse {
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], node.metrics())
 }

@@ -90,8 +90,8 @@ impl Tracker {
         }
     }
 
-    /// Returns the steps of the sessions whose turn it is, since their last check. Sessions that have ended
-    /// are no longer tracked.
+    /// Checks the next few sessions, and returns an event for each change since their last check. Stops tracking
+    /// sessions that have ended.
     async fn check_next_batch(&self, node: &Node) -> Vec<EventReport> {
         let checks = self.next_batch().into_iter().map(async |(session, before)| {
             let now = current_state(node, session, before.as_ref()).await;
@@ -114,7 +114,7 @@ impl Tracker {
         events
     }
 
-    /// Returns the sessions whose turn it is, each as it was at its last check.
+    /// Returns the next sessions to check, round-robin, each with its details from the last check.
     fn next_batch(&self) -> Vec<(SessionId, Option<SessionDetails>)> {
         let mut tracked = self.tracked.lock();
         let Tracked { sessions, last } = &mut *tracked;

@@ -55,6 +55,7 @@ impl Builder {
         self
     }
 
+    /// Copies the variables' values into this builder, and returns the first invalid one.
     fn apply(&mut self, variables: Variables) -> Result<(), StartError> {
         if cfg!(not(feature = "control")) && variables.text("CONTROL").is_some() {
             return Err(invalid("CONTROL", "enable the cargo feature `control` of exosphere"));
@@ -84,6 +85,7 @@ impl Builder {
     }
 }
 
+/// Applies the variables about the cluster: its name, addresses, seeds, backplane and secrets.
 fn apply_to_mesh(variables: &Variables, mesh: &mut MeshConfig) -> Result<(), StartError> {
     if let Some(cluster) = variables.text("CLUSTER") {
         mesh.cluster = cluster.to_owned();
@@ -166,7 +168,7 @@ fn secret(variables: &Variables, name: &str) -> Result<Option<Security>, StartEr
     Ok(Some(security))
 }
 
-/// The keys of vendors come from the program alone. Otherwise anybody could sign a licence.
+/// Applies the licence and `STANDBY`. No variable sets the vendors' keys, or anybody could sign a licence.
 fn apply_license(variables: &Variables, settings: &mut LicenseSettings) -> Result<(), StartError> {
     let licenses = variables.token("LICENSE", |token| {
         if settings.vendors.is_empty() {
@@ -199,11 +201,13 @@ fn is_seed(seed: &str) -> bool {
     seed.parse::<Seed>().is_ok_and(|seed| is_host(seed.host()))
 }
 
+/// Returns whether a seed is an IP address that this machine cannot bind.
 fn is_of_another_machine(seed: &str) -> bool {
     let ip = seed.parse::<Seed>().ok().and_then(|seed| seed.host().parse::<IpAddr>().ok());
     ip.is_some_and(|ip| !ip.is_loopback() && UdpSocket::bind((ip, 0)).is_err())
 }
 
+/// Starts the node, and Tower Control if the variables ask for it. An error names the variable that caused it.
 async fn start(mut builder: Builder, variables: Variables) -> Result<Node, StartError> {
     // A start that blocks would keep the probes and the console silent.
     if builder.mesh.licensing.if_full == IfFull::Block {

@@ -95,6 +95,7 @@ fn listen(addr: SocketAddr) -> Result<TcpListener, StartError> {
     addr.into_listener().map_err(|error| blame(&ControlError::Bind(error)))
 }
 
+/// Returns what each of the three token variables allows, with the patterns for publishing and removals.
 fn purposes(variables: &Variables) -> Result<[Purpose; 3], StartError> {
     let is_pattern = |pattern: &str| pattern.parse::<Pattern>().is_ok();
     let patterns = variables.list("PUBLISH_TOPICS", "a pattern such as /news/*", is_pattern)?;
@@ -109,6 +110,7 @@ fn purposes(variables: &Variables) -> Result<[Purpose; 3], StartError> {
     Ok([Purpose::Control, Purpose::Publish { patterns, removals }, Purpose::Metrics])
 }
 
+/// Returns a configuration with the tokens of all variables. Fails if there is none, or if two are equal.
 fn with_tokens(variables: &Variables, purposes: &[Purpose]) -> Result<Control, StartError> {
     let mut control = Control::new();
     let mut owners = BTreeMap::new();
@@ -128,6 +130,7 @@ fn with_tokens(variables: &Variables, purposes: &[Purpose]) -> Result<Control, S
     Ok(control)
 }
 
+/// Restates an error of Tower Control in terms of the variable that has caused it.
 fn blame(error: &ControlError) -> StartError {
     let causes = with_causes(error);
     match error {

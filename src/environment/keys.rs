@@ -1,4 +1,4 @@
-//! Tells tokens from what people write beside them.
+//! Separates tokens from the labels and comments that people write next to them.
 //!
 //! The rule: a value is split only if all its words are keys of one kind. Any other value is one token as a whole, or
 //! is refused. So a label is never a token by itself. The cluster's secrets are never split.
@@ -124,8 +124,9 @@ fn is_hexadecimal(key: &str) -> bool {
         && key.contains(|c: char| c.is_ascii_alphabetic())
 }
 
-/// Gives points for what is rare in names, and takes points for what is common. Random base64 gets about 1.7 for each
-/// character, and names about none. In doubt, a word is no key: refusing one is harmless.
+/// Returns whether a key looks like random base64. Adds points for character patterns that are rare in names, and
+/// subtracts points for common ones. Random base64 gets about 1.7 for each character, and names about none. In doubt, a
+/// word is no key: refusing one is harmless.
 fn is_unreadable(key: &[u8]) -> bool {
     const MIN_POINTS: usize = 30;
     let is_among = |byte: &u8, set: &[u8]| set.contains(&byte.to_ascii_lowercase());

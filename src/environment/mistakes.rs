@@ -43,6 +43,7 @@ fn is_file(value: &str) -> bool {
     folders.iter().any(|folder| value.starts_with(folder)) || Path::new(value).is_file()
 }
 
+/// Returns whether a value is an unexpanded reference or template, such as `${NAME}` or `<token>`.
 fn is_placeholder(item: &str) -> bool {
     let is_name = |name: &str| {
         name.len() > 3 && name.bytes().all(|byte| matches!(byte, b'A'..=b'Z' | b'0'..=b'9' | b'_'))

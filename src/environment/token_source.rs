@@ -73,7 +73,7 @@ impl TokenFile {
         let warnings = node.warnings().clone();
         let watching = async move {
             loop {
-                // Noted at each look, so that the warning stands for as long as the mistake does.
+                // Recorded at each check, so that the warning lasts as long as the mistake does.
                 let result = self.reload(&keyring).await.map_err(|error| error.to_string());
                 if let Err(why) = &result {
                     warnings.note(Incident::TokenFile, &self.path, why);
@@ -88,7 +88,8 @@ impl TokenFile {
         });
     }
 
-    /// Compares the tokens themselves, because a new file or link can have the time and the size of the old one.
+    /// Reads the file, and replaces the tokens once two reads agree on a change. Compares the tokens themselves,
+    /// because a new file or link can have the time and the size of the old one.
     async fn reload(&self, keyring: &Keyring) -> Result<(), StartError> {
         let mut tokens = self.read();
         if tokens.as_ref().is_ok_and(|tokens| keyring.has_exactly(&self.grant(tokens))) {
@@ -104,6 +105,7 @@ impl TokenFile {
         }
     }
 
+    /// Puts the file's tokens in force, unless one of them may be a comment.
     fn apply(&self, tokens: &[String], keyring: &Keyring) -> Result<(), StartError> {
         // Whoever deletes the last key may leave its label behind.
         if tokens.iter().any(|token| keys::is_ambiguous(token)) {
@@ -118,6 +120,7 @@ impl TokenFile {
         Ok(())
     }
 
+    /// Reads and parses the tokens in the file.
     fn read(&self) -> Result<Vec<String>, StartError> {
         if Path::new(&self.path).is_dir() {
             return Err(invalid(self.variable, "this is a directory, and not a file"));

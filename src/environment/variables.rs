@@ -188,6 +188,7 @@ impl Variables {
         parsed.map(Some).map_err(|error| invalid(given, error))
     }
 
+    /// Fails if two variables exclude each other, or if one lacks another that it needs.
     fn check_pairs(&self) -> Result<(), StartError> {
         for (name, other) in CONFLICTS {
             if self.0.contains_key(name) && self.0.contains_key(other) {
@@ -240,6 +241,7 @@ fn is_for_others(name: &str, services: &[&str]) -> bool {
         || name.ends_with("_SECRET") && !NAMES.contains(&name)
 }
 
+/// Returns the error for an unknown variable, with the most similar name as a hint.
 fn unknown(name: &str) -> StartError {
     let upper = name.to_ascii_uppercase();
     let nearest = NAMES.iter().map(|known| (edit_distance(&upper, known), known)).min();

@@ -54,7 +54,7 @@ impl PushKey {
         }
     }
 
-    /// Returns whether both keys are counted keys of the same epoch, and this one has the lower number.
+    /// Returns whether both keys are counted keys with the same run id, and this one has the lower number.
     pub(crate) fn is_before(&self, other: &Self) -> bool {
         match (self, other) {
             (

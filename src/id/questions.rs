@@ -6,11 +6,12 @@
 //! | a client | a push with the key `ask:` and an id | a message to its session, caused by that push, with one of the last indices |
 //! | the application | a message to the session, with a cause whose key is `question:` and an id | a push with the key `answer:` or `refusal:`, and the question's id |
 //!
-//! An id is 16 hexadecimal digits, a dot, and a number from 1 on. Clients may use any other text as a key for ordinary pushes.
+//! An id is 16 hexadecimal digits, a dot, and a number from 1 on. Clients may use any other text as a key for ordinary
+//! pushes.
 //!
 //! A Socket.IO event that the client may retry is also a question, with the key `event:` and an id. The
 //! number in the id is the attempt, because a handler that fails gets the event again. The session records a
-//! failed attempt under the key `failed:` and the id, and also under `retry:` if the failure may pass.
+//! failed attempt under the key `failed:` and the id, and also under `retry:` if the failure is temporary.
 
 use super::{Cause, PushKey, SessionId, TopicName, push_key::counted};
 
@@ -28,8 +29,8 @@ impl PushKey {
         Self::Named(format!("{ASK}{run_id:016x}.{number}").into())
     }
 
-    /// Returns whether this is the key of a node's news for its client: the answer to a question of epoch 0, which no
-    /// client asks.
+    /// Returns whether this is the key of a node's news for its client: the answer to a question with run id 0, which
+    /// no client asks.
     pub(crate) fn is_news(&self) -> bool {
         matches!(self, Self::Named(name) if name.starts_with("ask:0000000000000000."))
     }
@@ -46,8 +47,8 @@ impl PushKey {
             || self.failed().is_some()
     }
 
-    /// Returns whether this is a counted key or that of a question, with an epoch that its client has drawn at random.
-    /// A small epoch is a constant or a counter, which another run of the client would use again.
+    /// Returns whether this is a counted key or that of a question, with a run id that its client has drawn at random.
+    /// A small run id is a constant or a counter, which another run of the client would use again.
     pub(crate) fn is_random(&self) -> bool {
         let counted = match self {
             Self::Counted { .. } => Some(self.clone()),
@@ -56,8 +57,8 @@ impl PushKey {
         matches!(counted, Some(Self::Counted { epoch: run_id, .. }) if run_id > u64::from(u32::MAX))
     }
 
-    /// Returns the key of an event that a client of Socket.IO may send again. `id` names the event within the session, and
-    /// `attempt` is 1 unless its handler has failed.
+    /// Returns the key of an event that a client of Socket.IO may send again. `id` names the event within the session,
+    /// and `attempt` is 1 unless its handler has failed.
     pub(crate) fn event(id: u64, attempt: u64) -> Self {
         Self::Named(format!("{EVENT}{id:016x}.{attempt}").into())
     }
@@ -69,7 +70,7 @@ impl PushKey {
         id_after(EVENT, name).map(|id| Self::Named(format!("{FAILED}{id}").into()))
     }
 
-    /// Returns the key that a session records as well if that failure may pass.
+    /// Returns the key that a session records as well if that failure is temporary.
     pub(crate) fn failed_for_now(&self) -> Option<Self> {
         let Self::Named(name) = self else { return None };
         id_after(EVENT, name).map(|id| Self::Named(format!("{RETRY}{id}").into()))

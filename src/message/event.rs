@@ -97,8 +97,8 @@ impl<T: Serialize> Event<T> {
 }
 
 impl<T: DeserializeOwned> Event<T> {
-    /// Returns the data of a message that is this event, or this change of a shared state. For subscriptions and histories
-    /// on the server.
+    /// Returns the data of a message that is this event, or this change of a shared state. For subscriptions and
+    /// histories on the server.
     ///
     /// # Errors
     ///

@@ -11,7 +11,7 @@ const MAX_DATA_BYTES: usize = 4 << 10;
 /// In a stored refusal, this invisible character separates the reason from its code and data.
 const DETAILS: char = '\u{2064}';
 
-/// This invisible character ends a stored refusal that may pass. Nodes of earlier versions deliver both characters.
+/// This invisible character ends a stored refusal that is temporary. Nodes of earlier versions deliver both characters.
 const TEMPORARY: char = '\u{2063}';
 
 /// The reason why a handler or a filter refuses a message, or why a guard or a sign-in refuses a client.
@@ -46,7 +46,7 @@ impl Refusal {
         Self::of_parts(reason.into(), false, Details::default())
     }
 
-    /// Creates a refusal that may pass, for a guard that cannot decide now, as when its database is down. The
+    /// Creates a temporary refusal, for a guard that cannot decide now, as when its database is down. The
     /// client tries again by itself.
     ///
     /// A browser's `EventSource` gives up on any error status. So instead of 503, it gets an empty stream that says
@@ -62,7 +62,8 @@ impl Refusal {
         self
     }
 
-    /// Adds a value that a page finds in `error.data`. It is left out unless it can be written as JSON of at most 4 KiB.
+    /// Adds a value that a page finds in `error.data`. It is left out unless it can be written as JSON of at most 4
+    /// KiB.
     #[must_use]
     pub fn with_data(mut self, data: impl Serialize) -> Self {
         let data = serde_json::to_value(data).ok().filter(|data| !data.is_null());

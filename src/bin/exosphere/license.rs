@@ -98,6 +98,7 @@ pub(crate) fn summary(licensing: &Value) -> String {
     )
 }
 
+/// Reads a licence file, or standard input for `-`. Fails if it is too long for a licence.
 fn read(file: &Path) -> io::Result<Vec<u8>> {
     let source: Box<dyn Read> =
         if file == Path::new("-") { Box::new(io::stdin()) } else { Box::new(File::open(file)?) };
@@ -108,6 +109,7 @@ fn read(file: &Path) -> io::Result<Vec<u8>> {
     Ok(token)
 }
 
+/// Formats the licence's state, the seats, and the terms of the current and the next licence.
 fn report(licensing: &Value) -> String {
     if licensing.is_null() {
         return "no licence is needed: the application does not limit its number of nodes\n"
@@ -161,6 +163,7 @@ fn headline(licensing: &Value) -> String {
     format!("no licence is in force: {why}")
 }
 
+/// Formats the use of seats: spare seats, peaks, standbys and refused nodes.
 fn seats(licensing: &Value) -> String {
     let number = |name: &str| licensing[name].as_u64().unwrap_or_default();
     let mut used = format!("{} of {} in use", number("used"), number("seats"));

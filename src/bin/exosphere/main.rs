@@ -188,6 +188,7 @@ fn is_broken_pipe(error: &(dyn Error + 'static)) -> bool {
     broken == Some(io::ErrorKind::BrokenPipe)
 }
 
+/// Runs the command against the node's API, and prints the answer as text or JSON.
 fn run(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
     let Arguments { url, token, ca, json, command } = arguments;
     let api = Api::new(url, token.as_deref(), ca.as_deref())?;

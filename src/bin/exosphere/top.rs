@@ -49,6 +49,7 @@ fn now() -> Instant {
     Instant::now()
 }
 
+/// Formats the cluster's totals and nodes. The message rate is measured against the report `before`.
 fn screen(cluster: &Value, before: Option<&(Instant, Value)>) -> String {
     let accounting = &cluster["accounting"];
     let count = |name: &str| accounting[name].as_u64().unwrap_or_default();

@@ -23,6 +23,7 @@ pub(super) struct SentKeys {
 }
 
 impl SentKeys {
+    /// Chooses a key prefix that Redis accepts together with the stream. Without one, no keys are recorded.
     pub(super) async fn find(task: &BridgeTask, redis: &mut Connection) -> Result<Self, Failure> {
         let plain = format!("{}:key:", key(task));
         for prefix in [plain.clone(), in_slot_of(task.stream(), &plain)] {

@@ -1,4 +1,4 @@
-//! Asks the node for what has changed in the channels, one request at a time.
+//! Sends the node the changes to the client's subscriptions, one request at a time.
 
 use std::{mem, time::Instant};
 
@@ -15,7 +15,7 @@ use crate::{
 const REQUEST_CHANNELS: usize = 32;
 
 impl Channels {
-    /// Asks the node for what has changed, unless an earlier request is still open.
+    /// Queues a request that subscribes to or leaves the changed channels, unless an earlier request is still pending.
     pub(in crate::client) fn sync(
         &mut self,
         questions: &mut ClientQuestions,
@@ -60,7 +60,7 @@ impl Channels {
         }
     }
 
-    /// Lets the node hear of all channels, because a request has failed.
+    /// Marks all channels for the next request, because a request has failed.
     pub(super) fn mark_all_due(&mut self) {
         self.may_have_changed = true;
         for channel in self.all.values_mut() {
@@ -72,12 +72,12 @@ impl Channels {
         self.retry_at
     }
 
-    /// Returns whether the client should connect again, with its latest credential.
+    /// Clears the node's request for a newer credential. Returns true if there was one, so the client should reconnect.
     pub(in crate::client) fn take_renewal_request(&mut self) -> bool {
         mem::take(&mut self.needs_renewal)
     }
 
-    /// Returns the result for the calls that wait for a channel.
+    /// Returns the next channel that was accepted or refused, with the result for its waiting `subscribe` calls.
     pub(in crate::client) fn poll_settled(
         &mut self,
     ) -> Option<(String, Result<(), SubscribeError>)> {

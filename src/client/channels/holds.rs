@@ -17,7 +17,8 @@ pub(in crate::client) enum Holder {
 /// The holds on a channel, from its beginning to its end.
 #[derive(Debug, Default)]
 pub(super) struct Holds {
-    /// Tells its holds from those on an earlier channel of the same name. It has the reason once the node has ended the channel.
+    /// Distinguishes these holds from those on an earlier channel of the same name. Stores the refusal once the node
+    /// has ended the channel.
     identity: Arc<OnceLock<Refusal>>,
     subscribers: usize,
     states: usize,

@@ -1,4 +1,4 @@
-//! Makes up for what the next node of a session does not know.
+//! Repairs the subscriptions after a session has moved to a node that has missed some of them.
 //!
 //! A node that is cut off from its peers still answers requests, and a cluster may restart from an outdated store. The
 //! session then resumes with other channels than its client has, or without a request that is still to be answered.
@@ -28,13 +28,13 @@ pub(super) struct UnreplicatedRequest {
 }
 
 impl Channels {
-    /// Notes that a request outlasts its node.
+    /// Records that a request is stored beyond its node's memory, so it survives that node.
     pub(in crate::client) fn handle_replicated(&mut self, key: &PushKey) {
         self.unreplicated.take_if(|unreplicated| unreplicated.key == *key);
     }
 
-    /// Handles a session that resumes at another node. `subscribed` has the channels that this node knows of. A
-    /// node of an earlier version does not say.
+    /// Repairs the subscriptions after the session has resumed at another node. `subscribed` lists the channels that
+    /// the new node knows, and is `None` if that node's version does not report them.
     pub(in crate::client) fn handle_move(
         &mut self,
         subscribed: Option<&Subscribed>,

@@ -1,5 +1,5 @@
-//! A subscription whose guard keeps failing. All channels share one queue, so what waits for it holds up the others.
-//! The script's `stall.js` has the same rule.
+//! Detects a subscription whose guard keeps failing. All channels share one queue, so calls that wait for such a
+//! subscription would block the others. The JavaScript client's `stall.js` has the same rule.
 
 use std::time::{Duration, Instant};
 
@@ -28,14 +28,14 @@ impl Channels {
         Some(&self.all.get(name)?.failures.as_ref()?.refusal)
     }
 
-    /// Returns why no call may wait for the subscription to a channel.
+    /// Returns the guard's error if the subscription has stalled. Calls to the channel then fail instead of waiting.
     pub(in crate::client) fn stall_refusal(&self, name: &str) -> Option<&Refusal> {
         self.all.get(name)?.stall_refusal()
     }
 }
 
 impl Channel {
-    /// Handles the node's answer to the request from `asked_at`.
+    /// Records whether the guard has failed for the request sent at `asked_at`, and whether it has failed for too long.
     pub(super) fn note_failure(&mut self, outcome: &Outcome, asked_at: Instant, now: Instant) {
         let has_failed = outcome.again && outcome.position.is_none();
         let refusal = refusal_of(outcome).filter(|refusal| has_failed && refusal.code().is_some());

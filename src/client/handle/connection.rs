@@ -32,8 +32,8 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// [`ConnectError::Denied`], [`ConnectError::Refused`], [`ConnectError::Unreachable`]: each node has failed since the last connection or
-    /// renewal. The client keeps trying, unless it has ended: see [`state`](Self::state).
+    /// [`ConnectError::Denied`], [`ConnectError::Refused`], [`ConnectError::Unreachable`]: each node has failed since
+    /// the last connection or renewal. The client keeps trying, unless it has ended: see [`state`](Self::state).
     ///
     /// # Cancel safety
     ///
@@ -56,7 +56,7 @@ impl Client {
         self.shared.read(ClientMachine::connection_state)
     }
 
-    /// Returns how many nodes the cluster has, as the last node has said. `None` if that is of an earlier version.
+    /// Returns the cluster's size, as the last node reported it. `None` if that node's version does not report it.
     pub fn nodes(&self) -> Option<usize> {
         self.shared.read(|machine| machine.nodes.size())
     }
@@ -76,7 +76,7 @@ pub enum ConnectionState {
     Connected,
     /// The client makes another connection.
     Reconnecting,
-    /// The same, and a node has refused the client's credentials.
+    /// The client makes another connection, and a node has refused its credentials.
     Unauthorized,
     /// The session has ended for good.
     Closed,

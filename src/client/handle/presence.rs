@@ -54,6 +54,7 @@ fn encode(people: Vec<String>) -> String {
 }
 
 impl Event {
+    /// Converts a node's presence frame into an event: the people who are present, or the refusal.
     pub(in crate::client) fn of_presence(
         topic: TopicName,
         present: Result<Present, String>,

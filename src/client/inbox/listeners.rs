@@ -25,9 +25,9 @@ const NEWS: &str = "";
 /// The queues of a client's listeners.
 #[derive(Debug, Default)]
 pub(super) struct Listeners {
-    /// By the names of their channels.
+    /// The listeners' queues, by channel name.
     by_channel: BTreeMap<String, Vec<ListenerEntry>>,
-    /// What has no slot, while [`keeps`](Self::keeps) holds.
+    /// The events that have no listener, by channel, while [`is_buffering`](Self::is_buffering) is true.
     buffered: BTreeMap<String, Queue>,
     last_id: u64,
     /// True once the application has made a call, or has listened.
@@ -36,7 +36,7 @@ pub(super) struct Listeners {
     has_polled: bool,
 }
 
-/// What a listener hears.
+/// The events that a listener receives.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(in crate::client) enum EventSelector {
     Event(&'static str),
@@ -78,7 +78,8 @@ pub(in crate::client) enum Next {
 }
 
 impl ReceiveQueue {
-    /// Notes that the application uses names, so it may never call `next`.
+    /// Records that the application uses calls or listeners, so it may never call `next`. Unless it has called `next`
+    /// already, moves the queued messages to the listeners' buffers.
     pub(in crate::client) fn use_names(&mut self) {
         if !mem::replace(&mut self.listeners.uses_names, true) && self.listeners.is_buffering() {
             for event in self.extract(|item| is_counted(&item.event)) {
@@ -114,7 +115,7 @@ impl ReceiveQueue {
         id
     }
 
-    /// Removes a listener. The last one of a subject leaves its queue to the next.
+    /// Removes a listener. The last listener with a selector leaves its queue for the next one with that selector.
     pub(in crate::client) fn stop_listening(&mut self, channel: &str, id: ListenerId) {
         let Some(entries) = self.listeners.by_channel.get_mut(channel) else { return };
         let Some(at) = entries.iter().position(|entry| entry.listener == Some(id)) else { return };
@@ -128,6 +129,7 @@ impl ReceiveQueue {
         self.listeners.remove_unreadable(channel);
     }
 
+    /// Takes the next event from a listener's queue. Reports first if the queue has lost events.
     pub(in crate::client) fn next_for(&mut self, channel: &str, id: ListenerId) -> Option<Next> {
         let entries = self.listeners.by_channel.get_mut(channel)?;
         let queue = &mut entries.iter_mut().find(|entry| entry.listener == Some(id))?.queue;
@@ -137,7 +139,8 @@ impl ReceiveQueue {
         queue.pop().map(Next::Event)
     }
 
-    /// Forgets what was seen of a topic. Its messages may come again, so no later listener gets those that wait.
+    /// Resets duplicate detection for a topic. Its messages may arrive again, so no later listener gets the queued
+    /// ones.
     pub(in crate::client) fn forget(&mut self, topic: &TopicName) {
         self.seen.forget(topic);
         let channel = name_of(topic);
@@ -160,7 +163,7 @@ impl ReceiveQueue {
         self.listeners.try_deliver(&Event::PresenceRefused { topic, reason }.into(), false);
     }
 
-    /// Queues what was kept, when the application first calls `next`.
+    /// Moves the buffered events to the queue of `next`, when the application first calls `next`.
     pub(super) fn begin_polling(&mut self) {
         if mem::replace(&mut self.listeners.has_polled, true) {
             return;
@@ -194,7 +197,8 @@ impl ReceiveQueue {
         true
     }
 
-    /// Takes the events that have come before their first listener. Gaps and presence stay for others too.
+    /// Builds a new listener's queue from the events that arrived before it. Gaps and presence are copied, so that
+    /// other readers get them too.
     fn take_waiting(&mut self, channel: &str, selector: EventSelector) -> Queue {
         let is_for_listener = |event: &Event| {
             channel_of(event) == Some(channel) && selector.is_match(event, named(event).as_ref())
@@ -249,7 +253,8 @@ impl ReceiveQueue {
 }
 
 impl Listeners {
-    /// Passes an event to the queues that want it, and returns whether there is one. Shared states want no history.
+    /// Adds an event to each listener's queue that matches it. Returns false if none does. The listeners of shared
+    /// states get no history.
     pub(super) fn try_deliver(&mut self, queued: &QueuedEvent, is_history: bool) -> bool {
         let event = &queued.event;
         let entries = channel_of(event).and_then(|channel| self.by_channel.get_mut(channel));
@@ -271,7 +276,7 @@ impl Listeners {
         is_taken
     }
 
-    /// Keeps a counted event that has no listener.
+    /// Buffers a counted event that has no listener.
     pub(super) fn buffer(&mut self, event: Event) {
         let channel = channel_of(&event).unwrap_or(NEWS).to_owned();
         self.buffered.entry(channel).or_default().push(event.into(), BUFFER_FACTOR);
@@ -286,12 +291,12 @@ impl Listeners {
         }
     }
 
-    /// Returns whether events without a listener are kept here, instead of waiting for `next`.
+    /// Returns whether events without a listener are buffered here, instead of waiting for `next`.
     pub(super) const fn is_buffering(&self) -> bool {
         self.uses_names && !self.has_polled
     }
 
-    /// Returns whether the client should wait for a listener.
+    /// Returns whether a listener's queue is over its limit, so that the client should stop reading.
     pub(super) fn is_full(&self) -> bool {
         let is_read = |entry: &&ListenerEntry| entry.listener.is_some() && entry.hold.is_active();
         self.by_channel.values().flatten().filter(is_read).any(|entry| entry.queue.is_over_limit(1))
@@ -309,6 +314,7 @@ impl Listeners {
 }
 
 impl EventSelector {
+    /// Returns whether a listener with this selector receives `event`, whose parsed name is in `named`.
     fn is_match(self, event: &Event, named: Option<&Named<'_>>) -> bool {
         match (self, event) {
             (Self::Event(_), Event::Gap { .. })

@@ -1,4 +1,4 @@
-//! A person who is present, as a client is told.
+//! A person who is present, as a client receives it.
 
 use std::collections::BTreeMap;
 

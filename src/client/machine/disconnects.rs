@@ -14,7 +14,7 @@ use crate::{
 };
 
 impl ClientMachine {
-    /// Handles a close frame of the node.
+    /// Handles a node's close frame: ends the session for a final code, and otherwise schedules a reconnect.
     pub(in crate::client) fn handle_closed(&mut self, code: u16, reason: &str, now: Instant) {
         if !self.is_connected() && self.is_forgotten {
             return;
@@ -51,7 +51,8 @@ impl ClientMachine {
         self.handle_rejected(Rejection::default(), reason, now);
     }
 
-    /// Does the same, with the answer of a node or a proxy.
+    /// Records why a connection or an attempt has failed, reports that to the application, and schedules the next
+    /// attempt. `rejection` holds the response of the node or proxy, if there was one.
     pub(in crate::client) fn handle_rejected(
         &mut self,
         rejection: Rejection,
@@ -86,7 +87,8 @@ impl ClientMachine {
         self.phase = Phase::Waiting { until };
     }
 
-    /// Notes the answer of an `App`'s sign-in to the current attempt. A final one outranks a later failure.
+    /// Records that an `App`'s sign-in has refused the current attempt. A temporary failure does not replace an earlier
+    /// refusal.
     pub(in crate::client) fn handle_denied(&mut self, denial: Refusal) {
         let is_news = !denial.is_temporary() || self.refusal.is_none();
         if is_news && self.is_connected() && !self.is_outdated && !self.nodes.is_unproven() {
@@ -94,7 +96,7 @@ impl ClientMachine {
         }
     }
 
-    /// Handles a probe that has found a node.
+    /// Handles a probe that has found a node. A client that is waiting dials that node at once.
     pub(in crate::client) fn handle_probed(&mut self, probed: ProbeResult, now: Instant) {
         match &mut self.phase {
             Phase::Waiting { until } => {
@@ -110,6 +112,7 @@ impl ClientMachine {
         }
     }
 
+    /// Records that a node has refused the credentials, and emits `Event::Refused` once until the next connection.
     fn handle_refused(&mut self, status: u16) {
         self.current_user.handle_refusal();
         self.refusal = Some((status, self.lost.clone()));
@@ -120,6 +123,7 @@ impl ClientMachine {
         }
     }
 
+    /// Records when the client abandons an attempt or a young connection, whose claim on the session may arrive late.
     pub(super) fn note_giving_up(&mut self, now: Instant) {
         if self.session.is_some() && !self.is_live_for(Self::STABLE_AFTER, now) {
             self.gave_up_at = Some(now);

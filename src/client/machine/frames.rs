@@ -79,6 +79,7 @@ impl ClientMachine {
         }
     }
 
+    /// Passes a decoded frame of the node to the part of the client that handles its kind.
     pub(super) fn handle_frame(&mut self, frame: FromNode, now: Instant) {
         match frame {
             FromNode::Hello {
@@ -148,7 +149,8 @@ impl ClientMachine {
         }
     }
 
-    /// Gives a new connection by polls more time after a slow handshake, because each of its requests passes the guards.
+    /// Gives a new connection by polls more time after a slow handshake, because each of its requests passes the
+    /// guards.
     fn allow_for_handshake(&mut self, is_polling: bool) {
         if !self.is_live() {
             let slow = self.nodes.connect_timeout.slow_handshake();
@@ -156,6 +158,7 @@ impl ClientMachine {
         }
     }
 
+    /// Marks a push or a question as stored, so that it is not sent again.
     fn handle_acknowledged(&mut self, key: &PushKey, stored: Acknowledgement, now: Instant) {
         self.questions.handle_acknowledged(key);
         if stored.level != Level::Local {
@@ -165,7 +168,7 @@ impl ClientMachine {
         self.outbox.handle_acknowledged(key, stored, self.wait_clock.read(now));
     }
 
-    /// Handles the answer to a question or to the request of the channels, or news that nobody has asked for.
+    /// Handles the answer to a question or to a subscription request, or an unrequested report of the node.
     fn handle_answer(
         &mut self,
         to: &PushKey,
@@ -195,7 +198,7 @@ impl ClientMachine {
     }
 }
 
-/// Returns whether a frame carries the application's content, without which the session can go on.
+/// Returns whether a frame is a message, a fleeting message or presence. The session can continue if one is skipped.
 pub(super) fn is_content(frame: &str) -> bool {
     let fields: BTreeMap<String, IgnoredAny> = serde_json::from_str(frame).unwrap_or_default();
     ["id", "fleeting", "presence"].into_iter().any(|kind| fields.contains_key(kind))

@@ -16,15 +16,15 @@ const TEST_WITHIN: Duration = Duration::from_secs(5);
 /// How much longer a node may be silent, because polls or posts are slow.
 #[derive(Debug, Default)]
 pub(super) struct ExtraTimeout {
-    /// Each poll may take as long as the first one did.
+    /// The extra time for each poll, which may take as long as the first one did.
     pub(super) polls: Duration,
-    /// The test waits for the post before it, and is a post itself.
+    /// The extra time for the liveness test, which waits for the previous post and is a post itself.
     posts: Duration,
     posting_since: Option<Instant>,
 }
 
 impl ExtraTimeout {
-    /// What posts get after a connection was given up during one.
+    /// The least extra time for posts after a connection has timed out during one.
     const AFTER_SILENCE: Duration = Duration::from_secs(10);
 
     pub(super) const fn handle_connected(&mut self, polls: Duration) {
@@ -36,7 +36,8 @@ impl ExtraTimeout {
         self.posting_since = Some(now);
     }
 
-    /// Handles the answer to a post. One that has filled the line says nothing about the others.
+    /// Adjusts the extra time for posts to the duration of the last one. Ignores a slow upload, which says nothing
+    /// about other posts.
     pub(super) fn handle_posted(&mut self, was_slow_upload: bool, now: Instant) {
         if let Some(since) = self.posting_since.take().filter(|_| !was_slow_upload) {
             let took = now - since;
@@ -44,7 +45,7 @@ impl ExtraTimeout {
         }
     }
 
-    /// Handles a connection that is given up. Its post may only have been slow.
+    /// Raises the extra time for posts if the connection has timed out during one. That post may only have been slow.
     pub(super) fn handle_silence(&mut self) {
         if self.posting_since.take().is_some() {
             self.posts = (self.posts * 2).clamp(Self::AFTER_SILENCE, ConnectTimeout::LONGEST);
@@ -85,7 +86,7 @@ impl Liveness {
         }
     }
 
-    /// Returns whether to send a ping now.
+    /// Marks a due ping as sent. Returns false if none is due.
     pub(super) fn take_due_ping(&mut self) -> bool {
         let is_due = self.ping == Ping::Due;
         if is_due {
@@ -105,6 +106,7 @@ impl Liveness {
         }
     }
 
+    /// Returns when the connection counts as dead, unless the node sends something first.
     pub(super) fn dead_at(&self, heartbeat: Duration, extra_timeout: &ExtraTimeout) -> Instant {
         self.earlier_of(heartbeat * 2, PING_AFTER_PUSH + TEST_WITHIN + extra_timeout.posts)
             + extra_timeout.polls

@@ -41,8 +41,8 @@ impl ClientMachine {
         }
     }
 
-    /// Queues an empty request about channels in place of a ping. Its answer comes with a poll, so it tests those.
-    /// Returns false if the node is of a version that has no channels.
+    /// Queues an empty subscription request in place of a ping. Its answer arrives with a poll, which shows that polls
+    /// work. Returns false if the node's version has no channels.
     pub(in crate::client) fn try_test_polls(&mut self) -> bool {
         if let Some(earlier) = self.test.take() {
             self.questions.forget(&earlier);
@@ -62,8 +62,8 @@ impl ClientMachine {
         self.extra_timeout.handle_posting(now);
     }
 
-    /// Handles the answer to a post. The poll may hang on another node meanwhile, so this is a sign of life only if
-    /// the post has kept the line busy, or if polls cannot be tested.
+    /// Handles the response to a post. The poll may hang on another node meanwhile. So the response is a sign of life
+    /// only after a slow upload, or if polls cannot be tested.
     pub(in crate::client) fn handle_post_answered(&mut self, was_slow_upload: bool, now: Instant) {
         self.extra_timeout.handle_posted(was_slow_upload, now);
         if was_slow_upload || self.lacks_channels {
@@ -71,7 +71,7 @@ impl ClientMachine {
         }
     }
 
-    /// Tells the node what has changed in the channels.
+    /// Queues a request for the changed subscriptions, or fails them if the node's version has no channels.
     pub(in crate::client) fn sync_channels(&mut self, now: Instant) {
         if self.lacks_channels {
             self.channels.handle_old_node();
@@ -80,6 +80,8 @@ impl ClientMachine {
         }
     }
 
+    /// Returns the next frame to send: first a confirmation, then questions and pushes in their order, then fleeting
+    /// messages. Holds writes back while their user is unknown or their channel is reopening.
     fn poll_frame(&mut self, now: Instant) -> Option<FromClient> {
         let passed = self.inbox.poll_passed(self.connection).map(FromClient::Confirm);
         if self.current_user.unnamed().is_some() {
@@ -98,8 +100,8 @@ impl ClientMachine {
             .or_else(|| self.poll_fleeting())
     }
 
-    /// Returns whether a push goes to a channel that the new session has yet to join. The client would miss what it
-    /// leads to. Pushes keep their order, so all wait, unless that channel's guard keeps failing.
+    /// Returns whether a push goes to a channel that the new session has yet to join. The client would miss the events
+    /// that this push causes. Pushes keep their order, so all wait, unless that channel's guard keeps failing.
     fn is_waiting_for_channel(&self) -> bool {
         let mut pushes = self.outbox.messages().chain(self.questions.messages());
         !self.lacks_channels
@@ -109,6 +111,7 @@ impl ClientMachine {
             })
     }
 
+    /// Returns the next fleeting message to send. Drops those for channels if the node's version has none.
     fn poll_fleeting(&mut self) -> Option<FromClient> {
         self.fleeting.retain(|(_, message)| !self.lacks_channels || !Envelope::is_one(message));
         let (_, message) = self.fleeting.pop_front()?;

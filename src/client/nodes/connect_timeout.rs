@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::{client::connector::Address, proto::Backoff};
 
-/// The time that attempts get, given how the earlier ones went.
+/// Computes the timeout of a connection attempt from the earlier attempts.
 #[derive(Debug, Default)]
 pub(in crate::client) struct ConnectTimeout {
     /// When the current attempt sent its first request.
@@ -55,6 +55,7 @@ impl ConnectTimeout {
         self.silent_attempts.clear();
     }
 
+    /// Updates the counts of silent attempts at `address`.
     pub(super) fn count(&mut self, address: &Address, update: impl FnOnce(&mut SilentAttempts)) {
         let mut silent_attempts = self.silent_attempts(address);
         update(&mut silent_attempts);
@@ -67,7 +68,8 @@ impl ConnectTimeout {
         known.map(|(_, silent_attempts)| *silent_attempts).unwrap_or_default()
     }
 
-    /// Returns the limit at an address. `is_opaque` is true if that answers probes, and they tell nothing.
+    /// Returns the timeout for an attempt at `address`. `is_opaque` is true if that address answers probes without
+    /// reporting its load.
     pub(super) fn limit(&self, address: &Address, is_opaque: bool) -> Duration {
         let first = match self.handshake {
             Some(handshake) => Self::SHORTEST.max(handshake * 3 / 2),
@@ -77,7 +79,8 @@ impl ConnectTimeout {
         Self::doubled(first, self.silent_attempts(address).timeouts)
     }
 
-    /// Returns until when a busy node's answer at `answered` keeps an attempt that is silent `since`.
+    /// Returns the extended deadline of an attempt that has been silent since `since`, if its node reported at
+    /// `answered` that it is busy.
     pub(super) fn busy_until(since: Instant, answered: Instant) -> Instant {
         (answered + Self::BUSY_HOLDS).min(since + Self::LONGEST_BUSY)
     }

@@ -6,7 +6,7 @@
 //! | the attempt's own URL | another URL | the silent attempt |
 //! |---|---|---|
 //! | is ready, and not busy | any | hangs somewhere else, such as on a frozen node behind a balancer. It is overtaken |
-//! | is busy, or is only known to be alive | any | probably waits for a guard. It goes on |
+//! | is busy, or is only known to be alive | any | probably waits for a guard. It continues |
 //! | is down or silent | is ready | is overtaken |
 
 use std::{
@@ -27,7 +27,7 @@ use crate::{
 pub(in crate::client) struct ProbeRace {
     /// Since when the current attempt has been silent, if there is one.
     silent_since: Option<Instant>,
-    /// How the attempt's own URL has shown that waiting may help.
+    /// What probes of the attempt's own URL have shown. While this is set, no other node overtakes the attempt.
     signs_of_life: Option<SignsOfLife>,
     /// How the earlier attempts at that URL went.
     silent_attempts: SilentAttempts,
@@ -38,7 +38,7 @@ pub(in crate::client) struct ProbeRace {
     winner: Option<Winner>,
 }
 
-/// What speaks for a silent attempt.
+/// A probe's evidence that the node of a silent attempt is alive.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum SignsOfLife {
     Alive,
@@ -130,7 +130,7 @@ impl ProbeRace {
         }
     }
 
-    /// Prepares for an attempt at a URL that has had these misses.
+    /// Prepares for an attempt at a URL, given the earlier silent attempts there.
     pub(super) fn begin_attempt(&mut self, silent_attempts: SilentAttempts) {
         self.finish_attempt();
         self.silent_attempts = silent_attempts;
@@ -163,7 +163,8 @@ impl ProbeRace {
         self.sweep_at = Some(at);
     }
 
-    /// Adds probes. They start behind those of the last sweep, so that quick rounds leave no address out.
+    /// Queues probes of the `dialed` address and then of the `others`. Unstarted probes of the last sweep keep their
+    /// place before the `others`, so that quick rounds leave no address out.
     pub(in crate::client) fn sweep(
         &mut self,
         dialed: Option<&Address>,
@@ -179,7 +180,7 @@ impl ProbeRace {
         if let Some(dialed) = dialed {
             addresses.retain(|queued| !queued.has_origin_of(dialed));
             addresses.push_front(dialed.clone());
-            // Otherwise a balancer that takes turns could give each attempt to the same frozen node.
+            // Otherwise a round-robin balancer could give each attempt to the same frozen node.
             if self.silent_attempts.is_odd() {
                 addresses.push_front(dialed.clone());
             }

@@ -36,7 +36,7 @@ pub(super) struct Follower<S, C> {
     /// How often the state has changed by other means than a change.
     edits: u64,
     apply: Apply<S, C>,
-    /// What has arrived, until when it waits, and how many changes the client had made by then.
+    /// The received changes and loads that wait for answers. Each has its deadline, and `own_count` at its arrival.
     queue: VecDeque<(ReceivedChange<S, C>, Instant, u64)>,
     ahead: BTreeMap<u64, C>,
     /// The highest version of which the client has heard.
@@ -45,12 +45,13 @@ pub(super) struct Follower<S, C> {
     own_changes: BTreeMap<u64, (C, Option<u64>)>,
     own_count: u64,
     load: Load,
-    /// Holds until the next load begins.
+    /// Why the state may be outdated. Reset when the next load begins.
     staleness: Staleness,
     /// How long this client waits for a missing change.
     missing_change_timeout: Duration,
 }
 
+/// What a follower receives: a change, the result of a load, or a reason to load again.
 pub(super) enum ReceivedChange<S, C> {
     /// A version, with its change and the hash of that. Without them, it only says that this version exists.
     Change(u64, Option<(C, u64)>),
@@ -102,7 +103,7 @@ enum Load {
     Running(PendingLoad),
 }
 
-/// A load, with what the follower had when it began.
+/// A running load, with the follower's versions and window start at its beginning.
 #[derive(Clone, Copy)]
 struct PendingLoad {
     request: Request,
@@ -151,7 +152,7 @@ impl<S: Clone, C> Follower<S, C> {
         self.edits += 1;
     }
 
-    /// Shows an own change, and returns its number.
+    /// Adds a change of this client to the shown state, and returns its number.
     pub(super) fn add_own_change(&mut self, change: C) -> u64 {
         self.own_count += 1;
         self.own_changes.insert(self.own_count, (change, None));
@@ -168,6 +169,7 @@ impl<S: Clone, C> Follower<S, C> {
         self.handle_timeout(now);
     }
 
+    /// Queues a received change or load. It waits briefly for the answers to this client's earlier changes.
     pub(super) fn handle_received(&mut self, received: ReceivedChange<S, C>, now: Instant) {
         let wait = if matches!(received, ReceivedChange::Loaded(..)) {
             super::ANSWER_WITHIN
@@ -178,6 +180,8 @@ impl<S: Clone, C> Follower<S, C> {
         self.handle_timeout(now);
     }
 
+    /// Applies the queued changes and loads that need not wait any longer, drops this client's confirmed changes, and
+    /// schedules a load if the state is stale or older rows are wanted.
     pub(super) fn handle_timeout(&mut self, now: Instant) {
         let before = self.version;
         let unanswered = self
@@ -209,7 +213,7 @@ impl<S: Clone, C> Follower<S, C> {
         };
     }
 
-    /// Returns the load that must begin now. Its result must follow as an arrival.
+    /// Returns the load that must begin now. Its result must be passed to `handle_received`.
     pub(super) fn poll_load(&mut self, now: Instant) -> Option<Request> {
         if !matches!(self.load, Load::Due(at) if at <= now) {
             return None;
@@ -262,6 +266,7 @@ impl<S: Clone, C> Follower<S, C> {
         self.staleness != Staleness::None || self.highest_version > self.version
     }
 
+    /// Records a change, a gap or the result of a load. Changes are applied later, by `apply_ahead`.
     fn accept(&mut self, received: ReceivedChange<S, C>) {
         match (received, self.load) {
             // A list may have been made again, up to the same version. Its window is small enough to load in any case.
@@ -313,6 +318,8 @@ impl<S: Clone, C> Follower<S, C> {
         self.ahead.clear();
     }
 
+    /// Replaces the confirmed state with a loaded one that is newer, was requested unconditionally, or shows that the
+    /// versions have gone back.
     fn accept_state(&mut self, Loaded { version, state, start }: Loaded<S>, pending: PendingLoad) {
         let has_gone_back = version < pending.version;
         if has_gone_back {
@@ -341,6 +348,7 @@ impl<S: Clone, C> Follower<S, C> {
         }
     }
 
+    /// Applies the waiting changes in version order, up to the first missing one. Inserts an older page at its version.
     fn apply_ahead(&mut self) {
         // Changes wait for a state that they fit. They also wait for an older page, which must join at its own version.
         if self.staleness == Staleness::Reset

@@ -27,8 +27,8 @@ use crate::{
 /// The pauses before a failed load is repeated.
 const BACKOFF: Backoff = Backoff::from_millis(125, 5_000);
 
-/// Asks for the version, and for the state unless it has the version `known`. Tries until a node answers or refuses, or
-/// until nothing of the state has come for `within`.
+/// Loads a state's version over HTTP, and the state too unless its version is `known`. Retries until a node answers or
+/// refuses, or until no data has arrived for `within`.
 pub(super) async fn load<S: DeserializeOwned>(
     channel: &Channel,
     Request { known, rows }: Request,
@@ -76,7 +76,7 @@ pub(super) async fn load<S: DeserializeOwned>(
     Err(SubscribeError::Ended)
 }
 
-/// Returns up to twice a time, so that clients do not act together.
+/// Returns a random duration from `time` to twice that, so that clients do not act together.
 pub(super) fn with_jitter(time: Duration) -> Duration {
     time + time * u32::from(uuid::Uuid::new_v4().as_bytes()[0]) / 256
 }

@@ -18,8 +18,8 @@ use crate::{
 };
 
 impl Client {
-    /// Loads the shared state of a channel, and keeps a copy up to date. Add a [reducer](Follow::reduce) for each kind of
-    /// change, and await the result. After a change without a reducer, the client loads the state again.
+    /// Loads the shared state of a channel, and keeps a copy up to date. Add a [reducer](Follow::reduce) for each kind
+    /// of change, and await the result. After a change without a reducer, the client loads the state again.
     ///
     /// # Examples
     ///
@@ -47,8 +47,8 @@ impl Client {
     }
 }
 
-/// A shared state that is loaded once this is awaited: see [`Client::shared_state`]. It fails with a [`SubscribeError`].
-/// Dropping its future gives the state up.
+/// A shared state that is loaded once this is awaited: see [`Client::shared_state`]. It fails with a
+/// [`SubscribeError`]. Dropping its future gives the state up.
 #[must_use = "nothing is loaded until this is awaited"]
 pub struct Follow<S> {
     shared: Arc<Shared>,
@@ -90,7 +90,8 @@ impl<R: 'static> Follow<Vec<R>> {
     /// Follows only the newest `rows` of a long list. The window grows with new rows and with
     /// [`older`](LiveState::older), up to 5,000 rows.
     ///
-    /// `cursor` returns the field that the server has named in `Versioned::list`. The reducers must keep the rows in that order.
+    /// `cursor` returns the field that the server has named in `Versioned::list`. The reducers must keep the rows in
+    /// that order.
     pub fn window(self, rows: usize, cursor: fn(&R) -> i64) -> Self {
         Self { window: Window::of_list(rows, cursor), ..self }
     }
@@ -181,7 +182,8 @@ impl<S: Clone> LiveState<S> {
     ///
     /// # Errors
     ///
-    /// As for [`Channel::call`](crate::client::Channel::call). The change is taken back, unless it was committed after all.
+    /// As for [`Channel::call`](crate::client::Channel::call). The change is taken back, unless it was committed after
+    /// all.
     ///
     /// # Cancel safety
     ///
@@ -280,8 +282,8 @@ impl<S> LiveState<S> {
         self.0.inner.channel.call_fleeting(name, data)
     }
 
-    /// Does the same as [`Channel::on`](crate::client::Channel::on). The listener ends with this state. It may hear a change
-    /// before the state shows it, and it misses the changes that only a load has brought.
+    /// Does the same as [`Channel::on`](crate::client::Channel::on). The listener ends with this state. It may hear a
+    /// change before the state shows it, and it misses the changes that only a load has brought.
     pub fn on<T: DeserializeOwned>(&self, event: Event<T>) -> Listener<T> {
         self.0.inner.channel.on(event)
     }

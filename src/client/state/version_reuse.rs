@@ -1,4 +1,5 @@
-//! [`VersionReuseDetector`]: notices that a version is used a second time, because the state was restored or made again.
+//! [`VersionReuseDetector`]: notices that a version is used a second time, because the state was restored or made
+//! again.
 
 use std::collections::VecDeque;
 
@@ -23,7 +24,8 @@ impl VersionReuseDetector {
         self.floor = self.floor.map(|floor| floor.max(version));
     }
 
-    /// Notes a change, and returns whether it belongs to another history than the version that the client `has`.
+    /// Records a change, and returns whether its version was used before for another change. `current` is the version
+    /// of the client's copy.
     pub(super) fn is_reused(&mut self, version: u64, hash: u64, current: u64) -> bool {
         let is_other = match self.recent.iter().find(|(recent, _)| *recent == version) {
             Some((_, before)) => *before != hash,

@@ -52,6 +52,7 @@ impl<S> Window<S> {
         Self { start: None, first_rows: Rows::FIRST_PAGE.count(), list: None }
     }
 
+    /// Keeps at most the newest `most` rows of a list, and at least one.
     pub(super) fn trim(&mut self, rows: &mut S, most: usize) {
         if let Some(list) = &self.list {
             self.start = list.trim(rows, self.start, most.max(1));

@@ -52,8 +52,8 @@ impl Channel {
         Ok(answer.unwrap_or_else(|| Message::text("null")).parse_json()?)
     }
 
-    /// Does the same as [`call`](Self::call), and gives up after `within`. The time in which a long message occupies the
-    /// line does not count.
+    /// Does the same as [`call`](Self::call), and gives up after `within`. The time in which a long message occupies
+    /// the line does not count.
     ///
     /// # Errors
     ///
@@ -89,7 +89,8 @@ impl Channel {
         Ok(())
     }
 
-    /// Returns the turn and the envelope for a call.
+    /// Waits for the permit to queue a call, and returns it with the call's envelope. Fails if the channel's guard
+    /// keeps failing.
     pub(in crate::client) async fn begin_call(
         &self,
         call: Message,
@@ -103,6 +104,7 @@ impl Channel {
         stall.map_or(Ok((permit, envelope)), |refusal| Err(CallError::Refused(refusal)))
     }
 
+    /// Wraps a call for this channel. Fails if the channel has ended or is read-only.
     fn call_envelope(&self, call: Message) -> Result<Message, CallError> {
         if let Some(refusal) = self.hold.refusal() {
             return Err(CallError::Refused(refusal));

@@ -18,11 +18,12 @@ use crate::{
 };
 
 impl Channel {
-    /// Returns a listener for the events of one name: the requested history, then live events, changes and ephemeral ones.
+    /// Returns a listener for the events of one name: the requested history, then live events, changes and ephemeral
+    /// ones.
     ///
-    /// The first listener of a name also gets the events that have come since the subscription, unless [`Client::next`](crate::client::Client::next)
-    /// has taken them. From then on, `next` gets no events of this name. After a listener is dropped, the next one
-    /// continues where it has stopped.
+    /// The first listener of a name also gets the events that have come since the subscription, unless
+    /// [`Client::next`](crate::client::Client::next) has taken them. From then on, `next` gets no events of this name.
+    /// After a listener is dropped, the next one continues where it has stopped.
     ///
     /// # Examples
     ///
@@ -55,8 +56,8 @@ impl Channel {
 
 /// The events of one name in one channel: see [`Channel::on`].
 ///
-/// Read it or drop it. While over 1,024 events or 4 MiB wait here, the client reads from its node only for an answer that
-/// it awaits. Beyond 16 times as much, the oldest events give way to a [gap](ListenError::Gap).
+/// Read it or drop it. While over 1,024 events or 4 MiB wait here, the client reads from its node only for an answer
+/// that it awaits. Beyond 16 times as much, the oldest events give way to a [gap](ListenError::Gap).
 #[must_use = "events come from `next`"]
 pub struct Listener<T> {
     channel: Channel,
@@ -79,7 +80,7 @@ impl<T> Listener<T> {
     ///
     /// # Errors
     ///
-    /// - [`ListenError::Gap`], [`ListenError::Json`]: the listener goes on.
+    /// - [`ListenError::Gap`], [`ListenError::Json`]: the listener continues.
     /// - [`ListenError::Refused`], [`ListenError::Ended`]: no more events come.
     ///
     /// # Cancel safety
@@ -135,6 +136,7 @@ pub struct Presence {
     pub people: Option<Vec<Person>>,
 }
 
+/// Deserializes the data of a named event for its listener. Any other event is a gap.
 fn read_event<T: DeserializeOwned>(queued: QueuedEvent) -> Result<Heard<T>, ListenError> {
     let (id, order, message) = match queued.event {
         Event::Message(received) => (Some(received.id), received.order, received.message),
@@ -147,6 +149,7 @@ fn read_event<T: DeserializeOwned>(queued: QueuedEvent) -> Result<Heard<T>, List
     Ok(Heard { data, id, order, from: queued.sender })
 }
 
+/// Converts a presence event for its listener.
 fn read_presence(queued: QueuedEvent) -> Result<Heard<Presence>, ListenError> {
     match queued.event {
         Event::Presence { count, people, .. } => {

@@ -115,6 +115,7 @@ impl Feed {
         }
     }
 
+    /// Returns how many messages and sessions each topic has, for at most `MAX_ITEMS` topics.
     async fn count(&self) -> Counts {
         let topics = self.node.topic_reports("", None, MAX_ITEMS).await.items;
         topics
@@ -169,6 +170,7 @@ async fn name_transports(node: &Node, events: &mut [Value]) {
 /// Atmosphere's name for the event that a client has connected.
 const CONNECTED: &str = "ResourceConnected";
 
+/// Converts a node's event into Atmosphere's events, if Atmosphere has a counterpart.
 fn of_node(broadcasters: &Broadcasters, happened: &NodeEvent) -> Vec<Value> {
     let one = |kind, details| vec![event(kind, now_ms(), details)];
     match happened {
@@ -196,6 +198,7 @@ fn of_node(broadcasters: &Broadcasters, happened: &NodeEvent) -> Vec<Value> {
     }
 }
 
+/// Converts an entry of the audit log into Atmosphere's events.
 fn of_operator(entry: &AuditEntry) -> Vec<Value> {
     let action = event(
         "ControlActionExecuted",

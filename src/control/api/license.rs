@@ -182,6 +182,7 @@ struct InstalledLicense {
 }
 
 impl InstalledLicense {
+    /// Builds the response to an installation: when the licence applies, and whether it is saved.
     fn new(license: &License, node: &Node, losses: Vec<String>, unsaved: Option<String>) -> Self {
         let grant = license.grant();
         let now = UNIX_EPOCH + Duration::from_millis(now_ms());

@@ -301,6 +301,7 @@ struct Outcome {
 }
 
 impl Outcomes {
+    /// Collects each node's result. Fails with 409 if no node has succeeded.
     fn of(answers: Vec<(NodeId, Result<(), AskError>)>) -> Result<Self, Problem> {
         let outcomes = answers.into_iter().map(|(node, answer)| Outcome {
             id: node.to_string(),
@@ -353,6 +354,7 @@ impl Operator {
         self.record_outcomes(what, target, result)
     }
 
+    /// Writes an operation's result to the audit log, and returns it as the response.
     fn record_outcomes(
         &self,
         what: &str,

@@ -51,7 +51,7 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a call waits for earlier calls with its token.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a call waits for its turn on an overloaded node.
+/// How long a call waits while the node is overloaded.
 const OVERLOAD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a call waits for peers and the disk. It is longer than it takes to detect the death of a peer.
@@ -94,7 +94,7 @@ async fn publish(
     })?;
     let hub = Arc::clone(&batch.first().expect("an empty batch is refused").topic.hub);
 
-    // While this node stood still, the backend may have repeated its call at another one.
+    // While this node was frozen, the backend may have repeated its call at another one.
     let stale_until = hub.read(|core| core.view().stale_until(clock::now()));
     if let Some(until) = stale_until.filter(|_| batch.iter().any(|valid| valid.key.is_some())) {
         sleep_until(until.into()).await;
@@ -174,6 +174,7 @@ struct BackendMessage {
 }
 
 impl BackendMessage {
+    /// Returns the topic that `topic` or `user` names. Exactly one of them must be set.
     fn topic(&self, node: &Node) -> Result<Topic, Problem> {
         match (&self.topic, &self.user) {
             (Some(topic), None) if topic.starts_with('@') => Err(Problem::invalid(
@@ -200,6 +201,7 @@ impl BackendMessage {
         }
     }
 
+    /// Builds the message to publish, as a change of a shared state if `version` is set, and checks its size.
     fn message(&self) -> Result<Message, Problem> {
         let content = self.content()?;
         let json = content.get();
@@ -247,6 +249,7 @@ struct ValidMessage {
 }
 
 impl ValidMessage {
+    /// Parses one message of a call, and checks its key and the publisher's right to its topic.
     fn parse(json: &RawValue, node: &Node, publisher: &Publisher) -> Result<Self, Problem> {
         // serde would also read the fields from an array.
         if !json.get().starts_with('{') {
@@ -283,6 +286,7 @@ fn trace_of(request: &Request) -> Option<TraceContext> {
     request.headers().get("traceparent")?.to_str().ok()?.parse().ok()
 }
 
+/// Reads a call's body, within the limits on size and time.
 async fn read_body(request: Request) -> Result<Bytes, Problem> {
     // The number of a token's calls limits their memory.
     let memory = UploadPool::new(MAX_BODY_BYTES);

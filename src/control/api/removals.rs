@@ -95,7 +95,7 @@ async fn sign_out(
     }
 }
 
-/// Runs a removal that concerns `topic`, and waits until it outlasts this node. An operator has no `scope`.
+/// Checks the token's `scope` for `topic`, runs the removal, and waits until it is stored. An operator has no `scope`.
 async fn carry_out(
     node: &Node,
     scope: Option<&Arc<Scope>>,
@@ -119,7 +119,7 @@ fn check_scope(scope: Option<&Arc<Scope>>, topic: &Topic) -> Result<(), Problem>
     Ok(())
 }
 
-/// Reads JSON whatever the request calls it, as the route for publishing does.
+/// Parses a body as one JSON object, whatever its content type is, as the route for publishing does.
 fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
     let body = without_mark(body);
     // serde would also read the fields from an array.
