@@ -180,7 +180,7 @@ fn in_a_new_session_a_change_is_sent_again_once_its_channel_is_back() {
         world.hear(&FromNode::Answer { to: key.clone(), said: Ok(Some(outcomes.into())) });
     };
     let mut world = World::connected(1);
-    world.machine.channels.subscribe("/room", Holder::Phase);
+    world.machine.channels.subscribe("/room", Holder::State);
     accept(&mut world);
     let message = Envelope::Push { topic: "/room".into(), message: "change".into() }.encode();
     let key = world.machine.ask(message.clone()).unwrap();
