@@ -1,4 +1,4 @@
-//! What operators are shown: figures, and why a message arrived or did not.
+//! Diagnostics for operators: counters, and explanations of why a message arrived or did not.
 
 pub(super) mod accounting;
 pub(super) mod explanation;

@@ -3,32 +3,31 @@
 //! ```text
 //!   start --LOOK--> Joining --PROBATION--> Active --over the limit for GRACE--> Exceeded
 //!                    ^  |                    |
-//!                    |  +-- PROBATION, and no place is free --> Refused
-//!      a place is    |  |                    |
-//!      free          |  +--------------------+-- the same, if the node waits for a place
+//!                    |  +-- PROBATION, and no seat is free --> Refused
+//!      a seat is     |  |                    |
+//!      free          |  +--------------------+-- the same, if the node waits for a seat
 //!                    |  v
 //!                   Standby                        any but Refused and Exceeded --release--> Released
 //! ```
 //!
-//! When a node joins, it chooses a place behind every place that it has heard of, and announces it
-//! to all nodes. All nodes order the places alike. A node's rank is the number of nodes before it.
-//! So no node has to ask another: nodes that know the same nodes agree on which of them are over
-//! the limit.
+//! When a node joins, it requests a seat with a seniority behind every one that it has heard of, and announces that to
+//! all nodes. All nodes order the seat requests alike. A node's rank is the number of nodes before it. So no node has
+//! to ask another: nodes that know the same nodes agree on which of them are over the limit.
 //!
 //! - The oldest node is never over the limit.
 //! - A newcomer never ranks before a node that was there already.
-//! - If two nodes claim the last place at once, each sees the other before it is active, and one
+//! - If two nodes request the last seat at once, each sees the other before it is active, and one
 //!   gives up.
 //!
-//! Only a node that takes clients has a place. A node that drains releases its place, and that of a node which
+//! Only a node that takes clients has a seat. A node that drains releases its seat, and that of a node which
 //! disappears is free at once. That node may be on the other side of a partition. When the two sides meet again, the
-//! nodes that came later give way. A side whose nodes all started again ranks behind the other side, because its
-//! lineage is younger.
+//! nodes that came later give up their seats. A side whose nodes all started again ranks behind the other side, because
+//! its lineage is younger.
 //!
-//! Nodes may have different limits, for example while their vendor's keys differ. Each node keeps to its own. If one does
-//! not, the others [refuse](Licensing::refused) it.
+//! Nodes may have different limits, for example while their vendor's keys differ. Each node keeps to its own. If one
+//! does not, the others [refuse](Licensing::refused) it.
 //!
-//! Nodes trust each other's claims. A node that has the cluster's secret and lies about its place
+//! Nodes trust each other's seat requests. A node that has the cluster's secret and lies about its seniority
 //! keeps others out. The rule only ensures that there are no more honest nodes than were paid for.
 
 mod announcement;
@@ -52,32 +51,33 @@ pub use {
     SeatRequest as Claim, SeatState as Standing,
 };
 
-/// How long a node looks for others before it chooses its place: at least two rounds of gossip.
+/// How long a node looks for others before it requests a seat: at least two rounds of gossip.
 pub const LOOK: Duration = Duration::from_secs(1);
 
-/// How long a node that has chosen its place waits to hear of nodes that rank before it.
+/// How long a node that has requested a seat waits to hear of nodes that rank before it.
 pub const PROBATION: Duration = Duration::from_secs(1);
 
-/// How long the probation lasts at most while another starting node has not announced its place.
+/// How long the probation lasts at most while another starting node has not announced its seat request.
 const CONTESTED_PROBATION: Duration = Duration::from_secs(6);
 
-/// How long after finding its cluster a node puts off its steps for members whose claims it has not heard.
+/// How long after finding its cluster a node delays its decisions for members whose seat requests it has not received.
 pub const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The released name of [`TIMEOUT`].
 #[deprecated(note = "use `TIMEOUT`")]
 pub const PATIENCE: Duration = TIMEOUT;
 
-/// How long nodes of earlier versions keep the place of a lost node.
+/// How long nodes of earlier versions keep the seat of a lost node.
 pub const HOLD: Duration = Duration::from_secs(60);
 
-/// How long an active node may be over the limit before it must give up its place.
+/// How long an active node may be over the limit before it must give up its seat.
 pub const GRACE: Duration = Duration::from_secs(30);
 
 /// How long a node may stay on a spare seat.
 pub const SPARE_FOR: Duration = Duration::from_secs(10 * 60);
 
-/// For how long after finding its cluster a node may take a spare seat. Otherwise standbys would take turns on it.
+/// For how long after finding its cluster a node may take a spare seat. Otherwise one standby after another would take
+/// it.
 pub const SPARE_WITHIN: Duration = Duration::from_secs(2 * 60);
 
 /// How much longer than [`GRACE`] the other nodes tolerate a node over the limit, while its clients
@@ -103,12 +103,12 @@ pub struct SeatLimit {
 }
 
 impl SeatLimit {
-    /// Creates an allowance from the two limits.
+    /// Creates a seat limit without spare seats.
     pub fn new(joining: NonZeroU32, staying: NonZeroU32) -> Self {
         Self { joining, staying, spare: 0 }
     }
 
-    /// Returns the same allowance with this many spare seats.
+    /// Returns the same limits with this many spare seats.
     #[must_use]
     pub fn with_spare(self, spare: u32) -> Self {
         Self { spare, ..self }
@@ -121,7 +121,7 @@ impl SeatLimit {
 pub enum SeatState {
     /// The node looks for others.
     Discovering,
-    /// The node has a place, and waits to hear whether other nodes rank before it.
+    /// The node has requested a seat, and waits to hear whether other nodes rank before it.
     Joining,
     /// The node serves clients.
     Active,
@@ -135,12 +135,12 @@ pub enum SeatState {
         /// How many nodes ranked before it.
         active: u32,
     },
-    /// The node was active, but is over the limit and gives up its place.
+    /// The node was active, but is over the limit and gives up its seat.
     Exceeded {
         /// How many nodes ranked before it.
         active: u32,
     },
-    /// The node drains, and wants no place any more.
+    /// The node drains, and wants no seat any more.
     Released,
 }
 
@@ -149,7 +149,7 @@ pub enum SeatState {
 pub struct Licensing {
     own: NodeId,
     seat_limit: SeatLimit,
-    /// True if the node goes to standby, instead of being refused, when the licence has no free place.
+    /// True if the node goes to standby, instead of being refused, when the licence has no free seat.
     waits: bool,
     request: SeatRequest,
     seat_state: SeatState,
@@ -157,9 +157,9 @@ pub struct Licensing {
     since: Instant,
     /// True while the node has not found its cluster.
     is_searching: bool,
-    /// True while the node knows of members that gossip has not told it about.
+    /// True while the node knows of members whose gossip entries have not arrived.
     is_expecting: bool,
-    /// True while another starting node has not announced its place.
+    /// True while another starting node has not announced its seat request.
     has_rival: bool,
     /// When the node found its cluster, or else started.
     found_at: Instant,
@@ -178,7 +178,7 @@ struct Excess {
 #[derive(Debug)]
 struct OtherNode {
     seniority: Option<Seniority>,
-    /// The limit that the node says it keeps to.
+    /// The limit that the node has announced for itself.
     limit: u32,
     /// When the node disappeared, if it is gone.
     gone_since: Option<Instant>,
@@ -227,13 +227,13 @@ impl Licensing {
         self.seat_limit = seat_limit;
     }
 
-    /// Sets whether there are members whose claims may still come. On a busy machine, gossip can take longer than
-    /// [`LOOK`] and [`PROBATION`].
+    /// Sets whether there are members whose seat requests may still come. On a busy machine, gossip can take longer
+    /// than [`LOOK`] and [`PROBATION`].
     pub fn set_expecting(&mut self, is_expecting: bool) {
         self.is_expecting = is_expecting;
     }
 
-    /// Sets whether another starting node has yet to announce its place. That may rank before this node's.
+    /// Sets whether another starting node has yet to announce its seat request. That may rank before this node's.
     pub fn set_rival(&mut self, has_rival: bool) {
         self.has_rival = has_rival;
     }
@@ -243,7 +243,7 @@ impl Licensing {
         self.is_searching = is_searching;
     }
 
-    /// Gives up this node's place, and its wish for one.
+    /// Gives up this node's seat, and stops requesting one.
     pub fn release(&mut self) {
         if !matches!(self.seat_state, SeatState::Refused { .. } | SeatState::Exceeded { .. }) {
             self.request.seq = 0;
@@ -258,7 +258,7 @@ impl Licensing {
         }
     }
 
-    /// Updates the live nodes and their claims. For a node that is gone, `has_left` returns whether
+    /// Updates the live nodes and their seat requests. For a node that is gone, `has_left` returns whether
     /// it certainly left.
     pub fn handle_members(
         &mut self,
@@ -312,27 +312,27 @@ impl Licensing {
         }
     }
 
-    /// Returns whether this node still keeps track of another one, and so needs news of it.
+    /// Returns whether this node still keeps track of another one, and so needs updates about it.
     pub fn knows(&self, node: NodeId) -> bool {
         self.others.contains_key(&node)
     }
 
-    /// Returns what this node announces to all others. Only the `handle_*` methods change it.
+    /// Returns the seat request that this node announces to all others. Only the `handle_*` methods change it.
     pub fn claim(&self) -> &SeatRequest {
         &self.request
     }
 
-    /// Returns this node's state.
+    /// Returns this node's seat state.
     pub fn standing(&self) -> SeatState {
         self.seat_state
     }
 
-    /// Returns whether this node is active over the limit, and so will give up its place.
+    /// Returns whether this node is active over the limit, and so will give up its seat.
     pub fn is_over(&self) -> bool {
         self.seat_state == SeatState::Active && self.over.is_some()
     }
 
-    /// Returns when this node must give up its place, if it has a spare seat.
+    /// Returns when this node must give up its seat, if it has a spare seat.
     pub fn spare_until(&self) -> Option<Instant> {
         let over = self.over.filter(|over| self.is_over() && over.uncovered_since.is_none())?;
         Some(over.since + SPARE_FOR)
@@ -353,6 +353,7 @@ impl Licensing {
         !matches!(self.seat_state, SeatState::Discovering | SeatState::Joining)
     }
 
+    /// Records another node's seat request, and marks that node as live.
     fn note_request(&mut self, node: NodeId, request: &SeatRequest) {
         self.request.highest = self.request.highest.max(request.highest);
         if self.request.seq == 0 {
@@ -364,9 +365,10 @@ impl Licensing {
         other.gone_since = None;
     }
 
+    /// Requests a seat behind all known requests, and starts the probation.
     fn join(&mut self, now: Instant) {
-        // A node that has started long ago, or whose clock is behind, must not rank before those that have a place.
-        // Lost nodes count if no live one has a place: they may be beyond a partition.
+        // A node that has started long ago, or whose clock is behind, must not rank before those that have a seat.
+        // Lost nodes count if no live one has a seat: they may be beyond a partition.
         let ranked =
             self.others.values().filter_map(|other| Some((other.is_live(), other.seniority?)));
         if let Some((_, last)) = ranked.max() {
@@ -377,12 +379,15 @@ impl Licensing {
         (self.seat_state, self.since) = (SeatState::Joining, now);
     }
 
-    /// Drops the node's claim, because no place is free. A node that does not wait then has the standing `end`.
+    /// Withdraws the node's seat request, because no seat is free. The node becomes a standby if it `waits`, and enters
+    /// the state `end` otherwise.
     fn give_up(&mut self, end: SeatState, active: u32) {
         self.request.seq = 0;
         self.seat_state = if self.waits { SeatState::Standby { active } } else { end };
     }
 
+    /// Tracks how long this active node has been over the limit, and gives up its seat after `GRACE` or `SPARE_FOR`.
+    /// `active` is the number of nodes that rank before it.
     fn check_active_seat(&mut self, active: u32, now: Instant) {
         let Some(beyond) = active.checked_sub(self.seat_limit.staying.get()) else {
             self.over = None;
@@ -398,7 +403,7 @@ impl Licensing {
         }
     }
 
-    /// Returns how many live nodes rank before this one, as far as it knows. A node without a place
+    /// Returns how many live nodes rank before this one, as far as it knows. A node without a seat
     /// ranks behind all others.
     fn rank(&self) -> u32 {
         let own = self.request.seniority(self.own);
@@ -433,6 +438,7 @@ impl Licensing {
         }
     }
 
+    /// Forgets the nodes that have been gone for `LOST_FOR`, or for `REFUSED_FOR` if they are refused.
     fn forget_lost_nodes(&mut self, now: Instant) {
         self.others.retain(|_, other| {
             let remembered_for = if other.is_refused(now) { REFUSED_FOR } else { LOST_FOR };

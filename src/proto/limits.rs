@@ -33,8 +33,8 @@ const MIN_KEYS: usize = 65_536;
 pub struct CoreLimits {
     /// The limits of each topic.
     pub log: LogLimits,
-    /// The most bytes that the messages of all topics may take together. At the limit, histories give way
-    /// before unread messages. Defaults to 256 MiB.
+    /// The most bytes that the messages of all topics may take together. At the limit, histories are evicted before
+    /// unread messages. Defaults to 256 MiB.
     pub logs_bytes: usize,
     /// The limits of what is kept of each journal for peers.
     pub tail: TailLimits,
@@ -52,7 +52,7 @@ pub struct CoreLimits {
     /// The most sessions in the cluster. At the limit this node starts no more. Defaults to 1,000,000.
     pub sessions: usize,
     /// The most topics, not counting the private topics of sessions. At the limit, the least recently used topic
-    /// without sessions gives way to a new one. Defaults to 100,000.
+    /// without sessions is evicted for a new one. Defaults to 100,000.
     pub topics: usize,
     /// The most keys of published messages. At the limit, the oldest one is evicted. Defaults to 655,360.
     pub keys: usize,
@@ -104,7 +104,7 @@ impl CoreLimits {
         limits
     }
 
-    /// Returns how many small steps one slice of a long piece of work has, such as a look at a member.
+    /// Returns how many small steps one slice of a long piece of work has, such as checking one member.
     pub(super) fn steps_at_once(&self) -> usize {
         self.at_once.get().saturating_mul(8)
     }

@@ -1,4 +1,4 @@
-//! The operations that a node writes into its journal. Every node folds them into its replica.
+//! The operations that a node writes into its journal. Every node applies them to its replica.
 
 use std::sync::Arc;
 
@@ -50,7 +50,8 @@ pub enum Op {
         /// The value as JSON, or `None` if the attribute was removed.
         value: Option<Arc<str>>,
     },
-    /// Does the same as [`Joined`](Self::Joined), and records who has chosen the topic. Earlier versions read it as that.
+    /// Does the same as [`Joined`](Self::Joined), and records who has chosen the topic. Earlier versions read it as
+    /// that.
     Chosen {
         /// The session.
         session: SessionId,
@@ -63,8 +64,8 @@ pub enum Op {
         /// Who has chosen the topic.
         choice: Choice,
     },
-    /// Does the same as [`SessionClosed`](Self::SessionClosed), and says which pushes that covers. A node that has others
-    /// handles them first. Earlier versions read it as that.
+    /// Does the same as [`SessionClosed`](Self::SessionClosed), and says which pushes that covers. A node that has
+    /// others handles them first. Earlier versions read it as that.
     ClosedKnowing {
         /// The session.
         session: SessionId,
@@ -232,7 +233,7 @@ impl Op {
         }
     }
 
-    /// Returns whether a peer can do without this operation for a moment, unless it reads the message.
+    /// Returns whether this operation may wait for the next batch to a peer that does not read its topic.
     pub(super) fn may_wait(&self) -> bool {
         match self {
             // The question may have been asked on any node.

@@ -2,7 +2,7 @@
 //!
 //! This is a hybrid logical clock for each topic. A message gets the time of day, unless its node keeps a message
 //! of the topic with a later time. Then it gets that time, plus what has elapsed since. So an answer comes after its
-//! question, whatever the clocks say. A clock that is years ahead only shifts the topic's times: they go on at the
+//! question, whatever the clocks say. A clock that is years ahead only shifts the topic's times: they advance at the
 //! right pace, and still order what is published on both sides of a partition.
 
 use std::time::{Duration, Instant};
@@ -36,7 +36,7 @@ impl Time {
         Self::NONE.next(Duration::ZERO, since_1970, NodeId::from_bits(0))
     }
 
-    /// Returns `message` as an operation carries it that publishes it at this time.
+    /// Sets this time as the publication time of `message`, for the operation that publishes it.
     pub fn stamp(self, mut message: Message) -> Message {
         message.time = self.0;
         message
@@ -46,7 +46,7 @@ impl Time {
     pub(super) fn next(self, elapsed: Duration, since_1970: Duration, node: NodeId) -> Self {
         let last = u128::from(self.0 >> NODE_BITS);
         let micros = (last + elapsed.as_micros().max(1)).max(since_1970.as_micros());
-        // Half of all times stay free, so that even the maddest clock leaves room for later messages.
+        // Half of all times stay free, so that even a clock that is far ahead leaves room for later messages.
         let micros = micros.min(u128::from(u64::MAX >> NODE_BITS >> 1).max(last + 1));
         let time = (micros << NODE_BITS) + u128::from(node.to_bits() % (1 << NODE_BITS));
         Self(u64::try_from(time).unwrap_or(u64::MAX))

@@ -1,4 +1,4 @@
-//! Explains why a session got a message or did not, from the testimonies of several nodes.
+//! Explains why a session got a message or did not, from the delivery facts of several nodes.
 
 mod sentence;
 
@@ -87,9 +87,9 @@ pub struct Explanation {
 }
 
 impl Explanation {
-    /// Combines the testimonies of several nodes. `unanswered` lists the nodes that did not answer.
+    /// Combines the delivery facts of several nodes. `unanswered` lists the nodes that did not answer.
     ///
-    /// A node that does not know the message cannot testify about the session's topics. So the
+    /// A node that does not know the message cannot report on the session's topics. So the
     /// caller first asks a node that knows the message, and passes its [topic](DeliveryFacts::topic) on
     /// to the others.
     pub fn of(
@@ -111,12 +111,12 @@ impl Explanation {
     }
 }
 
-/// All testimonies about one message and session, with the session owner's singled out.
+/// The delivery facts of all nodes about one message and session.
 struct CollectedFacts<'a> {
     message: MessageId,
     all: &'a [DeliveryFacts],
     unanswered: &'a [NodeId],
-    /// The testimony of the node that owns the session, if it answered.
+    /// The facts of the node that owns the session, if it answered.
     owner: Option<&'a DeliveryFacts>,
 }
 
@@ -206,7 +206,7 @@ impl CollectedFacts<'_> {
         }
     }
 
-    /// Returns the session's membership. The owner's testimony counts first.
+    /// Returns the session's membership. The facts of the session's owner take precedence.
     fn in_topic(&self) -> InTopic {
         let reported =
             self.owner.map(|owner| owner.seat).filter(|in_topic| *in_topic != InTopic::Unknown);
@@ -298,7 +298,7 @@ impl CollectedFacts<'_> {
         owner.is_complete && !may_have_joined_later(owner) && others.all(is_complete_on)
     }
 
-    /// Returns whether any owner of the session since the message was stored has sent no testimony.
+    /// Returns whether any owner of the session since the message was stored has not answered.
     fn misses_an_owner(&self) -> bool {
         self.other_owners().any(|node| self.all.iter().all(|facts| facts.node != node))
     }
@@ -328,6 +328,7 @@ impl CollectedFacts<'_> {
         self.all.iter().any(may_have_joined_later)
     }
 
+    /// Decides the outcome of a message that is kept and not yet confirmed, and names what it waits for.
     fn decide_in_flight(&self) -> Decision {
         let Some(owner) = self.owner else {
             return self.unknown(sentence::OWNER_UNKNOWN);

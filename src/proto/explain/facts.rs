@@ -1,4 +1,4 @@
-//! A node's testimony: what it knows about whether a session got a message, and why.
+//! A node's delivery facts: its knowledge of whether a session got a message, and why.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,7 +7,7 @@ use crate::{
     proto::{CloseReason, Detachment, Ending},
 };
 
-/// A node's knowledge of whether a session got a message. The testimonies of several nodes make an
+/// A node's knowledge of whether a session got a message. The facts of several nodes make an
 /// [`Explanation`](crate::proto::Explanation).
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[non_exhaustive]
@@ -63,7 +63,7 @@ pub struct DeliveryFacts {
 }
 
 impl DeliveryFacts {
-    /// The most steps in a testimony. At the limit, the oldest steps that only report a client or session coming
+    /// The most steps that a node reports. At the limit, the oldest steps that only report a client or session coming
     /// or going are left out.
     pub const MAX_STEPS: usize = 100;
 }

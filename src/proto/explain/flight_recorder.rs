@@ -1,7 +1,7 @@
 //! The flight recorder of a node: what happened to its sessions recently, and which messages they were
 //! given.
 //!
-//! As long as a node keeps a message, its state explains what became of the message for a session.
+//! As long as a node keeps a message, its replica explains what became of the message for a session.
 //! Afterwards, only this record does: a session joined after the message, left before it, or was
 //! notified that it is gone. There are two rings, so that the many deliveries do not push out the events
 //! of sessions. The recorder is always on, because nobody knows beforehand what must be explained later.
@@ -88,7 +88,7 @@ pub(in crate::proto) struct FlightRecorder {
     since: Option<Instant>,
     /// The time of the newest delivery that was evicted from the ring, in microseconds since `began`.
     forgotten: Option<u64>,
-    /// The same for the deliveries that a filter withheld.
+    /// The same time for the newest evicted delivery that a filter withheld.
     forgotten_withheld: Option<u64>,
     /// The counters. They do not change while `is_counting` is false.
     pub(in crate::proto) counted: Deliveries,
@@ -188,6 +188,7 @@ impl FlightRecorder {
         self.counted.slow += u64::from(self.is_counting);
     }
 
+    /// Appends a delivery to the ring, and notes the time of the entry that this evicts.
     fn record_delivery(&mut self, delivery: Delivery) {
         let forgotten = push_within(&mut self.deliveries, self.limits.deliveries, delivery);
         if let Some(forgotten) = forgotten.filter(|_| self.began.is_some()) {

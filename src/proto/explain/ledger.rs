@@ -50,9 +50,9 @@ pub(crate) struct Ledger {
     /// The counts of all messages that were stored here, including those of topics that are closed
     /// by now.
     pub(crate) total: Accounting,
-    /// True while the node catches up. It may get the messages of a peer long before the news of who has read them.
+    /// True while the node catches up. It may get the messages of a peer long before the reports of who has read them.
     pub(crate) is_behind: bool,
-    /// The endings of other nodes' messages meanwhile, which are part of `total`.
+    /// The endings of other nodes' messages while `is_behind` was true. They are part of `total`.
     unsure: Tally,
     /// The memory that all kept messages take together, in bytes.
     pub(crate) bytes: usize,
@@ -181,8 +181,8 @@ impl Ledger {
         revoked
     }
 
-    /// Returns the counts of all stored messages, without what was evicted while the node caught up. Its peers know better
-    /// whether those are lost.
+    /// Returns the counts of all stored messages, without what was evicted while the node caught up. Its peers know
+    /// better whether those are lost.
     #[cfg(any(test, feature = "node"))]
     pub(crate) fn sure_counts(&self) -> Tally {
         let (mut stored, unsure) = (self.total.stored, self.unsure.dropped);

@@ -71,7 +71,7 @@ impl<'a> View<'a> {
         (value.is_taken && (node == self.id || self.peers.liveness.is_live(node))).then_some(node)
     }
 
-    /// Returns until when this node may lack what its peers did while it stood still.
+    /// Returns until when this node may lack operations that its peers made while it was paused.
     pub fn stale_until(self, now: Instant) -> Option<Instant> {
         self.sync.stale_until(now)
     }
@@ -101,7 +101,8 @@ impl<'a> View<'a> {
         self.replica.people().first(from)
     }
 
-    /// Returns the counts of deliveries to sessions, as far as [they are counted](crate::proto::Core::count_deliveries).
+    /// Returns the counts of deliveries to sessions, as far as [they are
+    /// counted](crate::proto::Core::count_deliveries).
     pub fn deliveries(&self) -> Deliveries {
         self.flight_recorder.counted
     }
@@ -112,7 +113,7 @@ impl<'a> View<'a> {
     }
 
     /// Returns how many sessions must get a message and have not acknowledged it, as far as this node has
-    /// heard. This looks at all members of the topic.
+    /// heard. This scans all members of the topic.
     pub fn waiting(&self, topic: TopicKey, entry: &Entry) -> usize {
         self.replica.lacking(topic, entry.to(), entry.id(), SessionId::from_bits(0)).count()
     }
@@ -155,7 +156,7 @@ impl<'a> View<'a> {
     pub fn near_limits(&self) -> Vec<NearLimit> {
         let applied = self.replica.applied().iter();
         let origins = applied.filter(|&(node, _)| node != self.id).count();
-        // A topic without sessions gives way to a new one, so it does not count.
+        // A topic without sessions is evicted for a new one, so it does not count.
         let topics = self.replica.topics();
         let topics = topics.named().saturating_sub(topics.without_sessions());
         let limits = self.limits;
@@ -271,7 +272,7 @@ pub enum LimitKind {
     /// The number of this node's operations that a peer has not confirmed yet. Beyond the limit the peer is
     /// sent a snapshot of everything instead.
     Unconfirmed,
-    /// The number of names of exclusive subscriptions and jobs. At the limit, one without a reader gives way.
+    /// The number of names of exclusive subscriptions and jobs. At the limit, a name without a reader is evicted.
     ExclusiveNames,
 }
 

@@ -1,15 +1,15 @@
-//! What a node under a limit announces: its claim, its licences, and what it does with its seat.
+//! What a node under a limit announces: its seat request, its licences, and what it does with its seat.
 
 use std::{fmt, sync::Arc};
 
 use super::SeatRequest;
 
-/// A node's claim and licence tokens, which it announces to all others while it is under a licence
+/// A node's seat request and licence tokens, which it announces to all others while it is under a licence
 /// limit.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct LicenseAnnouncement {
-    /// The node's claim to a place.
+    /// The node's seat request.
     pub claim: SeatRequest,
     /// The licence that applies for the node.
     pub token: Option<Arc<str>>,
@@ -34,7 +34,7 @@ impl LicenseAnnouncement {
     /// How many later licences a node announces. It keeps further ones to itself until there is room.
     pub const MAX_LATER: usize = LATER.len();
 
-    /// Creates the papers from a claim and a licence token.
+    /// Creates an announcement from a seat request and a licence token.
     pub fn new(claim: SeatRequest, token: Option<Arc<str>>) -> Self {
         Self {
             claim,
@@ -68,7 +68,7 @@ impl LicenseAnnouncement {
         entries
     }
 
-    /// Reads a peer's gossip entries. Returns `None` if the peer is under no limit or its claim is
+    /// Reads a peer's gossip entries. Returns `None` if the peer is under no limit or its seat request is
     /// invalid.
     pub fn read<'a>(entry: impl Fn(&str) -> Option<&'a str>) -> Option<Self> {
         let is_short = |token: &&str| (1..=Self::MAX_TOKEN_BYTES).contains(&token.len());
@@ -93,7 +93,8 @@ impl LicenseAnnouncement {
 
 /// What a node does with its seat, and what it knows of the limit.
 ///
-/// Gossip carries it as text: `<activity>,<limit>,<peak>`, and `,<spare_until_ms>` on a spare seat. Later versions may add fields.
+/// Gossip carries it as text: `<activity>,<limit>,<peak>`, and `,<spare_until_ms>` on a spare seat. Later versions may
+/// add fields.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Status {

@@ -1,4 +1,4 @@
-//! The claim to a place among the licensed nodes, as nodes announce it to each other.
+//! A node's request for a licensed seat, as nodes announce it to each other.
 
 use std::{collections::BTreeSet, fmt, str::FromStr};
 
@@ -6,7 +6,7 @@ use thiserror::Error;
 
 use crate::id::NodeId;
 
-/// A node's place among all nodes. The smallest place is the oldest.
+/// The sort key of a node's seat request. The smallest key is the oldest request.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) struct Seniority {
     /// When the node's lineage (the cluster that it joined) began, in milliseconds since 1970. So
@@ -18,7 +18,7 @@ pub(super) struct Seniority {
     node: NodeId,
 }
 
-/// A node's claim to a place, as it announces it to the others.
+/// A node's request for a seat, as it announces it to the others.
 ///
 /// Gossip carries it as text: `<lineage>,<seq>,<highest>` in decimal digits, followed by the held
 /// nodes in ascending order, each after a comma.
@@ -26,15 +26,15 @@ pub(super) struct Seniority {
 pub struct SeatRequest {
     /// When the node's lineage began, in milliseconds since 1970.
     pub(super) lineage: u64,
-    /// The node's place in the lineage, or 0 if it has none.
+    /// The number of the request in the lineage, or 0 if the node requests no seat.
     pub(super) seq: u64,
     /// The highest `seq` that the node has heard of.
     pub(super) highest: u64,
-    /// The lost nodes whose places a node of an earlier version reserves. This version reserves none.
+    /// The lost nodes whose seats a node of an earlier version reserves. This version reserves none.
     pub(super) held: BTreeSet<NodeId>,
 }
 
-/// The text is not a valid [`SeatRequest`]. The reader treats it as if the node had announced no claim.
+/// The text is not a valid [`SeatRequest`]. The reader treats it as if the node had announced no seat request.
 #[derive(Clone, Copy, Debug, Eq, Error, PartialEq)]
 #[error("the claim to a licensed place is invalid")]
 #[non_exhaustive]
@@ -44,31 +44,32 @@ impl SeatRequest {
     /// The largest valid number. Neither counters nor times in milliseconds reach it.
     pub(super) const MAX_NUMBER: u64 = 1 << 48;
 
-    /// How many lost nodes a claim may reserve places for.
+    /// How many lost nodes a request may reserve seats for.
     pub(super) const MAX_HELD: usize = 32;
 
-    /// Creates the claim of a node that has no place yet.
+    /// Creates the value of a node that requests no seat yet.
     pub(super) fn new(lineage: u64) -> Self {
         let lineage = lineage.min(Self::MAX_NUMBER);
         Self { lineage, seq: 0, highest: 0, held: BTreeSet::new() }
     }
 
-    /// Returns whether the node has a place.
+    /// Returns whether the node holds or requests a seat.
     pub fn has_place(&self) -> bool {
         self.seq > 0
     }
 
-    /// Returns the claim that the node would make after giving up its place.
+    /// Returns the value that the node would announce after giving up its seat.
     #[must_use]
     pub fn without_place(&self) -> Self {
         Self { seq: 0, ..self.clone() }
     }
 
-    /// Returns the place that this claim gives `node`, if it has one.
+    /// Returns the seniority that this request gives `node`, if it requests a seat.
     pub(super) fn seniority(&self, node: NodeId) -> Option<Seniority> {
         self.has_place().then_some(Seniority { lineage: self.lineage, seq: self.seq, node })
     }
 
+    /// Parses the text form. Returns `None` if it is invalid or not canonical.
     fn read(text: &str) -> Option<Self> {
         let mut parts = text.split(',');
         let mut number = || parts.next()?.parse::<u64>().ok();
@@ -79,7 +80,7 @@ impl SeatRequest {
         let request = Self { lineage, seq, highest, held: held.ok()? };
         let is_sound = seq <= highest && lineage.max(highest) <= Self::MAX_NUMBER;
         let is_short = request.held.len() <= Self::MAX_HELD;
-        // Only the canonical encoding of a claim is valid.
+        // Only the canonical encoding of a request is valid.
         (is_sound && is_short && request.to_string() == text).then_some(request)
     }
 }

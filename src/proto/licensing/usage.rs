@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::{SPARE_FOR, SeatLimit};
 
-/// How long a count above the limit must last before it is believed. A node may learn of a successor
+/// How long a count above the limit must last before it is accepted as real. A node may learn of a successor
 /// before it notices the death of the seat's last holder.
 const BELIEVED_AFTER: Duration = Duration::from_secs(5);
 
@@ -47,7 +47,7 @@ impl Usage {
         self.used
     }
 
-    /// Returns the highest count that was believed.
+    /// Returns the highest count of serving nodes. A count above the limit is included once it has lasted.
     pub fn peak(&self) -> u32 {
         self.peak
     }

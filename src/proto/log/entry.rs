@@ -29,7 +29,8 @@ pub struct Entry {
     pub(in crate::proto) message: Message,
     /// How long other nodes had kept the message before it came here.
     pub(in crate::proto) age: Duration,
-    /// What an emptied duplicate had. A history shows that if it is the earlier of the two.
+    /// The recipients and the payload of a duplicate before it was emptied. A history shows them if the duplicate is
+    /// the earlier of the two messages.
     pub(in crate::proto) original: Option<Box<(Recipients, Message)>>,
     /// The form that was encoded first, with its number. The readers of most messages need no other.
     first_form: OnceLock<(usize, Bytes)>,
@@ -70,7 +71,8 @@ impl Entry {
         Self::new(id, topic, to, message)
     }
 
-    /// Names the sender of a fleeting message. That has no cause, so the sender takes its place.
+    /// Records the sender of a fleeting message. It is stored in `cause`, which a fleeting message does not otherwise
+    /// use.
     pub(in crate::proto) fn signed_by(
         self,
         session: SessionId,
@@ -158,12 +160,12 @@ impl Entry {
         Some(self.time.distance(Time::NONE)).filter(|time| *time >= EARLIEST)
     }
 
-    /// Returns what a history is sorted by.
+    /// Returns the key by which a history is sorted.
     pub(in crate::proto) fn rank(&self) -> (Time, NodeId) {
         (self.time, self.id.origin)
     }
 
-    /// Returns what a history is sorted by, as readers get it.
+    /// Returns the key by which a history is sorted, in the form that readers get.
     pub fn sort_key(&self) -> SortKey {
         SortKey::new(self.time.seq().get(), self.id.origin)
     }

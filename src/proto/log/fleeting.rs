@@ -1,7 +1,7 @@
 //! Fleeting messages: ephemeral data, such as typing indicators and cursors.
 //!
-//! They are in no journal or log, are never acknowledged, and have no position. A message queued for a
-//! slow client or peer is replaced by the next one from the same sending client with the same name, or dropped at a limit.
+//! They are in no journal or log, are never acknowledged, and have no position. A message queued for a slow client or
+//! peer is replaced by the next one from the same sending client with the same name, or dropped at a limit.
 
 use std::sync::Arc;
 

@@ -164,7 +164,8 @@ impl DropPositions {
         self.lost.advance(origin, before);
     }
 
-    /// Forgets a last message without a time if another node has dropped later ones. That node names its own next.
+    /// Forgets a last dropped message that has no time, if another node has dropped later messages. That node sends its
+    /// own last dropped message next.
     fn handle_past_dropped(&mut self, before: Seq) {
         if before > self.past_end() {
             self.last.forget_untimed();
@@ -179,7 +180,8 @@ impl DropPositions {
         self.is_cut = true;
     }
 
-    /// Names in a position the dropped messages that its past covers. Its node has retired their origins first.
+    /// Advances `position` past the dropped messages that its [`PAST`] entry covers. The node that made the position
+    /// has retired their origins before this node.
     pub(in crate::proto) fn translate(&self, position: &mut Position, origins: &Origins) {
         for last @ (id, _) in self.last.iter() {
             let is_dead = !origins.is_alive(id.origin) && !origins.is_retired(id.origin);

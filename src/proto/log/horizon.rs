@@ -1,4 +1,4 @@
-//! What is left of the topics that no longer fit into the [forgotten topics](super::forgotten_topics): a Bloom filter
+//! A summary of the topics that no longer fit into the [forgotten topics](super::forgotten_topics): a Bloom filter
 //! of their names, and one position after all their messages. A reader of such a topic from before that position gets a
 //! gap, because nobody knows what it has missed.
 
@@ -20,7 +20,8 @@ pub(crate) struct Horizons {
 }
 
 impl Horizons {
-    /// Reads and adds those that another node has [encoded](Self::encode). An earlier version has only the first.
+    /// Reads and merges the horizons that another node has [encoded](Self::encode). An earlier version sends only the
+    /// first.
     pub(crate) fn merge(&mut self, encoded: &mut &[u8]) {
         for own in [&mut self.histories, &mut self.others] {
             let Ok(other) = rmp_serde::from_read(&mut *encoded) else { return };
@@ -76,7 +77,7 @@ impl Horizon {
         }
     }
 
-    /// Moves the end to what is `applied` now, if it names an origin that positions no longer do.
+    /// Moves `end` to `applied` if `end` names a retired origin, which no current position would cover.
     fn renew(&mut self, applied: &Position, own: NodeId) {
         let is_retired = |origin: NodeId| applied.get(origin) == Seq::FIRST;
         if self.end.iter().any(|(origin, _)| is_retired(origin)) {

@@ -1,4 +1,4 @@
-//! The topics without sessions, least recently used first. At a limit of the node, they give way in this order.
+//! The topics without sessions, least recently used first. At a limit of the node, they are evicted in this order.
 
 use std::collections::BTreeMap;
 

@@ -1,13 +1,13 @@
 //! The keys of published messages. A message that is published again with the same key counts once.
 //!
-//! Every node folds the keys out of the journals, so it recognizes them even if the node that published
+//! Every node collects the keys from the journals, so it recognizes them even if the node that published
 //! first is dead. Two nodes may publish with one key before either has heard of the other. Then each
 //! node delivers the message that reached it first, and empties the other one. A node that knows a key
 //! only from a snapshot, and never had the message, delivers the next one: a session may lack it.
 //!
-//! A key lives for [`KEPT_FOR`] from its message's publication, so its age goes with it into snapshots and stores.
-//! The age of a message leaves out the time in which no node ran. So a key that comes with an old message is also judged
-//! by the time of day. Whether two messages are the same never depends on this node's clock, so all nodes agree on that.
+//! A key lives for [`KEPT_FOR`] from its message's publication, so its age goes with it into snapshots and stores. The
+//! age of a message leaves out the time in which no node ran. So a key that comes with an old message is also judged by
+//! the time of day. Whether two messages are the same never depends on this node's clock, so all nodes agree on that.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -40,7 +40,7 @@ pub(crate) struct PublishedKeys {
     /// How many keys are remembered, of all topics together. At the limit, the oldest one is evicted.
     pub(in crate::proto) limit: usize,
     evicted: u64,
-    /// The table's clock shows the time since `begun`, and what was skipped.
+    /// The start of the table's clock, which shows the time since `begun` plus `skipped`.
     begun: Option<Instant>,
     skipped: Duration,
     pub(in crate::proto) calendar: Calendar,
@@ -112,7 +112,7 @@ impl PublishedKeys {
         (self.age(known, Some(now)) < KEPT_FOR).then_some(known.id)
     }
 
-    /// Returns all living keys with their messages and ages, by topic.
+    /// Returns all unexpired keys with their messages and ages, by topic.
     pub(crate) fn iter(
         &self,
         now: Option<Instant>,
@@ -127,7 +127,8 @@ impl PublishedKeys {
         self.evicted
     }
 
-    /// Returns the entry for a message of this age. `None` if its key is forgotten already, or was used again since.
+    /// Remembers the key of a message of this age, unless it is known, and returns the key's entry. Returns `None` if
+    /// the key has expired already, or was used again since.
     fn insert(
         &mut self,
         place: Place,
@@ -162,6 +163,8 @@ impl PublishedKeys {
         self.known.get_mut(&place)
     }
 
+    /// Returns the age of a key by the table's clock. For a key that came late, returns the age by the time of day if
+    /// that is greater.
     fn age(&self, known: &KnownKey, now: Option<Instant>) -> Duration {
         let today = now.filter(|_| known.came_late).and_then(|now| self.calendar.at(now));
         let by_calendar = today.zip(known.time).map(|(today, time)| today.saturating_sub(time));
@@ -169,6 +172,7 @@ impl PublishedKeys {
         KEPT_FOR.saturating_sub(left).max(by_calendar.unwrap_or_default())
     }
 
+    /// Returns the time on the table's clock.
     fn clock(&self, now: Option<Instant>) -> Duration {
         let run = now.zip(self.begun).map(|(now, begun)| now.saturating_duration_since(begun));
         self.skipped.saturating_add(run.unwrap_or_default())

@@ -75,8 +75,8 @@ pub struct TopicLog {
     start: Cursor,
     bytes: usize,
     pub(in crate::proto) gone: DropPositions,
-    /// Set when this node learns of sessions that lack messages which it already dropped as settled. Holds up to
-    /// where they miss those, and the lowest position of those sessions.
+    /// Set when this node learns of sessions that lack messages which it already dropped as settled. Holds the position
+    /// up to which the sessions miss messages, and the lowest position of these sessions.
     late: Option<Box<(Position, Position)>>,
     /// The message counts of this topic, except for `pending`, which is computed from the entries. The
     /// [`Ledger`] has those of the whole node, which outlast the topic.
@@ -201,7 +201,7 @@ impl TopicLog {
         self.withdrawn.contains_key(&id) && self.find(id).is_some_and(is_for_nobody)
     }
 
-    /// Sets new limits. Returns whether messages were dropped for that.
+    /// Sets new limits. Returns true if messages were dropped to meet them.
     pub(in crate::proto) fn set_limits(&mut self, limits: LogLimits, ledger: &mut Ledger) -> bool {
         let before = self.entries.len();
         self.limits = limits;
@@ -341,7 +341,7 @@ impl TopicLog {
             || is_over(self.bytes, self.history.bytes, bytes)
     }
 
-    /// Returns whether a publisher that can wait should: the log is three quarters full, and its readers have not
+    /// Returns whether publishers should wait if they can: the log is three quarters full, and its readers have not
     /// been stuck for long.
     pub fn is_backlogged(&self, now: Instant) -> bool {
         const STUCK_AFTER: Duration = Duration::from_secs(20);
@@ -500,6 +500,7 @@ impl TopicLog {
         Some((place, how))
     }
 
+    /// Removes the oldest entry, and updates the sizes and the order. The caller counts how the entry has ended.
     fn pop(&mut self, ledger: &mut Ledger) -> Option<Arc<Entry>> {
         let (_, entry) = self.entries.pop_front()?;
         self.bytes -= entry.cost();

@@ -55,7 +55,7 @@ pub struct Topics {
     history_only: BTreeMap<TopicKey, HistoryOnlyTopic>,
     /// The sums of the message counts in `history_only`.
     history_only_counts: (u64, u64),
-    /// When to check each resting topic again.
+    /// When the oldest message of each history-only topic expires. The topic is checked again then.
     history_expiries: BTreeSet<(Instant, TopicKey)>,
     /// The history limits by topic pattern. The first match wins.
     history: Vec<(Pattern, History)>,
@@ -63,11 +63,11 @@ pub struct Topics {
     latest: Vec<Pattern>,
     pub(in crate::proto) ledger: Ledger,
     forgotten: ForgottenTopics,
-    /// The topics that give way first. A session that has joined since the last check may be missing here.
+    /// The topics that are evicted first. A session that has joined since the last check may be missing here.
     idle: IdleTopics,
     /// How many topics were opened, not counting private ones.
     opened: u64,
-    /// How many messages of a history have given way to a limit of the node.
+    /// How many messages of histories were evicted at a limit of the node.
     evicted: u64,
     limits: LogLimits,
 }
@@ -106,6 +106,7 @@ impl Topics {
         key
     }
 
+    /// Creates the topic `name`, with its history limits and any drop positions that are remembered of it.
     fn create(&mut self, name: &TopicName) -> TopicKey {
         let mut log = TopicLog::new(self.limits, self.history_of(name), self.forgotten.take(name));
         log.has_last_value = self.has_last_value(name);
@@ -214,6 +215,7 @@ impl Topics {
         }
     }
 
+    /// Removes a topic that has neither members nor messages, and remembers its drop positions.
     fn close_idle(&mut self, key: TopicKey) {
         if self.slots.get(key.0).is_some_and(TopicState::is_idle) {
             let topic = self.slots.remove(key.0);
@@ -363,8 +365,8 @@ impl Topics {
     /// Counts the kept messages again, in the logs. A message that disappeared without an ending is
     /// missing in the accounting from then on.
     ///
-    /// This is a cross-check: the ledger's running count cannot reveal a loss that bypassed the ledger. It is put
-    /// off while more than `at_most` topics are due.
+    /// This is a cross-check: the ledger's running count cannot reveal a loss that bypassed the ledger. It is skipped
+    /// while more than `at_most` topics are due.
     pub(in crate::proto) fn recount(&mut self, at_most: usize) {
         if self.due.len() > at_most {
             return;
@@ -387,8 +389,8 @@ impl Topics {
         usize::try_from(self.ledger.total.stored.pending).unwrap_or(usize::MAX)
     }
 
-    /// Returns the topics after `after` that keep messages, or have just changed. Those that keep messages for later readers only
-    /// are left out.
+    /// Returns the topics after `after` that keep messages, or have just changed. Those that keep messages for later
+    /// readers only are left out.
     pub(in crate::proto) fn unsettled(
         &self,
         after: Option<TopicKey>,
@@ -452,6 +454,7 @@ impl Topics {
         self.cached_key(name).or_else(|| self.names.get(name).copied())
     }
 
+    /// Returns the key of the topic `name`, if the name cache has it.
     fn cached_key(&self, name: &str) -> Option<TopicKey> {
         let key = self.name_cache.get(name)?;
         (*self.slots.get(key.0)?.name == *name).then_some(key)

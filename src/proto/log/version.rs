@@ -1,4 +1,4 @@
-//! The highest version of a shared state that a topic has published. A database with a lower one has gone back.
+//! The highest version of a shared state that a topic has published. A database with a lower version was rolled back.
 
 /// The highest version since the last reset. It is not replicated: each node reads it from the messages that it gets.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]

@@ -14,7 +14,7 @@ const MAX_WAITING: usize = 1_024;
 /// added to the last counter.
 const MAX_KINDS: usize = 64;
 
-/// How long drops are gathered and then reported together.
+/// How long drops are collected and then reported together.
 const GATHER_FOR: Duration = Duration::from_secs(1);
 
 /// The events that wait to be reported. Events are queued only while an application subscribes.

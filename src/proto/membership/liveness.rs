@@ -1,4 +1,4 @@
-//! Which nodes are alive, which are dead, and which of the live ones a duty falls to.
+//! Which nodes are alive, which are dead, and which live node is responsible for a session or a job.
 //!
 //! Each other node is *live*, *dead*, a *stranger*, or unknown. A stranger has left operations or sessions, but
 //! membership has never listed it.
@@ -14,16 +14,16 @@ use crate::id::{NodeId, SessionId};
 /// before this one started.
 const STRANGER_FOR: Duration = Duration::from_secs(5);
 
-/// What one node believes of the others.
+/// One node's view of which other nodes are alive.
 #[derive(Debug)]
 pub(crate) struct Liveness {
     own: NodeId,
     live: BTreeSet<NodeId>,
-    /// Since when each has been dead.
+    /// The dead nodes, each with the time of its death.
     dead: BTreeMap<NodeId, Instant>,
-    /// Since when each has been a stranger.
+    /// The strangers, each with the time at which it was first noticed.
     strangers: BTreeMap<NodeId, Instant>,
-    /// The dead ones that were lost without a goodbye, and so may return.
+    /// The dead nodes that were lost without a goodbye, and so may return.
     pub(crate) silent: BTreeSet<NodeId>,
 }
 
@@ -52,7 +52,8 @@ impl Liveness {
         is_news
     }
 
-    /// Notes which nodes the replicated state names. Returns those that have been strangers for too long.
+    /// Updates the strangers from `named`, the nodes that the replica refers to. Returns the nodes that have been
+    /// strangers for `STRANGER_FOR`.
     pub(crate) fn watch_strangers(
         &mut self,
         mut named: BTreeSet<NodeId>,

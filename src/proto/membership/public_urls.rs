@@ -47,6 +47,7 @@ impl PublicUrls {
         Self { cluster_id: Some(id), is_one_machine, ..Self::default() }
     }
 
+    /// Rebuilds the list of URLs from the active members, and adds the loopback ports that they announce.
     pub(crate) fn handle_roster(&mut self, roster: &Roster) {
         let members = roster.members();
         let Some(at) = members.iter().position(|member| member.this) else { return };
@@ -76,7 +77,7 @@ impl PublicUrls {
         self.own_ports.insert(port);
     }
 
-    /// Returns where a client is that has dialed this host and port, and shows no sign of a proxy.
+    /// Returns the location of a client that shows no sign of a proxy. `dialed` is the host and port that it has used.
     pub(crate) fn location(&self, dialed: &str) -> ClientLocation {
         if !loopback_port(dialed).is_some_and(|port| self.own_ports.contains(&port)) {
             ClientLocation::Remote
@@ -87,6 +88,8 @@ impl PublicUrls {
         }
     }
 
+    /// Returns the cluster's size and the URLs that a client at `location` may learn, or `None` before the first
+    /// roster.
     pub(crate) fn view(&self, location: ClientLocation) -> Option<ClusterView> {
         let urls = self.urls.iter().filter_map(|url| match location {
             _ if loopback_port(url).is_none() => Some(url.clone()),

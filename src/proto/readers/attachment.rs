@@ -40,7 +40,7 @@ const BUSY_AFTER: u8 = 3;
 enum ConfirmationMode {
     Prompt,
     Delayed,
-    /// Prompt until the next mark, and then patient again.
+    /// Prompt until the next mark, and then delayed again.
     Hurried,
 }
 
@@ -85,7 +85,7 @@ pub(in crate::proto) struct Attachment {
     pub(in crate::proto) has_offset: bool,
     /// True if the client polls and has no connection now. It may poll another node next.
     pub(in crate::proto) away: bool,
-    /// True if the driver [sends the client off](crate::proto::core::reading::graceful_disconnect) itself.
+    /// True if the driver [disconnects the client gracefully](crate::proto::core::reading::graceful_disconnect) itself.
     pub(in crate::proto) is_sent_off: bool,
     /// How the client left the session's previous owner, once that node has reported it.
     pub(in crate::proto) parting: Option<Parting>,
@@ -159,7 +159,7 @@ impl Attachment {
                     reader.permission = permission;
                 }
                 if reader.until != member.until {
-                    self.first = at; // Its last messages come before the news of its end.
+                    self.first = at; // The topic's last messages must precede the notice of its end.
                     // The session may have joined the topic again. Rewind the cursor, as the session then needs
                     // messages that were skipped after its leave.
                     (reader.until, reader.log.cursor) = (member.until.clone(), Cursor::default());
@@ -186,7 +186,7 @@ impl Attachment {
         }
     }
 
-    /// Lets the reader of `topic` go on, because the gate has agreed.
+    /// Releases the held reader of `topic`, because the gate has granted access.
     pub(in crate::proto) fn agree(&mut self, topic: TopicKey) {
         let is_held_reader = |reader: &&mut Reader| {
             reader.topic == topic && reader.permission == ReadPermission::Held
@@ -196,7 +196,7 @@ impl Attachment {
         }
     }
 
-    /// Holds the readers to which the gate had agreed, and returns their topics.
+    /// Holds again the readers to which the gate had granted access, and returns their topics.
     pub(in crate::proto) fn hold_all(&mut self) -> Vec<TopicKey> {
         let mut held = Vec::new();
         for reader in
@@ -208,7 +208,7 @@ impl Attachment {
         held
     }
 
-    /// Returns the topics that wait for the gate.
+    /// Returns the topics whose readers wait for the gate's access check.
     pub(in crate::proto) fn held(&self) -> impl Iterator<Item = TopicKey> {
         self.readers
             .iter()
@@ -254,7 +254,7 @@ impl Attachment {
         readers.for_each(|reader| reader.has_client_position = true);
     }
 
-    /// Lets the connection read `topic` from its client's position, whatever the session has acknowledged.
+    /// Restarts the reader of `topic` at the client's own position, even if the session has acknowledged more.
     pub(in crate::proto) fn rewind(&mut self, topic: TopicKey, position: Position) {
         if let Some(reader) = self.readers.iter_mut().find(|reader| reader.topic == topic) {
             reader.log = LogReader::new(position);
@@ -367,11 +367,12 @@ impl Attachment {
         Some(self.last_mark)
     }
 
+    /// Lets the client delay its confirmations.
     pub(in crate::proto) fn allow_patience(&mut self) {
         self.confirmation_mode = ConfirmationMode::Delayed;
     }
 
-    /// Ends the patience until the next mark. Returns false if there is nothing to confirm.
+    /// Switches from delayed to prompt confirmation until the next mark. Returns false if there is nothing to confirm.
     pub(in crate::proto) fn hurry(&mut self) -> bool {
         if self.unmarked {
             self.confirmation_mode = ConfirmationMode::Hurried;
@@ -379,6 +380,7 @@ impl Attachment {
         self.unmarked
     }
 
+    /// Returns whether the client may delay its confirmations now.
     pub(in crate::proto) fn is_patient(&self) -> bool {
         self.confirmation_mode == ConfirmationMode::Delayed
     }
@@ -396,8 +398,8 @@ impl Attachment {
         self.readers.iter().any(|reader| reader.is_lent)
     }
 
-    /// Returns the reader of `topic` as a live topic keeps it, and what it was given. Returns `None` unless the
-    /// attachment waits for news, stays in the topic, and has read all of `log`.
+    /// Returns the reader of `topic` in the form for a live topic, and the position up to which it has read. Returns
+    /// `None` unless the attachment waits for messages, stays in the topic, and has read all of `log`.
     pub(in crate::proto) fn lendable_reader(
         &self,
         key: AttachmentKey,
@@ -418,12 +420,12 @@ impl Attachment {
         self.readers.iter_mut().for_each(|reader| reader.is_lent = reader.topic == topic);
     }
 
-    /// Lets a lent reader go on from where it was lent.
+    /// Ends a loan without recording its progress. The reader continues at the position at which it was lent.
     pub(in crate::proto) fn forget_loan(&mut self) {
         self.readers.iter_mut().for_each(|reader| reader.is_lent = false);
     }
 
-    /// Ends the loan of a reader, which has read these messages meanwhile.
+    /// Ends the loan of a reader, and records the messages that it has `read` from the live topic.
     pub(in crate::proto) fn take_back(
         &mut self,
         lent: &LentReader,
@@ -431,7 +433,7 @@ impl Attachment {
     ) {
         self.unmarked |= read.len() > 0;
         self.unmarked_messages += read.len() as u64;
-        // The session may have left the topic since the driver last looked.
+        // The session may have left the topic since the driver last read.
         let Some(reader) = self.readers.iter_mut().find(|reader| reader.is_lent) else { return };
         read.for_each(|id| _ = reader.log.given.advance(id.origin, id.seq.next()));
         // If a leave or a join has rewound the cursor, it stays there.
@@ -440,7 +442,7 @@ impl Attachment {
         }
         reader.is_lent = false;
         if !self.waiting {
-            self.streak.1 = 0; // Other news has ended the loan, and would soon end the next one.
+            self.streak.1 = 0; // Another event has ended the loan, and would soon end the next one.
         }
     }
 
@@ -492,6 +494,7 @@ impl Attachment {
         self.skip()
     }
 
+    /// Returns, for each topic, the position up to which messages were handed to the transport.
     fn sent(&self) -> Vec<(TopicKey, Position)> {
         self.readers.iter().map(|reader| (reader.topic, reader.log.given.clone())).collect()
     }

@@ -26,9 +26,9 @@ use crate::{
 /// The attachments that read a topic on this node.
 #[derive(Debug, Default)]
 struct Readers {
-    /// Those that read from the core.
+    /// The attachments that read from the core.
     direct: BTreeSet<AttachmentKey>,
-    /// Those that read from the live topic.
+    /// The attachments that read from the live topic.
     lent: BTreeSet<AttachmentKey>,
 }
 
@@ -39,7 +39,7 @@ pub(crate) struct Attachments {
     entries: Slab<(u64, Attachment)>,
     generation: u64,
     by_session: BTreeMap<SessionId, AttachmentKey>,
-    /// By the index of their topic.
+    /// The readers of each topic, indexed by the topic's key.
     readers: Vec<Readers>,
     /// See [`Outputs::wakes`](crate::proto::Outputs::wakes).
     wakes: Vec<AttachmentKey>,
@@ -48,7 +48,7 @@ pub(crate) struct Attachments {
 }
 
 impl Attachments {
-    /// Adds an attachment for a session that has none, and that this node claimed in `epoch`.
+    /// Adds an attachment for a session that has none, and for which this node has made `claim`.
     pub(crate) fn insert(&mut self, session: SessionId, claim: ConnectionClaim) -> AttachmentKey {
         self.generation += 1;
         let index = self.entries.insert((self.generation, Attachment::new(session, claim)));
@@ -192,7 +192,7 @@ impl Attachments {
         }
     }
 
-    /// Wakes an attachment that may push again. It goes on waiting for something to read.
+    /// Wakes an attachment that may push again. The attachment still counts as waiting for messages.
     pub(crate) fn wake_pusher(&mut self, key: AttachmentKey) {
         self.wakes.push(key);
     }
@@ -215,7 +215,7 @@ impl Attachments {
         self.note_log_changed(topic);
     }
 
-    /// Asks the driver to supply a topic whose log has changed, if it has lent readers.
+    /// Asks the driver to pass a topic's new messages to its live topic, if the topic has lent readers.
     pub(crate) fn note_log_changed(&mut self, topic: TopicKey) {
         let is_lent = self.readers.get(topic.0).is_some_and(|readers| !readers.lent.is_empty());
         if is_lent && self.lent_due.last() != Some(&topic) {

@@ -56,7 +56,7 @@ pub struct Batch {
     pub is_partial: bool,
     /// True if there is a gap because the connected client was too slow.
     pub(in crate::proto) is_late: bool,
-    /// True if a patient client must now be asked to confirm what it has.
+    /// True if a client that delays its confirmations must be asked to confirm now.
     pub(crate) hurry: bool,
     /// True if the client needs a sign of life now, because its posts wait for its handler.
     pub(crate) shows_life: bool,

@@ -5,8 +5,8 @@
 //! stand for the session's other topics, and for what the client has from other nodes and this node lacks.
 //!
 //! A further entry has the form of any other, so that nodes of earlier versions can read the token. Its origin is mixed
-//! with the topic's name, and its number has the highest bit set. Such entries only ever prevent duplicates: to forget one
-//! loses no message.
+//! with the topic's name, and its number has the highest bit set. Such entries only ever prevent duplicates: to forget
+//! one loses no message.
 
 use std::{
     collections::VecDeque,
@@ -41,7 +41,7 @@ pub(crate) struct Bookmark {
     path: TopicName,
     /// The further entries with which the client has connected.
     at_connect: Position,
-    /// The further entries of now, each with the time of its last change, the latest last.
+    /// The current further entries, each with the time of its last change, the latest last.
     further: VecDeque<(NodeId, Seq, Instant)>,
     /// How many messages of other topics the client has been sent.
     count: u64,
@@ -102,8 +102,8 @@ impl Bookmark {
         self.marked = self.token(None).unwrap_or_default();
     }
 
-    /// Returns whether a client with this token has the messages of the other topics up to the last mark.
-    /// The count alone proves nothing: the client may have missed them, and read as many others on a node that is cut off.
+    /// Returns whether a client with this token has the messages of the other topics up to the last mark. The count
+    /// alone proves nothing: the client may have missed them, and read as many others on a node that is cut off.
     pub(crate) fn has_reached_mark(&self, token: &Position) -> bool {
         let is_forgotten = |origin| origin != COUNT && self.next_of(origin).is_none();
         self.marked.iter().all(|(origin, next)| token.get(origin) >= next || is_forgotten(origin))
@@ -117,7 +117,7 @@ impl Bookmark {
     }
 
     /// Returns the client's token after everything that was sent. `given` is its position in the topic of its path, if
-    /// it reads that. `None` if there is nothing to say.
+    /// it reads that. Returns `None` without `given`, unless the client was sent messages of other topics.
     pub(crate) fn token(&self, given: Option<&Position>) -> Option<Position> {
         let mut further = self.further_part();
         if self.count > 0 {
@@ -141,6 +141,7 @@ impl Bookmark {
         }
     }
 
+    /// Advances the further entry of `origin` to `next`, and makes it the newest. Evicts the oldest one at the limit.
     fn advance(&mut self, origin: NodeId, next: Seq, now: Instant) {
         let known = self.further.iter().position(|&(other, ..)| other == origin);
         let before = known.and_then(|index| self.further.remove(index));
@@ -171,7 +172,7 @@ fn origin_in_topic(origin: NodeId, topic: &TopicName) -> NodeId {
     NodeId::from_bits(origin.to_bits() ^ hash(topic.as_str()))
 }
 
-/// Returns the place of a message among the further entries.
+/// Returns the id that stands for a message in the further entries.
 fn further_id_of(entry: &Entry) -> MessageId {
     let MessageId { origin, seq } = entry.id();
     MessageId::new(origin_in_topic(origin, entry.topic()), Seq::new(seq.get() | FURTHER))

@@ -16,7 +16,7 @@ use crate::{
 /// The topic of the subscriptions that only choose a node for a job. Nothing is published there.
 const JOBS: &str = "(job)";
 
-/// The rest of a longer name is replaced by its hash.
+/// The longest subscription name in a record. The rest of a longer name is replaced by its hash.
 const MAX_NAME_BYTES: usize = 1_024;
 
 /// The positions in the records of exclusive subscriptions, by the names of the records.
@@ -78,7 +78,8 @@ impl DurableReaders {
         }
     }
 
-    /// Lowers `settled`, the position up to which other readers have a topic, to what all these have handled.
+    /// Lowers `settled`, the position up to which other readers have read a topic, to the position that all exclusive
+    /// subscriptions of the topic have handled.
     pub(crate) fn hold(
         &self,
         topic: &TopicState,
@@ -104,6 +105,7 @@ impl DurableReaders {
         self.positions.keys()
     }
 
+    /// Removes the subscription with this record from all indexes.
     fn remove(&mut self, record: &Arc<str>) {
         self.positions.remove(record);
         self.of_patterns.remove(record);
@@ -118,6 +120,7 @@ impl DurableReaders {
     }
 }
 
+/// Parses the topic or the pattern out of the name of a subscription's record.
 fn selection_of(record: &str) -> Option<Selection> {
     match record.strip_prefix(SUBSCRIPTION)?.split_once('\n')? {
         ("", rest) => rest.split_once('\n')?.0.parse().ok().map(Selection::Pattern),

@@ -1,7 +1,8 @@
 //! The progress reports of a peer that refer to operations which have not arrived yet.
 //!
-//! Reports overtake journals all the time, and most wait for less than a beat. Those stay in a short queue. Each further
-//! one is listed under the operation that it waits for, so an operation costs the same however many reports wait.
+//! Reports overtake journals all the time, and most wait for less than a beat. Those stay in a short queue. Each
+//! further one is listed under the operation that it waits for, so an operation costs the same however many reports
+//! wait.
 //!
 //! # Invariants
 //!
@@ -44,8 +45,8 @@ impl HeldReports {
         }
     }
 
-    /// Takes a report whose operations have all arrived. With `origin`, only its journal has grown since the last call
-    /// that returned `None`.
+    /// Takes a report whose operations have all arrived. Pass `origin` if no other journal has grown since the last
+    /// call that returned `None`.
     pub(crate) fn pop(&mut self, origin: Option<NodeId>, replica: &Replica) -> Option<Report> {
         if let Some((missing, report)) = self.queue.front_mut()
             && has_arrived(*missing, replica)
@@ -80,6 +81,7 @@ impl HeldReports {
         self.topics.len() + further.len()
     }
 
+    /// Holds a report as the first or the latest one of its topic. Drops it if the limit of topics is reached.
     fn hold_by_topic(&mut self, report: Report, missing: MessageId) {
         let has_room = self.queue.len() + self.topics.len() < MAX_HELD_TOPICS;
         match self.topics.entry(report.topic.clone()) {
@@ -100,6 +102,7 @@ impl HeldReports {
         }
     }
 
+    /// Takes a topic from `waiting` whose awaited operation has arrived. With `origin`, checks only that journal.
     fn pop_topic(&mut self, origin: Option<NodeId>, replica: &Replica) -> Option<TopicName> {
         let is_ready = |waiting: &BTreeSet<(MessageId, TopicName)>| {
             waiting.first().is_some_and(|&(id, _)| has_arrived(id, replica))

@@ -1,8 +1,9 @@
 //! Keeps progress reports (read positions of sessions) cheap in large topics.
 //!
 //! A topic is large if it has more than `CoreLimits::at_once` members. Reports on it would cost too much if each
-//! looked at all members. So the sender keeps a [`ProgressIndex`]. While reports keep coming, the receiver
-//! applies only the latest at each sweep. A receipt that waits, or a session that moves, gets its part at once.
+//! scanned all members. So the sender keeps a [`ProgressIndex`]. While reports keep coming, the receiver applies only
+//! the latest at each sweep. A receipt that waits, or a session that moves, gets its part of the report applied at
+//! once.
 
 use std::collections::BTreeMap;
 
@@ -95,7 +96,8 @@ impl LargeTopics {
         self.deferred.insert((topic, peer), None);
     }
 
-    /// Defers a report. Returns the earlier one if that says something else, and so must be applied now.
+    /// Defers a report. Returns the previously deferred report if the new one does not supersede it. The caller must
+    /// apply that now.
     pub(crate) fn defer(
         &mut self,
         topic: TopicKey,

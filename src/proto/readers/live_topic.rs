@@ -1,8 +1,9 @@
 //! The live end of a busy topic: its newest messages, and the readers that keep up with them.
 //!
-//! The core [lends](crate::proto::Core::lend) such readers to a [`LiveTopic`], and [supplies](crate::proto::Core::supply) it
-//! with each new message. The readers then read without the core, so a driver can give each live topic its own
-//! lock. The core learns what a reader has read when it [takes it back](crate::proto::Core::take_back).
+//! The core [lends](crate::proto::Core::lend) such readers to a [`LiveTopic`], and
+//! [supplies](crate::proto::Core::supply) it with each new message. The readers then read without the core, so a driver
+//! can give each live topic its own lock. The core learns what a reader has read when it [takes it
+//! back](crate::proto::Core::take_back).
 //!
 //! Only the usual case is decided here: a reader gets the next messages, which are all for it. In any other
 //! case, [`read`](LiveTopic::read) refuses, and the core decides.
@@ -49,7 +50,7 @@ pub struct Loan {
 #[derive(Debug)]
 pub struct LiveTopic<W> {
     pub(in crate::proto) topic: TopicKey,
-    /// True if a reader may have to be hurried, which only the core can do.
+    /// True if a reader may be delaying its confirmations. Only the core can ask it to confirm now.
     pub(in crate::proto) has_patient: bool,
     messages: VecDeque<LiveMessage>,
     /// The place of the first message in the topic's log.
@@ -134,7 +135,7 @@ impl<W: Clone> LiveTopic<W> {
         true
     }
 
-    /// Makes the next [`read`](Self::read) of a reader refuse, because the driver has other news for it.
+    /// Makes the next [`read`](Self::read) of a reader refuse, because the driver has other events for that reader.
     pub fn interrupt(&mut self, loan: Loan) {
         if let Some((reader, _)) = self.readers.get_mut(loan.place) {
             reader.is_interrupted |= reader.key == loan.key;

@@ -7,12 +7,12 @@ use crate::{
     proto::{Cursor, Entry, Gap, Position, TopicLog},
 };
 
-/// How far somebody has read one topic.
+/// How far a session or a subscription has read one topic.
 #[derive(Debug)]
 pub(crate) struct LogReader {
     /// The next entry in this node's log. The default is the oldest one that is kept.
     pub(crate) cursor: Cursor,
-    /// What the reader has or does not need, wherever it has read that.
+    /// Covers the messages that the reader has received on any node, or does not need.
     pub(crate) given: Position,
 }
 
@@ -35,7 +35,7 @@ pub(crate) struct Next<'a> {
 }
 
 impl Relevance {
-    /// Returns the meaning of an entry that the reader does not have.
+    /// Returns the relevance of an entry that the reader does not have.
     pub(crate) fn of_new(entry: &Entry) -> Self {
         if entry.is_gap() { Self::Gap } else { Self::Message }
     }
@@ -59,7 +59,7 @@ impl LogReader {
         })
     }
 
-    /// Moves past the next entry, which counts as given from now on. Returns the gap that it stands for, if any.
+    /// Moves past the next entry and adds it to `given`. Returns a gap if the entry stands for lost messages.
     #[inline]
     pub(crate) fn take(&mut self, next: &Next<'_>, topic: &TopicName) -> Option<Gap> {
         self.cursor = next.after;
@@ -70,7 +70,7 @@ impl LogReader {
         None
     }
 
-    /// Moves past the next entry, which does not count as given.
+    /// Moves the cursor past the next entry, without adding the entry to `given`.
     pub(crate) fn leave_out(&mut self, next: &Next<'_>) {
         self.cursor = next.after;
     }

@@ -100,6 +100,7 @@ pub(in crate::proto) struct Subscriptions {
 }
 
 impl Subscriptions {
+    /// Adds a subscription. Returns its key, and the position at which it begins.
     pub(in crate::proto) fn insert(
         &mut self,
         selection: Selection,
@@ -119,6 +120,7 @@ impl Subscriptions {
         (key, position)
     }
 
+    /// Removes a subscription, also from the indexes by topic and by pattern.
     pub(in crate::proto) fn remove(&mut self, key: SubscriptionKey) {
         let removed = self.all.remove(&key);
         self.patterns.remove(&key);
@@ -149,7 +151,7 @@ impl Subscriptions {
         Some(Vec::new())
     }
 
-    /// Makes a new subscription exclusive. It waits for its turn.
+    /// Makes a new subscription exclusive. It waits until it becomes the active reader.
     pub(in crate::proto) fn make_exclusive(&mut self, key: SubscriptionKey) {
         if let Some(subscription) = self.all.get_mut(&key) {
             let handled = subscription.given.clone();
@@ -159,7 +161,7 @@ impl Subscriptions {
 
     /// Makes an exclusive subscription wait, because another one reads. It will resume at another position.
     pub(in crate::proto) fn wait(&mut self, key: SubscriptionKey) {
-        self.wake(key); // A reader must learn that its turn is over.
+        self.wake(key); // The subscriber must learn that it is no longer the active reader.
         if let Some(subscription) = self.all.get_mut(&key)
             && let Some(exclusive) = &mut subscription.exclusive
         {
@@ -198,7 +200,7 @@ impl Subscriptions {
         self.wake(key);
     }
 
-    /// Lets the active reader go on behind `handled`. It does not get the message that it is handling again.
+    /// Moves the active reader to `handled`. The message that it is handling now is not delivered again.
     pub(in crate::proto) fn skip_to(
         &mut self,
         key: SubscriptionKey,
@@ -294,7 +296,8 @@ impl Subscriptions {
         }
     }
 
-    /// Notes what a peer has, in case this node has just joined its cluster.
+    /// Handles a new link to a peer that has stored `have`. If this node has just joined its cluster, subscriptions
+    /// that began with `StartAt::Now` skip the cluster's earlier messages.
     pub(in crate::proto) fn handle_link(&mut self, have: &Position, replica: &Replica) {
         let own = replica.origins().own();
         let is_first_link = !std::mem::replace(&mut self.has_joined, true);
@@ -309,7 +312,7 @@ impl Subscriptions {
 
     /// Wakes all subscribers after a snapshot was restored. `before` is this node's earlier position.
     pub(in crate::proto) fn handle_restored(&mut self, before: &Position, replica: &Replica) {
-        // The first snapshot of a cluster brings the past of its topics.
+        // The first snapshot from a cluster brings the older messages of its topics.
         if before.iter().all(|(origin, _)| origin == replica.origins().own()) {
             for subscription in self.all.values_mut() {
                 subscription.handle_joined(
@@ -391,6 +394,7 @@ impl Subscriptions {
         named.chain(self.patterns.iter().filter(reads)).copied().collect()
     }
 
+    /// Wakes a subscriber that waits for messages, unless it is an exclusive standby.
     fn wake(&mut self, key: SubscriptionKey) {
         let reads = |subscription: &&mut Subscription| {
             subscription.exclusive.as_ref().is_none_or(|exclusive| exclusive.is_active_reader)

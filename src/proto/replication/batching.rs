@@ -1,10 +1,11 @@
-//! Decides what waits for the next batch to peers, instead of waking them now.
+//! Decides which operations and reports are sent to peers in the next batch, and not at once.
 //!
 //! A peer's main cost for a message is the wake-up. So a busy node sends a message at once only to the peers that
 //! need it now. Everything else waits for the next *beat*: other peers' messages, progress reports and
 //! confirmations. All of that then shares one datagram for each peer.
 //!
-//! If a peer needs messages of many topics in quick succession, these are [coalesced](Coalescing) for a much shorter time.
+//! If a peer needs messages of many topics in quick succession, these are [coalesced](Coalescing) for a much shorter
+//! time.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +17,7 @@ const BEAT: Duration = Duration::from_millis(50);
 /// A node is busy if it makes operations more often than this. Below that, batches would save little.
 const BUSY_EVERY: Duration = Duration::from_millis(10);
 
-/// How far a node must be ahead of that pace. A short burst is sent at once.
+/// How far a node must be ahead of that pace to count as busy. A short burst is sent at once.
 const BUSY_AHEAD: Duration = Duration::from_secs(1);
 
 /// How many bytes may wait for a beat. A batch of this size is worth a wake-up.
@@ -29,7 +30,7 @@ const COALESCE_FOR: Duration = Duration::from_millis(3);
 const COALESCE_FROM: u32 = 8;
 const DENSE_WITHIN: Duration = Duration::from_millis(2);
 
-/// The beats of a node, and what waits for the next one.
+/// The batch timer of a node, and the operations and reports that wait for its next beat.
 #[derive(Debug, Default)]
 pub(crate) struct Batching {
     /// The time from which beats are counted.
@@ -40,12 +41,14 @@ pub(crate) struct Batching {
     waiting: Option<(Instant, usize)>,
     /// The earliest time for the next progress reports.
     reports_at: Option<Instant>,
-    /// The end of the last operation that set a record or claimed a session. Confirmations name it, so that peers wait for it.
+    /// The end of the last operation that set a record or claimed a session. Confirmations name it, so that peers wait
+    /// for it.
     pub(crate) urgent: Seq,
 }
 
 impl Batching {
-    /// Returns whether a new operation waits for the next beat, for the peers that do not need it now.
+    /// Holds a new operation until the next beat, if the node is busy and the batch has room. Returns false if the
+    /// operation must go to all peers now.
     pub(crate) fn try_hold(&mut self, bytes: usize, now: Instant) -> bool {
         let paced_until = self.paced_until.map_or(now, |until| until.max(now)) + BUSY_EVERY;
         self.paced_until = Some(paced_until.min(now + BUSY_AHEAD * 2));
@@ -61,7 +64,8 @@ impl Batching {
         self.waiting = None;
     }
 
-    /// Returns whether progress reports may be made now. If so, the next ones wait for the next beat.
+    /// Takes this beat's permission to build progress reports. Returns false if reports were already built in this
+    /// beat.
     pub(crate) fn take_reports(&mut self, now: Instant) -> bool {
         let is_due = self.reports_at.is_none_or(|due| due <= now);
         if is_due {
@@ -101,7 +105,8 @@ pub(crate) struct Coalescing {
 }
 
 impl Coalescing {
-    /// Returns whether a new message waits until [`due`](Self::due).
+    /// Holds a new message if messages of several topics follow each other closely. Returns true if the message waits
+    /// until [`due`](Self::due).
     pub(crate) fn try_hold(&mut self, topic: &TopicName, now: Instant) -> bool {
         let Some((then, before)) = self.last.replace((now, topic.clone())) else { return false };
         self.changes = self.changes.saturating_add(u32::from(before != *topic));
@@ -117,7 +122,8 @@ impl Coalescing {
         self.due.is_some()
     }
 
-    /// Returns whether the messages that wait are due. Later ones wait too, if this wait has saved a datagram.
+    /// Ends the wait of the held messages and returns true, if they are due. Later messages are held too, if this wait
+    /// has saved a datagram.
     pub(crate) fn take_due(&mut self, now: Instant) -> bool {
         let is_due = self.due.take_if(|due| *due <= now).is_some();
         if is_due && std::mem::take(&mut self.changes) > 1 {

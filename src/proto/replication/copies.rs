@@ -1,7 +1,7 @@
 //! Chooses the peers that store a busy node's newest operations at once, and decides when peers must confirm them.
 //!
 //! A peer whose client reads a message gets it at once anyway, so it also keeps the copy. But a push is accepted before
-//! its handler names a topic. So the driver may *gather* the operations of a push, and the choice is made after the last.
+//! its handler names a topic. So the driver may *cork* the operations of a push, and the choice is made after the last.
 //!
 //! Without such a reader, the copy goes to the node's successor in id order, so that no node gets everyone's copies.
 
@@ -56,12 +56,12 @@ impl Copies {
         }
     }
 
-    /// Takes the operations whose copies must be placed now.
+    /// Takes the operations for whose copies peers must be chosen now. Returns `None` while the push is corked.
     pub(super) fn take_unplaced(&mut self) -> Option<Unplaced> {
         self.unplaced.take_if(|_| !self.is_corked)
     }
 
-    /// Notes that somebody waits until `copies` peers have stored this node's journal before `end`.
+    /// Notes that a push or a receipt waits until `copies` peers have stored this node's journal before `end`.
     pub(super) fn wait_for(&mut self, end: Seq, copies: usize) {
         let copies = self.awaited.map_or(copies, |before| before.copies.max(copies));
         self.awaited = Some(Awaited { end, copies });
@@ -124,7 +124,7 @@ impl RoundTrip {
         }
     }
 
-    /// Returns the time. It is zero until the peer was asked, so a new peer is tried.
+    /// Returns the shortest round trip. It is zero until the first measurement, so a new peer is tried.
     pub(super) fn get(&self) -> Duration {
         self.shortest.unwrap_or_default()
     }

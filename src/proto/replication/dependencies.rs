@@ -37,7 +37,7 @@ const MAX_DOUBTED: usize = 4_096;
 ///
 /// The missing operation may still come, from a node that was out of reach. Then everything after it counts.
 /// Everything also counts if the node in doubt turns out to be alive and to lack the missing operation
-/// itself. Such a node only passed on what another node had told it to wait for, and its handlers did not
+/// itself. Such a node only passed on a dependency that it had received from another node, and its handlers did not
 /// rely on an operation that it never had.
 #[derive(Debug, Default)]
 struct DoubtedOperations {
@@ -92,7 +92,7 @@ impl Dependencies {
         let is_coming = peers.live().any(|peer| peer.linked && peer.have.covers(after));
         // By then, every node that had the operation has forgotten it together with its origin.
         let is_forgotten = is_dead_for(dead_kept.max(GIVE_UP_AFTER));
-        // A new node would start the wait anew, and hold up every journal that has gone on meanwhile.
+        // A new node would start the wait anew, and hold up every journal that has advanced meanwhile.
         // A peer that has the dependency has given nothing up, even if it is taken for dead.
         let has_skipped_dependency = |(node, peer): (NodeId, &Peer)| {
             let has_dependency = node == after.origin || peer.have.covers(after);
@@ -114,7 +114,8 @@ impl Dependencies {
         }
     }
 
-    /// Requests the dependencies that are late. Otherwise one narrow link would hold up every journal that follows its own.
+    /// Requests the dependencies that are late. Otherwise a slow link to one node would hold up every journal that
+    /// depends on that node's journal.
     pub(crate) fn pull_late(&self, peers: &mut Peers, replica: &Replica, now: Instant) {
         for (&origin, waiting) in &self.deferred {
             if let Some(&(_, Op::Follows { after }, _, since)) = waiting.front()
@@ -156,14 +157,14 @@ impl Dependencies {
         self.deferred.remove(&origin).unwrap_or_default()
     }
 
-    /// Takes back the operations that must still wait.
+    /// Queues the operations of an origin again that must still wait.
     pub(crate) fn put_back(&mut self, origin: NodeId, waiting: DeferredOperations) {
         if !waiting.is_empty() {
             self.deferred.insert(origin, waiting);
         }
     }
 
-    /// Drops what is kept for an origin that is dead and forgotten.
+    /// Drops the dependencies and postponed operations of an origin that is dead and forgotten.
     pub(crate) fn forget(&mut self, origin: NodeId) {
         self.followed.remove(&origin);
         self.deferred.remove(&origin);
@@ -172,13 +173,13 @@ impl Dependencies {
         }
     }
 
-    /// Returns the operations that were applied and have no effect for now.
+    /// Returns the ids of the operations in doubt. They count as applied, but their effect is suspended.
     pub(crate) fn doubted(&self) -> impl Iterator<Item = MessageId> {
         self.doubts.values().flat_map(|doubt| doubt.handled.iter().map(|&(id, _)| id))
     }
 
-    /// Returns what to apply for the next operation of an origin. This is [`Op::Unknown`] if the operation is
-    /// in doubt.
+    /// Returns the operation to apply in place of `op`, the next one of its origin. That is `op` itself, unless it is
+    /// [in doubt](DoubtedOperations). Then `op` is set aside, and the result is [`Op::Unknown`].
     pub(crate) fn believe(&mut self, id: MessageId, op: Op, replica: &Replica) -> Op {
         if let Op::Follows { after } = op {
             let mut followed = Position::new();
@@ -196,9 +197,8 @@ impl Dependencies {
         }
     }
 
-    /// Ends the doubts about missing operations that have come after all, or that will never come and have
-    /// been forgotten. In the latter case, the owners of the sessions have called their handlers again by
-    /// then.
+    /// Applies the operations in doubt whose missing dependencies have arrived after all, or will never arrive and have
+    /// been forgotten. In the latter case, the owners of the sessions have called their handlers again by then.
     pub(crate) fn check_doubts(&mut self, replica: &mut Replica, now: Instant) {
         self.end_doubts(|_, doubt, replica| replica.knows(&doubt.missing), replica, now);
     }
@@ -214,6 +214,7 @@ impl Dependencies {
         self.end_doubts(lacks, replica, now);
     }
 
+    /// Applies the suspended operations of each node for which `is_over` returns true.
     fn end_doubts(
         &mut self,
         is_over: impl Fn(NodeId, &DoubtedOperations, &Replica) -> bool,

@@ -1,4 +1,4 @@
-//! A node's disk, which it may lack, and which may fail: what waits for it, and what is safe there.
+//! A node's optional disk: the records that wait to be written, how much is durable, and whether the disk has failed.
 
 use std::time::{Duration, Instant};
 
@@ -20,7 +20,7 @@ pub(crate) struct Disk {
     /// True while a write takes so long that nothing should wait for the disk.
     is_stalled: bool,
     checkpoints_made: u64,
-    /// A node without a disk counts it too, for the disks of its peers.
+    /// How long the cluster has run. A node without a disk counts this too, for the disks of its peers.
     pub(in crate::proto) uptime: Uptime,
 }
 
@@ -49,12 +49,12 @@ impl Disk {
         self.recorder.as_ref().is_some_and(Recorder::has_work)
     }
 
-    /// Returns whether nothing waits for the disk or is on its way there.
+    /// Returns whether no record is queued or being written.
     pub(crate) fn is_idle(&self) -> bool {
         self.recorder.as_ref().is_none_or(Recorder::is_idle)
     }
 
-    /// Takes what must be stored next. `journal` is the end of this node's journal.
+    /// Takes the next records to write, and a checkpoint if one is due. `journal` is the end of this node's journal.
     pub(crate) fn poll_work(
         &mut self,
         replica: &Replica,
@@ -91,7 +91,8 @@ impl Disk {
         }
     }
 
-    /// A stalled disk counts as failed, but keeps its records: its write may still succeed.
+    /// Sets whether a write takes too long. A stalled disk counts as failed, but keeps its records: its write may still
+    /// succeed.
     pub(crate) fn set_stalled(&mut self, is_stalled: bool) {
         self.is_stalled = is_stalled;
     }

@@ -66,6 +66,7 @@ impl Tail {
         self.push_at(op, None);
     }
 
+    /// Appends an operation that is stored at `now`, and drops the oldest ones beyond the limits.
     fn push_at(&mut self, op: Encoded, now: Option<Instant>) {
         self.bytes += op.cost();
         self.ops.push_back((op, now));
@@ -81,7 +82,7 @@ impl Tail {
         while self.ops.len() > self.limits.stable_ops && self.start < stable {
             self.pop();
         }
-        // A crowd that connects leaves much room behind.
+        // Free the spare capacity that a burst of connecting clients has left.
         let needed = self.ops.len().max(self.limits.stable_ops);
         if self.ops.capacity() > 4 * needed {
             self.ops.shrink_to(2 * needed);
@@ -124,7 +125,8 @@ impl Tail {
         self.kept(seq).map(|(op, _)| op)
     }
 
-    /// Returns the operation `seq` for a peer. A message that has waited here says for how long.
+    /// Returns the operation `seq` for a peer. The age of a message is increased by the time that it has spent in this
+    /// tail.
     pub(in crate::proto) fn aged(&self, seq: Seq, now: Instant) -> Option<Encoded> {
         let (op, since) = self.kept(seq)?;
         let age = now.saturating_duration_since(since.unwrap_or(now));
@@ -203,7 +205,7 @@ impl Tails {
         }
     }
 
-    /// Makes the operations older that came by `until`.
+    /// Adds `age_of` to the age of each operation that was stored at or before `until`.
     pub(in crate::proto) fn add_ages(
         &mut self,
         until: Instant,
@@ -221,14 +223,15 @@ impl Tails {
         }
     }
 
-    /// Drops what every live node has.
+    /// Trims each tail to `stable`, the position up to which every live node has stored the journals.
     pub(in crate::proto) fn trim(&mut self, stable: &Position) {
         for (&origin, tail) in &mut self.0 {
             tail.trim(stable.get(origin));
         }
     }
 
-    /// Empties the tails that a snapshot has overtaken, by moving the replica from `before` to `applied`.
+    /// Empties the tail of each origin that a snapshot has advanced. The snapshot has moved the replica from `before`
+    /// to `applied`.
     pub(in crate::proto) fn skip(&mut self, before: &Position, applied: &Position) {
         for (&origin, tail) in &mut self.0 {
             if applied.get(origin) > before.get(origin) {

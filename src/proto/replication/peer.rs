@@ -1,4 +1,4 @@
-//! The state of a peer: what it has stored, what this node must send it, and the posts forwarded to it.
+//! The replication state of a peer: its stored position, the frames that are due for it, and the posts forwarded to it.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -58,13 +58,14 @@ pub(in crate::proto) struct Peer {
     pub(in crate::proto) linked: bool,
     /// When that link began.
     pub(in crate::proto) linked_at: Option<Instant>,
-    /// True if only the peer had any operations by then. It is no newcomer, and needs no snapshot back.
+    /// True if the peer had operations when the link began, and this node had none. Then the peer is not new, and needs
+    /// no snapshot from this node.
     pub(in crate::proto) had_operations_first: bool,
-    /// True if its process is gone, although the link has not ended yet.
+    /// True if the peer's process is gone, although the link has not ended yet.
     pub(in crate::proto) unreachable: bool,
     /// The position up to which the peer has reported everything as stored.
     pub(in crate::proto) have: Position,
-    /// True if it has said that it answers queries about claims.
+    /// True if the peer has announced that it answers queries about claims.
     pub(in crate::proto) answers_queries: bool,
     /// When the peer last confirmed further operations of this node.
     pub(in crate::proto) confirmed_at: Option<Instant>,
@@ -76,7 +77,7 @@ pub(in crate::proto) struct Peer {
     pub(in crate::proto) needs_all: Option<bool>,
     /// The topics in which receipts of the peer wait. `None` for a peer of an earlier version, which does not say so.
     pub(in crate::proto) awaits: Option<BTreeSet<TopicName>>,
-    /// What the peer was last told that this node needs.
+    /// Whether this node needs every message at once, as last announced to the peer.
     pub(in crate::proto) announced_needs: Option<bool>,
     /// How much of this node's journal the peer had stored at the last retransmission check.
     pub(in crate::proto) stored_before: Option<Seq>,
@@ -118,12 +119,12 @@ impl Peer {
         self.has_changes || !self.unreported.is_empty()
     }
 
-    /// Returns when a confirmation or operations are due for the peer. Its lane of progress is polled by then.
+    /// Returns when a confirmation or operations are due for the peer. The peer's [`Lane::Progress`] is polled by then.
     pub(super) fn timer(&self, batching: &Batching) -> Option<Instant> {
         [self.have_at, self.coalescing.due(), batching.operations_at()].into_iter().flatten().min()
     }
 
-    /// Returns whether the lane of progress is polled by `time` without being woken.
+    /// Returns whether a timer polls the peer's [`Lane::Progress`] by `time`, so that the lane need not be woken.
     pub(super) fn is_polled_by(&self, time: Instant, batching: &Batching) -> bool {
         self.timer(batching).is_some_and(|timer| timer <= time)
     }
@@ -135,7 +136,7 @@ impl Peer {
     }
 }
 
-/// What the core and the writer of a link tell each other about reports.
+/// The flags about progress reports that the core shares with the writer of a link.
 #[derive(Debug, Default)]
 pub(crate) struct ReportLane {
     /// True while earlier reports are on their way. Later ones on a topic replace each other meanwhile.

@@ -88,7 +88,8 @@ impl Peers {
         self.lanes_due.extend(Lane::ALL.map(|lane| (lane, Some(node))));
     }
 
-    /// Forgets all of a peer but what it has stored and needs. Returns the posts that it has not answered.
+    /// Resets a peer whose link has ended, except for its stored position and its announcements. Returns the forwarded
+    /// posts that the peer has not answered.
     pub(crate) fn handle_link_down(&mut self, node: NodeId) -> Vec<PostKey> {
         let Some(peer) = self.all.get_mut(&node) else { return Vec::new() };
         let Peer { have, answers_queries, needs_all, handed_on, .. } = std::mem::take(peer);
@@ -103,7 +104,8 @@ impl Peers {
         self.liveness.handle_live(node);
     }
 
-    /// Notes what a peer has stored. Returns what it had before, unless its report is ignored.
+    /// Merges the position that a peer reports as stored. Returns the peer's previous position, or `None` if the report
+    /// is ignored because it names too many origins.
     pub(crate) fn handle_have(
         &mut self,
         node: NodeId,
@@ -138,7 +140,7 @@ impl Peers {
         before
     }
 
-    /// Drops what is kept for a node that has been retired.
+    /// Forgets a retired node, its journal's tail, and the other peers' progress in that journal.
     pub(crate) fn forget(&mut self, node: NodeId) {
         self.liveness.forget(node);
         self.tails.forget(node);
@@ -202,7 +204,8 @@ impl Peers {
         ends.get(copies - 1).copied().unwrap_or(Seq::FIRST)
     }
 
-    /// Returns whether all live nodes have an operation of this node, and this node has what they did before.
+    /// Returns whether every live peer has confirmed this node's operation `id`, and this node has applied each peer's
+    /// own journal as far as that peer has reported.
     pub(crate) fn have_answered(&self, id: MessageId, applied: &Position) -> bool {
         self.liveness.live().all(|node| {
             let have = &self.all[&node].have;
@@ -216,15 +219,15 @@ impl Peers {
         for node in self.liveness.live() {
             let own = stable.get(node);
             stable.meet(&self.all[&node].have);
-            stable.advance(node, own); // A node has its own journal, though it seldom says so.
+            stable.advance(node, own); // A node has its own journal, though it seldom reports that.
         }
         stable
     }
 
-    /// Returns whether all live nodes have what this node has applied of `origin`.
+    /// Returns whether all live peers have stored the journal of `origin` exactly as far as this node has applied it.
     pub(crate) fn all_have(&self, origin: NodeId, applied: &Position) -> bool {
         let end = applied.get(origin);
-        // A peer that says nothing of the origin has retired it long ago, or will get a snapshot.
+        // A peer that does not report the origin has retired it long ago, or will get a snapshot.
         self.live()
             .map(|peer| peer.have.get(origin))
             .all(|stored| stored == end || stored.get() == 0)
@@ -292,14 +295,15 @@ impl Peers {
         }
     }
 
-    /// Passes on a frame of the node `from` that has come from `peer`. No frame is passed on twice.
+    /// Forwards a frame of the node `from` to the node `to`, if it has come directly from its sender. So no frame is
+    /// forwarded twice.
     pub(crate) fn pass_on(&mut self, peer: NodeId, from: NodeId, to: NodeId, frame: Encoded) {
         if peer == from && self.is_linked(to) {
             self.push_control(to, frame);
         }
     }
 
-    /// Schedules telling all peers at once what this node has stored.
+    /// Schedules sending this node's stored position to all linked peers at once.
     pub(crate) fn confirm_now(&mut self) {
         for peer in self.all.values_mut().filter(|peer| peer.linked) {
             peer.have_due = true;
@@ -307,7 +311,8 @@ impl Peers {
         self.wake(Lane::Progress, None);
     }
 
-    /// Schedules telling all peers what this node has stored: in one cumulative confirmation soon, or at once.
+    /// Schedules sending this node's stored position to all linked peers: at once if `is_urgent`, and otherwise soon,
+    /// in one cumulative confirmation.
     pub(crate) fn confirm(&mut self, is_urgent: bool, now: Instant) {
         if !is_urgent && self.all.values().all(|peer| !peer.linked || peer.have_at.is_some()) {
             return;
@@ -324,7 +329,7 @@ impl Peers {
         }
     }
 
-    /// Returns when the lane of progress must be polled for a peer, if anything waits.
+    /// Returns when a peer's [`Lane::Progress`] must be polled next, if anything is due for that peer.
     pub(crate) fn progress_due(&self, peer: NodeId, may_report: bool) -> Option<Instant> {
         let peer_state = self.all.get(&peer).filter(|peer| peer.linked)?;
         let are_due = may_report && peer_state.awaits_reports();
@@ -363,7 +368,8 @@ impl Peers {
         frames
     }
 
-    /// Schedules sending again what peers may have missed, with reports on the `unsettled` topics.
+    /// Schedules the periodic retransmission to all linked peers: this node's stored position, reports on the
+    /// `unsettled` topics, and operations that a peer has not confirmed since the last call.
     pub(crate) fn repeat(&mut self, unsettled: &[TopicKey], applied: &Position) {
         let repeated = self.reporting.repeat(unsettled);
         for peer in self.all.values_mut().filter(|peer| peer.linked) {
@@ -371,7 +377,7 @@ impl Peers {
             if peer.unreported.is_empty() {
                 peer.unreported.extend(&repeated);
             }
-            // The peer has not stored what it was sent for a whole interval: it was lost, so send it again.
+            // The peer has confirmed nothing for a whole interval. The operations were lost, so send them again.
             let stored = peer.have.get(self.own);
             if peer.stored_before.replace(stored) == Some(stored)
                 && stored < applied.get(self.own)

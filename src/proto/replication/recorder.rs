@@ -1,4 +1,4 @@
-//! Decides what a node stores on its disk, and knows what is stored there.
+//! Decides what a node writes to its disk, and tracks how much of that is durable.
 //!
 //! The recorder treats the disk as a peer that is always a little behind. It gives the disk every
 //! operation that this node applies, of every origin, in that order. From time to time it adds a
@@ -8,20 +8,20 @@
 //!
 //! ```text
 //!                        poll, which takes a checkpoint
-//!      +---------> Broken ----------------------------------> Mending
+//!      +---------> Gap -------------------------------------> Checkpointing
 //!      |             ^                                           |
 //!   new, or          | too much waits                            | checkpoint stored
 //!   too much waits   |                                           v
-//!      |             +---------------------------------------  Whole
+//!      |             +---------------------------------------  Complete
 //! ```
 //!
-//! If the disk fails, the recorder is suspended: it is broken, and hands out nothing until the disk
+//! If the disk fails, the recorder is suspended: it has a gap, and hands out nothing until the disk
 //! is tried again.
 //!
 //! # Invariants
 //!
 //! 1. The records that were handed out and those that wait have no gap in any origin since the last
-//!    checkpoint. If the recorder is broken, nothing waits instead.
+//!    checkpoint. While `has_gap` is true, no record waits.
 //! 2. `durable` covers only operations that the disk has reported as stored.
 //! 3. The waiting records never take more than `MAX_WAITING_BYTES`.
 
@@ -44,7 +44,7 @@ pub(in crate::proto) const MAX_WAITING_BYTES: usize = 64 << 20;
 /// twice the size of the last checkpoint if that is larger.
 const CHECKPOINT_EVERY_BYTES: u64 = 64 << 20;
 
-/// How long acknowledgements are gathered before they are stored. If a whole cluster is killed, it
+/// How long acknowledgements are collected before they are stored. If a whole cluster is killed, it
 /// delivers again what its clients acknowledged during the last interval.
 const PROGRESS_EVERY: Duration = Duration::from_millis(200);
 
@@ -97,7 +97,7 @@ pub(in crate::proto) struct Recorder {
     durable: Recorded,
     /// The topics whose acknowledgements must be stored.
     topics: BTreeSet<TopicKey>,
-    /// Such topics that are due, and did not fit into the last slice.
+    /// The topics whose acknowledgements are due, and that the last poll has left over.
     round: Vec<TopicKey>,
     next_progress: Option<Instant>,
 }
@@ -130,7 +130,7 @@ impl Recorder {
         self.check();
     }
 
-    /// Notes a change that only a checkpoint can store, because no record describes it.
+    /// Drops the waiting records and requests a checkpoint, for a change that no record describes.
     pub(in crate::proto) fn interrupt(&mut self) {
         self.count += 1;
         self.has_gap = true;
@@ -181,8 +181,8 @@ impl Recorder {
         !self.is_suspended && (!self.waiting.is_empty() || self.is_checkpoint_due())
     }
 
-    /// Takes what must be stored next. `journal` is the end of this node's journal, and
-    /// `checkpoint` makes a checkpoint.
+    /// Takes the next records to write, and a checkpoint if one is due. `journal` is the end of this node's journal,
+    /// and `checkpoint` makes a checkpoint.
     pub(in crate::proto) fn poll(
         &mut self,
         journal: Seq,
@@ -239,7 +239,7 @@ impl Recorder {
         self.count
     }
 
-    /// Returns whether nothing waits for the disk or is on its way there.
+    /// Returns whether no record is queued or being written.
     pub(in crate::proto) fn is_idle(&self) -> bool {
         let is_stored = self.checkpoint.is_none() && self.durable.count == self.count;
         self.is_suspended || (!self.has_work() && is_stored)

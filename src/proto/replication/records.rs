@@ -27,7 +27,7 @@ pub(in crate::proto) const SUBSCRIPTION: &str = "subscription ";
 /// The name prefix of the tombstones by which snapshots carry recent dismissals.
 pub(in crate::proto) const DISMISSAL: &str = "dismissal ";
 
-/// The same for the topics whose clients were asked to connect again.
+/// The name prefix of the tombstones for topics whose clients were asked to connect again.
 pub(in crate::proto) const RESUMED: &str = "resumed ";
 
 /// The number of the unnamed record in which a snapshot carries [`Records::forgotten_decisions`].
@@ -48,7 +48,7 @@ pub struct Record {
 }
 
 impl Record {
-    /// Returns what decides between two values. The higher one wins.
+    /// Returns the sort key that decides between two values of a record. The higher key wins.
     pub(in crate::proto) fn rank(&self) -> (u64, NodeId) {
         (self.number, self.by.origin)
     }
@@ -97,7 +97,7 @@ impl Records {
     /// How often to check for unused subscription records.
     const EXPIRE_EVERY: Duration = Duration::from_secs(3_600);
 
-    /// Merges what another node knows of a record. Returns whether that changed anything.
+    /// Merges another node's version of a record. Returns true if that has changed the value or its time.
     pub(in crate::proto) fn merge(&mut self, name: &Arc<str>, record: Record) -> bool {
         self.last_number = self.last_number.max(record.number);
         if let Some(known) = self.known.get_mut(name)
@@ -182,8 +182,9 @@ impl Records {
         (self.last_number.saturating_add(Self::UPDATES) | Self::UPDATES).saturating_add(1)
     }
 
-    /// Does the same, but follows the time of day. So of two nodes that have not heard of each other's values, the later
-    /// one wins, and not the one that has seen more changes of other records.
+    /// Returns a version number like [`next_number`](Self::next_number), but at least one derived from the time of day.
+    /// So of two nodes that have not heard of each other's values, the later writer wins, and not the one that has seen
+    /// more changes of other records.
     pub(in crate::proto) fn next_number_at(&self, since_1970: Option<Duration>) -> u64 {
         let millis = since_1970.map_or(0, |since| since.as_millis().min(1 << 42) as u64);
         self.next_number().max(millis * (Self::UPDATES + 1))
@@ -201,7 +202,7 @@ impl Records {
     }
 
     /// Drops unused subscription records, and tombstones so old that their record can no longer arrive. Returns the
-    /// names of the former.
+    /// names of the dropped subscription records.
     pub(in crate::proto) fn sweep(&mut self, now: Instant) -> Vec<Arc<str>> {
         let mut expired = Vec::new();
         let is_old = |since| now.saturating_duration_since(since) >= Self::FINISHED_FOR;

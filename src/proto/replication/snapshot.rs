@@ -6,11 +6,11 @@
 //! - every session of every owner: a session that is missing in it has ended;
 //! - the sessions that were closed recently;
 //! - the kept messages of every origin that the receiver lacks;
-//! - what topics have lost, what was taken back, and which topics are closed.
+//! - which messages topics have lost, which were withdrawn, and which topics are closed.
 //!
 //! A snapshot replaces the operations of all journals before its `view`, and the journals continue
 //! from there. The receiver applies all of it or nothing. If a node knew sessions without their
-//! messages, no journal could ever tell other nodes what it knows.
+//! messages, no journal could pass its knowledge on to other nodes.
 //!
 //! A snapshot is sent in parts. A part holds one item, such as a session or a message, or up to
 //! `KEYS_IN_PART` keys.
@@ -121,6 +121,7 @@ impl Snapshot {
         sessions + self.closed.len() + logs + self.messages + self.rest.len()
     }
 
+    /// Returns the next part. Open sessions come first, then closed sessions, then logs, then the trailing parts.
     fn next_part(&mut self) -> Option<SnapshotPart> {
         if self.next.is_empty()
             && let Some((_, known)) = self.sessions.next()
@@ -131,6 +132,7 @@ impl Snapshot {
         part.or_else(|| self.next_log_part()).or_else(|| self.rest.next())
     }
 
+    /// Queues the parts of one session: the session with its memberships, its inbox, and its open pushes.
     fn begin_session(&mut self, known: &KnownSession) {
         let session = known.session.id;
         let memberships = known.topics.iter().filter_map(|key| {
@@ -152,6 +154,7 @@ impl Snapshot {
         self.next.extend(open.map(|push| SnapshotPart::Push { session, push }));
     }
 
+    /// Returns the next part of the logs. Each topic's lost position precedes its messages.
     fn next_log_part(&mut self) -> Option<SnapshotPart> {
         loop {
             let log = self.logs.front_mut()?;
@@ -256,11 +259,10 @@ fn trailing_parts(replica: &Replica, now: Option<Instant>) -> Vec<SnapshotPart> 
 /// A snapshot that a peer is sending. Its parts may arrive in any order.
 #[derive(Debug)]
 pub(in crate::proto) struct IncomingSnapshot {
-    /// The sender's number for the snapshot. Parts of two snapshots do not mix, even if both have
-    /// the same state.
+    /// The sender's number for the snapshot. Parts of two snapshots do not mix, even if both have the same content.
     pub(in crate::proto) number: u64,
     pub(in crate::proto) parts: BTreeMap<u32, SnapshotPart>,
-    /// The index of the last part, and what the sender knew, once the last part is here.
+    /// The index of the last part and the sender's position, once the last part has arrived.
     pub(in crate::proto) end: Option<(u32, Position)>,
     pub(in crate::proto) bytes: usize,
     /// When the first part arrived.
@@ -318,7 +320,8 @@ impl IncomingSnapshot {
         self.end.as_ref().is_some_and(|(end, _)| self.parts.len() as u64 == u64::from(*end) + 1)
     }
 
-    /// Returns what the sender knew, and the parts by their index. Its messages and keys have aged on their way.
+    /// Returns the sender's position, and the parts by their index. Adds the transfer time to the ages of messages and
+    /// keys.
     pub(in crate::proto) fn into_parts(
         mut self,
         now: Instant,

@@ -3,14 +3,16 @@
 //! | [`Freshness`] | from | until | the node does not |
 //! |---|---|---|---|
 //! | `Starting` | it meets its first peers | it has what they had | take clients |
-//! | `Behind` | it has stood still, or has loaded a store | its peers have answered | act on a lease, or publish a scheduled message |
-//! | `InDoubt` | it has stood still, or a link has begun | 5 s later, or it has what that peer had | run a session's pushes, or let it expire, before its peers have answered for it |
+//! | `Behind` | a pause, or loading a store | its peers have answered | act on a lease, or publish a scheduled message |
+//! | `InDoubt` | a pause, or a new link | 5 s later, or it has what that peer had | run pushes or expire sessions (1) |
 //! | `Current` | | | |
+//!
+//! (1) It does both for a session once its peers have answered for that session.
 //!
 //! Each row also has the restrictions of the rows below it. No wait lasts for ever, because the peers may be gone.
 //!
-//! A node that is in doubt for both reasons [is returning](SyncState::is_returning), and fails its health check. A new link
-//! alone does not do that, or all nodes would fail it when a partition heals.
+//! A node that is in doubt for both reasons [is returning](SyncState::is_returning), and fails its health check. A new
+//! link alone does not do that, or all nodes would fail it when a partition heals.
 
 mod minority;
 #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node has a start"))]
@@ -30,29 +32,29 @@ use crate::{
 use minority::Minority;
 use startup::Startup;
 
-/// A node stood still if its timers did not run for so long. Peers take longer to declare it dead.
+/// A node counts as paused if its timers did not run for this long. Peers take longer to declare it dead.
 const PAUSE_AFTER: Duration = Duration::from_millis(1_100);
 
-/// How long a node that stood still waits for its peers. By then it has new links, or takes them for dead.
+/// How long a node waits for its peers after a pause. By then it has new links, or takes them for dead.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a node knows about its own delay.
+/// The facts from which a node judges whether it is behind its peers.
 #[derive(Debug, Default)]
 pub(crate) struct SyncState {
     pub(in crate::proto) startup: Startup,
     pub(in crate::proto) minority: Minority,
     /// When the node's timers ran last, while it had peers.
     awake_at: Option<Instant>,
-    /// When it last noticed that it had stood still, and for how long that was.
+    /// When the node last noticed a pause of its own, and the length of that pause.
     last_pause: Option<(Instant, Duration)>,
-    /// What it waits for, and until when.
+    /// What the node waits for, and the deadline of that wait.
     awaited: Option<(Awaited, Instant)>,
-    /// What each peer had when its link began, until this node has all of that. `None` for a peer that was taken for
-    /// dead, and is back without a link.
+    /// Each peer's stored position at the start of its link, kept until this node has caught up with it. `None` for a
+    /// peer that was taken for dead, and is back without a link.
     backlogs: BTreeMap<NodeId, Option<Position>>,
 }
 
-/// How far a node can trust what it knows, the least first.
+/// How up to date a node's replica is. The least current variant is first.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Freshness {
     Starting,
@@ -64,14 +66,14 @@ pub(crate) enum Freshness {
 /// What a node that is [behind](Freshness::Behind) waits for.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Awaited {
-    /// Its peers' answers to an operation that it has made after it stood still.
+    /// The peers' confirmations of an operation that the node has written after a pause.
     Answers(MessageId),
     /// Its first peers, and what they did while it was not running. There may be none.
     Peers,
 }
 
 impl SyncState {
-    /// Notes that the node's timers run. If they did not, returns the time that must count for no timeout.
+    /// Notes that the node's timers run. After a pause, returns its length, which must not count toward any timeout.
     pub(crate) fn handle_awake(&mut self, has_peers: bool, now: Instant) -> Option<Duration> {
         let pause = self.unnoticed_pause(now);
         self.awake_at = has_peers.then_some(now);
@@ -96,7 +98,7 @@ impl SyncState {
             .retain(|&peer, backlog| lacks_backlog(backlog, replica) && !replica.is_retired(peer));
     }
 
-    /// Counts the node as behind, for a while.
+    /// Counts the node as behind until `awaited` has arrived, or its timeout has passed.
     pub(crate) fn wait_for(&mut self, awaited: Awaited, now: Instant) {
         let timeout = match awaited {
             Awaited::Answers(_) => CATCH_UP_TIMEOUT,
@@ -105,7 +107,7 @@ impl SyncState {
         self.awaited = Some((awaited, now + timeout));
     }
 
-    /// Returns true once, when the node has what it waits for, or stops waiting.
+    /// Ends the wait for peers if `is_over` is true or the deadline has passed. Returns true if this call has ended it.
     pub(crate) fn poll_caught_up(&mut self, is_over: bool, now: Instant) -> bool {
         let has_ended = |(_, until): &mut (Awaited, Instant)| {
             is_over || Threshold::CatchUpTime.note(*until <= now)
@@ -113,7 +115,7 @@ impl SyncState {
         self.awaited.take_if(has_ended).is_some()
     }
 
-    /// Returns how far the node can trust what it knows. This is right even before its timers have noticed a pause.
+    /// Returns how up to date the node's replica is. This is right even before its timers have noticed a pause.
     pub(crate) fn freshness(
         &self,
         liveness: &Liveness,
@@ -132,13 +134,14 @@ impl SyncState {
         }
     }
 
-    /// Returns whether the node stood still, and its peers have not answered since.
+    /// Returns whether the node was paused, and its peers have not answered since.
     #[cfg(feature = "node")]
     pub(crate) fn is_waking(&self, now: Instant) -> bool {
         matches!(self.awaited(), Some(Awaited::Answers(_))) || self.has_unnoticed_pause(now)
     }
 
-    /// Returns whether the node stood still so long that its links have begun again, and lacks what a peer had then.
+    /// Returns whether the node was paused in the last minute, and still lacks operations that a live peer had when its
+    /// link began.
     #[cfg(any(test, feature = "node"))]
     pub(crate) fn is_returning(
         &self,
@@ -163,31 +166,33 @@ impl SyncState {
         self.awaited.is_some() || self.startup.is_waiting()
     }
 
-    /// Returns until when news, and requests of clients, may still arrive from the time in which the node stood still.
+    /// Returns until when peers' operations and clients' requests from the node's last pause may still arrive.
     pub(crate) fn stale_until(&self, now: Instant) -> Option<Instant> {
         let woken_at = if self.has_unnoticed_pause(now) { now } else { self.last_pause?.0 };
         Some(woken_at + CATCH_UP_TIMEOUT).filter(|until| now < *until)
     }
 
-    /// Returns the time by which the ages of messages are judged. It leaves a pause out until the peers have had time to
-    /// report who has read them.
+    /// Returns the time by which the ages of messages are judged. It leaves a pause out until the peers have had time
+    /// to report who has read them.
     pub(crate) fn time_for_ages(&self, now: Instant) -> Instant {
         let recent = self.last_pause.filter(|&(woken_at, _)| now < woken_at + CATCH_UP_TIMEOUT);
         recent.and_then(|(_, pause)| now.checked_sub(pause)).unwrap_or(now)
     }
 
-    /// Returns whether the node stood still, and [`handle_awake`](Self::handle_awake) was not called since.
+    /// Returns whether the node was paused, and [`handle_awake`](Self::handle_awake) was not called since.
     pub(crate) fn has_unnoticed_pause(&self, now: Instant) -> bool {
         self.unnoticed_pause(now).is_some()
     }
 
-    /// Returns how long that pause was. Its first moments count as running, so that the timeouts of a node that keeps stalling still end.
+    /// Returns the length of a pause that `handle_awake` has not noticed yet. Its first `PAUSE_AFTER` counts as
+    /// running, so that the timeouts of a node that keeps stalling still end.
     fn unnoticed_pause(&self, now: Instant) -> Option<Duration> {
         let pause = now.saturating_duration_since(self.awake_at?).checked_sub(PAUSE_AFTER)?;
         (!pause.is_zero()).then_some(pause)
     }
 }
 
+/// Returns whether the replica lacks operations of a peer's backlog. An unknown backlog counts as lacking.
 fn lacks_backlog(backlog: &Option<Position>, replica: &Replica) -> bool {
     backlog.as_ref().is_none_or(|backlog| !replica.knows(backlog))
 }

@@ -1,7 +1,7 @@
 //! Counts the time in which any node of the cluster runs, so that messages keep their ages across restarts.
 //!
 //! A node writes [ticks](Tick) between the records of its store. The next node on that store adds up the ticks behind
-//! each message. Its peers' ticks then say how long the cluster ran without it. The time of day only limits that, so
+//! each message. Its peers' ticks then show how long the cluster ran without it. The time of day only limits that, so
 //! a wrong clock never makes a message expire.
 
 use std::{
@@ -21,7 +21,7 @@ pub(in crate::proto) const PRECISION: Duration = Duration::from_millis(100);
 const PAUSE_PART: u32 = 64;
 const MAX_PAUSE: Duration = Duration::from_secs(10);
 
-/// How long the cluster has run, as a node tells its store or a peer.
+/// How long the cluster has run, as a node writes it to its store or sends it to a peer.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Tick {
@@ -39,7 +39,7 @@ pub(in crate::proto) struct Uptime {
     /// When this node began to count, and the total at that moment.
     begun: Option<Instant>,
     before: Duration,
-    /// Up to when the store has the time.
+    /// When the last tick or checkpoint for the store was made.
     stored_at: Option<Instant>,
     /// How much of the time between the last stored tick and this node's start is not counted yet.
     downtime: Duration,
@@ -74,8 +74,8 @@ impl Uptime {
         std::mem::take(&mut self.replay)
     }
 
-    /// Takes over a peer's total. If the cluster has run while this node's store was not in use, returns when the
-    /// store was loaded, and for how long.
+    /// Adopts a peer's total if it is higher. If the cluster has run while this node's store was not in use, returns
+    /// when the store was loaded, and how much running time the store has missed.
     pub(in crate::proto) fn handle_peer(
         &mut self,
         tick: Tick,
@@ -93,6 +93,7 @@ impl Uptime {
         self.stored_at = now;
     }
 
+    /// Returns a tick with the current total, to be sent to a peer.
     pub(in crate::proto) fn for_peer(&mut self, now: Instant) -> Tick {
         let run = now.saturating_duration_since(*self.begun.get_or_insert(now));
         Tick { total: self.before.saturating_add(run), ..Tick::default() }
@@ -126,7 +127,7 @@ pub(in crate::proto) struct Replay {
 }
 
 impl Replay {
-    /// Returns at least how long the store has had an operation, including the time in which no node ran.
+    /// Returns a lower bound for how long the store has had an operation, including the time in which no node ran.
     pub(in crate::proto) fn stored_for(&self, id: MessageId) -> Option<Duration> {
         Some(self.age_of(id).saturating_add(self.downtime?).saturating_sub(PRECISION))
     }

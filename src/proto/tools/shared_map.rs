@@ -101,7 +101,7 @@ impl<K: Copy + Ord, V: Clone> SharedMap<K, V> {
         entries.iter().take(at_most).map(|(_, value)| value)
     }
 
-    /// [Preloads](super::preload) the way to the first values.
+    /// [Preloads](super::preload) the first chunk's list of entries.
     #[inline]
     pub(in crate::proto) fn preload(&self) {
         if let Some(chunk) = self.chunks.first() {

@@ -1,8 +1,8 @@
 //! [`Threshold`]: the limits of time and size beyond which the core does something else.
 //!
-//! The worst faults lie just beyond such a limit. So the code notes each crossing, and the seeded run `thresholds` fails
-//! if it has never crossed one of them. Only the feature `sim` counts. A limit that merely sets a pace, or refuses one
-//! call with an error, is not listed.
+//! The worst faults lie just beyond such a limit. So the code notes each crossing, and the seeded run `thresholds`
+//! fails if it has never crossed one of them. Only the feature `sim` counts. A limit that merely sets a pace, or
+//! refuses one call with an error, is not listed.
 
 macro_rules! thresholds {
     ($($variant:ident: $effect:literal,)*) => {

@@ -1,4 +1,4 @@
-//! What clients of Postman say about channels: further topics that a session reads and writes on its one connection.
+//! The Postman messages about channels: further topics that a session reads and writes on its one connection.
 //!
 //! All of it travels in ordinary pushes and answers, so it is stored, ordered and repeated as they are. A push is an
 //! [`Envelope`] if it is bytes that begin with [`MAGIC`]. Only nodes whose hello has `"channels": true` open one.
@@ -16,7 +16,7 @@ use crate::{
 /// The first bytes of an envelope. No text begins with them, because they are not UTF-8.
 pub(crate) const MAGIC: &[u8] = b"\xffexosphere\0";
 
-/// What a client calls the topic of its own user.
+/// The name by which a client refers to the topic of its own user.
 pub(crate) const OWN_USER: &str = "@me";
 
 /// How the names of the topics of users begin.
@@ -96,7 +96,7 @@ pub(crate) struct Outcome {
     /// Why the client may not push.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) readonly: Option<String>,
-    /// Why a push or presence was refused, although the channel goes on.
+    /// Why a push or presence was refused, although the channel stays open.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) refused: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -181,7 +181,7 @@ pub(crate) struct OlderPage {
     pub(crate) messages: Vec<Box<RawValue>>,
     pub(crate) start: String,
     pub(crate) older: String,
-    /// For each origin, the first id that is behind the page. A message before it is no news.
+    /// For each origin, the first id that is behind the page. A message before that id is not new to the client.
     pub(crate) next: Vec<String>,
 }
 
@@ -191,7 +191,7 @@ impl Envelope {
         message.as_bytes().starts_with(MAGIC)
     }
 
-    /// Reads an envelope. Returns `None` if the message is none, or an invalid one.
+    /// Reads an envelope. Returns `None` if the message is not a valid envelope.
     pub(crate) fn decode(message: &Message) -> Option<Self> {
         if let [b'r', request @ ..] = message.as_bytes().strip_prefix(MAGIC)? {
             return serde_json::from_slice(request).ok().map(Self::Request);
@@ -228,7 +228,7 @@ impl Envelope {
     }
 }
 
-/// Returns the key of an answer that nobody has asked for, with which a node sends news of channels.
+/// Returns the key of an answer that nobody has asked for, with which a node sends notices about channels.
 pub(crate) fn news_key(number: u64) -> PushKey {
     PushKey::question(0, number.max(1))
 }

@@ -113,7 +113,7 @@ impl Encoded {
         Head::new(kind::AWAITS).array(&(topic, is_awaited)).end()
     }
 
-    /// Encodes what this node needs at once.
+    /// Encodes whether this node needs every message at once.
     pub fn needs(all_messages: bool) -> Self {
         Head::new(kind::NEEDS).array(&(all_messages,)).end()
     }
@@ -381,7 +381,7 @@ impl Deref for HeadBytes {
 pub(super) struct Head(pub(super) Vec<u8>);
 
 impl Head {
-    /// Ends the frame of an inbox with what earlier versions skip.
+    /// Ends the frame of an inbox with its ages and kept answers, which earlier versions skip.
     fn ages_and_answers(self, memory: &crate::proto::InboxMemory) -> Encoded {
         let (ages, answers) = (&memory.ages, &memory.answers);
         if answers.is_empty() {
@@ -454,7 +454,7 @@ impl Head {
         self
     }
 
-    /// Appends a place in a journal.
+    /// Appends an origin and a number in its journal.
     fn place(self, origin: NodeId, seq: Seq) -> Self {
         self.fields(2).number(origin.to_bits()).number(seq.get())
     }

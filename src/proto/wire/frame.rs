@@ -36,7 +36,7 @@ pub enum Frame {
     ClaimAnswer(ClaimAnswer),
     /// A query of a session's owner, for this node or to be passed on.
     ClaimQuery(ClaimQuery),
-    /// Somebody on the peer waits until this node has stored the operations before this frame.
+    /// A push or a receipt on the peer waits until this node has stored the operations before this frame.
     Confirm,
     /// A `Have` or a `Report` of a node that has no link to its receiver, for this node or to be passed on.
     Detour {
@@ -139,6 +139,7 @@ impl Frame {
         }
     }
 
+    /// Decodes a frame that is not an operation of a journal. An unknown kind becomes [`Frame::Unknown`].
     fn read_non_operation(
         kind: u8,
         header: &mut Header<'_>,
@@ -201,6 +202,7 @@ impl Frame {
     }
 }
 
+/// Decodes an operation of a journal, after its id. An unknown kind becomes [`Op::Unknown`].
 fn read_op(
     kind: u8,
     header: &mut Header<'_>,
@@ -275,6 +277,7 @@ fn read_op(
     })
 }
 
+/// Decodes the dismissal of a session or a user. An unknown close code becomes `Forbidden`.
 fn read_dismissal(header: &mut Header<'_>) -> Result<Op, WireError> {
     let (session, principal, topic, code, reason) = header.read::<(_, _, _, u16, String)>()?;
     let whom = match (session, principal, topic) {
@@ -286,6 +289,7 @@ fn read_dismissal(header: &mut Header<'_>) -> Result<Op, WireError> {
     Ok(Op::Dismissed(Dismissal::new(whom, &Close::new(code, reason))))
 }
 
+/// Decodes a part of a snapshot, after the snapshot's number and the part's index.
 fn read_part(
     kind: u8,
     header: &mut Header<'_>,
@@ -401,6 +405,7 @@ fn read_pushed(
     Ok((message, PushFacts::from_bits(bits)))
 }
 
+/// Decodes a fleeting message, with its sender if the frame names one.
 fn read_fleeting(
     header: &mut Header<'_>,
     payload: Bytes,

@@ -31,8 +31,8 @@
 //! | node | `{"refused": KEY, "error": TEXT}` | the push is refused for good: do not send it again |
 //! | node | `{"answer": KEY}`, optional `"message"`, `"binary"`, `"error"` | what the handler has answered, or why it refused |
 //!
-//! `order` is the message's [`SortKey`]. Earlier versions send none. `"value": true` marks a value of a topic that keeps its
-//! last one. The client skips it if it has had a value with a higher `order` since the topic's last gap.
+//! `order` is the message's [`SortKey`]. Earlier versions send none. `"value": true` marks a value of a topic that
+//! keeps its last one. The client skips it if it has had a value with a higher `order` since the topic's last gap.
 //!
 //! A fleeting message needs a unique KEY, because nodes of earlier versions treat it as a push. So it is
 //! posted alone, and the response is ignored.
@@ -43,14 +43,15 @@
 //!
 //! The handler receives a message that is JSON, and not a string, as its JSON text.
 //!
-//! Without a WebSocket, the hello names a `series`, in hexadecimal digits: the requests that count as one connection from there
-//! on. Each later request carries `X-Exosphere-Series`: the series, a dot, and the number of answers to
+//! Without a WebSocket, the hello names a `series`, in hexadecimal digits: the requests that count as one connection
+//! from there on. Each later request carries `X-Exosphere-Series`: the series, a dot, and the number of answers to
 //! polls that the client has had in it.
 //!
-//! A push whose KEY is `ask:` and a counted key is a question. The client gets an `answer` once the handler has returned, wherever
-//! it is connected by then. A message with `"ask": ID` is a question of the application. A client answers it with a push
-//! whose KEY is `answer:ID`, or refuses with `refusal:ID` and the reason as the message. Only nodes whose hello has
-//! `"answers": true` support questions and answers. Other nodes pass them to the handler as ordinary pushes.
+//! A push whose KEY is `ask:` and a counted key is a question. The client gets an `answer` once the handler has
+//! returned, wherever it is connected by then. A message with `"ask": ID` is a question of the application. A client
+//! answers it with a push whose KEY is `answer:ID`, or refuses with `refusal:ID` and the reason as the message. Only
+//! nodes whose hello has `"answers": true` support questions and answers. Other nodes pass them to the handler as
+//! ordinary pushes.
 //!
 //! Further topics on the same connection need no frames of their own: see [`channels`](super::channels).
 //!
@@ -65,25 +66,25 @@
 //! `"closes": true`. So it can tell a node's close from that of a proxy.
 //!
 //! An upgrade with `X-Exosphere-Postman: probe` is accepted without the gate and without a session, and closed at once.
-//! It shows whether WebSockets get through. Without an upgrade, the node answers with a [`ProbeAnswer`]. Earlier versions
-//! answer with 501.
+//! It shows whether WebSockets get through. Without an upgrade, the node answers with a [`ProbeAnswer`]. Earlier
+//! versions answer with 501.
 //!
 //! `subscribed` has the topics of a resumed session's channels, each with whether the application has joined it too.
 //!
 //! `bound` is true if only requests with the same cookie of a browser can resume the session.
 //!
-//! A client asks to see who is present with `X-Exosphere-Presence: 1`, or with a list of principals as JSON in ASCII, at
-//! most 100. Then only those of the list are shown and counted. Earlier versions take a list for `1`,
-//! and ignore one of more than 256 characters. PERSON is
-//! `{"principal": TEXT, "attributes": {NAME: any JSON}}`. Without a principal, there is `guest` in its place: a
-//! text that is stable within a session. `people` is omitted if there are too many to list.
+//! A client asks to see who is present with `X-Exosphere-Presence: 1`, or with a list of principals as JSON in ASCII,
+//! at most 100. Then only those of the list are shown and counted. Earlier versions take a list for `1`, and ignore one
+//! of more than 256 characters. PERSON is `{"principal": TEXT, "attributes": {NAME: any JSON}}`. Without a principal,
+//! there is `guest` in its place: a text that is stable within a session. `people` is omitted if there are too many to
+//! list.
 //!
-//! LEVEL is `local`, `replicated` or `disk`. `nodes` counts the nodes that have stored the push, including
-//! the node that acknowledges it. The position of a mark is the position in the route's topic. The client
-//! can hand it back as `X-Exosphere-Position`. A message may be published twice, because a node was wrongly
-//! taken for dead. Both copies then have the same `cause`. So have two messages with one key of the application. These
-//! also have `keyed`, the time of their publication in milliseconds, and are copies only if that differs by less than 595 s.
-//! An answer with an `error` has `"temporary": true` if asking again may help, and the `code` and `data` of its refusal.
+//! LEVEL is `local`, `replicated` or `disk`. `nodes` counts the nodes that have stored the push, including the node
+//! that acknowledges it. The position of a mark is the position in the route's topic. The client can hand it back as
+//! `X-Exosphere-Position`. A message may be published twice, because a node was wrongly taken for dead. Both copies
+//! then have the same `cause`. So have two messages with one key of the application. These also have `keyed`, the time
+//! of their publication in milliseconds, and are copies only if that differs by less than 595 s. An answer with an
+//! `error` has `"temporary": true` if asking again may help, and the `code` and `data` of its refusal.
 
 mod object;
 
@@ -125,7 +126,8 @@ pub(crate) enum FromClient {
     Fleeting { key: PushKey, message: Message },
     /// The client's application has consumed everything before the mark with this number.
     Confirm(u64),
-    /// The same up to this message, from a client that cannot wait for the next mark.
+    /// The application has consumed everything up to this message. This comes from a client that cannot wait for the
+    /// next mark.
     Had(MessageId),
 }
 
@@ -370,7 +372,8 @@ impl FromNode {
         Self::Acknowledged { key, level, nodes, had: false }
     }
 
-    /// Returns the acknowledgement of a push that an earlier session has accepted. The node vouches only for its own copy.
+    /// Returns the acknowledgement of a push that an earlier session has accepted. The node vouches only for its own
+    /// copy.
     pub(crate) const fn had(key: PushKey) -> Self {
         Self::Acknowledged { key, level: Level::Local, nodes: 1, had: true }
     }
@@ -380,7 +383,7 @@ impl FromNode {
         self.with_text(str::to_owned)
     }
 
-    /// Lends the frame's JSON text to `read`.
+    /// Encodes the frame as JSON in a reused buffer, and passes the text to `read`.
     pub(crate) fn with_text<T>(&self, read: impl FnOnce(&str) -> T) -> T {
         let mut out = Object::new();
         match self {

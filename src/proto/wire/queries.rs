@@ -1,5 +1,6 @@
 //! The frames with which the owner of a session [asks its peers](crate::proto::pushing::fence) before it runs pushes.
-//! Both name their sender and their receiver, so that a third node can pass them on. A detour does that for other frames.
+//! Both name their sender and their receiver, so that a third node can pass them on. A detour does that for other
+//! frames.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

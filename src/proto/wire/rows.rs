@@ -21,13 +21,14 @@ pub struct Rows {
 }
 
 impl Rows {
-    /// What a client gets that names no rows.
+    /// The rows for a client that does not ask for particular ones.
     pub(crate) const FIRST_PAGE: Self = Self::newest(50);
 
     pub(crate) const fn newest(count: usize) -> Self {
         Self { first: i64::MIN, last: i64::MAX, limit: count as i64 + 1 }
     }
 
+    /// Parses the value of [`ROWS_HEADER`]. Returns `None` if it is invalid.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let mut parts = text.splitn(3, ',');
         let mut bound = |open| {

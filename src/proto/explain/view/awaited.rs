@@ -1,4 +1,5 @@
-//! Which of the kept messages somebody waits for. They are counted when an operator asks, so a message costs nothing.
+//! Counts the kept messages that a reader still waits for. This runs on an operator's request, so publishing costs
+//! nothing extra.
 
 use super::View;
 use crate::proto::{Entry, Position, Recipients, TopicKey, TopicState};
@@ -10,7 +11,7 @@ const MAX_COMPARED: usize = 16;
 impl View<'_> {
     /// Returns how many messages of a topic a session or a subscription has yet to get, as far as this node has heard.
     ///
-    /// Like a trim, this looks at each session and message of the topic. It adds their number to `steps`.
+    /// Like a trim, this visits each session and message of the topic. It adds their number to `steps`.
     pub(crate) fn awaited(self, key: TopicKey, steps: &mut usize) -> u64 {
         let topic = self.replica.topics().get(key);
         *steps += 1;

@@ -192,7 +192,7 @@ impl View<'_> {
 
     /// Returns whether no join of a session can have been forgotten. This is so if the session still exists,
     /// or if all its events since its first attachment are remembered. Once a session has ended, only the
-    /// remembered events tell what it had joined.
+    /// remembered events show what it had joined.
     fn knows_all_of(&self, session: SessionId) -> bool {
         let mut events = self.flight_recorder.of(session).map(|event| &event.happened);
         self.replica.session(session).is_some()

@@ -9,7 +9,7 @@ use super::TopicLog;
 use crate::{id::MessageId, proto::Entry};
 
 impl TopicLog {
-    /// Makes the messages older that came by `until`.
+    /// Adds `age_of` to the age of each message that was stored at or before `until`.
     pub(in crate::proto) fn add_ages(
         &mut self,
         until: Instant,

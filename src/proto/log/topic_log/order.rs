@@ -19,7 +19,7 @@ use crate::{
     },
 };
 
-/// What a log remembers to keep its entries in order.
+/// The bookkeeping with which a log keeps its entries in order.
 #[derive(Debug, Default)]
 pub(super) struct Order {
     /// The latest time, and when its message was published by this node's clock.
@@ -106,8 +106,8 @@ impl TopicLog {
         latest.next(now.saturating_duration_since(published), since_1970, node)
     }
 
-    /// Counts an entry that is about to be appended. Gives it a time if it has none, or one that contradicts the
-    /// order of its origin.
+    /// Updates the order for an entry that is about to be appended. Gives the entry a new time if it has none, or one
+    /// that contradicts the order of its origin.
     pub(super) fn track_order(&mut self, entry: &mut Entry, now: Instant) {
         let origin = entry.id.origin;
         if entry.time == Time::NONE
@@ -150,7 +150,7 @@ impl TopicLog {
         cause.is_some_and(|cause| self.order.causes.get(&hash(cause)) > Some(&1))
     }
 
-    /// Returns whether a push has led to this message a second time, and the first one lies within `had`.
+    /// Returns whether a push has published this message twice, and `had` covers a copy that was for `session`.
     pub(in crate::proto) fn repeats(
         &self,
         entry: &Entry,
@@ -176,7 +176,7 @@ impl TopicLog {
     }
 
     /// Sorts the first entries, as far as `read` covers them. No reader needs them, so its cursor may pass any of
-    /// them. Returns how many they are.
+    /// them. Returns the number of these entries.
     pub(in crate::proto) fn sort(&mut self, read: Option<&Position>) -> usize {
         let is_read = |entry: &&Arc<Entry>| read.is_none_or(|read| read.covers(entry.place()));
         let count = self.iter().take_while(is_read).count();
@@ -188,7 +188,8 @@ impl TopicLog {
         count
     }
 
-    /// Returns the first entry of a log that is not sorted which the limits of its history keep.
+    /// Returns the sort key of the earliest entry that fits into the history's limits. Returns `None` if no sort is
+    /// due.
     pub(super) fn first_of_history(&self) -> Option<(Time, NodeId)> {
         if !self.is_sort_due() {
             return None;

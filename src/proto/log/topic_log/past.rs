@@ -8,7 +8,8 @@
 //!
 //! # Invariants
 //!
-//! 1. A position with the number `t` for `PAST` also has each earlier message of the dead origins that it does not name.
+//! 1. A position with the number `t` for `PAST` also has each earlier message of the dead origins that it does not
+//!    name.
 //! 2. Messages move to the past only once all sessions and this node's subscriptions have them, and all earlier ones.
 //!    Without a history, they also wait for the exclusive subscriptions of other nodes.
 
@@ -29,7 +30,7 @@ impl TopicLog {
         self.past_end.max(self.gone.past_end())
     }
 
-    /// Prepares [`is_surely_read`](Self::is_surely_read) for these origins. Returns how many entries that has looked at.
+    /// Prepares [`is_surely_read`](Self::is_surely_read) for these origins. Returns how many entries were scanned.
     pub(in crate::proto) fn summarize(&mut self, origins: &[NodeId]) -> usize {
         let end = self.end_of_all(origins);
         if end <= self.order.summary.end {
@@ -43,7 +44,8 @@ impl TopicLog {
         self.len()
     }
 
-    /// Returns true if none of `origins` is [needed](Self::needed_origins). It looks at no entry, so false means nothing.
+    /// Returns true if none of `origins` is [needed](Self::needed_origins). It scans no entry, so it may also return
+    /// false in that case.
     pub(in crate::proto) fn is_surely_read(
         &self,
         origins: &[NodeId],
@@ -87,7 +89,7 @@ impl TopicLog {
         earlier.map(|(id, _)| id.origin).filter(|&other| other != origin).collect()
     }
 
-    /// Returns at least the [`origins_before`](Self::origins_before) `origin`. It looks at no entry.
+    /// Returns a superset of [`origins_before`](Self::origins_before), without scanning the entries.
     pub(in crate::proto) fn possibly_before(&self, origin: NodeId) -> impl Iterator<Item = NodeId> {
         let passes_any = self.times_passed_by(origin).is_some();
         let lost = self.lost().iter().map(|(other, _)| other);
@@ -114,7 +116,7 @@ impl TopicLog {
         Some(self.past_end()..end).filter(|passed| !passed.is_empty())
     }
 
-    /// [Preloads](preload) the positions that a retirement looks at.
+    /// [Preloads](preload) the positions that a retirement reads.
     #[inline]
     pub(in crate::proto) fn preload_positions(&self) {
         self.order.preload();
@@ -122,7 +124,7 @@ impl TopicLog {
         preload::touch(self.gone.last.time());
     }
 
-    /// [Preloads](preload) the entries that the retirement of `origins` looks at.
+    /// [Preloads](preload) the entries that the retirement of `origins` reads.
     pub(in crate::proto) fn preload_entries(&self, origins: &[NodeId]) {
         if origins.iter().any(|&origin| self.order.end_of(origin) > Seq::FIRST) {
             for entry in self.iter().take(preload::PER_ITEM) {
@@ -180,7 +182,8 @@ impl TopicLog {
         found.map_or(id, |entry| entry.place())
     }
 
-    /// Makes a position from elsewhere cover the same messages here. Where that is not possible, it covers fewer.
+    /// Adjusts a position from another node or an earlier time, so that it covers the same messages in this log. Where
+    /// that is not possible, the position covers fewer.
     pub(in crate::proto) fn translate(&self, position: &mut Position, origins: &Origins) {
         let past = position.get(PAST);
         // Without a history, messages move to the past only once all readers have them.

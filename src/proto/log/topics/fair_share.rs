@@ -1,11 +1,12 @@
-//! What gives way when the topics of a node are too many, or take too much memory.
+//! Decides what is evicted when a node has too many topics, or its topics take too much memory.
 //!
-//! A person who holds more than a fair share of the memory gives way first, with all kinds of messages in the topics
-//! that only they read. Then the cheapest thing does:
+//! A person who holds more than a fair share of the memory loses messages first: messages of any kind, in the topics
+//! that only this person reads. After that, the cheapest loss comes first:
 //!
 //! 1. The history of topics without sessions, least recently used first.
 //! 2. The history of other topics, largest first. Their sessions have these messages.
-//! 3. Unread messages of whoever uses most: one person with all the topics that only they read, or one shared topic.
+//! 3. Unread messages of the largest user of memory: one person with all the topics that only they read, or one shared
+//!    topic.
 //!
 //! Only the first kind frees a topic. A new topic is refused only if no topic is of that kind.
 
@@ -14,13 +15,13 @@ use std::collections::{BTreeMap, BinaryHeap};
 use super::{TopicKey, TopicState, Topics};
 use crate::proto::{Position, sessions::audience::Identity};
 
-/// How many topics that a subscription still needs are skipped in the search for one that can give way.
+/// How many topics that a subscription still needs are skipped in the search for one to evict.
 const MAX_SKIPPED: usize = 64;
 
 /// A fair share is at least this part of the limit, however many share it.
 const LEAST_SHARE: usize = 16;
 
-/// What is known about the readers of all topics.
+/// The facts about readers that an eviction needs.
 pub(in crate::proto) struct Readers<'a> {
     /// The position up to which every live node has stored everything.
     pub(in crate::proto) stable: &'a Position,
@@ -36,17 +37,17 @@ impl Topics {
         self.opened
     }
 
-    /// Returns how many messages that nobody waited for have given way to a limit of the node.
+    /// Returns how many messages that nobody waited for were evicted at a limit of the node.
     pub fn evicted(&self) -> u64 {
         self.evicted
     }
 
-    /// Returns how many topics have no sessions, and so may give way to new ones.
+    /// Returns how many topics have no sessions, and so may be evicted for new ones.
     pub fn without_sessions(&self) -> usize {
         self.idle.len()
     }
 
-    /// Updates a topic's place among those that give way.
+    /// Adds a topic to the eviction order if it is public and has no sessions, and removes it otherwise.
     pub(super) fn update_idle_order(&mut self, key: TopicKey) {
         match self.slots.get(key.0) {
             Some(topic) if topic.members.is_empty() && topic.name.private_session().is_none() => {
@@ -109,6 +110,8 @@ impl Topics {
         shrunk
     }
 
+    /// Drops messages that all readers have, largest log first, until all logs fit into `limit_bytes`. Adds the
+    /// affected topics to `shrunk`.
     fn drop_histories(
         &mut self,
         limit_bytes: usize,
@@ -143,8 +146,8 @@ impl Topics {
         Shares { people: of_people.into_values().collect(), shared }
     }
 
-    /// Shrinks the largest share, until all logs fit into `limit_bytes` or no share exceeds `fair_bytes`. A topic
-    /// loses what its readers have before what they lack.
+    /// Shrinks the largest share, until all logs fit into `limit_bytes` or no share exceeds `fair_bytes`. A topic loses
+    /// its read messages before its unread ones.
     fn drop_largest(
         &mut self,
         mut shares: Vec<MemoryShare>,

@@ -1,4 +1,4 @@
-//! What each message asks of the topics, without a search in a tree: which one has its name, and whether it is due.
+//! Two indexes that save a tree search for each message: a cache of topic keys by name, and a bit set of due topics.
 
 use std::hash::BuildHasher;
 
@@ -6,13 +6,13 @@ use rustc_hash::FxBuildHasher;
 
 use super::TopicKey;
 
-/// The topic that was last opened with each hash of a name. The caller checks the name, so a guess may be wrong, and
+/// The topic that was last opened with each hash of a name. The caller checks the name, so an entry may be wrong, and
 /// names that were chosen to collide only cost the search that this saves.
 #[derive(Debug, Default)]
 pub(super) struct NameCache(Vec<u32>);
 
 impl NameCache {
-    /// How many places there are for each topic. Then few names share one.
+    /// How many buckets there are for each topic. Then few names share one.
     const BUCKETS_EACH: usize = 8;
 
     pub(super) fn note(&mut self, name: &str, key: TopicKey) {

@@ -1,4 +1,4 @@
-//! What the retirement of origins changes in all topics, and positions that include the past.
+//! Applies the retirement of origins to all topics, and computes positions that include the past.
 
 use std::{cell::LazyCell, sync::Arc};
 
@@ -22,7 +22,7 @@ pub(in crate::proto) struct Retired<'a> {
 }
 
 impl Retired<'_> {
-    /// Makes the position of a topic's reader mean the same as before.
+    /// Replaces the retired origins in a reader's position by [`PAST`], so that it covers the same messages of `topic`.
     pub(in crate::proto) fn update(&self, topic: TopicKey, position: &mut Position) {
         self.strip(position);
         position.advance(PAST, self.reached(topic));
@@ -81,8 +81,8 @@ impl Topics {
         self.iter().filter(|(_, topic)| keeps(topic)).map(|(key, _)| key).collect()
     }
 
-    /// [Summarizes](crate::proto::TopicLog::summarize) further logs, with about `at_most` entries. Returns whether all
-    /// are done.
+    /// [Summarizes](crate::proto::TopicLog::summarize) further logs, with about `at_most` entries. Returns true if all
+    /// logs are summarized.
     pub(in crate::proto) fn summarize(&mut self, origins: &[NodeId], at_most: usize) -> bool {
         let mut entries = 0;
         for (_, topic) in &mut self.slots {
@@ -203,7 +203,7 @@ impl Topics {
 
 impl TopicState {
     /// Returns false if the retirement of none of `origins` [would hide](Self::retirement_would_hide) anything. It
-    /// looks at each member once for all origins.
+    /// visits each member once for all origins.
     pub(in crate::proto) fn retirement_may_hide(&self, origins: &[NodeId]) -> bool {
         origins.iter().any(|&origin| self.log.is_changed_by(origin))
             && !self.members.values().all(|member| self.log.is_known_to(&member.acknowledged))

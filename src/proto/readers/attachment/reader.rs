@@ -32,9 +32,9 @@ pub(super) struct Reader {
 /// Whether a connection may read a topic.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum ReadPermission {
-    /// The application has chosen the topic.
+    /// The application has chosen the topic, so no access check is needed.
     NotRequired,
-    /// The client has chosen it, and reads nothing until the gate has agreed.
+    /// The client has chosen the topic, and reads nothing until the gate grants access.
     Held,
     Granted,
 }
@@ -48,7 +48,7 @@ pub(super) struct ReadOutcome {
 
 impl Reader {
     /// Returns whether the log dropped messages that the cursor had not reached. A new reader is
-    /// not affected: it starts at the oldest kept message. A lent reader is judged once it is back.
+    /// not affected: it starts at the oldest kept message. A lent reader is checked when its loan ends.
     pub(super) fn is_overtaken(&self, topic: &TopicState) -> bool {
         let is_begun = self.log.cursor != Cursor::default() && !self.is_lent;
         is_begun
@@ -95,7 +95,7 @@ impl Reader {
                 batch.more = true; // A batch lists gaps first, so this gap must wait for the next batch.
                 break;
             }
-            // A client that has subscribed after the first copy cannot know the second for one.
+            // A client that has subscribed after the first copy cannot recognize the second as a duplicate.
             let is_repeated = self.permission == ReadPermission::Granted
                 && topic.log.repeats(entry, session, &self.log.given);
             if let Some(gap) = self.log.take(&next, &topic.name) {

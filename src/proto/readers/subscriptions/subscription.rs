@@ -43,9 +43,9 @@ pub(super) struct Subscription {
     causes: RecentCauses,
     /// True if the subscription began with `StartAt::Now`.
     pub(super) is_from_now: bool,
-    /// When it began, if the time of day is known.
+    /// When the subscription began, if the time of day is known.
     since: Option<Time>,
-    /// What the cluster had when this node joined it. `given` covers that, but messages after `since` are due.
+    /// The cluster's position when this node joined it. `given` covers that, but messages after `since` are due.
     joined_at: Position,
     /// True if the subscriber waits to be woken.
     pub(super) is_waiting: bool,
@@ -68,7 +68,8 @@ pub(super) struct Exclusivity {
     pub(super) handled: Position,
     /// True if this subscription is the active reader.
     pub(super) is_active_reader: bool,
-    /// True until the cluster has a record of it. Until then, the subscription is still at its start position.
+    /// True until the cluster has a record of this subscription. Until then, the subscription is still at its start
+    /// position.
     pub(super) is_unrecorded: bool,
     /// True if this subscription has been the reader, so that `handled` is what it has confirmed itself.
     pub(super) has_read: bool,
@@ -176,7 +177,8 @@ impl Subscription {
         }
     }
 
-    /// Skips what a cluster had before this node joined it, if the subscription began with `StartAt::Now`.
+    /// Skips the `earlier` messages, which the cluster had before this node joined it, if the subscription began with
+    /// `StartAt::Now`.
     pub(super) fn handle_joined(&mut self, earlier: &Position) {
         if self.is_from_now {
             self.joined_at.merge(earlier);
@@ -193,6 +195,8 @@ impl Subscription {
         self.joined_at.covers(entry.id) && self.since.is_some_and(|since| entry.time >= since)
     }
 
+    /// Returns the next items, within the budget `left`. An exclusive subscription gets one message at a time, and none
+    /// unless it is the active reader.
     pub(super) fn read(&mut self, replica: &Replica, mut left: Budget) -> Vec<Reading> {
         if let Some(Exclusivity { handled, is_active_reader, .. }) = &mut self.exclusive {
             if !*is_active_reader {
@@ -213,6 +217,8 @@ impl Subscription {
         read
     }
 
+    /// Returns the queued gaps, and then the next messages of the round, within the budget `left`. Begins the next
+    /// round if a topic has grown.
     fn read_items(&mut self, replica: &Replica, mut left: Budget) -> Vec<Reading> {
         let (topics, applied) = (replica.topics(), replica.applied());
         for (topic, mut before) in std::mem::take(&mut self.missing) {
@@ -251,6 +257,7 @@ impl Subscription {
         read
     }
 
+    /// Begins a round over the topics that have grown, each up to its current end.
     fn begin_round(&mut self, topics: &Topics, applied: &Position) {
         self.goal.merge(applied);
         for key in std::mem::take(&mut self.grown) {
@@ -264,6 +271,7 @@ impl Subscription {
         }
     }
 
+    /// Appends one topic's gaps and messages to `read`. Puts the reader back into the round if the budget ends first.
     fn read_topic(
         &mut self,
         key: TopicKey,
@@ -356,7 +364,7 @@ impl Subscription {
             .as_ref()
             .is_some_and(|exclusive| !exclusive.is_active_reader && !exclusive.is_unrecorded)
         {
-            return; // It may lack their messages. Its position is translated when its turn comes.
+            return; // It may lack their messages. Its position is translated when it becomes the active reader.
         }
         for (&key, reader) in &mut self.round {
             retired.update(key, &mut reader.log.given);

@@ -1,7 +1,8 @@
-//! Tells a live peer without a link, through a third node, what this node has stored and what its sessions have read.
+//! Sends this node's stored position and progress reports through a third node, to live peers without a link.
 //! That peer would otherwise keep its messages until they expire, and count them as lost.
 //!
-//! The third node may have no link to it either. So each round takes another one, and the rounds go on through all topics.
+//! The third node may have no link to it either. So each round uses another third node, and the rounds cycle through
+//! all topics.
 
 use super::Peers;
 use crate::{
@@ -12,7 +13,7 @@ use crate::{
 /// On how many topics one sweep reports at most.
 const TOPICS_AT_ONCE: usize = 256;
 
-/// The reports that are still to take a detour.
+/// The topics whose reports must still be sent through a third node.
 #[derive(Debug, Default)]
 pub(super) struct Detours {
     /// The topics, the next one last.
@@ -21,7 +22,8 @@ pub(super) struct Detours {
 }
 
 impl Peers {
-    /// Begins a round, in which the `unsettled` topics come first.
+    /// Begins a round of reports to the live peers without a link, and sends them this node's stored position. In every
+    /// other round, the `unsettled` topics come first.
     pub(crate) fn begin_detours(&mut self, unsettled: &[TopicKey], replica: &Replica) {
         if self.unlinked().is_empty() {
             self.detours = Detours::default();
@@ -39,7 +41,7 @@ impl Peers {
         self.send_via_third_node(&Encoded::have(replica.applied()));
     }
 
-    /// Sends the next reports of the round, on about `at_most` members.
+    /// Sends the next reports of the round through a third node. They cover about `at_most` topic members.
     pub(crate) fn continue_detours(
         &mut self,
         replica: &Replica,
@@ -56,6 +58,7 @@ impl Peers {
         }
     }
 
+    /// Queues `frame` for each live peer without a link, through this round's third node.
     fn send_via_third_node(&mut self, frame: &Encoded) {
         let linked = self.linked();
         let Some(&via) = linked.iter().cycle().nth(self.detours.round % linked.len().max(1)) else {
@@ -66,6 +69,7 @@ impl Peers {
         }
     }
 
+    /// Returns the live peers to which this node has no link.
     fn unlinked(&self) -> Vec<NodeId> {
         self.liveness.live().filter(|&node| !self.is_linked(node)).collect()
     }

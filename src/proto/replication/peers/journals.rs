@@ -1,8 +1,8 @@
 //! Sends journals to peers, and asks peers for the operations that are missing here.
 //!
-//! A busy node sends a message at once only to the peers whose clients or subscriptions read it, and to those that
-//! keep its [copies](crate::proto::replication::copies). The others get it [in a batch](crate::proto::replication::batching). A peer confirms at once only what it
-//! is asked to confirm.
+//! A busy node sends a message at once only to the peers whose clients or subscriptions read it, and to those that keep
+//! its [copies](crate::proto::replication::copies). The others get it [in a
+//! batch](crate::proto::replication::batching). A peer confirms at once only what it is asked to confirm.
 
 use std::{
     ops::Bound::{Excluded, Unbounded},
@@ -30,7 +30,8 @@ const STUCK_AFTER: Duration = Duration::from_secs(5);
 const PULL_AGAIN: Duration = Duration::from_millis(500);
 
 impl Peers {
-    /// Schedules sending a new operation of this node to the peers that need it at once, and to at least `copies`.
+    /// Schedules sending a new operation of this node. The peers that need it now get it at once, and so do at least
+    /// `copies` peers. If this node is busy, the others get it with the next batch.
     pub(in crate::proto) fn announce(
         &mut self,
         id: MessageId,
@@ -75,7 +76,8 @@ impl Peers {
         self.place_copies();
     }
 
-    /// Sets whether further operations of the same push are expected. Their copies are placed once that ends.
+    /// Sets whether further operations of the same push are expected. The peers for their copies are chosen when the
+    /// push is uncorked.
     #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node runs handlers"))]
     pub(in crate::proto) fn set_corked(&mut self, is_corked: bool) {
         self.copies.is_corked = is_corked;
@@ -152,7 +154,7 @@ impl Peers {
         })
     }
 
-    /// Tells the peers whether this node needs every message at once, unless they know.
+    /// Announces whether this node needs every message at once, to each linked peer that lacks the current value.
     pub(in crate::proto) fn tell_needs(&mut self, all_messages: bool) {
         let has_changed =
             |peer: &mut Peer| peer.announced_needs.replace(all_messages) != Some(all_messages);
@@ -163,7 +165,9 @@ impl Peers {
         }
     }
 
-    /// Schedules what the origin of an operation needs at once. `may_wait` is false if its sessions have changed.
+    /// Schedules a confirmation to `origin` after this node has applied one of its operations. The confirmation is sent
+    /// at once if the operation is urgent (`may_wait` is false), or if the origin runs an earlier version. After an
+    /// urgent operation, the origin also gets this node's batched operations at once.
     pub(in crate::proto) fn answer_origin(&mut self, origin: NodeId, may_wait: bool) {
         let Some(peer) = self.all.get_mut(&origin).filter(|peer| peer.linked) else { return };
         if !may_wait || peer.needs_all.is_none() {
@@ -171,7 +175,7 @@ impl Peers {
             self.lanes_due.insert((Lane::Progress, Some(origin)));
         }
         if !may_wait && self.batching.operations_at().is_some() {
-            self.lanes_due.insert((Lane::Journal, Some(origin))); // It may have a new reader.
+            self.lanes_due.insert((Lane::Journal, Some(origin))); // The origin may have a new reader.
         }
     }
 
@@ -234,7 +238,7 @@ impl Peers {
             if next < end && (is_missing || is_newcomer) {
                 self.offer_snapshot(peer, MessageId::new(origin, next), source, now);
                 if replica.is_retired(origin) {
-                    // The peer's progress in it is not noted. It asks again if need be.
+                    // Progress in a retired journal is not tracked. The peer asks again if necessary.
                     self.all.get_mut(&peer).expect("the peer is linked").forget(origin);
                 }
                 continue;
@@ -292,7 +296,7 @@ impl Peers {
         known < self.copies.awaited().min(sent) || sent.since(known) > Some(self.max_lag() / 4)
     }
 
-    /// Schedules sending the newest operations to the peers that keep their copies.
+    /// Chooses the peers that keep copies of the newest operations, and schedules sending the operations to them.
     fn place_copies(&mut self) {
         let Some(unplaced) = self.copies.take_unplaced() else { return };
         let ring = self.all.range(self.own..).chain(self.all.range(..self.own));

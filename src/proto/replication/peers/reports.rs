@@ -12,15 +12,15 @@ use crate::{
     proto::{Lane, TopicKey, Topics, progress::Report, wire::Encoded},
 };
 
-/// With new reports on so many topics, most others get theirs within seconds too, once their patient clients confirm.
-/// Then some repetitions are left out.
+/// If this many topics have new reports, up to `MAX_LEFT_OUT` repetitions in a row are left out. Most other topics then
+/// get a new report within seconds too, once their clients send their delayed confirmations.
 const BUSY_TOPICS: usize = 32;
 const MAX_LEFT_OUT: usize = 6;
 
-/// The topics on which all linked peers get reports.
+/// The topics whose progress reports are due for all linked peers.
 #[derive(Debug, Default)]
 pub(super) struct Reporting {
-    /// The topics whose sessions have moved since their last report.
+    /// The topics whose sessions have read further since their last report.
     changed: BTreeSet<TopicKey>,
     /// The topics whose changes were reported since the last repetition.
     fresh: BTreeSet<TopicKey>,
@@ -31,7 +31,8 @@ pub(super) struct Reporting {
 }
 
 impl Reporting {
-    /// Returns the topics whose reports are repeated now. While new reports keep coming, they replace a lost one.
+    /// Returns the topics whose reports are repeated now. A topic with a recent report is skipped, because new reports
+    /// replace a lost one.
     pub(super) fn repeat(&mut self, unsettled: &[TopicKey]) -> Vec<TopicKey> {
         let fresh = take(&mut self.fresh);
         if fresh.len() >= BUSY_TOPICS && self.left_out < MAX_LEFT_OUT {
@@ -70,7 +71,7 @@ impl Peers {
     }
 
     /// Builds progress reports for all peers, if the peer `polled_peer` is due to get some. All peers get the same
-    /// reports. New links get those on about `at_most` members.
+    /// reports. A new link also gets its next batch of reports, which covers about `at_most` members.
     pub(crate) fn make_reports(
         &mut self,
         polled_peer: NodeId,

@@ -1,9 +1,9 @@
-//! Sends snapshots to peers, and gathers the parts of theirs.
+//! Sends snapshots to peers, and collects the parts of their snapshots.
 //!
 //! A peer that lacks operations which no journal has any more is sent a snapshot.
 //!
 //! A new node lacks the start of every journal, and one snapshot replaces them all. So only the node with the
-//! lowest id sends one at once: the donor. It is also the node that the new one asks for what it lacks. The
+//! lowest id sends one at once: the donor. The new node also requests its missing operations from the donor. The
 //! others follow one by one if that takes too long, because the donor may not reach the new node.
 
 use std::time::{Duration, Instant};
@@ -39,7 +39,7 @@ const MAX_AHEAD: u64 = 1 << 20;
 /// How long to wait for the rest of a snapshot after its last part came.
 const ARRIVING_FOR: Duration = Duration::from_secs(60);
 
-/// The state from which a node serves its peers.
+/// The replica from which a node serves its peers, and the facts that decide whether it sends a snapshot.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::proto) struct Source<'a> {
     pub(in crate::proto) replica: &'a Replica,
@@ -52,7 +52,8 @@ pub(in crate::proto) struct Source<'a> {
 }
 
 impl Peers {
-    /// Returns whether `peer`, which has nothing of the journal of `origin`, also needs what no journal holds.
+    /// Returns whether `peer`, which has nothing of the journal of `origin`, needs a snapshot even if that journal is
+    /// complete. Some data is in no journal.
     pub(super) fn is_journal_insufficient(
         &self,
         peer: NodeId,
@@ -69,7 +70,7 @@ impl Peers {
         // No journal has the ages of scheduled messages. Earlier versions need those of histories, too.
         let lacks_ages = (has_schedules || replica.topics().has_resting())
             && peer_state.have.iter().all(|(origin, _)| origin == peer);
-        // Only their own node reports how far clients have read. The peer does not reach it, and it may be dead.
+        // Only their own node reports how far clients have read. The peer does not reach that node, which may be dead.
         let lacks_reports = origin != self.own && replica.owners().any(|owner| owner == origin);
         lacks_origins || lacks_ages || lacks_reports
     }
@@ -83,7 +84,7 @@ impl Peers {
         now: Instant,
     ) {
         if source.is_restoring {
-            return; // This node's own state is incomplete.
+            return; // This node's own replica is incomplete.
         }
         if lacked.seq == Seq::FIRST && self.is_waiting_for_donor(peer, source, now) {
             return;
@@ -106,7 +107,7 @@ impl Peers {
         self.lanes_due.insert((Lane::Snapshot, Some(peer)));
     }
 
-    /// Returns whether it is still the turn of another node to send a snapshot to the new node `peer`.
+    /// Returns whether this node must still wait for a node with a lower id to send a snapshot to the new node `peer`.
     fn is_waiting_for_donor(&self, peer: NodeId, source: Source<'_>, now: Instant) -> bool {
         let sessions = source.replica.session_count();
         let topics = source.replica.topics();
@@ -124,8 +125,9 @@ impl Peers {
         self.all[&peer].linked_at.is_some_and(|since| now < since + own_delay)
     }
 
-    /// Adds a part to a peer's snapshot, and returns whether that is complete. All snapshots that are arriving
-    /// share `limit_bytes`. Refusing one costs little: the others hold most of its content, and the rest is sent again.
+    /// Adds a part to a peer's incoming snapshot. Returns true if the snapshot is now complete. All snapshots that are
+    /// arriving share `limit_bytes`. Refusing one costs little: the others hold most of its content, and the rest is
+    /// sent again.
     pub(in crate::proto) fn handle_part(
         &mut self,
         peer: NodeId,

@@ -1,5 +1,6 @@
 //! [`Minority`]: notices that a node has lost most of its cluster. It is then more likely cut off than the survivor of
-//! many crashes, and the clients of the lost nodes are probably still connected. So it lets no session expire for a while.
+//! many crashes, and the clients of the lost nodes are probably still connected. So it lets no session expire for a
+//! while.
 
 use std::{
     collections::VecDeque,
@@ -11,19 +12,21 @@ use crate::{
     proto::{CoreLimits, Threshold},
 };
 
-/// For how many times [`CoreLimits::session_kept`] sessions are spared at most.
+/// The longest suspension of session expiry, as a multiple of [`CoreLimits::session_kept`].
 const LONGEST_HOLD: u32 = 5;
 
-/// How long a node that has lost its last peer suspects that it is cut off, and that they live.
+/// How long a node that has lost its last peer suspects that it is cut off, and that its peers are alive.
 const CUT_OFF_FOR: Duration = Duration::from_secs(60);
 
 /// The peers that have vanished lately.
 #[derive(Debug, Default)]
 pub(crate) struct Minority {
-    /// The peers that have not said goodbye, and that no new node has replaced, each with the time until which it counts.
+    /// The peers that have not said goodbye, and that no new node has replaced, each with the time until which it
+    /// counts.
     lost: VecDeque<(NodeId, Instant)>,
     last_lost_at: Option<Instant>,
-    /// Until when sessions are spared after the node has ceased to be in the minority. Their owners claim them meanwhile.
+    /// Until when no session expires after the node has ceased to be in the minority. Their owners claim them
+    /// meanwhile.
     grace_until: Option<Instant>,
 }
 
@@ -38,7 +41,8 @@ impl Minority {
         self.last_lost_at = Some(now);
     }
 
-    /// Notes that a node is about to join the `live` peers. If it is none of the lost ones, it replaces one.
+    /// Notes that a node is about to join the `live` peers. Removes it from the lost peers. A new node removes the
+    /// oldest lost peer instead.
     pub(crate) fn handle_found(&mut self, peer: NodeId, live: usize, kept: Duration, now: Instant) {
         if let Some(until) = self.minority_until(live, now) {
             self.grace_until = Some(until.min(now + kept));
@@ -61,6 +65,7 @@ impl Minority {
         self.last_lost_at.is_some_and(|then| now < then + CUT_OFF_FOR)
     }
 
+    /// Returns until when this node counts as in the minority, if it has lost more peers than there are live nodes.
     fn minority_until(&self, live: usize, now: Instant) -> Option<Instant> {
         let &(_, until) = self.lost.back().filter(|_| self.lost.len() > live + 1)?;
         (!Threshold::MinorityTime.note(until <= now)).then_some(until)

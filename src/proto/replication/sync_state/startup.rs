@@ -1,5 +1,5 @@
-//! [`Startup`]: whether a node that has just started has what its cluster knows. Until then it must not take "unknown"
-//! for "none".
+//! [`Startup`]: whether a node that has just started has caught up with its cluster. Until then it must not take
+//! "unknown" for "none".
 //!
 //! ```text
 //!            it meets a further peer
@@ -17,15 +17,15 @@ use crate::proto::Position;
 /// How long a node expects to meet further peers, after its start or its last round.
 const MEETS_WITHIN: Duration = Duration::from_secs(5);
 
-/// After a longer round, the cluster has moved on, and another round follows.
+/// If a round takes at least this long, the cluster has advanced meanwhile, and another round follows.
 const SHORT_ROUND: Duration = Duration::from_secs(1);
 const MAX_ROUNDS: u32 = 3;
 
-/// When a node serves what it has: after a round this long, or after so long without a peer that has more.
+/// A node stops catching up after a round of `LONGEST_ROUND`, or after `LONGEST_STALL` without a peer that has more.
 const LONGEST_ROUND: Duration = Duration::from_secs(3_600);
 const LONGEST_STALL: Duration = Duration::from_secs(15);
 
-/// The first catching up of a node.
+/// The progress of a node's first catch-up with its cluster.
 #[derive(Debug, Default)]
 pub(crate) struct Startup {
     state: State,
@@ -34,7 +34,7 @@ pub(crate) struct Startup {
 
 #[derive(Debug)]
 enum State {
-    /// The node has all that so many peers have.
+    /// The node has caught up with `peers` peers, and waits `until` for further ones.
     Meeting {
         until: Option<Instant>,
         peers: usize,
@@ -43,7 +43,7 @@ enum State {
     Done,
 }
 
-/// The wait for what the peers had at one moment.
+/// One round of catching up: the wait for the operations that the peers had when the round began.
 #[derive(Debug)]
 struct Round {
     target: Position,
@@ -54,7 +54,7 @@ struct Round {
     offered_at: Instant,
 }
 
-/// How a node's search for its cluster stands.
+/// The status of a node's search for its cluster.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Search {
     pub(crate) is_going_on: bool,
@@ -62,33 +62,34 @@ pub(crate) struct Search {
     pub(crate) is_too_small: bool,
 }
 
-/// What a node knows at one moment.
+/// The inputs of [`Startup::advance`].
 pub(in crate::proto) struct StartupFacts {
-    /// What it has applied, also of retired origins. Nothing of a snapshot counts until it is complete.
+    /// The operations that the node has applied, also of retired origins. Nothing of a snapshot counts until it is
+    /// complete.
     pub(in crate::proto) applied: Position,
-    /// How many peers are linked, and what they have.
+    /// How many peers are linked. `heard_of` covers the operations that they have.
     pub(in crate::proto) peers: usize,
     pub(in crate::proto) heard_of: Position,
     pub(in crate::proto) is_restoring: bool,
     pub(in crate::proto) search: Search,
 }
 
-/// How far a starting node is.
+/// The stage of a starting node's catch-up.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Stage {
-    /// It may meet further peers in a moment.
+    /// The node may meet further peers in a moment.
     Meeting,
-    /// It has not found its cluster in that time.
+    /// The node has not found its cluster within `MEETS_WITHIN`.
     Stranded,
-    /// It lacks so many operations.
+    /// The node lacks this many operations.
     Behind(u64),
-    /// It has just given up waiting for so many operations.
+    /// The node has just given up waiting for this many operations.
     TimedOut(u64),
     Done,
 }
 
 impl Startup {
-    /// Goes on as far as the node's knowledge allows.
+    /// Makes all transitions that `facts` allow, and returns the stage that the node has reached.
     pub(in crate::proto) fn advance(&mut self, facts: &StartupFacts, now: Instant) -> Stage {
         self.is_too_small = facts.search.is_too_small;
         loop {
@@ -149,6 +150,8 @@ impl Round {
         }
     }
 
+    /// Returns how many operations of the target the node lacks, or `None` if the round is complete. Also updates
+    /// `offered_at`.
     fn missing_operations(&mut self, facts: &StartupFacts, now: Instant) -> Option<u64> {
         // A peer that is left may be behind itself, so the target stays.
         let is_coming =

@@ -49,7 +49,7 @@ impl Object {
         if !needs_escapes(text) {
             return self.plain(name, text);
         }
-        // An event has a few quotes. Most of its pieces have none, and serde would look at each byte.
+        // An event has a few quotes. Most of its pieces have none, and serde would check each byte.
         self.begin(name);
         self.0.push(b'"');
         for piece in text.chunks(16) {
@@ -65,6 +65,7 @@ impl Object {
         self
     }
 
+    /// Appends one byte of a JSON string, escaped if necessary.
     fn escape(&mut self, byte: u8) {
         match byte {
             b'"' | b'\\' => self.0.extend_from_slice(&[b'\\', byte]),
