@@ -3,6 +3,7 @@
 //! Each rule is a function from a file to an error. So each test can also try its rule on a small text that
 //! breaks it, which proves that the rule can fail.
 
+mod entry_points;
 mod rules;
 
 use std::{
@@ -196,6 +197,21 @@ fn the_core_does_not_grow() {
     }
     assert!((1..=25).contains(&fields), "`Core` has {fields} fields");
     assert!((1..=253).contains(&methods), "`Core` has {methods} methods");
+}
+
+#[test]
+fn the_architecture_names_every_way_into_the_core() {
+    let page = fs::read_to_string(root().join("docs/internals/architecture.md")).unwrap();
+    let files = files();
+    let of_proto = files.iter().filter(|file| file.is_in("src/proto"));
+    let found: BTreeSet<_> = of_proto.flat_map(|file| entry_points::in_code(&file.text)).collect();
+    assert_eq!(found, entry_points::in_page(&page));
+
+    let code = "pub struct Core {\n    pub(crate) peers: Peers,\n    disk: Disk,\n}\n\
+        impl Core {\n    pub(crate) fn a(&self) {}\n    pub(super) fn b(&self) {}\n}\n\
+        impl<'a> Rule<'a> {\n    pub(crate) fn of(\n        core: &'a mut Core,\n    ) {}\n}\n\
+        pub(crate) fn c(core: &Core) {}\npub(crate) fn d(limits: &CoreLimits) {}\n";
+    assert_eq!(entry_points::in_code(code), ["Core::peers", "Core::a", "Rule", "c"]);
 }
 
 #[test]

@@ -233,7 +233,7 @@ fn function_named(line: &str) -> Option<&str> {
     line.strip_prefix("fn ").map(first_ident)
 }
 
-fn first_ident(text: &str) -> &str {
+pub(crate) fn first_ident(text: &str) -> &str {
     let end = text.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(text.len());
     &text[..end]
 }
