@@ -44,7 +44,7 @@ pub(crate) use http::{
     body::Body,
     boxed,
     connection_limit::{AdjustableLimit, ConnectionLimit, ConnectionPermit, IDLE_CONNECTION},
-    let_wait, listen, serve,
+    listen, raise_backlog, serve,
     tls::Tls,
 };
 pub(crate) use request::{

@@ -288,7 +288,7 @@ mutate 'what is said behind what was given up is believed' replication/dependenc
   's/if doubt\.handled\.len\(\) < MAX_DOUBTED =>/if doubt.handled.len() > MAX_DOUBTED =>/' \
   a_push_stays_unhandled_if_the_message_of_its_handler_was_lost
 mutate 'a node of which something is put off is forgotten' core/retirement.rs \
-  's/!self\.dependencies\.puts_off\(node\)/(true || $&)/' \
+  's/!self\.dependencies\.has_deferred\(node\)/(true || $&)/' \
   a_dead_node_with_postponed_operations_is_not_forgotten
 mutate 'a session waits for ever for what another node handled' core/sweep.rs \
   's/self\.close_idle\(now\);/let _ = Self::close_idle;/' \

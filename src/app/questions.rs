@@ -60,7 +60,8 @@ impl Session {
             Ok(()) => (Answer::Nothing, Message::text("")),
             Err(close) if close.failure.is_some() => {
                 let refusal = close.to_refusal();
-                let temporary_marker = question.failed_for_now().filter(|_| refusal.is_temporary());
+                let temporary_marker =
+                    question.temporary_failure_key().filter(|_| refusal.is_temporary());
                 for marker in question.failed().into_iter().chain(temporary_marker) {
                     self.hub().with(|core, now| core.note_push(self.id(), &marker, now));
                 }

@@ -199,7 +199,7 @@ async fn path_and_body(session: &Session, message: &Message) -> Result<(Uri, Byt
     let topic = read.map_err(|invalid| Refusal::new(invalid.to_string()))?;
     if topic != *session.path() {
         let refused = |denial: Denial| Refusal::new(&*denial.reason());
-        session.pass_gate(&topic, true).await.map_err(refused)?;
+        session.check_access(&topic, true).await.map_err(refused)?;
     }
     Ok((path, body))
 }

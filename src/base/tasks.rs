@@ -86,7 +86,7 @@ impl Tasks {
     }
 
     /// Reserves the caller's thread for tasks that are spawned [on](Self::on) its runtime explicitly.
-    pub(crate) fn keep_off_this_thread() {
+    pub(crate) fn reserve_this_thread() {
         IS_RESERVED.set(true);
     }
 

@@ -78,7 +78,7 @@ pub(super) struct ClusterFacts {
     /// True while this node looks for its cluster, or for `min_nodes`.
     pub(super) is_searching: bool,
     /// True if discovery names a peer that has not answered.
-    pub(super) lacks_named: bool,
+    pub(super) lacks_discovered_peer: bool,
 }
 
 /// The most nodes whose seat requests a starting node waits for at a time.
@@ -399,7 +399,7 @@ impl LicenseEnforcer {
     /// Postpones the seat decision while this node may not know all nodes that want a seat.
     fn wait_for_cluster(&mut self, facts: &ClusterFacts, now: Instant) {
         // A node that serves knows the whole cluster, so a silent address is then probably that of a dead node.
-        let is_forming = facts.lacks_named && self.serving_peers().next().is_none();
+        let is_forming = facts.lacks_discovered_peer && self.serving_peers().next().is_none();
         let awaits_named =
             is_forming && now < *self.unanswered_since.get_or_insert(now) + AWAITED_FOR;
         self.rule.set_expecting(awaits_named || !self.awaited_nodes.is_empty());

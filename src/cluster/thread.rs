@@ -66,7 +66,7 @@ impl PeerRuntime {
 /// Runs the peer thread: builds its runtime, sends that through `started`, and drives it until the node ends.
 fn run(hub: &Hub, stop: &CancellationToken, started: oneshot::Sender<io::Result<PeerRuntime>>) {
     let _stopped = stop.clone().drop_guard();
-    Tasks::keep_off_this_thread();
+    Tasks::reserve_this_thread();
     let runtime = match runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return drop(started.send(Err(error))),

@@ -92,7 +92,7 @@ impl Events {
         tasks.spawn(span, async move { swept.sweep().await });
         let connect_policy = ConnectPolicy {
             hosts,
-            gone_give_way: true,
+            evicts_detached_sessions: true,
             ..ConnectPolicy::new(0, 1 << 20, MAX_FOLLOWERS)
         };
         let browser_cookies = BrowserCookies::default();

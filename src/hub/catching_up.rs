@@ -15,7 +15,7 @@ use tokio::{sync::Notify, time::timeout};
 use super::{Hub, Incident, JoinStatus};
 use crate::{
     base::{Tasks, clock},
-    proto::{Search, Stage, advance_startup, is_returning, linked_peers},
+    proto::{Search, Stage, advance_startup, is_returning, snapshot_bytes_by_peer},
 };
 
 /// How often the watcher task of a starting node checks the node's progress.
@@ -94,7 +94,7 @@ impl Hub {
         let Stage::Behind(operations) = self.advance_stage() else { return None };
         let why =
             format!("this node is catching up with the cluster: it lacks {operations} operations");
-        Some(match self.read(|core| linked_peers(core).max().unwrap_or(0)) >> 10 {
+        Some(match self.read(|core| snapshot_bytes_by_peer(core).max().unwrap_or(0)) >> 10 {
             0 => why,
             kib => format!("{why}, and has received {kib} KiB of a snapshot"),
         })

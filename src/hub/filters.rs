@@ -97,7 +97,7 @@ impl Filters {
     }
 
     /// Returns true if none of the filters checks deliveries, so that no message can be withheld.
-    pub(crate) fn let_all_pass(&self) -> bool {
+    pub(crate) fn withholds_nothing(&self) -> bool {
         !self.filters_deliveries.load(Ordering::Relaxed)
     }
 
@@ -350,10 +350,10 @@ mod tests {
             let id = MessageId::new(NodeId::from_bits(1), Seq::FIRST);
             filters.deliver(session, &Entry::new(id, topic, Recipients::Everyone, text.into()))
         };
-        assert!(!filters.let_all_pass());
+        assert!(!filters.withholds_nothing());
         assert!(deliver("/a/x", 1, "m") && !deliver("/a/x", 2, "m") && deliver("/b/x", 2, "m"));
         assert!(deliver("/a/x", 2, "panic"), "a filter that panics withholds nothing");
         filters.remove("b").unwrap();
-        assert!(filters.let_all_pass());
+        assert!(filters.withholds_nothing());
     }
 }

@@ -114,7 +114,7 @@ pub(crate) struct Gate {
     page_memory: PageMemory,
     decisions: DecisionCache,
     /// How long a permit for pushes to a channel may be used again, if the application says so.
-    pub(crate) remembers_for: Option<Duration>,
+    pub(crate) permit_lifetime_override: Option<Duration>,
     refusals: Refusals,
     /// Set once the node has its secret.
     pub(crate) user_keys: OnceLock<UserKeys>,
@@ -233,13 +233,14 @@ impl Gate {
 
     /// Returns whether the permit of any push is cached for later pushes.
     pub(crate) fn caches_permits(&self) -> bool {
-        self.remembers_for.map_or_else(|| !self.channels.is_empty(), |time| !time.is_zero())
+        self.permit_lifetime_override
+            .map_or_else(|| !self.channels.is_empty(), |time| !time.is_zero())
     }
 
     /// Returns how long this permit may be reused for later pushes.
     pub(crate) fn permit_lifetime(&self, permit: &AccessPermit) -> Duration {
         let default = if permit.allowed.is_some() { REMEMBERED_FOR } else { Duration::ZERO };
-        self.remembers_for.unwrap_or(default)
+        self.permit_lifetime_override.unwrap_or(default)
     }
 
     /// Gives a refusal a code, if its topic is a channel of an `App`.
@@ -319,7 +320,7 @@ impl Gate {
         topic: &TopicName,
         intent: Intent,
     ) -> Result<AccessPermit, Denial> {
-        hub.load().turn().await;
+        hub.load().wait_for_capacity().await;
         if let Some(why) = hub.until_ready(CATCH_UP_TIMEOUT).await {
             return Err(Denial::of_catching_up(why)); // No refusal of this client.
         }

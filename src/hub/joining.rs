@@ -97,7 +97,7 @@ impl JoinStatus {
         if links.count > 0 {
             *self.search.lock() = None;
         }
-        if links.count - links.may_go >= self.wanted_peers.load(Ordering::Relaxed) {
+        if links.count - links.without_seat >= self.wanted_peers.load(Ordering::Relaxed) {
             self.wanted_peers.store(0, Ordering::Relaxed);
         }
         self.reachability().handle_links(links, now);

@@ -1,7 +1,7 @@
 //! How far a node is behind, and the queue in which new work of clients waits meanwhile.
 //!
 //! A node is behind if its tasks wait long for their runtime, or if a peer cannot keep up with its journal. Then each
-//! message and each new connection of a client waits for a [turn](Load::turn). The client's mailbox fills, and its
+//! message and each new connection of a client waits for a [turn](Load::wait_for_capacity). The client's mailbox fills, and its
 //! transport stops reading. Deliveries and the work of peers do not wait, so the node catches up by itself.
 
 use std::{
@@ -94,14 +94,14 @@ impl Load {
     /// # Cancel safety
     ///
     /// Dropping the future gives up its place in the queue.
-    pub(crate) async fn turn(&self) {
+    pub(crate) async fn wait_for_capacity(&self) {
         if self.is_behind(clock::now()) {
             // Boxed, or every caller would reserve space for the wait.
             Box::pin(self.queue()).await;
         }
     }
 
-    /// Returns whether new work of a client must wait for its [turn](Self::turn). That work also ends an idle time.
+    /// Returns whether new work of a client must wait for its [turn](Self::wait_for_capacity). That work also ends an idle time.
     pub(crate) fn is_behind(&self, now: Instant) -> bool {
         if !self.has_work.load(Relaxed) {
             self.has_work.store(true, Relaxed);
@@ -275,18 +275,18 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn clients_wait_while_the_runtime_is_late_and_not_afterwards() {
         let load = probed().await;
-        assert_eq!(load.turn().now_or_never(), Some(()));
+        assert_eq!(load.wait_for_capacity().now_or_never(), Some(()));
         for _ in 0..OVERLOADED_FROM + 1 {
             advance(Duration::from_secs(1)).await;
-            assert_eq!(load.turn().now_or_never(), None);
-            load.turn().await;
+            assert_eq!(load.wait_for_capacity().now_or_never(), None);
+            load.wait_for_capacity().await;
         }
         let figures = load.figures();
         assert!(figures.is_overloaded && figures.is_late, "{figures:?}");
         assert!(figures.longest_delay > Duration::from_millis(700), "{figures:?}");
 
         sleep(PROBE_EVERY * 2).await;
-        assert_eq!(load.turn().now_or_never(), Some(()));
+        assert_eq!(load.wait_for_capacity().now_or_never(), Some(()));
         sleep(PERIOD * 2).await;
         assert!(!load.figures().is_overloaded && load.figures().longest_delay < LATE_FROM);
     }
@@ -301,7 +301,7 @@ mod tests {
         };
         sleep(PERIOD).await;
         assert_eq!(probes_in(10).await, 10);
-        load.turn().await;
+        load.wait_for_capacity().await;
         assert!(probes_in(2).await >= 10);
     }
 
@@ -309,7 +309,7 @@ mod tests {
     async fn clients_wait_until_peers_have_caught_up() {
         let load = probed().await;
         assert_eq!(load.set_ahead(true), PeerLag::NotJustEnded);
-        let mut turn = pin!(load.turn());
+        let mut turn = pin!(load.wait_for_capacity());
         for _ in 0..3 {
             assert!(poll!(&mut turn).is_pending());
             sleep(PERIOD).await;

@@ -56,7 +56,7 @@ pub(crate) struct Links {
     /// How many peers have a link.
     pub(crate) count: usize,
     /// How many of those may still leave for want of a licensed seat.
-    pub(crate) may_go: usize,
+    pub(crate) without_seat: usize,
     /// The other members, with the addresses that they advertise.
     pub(crate) members: BTreeMap<NodeId, SocketAddr>,
     /// The addresses from which the linked peers have answered.
@@ -260,7 +260,7 @@ impl Reachability {
     }
 
     /// Returns whether discovery names a peer that does not answer.
-    pub(crate) fn lacks_named(&self) -> bool {
+    pub(crate) fn lacks_discovered_peer(&self) -> bool {
         self.missing.keys().any(|missing| matches!(missing, Missing::Named(_)))
     }
 

@@ -71,7 +71,7 @@ impl PushKey {
     }
 
     /// Returns the key that a session records as well if that failure is temporary.
-    pub(crate) fn failed_for_now(&self) -> Option<Self> {
+    pub(crate) fn temporary_failure_key(&self) -> Option<Self> {
         let Self::Named(name) = self else { return None };
         id_after(EVENT, name).map(|id| Self::Named(format!("{RETRY}{id}").into()))
     }

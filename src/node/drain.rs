@@ -15,8 +15,8 @@ use super::{Inner, Node, SHUTDOWN_STEP};
 use crate::{
     base::{Failure, OnDrop, Tasks, clock, logging, system::process::StopSignals},
     proto::{
-        Close, CloseCode, Core, MemberState, Pace, PushScheduler, Roster, is_cut_off, unshared,
-        wire::channels::Envelope,
+        Close, CloseCode, Core, MemberState, Pace, PushScheduler, Roster, is_cut_off,
+        unreplicated_count, wire::channels::Envelope,
     },
 };
 
@@ -125,7 +125,7 @@ impl Node {
         };
         // A node that has just joined may not have announced yet where clients reach it.
         let _ = timeout(ANNOUNCEMENT_TIMEOUT, roster.wait_for(all_announced)).await;
-        hub.turn_away(redirect_close(&roster.borrow(), 0));
+        hub.refuse_new_clients(redirect_close(&roster.borrow(), 0));
         connection_limit.leave();
         #[cfg(feature = "grpc")]
         self.inner.grpc.set_serving(false).await;
@@ -148,7 +148,7 @@ impl Node {
         for (number, client) in clients.into_iter().enumerate() {
             sleep_until((began + pace.turn(number, total)).into()).await;
             let close = redirect_close(&roster.borrow(), number);
-            hub.turn_away(close.clone());
+            hub.refuse_new_clients(close.clone());
             hub.send_away(client, close);
         }
         let left = time_for_streams(pace).saturating_sub(clock::now() - began);
@@ -235,7 +235,7 @@ impl Node {
         let is_last = self.is_last();
         self.inner.hub.read(|core| {
             let all = if is_last { core.replica().topics().messages() } else { 0 };
-            unshared(core).max(all)
+            unreplicated_count(core).max(all)
         })
     }
 

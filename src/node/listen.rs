@@ -22,7 +22,7 @@ use crate::{
     base::{logging, logging::info},
     proto::Pace,
     server::{
-        ConnectionLimit, HttpLimits, Responder, Tls, TlsError, TlsFiles, let_wait, listen,
+        ConnectionLimit, HttpLimits, Responder, Tls, TlsError, TlsFiles, listen, raise_backlog,
         service::{self, RequestBody},
     },
 };
@@ -69,7 +69,7 @@ impl Node {
     /// ```
     pub fn listen(&self, on: impl IntoListener) -> Result<NodeServer, ServeError> {
         let listener = self.listener(on).map_err(ServeError::Bind)?;
-        let_wait(&listener);
+        raise_backlog(&listener);
         Ok(NodeServer {
             node: self.clone(),
             local_addr: listener.local_addr().map_err(ServeError::Bind)?,

@@ -142,7 +142,7 @@ impl Node {
         });
         hub.set_heartbeat(limits.heartbeat);
         connection_limit.resize(limits.connections);
-        connection_limit.keep_idle(limits.idle_connection);
+        connection_limit.set_idle_timeout(limits.idle_connection);
         server.connect_policy().parking.resize(limits.parked_polls);
         server.connect_policy().bodies.resize(limits.posted_bytes);
         server.connect_policy().partial.resize(limits.partial_bytes);

@@ -23,7 +23,7 @@ impl Node {
                     let has_all_urls = |roster: &_| !hub.public_urls().read().awaits_url(roster);
                     let _ = tokio::time::timeout(URL_WITHIN, rosters.wait_for(has_all_urls)).await;
                     let roster = rosters.borrow_and_update().clone();
-                    hub.tell_cluster(&roster).await;
+                    hub.broadcast_cluster_view(&roster).await;
                     let ports = hub.public_urls().read().page_ports();
                     let Some(inner) = inner.upgrade() else { continue };
                     inner.server.check_cookie_hosts();

@@ -133,7 +133,7 @@ impl KnownSession {
             Some((_, stamp)) => *stamp = left.max(*stamp),
             None => self.departed.push_back((topic, left)),
         }
-        if Threshold::Departures.note(self.departed.len() > MAX_DEPARTED) {
+        if Threshold::Departures.is_crossed_if(self.departed.len() > MAX_DEPARTED) {
             self.departed.pop_front();
         }
     }
@@ -284,8 +284,9 @@ impl Replica {
         self.records.forgotten_decisions.meet(&self.known);
         self.sweep_answers(now);
         while let Some(&(since, session)) = self.tombstone_order.front()
-            && (Threshold::TombstoneAge.note(now.saturating_duration_since(since) >= TOMBSTONE_FOR)
-                || Threshold::Tombstones.note(self.tombstone_order.len() > MAX_TOMBSTONES))
+            && (Threshold::TombstoneAge
+                .is_crossed_if(now.saturating_duration_since(since) >= TOMBSTONE_FOR)
+                || Threshold::Tombstones.is_crossed_if(self.tombstone_order.len() > MAX_TOMBSTONES))
         {
             self.tombstone_order.pop_front();
             self.tombstones.remove(&session);

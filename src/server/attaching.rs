@@ -165,7 +165,7 @@ fn resume(
     if is_event_stream || negotiation.uses(Transport::Grpc) {
         let mut memberships = Memberships::of(core, session);
         if let Some(gap) = memberships.rewind(path, position) {
-            memberships.tell_gap(gap);
+            memberships.deliver_gap(gap);
         }
     }
 }

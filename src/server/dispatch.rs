@@ -296,7 +296,7 @@ impl Server {
         if let Some(close) = self.hub.turned_away().filter(|_| !is_stock_socket) {
             return Err(responses::elsewhere(&close.reason));
         }
-        let evicts = self.connect_policy.gone_give_way;
+        let evicts = self.connect_policy.evicts_detached_sessions;
         Ok(self.hub.check_session(permit, negotiation.asked.session(), evicts)?)
     }
 

@@ -332,7 +332,7 @@ pub(super) struct TimedMark {
 
 impl TimedMark {
     /// A bit longer than the TCP timeout for unacknowledged data.
-    pub(super) const SOUND_FOR: Duration = Duration::from_secs(32);
+    pub(super) const LOSS_TIMEOUT: Duration = Duration::from_secs(32);
 
     /// Creates the mark for a connection whose loss is detected within `loss_timeout`.
     pub(super) fn new(loss_timeout: Duration) -> Self {

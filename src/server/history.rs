@@ -117,7 +117,7 @@ impl Reader<'_> {
     }
 
     fn bucket_owner(&self, hub: &Hub) -> BucketOwner {
-        hub.gate().limiter().share_for_reading(self.path, self.topic, self.session)
+        hub.gate().limiter().buckets_for_reading(self.path, self.topic, self.session)
     }
 }
 
@@ -149,7 +149,7 @@ pub(crate) fn page_for(
         Some(core.history(topic, reader, before.as_ref(), at_most))
     })?;
     // Outside the lock, because filters are application code.
-    if !hub.filters().let_all_pass() {
+    if !hub.filters().withholds_nothing() {
         page.entries.retain(|entry| hub.filters().deliver(session, entry));
     }
     Some(page)

@@ -98,7 +98,7 @@ pub(crate) fn listen(addr: SocketAddr) -> io::Result<std::net::TcpListener> {
 
 /// Gives the application's listener the same backlog as the node's own. The standard library asks for
 /// 128. The OS drops connection attempts beyond the backlog, and clients retry only after a second.
-pub(crate) fn let_wait(listener: &std::net::TcpListener) {
+pub(crate) fn raise_backlog(listener: &std::net::TcpListener) {
     let _ = SockRef::from(listener).listen(BACKLOG); // On failure, the old backlog stays.
 }
 

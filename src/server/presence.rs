@@ -85,7 +85,7 @@ impl View {
         let Self { hub, key, topic, selection, sharing } = self;
         match (selection, sharing) {
             (PresenceSelection::Nobody, _) => {}
-            (_, Err(why)) => hub.show_alone(key, encode(&topic, Err(why))),
+            (_, Err(why)) => hub.queue_presence_frame(key, encode(&topic, Err(why))),
             (PresenceSelection::Everybody, Ok(sharing)) => {
                 if hub.show_presence(key, &topic, false) {
                     let task = show_to_all(Arc::clone(&hub), topic, sharing);
@@ -98,14 +98,14 @@ impl View {
                 hub.tasks().spawn(Span::current(), task);
             }
             (PresenceSelection::Invalid, Ok(_)) => {
-                hub.show_alone(key, encode(&topic, Err(INVALID.to_owned())))
+                hub.queue_presence_frame(key, encode(&topic, Err(INVALID.to_owned())))
             }
         }
     }
 }
 
 /// Shows a client who is present in one of its channels, for as long as its session is in that topic.
-pub(crate) fn show_channel(
+pub(crate) fn start_channel_presence(
     hub: &Arc<Hub>,
     key: AttachmentKey,
     topic: &TopicName,
@@ -143,7 +143,7 @@ async fn show_to_one(
         let text = encode(&topic, Ok(Present { count: people.len(), people: Some(people) }));
         // The text is unchanged if somebody joined and left again, or if an unshared attribute changed.
         if last.as_ref() != Some(&text) {
-            hub.show_alone(key, Arc::clone(&text));
+            hub.queue_presence_frame(key, Arc::clone(&text));
             last = Some(text);
         }
     }
@@ -159,7 +159,7 @@ async fn show_to_all(hub: Arc<Hub>, topic: TopicName, sharing: Arc<PresenceShari
             Err(_) => None,
         };
         let text = change.as_ref().map(|change| encode_change(&topic, change, &sharing.attributes));
-        if !hub.tell_presence(&topic, text) {
+        if !hub.try_broadcast_presence(&topic, text) {
             return;
         }
         let listed = change.and_then(|change| change.people).map_or(0, |people| people.len());

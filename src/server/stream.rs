@@ -123,7 +123,7 @@ impl Stream {
             heartbeat,
             every,
             beat_at,
-            mark: TimedMark::new(TimedMark::SOUND_FOR),
+            mark: TimedMark::new(TimedMark::LOSS_TIMEOUT),
             reminder: Reminder::default(),
             has_unwritten_piece: false,
             timer: ResettableTimer::new(beat_at),

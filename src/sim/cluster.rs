@@ -337,7 +337,7 @@ impl Builder {
     /// [`Builder::remember_access`](crate::Builder::remember_access).
     pub fn remember_access(mut self, time: Duration) -> Self {
         let set = move |gate: &mut Gate| {
-            gate.remembers_for = Some(time);
+            gate.permit_lifetime_override = Some(time);
             Ok(())
         };
         self.settings.gate.push((String::new(), Box::new(set)));

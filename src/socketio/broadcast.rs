@@ -173,7 +173,7 @@ impl Broadcast {
     async fn check_write_access(&self) -> Result<(), EmitError> {
         let Some(sender) = &self.sender else { return Ok(()) };
         for topic in self.guarded_topics() {
-            let passed = sender.pass_gate(&topic, true).await;
+            let passed = sender.check_access(&topic, true).await;
             passed.map_err(|denial| EmitError::Refused { reason: denial.reason().to_string() })?;
         }
         Ok(())
@@ -247,7 +247,7 @@ impl Broadcast {
             .topic(&Room::Named(room.to_owned()))?
             .ok_or(RoomError::TooLong { bytes: room.len() })?;
         if let Some(sender) = self.sender.as_ref().filter(|_| shared(room).is_some()) {
-            sender.pass_gate(topic.name(), false).await.map_err(|_| RoomError::Refused)?;
+            sender.check_access(topic.name(), false).await.map_err(|_| RoomError::Refused)?;
         }
         for session in self.chosen()? {
             topic.add(session).await?;

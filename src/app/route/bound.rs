@@ -373,7 +373,7 @@ impl BoundSession {
     /// session, so that the backlog of a flood ends with it.
     async fn try_wait_for_rate(&self) -> bool {
         let directory = self.session.directory();
-        directory.hub.load().turn().await;
+        directory.hub.load().wait_for_capacity().await;
         if directory.hub.gate().limiter().wait(self.bucket_owner, clock::now()).is_none() {
             return true;
         }

@@ -192,7 +192,7 @@ impl BoundSession {
         };
         let (hub, principal) = (self.session.hub(), self.session.principal());
         let limiter = hub.gate().limiter();
-        let reading = limiter.share_for_reading(self.session.path(), &topic, self.id());
+        let reading = limiter.buckets_for_reading(self.session.path(), &topic, self.id());
         let opening = limiter.buckets_of(&topic, self.id(), principal);
         let (key, exists, was_member) = hub.read(|core| {
             let exists = core.replica().topics().find(&topic).is_some();
@@ -308,7 +308,7 @@ impl BoundSession {
         }
         // A later connection shows presence once the gate has agreed for it.
         if let Some((sharing, key)) = shown.zip(here) {
-            server::presence::show_channel(hub, key, topic, sharing);
+            server::presence::start_channel_presence(hub, key, topic, sharing);
         }
         Ok(if wanted.history > 0 { with_page(outcome, topic, wanted) } else { outcome })
     }

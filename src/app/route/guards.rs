@@ -113,7 +113,11 @@ impl Session {
     ///
     /// Guards see the client's request if it has reached this node. Otherwise they see its principal and claims,
     /// and an empty request.
-    pub(crate) async fn pass_gate(&self, topic: &TopicName, is_write: bool) -> Result<(), Denial> {
+    pub(crate) async fn check_access(
+        &self,
+        topic: &TopicName,
+        is_write: bool,
+    ) -> Result<(), Denial> {
         let directory = self.directory();
         let requester = self.requester();
         let hub = &directory.hub;

@@ -76,9 +76,9 @@ impl BoundSession {
     /// Begins the session's next push, if one may run on this node now.
     fn begin_next_push(&self, core: &mut Core, now: Instant) -> NextPush {
         let id = self.id();
-        let was_held = PushScheduler::are_held(core, id);
+        let was_held = PushScheduler::has_held_push(core, id);
         let Some((key, message)) = core.begin_push(id, now) else {
-            let is_newly_held = !was_held && PushScheduler::are_held(core, id);
+            let is_newly_held = !was_held && PushScheduler::has_held_push(core, id);
             return if is_newly_held { NextPush::NewlyHeld } else { NextPush::Nothing };
         };
         let facts = core.replica().open_push(id, &key).map(|push| push.facts).unwrap_or_default();
@@ -202,7 +202,8 @@ impl BoundSession {
         let (id, directory) = (self.id(), Arc::clone(self.session.directory()));
         let Some(mailbox) = directory.requesters.mailbox(id) else { return };
         self.session.spawn(Span::current(), async move {
-            let waits = |core: &Core| PushScheduler::are_held(core, id) || core.is_taking_over(id);
+            let waits =
+                |core: &Core| PushScheduler::has_held_push(core, id) || core.is_taking_over(id);
             let waiting = directory.hub.until(|| !directory.hub.read(waits));
             directory.clients.until_cancelled(waiting).await;
             drop(mailbox);

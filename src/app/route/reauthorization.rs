@@ -172,7 +172,7 @@ impl ClusterLookup {
             Err(_) => None,
         });
         if let Some(sharing) = self.presence_sharing(topic).filter(|_| is_shown == Some(true)) {
-            server::presence::show_channel(&self.hub, key, topic, sharing);
+            server::presence::start_channel_presence(&self.hub, key, topic, sharing);
         }
         is_shown.is_some()
     }

@@ -73,7 +73,7 @@ impl BoundHandler<SocketCall> for BoundSocket {
     fn call(&self, call: SocketCall) -> BoxFuture<'_, Result<(), Close>> {
         Box::pin(async move {
             if call.is_message() {
-                self.directory.hub.load().turn().await;
+                self.directory.hub.load().wait_for_capacity().await;
                 self.directory.wait_for_rate_limits(self.bucket_owner, &self.subject).await;
                 let limiter = self.directory.hub.gate().limiter();
                 limiter.charge_message(self.bucket_owner, call.bytes(), clock::now());

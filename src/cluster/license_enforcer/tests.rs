@@ -52,5 +52,5 @@ async fn a_start_waits_a_while_for_the_place_of_a_node_that_starts_too() {
 #[tokio::test(start_paused = true)]
 async fn a_start_waits_for_its_cluster_and_a_while_for_named_peers() {
     assert_eq!(seconds_to_start(|_, facts, second| facts.is_searching = second < 40).await, 41);
-    assert_eq!(seconds_to_start(|_, facts, _| facts.lacks_named = true).await, 5);
+    assert_eq!(seconds_to_start(|_, facts, _| facts.lacks_discovered_peer = true).await, 5);
 }

@@ -8,7 +8,7 @@ use tracing::{info, warn};
 use super::Mesh;
 use crate::{
     base::clock,
-    proto::{Core, Position, is_cut_off, linked_peers, unshared},
+    proto::{Core, Position, is_cut_off, snapshot_bytes_by_peer, unreplicated_count},
 };
 
 /// How much a link must carry in one step to count as progress. Gossip and heartbeats stay far below that.
@@ -33,7 +33,8 @@ impl Mesh {
         loop {
             let is_done = self.try_send_all(&view, step).await;
             let is_in_doubt = |core: &Core| !is_done || is_silent(core);
-            let messages = hub.read(|core| if is_in_doubt(core) { unshared(core) } else { 0 });
+            let messages =
+                hub.read(|core| if is_in_doubt(core) { unreplicated_count(core) } else { 0 });
             if messages == 0 {
                 return 0;
             }
@@ -62,7 +63,7 @@ impl Mesh {
             let before = self.links();
             let is_done = |core: &Core| {
                 core.has_handed_over(view)
-                    && (stalled_steps_left.is_none() || linked_peers(core).count() > 0)
+                    && (stalled_steps_left.is_none() || snapshot_bytes_by_peer(core).count() > 0)
             };
             if timeout(step, hub.until_reported(is_done)).await.is_ok() {
                 return true;

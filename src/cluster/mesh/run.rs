@@ -36,7 +36,7 @@ use crate::{
     },
     hub::Incident,
     id::NodeId,
-    proto::{Announcement, Core, Departure, MemberEvent, Roster, note_gone},
+    proto::{Announcement, Core, Departure, MemberEvent, Roster, record_departure},
 };
 
 /// How long the node with the higher id waits for the other one to dial.
@@ -338,7 +338,7 @@ impl MeshTask {
         let mut updating = std::pin::pin!(hub.with_when_free(|core, now| {
             act(core, now);
             for node in departed {
-                note_gone(core, node);
+                record_departure(core, node);
             }
         }));
         loop {

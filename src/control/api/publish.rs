@@ -36,7 +36,7 @@ use crate::{
         event::{NAME_RULE, is_valid_name},
     },
     node::Node,
-    proto::{Durability, Level, linked_peers, wire::MAX_MESSAGE_BYTES},
+    proto::{Durability, Level, snapshot_bytes_by_peer, wire::MAX_MESSAGE_BYTES},
     server::{ReceiveError, UploadPool, receive},
 };
 
@@ -99,7 +99,7 @@ async fn publish(
     if let Some(until) = stale_until.filter(|_| batch.iter().any(|valid| valid.key.is_some())) {
         sleep_until(until.into()).await;
     }
-    let turn = timeout(OVERLOAD_TIMEOUT, hub.load().turn()).await;
+    let turn = timeout(OVERLOAD_TIMEOUT, hub.load().wait_for_capacity()).await;
     turn.map_err(|_| give_up("this node is overloaded"))?;
     check_ready(node, &hub).map_err(|why| unavailable(&why))?;
 
@@ -130,8 +130,10 @@ pub(super) fn check_ready(node: &Node, hub: &Hub) -> Result<(), String> {
     if let Some(why) = hub.why_unable() {
         return Err(why);
     }
-    let has_peer =
-        || !hub.tasks().is_cancelled() && hub.read(|core| linked_peers(core).next().is_some());
+    let has_peer = || {
+        !hub.tasks().is_cancelled()
+            && hub.read(|core| snapshot_bytes_by_peer(core).next().is_some())
+    };
     if hub.is_leaving(node.client_tasks()) && !has_peer() {
         return Err("this node is stopping, and cannot hand messages on".to_owned());
     }

@@ -168,6 +168,6 @@ impl AccessPermit {
 
 impl fmt::Debug for AccessPermit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Pass").field("topic", &self.topic).finish_non_exhaustive()
+        f.debug_struct("AccessPermit").field("topic", &self.topic).finish_non_exhaustive()
     }
 }

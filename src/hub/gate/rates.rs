@@ -234,7 +234,7 @@ impl RateLimiter {
     }
 
     /// Returns the buckets for a session at `path` that reads a topic: by the topic's limits, or else by the path's.
-    pub(crate) fn share_for_reading(
+    pub(crate) fn buckets_for_reading(
         &self,
         path: &str,
         topic: &str,

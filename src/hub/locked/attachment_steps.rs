@@ -36,7 +36,7 @@ impl Hub {
     ) -> Poll<AttachmentStep> {
         batch.mark = None;
         let step = loop {
-            if self.filters.let_all_pass() {
+            if self.filters.withholds_nothing() {
                 let lent = self.poll_lent(loan, budget, mark, batch, cx);
                 break lent
                     .unwrap_or_else(|| self.poll_core((key, Some(loan)), budget, mark, batch, cx));

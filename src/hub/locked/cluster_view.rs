@@ -30,7 +30,7 @@ impl Hub {
     }
 
     /// Applies a new roster, and sends the new list of nodes to each client whose list has changed.
-    pub(crate) async fn tell_cluster(&self, roster: &Roster) {
+    pub(crate) async fn broadcast_cluster_view(&self, roster: &Roster) {
         let before = self.public_urls.read().clone();
         self.public_urls.write().handle_roster(roster);
         for location in ClientLocation::ALL {

@@ -257,7 +257,7 @@ impl Hub {
         self.changes.notify();
         let value = value?;
         // Filters are the application's code, which may block.
-        if writer == Writer::Caller && self.filters.let_all_pass() {
+        if writer == Writer::Caller && self.filters.withholds_nothing() {
             self.direct_writes.try_write(&mut work.writables);
         }
         self.carry_out(work);

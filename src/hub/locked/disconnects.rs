@@ -23,7 +23,7 @@ impl Hub {
 
     /// Refuses new clients from now on, which receive `close`. Clients that are attached stay. A
     /// later call replaces `close`.
-    pub(crate) fn turn_away(&self, close: Close) {
+    pub(crate) fn refuse_new_clients(&self, close: Close) {
         self.locked(|state| state.closing = Some(close));
     }
 
@@ -71,7 +71,8 @@ impl Hub {
 
     /// Returns whether the client itself has closed its session. How its connection then ends does not matter.
     pub(super) fn has_left(&self, session: SessionId) -> bool {
-        let asked = self.try_locked(|state| SessionEnd::of(&mut state.core, session).is_clients());
+        let asked =
+            self.try_locked(|state| SessionEnd::of(&mut state.core, session).is_closed_by_client());
         asked.unwrap_or(false)
     }
 

@@ -297,7 +297,7 @@ impl PresenceView {
 
 impl Hub {
     /// Subscribes a client to a topic's presence updates. Returns true for the first such client. The caller
-    /// must then start a task that calls [`tell_presence`](Self::tell_presence).
+    /// must then start a task that calls [`try_broadcast_presence`](Self::try_broadcast_presence).
     pub(crate) fn show_presence(
         &self,
         key: AttachmentKey,
@@ -325,7 +325,7 @@ impl Hub {
     }
 
     /// Queues a presence frame for one client, replacing any frame that is still unsent.
-    pub(crate) fn show_alone(&self, key: AttachmentKey, text: Arc<str>) {
+    pub(crate) fn queue_presence_frame(&self, key: AttachmentKey, text: Arc<str>) {
         self.change_slot(key, |slot| slot.view.get_or_insert_default().news = Some(text));
     }
 
@@ -342,7 +342,7 @@ impl Hub {
 
     /// Queues the new presence frame, if there is one, for all subscribed clients of a topic. Returns false
     /// if none is left. The calling task must then end.
-    pub(crate) fn tell_presence(&self, topic: &TopicName, text: Option<Arc<str>>) -> bool {
+    pub(crate) fn try_broadcast_presence(&self, topic: &TopicName, text: Option<Arc<str>>) -> bool {
         let wakers = self.locked(|LockedState { boards, slots, core, .. }| {
             let board = boards.get_mut(topic)?;
             // A client that has left a channel no longer receives its presence.

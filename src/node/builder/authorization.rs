@@ -101,7 +101,7 @@ impl Builder {
     /// ```
     #[doc(alias = "cache")]
     pub fn remember_access(mut self, time: Duration) -> Self {
-        self.gate.remembers_for = Some(time);
+        self.gate.permit_lifetime_override = Some(time);
         self
     }
 

@@ -127,7 +127,7 @@ impl Builder {
             shown.add("subscribe", pattern);
         }
         shown.add("subscribe", OWN_USER);
-        let remembered = gate.remembers_for;
+        let remembered = gate.permit_lifetime_override;
         shown.set("remember_access", remembered.map(|time| format!("{time:?}")));
         shown.add("rate_limit", format!("by default: {}", Rates::default().describe()));
         let has_key = gate.limiter.visitor_key.is_some();

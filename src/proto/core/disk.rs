@@ -295,7 +295,7 @@ mod tests {
     fn a_checkpoint_contains_the_same_as_the_journal() {
         let (now, mut disk) = (start(), Disk::default());
         let mut before = node(&mut disk, now);
-        before.disk.record_all();
+        before.disk.request_checkpoint();
         disk.store(&mut before, now);
         assert!(disk.records.is_empty());
         assert_eq!(read(&mut disk.load(2, now), now), ["unread"]);
@@ -433,7 +433,7 @@ mod tests {
             core.set_calendar(MINUTE, now);
             core.publish_later((&topic(), "end"), &"m".into(), 60 * MINUTE, None, now).unwrap();
             if is_in_checkpoint {
-                core.disk.record_all();
+                core.disk.request_checkpoint();
             }
             disk.store(&mut core, now);
             let published = |core: &mut Core, after: Duration| {

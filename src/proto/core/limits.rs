@@ -53,7 +53,7 @@ impl Core {
         holder: &Holder,
     ) -> bool {
         let is_there = |session| self.replica.session_of(session, path, holder).is_some();
-        !Threshold::Sessions.note(self.replica.session_count() >= self.limits.sessions)
+        !Threshold::Sessions.is_crossed_if(self.replica.session_count() >= self.limits.sessions)
             || asked.is_some_and(is_there)
     }
 

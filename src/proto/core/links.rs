@@ -39,7 +39,7 @@ impl Core {
             peer.had_operations_first =
                 *self.replica.known() == Position::new() && peer.have != Position::new();
         }
-        self.tell_needs();
+        self.announce_needs();
         self.peers.push_control(peer, Encoded::answers_queries());
         self.waits.handle_peers_changed(now);
         self.peers.push_control(peer, Encoded::tick(&self.disk.uptime.for_peer(now)));
@@ -52,7 +52,7 @@ impl Core {
     pub fn handle_link_down(&mut self, peer: NodeId) {
         self.queues.note_news();
         for post in self.peers.handle_link_down(peer) {
-            self.posts.put_off(post);
+            self.posts.defer(post);
         }
     }
 
@@ -213,8 +213,8 @@ impl Core {
     }
 
     /// Reports to the peers whether this node needs every message at once.
-    pub(super) fn tell_needs(&mut self) {
-        self.peers.tell_needs(self.subscriptions.len() > self.exclusives.jobs());
+    pub(super) fn announce_needs(&mut self) {
+        self.peers.announce_needs(self.subscriptions.len() > self.exclusives.jobs());
     }
 
     /// Returns the operations that were applied and have no effect for now.
@@ -295,19 +295,19 @@ impl Core {
             return;
         }
         if matches!(op, Op::Follows { after } if after.origin == self.id) {
-            self.peers.hurry_batch(); // Other nodes need this node's operation to continue that journal.
+            self.peers.flush_batch(); // Other nodes need this node's operation to continue that journal.
         }
         if self.must_wait(id, &op, now) {
-            self.dependencies.put_off(id, op, encoded, now);
+            self.dependencies.defer(id, op, encoded, now);
             return;
         }
         // This operation may release deferred operations of other origins. If any are deferred, do not attribute the
         // progress to a single origin.
-        let origin = (!self.dependencies.puts_off_any()).then_some(id.origin);
+        let origin = (!self.dependencies.has_any_deferred()).then_some(id.origin);
         let may_wait = op.may_wait();
         if self.try_apply(id, op, encoded, now) {
             self.apply_deferred_ops(now);
-            self.peers.answer_origin(id.origin, may_wait);
+            self.peers.schedule_confirmation(id.origin, may_wait);
             self.handle_progress_made(origin, now);
         } else if id.seq > self.replica.applied().get(id.origin) {
             self.sweeps.soon(now); // Something before it is missing; the sweep asks for it.
@@ -325,7 +325,7 @@ impl Core {
 
     /// Applies the deferred operations whose dependencies have arrived.
     pub(super) fn apply_deferred_ops(&mut self, now: Instant) {
-        let mut has_progressed = self.dependencies.puts_off_any();
+        let mut has_progressed = self.dependencies.has_any_deferred();
         while std::mem::take(&mut has_progressed) {
             for origin in self.dependencies.origins() {
                 let mut waiting = self.dependencies.take(origin);
@@ -364,7 +364,8 @@ impl Core {
     /// effect for now.
     pub(super) fn try_apply_next(&mut self, id: MessageId, op: Op, now: Instant) -> bool {
         let is_next = id.seq == self.replica.applied().get(id.origin);
-        let op = if is_next { self.dependencies.believe(id, op, &self.replica) } else { op };
+        let op =
+            if is_next { self.dependencies.suspend_if_in_doubt(id, op, &self.replica) } else { op };
         if is_next {
             self.flight_recorder.set_now(now);
             self.take_final_messages(&op);

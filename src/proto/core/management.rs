@@ -147,7 +147,8 @@ impl Core {
         };
         for session in sessions {
             let Some(key) = self.attachment_of(session) else { continue };
-            if self.attachments.get(key).is_some_and(|attachment| attachment.is_sent_off) {
+            if self.attachments.get(key).is_some_and(|attachment| attachment.disconnects_gracefully)
+            {
                 self.queues.push(CoreEvent::AttachmentEnded { key, why: Ended::Resumed });
             } else {
                 self.ask_to_reconnect(key, now);

@@ -84,7 +84,7 @@ fn recheck_subscriptions(core: &mut Core, now: Instant) {
 pub(crate) fn advance_startup(core: &mut Core, search: Search, now: Instant) -> Stage {
     let known = StartupFacts {
         applied: core.replica.known().clone(),
-        peers: linked_peers(core).count(),
+        peers: snapshot_bytes_by_peer(core).count(),
         heard_of: core.heard_of(),
         is_restoring: core.is_restoring(),
         search,
@@ -112,7 +112,7 @@ pub(crate) fn have_answered(core: &Core, asked: MessageId) -> bool {
 
 /// Returns, for each linked peer, how many bytes of a snapshot have arrived from it.
 #[cfg(feature = "node")]
-pub(crate) fn linked_peers(core: &Core) -> impl Iterator<Item = usize> {
+pub(crate) fn snapshot_bytes_by_peer(core: &Core) -> impl Iterator<Item = usize> {
     let linked = core.peers.iter().filter(|(_, peer)| peer.linked && !peer.unreachable);
     linked.map(|(_, peer)| peer.arriving.as_ref().map_or(0, |snapshot| snapshot.kept_bytes()))
 }
@@ -122,26 +122,26 @@ pub(crate) fn linked_peers(core: &Core) -> impl Iterator<Item = usize> {
 pub(crate) fn is_cut_off(core: &Core, now: Instant) -> bool {
     let liveness = &core.peers.liveness;
     let is_recent = |&node: &_| !liveness.is_dead_for(node, core.limits.dead_kept, now);
-    linked_peers(core).next().is_none()
+    snapshot_bytes_by_peer(core).next().is_none()
         && (!liveness.is_alone() || liveness.silent.iter().any(is_recent))
 }
 
 /// Returns the dead nodes that have not said goodbye.
 #[cfg(feature = "node")]
-pub(crate) fn vanished(core: &Core) -> impl Iterator<Item = crate::id::NodeId> {
+pub(crate) fn silent_nodes(core: &Core) -> impl Iterator<Item = crate::id::NodeId> {
     core.peers.liveness.silent.iter().copied()
 }
 
 /// Notes that a dead node will not return. Gossip may report a node's death although the node has said goodbye.
 #[cfg(feature = "node")]
-pub(crate) fn note_gone(core: &mut Core, node: crate::id::NodeId) {
+pub(crate) fn record_departure(core: &mut Core, node: crate::id::NodeId) {
     core.peers.liveness.silent.remove(&node);
     core.sync.minority.handle_gone(node);
 }
 
 /// Returns how many kept messages and open pushes no peer is known to have, not even a silent one.
 #[cfg(feature = "node")]
-pub(crate) fn unshared(core: &Core) -> usize {
+pub(crate) fn unreplicated_count(core: &Core) -> usize {
     let is_unshared = |id| !core.peers.iter().any(|(_, peer)| peer.have.covers(id));
     let entries = core.replica.topics().iter().flat_map(|(_, topic)| topic.log.iter());
     let messages = entries.filter(|entry| !entry.is_past).map(|entry| entry.id);

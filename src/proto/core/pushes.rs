@@ -70,7 +70,7 @@ impl Core {
             return Push::Refused(Refused::NoSession);
         };
         let unstored = self.attachments.get(attachment).map_or(0, |attachment| attachment.unstored);
-        let is_flooding = Threshold::UnstoredPushes.note(unstored >= MAX_UNSTORED);
+        let is_flooding = Threshold::UnstoredPushes.is_crossed_if(unstored >= MAX_UNSTORED);
         if self.leaving || self.is_taking_over(session) || is_flooding {
             return Push::Later;
         }
@@ -85,7 +85,7 @@ impl Core {
             // The client sends this push again in its next session.
             let is_closing =
                 self.replica.deferred_close(session).is_some() && key.answered().is_none();
-            if !inbox.has_room() || Threshold::PeerLag.note(is_throttled) || is_closing {
+            if !inbox.has_room() || Threshold::PeerLag.is_crossed_if(is_throttled) || is_closing {
                 self.pushes.wait_for_room(session, attachment);
                 return Push::Later;
             }

@@ -288,7 +288,8 @@ impl Core {
         // The client may have given an old request up, and connected elsewhere.
         let is_old = waited >= ConnectionClaim::OLD_AFTER || self.sync.stale_until(now).is_some();
         let is_weak = resumed && is_old;
-        if self.attachments.of(session).is_some_and(|attachment| attachment.is_sent_off) {
+        if self.attachments.of(session).is_some_and(|attachment| attachment.disconnects_gracefully)
+        {
             self.confirm_implied(session);
         }
         self.end_attachment(session, if is_weak { Ended::Resumed } else { Ended::Superseded });
@@ -351,7 +352,7 @@ impl Core {
             && let Some(attachment) = self.attachment_of(session)
         {
             if let Some(attachment) = self.attachments.get_mut(attachment) {
-                attachment.set_told(key);
+                attachment.note_client_position(key);
             }
             self.attachments.wake(attachment);
         }

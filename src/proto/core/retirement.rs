@@ -24,7 +24,7 @@ impl Core {
         // A node that has just started may not have met all live nodes yet.
         let overdue_count = due.len().saturating_sub(2 * MAX_DEAD);
         due.truncate(due.len().saturating_sub(MAX_DEAD));
-        Threshold::DeadNodes.note(!due.is_empty());
+        Threshold::DeadNodes.is_crossed_if(!due.is_empty());
         let is_dead =
             |&(at, node): &(usize, NodeId)| at < overdue_count || self.peers.liveness.is_dead(node);
         let mut due: Vec<_> =
@@ -36,13 +36,14 @@ impl Core {
         // A peer may itself postpone these operations for `dead_kept`.
         let kept = |node| self.limits.dead_kept.saturating_mul(if all_have(node) { 1 } else { 2 });
         due.extend(liveness.dead().filter(|&node| {
-            Threshold::DeadNodeAge.note(liveness.is_dead_for(node, kept(node), now))
+            Threshold::DeadNodeAge.is_crossed_if(liveness.is_dead_for(node, kept(node), now))
         }));
         let elsewhere: Vec<_> = self.replica.retired_elsewhere().collect();
         due.extend(&elsewhere);
         // Postponed operations may concern sessions that this node must adopt.
         due.retain(|&node| {
-            !self.dependencies.puts_off(node) && self.replica.owners().all(|owner| owner != node)
+            !self.dependencies.has_deferred(node)
+                && self.replica.owners().all(|owner| owner != node)
         });
         if due.is_empty() {
             return;
@@ -106,7 +107,7 @@ impl Core {
 
     /// Returns whether peers ignore this node's operations, because they remember too many nodes.
     pub fn is_ignored(&self) -> bool {
-        self.peers.ignore_us()
+        self.peers.is_ignored_by_peers()
     }
 
     /// Removes the origins from `due` whose retirement would hide a message or a gap from a session in a topic.

@@ -25,7 +25,7 @@ impl Core {
     pub fn subscribe(&mut self, topics: Selection, start: &StartAt) -> (SubscriptionKey, Position) {
         let today = self.flight_recorder.now().and_then(|now| self.calendar.at(now));
         let begun = self.subscriptions.insert(topics, start, &self.replica, today.map(Time::of));
-        self.tell_needs();
+        self.announce_needs();
         begun
     }
 

@@ -43,7 +43,7 @@ impl Core {
     /// Returns whether the owner of a session is gone and the session is assigned to this node.
     fn is_orphan(&self, session: &SessionRecord) -> bool {
         self.peers.is_gone(session.claim.node, &self.replica)
-            && self.peers.liveness.falls_to_us(session.id)
+            && self.peers.liveness.is_assigned_here(session.id)
     }
 
     /// Adopts the orphans in the next slice of all sessions.
@@ -85,7 +85,7 @@ impl Core {
         let closed = self.replica.closed_for(node, now.checked_sub(MISSED_CLOSE_WINDOW));
         let due = closed.filter(|(session, closed)| {
             let has_received = closed.by.origin == node || peer.have.covers(closed.by);
-            !has_received && self.peers.liveness.falls_to_us(session.id)
+            !has_received && self.peers.liveness.is_assigned_here(session.id)
         });
         let events = due.map(|(session, Closed { reason, .. })| {
             let session = session.clone();
@@ -106,7 +106,7 @@ impl Core {
             && known.claim.node == self.id
             && let Presence::Detached(why) = known.presence
         {
-            Threshold::SessionAbsence.cross();
+            Threshold::SessionAbsence.record_crossed();
             PushScheduler::of(self, session).ask_if_in_doubt(now); // A peer may have the client.
             self.close_when_idle(session, CloseReason::Abandoned(why), now);
         }
@@ -245,7 +245,7 @@ impl Core {
             && let Some(key) =
                 self.replica.with_readers(&self.subscriptions, &stable, Topics::empty_least_used)
         {
-            Threshold::Topics.cross();
+            Threshold::Topics.record_crossed();
             self.subscriptions.close_if_idle(key, self.replica.topics());
             self.replica.topics_mut().settle(key, now);
         }
@@ -257,7 +257,7 @@ impl Core {
         self.peers.repeat(&unsettled, self.replica.applied());
         self.peers.begin_detours(&unsettled, &self.replica);
         self.watch_strangers(now);
-        self.tell_needs();
+        self.announce_needs();
         DelayedConfirmation::announce_unawaited(self);
         self.wake_throttled(now);
         if self.orphans.due().is_none() {
@@ -266,7 +266,7 @@ impl Core {
         self.give_up_waiting(now);
         self.waits.forget_promises(&self.peers, &self.replica);
         self.dependencies.pull_late(&mut self.peers, &self.replica, now);
-        self.dependencies.trust_the_living(&mut self.replica, &self.peers, now);
+        self.dependencies.resolve_doubts_of_live_nodes(&mut self.replica, &self.peers, now);
         for session in self.replica.closing_sessions() {
             SessionEnd::of(self, session).finish_pushes(now);
         }
@@ -283,7 +283,7 @@ impl Core {
         let named = origins.chain(owners).chain(followed);
         let named = named.filter(|&node| !self.replica.is_retired(node)).collect();
         for node in self.peers.liveness.watch_strangers(named, now) {
-            Threshold::StrangerTime.cross();
+            Threshold::StrangerTime.record_crossed();
             self.handle_dead(node, now);
         }
     }

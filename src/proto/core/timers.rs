@@ -101,7 +101,8 @@ impl Timer {
 fn expire_sessions(core: &mut Core, now: Instant) {
     for _ in 0..core.limits.at_once.get() {
         let Some(session) = core.deadlines.pop_due(now) else { break };
-        let spared_until = core.sync.minority.spares_until(core.peers.liveness.live().len(), now);
+        let spared_until =
+            core.sync.minority.expiry_suspended_until(core.peers.liveness.live().len(), now);
         match spared_until.filter(|_| !core.replica.is_ended(session)) {
             Some(until) => {
                 let latest = now + core.limits.session_kept.max(SWEEP_SOON);

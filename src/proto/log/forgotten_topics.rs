@@ -35,7 +35,7 @@ impl ForgottenTopics {
         self.topics.insert(topic.clone(), (self.serial, gone));
         self.order.insert(self.serial, topic.clone());
         self.serial += 1;
-        if Threshold::ForgottenTopics.note(self.order.len() > Self::MAX)
+        if Threshold::ForgottenTopics.is_crossed_if(self.order.len() > Self::MAX)
             && let Some((_, first)) = self.order.pop_first()
             && let Some((_, gone)) = self.topics.remove(&first)
         {

@@ -140,7 +140,10 @@ fn matches(pieces: &[Piece], text: &str) -> bool {
 
 /// Matches the pieces before the next `*` at the start of `text`. Returns the pieces and the text
 /// that are left.
-fn take<'a, 'b>(mut pieces: &'a [Piece], mut text: &'b str) -> Option<(&'a [Piece], &'b str)> {
+fn match_prefix<'a, 'b>(
+    mut pieces: &'a [Piece],
+    mut text: &'b str,
+) -> Option<(&'a [Piece], &'b str)> {
     while let Some((piece, after)) = pieces.split_first() {
         text = match piece {
             Piece::Text(expected) => text.strip_prefix(expected.as_str())?,

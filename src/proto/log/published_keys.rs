@@ -96,8 +96,10 @@ impl PublishedKeys {
         let clock = self.clock(Some(now));
         for _ in 0..at_most {
             match self.order.first() {
-                Some((until, _)) if *until <= clock => Threshold::KeyAge.cross(),
-                Some(_) if Threshold::Keys.note(self.order.len() > self.limit) => self.evicted += 1,
+                Some((until, _)) if *until <= clock => Threshold::KeyAge.record_crossed(),
+                Some(_) if Threshold::Keys.is_crossed_if(self.order.len() > self.limit) => {
+                    self.evicted += 1
+                }
                 _ => return,
             }
             if let Some((_, place)) = self.order.pop_first() {

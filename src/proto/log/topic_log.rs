@@ -126,7 +126,7 @@ impl TopicLog {
         self.version.note(entry.message().as_bytes());
         let unshared = Arc::make_mut(&mut entry);
         unshared.is_value = self.has_last_value && unshared.to.include_application();
-        self.track_order(unshared, now);
+        self.track_order(unreplicated_count, now);
         if entry.is_past {
             self.past_end = self.past_end.max(entry.time.seq().next());
         }
@@ -212,10 +212,10 @@ impl TopicLog {
     /// Drops the oldest messages until the log keeps to its limits.
     fn enforce_limits(&mut self, ledger: &mut Ledger) {
         let (messages, bytes) = self.capacity();
-        while Threshold::TopicMessages.note(self.entries.len() > messages) {
+        while Threshold::TopicMessages.is_crossed_if(self.entries.len() > messages) {
             self.lose(Ending::Dropped(DropCause::TopicMessages), ledger);
         }
-        while Threshold::TopicBytes.note(self.bytes > bytes) {
+        while Threshold::TopicBytes.is_crossed_if(self.bytes > bytes) {
             self.lose(Ending::Dropped(DropCause::TopicBytes), ledger);
         }
         self.check();
@@ -304,7 +304,7 @@ impl TopicLog {
             // A message that all its readers have is not lost, even if some node has not confirmed it.
             if is_settled && (entry.is_past || stable.covers(entry.id) || is_overdue) && may_go {
                 self.settle_oldest(ledger);
-            } else if Threshold::MessageAge.note(is_overdue) {
+            } else if Threshold::MessageAge.is_crossed_if(is_overdue) {
                 self.lose(Ending::Expired, ledger);
             } else {
                 break;

@@ -324,7 +324,7 @@ impl Topics {
     pub fn shrink(&mut self, key: TopicKey, bytes: usize) {
         let (topic, ledger) = self.change(key);
         while topic.log.bytes() > bytes {
-            Threshold::NodeBytes.cross();
+            Threshold::NodeBytes.record_crossed();
             topic.log.lose(Ending::Dropped(DropCause::NodeBytes), ledger);
         }
     }

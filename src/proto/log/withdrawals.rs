@@ -47,7 +47,7 @@ impl Withdrawals {
             }
         }
         while self.order.len() > Self::MAX || self.named > Self::MAX_NAMED {
-            Threshold::Withdrawals.cross();
+            Threshold::Withdrawals.record_crossed();
             let first = self.order.pop_front().expect("a limit is exceeded");
             let (_, from) = self.taken.remove(&first).expect("`taken` has all in `order`");
             self.named -= from.named();

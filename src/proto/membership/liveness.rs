@@ -112,7 +112,7 @@ impl Liveness {
     }
 
     /// Returns whether rendezvous hashing over the live nodes assigns a dead node's session to this node.
-    pub(crate) fn falls_to_us(&self, session: SessionId) -> bool {
+    pub(crate) fn is_assigned_here(&self, session: SessionId) -> bool {
         let others = self.live().map(|node| weight(session, node));
         others.max().is_none_or(|most| weight(session, self.own) > most)
     }
@@ -183,7 +183,7 @@ mod tests {
             liveness
         });
         for session in (0..50).map(SessionId::from_bits) {
-            assert_eq!(views.iter().filter(|view| view.falls_to_us(session)).count(), 1);
+            assert_eq!(views.iter().filter(|view| view.is_assigned_here(session)).count(), 1);
         }
         assert_eq!(BTreeSet::from(views.map(|view| view.rank("job"))), BTreeSet::from([0, 1, 2]));
     }

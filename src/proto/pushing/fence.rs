@@ -26,7 +26,7 @@ use crate::{
 pub(super) const QUERY_BACKOFF: Backoff = Backoff::from_millis(250, 2_000);
 
 /// How long at most the client gets no messages, while the last owner may still report the client's position.
-const ASK_FOR: Duration = Duration::from_secs(1);
+const MAX_READ_HOLD: Duration = Duration::from_secs(1);
 
 /// How often a peer without a link is queried through other nodes, before it counts as cut off.
 const MAX_DETOURS: u8 = 4;
@@ -170,7 +170,7 @@ impl Fence {
         self.unanswered.retain_mut(|(node, detours)| {
             let Some(peer) = peers.get(*node).filter(|peer| peer.linked) else {
                 *detours += 1;
-                return !Threshold::FenceDetours.note(*detours > MAX_DETOURS);
+                return !Threshold::FenceDetours.is_crossed_if(*detours > MAX_DETOURS);
             };
             // An earlier version answers no query. It has given the session up once it has stored the claim.
             let has_given_up =
@@ -186,8 +186,9 @@ impl Fence {
     /// Ends the hold on reading once its time is over. Returns when the hold ends or the next query is due, whichever
     /// is first.
     pub(super) fn poll_timeout(&mut self, now: Instant) -> Instant {
-        let held_until = self.since + ASK_FOR;
-        self.holds_reading = self.holds_reading && !Threshold::HeldReading.note(now >= held_until);
+        let held_until = self.since + MAX_READ_HOLD;
+        self.holds_reading =
+            self.holds_reading && !Threshold::HeldReading.is_crossed_if(now >= held_until);
         if self.holds_reading { self.next_query_at.min(held_until) } else { self.next_query_at }
     }
 
@@ -199,7 +200,7 @@ impl Fence {
         replica: &Replica,
         now: Instant,
     ) -> Option<Missing> {
-        if Threshold::FenceTime.note(now >= self.since + LONGEST_WAIT) {
+        if Threshold::FenceTime.is_crossed_if(now >= self.since + LONGEST_WAIT) {
             return None;
         }
         match self.unanswered.first() {

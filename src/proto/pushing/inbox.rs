@@ -245,8 +245,8 @@ impl Inbox {
     /// Returns whether another push may be accepted.
     pub fn has_room(&self) -> bool {
         let bytes: usize = self.open.iter().map(|push| push.message.len()).sum();
-        !Threshold::OpenPushes.note(self.open.len() >= MAX_OPEN)
-            && !Threshold::OpenPushBytes.note(bytes >= MAX_OPEN_BYTES)
+        !Threshold::OpenPushes.is_crossed_if(self.open.len() >= MAX_OPEN)
+            && !Threshold::OpenPushBytes.is_crossed_if(bytes >= MAX_OPEN_BYTES)
     }
 
     /// Returns whether no push is open.
@@ -356,7 +356,7 @@ impl Inbox {
 
     /// Forgets the client runs with the lowest next numbers until at most [`MAX_RUNS`] are left.
     fn forget_runs(&mut self) {
-        while Threshold::ClientRuns.note(self.runs.len() > MAX_RUNS) {
+        while Threshold::ClientRuns.is_crossed_if(self.runs.len() > MAX_RUNS) {
             let least = self.runs.iter().min_by_key(|(_, run)| run.next).map(|(&run_id, _)| run_id);
             self.runs.remove(&least.expect("there are more runs than the limit"));
         }
@@ -398,7 +398,7 @@ impl ClientRun {
             self.missing.extend(first..next);
             self.next = next;
         }
-        while Threshold::MissingPushes.note(self.missing.len() > MAX_MISSING) {
+        while Threshold::MissingPushes.is_crossed_if(self.missing.len() > MAX_MISSING) {
             self.missing.pop_first();
         }
     }

@@ -95,8 +95,8 @@ impl Outcomes {
         answer.message = copy_of(&answer.message);
         self.0.push_back((now, answer));
         let mut bytes: usize = self.iter().map(|kept| kept.message.len()).sum();
-        while Threshold::Answers.note(self.0.len() > MAX_ANSWERS)
-            || Threshold::AnswerBytes.note(bytes > MAX_BYTES && self.0.len() > 1)
+        while Threshold::Answers.is_crossed_if(self.0.len() > MAX_ANSWERS)
+            || Threshold::AnswerBytes.is_crossed_if(bytes > MAX_BYTES && self.0.len() > 1)
         {
             bytes -= self.0.pop_front().map_or(0, |(_, oldest)| oldest.message.len());
         }
@@ -109,7 +109,7 @@ impl Outcomes {
     /// Forgets the answers that are too old.
     pub(in crate::proto) fn expire(&mut self, now: Instant) {
         self.0.retain(|(since, _)| {
-            !Threshold::AnswerAge.note(now.saturating_duration_since(*since) >= KEPT_FOR)
+            !Threshold::AnswerAge.is_crossed_if(now.saturating_duration_since(*since) >= KEPT_FOR)
         });
         if self.0.is_empty() {
             self.0.shrink_to_fit();

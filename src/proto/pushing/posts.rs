@@ -61,18 +61,18 @@ impl Posts {
     }
 
     /// Answers a local client's post with [`Posted::Later`], so that the client posts again.
-    pub(crate) fn put_off(&mut self, key: PostKey) {
+    pub(crate) fn defer(&mut self, key: PostKey) {
         self.posted.push((key, Posted::Later));
     }
 
     /// Forwards a client's post to the owner of its session, if that can be done now.
     pub(crate) fn forward(&mut self, key: PostKey, owner: NodeId, post: &Post, peers: &mut Peers) {
-        match peers.get_mut(owner).filter(|peer| peer.linked && peer.handed_on.has_room()) {
+        match peers.get_mut(owner).filter(|peer| peer.linked && peer.forwarded_posts.has_room()) {
             Some(peer) => {
-                peer.handed_on.insert(key, Encoded::post(key.0, post));
+                peer.forwarded_posts.insert(key, Encoded::post(key.0, post));
                 peers.wake(Lane::Journal, Some(owner));
             }
-            None => self.put_off(key),
+            None => self.defer(key),
         }
     }
 
@@ -85,7 +85,7 @@ impl Posts {
         peers: &mut Peers,
     ) {
         let key = PostKey(number);
-        if peers.get_mut(peer).is_some_and(|peer| peer.handed_on.remove(key)) {
+        if peers.get_mut(peer).is_some_and(|peer| peer.forwarded_posts.remove(key)) {
             self.posted.push((key, posted));
         }
     }

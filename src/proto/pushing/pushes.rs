@@ -26,7 +26,7 @@ type Answer = (SessionId, PushKey, Message);
 
 /// How long to wait for lost peers when too few are left for the configured durability. This is longer than
 /// it takes to detect a death. After that, the remaining nodes are enough.
-const SHORT_FOR: Duration = Duration::from_secs(2);
+const LOST_PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A push that will be acknowledged once everything before `next` in this node's journal is stored.
 #[derive(Debug)]
@@ -135,7 +135,8 @@ impl Pushes {
         disk: &Disk,
         now: Instant,
     ) -> Seq {
-        self.lost_peer_deadline.take_if(|until| Threshold::LostPeerTime.note(*until <= now));
+        self.lost_peer_deadline
+            .take_if(|until| Threshold::LostPeerTime.is_crossed_if(*until <= now));
         let stored = match durability.peers().min(peers.liveness.live().len()) {
             _ if self.lost_peer_deadline.is_some() => Seq::FIRST,
             0 => own,
@@ -166,7 +167,7 @@ impl Pushes {
         if are_enough {
             self.lost_peer_deadline = None;
         } else if may_return {
-            self.lost_peer_deadline = Some(now + SHORT_FOR);
+            self.lost_peer_deadline = Some(now + LOST_PEER_TIMEOUT);
         }
     }
 
@@ -259,7 +260,7 @@ mod tests {
         let stored = |now| {
             pushes.durable_until(own, Durability::Replicated(1), &peers, &Disk::default(), now)
         };
-        assert_eq!([now, now + SHORT_FOR].map(stored), [Seq::FIRST, own]);
+        assert_eq!([now, now + LOST_PEER_TIMEOUT].map(stored), [Seq::FIRST, own]);
     }
 
     #[test]

@@ -86,7 +86,7 @@ pub(in crate::proto) struct Attachment {
     /// True if the client polls and has no connection now. It may poll another node next.
     pub(in crate::proto) away: bool,
     /// True if the driver [disconnects the client gracefully](crate::proto::core::reading::graceful_disconnect) itself.
-    pub(in crate::proto) is_sent_off: bool,
+    pub(in crate::proto) disconnects_gracefully: bool,
     /// How the client left the session's previous owner, once that node has reported it.
     pub(in crate::proto) parting: Option<Parting>,
     /// The id that the client's posts must carry to confirm this attachment's marks. Set only if the client
@@ -134,7 +134,7 @@ impl Attachment {
             implied: false,
             has_offset: false,
             away: false,
-            is_sent_off: false,
+            disconnects_gracefully: false,
             parting: None,
             series: None,
             resumes: None,
@@ -249,7 +249,7 @@ impl Attachment {
     }
 
     /// Records that the client has reported how far it has read `topic`.
-    pub(in crate::proto) fn set_told(&mut self, topic: TopicKey) {
+    pub(in crate::proto) fn note_client_position(&mut self, topic: TopicKey) {
         let readers = self.readers.iter_mut().filter(|reader| reader.topic == topic);
         readers.for_each(|reader| reader.has_client_position = true);
     }
@@ -368,7 +368,7 @@ impl Attachment {
     }
 
     /// Lets the client delay its confirmations.
-    pub(in crate::proto) fn allow_patience(&mut self) {
+    pub(in crate::proto) fn allow_delayed_confirmation(&mut self) {
         self.confirmation_mode = ConfirmationMode::Delayed;
     }
 

@@ -51,7 +51,7 @@ pub struct Loan {
 pub struct LiveTopic<W> {
     pub(in crate::proto) topic: TopicKey,
     /// True if a reader may be delaying its confirmations. Only the core can ask it to confirm now.
-    pub(in crate::proto) has_patient: bool,
+    pub(in crate::proto) has_delaying_reader: bool,
     messages: VecDeque<LiveMessage>,
     /// The place of the first message in the topic's log.
     start: Cursor,
@@ -93,7 +93,7 @@ impl<W: Clone> LiveTopic<W> {
     pub fn new(topic: TopicKey) -> Self {
         Self {
             topic,
-            has_patient: false,
+            has_delaying_reader: false,
             messages: VecDeque::new(),
             start: Cursor::default(),
             readers: Slab::new(),

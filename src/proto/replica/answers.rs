@@ -26,7 +26,7 @@ impl Replica {
             // While the push is open, another node may run its handler again.
             Some(PushOutcome::Refused { .. }) | None if is_open => PushOutcome::Pending,
             Some(outcome) => outcome,
-            None if has(key.failed_for_now()) => {
+            None if has(key.temporary_failure_key()) => {
                 let reason = "the message has failed for now, and the reason is no longer known";
                 PushOutcome::Refused(Refusal::temporary(reason))
             }

@@ -168,7 +168,7 @@ impl Replica {
     fn buffer_early_op(&mut self, session: SessionId, id: MessageId, op: Op) {
         if !self.tombstones.contains_key(&session) {
             self.early_ops.push_back((session, id, op));
-            if Threshold::EarlyOperations.note(self.early_ops.len() > MAX_EARLY) {
+            if Threshold::EarlyOperations.is_crossed_if(self.early_ops.len() > MAX_EARLY) {
                 self.early_ops.pop_front();
             }
         } else if let Op::Handled { key, .. } = op {

@@ -307,7 +307,7 @@ impl Replica {
             order.push_back(origin);
         }
         if let Some(&old) = order.iter().nth_back(MAX_KNOWN_RETIRED) {
-            Threshold::RetiredNodes.cross();
+            Threshold::RetiredNodes.record_crossed();
             self.known.forget(old);
         }
         if order.len() > MAX_RETIRED

@@ -20,7 +20,7 @@ const PULL_AFTER: Duration = Duration::from_millis(500);
 
 /// The most operations of one origin that are postponed until their dependencies arrive. At the limit a
 /// further one is dropped, and its sender sends it again.
-const MAX_PUT_OFF: usize = 4_096;
+const MAX_DEFERRED: usize = 4_096;
 
 /// The most operations of one node that can be in doubt. Further ones take effect at once.
 const MAX_DOUBTED: usize = 4_096;
@@ -102,14 +102,14 @@ impl Dependencies {
             !peers.liveness.is_live(after.origin) && peers.iter().any(has_skipped_dependency);
         let is_lost = (is_dead_for(GIVE_UP_AFTER) || is_given_up) && !is_coming;
         !(replica.is_retired(after.origin)
-            || Threshold::DependencyTime.note(is_forgotten || is_lost))
+            || Threshold::DependencyTime.is_crossed_if(is_forgotten || is_lost))
     }
 
     /// Postpones an operation until its dependency arrives. An operation that is out of order is ignored.
-    pub(crate) fn put_off(&mut self, id: MessageId, op: Op, encoded: Encoded, now: Instant) {
+    pub(crate) fn defer(&mut self, id: MessageId, op: Op, encoded: Encoded, now: Instant) {
         let waiting = self.deferred.entry(id.origin).or_default();
         let is_next = waiting.back().is_none_or(|(last, ..)| last.seq.next() == id.seq);
-        if is_next && !Threshold::PostponedOperations.note(waiting.len() >= MAX_PUT_OFF) {
+        if is_next && !Threshold::PostponedOperations.is_crossed_if(waiting.len() >= MAX_DEFERRED) {
             waiting.push_back((id, op, encoded, now));
         }
     }
@@ -129,12 +129,12 @@ impl Dependencies {
     }
 
     /// Returns whether operations of an origin are postponed.
-    pub(crate) fn puts_off(&self, origin: NodeId) -> bool {
+    pub(crate) fn has_deferred(&self, origin: NodeId) -> bool {
         self.deferred.contains_key(&origin)
     }
 
     /// Returns whether operations of any origin are postponed.
-    pub(crate) fn puts_off_any(&self) -> bool {
+    pub(crate) fn has_any_deferred(&self) -> bool {
         !self.deferred.is_empty()
     }
 
@@ -180,7 +180,7 @@ impl Dependencies {
 
     /// Returns the operation to apply in place of `op`, the next one of its origin. That is `op` itself, unless it is
     /// [in doubt](DoubtedOperations). Then `op` is set aside, and the result is [`Op::Unknown`].
-    pub(crate) fn believe(&mut self, id: MessageId, op: Op, replica: &Replica) -> Op {
+    pub(crate) fn suspend_if_in_doubt(&mut self, id: MessageId, op: Op, replica: &Replica) -> Op {
         if let Op::Follows { after } = op {
             let mut followed = Position::new();
             followed.advance(after.origin, after.seq.next());
@@ -205,7 +205,12 @@ impl Dependencies {
 
     /// Applies the suspended operations of live nodes that also lack the operations which this node gave up
     /// waiting for.
-    pub(crate) fn trust_the_living(&mut self, replica: &mut Replica, peers: &Peers, now: Instant) {
+    pub(crate) fn resolve_doubts_of_live_nodes(
+        &mut self,
+        replica: &mut Replica,
+        peers: &Peers,
+        now: Instant,
+    ) {
         let lacks = |node, doubt: &DoubtedOperations, _: &Replica| {
             let peer = peers.get(node).filter(|peer| peer.linked && peers.liveness.is_live(node));
             let mut missing = doubt.missing.iter();

@@ -137,7 +137,7 @@ impl Disk {
     }
 
     /// Requests a new checkpoint, as this node has learned something that no operation contains.
-    pub(crate) fn record_all(&mut self) {
+    pub(crate) fn request_checkpoint(&mut self) {
         if let Some(recorder) = &mut self.recorder {
             recorder.interrupt();
         }

@@ -71,7 +71,7 @@ impl Tail {
         self.bytes += op.cost();
         self.ops.push_back((op, now));
         while self.ops.len() > self.limits.ops.get() || self.bytes > self.limits.bytes.get() {
-            Threshold::JournalLength.cross();
+            Threshold::JournalLength.record_crossed();
             self.pop();
         }
         self.check();

@@ -91,7 +91,7 @@ pub(in crate::proto) struct Peer {
     pub(in crate::proto) snapshot: Option<Snapshot>,
     /// The results to send for posts that the peer has forwarded to this node.
     pub(in crate::proto) posted: VecDeque<Encoded>,
-    pub(in crate::proto) handed_on: ForwardedPosts,
+    pub(in crate::proto) forwarded_posts: ForwardedPosts,
     pub(in crate::proto) fleeting: PeerQueue,
     /// True if this node must send the peer its stored position at once.
     pub(in crate::proto) have_due: bool,
@@ -147,10 +147,10 @@ pub(crate) struct ReportLane {
 }
 
 /// How many forwarded posts may await a peer's answer. At the limit, the client must post again later.
-const MAX_HANDED_ON: usize = 256;
+const MAX_FORWARDED: usize = 256;
 
 /// How many bytes of posts may wait to be sent to a peer. At the limit, the client must post again later.
-const MAX_HANDED_ON_BYTES: usize = 8 << 20;
+const MAX_FORWARDED_BYTES: usize = 8 << 20;
 
 /// The posts that were forwarded to a peer and whose results are awaited.
 #[derive(Debug, Default)]
@@ -190,8 +190,8 @@ impl ForwardedPosts {
     /// Returns whether one more post may be forwarded.
     pub(in crate::proto) fn has_room(&self) -> bool {
         let is_full =
-            self.unanswered.len() >= MAX_HANDED_ON || self.waiting_bytes >= MAX_HANDED_ON_BYTES;
-        !Threshold::ForwardedPosts.note(is_full)
+            self.unanswered.len() >= MAX_FORWARDED || self.waiting_bytes >= MAX_FORWARDED_BYTES;
+        !Threshold::ForwardedPosts.is_crossed_if(is_full)
     }
 
     /// Returns the posts that were not answered.

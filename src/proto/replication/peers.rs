@@ -92,11 +92,11 @@ impl Peers {
     /// posts that the peer has not answered.
     pub(crate) fn handle_link_down(&mut self, node: NodeId) -> Vec<PostKey> {
         let Some(peer) = self.all.get_mut(&node) else { return Vec::new() };
-        let Peer { have, answers_queries, needs_all, handed_on, .. } = std::mem::take(peer);
+        let Peer { have, answers_queries, needs_all, forwarded_posts, .. } = std::mem::take(peer);
         peer.answers_queries = answers_queries;
         peer.have = have;
         peer.needs_all = needs_all;
-        handed_on.into_unanswered().collect()
+        forwarded_posts.into_unanswered().collect()
     }
 
     pub(crate) fn handle_live(&mut self, node: NodeId) {
@@ -259,7 +259,7 @@ impl Peers {
     }
 
     /// Returns whether peers ignore this node's operations, because they remember too many nodes.
-    pub(crate) fn ignore_us(&self) -> bool {
+    pub(crate) fn is_ignored_by_peers(&self) -> bool {
         let is_full = |have: &Position| have.iter().count() > Position::MAX_OTHERS;
         let ignores = |peer: &Peer| {
             peer.linked && is_full(&peer.have) && peer.have.get(self.own) == Seq::FIRST

@@ -119,7 +119,7 @@ impl Records {
         if let Some(removed) = removed {
             let all = if is_cancelled { &mut self.cancelled } else { &mut self.finished };
             all.push_back(removed);
-            if Threshold::RemovedRecords.note(all.len() > Self::MAX_REMOVED)
+            if Threshold::RemovedRecords.is_crossed_if(all.len() > Self::MAX_REMOVED)
                 && let Some((since, name)) = all.pop_front()
             {
                 self.forget_removal(since, &name);
@@ -207,7 +207,7 @@ impl Records {
         let mut expired = Vec::new();
         let is_old = |since| now.saturating_duration_since(since) >= Self::FINISHED_FOR;
         while let Some((since, name)) = self.finished.pop_front_if(|(since, _)| is_old(*since)) {
-            Threshold::RemovedRecordAge.cross();
+            Threshold::RemovedRecordAge.record_crossed();
             self.forget_removal(since, &name);
         }
         if self.expire_at.is_none_or(|due| due <= now) {

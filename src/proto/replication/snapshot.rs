@@ -305,7 +305,7 @@ impl IncomingSnapshot {
         if self.bytes <= limit_bytes {
             self.parts.insert(index, part);
         } else {
-            Threshold::SnapshotBytes.cross();
+            Threshold::SnapshotBytes.record_crossed();
             (self.is_refused, self.parts) = (true, BTreeMap::new());
         }
     }

@@ -78,7 +78,7 @@ impl SyncState {
         let pause = self.unnoticed_pause(now);
         self.awake_at = has_peers.then_some(now);
         self.last_pause = Some((now, pause?));
-        Threshold::Pause.cross();
+        Threshold::Pause.record_crossed();
         pause
     }
 
@@ -110,7 +110,7 @@ impl SyncState {
     /// Ends the wait for peers if `is_over` is true or the deadline has passed. Returns true if this call has ended it.
     pub(crate) fn poll_caught_up(&mut self, is_over: bool, now: Instant) -> bool {
         let has_ended = |(_, until): &mut (Awaited, Instant)| {
-            is_over || Threshold::CatchUpTime.note(*until <= now)
+            is_over || Threshold::CatchUpTime.is_crossed_if(*until <= now)
         };
         self.awaited.take_if(has_ended).is_some()
     }

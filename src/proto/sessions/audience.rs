@@ -158,7 +158,7 @@ impl Audience {
 
 impl PersonSessions {
     /// Remembers a session whose attributes stay if it has only lost its connection.
-    fn note_gone(&mut self, seen: &SeenSession, now: Instant) {
+    fn record_departure(&mut self, seen: &SeenSession, now: Instant) {
         if seen.attributes.is_empty() {
             return;
         }
@@ -340,7 +340,7 @@ impl Audiences {
             (Entry::Occupied(mut here), false) => {
                 let here = here.get_mut();
                 let Ok(at) = here.sessions.binary_search(session) else { return };
-                here.note_gone(seen, now);
+                here.record_departure(seen, now);
                 if here.sessions.len() > 1 {
                     here.sessions.remove(at);
                     return;

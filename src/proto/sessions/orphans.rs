@@ -37,7 +37,7 @@ impl Orphans {
     pub(crate) fn try_admit(&mut self, owner: NodeId, now: Instant) -> bool {
         match self.doubts.get_mut(&owner).filter(|(until, _)| now < *until) {
             Some((_, 0)) => {
-                Threshold::Adoptions.cross();
+                Threshold::Adoptions.record_crossed();
                 return false;
             }
             Some((_, left)) => *left -= 1,

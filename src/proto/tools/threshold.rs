@@ -86,18 +86,18 @@ impl Threshold {
         Self::ALL.iter().copied().filter(|&one| crossed & (1 << one as u32) != 0).collect()
     }
 
-    /// Notes a crossing.
+    /// Records that the threshold is crossed, so that tests can see which thresholds they have covered.
     #[inline]
-    pub(crate) fn cross(self) {
+    pub(crate) fn record_crossed(self) {
         #[cfg(feature = "sim")]
         CROSSED.set(CROSSED.get() | 1 << self as u32);
     }
 
-    /// Notes a crossing if there is one. Returns `is_crossed`.
+    /// Returns `is_crossed`, and records a crossing for tests.
     #[inline]
-    pub(crate) fn note(self, is_crossed: bool) -> bool {
+    pub(crate) fn is_crossed_if(self, is_crossed: bool) -> bool {
         if is_crossed {
-            self.cross();
+            self.record_crossed();
         }
         is_crossed
     }

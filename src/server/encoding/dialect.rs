@@ -113,7 +113,7 @@ impl Dialect {
     /// Returns the maximum delay between a message and the mark that asks the client to confirm it.
     pub(in crate::server) fn marks_within(&self) -> Duration {
         match self.postman {
-            Some(_) if self.is_patient => PATIENT_MARK_WITHIN,
+            Some(_) if self.is_patient => DELAYED_MARK_WITHIN,
             Some(_) => POSTMAN_MARK_WITHIN,
             None => MARK_WITHIN,
         }
@@ -399,7 +399,7 @@ const MARK_WITHIN: Duration = Duration::from_millis(750);
 pub(in crate::server) const POSTMAN_MARK_WITHIN: Duration = Duration::from_millis(50);
 
 /// The maximum delay of a mark for a client with delayed confirmation, while nobody waits for its acknowledgement.
-const PATIENT_MARK_WITHIN: Duration = Duration::from_secs(6);
+const DELAYED_MARK_WITHIN: Duration = Duration::from_secs(6);
 
 #[cfg(test)]
 mod tests {

@@ -35,7 +35,7 @@ use crate::{
 };
 
 /// A bit longer than the timeout of an HTTP/2 ping. Unlike TCP's acknowledgements, such a ping crosses a TCP proxy.
-const SOUND_FOR: Duration = Duration::from_secs(42);
+const LOSS_TIMEOUT: Duration = Duration::from_secs(42);
 
 /// A topic that a client reads. Its session is detached when this is dropped.
 #[derive(Debug)]
@@ -77,9 +77,9 @@ impl GrpcSubscription {
             topic,
             name,
             asked,
-            mark: TimedMark::new(SOUND_FOR),
+            mark: TimedMark::new(LOSS_TIMEOUT),
             acks: AckTracker::default(),
-            timer: ResettableTimer::new(clock::now() + SOUND_FOR),
+            timer: ResettableTimer::new(clock::now() + LOSS_TIMEOUT),
             outcomes: Outcomes::default(),
         }
     }

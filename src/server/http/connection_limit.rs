@@ -98,7 +98,7 @@ impl ConnectionLimit {
             idle_millis: Arc::default(),
             leaving: CancellationToken::new(),
         };
-        connection_limit.keep_idle(IDLE_CONNECTION);
+        connection_limit.set_idle_timeout(IDLE_CONNECTION);
         connection_limit
     }
 
@@ -122,7 +122,7 @@ impl ConnectionLimit {
     }
 
     /// Sets the idle timeout of connections that begin from now on.
-    pub(crate) fn keep_idle(&self, idle: Duration) {
+    pub(crate) fn set_idle_timeout(&self, idle: Duration) {
         let millis = u64::try_from(idle.as_millis()).unwrap_or(u64::MAX);
         self.idle_millis.store(millis, Ordering::Relaxed);
     }
@@ -221,7 +221,7 @@ mod tests {
         let clients = ConnectionLimit::new(2, Warnings::default());
         assert!(clients.idle() > Duration::from_secs(60), "proxies keep connections for less");
         let operators = clients.for_control(1);
-        clients.keep_idle(Duration::from_secs(620));
+        clients.set_idle_timeout(Duration::from_secs(620));
         assert_eq!(operators.idle(), Duration::from_secs(620));
         clients.leave();
         assert!(operators.leaving().is_cancelled());

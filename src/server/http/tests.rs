@@ -83,7 +83,7 @@ fn start(limits: HttpLimits) -> (SocketAddr, Tasks) {
 /// Starts a server with an idle timeout.
 fn start_with(limits: HttpLimits, idle: Duration) -> (SocketAddr, Tasks) {
     let connection_limit = ConnectionLimit::new(16, Default::default());
-    connection_limit.keep_idle(idle);
+    connection_limit.set_idle_timeout(idle);
     let tasks = Tasks::default();
     let listener = TcpListener::from_std(listen("127.0.0.1:0".parse().unwrap()).unwrap()).unwrap();
     let addr = listener.local_addr().unwrap();

@@ -71,7 +71,7 @@ pub(crate) struct ConnectPolicy {
     pub(crate) subprotocols: Subprotocols,
     /// True if, at the session limit, a new session evicts the one that has been detached the
     /// longest.
-    pub(crate) gone_give_way: bool,
+    pub(crate) evicts_detached_sessions: bool,
     /// The server of Socket.IO, if there is one.
     #[cfg(feature = "socketio")]
     pub(crate) socket_io: crate::server::socketio::Mount,
@@ -93,7 +93,7 @@ impl ConnectPolicy {
             refused_origins: WarningLimiter::default(),
             hosts: Hosts::default(),
             subprotocols: Subprotocols::default(),
-            gone_give_way: false,
+            evicts_detached_sessions: false,
             #[cfg(feature = "socketio")]
             socket_io: crate::server::socketio::Mount::default(),
             switched_off: vec![Transport::Jsonp], // Any page can read its answers.

@@ -497,7 +497,7 @@ mod tests {
         let heartbeat =
             |text: &str| read(&format!("/?X-Heartbeat-Server={text}")).unwrap().heartbeat.or(every);
         assert_eq!(heartbeat("60"), Duration::from_secs(60));
-        assert_eq!(heartbeat("86400"), AskedHeartbeat::MOST_SELDOM);
+        assert_eq!(heartbeat("86400"), AskedHeartbeat::MAX_INTERVAL);
         assert_eq!(heartbeat("0"), every, "no message is sent, but the client is still pinged");
         for configured in ["25", "10", "-1", "1.5", "", "99999999999"] {
             assert_eq!(heartbeat(configured), every, "{configured:?}");

@@ -82,7 +82,7 @@ impl MeshTask {
         ClusterFacts {
             members: members.into_iter().map(|(node, addr)| (node, (addr, state(node)))).collect(),
             is_searching,
-            lacks_named: join_status.reachability().lacks_named(),
+            lacks_discovered_peer: join_status.reachability().lacks_discovered_peer(),
         }
     }
 

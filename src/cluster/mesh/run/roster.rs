@@ -49,7 +49,7 @@ impl MeshTask {
         let is_linked = |node: &NodeId| self.peers.has_accepted(*node);
         let count = members.keys().filter(|node| is_linked(node)).count();
         let answered = self.peers.answered().filter(|(_, node)| is_linked(node)).collect();
-        let may_go =
+        let without_seat =
             members.keys().filter(|node| is_linked(node) && self.may_be_refused(**node)).count();
         let explained =
             self.local.enforcer.as_ref().map(|enforcer| enforcer.lock().explained_silences());
@@ -57,7 +57,7 @@ impl MeshTask {
         let left = self.departed.iter().filter(|(_, (_, how))| *how == Departure::Left);
         let left = left.map(|(&node, _)| node).collect();
         let vacated = self.vacated.clone();
-        let links = Links { count, may_go, members, answered, explained, left, vacated };
+        let links = Links { count, without_seat, members, answered, explained, left, vacated };
         self.local.hub.join_status().handle_links(links, clock::now());
     }
 

@@ -20,7 +20,7 @@ pub(in crate::proto::core) fn add(
     for key in core.replica.topics().keys() {
         core.replica.topics_mut().get_mut(key).log.add_ages(loaded_at, age_of);
     }
-    core.disk.record_all();
+    core.disk.request_checkpoint();
     drop_expired(core, now);
 }
 

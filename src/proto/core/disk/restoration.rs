@@ -55,7 +55,7 @@ impl Restoration {
     /// Holds back an operation of another node until the snapshot is restored.
     pub(in crate::proto::core) fn hold(&mut self, id: MessageId, op: Op, encoded: Encoded) {
         let is_full = self.held.len() >= MAX_HELD || encoded.cost() > self.room_bytes;
-        if !Threshold::HeldOperations.note(is_full) {
+        if !Threshold::HeldOperations.is_crossed_if(is_full) {
             self.room_bytes -= encoded.cost();
             self.held.push((id, op, encoded));
         }
@@ -126,7 +126,7 @@ impl Core {
             self.reinstate_origins_in(&view);
             if let Some(restoring) = self.replica.begin_restore(view, parts) {
                 self.large.clear_indexes();
-                self.disk.record_all(); // No journal has the snapshot's content, so a checkpoint is needed.
+                self.disk.request_checkpoint(); // No journal has the snapshot's content, so a checkpoint is needed.
                 self.restoring = Some(Restoration {
                     restoring,
                     due: now,
@@ -145,7 +145,7 @@ impl Core {
         let Restoration { held, .. } = restoration;
         self.flight_recorder.set_now(now);
         self.flight_recorder.handle_missed();
-        self.disk.record_all();
+        self.disk.request_checkpoint();
         self.peers.tails.skip(before, self.replica.applied());
         let named =
             self.peers.iter().flat_map(|(_, peer)| peer.have.iter()).map(|(origin, _)| origin);

@@ -18,7 +18,7 @@ impl Core {
         match self.replica.owner(post.session) {
             Some(owner) if owner == self.id => self.accept_post(Poster::Client(key), post, now),
             Some(owner) => self.posts.forward(key, owner, &post, &mut self.peers),
-            None => self.posts.put_off(key),
+            None => self.posts.defer(key),
         }
         key
     }
@@ -27,7 +27,7 @@ impl Core {
     /// it still had to be sent to the owner.
     pub fn forget_post(&mut self, key: PostKey) {
         for (_, peer) in self.peers.iter_mut() {
-            peer.handed_on.remove(key);
+            peer.forwarded_posts.remove(key);
         }
     }
 

@@ -149,7 +149,7 @@ impl<'a> PushScheduler<'a> {
     }
 
     /// Returns whether a handler has asked for a push of a session that still waits, and got none.
-    pub(crate) fn are_held(core: &Core, session: SessionId) -> bool {
+    pub(crate) fn has_held_push(core: &Core, session: SessionId) -> bool {
         core.waits.get(session).is_some_and(|wait| wait.is_held)
     }
 

@@ -150,7 +150,7 @@ impl<'a> SessionEnd<'a> {
 
     /// Returns whether it is the client that has closed the session, which may still wait for its pushes.
     #[cfg(feature = "node")]
-    pub(crate) fn is_clients(&self) -> bool {
+    pub(crate) fn is_closed_by_client(&self) -> bool {
         let closed = self.core.replica.closed(self.session).map(|closed| closed.reason);
         closed.or_else(|| self.core.pushes.close_reason(self.session)) == Some(CloseReason::Client)
     }
@@ -196,7 +196,7 @@ impl<'a> SessionEnd<'a> {
 
     /// Closes an ended session that has waited for its owner, or waits for its remaining pushes.
     pub(in crate::proto::core) fn handle_timeout(&mut self, now: Instant) {
-        Threshold::OwnerTime.cross();
+        Threshold::OwnerTime.record_crossed();
         self.core.close_when_idle(self.session, CloseReason::Application, now);
     }
 

@@ -32,7 +32,7 @@ impl DelayedConfirmation {
     /// promptly](Batch::hurry).
     pub(crate) fn allow(core: &mut Core, key: AttachmentKey) {
         if let Some(attachment) = core.attachments.get_mut(key) {
-            attachment.allow_patience();
+            attachment.allow_delayed_confirmation();
         }
     }
 

@@ -15,7 +15,7 @@ impl GracefulDisconnect {
     /// Leaves it to the driver to detach a client that is asked to connect again.
     pub(crate) fn allow(core: &mut Core, key: AttachmentKey) {
         if let Some(attachment) = core.attachments.get_mut(key) {
-            attachment.is_sent_off = true;
+            attachment.disconnects_gracefully = true;
         }
     }
 
@@ -23,6 +23,6 @@ impl GracefulDisconnect {
     pub(crate) fn is_awaited(core: &Core, key: AttachmentKey) -> bool {
         core.attachments
             .get(key)
-            .is_some_and(|attachment| attachment.is_sent_off && attachment.away)
+            .is_some_and(|attachment| attachment.disconnects_gracefully && attachment.away)
     }
 }

@@ -36,7 +36,7 @@ impl Core {
             return None;
         }
         let log = &self.replica.topics().try_get(live.topic)?.log;
-        live.has_patient |= self.attachments.get(key)?.is_patient();
+        live.has_delaying_reader |= self.attachments.get(key)?.is_patient();
         self.attachments.lend(key, log, live, waiter)
     }
 
@@ -60,14 +60,14 @@ impl Core {
     /// happened in the topic, this ends all its loans instead.
     pub fn supply<W: Clone>(&mut self, live: &mut LiveTopic<W>, now: Instant) -> Vec<W> {
         let log = self.replica.topics().try_get(live.topic).map(|topic| &topic.log);
-        let must_hurry =
-            live.has_patient && DelayedConfirmation::is_any_urgent(self, [live.topic].into_iter());
+        let must_hurry = live.has_delaying_reader
+            && DelayedConfirmation::is_any_urgent(self, [live.topic].into_iter());
         if let Some(log) = log.filter(|log| !must_hurry && live.can_append(log)) {
             self.flight_recorder.set_now(now);
             let has_grown = live.append(log, now, self.flight_recorder.micros());
             return if has_grown { live.take_waiting() } else { Vec::new() };
         }
-        live.has_patient = false;
+        live.has_delaying_reader = false;
         let waiting = live.take_waiting();
         for loan in live.loans() {
             self.take_back(loan, live);

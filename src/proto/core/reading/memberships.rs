@@ -121,7 +121,7 @@ impl<'a> Memberships<'a> {
     }
 
     /// Makes a gap the next thing that the client gets of its topic.
-    pub(crate) fn tell_gap(&mut self, gap: Gap) {
+    pub(crate) fn deliver_gap(&mut self, gap: Gap) {
         if let Some(attachment) = self.core.attachments.of_mut(self.session) {
             attachment.set_missed(&gap.topic.clone(), Some(gap));
         }
@@ -131,7 +131,7 @@ impl<'a> Memberships<'a> {
     /// the client.
     pub(crate) fn begin_with(&mut self, gap: Gap) {
         if self.core.replica.has_messages_after(&gap.topic, &gap.to) {
-            self.tell_gap(gap);
+            self.deliver_gap(gap);
         }
     }
 
@@ -166,7 +166,7 @@ impl<'a> Memberships<'a> {
             self.core.follow_journal(join.node, join.seq.next(), now);
         }
         self.commit_leave(topic, until, now)?;
-        self.tell_end(topic, reason);
+        self.report_channel_end(topic, reason);
         Ok(())
     }
 
@@ -183,7 +183,7 @@ impl<'a> Memberships<'a> {
         let Some(member) = member.filter(|member| member.is_gated()) else { return Ok(()) };
         let (choice, is_open) = (member.choice, member.until.is_none());
         if let Some(reason) = reason.filter(|_| is_open) {
-            self.tell_end(topic, reason);
+            self.report_channel_end(topic, reason);
         }
         if is_open && choice.has(Choice::APPLICATION) {
             self.commit_join(topic, Choice::APPLICATION, None, now)?;
@@ -288,7 +288,7 @@ impl<'a> Memberships<'a> {
 
     /// Queues the event that notifies the client of a channel's end. A membership without a recorded choice may be a
     /// channel, so it gets the event too. Clients ignore notices about channels that they do not have.
-    pub(in crate::proto::core) fn tell_end(&mut self, topic: &TopicName, reason: &str) {
+    pub(in crate::proto::core) fn report_channel_end(&mut self, topic: &TopicName, reason: &str) {
         let replica = &self.core.replica;
         let is_other_topic =
             replica.session(self.session).is_some_and(|known| *known.path != **topic);

@@ -354,7 +354,7 @@ fn a_dead_node_with_postponed_operations_is_not_forgotten() {
     };
     hear(&mut nodes, 0, Op::Follows { after: MessageId::new(stranger, Seq::FIRST) });
     nodes.pass(Duration::from_secs(14), Duration::from_millis(500));
-    assert!(nodes.get(1).dependencies.puts_off(three));
+    assert!(nodes.get(1).dependencies.has_deferred(three));
     nodes.pass(Duration::from_secs(20), Duration::from_millis(500));
     assert!(nodes.get(1).replica().is_retired(three), "in the end it is");
 }

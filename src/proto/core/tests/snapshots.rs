@@ -145,7 +145,8 @@ fn a_failure_whose_answer_is_forgotten_still_says_whether_it_may_pass() {
     let (now, core) = (nodes.now, nodes.get(1));
     for (id, may_pass) in [(7, false), (8, true)] {
         let key = PushKey::event(id, 1);
-        let markers = [Some(key.clone()), key.failed(), key.failed_for_now().filter(|_| may_pass)];
+        let markers =
+            [Some(key.clone()), key.failed(), key.temporary_failure_key().filter(|_| may_pass)];
         for marker in markers.iter().flatten() {
             core.note_push(session(), marker, now);
         }

@@ -30,7 +30,7 @@ pub(super) struct NamedKeys {
 impl NamedKeys {
     /// Remembers a name, and forgets the oldest one at the limit.
     pub(super) fn push(&mut self, name: Arc<str>, since: Instant) {
-        if Threshold::NamedPushes.note(self.names.len() >= MAX_NAMED) {
+        if Threshold::NamedPushes.is_crossed_if(self.names.len() >= MAX_NAMED) {
             self.names.pop_front();
             self.hashes.pop_front();
         }
@@ -43,7 +43,7 @@ impl NamedKeys {
     pub(super) fn has(&self, name: &str, now: Instant) -> bool {
         let is_old = |since| now.saturating_duration_since(since) >= NAMED_FOR;
         let is_match = |(since, known): &(Instant, Arc<str>)| {
-            **known == *name && !Threshold::NamedPushAge.note(is_old(*since))
+            **known == *name && !Threshold::NamedPushAge.is_crossed_if(is_old(*since))
         };
         // A known name is usually a recent one.
         self.hashes.contains(&hash_of(name)) && self.names.iter().rev().any(is_match)

@@ -118,7 +118,7 @@ impl Peers {
     }
 
     /// Schedules sending the operations that wait for the next beat, if there are any.
-    pub(in crate::proto) fn hurry_batch(&mut self) {
+    pub(in crate::proto) fn flush_batch(&mut self) {
         if self.batching.operations_at().is_some() {
             self.send_batch();
         }
@@ -155,7 +155,7 @@ impl Peers {
     }
 
     /// Announces whether this node needs every message at once, to each linked peer that lacks the current value.
-    pub(in crate::proto) fn tell_needs(&mut self, all_messages: bool) {
+    pub(in crate::proto) fn announce_needs(&mut self, all_messages: bool) {
         let has_changed =
             |peer: &mut Peer| peer.announced_needs.replace(all_messages) != Some(all_messages);
         for node in self.linked() {
@@ -168,7 +168,7 @@ impl Peers {
     /// Schedules a confirmation to `origin` after this node has applied one of its operations. The confirmation is sent
     /// at once if the operation is urgent (`may_wait` is false), or if the origin runs an earlier version. After an
     /// urgent operation, the origin also gets this node's batched operations at once.
-    pub(in crate::proto) fn answer_origin(&mut self, origin: NodeId, may_wait: bool) {
+    pub(in crate::proto) fn schedule_confirmation(&mut self, origin: NodeId, may_wait: bool) {
         let Some(peer) = self.all.get_mut(&origin).filter(|peer| peer.linked) else { return };
         if !may_wait || peer.needs_all.is_none() {
             peer.confirmation_due = true;
@@ -273,7 +273,7 @@ impl Peers {
         }
         // Posts have their own byte limit, so that posts and operations cannot starve each other.
         frames.extend(frames_up_to(limit_bytes, || {
-            peer_state.posted.pop_front().or_else(|| peer_state.handed_on.pop())
+            peer_state.posted.pop_front().or_else(|| peer_state.forwarded_posts.pop())
         }));
         if bytes < limit_bytes {
             let mut left = Budget { messages: usize::MAX, bytes: limit_bytes };

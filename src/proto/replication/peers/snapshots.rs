@@ -37,7 +37,7 @@ const DONOR_TIMEOUT_EACH: Duration = Duration::from_micros(50);
 const MAX_AHEAD: u64 = 1 << 20;
 
 /// How long to wait for the rest of a snapshot after its last part came.
-const ARRIVING_FOR: Duration = Duration::from_secs(60);
+const INCOMING_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The replica from which a node serves its peers, and the facts that decide whether it sends a snapshot.
 #[derive(Clone, Copy, Debug)]
@@ -96,7 +96,7 @@ impl Peers {
             if peer_state.snapshot.is_some() || waits {
                 return;
             }
-            Threshold::SnapshotTime.cross();
+            Threshold::SnapshotTime.record_crossed();
             refused = offer.refused + 1;
         }
         self.snapshots_made += 1;
@@ -166,7 +166,8 @@ impl Peers {
         for peer in self.all.values_mut() {
             peer.arriving.take_if(|snapshot| {
                 let silent_for = now.saturating_duration_since(snapshot.since);
-                Threshold::SnapshotPartTime.note(!snapshot.is_whole() && silent_for >= ARRIVING_FOR)
+                Threshold::SnapshotPartTime
+                    .is_crossed_if(!snapshot.is_whole() && silent_for >= INCOMING_SNAPSHOT_TIMEOUT)
             });
         }
     }

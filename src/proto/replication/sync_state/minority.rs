@@ -57,7 +57,7 @@ impl Minority {
     }
 
     /// Returns until when a node with so many `live` peers lets no session expire.
-    pub(crate) fn spares_until(&self, live: usize, now: Instant) -> Option<Instant> {
+    pub(crate) fn expiry_suspended_until(&self, live: usize, now: Instant) -> Option<Instant> {
         self.minority_until(live, now).or_else(|| self.grace_until.filter(|until| now < *until))
     }
 
@@ -68,7 +68,7 @@ impl Minority {
     /// Returns until when this node counts as in the minority, if it has lost more peers than there are live nodes.
     fn minority_until(&self, live: usize, now: Instant) -> Option<Instant> {
         let &(_, until) = self.lost.back().filter(|_| self.lost.len() > live + 1)?;
-        (!Threshold::MinorityTime.note(until <= now)).then_some(until)
+        (!Threshold::MinorityTime.is_crossed_if(until <= now)).then_some(until)
     }
 }
 
@@ -82,15 +82,15 @@ mod tests {
         let (limits, now) = (CoreLimits::default(), start());
         let mut minority = Minority::default();
         minority.handle_lost(node(2), &limits, now);
-        assert_eq!(minority.spares_until(0, now), None, "one of two is no minority");
+        assert_eq!(minority.expiry_suspended_until(0, now), None, "one of two is no minority");
 
         minority.handle_lost(node(3), &limits, now);
-        assert_eq!(minority.spares_until(1, now), None, "nor are two of four");
-        assert_eq!(minority.spares_until(0, now), Some(now + limits.dead_kept));
-        assert_eq!(minority.spares_until(0, now + limits.dead_kept), None);
+        assert_eq!(minority.expiry_suspended_until(1, now), None, "nor are two of four");
+        assert_eq!(minority.expiry_suspended_until(0, now), Some(now + limits.dead_kept));
+        assert_eq!(minority.expiry_suspended_until(0, now + limits.dead_kept), None);
 
         minority.handle_found(node(3), 0, limits.session_kept, now);
-        assert_eq!(minority.spares_until(1, now), Some(now + limits.session_kept));
+        assert_eq!(minority.expiry_suspended_until(1, now), Some(now + limits.session_kept));
     }
 
     #[test]
@@ -99,7 +99,7 @@ mod tests {
         let mut minority = Minority::default();
         for crashed in 2..10 {
             minority.handle_lost(node(crashed), &limits, now);
-            assert_eq!(minority.spares_until(1, now), None);
+            assert_eq!(minority.expiry_suspended_until(1, now), None);
             minority.handle_found(node(crashed + 100), 1, limits.session_kept, now);
         }
     }

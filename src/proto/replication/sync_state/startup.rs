@@ -181,7 +181,7 @@ mod tests {
     };
 
     /// Each step has its second, the number of peers, what they have, and what the node has.
-    fn lacks<const N: usize>(steps: [(u64, usize, u64, u64); N]) -> [Option<u64>; N] {
+    fn missing_operations<const N: usize>(steps: [(u64, usize, u64, u64); N]) -> [Option<u64>; N] {
         let at = |next| Position::from_iter([(node(1), Seq::new(next))]);
         let began = start();
         let mut startup = Startup::default();

@@ -16,11 +16,11 @@ pub(crate) enum AskedHeartbeat {
 
 impl AskedHeartbeat {
     /// The longest interval that a client can get.
-    pub(super) const MOST_SELDOM: Duration = Duration::from_secs(300);
+    pub(super) const MAX_INTERVAL: Duration = Duration::from_secs(300);
 
     /// The shortest interval that a postman client can ask for. The script takes heartbeats that are less than 3 s
     /// apart for the progress of an upload.
-    const MOST_OFTEN: Duration = Duration::from_secs(5);
+    const MIN_INTERVAL: Duration = Duration::from_secs(5);
 
     pub(super) fn read(seconds: &str) -> Self {
         match seconds.parse::<u32>() {
@@ -36,7 +36,7 @@ impl AskedHeartbeat {
     pub(crate) fn or(self, configured: Duration) -> Duration {
         match self {
             Self::Default | Self::Off => configured,
-            Self::Every(asked) => asked.clamp(configured, configured.max(Self::MOST_SELDOM)),
+            Self::Every(asked) => asked.clamp(configured, configured.max(Self::MAX_INTERVAL)),
         }
     }
 
@@ -45,7 +45,7 @@ impl AskedHeartbeat {
     pub(crate) fn interval(self, configured: Duration, is_postman: bool) -> Duration {
         match self {
             Self::Every(asked) if is_postman && asked < configured => {
-                asked.max(Self::MOST_OFTEN).min(configured)
+                asked.max(Self::MIN_INTERVAL).min(configured)
             }
             _ => self.or(configured),
         }
