@@ -89,7 +89,8 @@ impl Hub {
         &self.join_status
     }
 
-    /// Returns how far this node is behind, while it catches up after its start.
+    /// Returns a text that says how many operations this starting node lacks, and how many KiB (`bytes >> 10`) it has
+    /// of the largest snapshot that a peer is sending. Returns `None` unless the node is at the stage `Behind`.
     fn why_behind(&self) -> Option<String> {
         let Stage::Behind(operations) = self.advance_stage() else { return None };
         let why =
@@ -122,6 +123,8 @@ impl Hub {
 
     /// Waits until this node is first ready: for a few seconds while it searches for its cluster, and then for
     /// `catch_up_timeout`. Returns the reason if the node is still not ready.
+    ///
+    /// A node that has caught up, but has no licensed seat, is not ready either. `None` means that the node is ready.
     ///
     /// # Cancel safety
     ///

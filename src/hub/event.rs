@@ -68,8 +68,8 @@ impl Payload {
         self.with_attachments(self.json.clone())
     }
 
-    /// Decodes a handler's answer. With `is_event`, a text may be an encoded argument list. Any other message
-    /// becomes the only argument.
+    /// Converts a handler's answer to the arguments of a Socket.IO acknowledgement. If `is_event` is true and the
+    /// message is an encoded list of arguments, returns that list. Otherwise the whole message is the only argument.
     pub(crate) fn of_answer(message: &Message, is_event: bool) -> Self {
         let arguments = || {
             let (json, attachments) = lines(message.as_text()?)?;
@@ -127,8 +127,8 @@ pub(crate) struct DecodedEvent<'a> {
 }
 
 impl<'a> DecodedEvent<'a> {
-    /// Reads a message of a topic. With `is_event`, a text may be an event. Any other message becomes the
-    /// only argument of the event [`MESSAGE`].
+    /// Converts a topic's message to a Socket.IO event. If `is_event` is true and the message is an encoded event,
+    /// returns that event. Otherwise returns the event [`MESSAGE`], with the whole message as its only argument.
     pub(crate) fn read(message: &'a Message, is_event: bool) -> Self {
         let Some(text) = message.as_text() else {
             let json = format!("[\"{MESSAGE}\",{PLACEHOLDER}").into();
@@ -150,6 +150,8 @@ impl<'a> DecodedEvent<'a> {
     }
 
     /// Decodes a text as an event. Returns `None` if it is no encoded event, or its name is reserved.
+    ///
+    /// The result's JSON lacks the closing bracket of its array.
     fn read_event(text: &'a str) -> Option<Self> {
         if !text.starts_with("[\"") {
             return None;
@@ -215,7 +217,8 @@ impl Emitted {
         key.filter(|key| !key.is_empty())
     }
 
-    /// Returns the idempotency key and the message for a plain handler. `None` if there is no key.
+    /// Converts the event `emit("message", data, key)` to an idempotency key and a message for a raw route's handler.
+    /// Returns `None` if the event has another name or other arguments.
     pub(crate) fn to_push(&self) -> Option<(String, Message)> {
         let arguments: Vec<&RawValue> = serde_json::from_str(&self.payload.json).ok()?;
         let [message, _] = arguments[..] else { return None };

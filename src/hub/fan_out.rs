@@ -43,6 +43,9 @@ pub(crate) trait FanOutTarget: Send + Sync {
 }
 
 /// Starts writing new messages to these clients, in fan-out loops or in their own tasks.
+///
+/// Each loop is a new task that serves a share of the clients. Fewer than `MIN_CLIENTS` are not worth a loop, so their
+/// own tasks are woken. For those left over at the end, dropping `waiting` does that.
 pub(super) fn write_to(
     clients: impl IntoIterator<Item = Weak<dyn FanOutTarget>, IntoIter: ExactSizeIterator>,
     tasks: &Tasks,
@@ -74,7 +77,11 @@ pub(super) struct DirectWrites {
 }
 
 impl DirectWrites {
-    /// Takes the clients and writes to them, unless they are too many or the time is used up.
+    /// Writes new messages to `clients` on the calling thread, and empties the list. Leaves the list unchanged if it is
+    /// too long, or if this thread has used up its share of time for such writes.
+    ///
+    /// Each write moves `paced_until` ahead by `DIRECT_SHARE` times its duration. The share is used up while
+    /// `paced_until` is `DIRECT_AHEAD` or more in the future.
     pub(super) fn try_write(&self, clients: &mut Vec<Weak<dyn FanOutTarget>>) {
         if !(1..=CLIENTS_PER_GROUP).contains(&clients.len()) {
             return;

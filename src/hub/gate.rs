@@ -271,6 +271,9 @@ impl Gate {
     /// Finds out who makes a request. `topic` is the topic of its path, if it has one. Puts the application's headers
     /// for the response into `added`.
     ///
+    /// If the client's credential may still follow its request, as with Socket.IO, a final refusal is ignored here. The
+    /// client is then returned unidentified, and `admit` authenticates it again.
+    ///
     /// # Errors
     ///
     /// The application refuses the client, or the client's credential has expired.
@@ -307,7 +310,11 @@ impl Gate {
         }
     }
 
-    /// Admits a client to a topic. If the node is behind, the client first waits in the load queue.
+    /// Asks the guards whether a client may use a topic as `intent` says, and returns its permit. The client first
+    /// waits while the node is overloaded, and for a short time while the node is starting.
+    ///
+    /// If the user is removed from a topic or signed out while the guards decide, their answer may be stale. They are
+    /// then asked again, up to `MAX_ATTEMPTS` times in all.
     ///
     /// # Errors
     ///
@@ -393,7 +400,7 @@ impl Gate {
         admitted
     }
 
-    /// Asks `authenticate` whether a client at `path` is still its user.
+    /// Authenticates a client again for `path`, and checks that it is still the same user as before.
     ///
     /// # Errors
     ///
@@ -423,7 +430,12 @@ impl Gate {
         self.guards.iter().map(|(template, _)| template).chain(self.channels.templates())
     }
 
-    /// Asks all guards in the order that the module's comment lists, and records their answers in `permit`.
+    /// Asks all guards, records their answers in `permit`, and returns the first refusal. `has_guard` is true if the
+    /// topic's route has a guard of its own.
+    ///
+    /// The order is: authentication, the route's guard, the guards of matching patterns, the rate limits, the channel's
+    /// guard, and a dry run of the handler's `ready`. The dry run is for a client without a session at that path,
+    /// unless a guard has the route's own pattern. A client that may read but not write is admitted as read-only.
     async fn ask_guards(
         &self,
         hub: &Hub,
@@ -471,7 +483,11 @@ impl Gate {
         Ok(())
     }
 
-    /// Asks `authenticate`, with the canonical path of `topic` in place of the request's own.
+    /// Returns the client's user, if any, and the application's headers for the response. Refuses an expired
+    /// credential.
+    ///
+    /// The application's function sees the canonical path of `topic`, if given, in place of the request's own. It is
+    /// not called again for a request that has already passed the sign-in of an `App`.
     async fn authenticate(
         &self,
         requester: &Requester,
@@ -501,7 +517,8 @@ impl Gate {
         Ok((principal, headers))
     }
 
-    /// Asks every guard whose pattern matches.
+    /// Asks each guard whose pattern matches `topic` whether the client may read it, or write to it if `is_write`.
+    /// Returns the first refusal.
     async fn authorize(
         &self,
         requester: &Requester,

@@ -92,7 +92,10 @@ impl JoinStatus {
         self.update(now, |search| search.is_seed = true);
     }
 
-    /// Records the current links. Any link ends the search, and enough links satisfy `min_nodes`.
+    /// Records this node's current links to peers. Any link ends the search for the cluster.
+    ///
+    /// Once enough peers are linked for `min_nodes`, `wanted_peers` becomes zero for good, so a later loss does not
+    /// make the node unready. Peers that may still leave for lack of a licensed seat do not count.
     pub(crate) fn handle_links(&self, links: Links, now: Instant) {
         if links.count > 0 {
             *self.search.lock() = None;
@@ -148,7 +151,11 @@ impl JoinStatus {
 }
 
 impl Search {
-    /// Returns why the search must continue, if it must.
+    /// Returns why this node must keep searching for its cluster, or `None` if it may start alone.
+    ///
+    /// `since` is when other nodes could first answer. `refused` and `named` are when a peer last refused this node,
+    /// and when discovery last named another node. Each of these two counts only while it is recent. A node that is one
+    /// of its own seeds does not wait for named nodes.
     fn obstacle(&self, now: Instant) -> Option<&'static str> {
         let counts = |at: Option<Instant>| at.is_some_and(|at| now < at + FAILURE_COUNTS_FOR);
         match self.since {

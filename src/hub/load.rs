@@ -73,6 +73,7 @@ impl Hub {
 }
 
 impl Load {
+    /// Creates the load of an idle node. `late_at` starts at the maximum, so the runtime does not count as late yet.
     pub(super) fn new() -> Self {
         Self {
             started: clock::now(),
@@ -110,7 +111,11 @@ impl Load {
         self.is_ahead.load(Relaxed) || self.nanos(now) >= self.late_at.load(Relaxed)
     }
 
-    /// Measures the delay of the caller's runtime, until the node ends.
+    /// Measures how late the caller's runtime wakes a sleeping task, again and again until the node ends. Measures less
+    /// often while no client has work for the node.
+    ///
+    /// `late_at` tells other tasks from when the node counts as overloaded unless this task has run again. It is 0 (at
+    /// once) after a late wake-up, and `u64::MAX` (never) once the node has ended.
     async fn probe(&self, tasks: &Tasks) {
         let mut delay = Duration::ZERO;
         let mut idle_probes: u32 = 0;
@@ -140,6 +145,8 @@ impl Load {
     }
 
     /// Returns the load figures for operators.
+    ///
+    /// `slowed` and `late` have one bit for each of the last 16 probes. The longest times cover two periods.
     pub(crate) fn figures(&self) -> LoadFigures {
         let probes = self.probes.lock();
         let [before, current] = probes.longest;
@@ -242,6 +249,9 @@ struct Longest {
 
 impl Probes {
     /// Records the result of one probe, and begins a new period if the current one is over.
+    ///
+    /// `waits` is how often clients have waited for a turn in total. `slowed` and `late` keep one bit for each recent
+    /// probe: whether a client has waited since the probe before, and whether the runtime was late.
     fn add(&mut self, found: Longest, waits: u64, now: Instant) {
         self.count += 1;
         self.slowed = self.slowed << 1 | u16::from(waits != self.waits);

@@ -273,6 +273,9 @@ impl Hub {
 
     /// Runs `act` on the core, and then does the work that follows from it.
     ///
+    /// Also notes how many topics `act` has created, for the rate limit on new topics, and samples the latency of a
+    /// message that it has published.
+    ///
     /// # Panics
     ///
     /// Panics if `act` does. The node then [fails](failing).
@@ -356,6 +359,8 @@ impl Hub {
     }
 
     /// Attaches a client that has passed the gate, and has `waited` for this node to catch up: see [`Core::attach`].
+    ///
+    /// `asked` is the session that the client wants to resume, and `fresh` is the id for a new one if it cannot.
     pub(crate) fn attach_after(
         &self,
         waited: Duration,
@@ -402,6 +407,9 @@ impl Hub {
 
     /// Does the same as [`detach`](Self::detach), but keeps the session for `at_most`. Calls the handler's `detached`
     /// if the session continues without a client.
+    ///
+    /// If this node has sent the client away, that reason replaces `why`. The session is never kept longer than the
+    /// node's own limit, which also applies if `at_most` is `None`.
     pub(crate) fn detach_for(
         &self,
         key: AttachmentKey,
@@ -474,7 +482,8 @@ impl Hub {
         }
     }
 
-    /// Starts a watch with `watch`, and waits for its verdict. Returns `None` if the node ends first.
+    /// Waits for the outcome of a message. `watch` tells the core what to wait for, and returns the key under which the
+    /// core reports the outcome. Returns `None` if the node ends first.
     ///
     /// # Cancel safety
     ///
@@ -494,6 +503,8 @@ impl Hub {
     }
 
     /// Passes a client's post to the core, and waits for the outcome: see [`Core::post`].
+    ///
+    /// A post is a message from a client without a session. Returns `Posted::Later` if the node ends first.
     ///
     /// # Cancel safety
     ///
@@ -528,7 +539,8 @@ impl Hub {
         self.call(buffered_calls.unwrap_or_default());
     }
 
-    /// Calls the handlers of sessions, until the node ends.
+    /// Queues each call for the handler of its session, and counts the sessions that have ended. Queues nothing once
+    /// the node has ended.
     fn call(&self, calls: impl IntoIterator<Item = (SessionRecord, Call)>) {
         for (session, call) in calls {
             if let Call::Disconnect(reason) = call {

@@ -92,6 +92,7 @@ pub(crate) trait HandlerCall: Send + 'static {
 }
 
 impl HandlerCall for Call {
+    /// Returns the size of the client's data in this call, which counts toward the mailbox's limit.
     fn bytes(&self) -> usize {
         match self {
             Self::Message(message) | Self::Asked(message, _) => message.len(),
@@ -131,6 +132,8 @@ impl HandlerCall for Call {
     /// Merges a gap into the queued gap of the same topic, and `Resumed` or `Detached` into a queued call of
     /// the same kind, which reports the client's state at the time it runs. So few of these calls queue up,
     /// however slow the handler is.
+    ///
+    /// Returns true if this call was merged, and so must not be queued.
     fn try_merge<'a>(&self, mut waiting: impl DoubleEndedIterator<Item = &'a mut Self>) -> bool {
         let gap = match self {
             Self::Gap(gap) => gap,
@@ -310,8 +313,10 @@ impl<C: HandlerCall> Mailbox<C> {
         }
     }
 
-    /// Calls the handler. After a panic, or an error that ends the session, the handler receives
-    /// only the last call.
+    /// Calls the handler, logs an error or a panic, and returns the result.
+    ///
+    /// An error with a `failure` refuses only this message. Any other error, or a panic, ends the session. The handler
+    /// then receives only the call that reports the end.
     async fn call_handler(&self, call: C) -> Result<(), Close> {
         let is_last = call.is_last();
         let result = AssertUnwindSafe(async { self.handler.call(call).await }).catch_unwind().await;

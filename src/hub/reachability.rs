@@ -160,7 +160,8 @@ impl Reachability {
         self.update(WARN_AFTER_START, now);
     }
 
-    /// Replaces the peers that a source of discovery names.
+    /// Records a successful lookup: replaces the peers that the discovery source with the index `source` names. Each
+    /// peer is a list of alternative addresses.
     pub(crate) fn handle_named(
         &mut self,
         source: usize,
@@ -173,6 +174,9 @@ impl Reachability {
     }
 
     /// Records a failed lookup of a discovery source, and classifies the failure.
+    ///
+    /// A repeated failure is `Expected` for `WARN_AFTER_START`, because the nodes may still be starting. It also is if
+    /// each peer that the source last named has a known reason not to answer. Otherwise it is `Lasting`.
     pub(crate) fn handle_lookup_failed(&mut self, source: usize, now: Instant) -> FailedLookup {
         let Some(&since) = self.failing.get(&source) else {
             self.failing.insert(source, now);
@@ -242,7 +246,8 @@ impl Reachability {
         self.update(WARN_AFTER_LOSS, now);
     }
 
-    /// Returns the addresses to dial. The mesh itself dials the members that have no link.
+    /// Returns the addresses to dial: those of discovered peers that do not answer, and the advertised address of each
+    /// peer that is linked only through another address. The mesh itself dials the members that have no link.
     pub(crate) fn to_dial(&self) -> Vec<SocketAddr> {
         let addrs = self.missing.keys().flat_map(|missing| match missing {
             Missing::Named(addrs) => addrs.as_slice(),
@@ -270,6 +275,10 @@ impl Reachability {
     }
 
     /// Returns the kind and the text of each current warning. `is_cut_off` is true if all peers have gone silent.
+    ///
+    /// The kinds are `alone` (no or too few peers), `peers` (a discovered peer does not answer, but others do), and
+    /// `address` (a member does not answer at its advertised address). While the backplane is away or has just
+    /// returned, missing peers cause no warning.
     pub(crate) fn warnings(&self, is_cut_off: bool, now: Instant) -> Vec<(&'static str, String)> {
         let [mut alone, mut peers, mut address] = [const { Vec::new() }; 3];
         match self.backplane {
@@ -307,7 +316,11 @@ impl Reachability {
         format!("{}: {}", facts.join("; "), advice.join("; "))
     }
 
-    /// Returns the peers whose silence has left this node without a link. A goodbye may still be on its way at first.
+    /// Returns a finding and advice for each peer that went silent at most `WARN_AFTER` before this node lost its last
+    /// link, or later.
+    ///
+    /// Returns nothing for `GOODBYE_WITHIN` after that loss, because a peer's goodbye may still arrive and show that it
+    /// left on purpose. Also returns nothing if the licence explains the loss.
     fn last_losses(&self, now: Instant) -> Vec<(String, Advice)> {
         let Some(alone_since) = self.alone_since.filter(|since| now >= *since + GOODBYE_WITHIN)
         else {

@@ -115,6 +115,7 @@ struct LastLoad {
 type Permits = [OwnedSemaphorePermit; 2];
 
 impl Default for SharedStateLoader {
+    /// Creates a loader without functions. Periodic version checks may use only half of the permits for loads.
     fn default() -> Self {
         Self {
             loaders: Vec::new(),
@@ -149,8 +150,8 @@ impl SharedStateLoader {
         Ok(())
     }
 
-    /// Adds the functions of a pattern so that they win over those that were added before. The error says what is
-    /// invalid.
+    /// Adds the load function of a pattern, and optionally its version function with the interval of its checks. Moves
+    /// each to the front of its list, because the first match wins. The error says what is invalid.
     #[cfg(feature = "live")]
     pub(crate) fn prefer(
         &mut self,
@@ -168,6 +169,8 @@ impl SharedStateLoader {
     }
 
     /// Sets how many loads run at once. The error says what is invalid.
+    ///
+    /// Periodic version checks may use only half of these, so that they leave room for clients.
     pub(crate) fn set_loads(&mut self, loads: usize) -> Result<(), String> {
         if !(1..=10_000).contains(&loads) {
             return Err("`state_loads` must be from 1 to 10,000".to_owned());
@@ -206,7 +209,11 @@ pub(crate) struct ClientLoader<'a> {
 }
 
 impl ClientLoader<'_> {
-    /// Returns the state as it is after this call began. Returns `None` if no load could begin in time.
+    /// Returns the result of a load that started after this call, so it is never stale. Returns `None`, and warns, if
+    /// no load could begin in time.
+    ///
+    /// The clients of one topic wait together, so that they can share a load. One topic may use only three quarters of
+    /// the node's concurrent loads, which leaves room for other topics.
     ///
     /// # Errors
     ///
@@ -244,7 +251,8 @@ impl ClientLoader<'_> {
         Some(answer?.map_err(|denial| hub.gate().coded(topic, denial)))
     }
 
-    /// Returns the version for a check, which is due `every` so often. `None` if the state has no versions.
+    /// Loads the state's current version for a periodic check, whose interval is `every`. Returns `None` if the state
+    /// has no versions. Warns if the check has to wait long for a permit, and keeps waiting.
     ///
     /// # Errors
     ///
@@ -274,6 +282,12 @@ impl ClientLoader<'_> {
 
     /// Answers a request from the last load if that began after the client asked, and otherwise runs a load. Returns
     /// `None` if no permit became free in time.
+    ///
+    /// Requests are numbered, and `last.answers` is the highest number that the last load may answer. Shared loads run
+    /// one at a time, `SPACING` apart. If the client has a version, only the version is loaded at first.
+    ///
+    /// A client loads alone if it wants older rows of a list, if it needs the data of a private state, if the shared
+    /// load has other rows, or if it has waited `OVERTAKE_AFTER` for its turn.
     async fn answer(
         &self,
         waiting: &WaitingClients,
@@ -332,8 +346,11 @@ impl ClientLoader<'_> {
         }
     }
 
-    /// Runs the application's loader in a task, and waits for its result. Unless `is_whole`, the function for versions
-    /// is enough.
+    /// Runs the application's load function in a task, and waits for its result. If `is_whole` is false, only the
+    /// version is needed, so the cheaper version function runs instead, if the topic has one.
+    ///
+    /// A refusal is passed on. A failure, a panic or a timeout is logged, and becomes a temporary refusal. After a
+    /// timeout, the task keeps running with its permits until `ABANDON_AFTER`.
     async fn run_loader(
         &self,
         permits: Permits,

@@ -408,6 +408,8 @@ impl Histogram {
         self.sum_micros.fetch_add(micros, Relaxed);
     }
 
+    /// Returns this histogram with cumulative counts: for each bound, how many durations were within it. The last entry
+    /// has no bound, and counts all.
     pub(crate) fn times(&self) -> Times {
         let buckets: Vec<_> = self.buckets.iter().map(|bucket| bucket.load(Relaxed)).collect();
         let bounds = BOUNDS_MICROS.iter().map(|&bound| Some(Duration::from_micros(bound)));

@@ -137,6 +137,9 @@ impl StoreWriter {
 }
 
 /// Reports a write that does not return, so that nothing waits for it and operators see it.
+///
+/// `steps` rises before and after each write, so it is odd during one. The disk counts as stalled once
+/// `STALLED_FROM_CHECKS` checks in a row find the same odd value.
 async fn watch_for_stalls(hub: Weak<Hub>, status: Arc<StoreStatus>) {
     let mut last_step: u64 = 0;
     let mut checks: u32 = 0;
@@ -166,6 +169,9 @@ async fn watch_for_stalls(hub: Weak<Hub>, status: Arc<StoreStatus>) {
 }
 
 /// Writes until the node has ended or the store is closed.
+///
+/// After a disk error, tries again with growing pauses. A panic fails the node. At the end, releases the store's
+/// directory, and reports that the thread has ended.
 fn write(hub: &Weak<Hub>, status: &StoreStatus, mut store: DiskStore<impl Files>) {
     let written = AssertUnwindSafe(|| {
         let mut failures: u32 = 0;
@@ -231,6 +237,9 @@ fn try_back_off(hub: &Weak<Hub>, status: &StoreStatus, pause: Duration) -> bool 
 }
 
 /// Writes until the node ends or the store is closed. Returns an error if the disk fails.
+///
+/// First restarts a store that has failed. Sleeps while there is nothing to write. `steps` rises before and after each
+/// batch, so that `watch_for_stalls` can detect a write that hangs.
 fn write_all(
     hub: &Weak<Hub>,
     status: &StoreStatus,
@@ -271,6 +280,9 @@ enum BatchOutcome {
 }
 
 /// Stores all queued records, and a part of a checkpoint.
+///
+/// `is_checkpointing` stays true between calls until the checkpoint is complete. A store that has failed counts as
+/// working again only then. Returns whether there was anything to write.
 fn write_batch(
     hub: &Hub,
     status: &StoreStatus,

@@ -47,6 +47,8 @@ struct CountKey {
 }
 
 impl CountKey {
+    /// Returns the key under which an incident is counted. For an incident about a file, `who` is its path, and each
+    /// file is counted separately.
     fn new(incident: Incident, who: impl Display) -> Self {
         let is_file = matches!(
             incident,
@@ -68,6 +70,9 @@ struct Count {
 
 impl Warnings {
     /// Counts an incident, and logs a warning unless there was one within the last minute.
+    ///
+    /// `who` is what the incident concerns, and `why` is its cause. Repetitions are logged at debug level. The
+    /// incidents up to `Gossip` concern peers, and have their own log target.
     pub(crate) fn note(&self, incident: Incident, who: impl Display, why: impl Display) {
         let (kind, sentence) = incident.texts();
         let detail = format!("{who}: {why}").chars().take(MAX_DETAIL_CHARS).collect();

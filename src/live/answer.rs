@@ -79,6 +79,7 @@ impl Changed {
     }
 }
 
+/// Encodes a handler's answer with the version of its change, as a JSON object with `version` and `data`.
 fn answer_with(version: u64, data: impl Serialize) -> Result<Message, JsonError> {
     #[derive(Serialize)]
     struct Fields<T> {

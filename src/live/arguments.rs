@@ -95,6 +95,7 @@ impl<S, T: Clone + 'static> Argument<S, CallHandler> for Granted<T> {
 }
 
 impl<S, T: DeserializeOwned> Argument<S, CallHandler> for Data<T> {
+    /// Parses the call's JSON data. Refuses the call, with a shortened explanation, if the data has the wrong form.
     fn extract(context: &Context<'_>, _: &S) -> Result<Self> {
         let CallReason::Call(_, data) = context.0 else { unreachable!("a handler has a call") };
         serde_json::from_str(data.get()).map(Self).or_else(|error| {

@@ -210,6 +210,7 @@ impl<S: Clone + Send + Sync + 'static> Channel<S> {
         self
     }
 
+    /// Gives this channel its pattern, and binds each of its functions to the application's state.
     pub(super) fn bind(self, pattern: &str, state: &S) -> BoundChannel {
         let handlers = self.handlers.into_iter().map(|(info, handler)| (info, handler.bind(state)));
         BoundChannel {

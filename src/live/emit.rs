@@ -52,6 +52,7 @@ impl Topic {
         self.publish_for(Recipients::Everyone, event.change(version, data)?).map(drop)
     }
 
+    /// Sends an event to these recipients. Stores it in the topic's log, unless the event is ephemeral.
     fn emit_to<T: Serialize>(
         &self,
         to: Recipients,

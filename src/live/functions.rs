@@ -184,7 +184,8 @@ type CallWithoutState<T> = dyn Fn(&Context<'_>) -> Result<Running<T>> + Send + S
 type Running<T> = BoxFuture<'static, Result<T>>;
 
 impl<S: 'static, T: 'static> Unbound<S, T> {
-    /// Hides the arguments of a function. `convert` makes a `T` of what it returns.
+    /// Wraps an application's function so that its type no longer depends on its arguments. The wrapper extracts the
+    /// arguments from each call's context, and `convert` turns the function's result into a `T`.
     pub(super) fn new<K, A, F, R: 'static>(function: F, convert: fn(R) -> Result<T>) -> Self
     where
         A: Arguments<S, K>,
@@ -197,6 +198,7 @@ impl<S: 'static, T: 'static> Unbound<S, T> {
         Self { call: Arc::new(call), needs_guard: A::NEEDS_GUARD }
     }
 
+    /// Stores a copy of the application's state with the function, so that callers pass only the context.
     pub(super) fn bind(self, state: &S) -> Bound<T>
     where
         S: Clone + Send + Sync,

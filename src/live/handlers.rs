@@ -77,6 +77,7 @@ struct Run<'a> {
 }
 
 impl Handlers {
+    /// Creates the handlers of a channel, each with its own counters and its own throttle for warnings.
     pub(super) fn new(channel: &BoundChannel) -> Self {
         let all = channel.handlers.iter().map(|(info, function)| NamedHandler {
             info: *info,
@@ -91,6 +92,7 @@ impl Handlers {
         }
     }
 
+    /// Finds the handler that a call names, and runs it. The answer goes into `slot`, which a push does not have.
     async fn handle(
         &self,
         session: &Session,
@@ -122,6 +124,9 @@ impl Handlers {
 
 impl Run<'_> {
     /// Runs the call, and counts its outcome.
+    ///
+    /// Warns if the handler takes `SLOW_AFTER` or longer, and cancels it at `TIME_LIMIT`. A cancellation or a panic
+    /// fails the call.
     async fn finish(&self) -> Result<(), Close> {
         let NamedHandler { info, counts, .. } = self.handler;
         let began = clock::now();
@@ -214,6 +219,7 @@ impl AnyHandler for Handlers {
         true
     }
 
+    /// Returns for each handler how many calls have succeeded, were refused, have failed, and were slow.
     fn call_counts(&self) -> Vec<CallCount> {
         let counts = self.all.iter().map(|NamedHandler { info, counts, .. }| CallCount {
             pattern: Arc::clone(&self.pattern),
@@ -242,6 +248,8 @@ impl AnyHandler for Handlers {
         Box::pin(async { None })
     }
 
+    /// Passes a client's message to the handler that it names. Joins a new session to its channel, and removes the
+    /// presence attributes of a client that unsubscribes. Ignores all other calls.
     fn call<'a>(&'a self, session: &'a Session, call: Call) -> BoxFuture<'a, Result<(), Close>> {
         match call {
             Call::Message(message) => Box::pin(self.handle(session, message, None)),
@@ -256,7 +264,8 @@ impl AnyHandler for Handlers {
     }
 }
 
-/// Removes what a channel has shown of a client that has left it.
+/// Removes the presence attributes that a channel's guard and handlers have set for a client, unless the client is
+/// still a member of the channel.
 fn hide(session: &Session) {
     let (id, topic) = (session.id(), session.path());
     session.hub().with(|core, now| {

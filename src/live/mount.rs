@@ -99,7 +99,8 @@ impl MountedApps {
         self.path.as_deref().unwrap_or(DEFAULT_PATH)
     }
 
-    /// Adds what belongs to the path at which pages connect.
+    /// Sets up the path at which pages connect, such as `/live`: its route, the presence of who is online, the history
+    /// of users' inboxes, and the sign-in. The error says what is invalid.
     fn install_entry(&self, target: &mut Target<'_>) -> Result<(), String> {
         let path = TopicName::parse(self.path()).map_err(|error| error.to_string())?;
         if path.contains(['{', '*']) {

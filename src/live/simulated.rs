@@ -42,6 +42,7 @@ fn restrict<T: 'static>(function: &mut Bound<T>, is_running: &IsRunning) {
     function.call = Arc::new(move |context| Ok(while_running(inner(context)?, &is_running)));
 }
 
+/// Wraps `work` so that it is polled only while the simulated node runs.
 fn while_running<T: 'static>(
     mut work: BoxFuture<'static, T>,
     is_running: &IsRunning,

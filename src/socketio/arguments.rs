@@ -76,10 +76,12 @@ impl Arguments {
     }
 }
 
-/// Returns as many arguments as `T` takes, as JSON. Returns `None` if there are just that many.
+/// Adapts an event's arguments to the number that `T` takes, and returns them as JSON. A tuple gets an array that is
+/// cut or padded with `null`, `()` gets `null`, and any other type gets the first argument. Returns `None` if there is
+/// nothing to adapt.
 fn fitted<T: DeserializeOwned>(arguments: &[&serde_json::value::RawValue]) -> Option<String> {
     let mut wanted = None;
-    let _ = T::deserialize(TupleLength(&mut wanted)); // It only asks.
+    let _ = T::deserialize(TupleLength(&mut wanted)); // Fails, but sets `wanted`.
     let mut padded =
         arguments.iter().map(|argument| argument.get()).chain(std::iter::repeat("null"));
     match wanted {
@@ -106,6 +108,7 @@ impl<'de> Deserializer<'de> for TupleLength<'_> {
         self.deserialize_tuple(0, visitor)
     }
 
+    /// Records the length of the tuple that the type asks for, and then fails, because there is no value to read.
     fn deserialize_tuple<V: de::Visitor<'de>>(
         self,
         length: usize,
@@ -185,6 +188,8 @@ thread_local! {
 }
 
 impl Serialize for Binary {
+    /// Adds the bytes to the attachments of the event that this thread is serializing, and writes a placeholder with
+    /// their index. Fails outside of an event's arguments.
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let num = ATTACHMENTS.with_borrow_mut(|attachments| {
             let attachments = attachments.as_mut()?;

@@ -190,6 +190,9 @@ impl Broadcast {
 
     /// Publishes to the chosen clients by `publish`: once to a room's topic if possible, and otherwise to the namespace
     /// with lists of recipients.
+    ///
+    /// `MAX_NAMED` is the most sessions that one message can list as recipients or as excluded. A room that is a
+    /// socket's id (`find`) is reached through such a list too.
     fn publish(
         &self,
         message: Message,
@@ -240,7 +243,8 @@ impl Broadcast {
         Ok(())
     }
 
-    /// Does the same as [`join`](Self::join), but does not wait for other nodes.
+    /// Adds the chosen clients to a room, as [`join`](Self::join) does, but does not wait for other nodes. If the room
+    /// is a topic outside the namespace, the socket that makes this broadcast, if any, must be allowed to read it.
     pub(crate) async fn join_here(&self, room: &str) -> Result<(), RoomError> {
         self.catch_up().await;
         let topic = self

@@ -200,6 +200,8 @@ impl AnyHandler for Namespace {
         self.authorize.is_some()
     }
 
+    /// Runs the namespace's `authorize` function, if it has one. Returns the session attributes that the function has
+    /// set, or its refusal.
     fn ask_guard<'a>(
         &'a self,
         requester: &'a Requester,
@@ -239,6 +241,8 @@ impl AnyHandler for Namespace {
         Box::pin(async { None })
     }
 
+    /// Passes what has happened to a session to the namespace's function for it. A message from another transport is
+    /// handled as an event. A lost connection is reported only if its session can still recover.
     fn call<'a>(
         &'a self,
         session: &'a Session,

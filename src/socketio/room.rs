@@ -13,6 +13,9 @@ pub(super) fn shared(room: &str) -> Option<TopicName> {
 }
 
 /// Returns the topic of a room. Returns `None` if the name is too long, so that nobody can be in the room.
+///
+/// A name that begins with a slash is itself the topic. Any other room is `socket.io{path}#{room}`, where `path` is the
+/// namespace and the room's name is escaped.
 pub(super) fn topic_of(path: &TopicName, room: &str) -> Option<TopicName> {
     let within = |room: &str| TopicName::parse(&format!("socket.io{path}#{room}")).ok();
     // All versions agree on the escaped name. So letters beyond ASCII stay as they are only if it is too long.

@@ -118,6 +118,9 @@ pub(super) fn names_credential(name: &str) -> bool {
 }
 
 /// Splits a name into words, and returns whether any of them means a credential.
+///
+/// A name that cannot be fully decoded counts as a credential. `key` does not count next to a word such as `cache`.
+/// `code` counts only alone, or next to a word of `OF_CODES`. The pair `tracking id` counts too.
 fn has_credential_word(name: &str) -> bool {
     // Percent-encoding may hide a word.
     let Ok(name) = percent_decode_str(name).decode_utf8() else { return true };

@@ -50,6 +50,9 @@ const HIDDEN: &str = "***";
 
 impl ClientRequest {
     /// Creates a redacted copy of a request that a client at `address` made at `since`.
+    ///
+    /// The copy is one text: the query, and then each header's name and value, each after a line feed (hence `+ 2`).
+    /// Headers with credentials are left out, and so are those that do not fit.
     pub(crate) fn new(
         uri: &Uri,
         headers: &HeaderMap,

@@ -25,6 +25,7 @@ pub struct Access {
 }
 
 impl Access {
+    /// Describes a client's request to read or write `topic`. `params` are the parameters of the matching pattern.
     pub(in crate::hub) fn new(
         requester: Requester,
         topic: TopicName,

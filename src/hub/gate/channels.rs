@@ -119,8 +119,8 @@ impl ChannelGuards {
         Some(self.decide(hub, guard, access))
     }
 
-    /// Runs a guard for up to [`PATIENCE`], or takes the late answer of an earlier run. A slower guard continues in a
-    /// task, and this check fails.
+    /// Returns a channel guard's decision. If the guard takes longer than [`PATIENCE`], this check fails, but the guard
+    /// continues in a task. Its late answer is kept, and the next check for the same user and topic uses it.
     async fn decide(
         &self,
         hub: &Hub,
@@ -167,8 +167,8 @@ impl ChannelGuards {
         late.answer.filter(|_| late.cache_key.is_like(cache_key) && clock::now() < late.until)
     }
 
-    /// Records that a slow guard continues. Returns false at the limit, or if a run for this user and topic is
-    /// recorded.
+    /// Records that a slow guard continues in the background. Returns false, and records nothing, if there are already
+    /// `MAX_LATE` such records, or one for the same user and topic.
     fn try_track_late(&self, call: &GuardCall, cache_key: CacheKey) -> bool {
         let (mut all, now) = (self.late.lock(), clock::now());
         all.retain(|_, late| late.answer.is_none() || now < late.until);

@@ -86,7 +86,8 @@ impl Denial {
         }))
     }
 
-    /// Creates the refusal for the error of a guard or a load. Only the log shows an error that is no refusal.
+    /// Converts the error of a guard or of a shared state's load. A deliberate refusal is passed on to the client. Any
+    /// other error counts as a failure of the application, and only the log shows its text.
     pub(crate) fn of_error(close: Close) -> Self {
         match close.code {
             CloseCode::Policy | CloseCode::Forbidden | CloseCode::TryAgainLater => {

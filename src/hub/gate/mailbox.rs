@@ -62,7 +62,7 @@ impl<C: HandlerCall> GatedMailbox<C> {
         Self { mailbox, permission: Permission::Write }
     }
 
-    /// Checks a message of the client.
+    /// Checks that the client may send messages to the handler.
     ///
     /// # Errors
     ///
@@ -136,8 +136,8 @@ impl<C: HandlerCall> GatedMailbox<C> {
 }
 
 impl GatedMailbox {
-    /// Does the same as [`ask`](Self::ask). If `permit` is for a channel of an `App`, returns its handler's answer to a
-    /// message, as JSON.
+    /// Passes a call to the handler and waits for it, as [`ask`](Self::ask) does. Returns the handler's answer as JSON
+    /// if the call is a message to the handler of an `App`'s channel, and `None` for any other call.
     pub(crate) async fn ask_for_answer(
         &self,
         permit: &AccessPermit,

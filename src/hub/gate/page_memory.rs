@@ -34,7 +34,8 @@ pub(crate) struct HeldPage {
 }
 
 impl PageMemory {
-    /// Returns whether a user may get another page now.
+    /// Returns whether the node has memory left to hold another page of history for a user. All guests (`None`) share
+    /// one limit.
     pub(crate) fn has_room(&self, user: Option<&Principal>) -> bool {
         let usage = self.0.lock();
         let user_limit = if user.is_some() { USER_BYTES } else { ANONYMOUS_BYTES };
@@ -54,6 +55,7 @@ impl PageMemory {
 }
 
 impl Drop for HeldPage {
+    /// Subtracts this page's bytes from the memory in use, both in total and for its user.
     fn drop(&mut self) {
         let mut usage = self.usage.lock();
         usage.bytes -= self.bytes;

@@ -73,6 +73,9 @@ impl AccessPermit {
 
     /// Sets the principal that `authenticate` has just returned.
     ///
+    /// If the user has changed, also records the new user's count of removals, so that the gate notices a removal while
+    /// the guards decide.
+    ///
     /// # Errors
     ///
     /// The client has a session, and is somebody else now.

@@ -24,7 +24,8 @@ pub(crate) enum ShowError {
     Refused(Refused),
 }
 
-/// Sets the JSON object that `by` shows of a session in a topic, or removes it.
+/// Sets the JSON object that a topic's presence shows of a session, or removes it if `object` is `None`. `by` says
+/// whether the object is the guard's or a handler's. Fails if the session's attributes have no room for it.
 pub(crate) fn show(
     core: &mut Core,
     session: SessionId,

@@ -93,6 +93,7 @@ impl From<Rate> for Rates {
 }
 
 impl Default for Rates {
+    /// Returns the default limits for each 10 s: 100,000 messages, 640 MiB, 10,000 new sessions and 10,000 new topics.
     fn default() -> Self {
         let of = |count| Rate::new(count, Duration::from_secs(10));
         Self {
@@ -206,7 +207,8 @@ impl RateLimiter {
         Ok(())
     }
 
-    /// Returns the buckets of a session, or of a bare WebSocket.
+    /// Returns the token buckets of a session, or of a bare WebSocket. Messages and bytes are charged to the session.
+    /// New sessions and topics are charged to its user, if it has one.
     pub(crate) fn buckets_of(
         &self,
         path: &str,
@@ -289,7 +291,7 @@ impl RateLimiter {
         self.charge(&mut self.buckets.lock(), bucket_owner, Cause::TopicRate, topics, now);
     }
 
-    /// Charges a new session.
+    /// Charges a new session to its user's rate limit. The sessions of guests are not charged.
     ///
     /// # Errors
     ///
@@ -338,6 +340,9 @@ impl RateLimiter {
     }
 
     /// Finds the first rule that matches `path`, and derives the client's bucket keys under that rule.
+    ///
+    /// `sender` is charged for messages and bytes, and `owner` for new sessions and topics. If no rule matches, the
+    /// index after the last rule stands for the default limits.
     fn owner_for(
         &self,
         path: &str,
@@ -364,6 +369,9 @@ impl RateLimiter {
     }
 
     /// Returns how long it takes until a bucket has a token again. `None` if it has one now.
+    ///
+    /// `debt` is the time until the bucket is full again. An empty bucket takes `rate.period` to fill, so a token is
+    /// available if the debt plus the cost of one token fits into that period.
     fn time_until_token(
         &self,
         buckets: &Buckets,
@@ -377,6 +385,9 @@ impl RateLimiter {
     }
 
     /// Takes `amount` tokens from a bucket. First removes the entries of full buckets if the map has grown.
+    ///
+    /// A bucket is stored as the time at which it is full again, so taking tokens moves that time ahead. The next
+    /// cleanup is due once the map has doubled, plus 64 entries so that a small map is not cleaned constantly.
     fn charge(
         &self,
         buckets: &mut Buckets,

@@ -208,7 +208,10 @@ impl Record {
 }
 
 impl Count {
-    /// Counts one more. If a log line is due, returns how many there were since the last one.
+    /// Counts one refusal. If a log line is due, returns how many refusals there were since the last line.
+    ///
+    /// `dropped_in` is the topic, if the refusal has dropped a push. Up to `MAX_LOGGED_TOPICS` different topics get a
+    /// line each, even while the log is throttled.
     fn add(&mut self, dropped_in: Option<&TopicName>, now: Instant) -> Option<u64> {
         let is_further_topic = self.topics.len() < MAX_LOGGED_TOPICS
             && dropped_in.is_some_and(|topic| !self.topics.contains(topic));

@@ -34,7 +34,8 @@ impl Default for Removals {
 }
 
 impl Removals {
-    /// Counts a dismissal, if it removes a user from a topic or signs the user out.
+    /// Counts that a user was removed from a topic, or signed out if the dismissal names no topic. Ignores other
+    /// dismissals. Users share a fixed number of counters, and `index` picks the user's.
     pub(in crate::hub) fn note(&self, dismissal: &Dismissal) {
         let Dismissed::Person { principal, topic } = &dismissal.whom else { return };
         if topic.is_none() {

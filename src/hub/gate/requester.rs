@@ -53,6 +53,8 @@ enum KeptRequest {
 
 impl Requester {
     /// Creates a requester who is yet to be identified.
+    ///
+    /// `sign_outs` starts at the highest number, which means that no sign-out affects this client yet.
     pub(crate) fn new(
         head: Arc<Parts>,
         address: Option<SocketAddr>,
@@ -85,8 +87,8 @@ impl Requester {
         Self { head: Arc::new(head), ..Self::without_request(principal) }
     }
 
-    /// Returns a copy to keep for as long as a connection lasts. It has the request's credentials only if
-    /// `is_guarded`, and then only what `keep` leaves of the extensions.
+    /// Returns a copy to keep for as long as a connection lasts. If `is_guarded`, the copy keeps the request with its
+    /// credentials, and `keep` removes the extensions that are not needed. Otherwise it keeps only a redacted request.
     pub(crate) fn lasting(
         &self,
         is_guarded: bool,

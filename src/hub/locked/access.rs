@@ -24,8 +24,9 @@ impl Hub {
         &self.gate
     }
 
-    /// Checks the limits for a client that asks for this session, or for a new one. With `evicts`, the session whose
-    /// client has been away longest is closed if the limit of sessions is reached.
+    /// Checks that a client may have a session. A client that resumes its existing session `asked` always may. A new
+    /// session must fit the user's rate limit and the cluster's limit of sessions. If that limit is reached and
+    /// `evicts` is true, the session whose client has been away longest is closed to make room.
     ///
     /// # Errors
     ///
@@ -72,8 +73,10 @@ impl Hub {
         self.change(|state, now| state.end(session, close, now));
     }
 
-    /// Does the same as [`end`](Self::end) for a handler that takes no more messages. The client learns of each
-    /// acknowledged push that this drops. `last` is the push for which the handler has returned `close`.
+    /// Ends a session at once, because its handler takes no more messages. Drops the pushes that were acknowledged but
+    /// not handled, and reports them to the client. Returns them, and whether the client was connected.
+    ///
+    /// `last` is the push for which the handler has returned `close`. It does not count as dropped.
     pub(crate) fn abort(
         &self,
         session: SessionId,

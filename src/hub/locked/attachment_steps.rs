@@ -24,6 +24,10 @@ impl Hub {
     /// Returns an attachment's next step, and fills `batch` with the messages to write. Unless there is
     /// [more](Batch::more), its task is woken once there is something to do.
     ///
+    /// An attachment is a client's connection to its session. A mark is a point in its messages that the client is
+    /// asked to confirm. Without delivery filters, a reader that is lent to a busy topic reads there, without the
+    /// core's lock. With filters, a batch that they withhold entirely is skipped, and the next one is read.
+    ///
     /// The batch may end with a mark. If filters withhold messages, it has no mark, and the caller may
     /// [ask](Self::mark) for one.
     pub(crate) fn poll_step(
@@ -59,8 +63,11 @@ impl Hub {
         step
     }
 
-    /// Does the same as [`poll_step`](Self::poll_step) under the lock of the core, but includes messages that
-    /// filters will withhold. With `loan`, the reader may be lent afterwards.
+    /// Fills `batch` with a client's next messages and presence update, under the core's lock. Applies no delivery
+    /// filters. If the connection has been ended, returns its final messages first, and then its close.
+    ///
+    /// Once the time in `mark` has come, the batch ends with a mark for the client to confirm. With `loan`, the
+    /// client's reader may then be lent to a busy topic, and `loan` records that.
     fn poll_core(
         &self,
         (key, loan): (AttachmentKey, Option<&LastLoan>),
@@ -132,6 +139,9 @@ impl Hub {
 
     /// Returns a mark after everything that an attachment has read, and its position in `topic`: see
     /// [`Core::mark`].
+    ///
+    /// A mark is a point in a client's messages that the client is asked to confirm. Returns `None` if an earlier mark
+    /// is still unconfirmed, or nothing is new.
     pub(crate) fn mark(
         &self,
         key: AttachmentKey,
@@ -166,7 +176,8 @@ impl Hub {
     }
 }
 
-/// Adds a mark to an attachment, and returns it with the marked position in `topic`.
+/// Sets a mark, which the client is to confirm, after all that a connection has read. Returns it with the marked
+/// position in `topic`, if given. Returns `None` if an earlier mark is unconfirmed, or nothing is new.
 fn mark_in(
     core: &mut Core,
     key: AttachmentKey,

@@ -81,7 +81,8 @@ struct Count {
 }
 
 impl Count {
-    /// Counts the remaining topics. Returns false if the slice is used up first.
+    /// Adds the undelivered messages of the topics after `self.last` to the count. Returns true once all topics are
+    /// counted. After `SLICE_STEPS` steps of work, remembers the topic that it has reached, and returns false.
     fn try_add_remaining(&mut self, core: &Core) -> bool {
         let last = self.last.take();
         let from = last.as_ref().map_or(Bound::Unbounded, |last| Bound::Excluded(last.as_str()));

@@ -13,6 +13,9 @@ use crate::{
 };
 
 /// Notifies a session's client that a channel has ended, if it has channels. `reason` is an encoded [`Refusal`].
+///
+/// A session uses channels if it has the attribute `ATTRIBUTE`. The client knows its user's private topic by the name
+/// `OWN_USER`.
 pub(super) fn send_channel_end(
     core: &mut Core,
     session: SessionId,
@@ -34,6 +37,9 @@ pub(super) fn send_channel_end(
 }
 
 /// Notifies a client that one of its pushes was refused, has failed or was dropped.
+///
+/// A push to a channel is wrapped in an envelope that names the topic. The client chose that name, so it is cut just
+/// beyond the longest valid length. Any other push belongs to the session's own path.
 pub(crate) fn send_push_failure(
     core: &mut Core,
     session: SessionId,

@@ -30,6 +30,9 @@ impl Hub {
     }
 
     /// Applies a new roster, and sends the new list of nodes to each client whose list has changed.
+    ///
+    /// The roster lists the cluster's nodes. The list that a client gets depends on its network location. Clients are
+    /// updated in groups, with a pause after each.
     pub(crate) async fn broadcast_cluster_view(&self, roster: &Roster) {
         let before = self.public_urls.read().clone();
         self.public_urls.write().handle_roster(roster);

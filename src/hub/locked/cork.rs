@@ -33,6 +33,9 @@ pub(crate) struct PushCork {
 
 impl PushCork {
     /// Runs `push`, which accepts a push and polls its handler once.
+    ///
+    /// Meanwhile, holds back the resulting operations for up to `CORK_FOR`, so that they reach peers in one packet.
+    /// Holds nothing back if the node has no links, or if the previous push took longer than that.
     pub(crate) fn run<T>(&mut self, hub: &Hub, push: impl FnOnce() -> T) -> T {
         let until = clock::now() + CORK_FOR;
         let is_corked = !self.was_slow && hub.lanes.has_any();

@@ -54,6 +54,8 @@ impl Samples {
     }
 
     /// Starts timing how long the message that was just published takes to settle, if a sample is due.
+    ///
+    /// A message is settled once every recipient has it or is gone.
     pub(super) fn sample_published(&mut self, core: &mut Core, now: Instant) {
         let Some(id) = core.outputs().published.take() else { return };
         let is_due = self.next.is_none_or(|next| next <= now);

@@ -87,6 +87,10 @@ struct Notices {
 
 impl LockedState {
     /// Moves the core's outputs into `work`, and notes which background tasks must be woken.
+    ///
+    /// The flags are for the tasks that wait for the core's news, for session takeovers, for store writes, for lagging
+    /// peers, and for the next timeout. The last of these, the sweeper, is woken only if it must run earlier than
+    /// planned.
     fn collect_outputs(&mut self, work: &mut DeferredWork, load: &Load) {
         let now = self.now;
         if self.core.outputs().has_notices() {
@@ -209,6 +213,10 @@ impl LockedState {
     }
 
     /// Collects the clients and the subscriptions that have something new to read.
+    ///
+    /// A client whose socket other tasks can write to goes into `writables`. For any other, its task's waker is
+    /// collected. Busy topics with lent readers receive their new messages here, and return the clients that wait for
+    /// them.
     fn collect_readers(&mut self, work: &mut DeferredWork, now: Instant) {
         for key in self.core.outputs().subscriptions.drain(..) {
             work.wakers.extend(self.subscribers.remove(&key));
@@ -236,6 +244,9 @@ impl LockedState {
 
 impl Hub {
     /// Runs `act` under the lock that the caller has taken, releases it, and does the work that follows.
+    ///
+    /// While this thread holds back a push's operations (`PushCork`), the tasks that send to peers are not woken. With
+    /// `Writer::Caller`, this thread may itself write new messages to a few clients. Returns an error if `act` panics.
     pub(super) fn change_held<T>(
         &self,
         state: MutexGuard<'_, LockedState>,

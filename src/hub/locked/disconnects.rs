@@ -50,7 +50,9 @@ impl Hub {
         self.change_slot(key, |slot| _ = slot.ended.get_or_insert(close));
     }
 
-    /// Removes an attachment's slot, with its loan, its expiry and its presence updates.
+    /// Removes the hub's record of a client's connection, with its reader's loan, its expiry and its presence updates.
+    /// Returns the session, and the reason if this node has sent the client away: the node is leaving, or has asked the
+    /// client to reconnect.
     pub(super) fn remove_slot(&self, key: AttachmentKey) -> RemovedSlot {
         self.locked(|state| {
             state.take_back(key);

@@ -44,6 +44,9 @@ impl Hub {
     }
 
     /// Runs `act` under the lock that the caller has taken, and releases it. Every use of the lock goes through here.
+    ///
+    /// Records how long the lock was held. If `act` panics, replaces the core with an empty one, fails the node, wakes
+    /// all that waited for the old core, and returns the panic as the error.
     #[inline(never)] // So that a profile shows what runs under the lock.
     pub(super) fn hold<T>(
         &self,

@@ -71,6 +71,9 @@ impl Hub {
 
     /// Reads a batch from the topic that the reader is lent to. Returns `None` if the caller must read from the core:
     /// there is no valid loan, a mark is due, or the waker has changed.
+    ///
+    /// A mark asks the client to confirm its messages, and only the core can set one. Returns `Pending` if there is no
+    /// new message. Records the delivery latency of one in every `SAMPLE_EVERY` batches.
     fn read_lent(
         &self,
         last: &LastLoan,
@@ -100,7 +103,8 @@ impl Hub {
         Some(Poll::Ready(AttachmentStep::Write { now: newest }))
     }
 
-    /// Reads the core, once it has recorded everything that the client of `session` was given.
+    /// Runs `read` on the core. If the reader of `session` is lent to a busy topic, first takes it back, so that the
+    /// core knows how far that client has read.
     pub(crate) fn read_after_loan<T>(
         &self,
         session: Option<SessionId>,
@@ -118,6 +122,9 @@ impl Hub {
 
 impl LiveTopics {
     /// Lends an attachment's reader to its topic, if that is busy and a fan-out loop can write to the client.
+    ///
+    /// The client then reads under the topic's own lock instead of the core's. Returns the loan, or `None` if the
+    /// reader stays with the core, as it does in a topic with fewer than `MIN_SESSIONS` members.
     pub(super) fn lend(
         &mut self,
         core: &mut Core,
@@ -141,7 +148,7 @@ impl LiveTopics {
         slot.loan.clone()
     }
 
-    /// Ends the loan of a slot, if it has one.
+    /// Returns a connection's reader from the busy topic that it is lent to, if any, to the core.
     #[inline]
     pub(super) fn take_back(&mut self, core: &mut Core, slot: &mut AttachmentSlot) {
         let Some(shared) = &slot.loan else { return };

@@ -63,7 +63,9 @@ impl MissedEnds {
 }
 
 impl Hub {
-    /// Returns how the application has just ended a session of this holder, if it has.
+    /// Returns how the application has recently ended a session, for a client that may have missed that. Returns `None`
+    /// if the session is still open, its end is not recorded, or it does not belong to `holder` (the client's
+    /// identity).
     pub(crate) fn missed_end(&self, session: SessionId, holder: &Holder) -> Option<MissedEnd> {
         self.locked(|state| {
             let replica = state.core.replica();

@@ -58,6 +58,8 @@ impl Hub {
     }
 
     /// Registers a use of an audience with `enter`, and returns a handle that ends the use when dropped.
+    ///
+    /// An audience is the core's record of who is present. `enter` returns its key.
     fn use_audience(
         self: &Arc<Self>,
         enter: impl FnOnce(&mut Core, Instant) -> AudienceKey,
@@ -150,6 +152,8 @@ impl PresenceFeed {
 
     /// Waits for the next change. The first call returns the current state. Returns `None` once the node has
     /// ended.
+    ///
+    /// If more people are present than `limit`, the change has only their count, and is reported less often.
     ///
     /// # Cancel safety
     ///
@@ -298,6 +302,9 @@ impl PresenceView {
 impl Hub {
     /// Subscribes a client to a topic's presence updates. Returns true for the first such client. The caller
     /// must then start a task that calls [`try_broadcast_presence`](Self::try_broadcast_presence).
+    ///
+    /// The client first gets the latest update, if there is one. `is_channel` is true if the topic is one of the
+    /// client's channels, of which it can watch several.
     pub(crate) fn show_presence(
         &self,
         key: AttachmentKey,

@@ -119,6 +119,7 @@ struct Question<'a> {
 }
 
 impl Drop for Question<'_> {
+    /// Closes the question. If it is still unanswered, also withdraws its message from the client.
     fn drop(&mut self) {
         let _ = self.hub.try_change(|state, now| {
             let is_open = state.questions.close(self.session, &self.id).is_some();

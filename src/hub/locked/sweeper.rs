@@ -76,7 +76,8 @@ struct SweptSlice<D> {
     _discarded: D,
 }
 
-/// Runs one slice of the core's timeouts.
+/// Handles a limited number of the core's due timeouts, and reports whether more are due. The result holds the
+/// discarded messages, so that the caller frees them outside the lock.
 fn sweep_slice(core: &mut Core, now: Instant) -> SweptSlice<impl Sized + use<>> {
     *core.outputs().discarded = Some(Vec::with_capacity(1_024));
     core.handle_timeout(now);

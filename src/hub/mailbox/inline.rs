@@ -26,8 +26,8 @@ impl<C: HandlerCall> Mailbox<C> {
         Ok(())
     }
 
-    /// Runs `cause`, which may queue a call here. An idle handler then gets that call as with
-    /// [`try_call`](Self::try_call).
+    /// Runs `cause`, which may queue a call in this mailbox, and returns its result. If the handler was idle, starts
+    /// that call in the current task instead of spawning one.
     pub(crate) fn call_after<T>(self: &Arc<Self>, cause: impl FnOnce() -> T) -> T {
         let is_idle = self.try_start();
         let result = cause();

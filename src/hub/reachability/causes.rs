@@ -24,7 +24,8 @@ pub(super) enum Cause {
 }
 
 impl Causes {
-    /// Finds the causes for the addresses that answered `before`, and do not any more.
+    /// Records why each address that answered `before` no longer does: its node has gone silent, or has left with a
+    /// goodbye. Forgets the causes of addresses that answer again.
     pub(super) fn handle_links(&mut self, before: &Links, links: &Links, now: Instant) {
         for (&addr, &node) in &before.answered {
             if !links.answered.contains_key(&addr) {
@@ -52,6 +53,7 @@ impl Causes {
         self.0.retain(|addr, _| !links.answered.contains_key(addr));
     }
 
+    /// Records why an address does not answer. Beyond `MAX_ADDRESSES`, forgets the oldest record.
     pub(super) fn note(&mut self, addr: SocketAddr, cause: Cause, now: Instant) {
         self.0.insert(addr, (cause, now));
         if self.0.len() > MAX_ADDRESSES

@@ -35,6 +35,9 @@ pub(super) struct Publish(Span);
 
 impl Publish {
     /// Begins the span of a publish. If the trace is recorded, the returned message carries it.
+    ///
+    /// If the `tracing` subscriber turns out to record no OpenTelemetry traces, this thread creates no such spans for
+    /// `RECHECK_AFTER`.
     pub(super) fn begin(topic: &TopicName, message: Message) -> (Self, Message) {
         if RECHECK_AT.get().is_some_and(|at| clock::now() < at) {
             return (Self(Span::none()), message);
