@@ -504,7 +504,8 @@ impl Hub {
 
     /// Passes a client's post to the core, and waits for the outcome: see [`Core::post`].
     ///
-    /// A post is a message from a client without a session. Returns `Posted::Later` if the node ends first.
+    /// A post holds a client's messages and confirmations, in a request apart from its connection.
+    /// Returns `Posted::Later` if the node ends first.
     ///
     /// # Cancel safety
     ///
