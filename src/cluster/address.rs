@@ -76,6 +76,7 @@ async fn towards_seeds(resolver: Resolver, bound: IpAddr, seeds: &[Seed]) -> Opt
         lookups.retain_mut(|lookup| {
             let Poll::Ready(found) = lookup.as_mut().poll(cx) else { return true };
             let towards = |mut addr: SocketAddr| {
+                // Any port will do: only the route to the host matters.
                 addr.set_port(1);
                 source(bound, addr)
             };
@@ -145,6 +146,7 @@ impl Interfaces {
         Ok(addrs.take(MAX_INTERFACES).collect())
     }
 
+    /// Returns the IPv4 address of `interface`, or `None` if it has none or is not among the selected interfaces.
     fn addr_of(&self, interface: &Interface) -> Option<Ipv4Addr> {
         let IfAddr::V4(addr) = &interface.addr else { return None };
         let is_meant = match self {

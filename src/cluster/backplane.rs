@@ -78,7 +78,8 @@ impl Backplane {
         Self(Broker::Own(Arc::new(carrier)))
     }
 
-    /// Returns the carrier for this broker, without connecting.
+    /// Returns the client that carries datagrams through this broker: the application's own, or the one for the URL's
+    /// scheme. It does not connect yet.
     fn carrier(&self) -> Result<Arc<dyn DynCarrier>, BackplaneError> {
         let url = match &self.0 {
             Broker::Own(own) => return Ok(Arc::clone(own)),
@@ -163,6 +164,7 @@ impl From<String> for Backplane {
 
 /// Omits the password.
 impl fmt::Display for Backplane {
+    /// Writes the scheme and the hosts of the broker's URL, without anything that may be a credential.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
             Broker::Own(_) => f.write_str("the application's own carrier"),

@@ -32,6 +32,8 @@ use crate::id::NodeId;
 pub(crate) use neighbors::BeaconTap;
 
 /// Starts to send and receive the beacons of `node` on each choice of interfaces, until the node ends.
+///
+/// With loopback among them, the node also exchanges beacons directly with neighboring ports, through `tap`.
 pub(super) fn start(
     node: NodeId,
     keys: &[Keys],
@@ -106,6 +108,8 @@ impl Beacon {
         head
     }
 
+    /// Parses the decrypted body of a beacon. Returns `None` if it is truncated, if peers cannot dial its address, or
+    /// if its range of protocol versions is empty.
     fn read_sealed(kind: Kind, mut sealed: &[u8]) -> Option<Self> {
         let node = NodeId::from_bits(sealed.try_get_u64().ok()?);
         let proto_min = sealed.try_get_u16().ok()?;
@@ -115,6 +119,8 @@ impl Beacon {
         is_valid.then_some(Self { kind, node, addr, proto_min, proto_max })
     }
 
+    /// Appends the beacon's body to `sealed`, not yet encrypted: the node's id, its protocol versions, and its address,
+    /// which starts with the IP version.
     fn write_sealed(&self, sealed: &mut Vec<u8>) {
         sealed.put_u64(self.node.to_bits());
         sealed.put_u16(self.proto_min);

@@ -35,6 +35,7 @@ pub(super) fn configure(config: &mut TransportConfig) {
 struct CubicFactory;
 
 impl ControllerFactory for CubicFactory {
+    /// Creates the congestion controller of one connection: CUBIC, with a window of at least `MIN_WINDOW` packets.
     fn build(self: Arc<Self>, now: Instant, mtu: u16) -> Box<dyn Controller> {
         let mut cubic = CubicConfig::default();
         cubic.initial_window(MIN_WINDOW * u64::from(mtu));
@@ -63,6 +64,8 @@ struct CongestionSignals {
 }
 
 impl CongestionSignals {
+    /// Counts `bytes` that have reached the peer. `has_queue` is true if long round trips show that packets queue up on
+    /// the way. Halves both counters beyond `RECENT_BYTES`, so that the loss rate reflects recent traffic.
     fn handle_arrived(&mut self, bytes: u64, has_queue: bool) {
         self.has_queue = has_queue;
         self.arrived_bytes += bytes;

@@ -142,6 +142,7 @@ pub(crate) trait DynDiscover: Send + Sync {
 }
 
 impl<D: Discover> DynDiscover for D {
+    /// Asks the application's discovery for the addresses of peers, and turns a panic in it into an error.
     fn addresses(self: Arc<Self>) -> DiscoveryFuture {
         Box::pin(async move {
             let found = AssertUnwindSafe(async { Discover::addresses(&*self).await });

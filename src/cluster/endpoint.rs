@@ -88,6 +88,8 @@ impl Runtime for GuardedRuntime {
 
 impl EndpointSettings {
     /// Returns the settings for the node with this identity, on `network` or on that of the system.
+    ///
+    /// A connection closes after `idle` without traffic, or after `IDLE_TIMEOUT` if that is `None`.
     pub(crate) fn new(
         identity: &TlsIdentity,
         keys: &Keys,

@@ -159,6 +159,7 @@ impl Gossip {
         traffic.received += 1;
         traffic.received_bytes += bytes.len() as u64;
         drop(traffic);
+        // A message is passed to chitchat, the gossip library, only if it is valid and names no excess members.
         let named = self.precheck.check((from, from_addr), &bytes)?;
         let message =
             ChitchatMessage::deserialize(&mut &bytes[..]).map_err(|_| Refusal::Malformed)?;
@@ -256,7 +257,10 @@ struct Watcher {
 }
 
 impl Watcher {
-    /// Publishes the live members and their announcements until the node ends. Then shuts chitchat down.
+    /// Publishes the live members and their announcements until the node ends. Then shuts down chitchat, the gossip
+    /// library. Fails the node if chitchat ends first.
+    ///
+    /// After each `REFRESH_INTERVAL`, also updates the set of known members, and the addresses whose nodes have left.
     async fn run(mut self, activity: Arc<Activity>, tasks: Tasks) {
         let mut roster = MemberTable::new(self.own, LONGEST_GAP, clock::now());
         let mut refresh_at = clock::now();
@@ -360,6 +364,7 @@ fn read_member(id: &ChitchatId) -> Option<Member> {
     Some((id.node_id.parse().ok()?, id.gossip_advertise_addr))
 }
 
+/// Returns the settings of chitchat, the gossip library, for this node. It has no seeds, because the mesh finds peers.
 fn config((node, addr): Member, cluster: &str) -> ChitchatConfig {
     ChitchatConfig {
         chitchat_id: ChitchatId::new(node.to_string(), GENERATION, addr),

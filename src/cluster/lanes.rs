@@ -58,6 +58,8 @@ pub(super) fn code(lane: Lane) -> u8 {
     }
 }
 
+/// Returns the QUIC priority of a lane's streams. Higher values are sent first, so bulk data cannot delay control
+/// frames.
 fn priority(lane: Lane) -> i32 {
     match lane {
         Lane::Control => 20,
@@ -75,7 +77,12 @@ pub(super) async fn open(connection: &Connection, lane: Lane) -> Result<SendStre
     Ok(stream)
 }
 
-/// Sends the frames that the core has queued for `peer` on `lane`, as long as `sending` names this connection.
+/// Sends the frames that the core has queued for `peer` on `lane`, in batches, while `sending` holds this connection's
+/// id. Opens the lane's QUIC stream on first use, unless `stream` is given. Returns only with an error.
+///
+/// Reports of read positions may go on a stream of their own. After a batch, the task sleeps until the core has more
+/// frames, or until the time `later` that the core has named. The journal lane ignores new frames until that time, so
+/// that they collect into a larger batch.
 pub(super) async fn send(
     hub: Arc<Hub>,
     peer: NodeId,
@@ -129,7 +136,7 @@ pub(super) async fn send(
                 None => stream.insert(open(&connection, lane).await?),
             };
             stream.write_all_chunks(&mut gather(frames)).await?;
-            // Any other batch was all that the core had.
+            // After a full batch or a part of a snapshot, the core may have more frames at once.
             if bytes >= BATCH_BYTES || lane == Lane::Snapshot {
                 backlog.wait_after(bytes, &connection).await;
                 continue;
@@ -157,7 +164,9 @@ struct Backlog {
 }
 
 impl Backlog {
-    /// After a full batch, waits until little more is unsent than the link needs to stay busy.
+    /// Adds a written batch of `bytes` to the estimate of unsent data. Then waits until that estimate is at most the
+    /// congestion window plus four batches, which keeps the link busy, or until the connection closes. Checks four
+    /// times per round trip. A batch that is not full is neither counted nor waited for.
     async fn wait_after(&mut self, bytes: usize, connection: &Connection) {
         if bytes < BATCH_BYTES {
             return;
@@ -290,7 +299,8 @@ impl Frames {
         Ok(bytes.map(|bytes| Frame::decode(&bytes)).transpose()?)
     }
 
-    /// Reads more bytes. Returns false once the stream has ended.
+    /// Adds bytes to the frame buffer from the QUIC stream. On a compressed stream, unpacks the next block if it is
+    /// complete, and otherwise reads more of it. Returns false once the stream has ended.
     async fn try_fill(&mut self) -> Result<bool, LinkError> {
         if let Some(blocks) = &mut self.blocks
             && let Some(block) = split_frame(blocks)?
@@ -331,6 +341,7 @@ pub(super) async fn send_gossip(connection: Connection, message: Bytes) {
     }
 }
 
+/// Returns `bytes` as a zstd frame. Short input is only wrapped, without compression.
 fn compress(bytes: &[u8]) -> Bytes {
     thread_local! {
         /// Creating a compressor costs more than compressing a small message.

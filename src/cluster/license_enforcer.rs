@@ -262,6 +262,8 @@ impl LicenseEnforcer {
     }
 
     /// Updates what the members announce about licences, including those that have just left.
+    ///
+    /// Also counts and logs each member that announces that it was refused a seat.
     pub(super) fn handle_announcements(
         &mut self,
         mut announcements: BTreeMap<NodeId, LicenseAnnouncement>,
@@ -278,8 +280,11 @@ impl LicenseEnforcer {
         self.current_announcements = announcements;
     }
 
-    /// Applies the node limit to the current members. For any other node, `has_left` returns whether
-    /// it is certainly gone. Returns the newly refused nodes.
+    /// Runs one round of licence enforcement: updates the licence in force from the date and from the peers'
+    /// announcements, then decides which members have seats, and counts the seats in use.
+    ///
+    /// For a node that is no member, `has_left` returns whether it is certainly gone. Returns the nodes that are newly
+    /// refused because they exceed the limit.
     pub(super) fn handle_members(
         &mut self,
         facts: &ClusterFacts,
@@ -321,6 +326,9 @@ impl LicenseEnforcer {
     }
 
     /// Builds this node's licence announcement. Returns it only if it differs from the last one.
+    ///
+    /// The announcement has the node's seat request, licences and status. A node that still awaits its seat decision
+    /// also offers its licence in force, and a serving node also names the licence that was replaced.
     pub(super) fn poll_announcement(&mut self) -> Option<LicenseAnnouncement> {
         let wall = clock::calendar();
         let (token, mut later) = self.licenses.tokens(wall);
@@ -345,6 +353,8 @@ impl LicenseEnforcer {
     }
 
     /// Publishes the seat status, and logs its changes and the warnings. Call it after gossip has got the announcement.
+    ///
+    /// A refused node delays this for `REFUSAL_ANNOUNCED_FOR`, so that its peers learn of the refusal before it stops.
     pub(super) fn publish(&mut self) {
         let now = clock::now();
         if self.activity() == Activity::Refused
@@ -361,7 +371,8 @@ impl LicenseEnforcer {
         self.log_warnings();
     }
 
-    /// Passes the seat requests of the other members to the rule. A draining node has no seat, whatever it requests.
+    /// Passes the other members' seat requests and node limits to `rule`, the state machine that assigns seats. A
+    /// draining node, including this one, gives up its seat whatever it requests.
     fn update_seat_requests(
         &mut self,
         facts: &ClusterFacts,
@@ -396,7 +407,9 @@ impl LicenseEnforcer {
         }
     }
 
-    /// Postpones the seat decision while this node may not know all nodes that want a seat.
+    /// Tells `rule`, the state machine that assigns seats, whether there are reasons to postpone this node's seat
+    /// decision: an expected node has not announced itself, discovery is still searching, or a starting peer has not
+    /// requested a seat yet. A silent discovered address is awaited for `AWAITED_FOR` at most.
     fn wait_for_cluster(&mut self, facts: &ClusterFacts, now: Instant) {
         // A node that serves knows the whole cluster, so a silent address is then probably that of a dead node.
         let is_forming = facts.lacks_discovered_peer && self.serving_peers().next().is_none();
@@ -410,7 +423,8 @@ impl LicenseEnforcer {
         self.is_searching = facts.is_searching;
     }
 
-    /// Passes the current numbers of regular and spare seats to the rule.
+    /// Passes the current numbers of regular and spare seats to `rule`, the state machine that assigns seats. An active
+    /// node retains the highest number that it has seen, so that a smaller or expired licence does not stop it.
     fn update_seat_limit(&mut self, wall: SystemTime) {
         let Seats { regular: seats, spare } = self.licenses.seats(wall);
         let is_active = self.rule.standing() == SeatState::Active;
@@ -464,7 +478,9 @@ impl LicenseEnforcer {
         }
     }
 
-    /// Updates the licence in force, and what the store keeps. `cause` says why they may have changed.
+    /// Publishes the licence in force and the licence data to save, if they have changed, and logs the changes. A
+    /// serving node also records a change in the audit log, with `cause` as the reason. A new licence resets the peak
+    /// usage.
     fn publish_licenses(&mut self, cause: Cause, wall: SystemTime) {
         if self.activity() == Activity::Serving {
             self.licenses.handle_seat();
@@ -495,7 +511,8 @@ impl LicenseEnforcer {
         }
     }
 
-    /// Derives the seat status from the rule. Returns `None` if the seat was released: the last status then stays.
+    /// Converts this node's state in the seat assignment into the status that the rest of the node sees. Returns `None`
+    /// if the node has released its seat: the last status then stays.
     fn decide(&self) -> Option<SeatStatus> {
         let wall = clock::calendar();
         let max = self.licenses.seats(wall).regular.get();
@@ -503,7 +520,7 @@ impl LicenseEnforcer {
         Some(match self.rule.standing() {
             SeatState::Active if self.exclusions.is_excluded(clock::now()) => SeatStatus::Excluded,
             SeatState::Active => SeatStatus::Granted,
-            // The rank also counts the nodes that are about to be refused.
+            // `active` also counts nodes that are about to be refused, so cap it at the seats in use or allowed.
             SeatState::Standby { active } => {
                 SeatStatus::Standby(denied(active.min(self.usage.used().max(max))))
             }

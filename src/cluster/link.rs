@@ -95,7 +95,8 @@ pub(super) struct GreetedConnection {
     control_in: Frames,
 }
 
-/// Says hello, and waits until the peer does.
+/// Checks the peer's certificate, exchanges greetings with it, and verifies that it owns the node id that it claims.
+/// `dialed` is true if this node opened the connection. Closes the connection if the peer is refused or silent.
 pub(super) async fn greet(
     local: &LocalNode,
     connection: Connection,
@@ -141,8 +142,11 @@ async fn exchange(
     Ok((control_out, control_in, hello))
 }
 
-/// Serves a connection until it closes. Returns how the peer departed, if the close reason shows that.
-/// Sends `accept` when the peer opens its first stream after the greeting.
+/// Serves a connection to a peer until it closes: reads the peer's streams, answers its requests, and sends this node's
+/// frames while `sending` holds this connection's id. Returns how the peer departed, if the close reason shows that.
+///
+/// Signals `accept` when the peer opens its first stream after the greeting, which shows that it has accepted this
+/// node.
 pub(super) async fn run(
     local: Arc<LocalNode>,
     greeted: GreetedConnection,
@@ -233,7 +237,8 @@ fn departure(reason: &ConnectionError) -> Option<Departure> {
     }
 }
 
-/// Reads one stream to its end.
+/// Reads one QUIC stream from `peer` to its end. The first byte says what it carries: a gossip message, which goes to
+/// gossip, or plain or compressed frames, which go to the core.
 async fn read(
     local: Arc<LocalNode>,
     peer: NodeId,
@@ -264,6 +269,7 @@ async fn read(
     }
 }
 
+/// Decompresses a gossip message. Fails if it is invalid or exceeds `MAX_MESSAGE_BYTES`.
 fn decompress(packed: &[u8]) -> Result<Bytes, gossip::Refusal> {
     thread_local! {
         /// Creating a decompressor costs more than decompressing a message of gossip.

@@ -196,8 +196,11 @@ impl MeshConfig {
         Ok((endpoint_settings, endpoint, advertised))
     }
 
-    /// Returns the interfaces for beacons that announce `addr`. It is an error if others cannot use such
-    /// beacons, or if they would leave the machine unsealed.
+    /// Checks the `interfaces` on which beacons will announce `addr`, and returns them. Adds loopback for a local node
+    /// without configured discovery. `are_sealed` is true if the node has keys to encrypt beacons.
+    ///
+    /// Fails if beacons would leave the machine without a shared secret, or would announce a loopback address on all
+    /// interfaces.
     fn check_beacons(
         &self,
         mut interfaces: Vec<Interfaces>,

@@ -90,6 +90,8 @@ impl AsyncUdpSocket for QuicSocket {
         Ok(())
     }
 
+    /// Fills `buffers` with the datagrams that are waiting, one each, and returns their number. Is pending if there are
+    /// none.
     fn poll_recv(
         &self,
         cx: &mut Context<'_>,

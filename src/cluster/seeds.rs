@@ -62,6 +62,8 @@ pub(super) fn system(host: String) -> Addresses {
 }
 
 /// Repeats the lookup of one source until the node ends. `number` identifies the source in the join status.
+///
+/// Lookups become more frequent while the node lacks peers.
 async fn run(number: usize, source: Source, resolver: Resolver, discovery: DiscoveryHandle) {
     let tasks = discovery.tasks.clone();
     let mut members = discovery.members.clone();
@@ -88,7 +90,8 @@ async fn run(number: usize, source: Source, resolver: Resolver, discovery: Disco
     }
 }
 
-/// Looks a source up, and reports its addresses. Returns false if that fails.
+/// Looks up the addresses of one discovery source, and reports them for dialing. Also tells the join status which peers
+/// to expect, leaving out this node itself. `number` identifies the source there. Returns false if the lookup fails.
 async fn try_look_up(
     number: usize,
     source: &Source,
@@ -143,6 +146,8 @@ fn is_own(addr: SocketAddr, discovery: &DiscoveryHandle) -> bool {
 
 impl Source {
     /// Returns the peers that the source names now, each with the addresses at which it may be.
+    ///
+    /// All addresses of a seed count as one peer, whereas each address of a DNS name is a peer of its own.
     async fn peers(
         &self,
         resolver: Resolver,
@@ -204,7 +209,7 @@ impl LookupSchedule {
         self.due = now + self.pause(now);
     }
 
-    /// Notes whether the node has all its peers now.
+    /// Records whether the node has all its peers now. When it starts to lack some, brings the next lookup forward.
     fn handle_peers(&mut self, has_all: bool, now: Instant) {
         match (has_all, self.alone_since) {
             (true, _) => self.alone_since = None,
@@ -254,6 +259,7 @@ impl Seed {
 }
 
 impl fmt::Display for Seed {
+    /// Writes `host` or `host:port`, with an IPv6 address in brackets.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.host.contains(':') {
             write!(f, "[{}]", self.host)?

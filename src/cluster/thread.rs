@@ -83,6 +83,9 @@ fn run(hub: &Hub, stop: &CancellationToken, started: oneshot::Sender<io::Result<
 
 /// Blocks this thread while the application's runtime is stuck. Such a node serves no client and runs no timer, so
 /// its peers must take over.
+///
+/// The runtime counts as stuck once the counter of its load probe has stood still for `STUCK_AFTER_SECONDS`. Blocking
+/// this thread stops the node's heartbeats.
 async fn pause_while_application_is_stuck(hub: &Hub, stop: &CancellationToken) {
     let mut seen = None;
     let mut seconds = 0;

@@ -51,7 +51,8 @@ const ABSENT: [&str; 10] = [
     "tasks",
 ];
 
-/// Returns all routes.
+/// Returns the routes of the admin API that is compatible with the Atmosphere framework. The features in `ABSENT` do
+/// not exist here, and answer with an empty list.
 pub(super) fn routes() -> Router<SharedState> {
     let routes = Router::new()
         .route("/api/admin/overview", get(overview))
@@ -126,6 +127,9 @@ impl BroadcasterQuery {
 }
 
 /// Returns one topic with the sessions that read it.
+///
+/// The JSON uses Atmosphere's terms: a topic is a broadcaster, a session is a resource, and a connected one is
+/// suspended.
 async fn broadcaster(
     State(state): State<SharedState>,
     Query(query): Query<BroadcasterQuery>,
@@ -159,6 +163,7 @@ async fn handlers(State(node): State<Node>) -> Json<Value> {
     Json(handlers.collect())
 }
 
+/// Lists this node's filters, which Atmosphere calls interceptors.
 async fn interceptors(State(node): State<Node>) -> Json<Value> {
     let filters = node.report().filters;
     let filters = filters.iter();
@@ -210,6 +215,7 @@ fn action_of(entry: &AuditEntry) -> &str {
     }
 }
 
+/// Formats a topic as what Atmosphere calls a broadcaster.
 fn broadcaster_of(topic: &TopicReport) -> Value {
     json!({
         "id": topic.name,
@@ -261,6 +267,7 @@ async fn unicast(operator: Operator, Json(body): Json<Value>) -> Result<Json<Val
     Ok(status("unicast sent"))
 }
 
+/// Removes all sessions from a topic (Atmosphere's broadcaster), and records that in the audit log.
 async fn destroy(
     operator: Operator,
     Query(query): Query<BroadcasterQuery>,
@@ -271,6 +278,7 @@ async fn destroy(
     Ok(status("broadcaster destroyed"))
 }
 
+/// Closes a session (Atmosphere's resource), and records that in the audit log.
 async fn disconnect(operator: Operator, Path(uuid): Path<String>) -> Result<Json<Value>, Problem> {
     let act = async {
         session(operator.node(), &uuid)?
@@ -330,6 +338,7 @@ struct DashboardMetrics {
 }
 
 impl DashboardMetrics {
+    /// Sums the metrics of all nodes that answer. The numbers of topics and kept messages are this node's own.
     async fn gather(node: &Node) -> Self {
         let usage = node.report().usage;
         let mut metrics =

@@ -61,11 +61,11 @@ impl Handler for Followers {
 }
 
 impl Events {
-    /// Creates the event streams of `node`, and the service that serves them for `hosts`.
+    /// Creates the two event streams of Tower Control for `node`, its own and Atmosphere's, and the service that serves
+    /// them for `hosts`. Each stream is a topic in a separate hub, apart from the application's topics.
     ///
-    /// The hub has the node's id, which is new at each start. So a client with a position from before the
-    /// start, or from another node, receives all recent events that are kept, even those from before
-    /// anybody followed.
+    /// That hub has the node's id, which is new at each start. So a client with a position from before the start, or
+    /// from another node, receives all recent events that are kept, even those from before anybody followed.
     pub(super) fn new(node: &Node, hosts: Hosts) -> (Self, NodeService) {
         let tasks = node.client_tasks();
         let feed = Arc::new(Feed::new(node.clone()));

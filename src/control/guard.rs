@@ -73,7 +73,8 @@ pub(super) async fn admit(
     response
 }
 
-/// Opens an event stream, unless its token is removed meanwhile: the removal ends only the streams that are open.
+/// Opens an event stream, and then checks its token again. Removing a token ends only the streams that are already
+/// open, so a stream whose token was removed while it opened is refused here.
 async fn follow(state: &SharedState, request: Request, next: Next) -> Response {
     let presented = token_of(&request, is_mutating(&request)).unwrap_or_default();
     let response = next.run(request).await;
@@ -160,7 +161,8 @@ pub(super) fn is_mutating(request: &Request) -> bool {
     !matches!(*request.method(), Method::GET | Method::HEAD)
 }
 
-/// Returns the token that a request carries.
+/// Returns the token in a request's `Authorization` header, else in Atmosphere's header, else in its query. A token in
+/// the query counts only for a request that changes nothing.
 fn token_of(request: &Request, is_mutating: bool) -> Option<String> {
     if let Some(presented) = request.headers().get(header::AUTHORIZATION) {
         let (scheme, token) = presented.to_str().ok()?.split_once(' ')?;

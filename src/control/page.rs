@@ -27,6 +27,7 @@ pub(super) struct File {
 }
 
 impl File {
+    /// Prepares a file of the console for serving: computes its ETag, and picks its content type by the extension.
     fn new(name: &'static str, text: impl Into<Cow<'static, str>>) -> Self {
         let text = text.into();
         let tag = responses::entity_tag(&text);

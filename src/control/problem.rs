@@ -36,6 +36,7 @@ pub(super) struct Problem {
 }
 
 impl Problem {
+    /// Creates an error response in the `application/problem+json` format. `detail` is the explanation for the caller.
     pub(super) fn new(status: StatusCode, detail: impl Into<String>) -> Self {
         Self {
             kind: "about:blank",
@@ -95,6 +96,8 @@ pub(super) async fn explain(request: Request, next: Next) -> Response {
 }
 
 impl IntoResponse for Problem {
+    /// Builds the JSON response, with the headers that a 401 or 503 needs. Keeps the problem in the response's
+    /// extensions, where middleware can read it.
     fn into_response(self) -> Response {
         let status = StatusCode::from_u16(self.status).unwrap_or(StatusCode::BAD_REQUEST);
         let mut response = (status, axum::Json(&self)).into_response();

@@ -19,7 +19,8 @@ pub(super) enum Scope {
 }
 
 impl Scope {
-    /// Creates the scope of what matches one of `patterns`.
+    /// Parses the topic patterns that a backend's token may use. Fails if there is none, or if one is invalid or
+    /// reserved.
     pub(super) fn parse(
         patterns: impl IntoIterator<Item = impl AsRef<str>>,
     ) -> Result<Self, InvalidPattern> {

@@ -41,6 +41,8 @@ impl ControlService {
         Self { router, base }
     }
 
+    /// Passes a request from the application's server to Tower Control's router, without the path at which it is
+    /// mounted.
     #[inline(never)]
     fn answer(&self, request: Request<crate::server::BoxBody>) -> Answer {
         let (mut parts, body) = request.into_parts();
@@ -92,6 +94,8 @@ impl Base {
     }
 
     /// Strips this path prefix from `uri`, unless the outer server has already stripped it.
+    ///
+    /// The prefix is stripped only if the rest is empty, `/`, or starts with one of Tower Control's `ROOTS`.
     fn below(&self, uri: Uri) -> Uri {
         let Some(rest) = uri.path().strip_prefix(&*self.0) else { return uri };
         let is_ours =
@@ -109,6 +113,8 @@ impl Base {
 }
 
 /// Returns all routes, behind the access control. The links in answers begin with `base`.
+///
+/// Also starts the task that feeds the event streams. Waiting calls of backends may take half of the `connections`.
 pub(super) fn router(node: &Node, control: Control, base: &Base, connections: usize) -> Router {
     let Control { tokens, keyring, hosts, .. } = control;
     keyring.fill(tokens);

@@ -47,6 +47,7 @@ impl Token {
         Self { publisher: Some(Arc::new(publisher)), ..Self::of_scraper(name, token) }
     }
 
+    /// Creates the token of a metrics scraper, which may only read `/metrics`.
     pub(super) fn of_scraper(name: String, token: &str) -> Self {
         Self {
             name,

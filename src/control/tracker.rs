@@ -75,7 +75,8 @@ impl Tracker {
         self.tracked.lock().sessions.contains_key(&session)
     }
 
-    /// Publishes the steps of the tracked sessions to `topic`. Never returns.
+    /// Checks the sessions that operators track, periodically, and publishes each change in them to `topic`. Never
+    /// returns.
     pub(super) async fn run(&self, node: &Node, topic: &Topic) {
         let mut ticks = tokio::time::interval(CHECK_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -159,7 +160,8 @@ fn with_known_connection(
     now
 }
 
-/// Describes the steps of a session between two checks. For the first check, describes its state.
+/// Describes what has changed in a session between two checks, one text for each change. `before` is `None` at the
+/// first check, which describes where the session is attached. `now` is `None` if the session has ended.
 fn steps(before: Option<&SessionDetails>, now: Option<&SessionDetails>) -> Vec<String> {
     let Some(now) = now else {
         return vec!["is over".to_owned()];

@@ -55,7 +55,7 @@ impl Builder {
         self
     }
 
-    /// Copies the variables' values into this builder, and returns the first invalid one.
+    /// Copies the values of the environment variables into this builder. Fails at the first invalid one.
     fn apply(&mut self, variables: Variables) -> Result<(), StartError> {
         if cfg!(not(feature = "control")) && variables.text("CONTROL").is_some() {
             return Err(invalid("CONTROL", "enable the cargo feature `control` of exosphere"));
@@ -146,10 +146,12 @@ fn apply_to_mesh(variables: &Variables, mesh: &mut MeshConfig) -> Result<(), Sta
     Ok(())
 }
 
-/// Returns the secret in `name`, or in its `_FILE` form.
+/// Returns the secret in the variable `name`, or in the file that the variable `<name>_FILE` names. Returns `None` if
+/// neither is set.
 fn secret(variables: &Variables, name: &str) -> Result<Option<Security>, StartError> {
     let Some(given) = variables.given(name) else { return Ok(None) };
     let value = variables.text(given).unwrap_or_default();
+    // `given` is the variable that is set, so it differs from `name` if the secret is in a file.
     // The node would create the file, and a mistyped path would give it a cluster of its own.
     if given != name && !Path::new(value).exists() {
         return Err(invalid(given, "there is no such file"));

@@ -29,7 +29,8 @@ pub(super) struct Console {
 }
 
 impl Console {
-    /// Checks the settings, if the variables ask for Tower Control.
+    /// Builds and checks the settings of Tower Control from the environment variables, without serving it yet. Returns
+    /// `None` if `EXOSPHERE_CONTROL` is not set.
     pub(super) fn prepare(variables: &Variables) -> Result<Option<Self>, StartError> {
         let Some(addr) = variables.address("CONTROL")? else { return Ok(None) };
         let overlaps = |http: SocketAddr| {
@@ -69,7 +70,7 @@ impl Console {
         Ok(Some(Self { addr, control, files: files.collect() }))
     }
 
-    /// Serves in a task, until the node has ended.
+    /// Starts to serve Tower Control in a task until the node has ended, and to watch the token files for changes.
     pub(super) fn serve(self, node: &Node) -> Result<(), StartError> {
         let served = node.clone();
         let keyring = self.control.keyring();

@@ -6,7 +6,12 @@
 /// The shortest secret or token.
 const MIN_KEY_BYTES: usize = 16;
 
-/// Returns the tokens in a value, or what to change in it. Comment lines are skipped.
+/// Returns the access tokens in the text of a variable or file, or advice on what to change in it. Comment lines are
+/// skipped.
+///
+/// The text is either a list of random keys, or one line with a token of any shape. A line that may mix a key with a
+/// label is refused, so that a guessable label never becomes a token. The whole text counts as a token too, if it is a
+/// valid one.
 #[cfg(feature = "control")]
 pub(super) fn tokens(value: &str) -> Result<Vec<String>, &'static str> {
     const TOO_SHORT: &str = "expected at least 16 ASCII characters, as from `openssl rand -hex 32`";

@@ -107,7 +107,7 @@ impl TokenFile {
 
     /// Puts the file's tokens in force, unless one of them may be a comment.
     fn apply(&self, tokens: &[String], keyring: &Keyring) -> Result<(), StartError> {
-        // Whoever deletes the last key may leave its label behind.
+        // An operator who deletes the last key may leave its label behind, which must not become a token.
         if tokens.iter().any(|token| keys::is_ambiguous(token)) {
             return Err(invalid(
                 self.variable,

@@ -87,7 +87,8 @@ const CONFLICTS: &[(&str, &str)] = &[
 pub(super) struct Variables(BTreeMap<&'static str, String>);
 
 impl Variables {
-    /// Picks the variables out of an environment, and checks that they exist and fit together.
+    /// Picks the `EXOSPHERE_` variables out of an environment, skipping empty ones and those meant for other programs.
+    /// Fails for an unknown name, a common mistake in a value, or variables that conflict or lack a companion.
     pub(super) fn read(environment: Vec<(OsString, OsString)>) -> Result<Self, StartError> {
         let prefixed: BTreeMap<_, _> = environment
             .iter()
@@ -138,6 +139,7 @@ impl Variables {
         flag.map_err(|_| invalid(name, "expected true or false"))
     }
 
+    /// Parses the variable `name` as an IP address and a port. Returns `None` if it is not set.
     pub(super) fn address(&self, name: &str) -> Result<Option<SocketAddr>, StartError> {
         let address = self.text(name).map(str::parse).transpose();
         let example = match name {

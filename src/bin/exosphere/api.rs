@@ -151,6 +151,8 @@ impl Api {
 }
 
 /// Reads the certificates in a PEM file, in any common text encoding.
+///
+/// If the file has none as it is, tries again with its PEM text repaired. Fails if there is still none.
 fn certificates(path: &Path) -> Result<Vec<Certificate<'static>>, Box<dyn Error>> {
     let pem = fs::read(path).map_err(|error| format!("{}: {error}", path.display()))?;
     let all = |pem: &[u8]| -> Vec<_> {

@@ -27,7 +27,10 @@ const SHORTEST_ID: usize = 4;
 const SEE_ITS_END: &str =
     "its exit status and its log will show whether it has handed everything over";
 
-/// Drains a node, and waits until it has stopped.
+/// Drains the node whose id starts with `node`, and polls the cluster until that node has stopped. `per_second` limits
+/// how fast its clients move. Prints the progress, or with `json` only the answer to the drain request.
+///
+/// Tolerates `MAX_SILENT` failed polls in a row.
 pub(crate) fn drain(
     api: &Api,
     node: &str,

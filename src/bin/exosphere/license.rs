@@ -38,7 +38,8 @@ pub(crate) fn describe(api: &Api, json: bool) -> Result<String, Box<dyn Error>> 
 
 /// Installs the licence in `file`, or that on standard input if `file` is `-`. Returns the node's answer.
 ///
-/// If the customer would lose something, this says so first. In a terminal it then asks, unless `is_sure`.
+/// First prints a warning for each thing that the customer would lose with the new licence. If there is any, a user at
+/// a terminal must confirm the installation, unless `is_sure` is true.
 pub(crate) fn install(api: &Api, file: &Path, is_sure: bool) -> Result<Value, Box<dyn Error>> {
     let token = read(file).map_err(|error| format!("{}: {error}", file.display()))?;
     if api.get_if_served("licensing")?.is_none() {

@@ -15,7 +15,8 @@ pub(crate) struct EnvProxy {
 }
 
 impl EnvProxy {
-    /// Returns the proxy for `uri`, if there is one.
+    /// Returns the proxy that the environment sets for `uri`. `variable` looks up an environment variable. Returns
+    /// `None` if no proxy is set, if the host is this machine, or if `no_proxy` exempts it.
     pub(crate) fn of(
         uri: &Uri,
         variable: impl Fn(&str) -> Option<String>,

@@ -131,7 +131,8 @@ pub(crate) fn explanation(answer: &Value) -> String {
     explained(&text(&answer["verdict"]), &steps, answer)
 }
 
-/// Formats the explanation why somebody counts as present, or does not.
+/// Formats the explanation why a user is present or absent, with a table of the user's sessions. Its first column says
+/// whether the session counts towards presence.
 pub(crate) fn presence(answer: &Value) -> String {
     let verdict = if answer["present"] == true { "present" } else { "absent" };
     let at = answer["at_ms"].as_u64().unwrap_or_default();
@@ -217,6 +218,7 @@ pub(crate) fn json(value: &Value) -> String {
 }
 
 impl fmt::Display for Table {
+    /// Writes one line for each row, and pads each column to the width of its longest cell.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let columns = self.rows[0].len();
         let width = |column: usize| {

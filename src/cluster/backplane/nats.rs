@@ -51,7 +51,8 @@ pub(crate) struct DisconnectSignal {
 }
 
 impl DisconnectSignal {
-    /// Waits until the connection is lost, or its server is about to stop while another one is there.
+    /// Waits until the connection is lost, or until its server announces that it will stop ("lame duck mode") and
+    /// another server is available. Returns the reason.
     ///
     /// # Cancel safety
     ///
@@ -59,7 +60,7 @@ impl DisconnectSignal {
     pub(crate) async fn wait(&mut self) -> Failure {
         loop {
             match self.events.recv().await {
-                // Such a server keeps running for some seconds, and no longer announces itself.
+                // There is no other server to move to, and this one keeps running for some seconds.
                 Some(Event::LameDuckMode) if self.client.server_info().connect_urls.is_empty() => {}
                 Some(Event::LameDuckMode) => {
                     return "the server is about to stop; moving to another one".into();
@@ -72,6 +73,7 @@ impl DisconnectSignal {
 }
 
 impl Drop for DisconnectSignal {
+    /// Saves the servers that NATS has advertised, for the next connection attempt. Keeps the `MAX_ANNOUNCED` latest.
     fn drop(&mut self) {
         let mut announced = self.announced.lock();
         for place in self.client.server_info().connect_urls {
@@ -86,6 +88,7 @@ impl Drop for DisconnectSignal {
 }
 
 impl Nats {
+    /// Parses a comma-separated list of NATS URLs, without connecting. Fails if a URL is invalid or has no host.
     pub(crate) fn new(urls: &str) -> Result<Self, BackplaneError> {
         let servers = urls
             .split(',')
@@ -114,6 +117,9 @@ impl Nats {
     }
 
     /// Connects to one of the named or advertised servers. `limit` adds the caller's options.
+    ///
+    /// A server that expects the TLS handshake first stays silent until then. So after a timeout with TLS, the next
+    /// attempt switches between TLS first and the server's greeting first.
     pub(crate) async fn connect(
         &self,
         limit: impl FnOnce(ConnectOptions) -> ConnectOptions,
@@ -187,6 +193,8 @@ fn explained(error: ConnectError) -> Failure {
 }
 
 impl Carrier for Nats {
+    /// Connects to NATS, and relays datagrams between the broker and `line` until the connection fails. Subscribes to
+    /// two subjects: this node's own, and the one that all nodes share.
     async fn carry(&self, line: &mut Datagrams) -> Result<(), Failure> {
         let limit = |options: ConnectOptions| {
             options.client_capacity(MAX_COMMANDS).subscription_capacity(MAX_WAITING)

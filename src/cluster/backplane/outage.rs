@@ -23,9 +23,11 @@ impl Outage {
     /// How long a broker may be away without a warning.
     pub(crate) const WARN_AFTER: Duration = Duration::from_secs(10);
 
-    /// Notes the end of a connection that has `worked_for` some time, or never.
+    /// Records that a connection to the broker has failed after it `worked_for` some time, which is zero if it never
+    /// worked. Returns whether the outage is still short, has just reached `WARN_AFTER`, or had reached it before.
     ///
-    /// A connection that works only briefly does not end an outage, so that one that keeps breaking gives a warning too.
+    /// Only a connection that has worked for `WARN_AFTER` ends an outage, so one that keeps breaking causes a warning
+    /// too.
     pub(crate) fn handle_failure(&mut self, worked_for: Duration, now: Instant) -> OutageStage {
         if worked_for >= Self::WARN_AFTER {
             *self = Self::default();

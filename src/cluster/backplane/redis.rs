@@ -48,6 +48,7 @@ pub(crate) struct Redis {
 }
 
 impl Redis {
+    /// Parses a Redis or Valkey URL, without connecting. The schemes `rediss` and `valkeys` select TLS.
     pub(crate) fn new(url: &str) -> Result<Self, BackplaneError> {
         let (scheme, rest) = url.split_once("://").unwrap_or_default();
         let has_tls = matches!(scheme, "rediss" | "valkeys");
@@ -106,6 +107,8 @@ impl Redis {
 }
 
 impl Carrier for Redis {
+    /// Connects to Redis, and relays datagrams between the broker and `line`. Fails when a connection is lost, or when
+    /// the server is no longer a primary.
     async fn carry(&self, line: &mut Datagrams) -> Result<(), Failure> {
         let (mut subscriber, (mut publisher, driver)) =
             tokio::try_join!(self.subscriber(), self.client())?;
@@ -189,7 +192,8 @@ async fn check_role(redis: &mut MultiplexedConnection) -> Result<Role, Failure> 
     }
 }
 
-/// Fails once the server is no longer a primary. It keeps its connections when that happens.
+/// Checks the server's role periodically, and fails once it is no longer a primary. Polling is needed because a demoted
+/// server keeps its connections. Waits forever if the server does not reveal its role.
 async fn watch_role(
     mut redis: MultiplexedConnection,
     is_role_known: bool,

@@ -120,7 +120,8 @@ impl Health {
         Self { broker, heard: Mutex::default(), outage: Mutex::default() }
     }
 
-    /// Records that an announcement of this node has come back. Logs the first one of a connection.
+    /// Records that this node has received its own announcement from the broker, which proves that the connection
+    /// works. Logs the first such echo of each connection.
     fn handle_echo(&self) {
         let now = clock::now();
         let mut heard = self.heard.lock();
@@ -132,8 +133,8 @@ impl Health {
         }
     }
 
-    /// Logs why a connection has ended or was never made, unless that was already logged. Returns whether
-    /// the connection has worked.
+    /// Logs why a connection to the broker has ended or was never made, as a warning once the outage is long.
+    /// `is_first` is true for the node's first attempt. Returns whether the connection had worked before it ended.
     fn handle_lost(&self, error: &Failure, is_first: bool) -> bool {
         let (broker, error): (_, &(dyn Error + 'static)) = (&self.broker, &**error);
         let now = clock::now();
@@ -178,8 +179,9 @@ impl BrokerSocket {
         Datagram { channel, payload: payload.freeze() }
     }
 
-    /// Announces the node periodically: often at first, then at a slow rate that never stops, so that nodes
-    /// that have lost each other meet again. Returns once the announcements have not come back for too long.
+    /// Announces the node through the broker periodically: often at first, then at a slow rate that never stops, so
+    /// that nodes that have lost each other meet again. The broker echoes each announcement to this node. Returns if no
+    /// echo has arrived for `ECHO_TIMEOUT`, which means that the connection is dead.
     async fn announce(&self, health: &Health, tasks: &Tasks) {
         let began = clock::now();
         let mut pauses = FIRST_PAUSES.into_iter();
@@ -193,7 +195,7 @@ impl BrokerSocket {
                 return;
             }
         }
-        pending().await // The node leaves, and only its last datagrams matter.
+        pending().await // The node is stopping: keep the connection open for its last datagrams.
     }
 }
 
@@ -209,6 +211,7 @@ impl Socket for BrokerSocket {
         Ok(())
     }
 
+    /// Copies the next datagram from the broker into `buffer`, cut to fit. Returns its length and its sender.
     fn poll_receive(
         &self,
         cx: &mut Context<'_>,
@@ -277,7 +280,9 @@ impl UnstartedBackplane {
         Arc::new(BrokerNetwork(Arc::clone(&self.socket)))
     }
 
-    /// Carries datagrams, and reports the nodes that announce themselves, until the result is dropped.
+    /// Starts the task that relays datagrams through the broker, and reports the nodes that announce themselves to
+    /// `discovery`. Dropping the returned guard stops the task. A built-in carrier runs on the runtime `peers`, and the
+    /// application's own carrier on the caller's.
     pub(in crate::cluster) fn start(self, discovery: DiscoveryHandle, peers: &Handle) -> DropGuard {
         let Self { socket, carrier, is_own, broker, to_broker: outgoing, from_broker: incoming } =
             self;
@@ -301,7 +306,8 @@ impl UnstartedBackplane {
     }
 }
 
-/// Runs the carrier, and restarts it with backoff whenever it returns.
+/// Runs the carrier, which relays datagrams through the broker, and restarts it with backoff whenever it returns,
+/// panics or stops echoing this node's announcements. Marks the backplane as down until a connection works.
 async fn run(carrier: Arc<dyn DynCarrier>, socket: Arc<BrokerSocket>, mut datagrams: Datagrams) {
     let tasks = datagrams.discovery.tasks.clone();
     let health = Arc::clone(&datagrams.health);

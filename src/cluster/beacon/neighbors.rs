@@ -53,7 +53,8 @@ impl BeaconTap {
         socket
     }
 
-    /// Starts to exchange beacons with the neighbors of `node`, if it has any, until the node ends.
+    /// Starts to exchange beacons with nodes on neighboring ports of this machine, until the node ends. Does nothing
+    /// without keys, on a replacement network, or if the node's address has no neighboring ports.
     ///
     /// The first of `keys` encrypts outgoing beacons.
     pub(super) fn start(&self, node: NodeId, keys: Vec<Keys>, discovery: DiscoveryHandle) {
@@ -80,6 +81,8 @@ struct Neighbors {
 }
 
 impl Neighbors {
+    /// Queries the neighboring ports on a schedule, and handles incoming beacons, until the node ends. `tapped`
+    /// delivers the beacons that arrive on the node's QUIC socket.
     async fn run(self, mut tapped: broadcast::Receiver<Vec<u8>>) {
         let mut schedule = BeaconSchedule::new(clock::now());
         loop {
@@ -96,7 +99,8 @@ impl Neighbors {
         }
     }
 
-    /// Sends a query to each neighboring port that no member has.
+    /// Sends a query beacon to each neighboring port that no cluster member has, and schedules the next round with
+    /// random jitter.
     fn ask(&self, schedule: &mut BeaconSchedule) {
         let members = self.discovery.members.borrow().clone();
         for to in neighbors_of(self.discovery.addr) {
@@ -125,6 +129,7 @@ impl Neighbors {
         self.discovery.report_announced(beacon.node, beacon.addr);
     }
 
+    /// Encrypts a beacon with this node's id, address and protocol versions, and sends it to `to`. Only logs a failure.
     fn send(&self, kind: Kind, to: SocketAddr) {
         let ProtocolRange { min: proto_min, max: proto_max, .. } = ProtocolRange::OURS;
         let beacon =
@@ -151,6 +156,7 @@ impl AsyncUdpSocket for TappedSocket {
         self.socket.try_send(transmit)
     }
 
+    /// Receives datagrams for QUIC, and also copies those that look like beacons to the task that handles beacons.
     fn poll_recv(
         &self,
         cx: &mut Context<'_>,

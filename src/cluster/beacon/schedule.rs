@@ -79,7 +79,8 @@ impl PendingReplies {
     /// The longest pause before an answer.
     pub(super) const LONGEST_PAUSE: Duration = Duration::from_millis(50);
 
-    /// Queues an answer to `node`, which asks from `from`, unless it was answered just now.
+    /// Queues an answer to the query of `node`, to be sent to `from` after `pause`. Ignores the query if that node was
+    /// answered within `AGAIN_AFTER`, or if too many answers are queued or remembered.
     pub(super) fn handle_query(
         &mut self,
         node: NodeId,

@@ -51,8 +51,9 @@ struct System {
 }
 
 impl Sockets {
-    /// Opens both sockets, for beacons from these interfaces. If there is a `network`, the sockets are
-    /// opened on it instead of the system's. Such a network has only one interface.
+    /// Opens the two sockets for beacons on these interfaces: `group` receives multicasts, and `own` sends beacons and
+    /// receives the answers. If there is a `network`, the sockets are opened on it instead of the system's. Such a
+    /// network has only one interface.
     pub(super) fn open(interfaces: Interfaces, network: Option<&dyn Network>) -> io::Result<Self> {
         if let Some(network) = network {
             let any = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), 0);
@@ -125,6 +126,7 @@ impl Sockets {
 }
 
 impl System {
+    /// Joins the multicast group on each selected interface that is up now, and forgets the interfaces that are gone.
     fn rescan(&mut self) -> io::Result<()> {
         let found = self.interfaces.addrs()?;
         self.joined.retain(|addr| found.contains(addr));
@@ -174,6 +176,7 @@ fn open_group() -> io::Result<UdpSocket> {
     into_tokio(socket)
 }
 
+/// Opens the socket that sends this node's beacons, on any free port. With `is_local`, they stay on this machine.
 fn open_own(is_local: bool) -> io::Result<UdpSocket> {
     let socket = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP))?;
     // With a TTL of 0 no beacon leaves the machine, and with 1 none leaves the network.

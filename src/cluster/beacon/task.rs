@@ -94,6 +94,7 @@ struct BeaconTask {
 }
 
 impl BeaconTask {
+    /// Creates the state of the task that sends and receives the beacons of `node`. Its first beacon is due at once.
     fn new(
         node: NodeId,
         addr: SocketAddr,
@@ -208,8 +209,10 @@ impl BeaconTask {
             }
         }
         if self.schedule.poll_timeout() <= now {
+            // A node that has just started or has no peer asks others to answer.
             let is_looking = self.schedule.is_young() || self.is_alone();
             self.broadcast(if is_looking { Kind::Query } else { Kind::Announce });
+            // Random jitter for the pause before the next beacon.
             let dice = u16::from_le_bytes(random_bytes()) % 1000;
             self.schedule.handle_sent(dice.into(), now);
         }

@@ -57,10 +57,12 @@ pub(crate) struct TlsIdentity {
 }
 
 impl TlsIdentity {
-    /// Makes an identity for a node whose secret has `forms`, each with its keys.
+    /// Creates the TLS identity of a node from its secret. `forms` has the keys of each spelling of that secret, such
+    /// as with and without a final newline. Each form yields a certificate authority.
     ///
-    /// The node presents a certificate of the first form. Every node that knows any of the forms accepts it.
-    /// The node accepts those nodes, and nodes that have one of `others`.
+    /// The first form's authority signs the node's certificate, and the other forms cross-sign that authority. So every
+    /// node that knows any of the forms accepts this node. This node accepts those nodes, and nodes with one of the
+    /// `others`, which are the keys of further accepted secrets.
     pub(crate) fn derive(forms: &[Keys], others: &[Keys]) -> Result<Self, IdentityError> {
         let authorities = forms.iter().chain(others).map(|keys| Ok(authority(keys)?.1));
         let authorities = authorities.collect::<Result<_, IdentityError>>()?;
@@ -179,7 +181,8 @@ pub(crate) fn check_peer(
     check_role(chain.first().ok_or(PeerIdentityError::Missing)?, cluster)
 }
 
-/// Checks what a certificate is for. Accepts any bytes: anything but a node's certificate is an error.
+/// Checks that the certificate `leaf` has the URI that marks a node of `cluster`. Accepts any bytes: anything but such
+/// a certificate is an error.
 fn check_role(leaf: &[u8], cluster: &str) -> Result<(), PeerIdentityError> {
     let leaf = CertificateDer::from(leaf);
     let leaf = EndEntityCert::try_from(&leaf).map_err(|_| PeerIdentityError::Unreadable)?;
@@ -208,6 +211,8 @@ fn authority(
     Ok((Issuer::new(params, key), certificate))
 }
 
+/// Returns the fields of the certificate authority that is derived from a secret. All are fixed, so that every node
+/// builds the same certificate.
 fn authority_params(keys: &Keys) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = common_name(&format!("exosphere {}", keys.cluster()));
@@ -219,6 +224,8 @@ fn authority_params(keys: &Keys) -> CertificateParams {
     params
 }
 
+/// Returns the fields of a node's own certificate, which marks it as a node of `cluster` and is valid for both ends of
+/// a connection.
 fn leaf_params(cluster: &str) -> Result<CertificateParams, IdentityError> {
     let mut params = CertificateParams::new(vec![SERVER_NAME.to_owned()])?;
     params.serial_number = Some(u64::from_le_bytes(random_bytes()).into());
@@ -363,8 +370,9 @@ pub(in crate::cluster) fn verify_node(proof: &Proof, binding: &ChannelBinding) -
 pub(in crate::cluster) struct ChannelBinding([u8; 32]);
 
 impl ChannelBinding {
-    /// Returns the value for the end of `connection` that dialed, or for the other end. The two values
-    /// differ, so that no peer can answer a node with the node's own proof.
+    /// Derives from the TLS session the value that a node signs to prove its id on this connection. `dialed` selects
+    /// the value of the end that dialed, or of the end that accepted. The two differ, so that no peer can answer a node
+    /// with the node's own proof.
     pub(in crate::cluster) fn of(connection: &Connection, dialed: bool) -> Self {
         let end: &[u8] = if dialed { b"dialed" } else { b"accepted" };
         let mut binding = [0; 32];

@@ -145,6 +145,7 @@ impl Secret {
         let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
         let dir = dir.unwrap_or_else(|| Path::new("."));
         files::create_private_dir(dir).map_err(create)?;
+        // Write a temporary file and link it into place: nobody sees a partial secret, and none is overwritten.
         let own = dir.join(format!(".{}.new", hex(&random_bytes::<16>())));
         let linked = self.write_new(&own).and_then(|()| fs::hard_link(&own, path));
         let removed = fs::remove_file(&own);
@@ -236,6 +237,7 @@ impl Access {
         }
         // A node can read a file of root through the file's group.
         let is_handed_over = owner == ROOT && (reader != ROOT || self.is_read_only);
+        // The forbidden permission bits: all of others, and the group's write bit or all of the group's bits.
         let private = if is_handed_over { 0o027 } else { 0o077 };
         match mode & private {
             0 => Ok(()),

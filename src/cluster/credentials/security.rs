@@ -213,7 +213,8 @@ impl fmt::Debug for Security {
 }
 
 impl Source {
-    /// Returns the secret in all its forms. The first one is the one that earlier versions use.
+    /// Loads the secret, and returns it as given, followed by its variants that differ only in white space or text
+    /// encoding. Earlier versions use only the first.
     fn load(&self, cluster: &str) -> Result<Vec<Secret>, SecurityError> {
         match self {
             Self::Bytes(bytes) => Ok(Secret::from_bytes(bytes.clone())?.forms()),
@@ -296,6 +297,8 @@ impl Credentials {
         Ok(Self { identity, shared, own, files: None })
     }
 
+    /// Returns the credentials of a node that uses certificate files. `sealing` has the secrets that nodes share
+    /// besides, for example to encrypt beacons, each in all its spellings. It may be empty.
     fn of_files(
         files: &PkiFiles,
         sealing: &[Vec<Secret>],

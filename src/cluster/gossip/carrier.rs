@@ -65,6 +65,8 @@ impl Channels {
 
 #[async_trait]
 impl Socket for Channels {
+    /// Queues a gossip message for `to`, or drops it if the queue is full. A `Syn` starts a gossip round, and wakes the
+    /// task that watches the members. A `SynAck` or `Ack` counts as notifying `to` that this node leaves, if it does.
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
         if matches!(message, ChitchatMessage::Syn { .. }) {
             self.activity.round.notify_one();

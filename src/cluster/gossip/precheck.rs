@@ -109,7 +109,11 @@ impl Precheck {
         if named.contains(&from) { Ok(()) } else { Err(Refusal::Anonymous) }
     }
 
-    /// Checks the operations of a delta, and adds the members that they are about to `named`.
+    /// Checks a delta, the part of a gossip message that carries changes to members' state. Adds those members to
+    /// `named`.
+    ///
+    /// Each member may appear once, followed by entries with rising versions or by one bare version. A delta must not
+    /// be about this node.
     fn check_delta(
         &self,
         reader: &mut Unparsed<'_>,
@@ -172,7 +176,7 @@ fn read_member(reader: &mut Unparsed<'_>) -> Result<Member, Refusal> {
     if sound && is_dialable(addr) { Ok((node, addr)) } else { Err(Refusal::Malformed) }
 }
 
-/// Reads an entry, and returns its version, which must be above `version`.
+/// Reads one key-value entry of a member's gossip state, and returns its version, which must be above `version`.
 fn read_entry(reader: &mut Unparsed<'_>, version: u64) -> Result<u64, Refusal> {
     let key = reader.text()?;
     let value = reader.text()?;
@@ -181,10 +185,12 @@ fn read_entry(reader: &mut Unparsed<'_>, version: u64) -> Result<u64, Refusal> {
     }
     let next = reader.counter()?;
     let status = reader.u8()?;
+    // The status byte says whether the entry is set or deleted. chitchat defines the values 0 to 2.
     if next > version && status <= 2 { Ok(next) } else { Err(Refusal::Malformed) }
 }
 
-/// Reads the blocks of a delta. A block is inflated only once it is known to stay small.
+/// Reads the blocks of a gossip delta, and returns their joined, decompressed content. Checks a compressed block's
+/// declared size against the limits before it decompresses the block.
 fn inflate(reader: &mut Unparsed<'_>) -> Result<Vec<u8>, Refusal> {
     let mut inflated = Vec::new();
     for _ in 0..MAX_BLOCKS {

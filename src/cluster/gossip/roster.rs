@@ -72,7 +72,8 @@ impl MemberTable {
         self.handle_timeout(now);
     }
 
-    /// Updates the latest heartbeats of the members that the failure detector believes to be alive.
+    /// Records the heartbeat counter of each member that the failure detector believes to be alive, and when that
+    /// counter last changed. Then recomputes which members are shown as alive.
     pub(super) fn handle_heartbeats(&mut self, heartbeats: &BTreeMap<NodeId, u64>, now: Instant) {
         self.latest.retain(|node, last| match heartbeats.get(node) {
             Some(&heartbeat) => heartbeat == last.heartbeat,
@@ -95,7 +96,11 @@ impl MemberTable {
         }
     }
 
-    /// Notes that time has passed. It does no harm to call this early, late or twice.
+    /// Recomputes which members are shown as alive: those that the failure detector believes to be alive, that have a
+    /// recent heartbeat, and that have not left. It does no harm to call this early, late or twice.
+    ///
+    /// A long gap since the last call means that this process was paused, so all heartbeats look old. For `HOLD` after
+    /// that, only members that have left are removed.
     pub(super) fn handle_timeout(&mut self, now: Instant) {
         if !self.is_alone() && now.saturating_duration_since(self.awake) > self.longest_gap {
             self.hold_until = now + HOLD;
@@ -130,6 +135,8 @@ impl MemberTable {
         &self.shown
     }
 
+    /// Asserts in debug builds that the members shown are exactly the live ones that have not left. Shortly after a
+    /// pause of this process, until `hold_until`, others may still be shown too.
     fn check(&self) {
         let is_shown = |node: &NodeId| self.shown.contains_key(node);
         debug_assert!(!self.left.iter().any(is_shown));

@@ -36,7 +36,8 @@ pub(super) fn need_own_stream(frames: &[Encoded], connection: &Connection) -> bo
     bytes > 0 && (bytes >= SMALL_BELOW_BYTES || connection.rtt() >= FAST_BELOW)
 }
 
-/// Sends a batch, and waits until the peer has it.
+/// Sends a batch of report frames on a new QUIC stream, and waits until the peer has received it. A large batch is
+/// compressed if `may_compress`. The stream's first byte says whether it is.
 pub(super) async fn send(
     connection: Connection,
     reports: Vec<Encoded>,
@@ -74,7 +75,8 @@ fn pack(reports: &[Encoded]) -> Vec<Bytes> {
     blocks
 }
 
-/// Returns the frames of a block.
+/// Decompresses a block, which is a four-byte length and zstd data, into the bytes of its frames. Fails if the block is
+/// invalid or would exceed `MAX_FRAME_BYTES`.
 pub(super) fn unpack(block: &[u8]) -> Result<Vec<u8>, WireError> {
     thread_local! {
         static DECOMPRESSOR: RefCell<zstd::bulk::Decompressor<'static>> = RefCell::default();

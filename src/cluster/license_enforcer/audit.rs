@@ -48,6 +48,9 @@ impl LicenseAudit {
     }
 
     /// Queues an audit entry if the licence in force has changed. Only a node that serves calls this.
+    ///
+    /// There is no entry for the licence that the node first starts with, or for an operator's change, which is audited
+    /// where it was requested. Also logs a warning if the new licence grants less than the old one.
     pub(super) fn note(
         &mut self,
         licenses: &Licenses,

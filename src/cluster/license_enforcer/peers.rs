@@ -11,8 +11,9 @@ use crate::{
     },
 };
 
-/// Collects the licences and decisions that peers announce. `own` is this node's activity: the licences of a peer that
-/// is still deciding count only while this node is deciding too.
+/// Collects the licences, and the operators' decisions to install or remove them, that peers announce. The licences of
+/// admitted peers go into `kept`. Those of peers that still await their seat decision go into `offered`, but only while
+/// this node, whose activity is `own`, awaits its decision too.
 pub(super) fn announced_licenses(
     last_announcements: &BTreeMap<NodeId, LicenseAnnouncement>,
     own: Activity,

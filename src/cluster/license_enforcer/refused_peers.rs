@@ -37,7 +37,8 @@ struct RefusedPeer {
 }
 
 impl RefusedPeers {
-    /// Counts and logs a refusal, unless it is known. `at_ms` is `now` by the calendar.
+    /// Counts and logs that `node` was refused a seat, unless it is among the remembered refusals. `at_ms` is the time
+    /// `now` in milliseconds since 1970.
     pub(super) fn note(&mut self, node: NodeId, addr: SocketAddr, at_ms: u64, now: Instant) {
         if self.last.iter().any(|refusal| refusal.node == node) {
             return;

@@ -244,6 +244,9 @@ impl Default for Logged {
 
 impl Logged {
     /// Logs which licence applies and why, if that has changed.
+    ///
+    /// Compares three licences with those of the last call: the one in force (0), the next one (1), and this node's own
+    /// if another was preferred to it (2).
     pub(super) fn log_licenses(&mut self, licenses: &Licenses, wall: SystemTime) {
         let all = [licenses.in_force(wall), licenses.later().first(), licenses.passed_over()];
         let before = std::mem::replace(&mut self.licenses, all.map(Option::<&License>::cloned));

@@ -39,6 +39,7 @@ pub(super) fn start_renewal(local: Arc<LocalNode>, files: PkiFiles) {
 /// expires.
 fn renew(local: &LocalNode, files: &PkiFiles, in_use: &mut FileHashes) -> Result<(), PkiError> {
     let stamps = files.stamps();
+    // Unchanged files are loaded again only if all of them could be hashed.
     if stamps == *in_use && !stamps.are_complete() {
         return Ok(());
     }

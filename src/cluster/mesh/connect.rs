@@ -29,6 +29,9 @@ pub(super) async fn dial(local: &LocalNode, addr: SocketAddr) -> Option<GreetedC
 }
 
 /// Completes a handshake, and exchanges greetings. Returns the connection if the node accepts the peer.
+///
+/// `dialed` is true if this node opened the connection. After a failure, logs it, records any rejection in the join
+/// status, and returns `None`.
 pub(super) async fn establish(
     local: &LocalNode,
     addr: SocketAddr,

@@ -27,8 +27,9 @@ pub(super) struct Suspect {
 pub(super) struct SuspectConnections(BTreeMap<usize, (u64, Instant)>);
 
 impl SuspectConnections {
-    /// Returns the stable ids of the suspects that are dead. Such a connection has received nothing for `limit`, while
-    /// gossip has given up its peer, or another connection to that peer works.
+    /// Records how many datagrams each suspected connection has received, and returns the ids of the dead ones. A
+    /// connection is dead if it has received nothing for `limit`, and either gossip considers its peer dead or another
+    /// connection to that peer still receives.
     pub(super) fn observe(
         &mut self,
         suspects: &[Suspect],

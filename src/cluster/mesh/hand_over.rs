@@ -20,9 +20,9 @@ const MAX_STALLED_STEPS: u32 = 2;
 const LONGEST_HAND_OVER: Duration = Duration::from_secs(600);
 
 impl Mesh {
-    /// Stops accepting new work, and waits until the peers have all that this node has. Checks for progress after each
-    /// `step`. Waits for silent peers until `end`, if they lack something. Returns how many messages and pushes no peer
-    /// has got.
+    /// Stops accepting new work, and waits until the peers have all of this node's operations. Checks for progress
+    /// after each `step`. If no peer answers while only this node has some messages or pushes, waits until `end` for
+    /// one to answer. Returns how many messages and pushes no peer has received.
     pub(super) async fn hand_over(&self, step: Duration, end: Instant) -> usize {
         let hub = &self.local.hub;
         let view = hub.with(|core, _| {
@@ -55,6 +55,10 @@ impl Mesh {
 
     /// Waits until the linked peers have all operations in `view`. Logs a warning and returns false if replication
     /// stalls or takes too long.
+    ///
+    /// Checks the links after each `step`. Gives up if the first step brings no progress, or after more than
+    /// `MAX_STALLED_STEPS` later steps in a row without any. Once a step has passed, success also needs at least one
+    /// peer that is still linked.
     async fn try_send_all(&self, view: &Position, step: Duration) -> bool {
         let hub = &self.local.hub;
         let end = clock::now() + LONGEST_HAND_OVER;

@@ -61,6 +61,9 @@ impl<C> Default for Peers<C> {
 
 impl<C> Peers<C> {
     /// Adds a connection to `node`, which can be reached at `addr`.
+    ///
+    /// `own` is this node's id. Returns `SendOn` if the new connection becomes the one to send on, and `Same`
+    /// otherwise.
     pub(super) fn add(
         &mut self,
         node: NodeId,
@@ -119,7 +122,8 @@ impl<C> Peers<C> {
         self.0.iter().flat_map(|(&node, peer)| peer.answered.iter().map(move |&addr| (addr, node)))
     }
 
-    /// Removes a connection that is gone.
+    /// Removes a closed connection to `node`. Returns whether to keep sending on the same connection, to switch to
+    /// another one, or to unlink the peer because it has none left.
     pub(super) fn remove(&mut self, node: NodeId, stable_id: usize) -> PeerAction {
         let Some(peer) = self.0.get_mut(&node) else {
             return PeerAction::Same;

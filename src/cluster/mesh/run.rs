@@ -82,7 +82,8 @@ enum MeshEvent {
     HandshakeEnded,
 }
 
-/// Runs the mesh until the node ends.
+/// Runs the mesh, which keeps this node connected to its peers, until the node ends. Handles connection events, gossip,
+/// incoming handshakes and discovered addresses. A periodic tick redials peers and enforces the licence.
 pub(super) async fn run(
     local: Arc<LocalNode>,
     mut discovered_addresses: mpsc::Receiver<DiscoveredAddress>,
@@ -195,6 +196,10 @@ impl MeshTask {
     }
 
     /// Starts to serve a connection on which both nodes have said hello.
+    ///
+    /// Closes it instead if the peer exceeds the licensed node limit or claims an address that is taken. Otherwise
+    /// spawns the task that runs the link, schedules the close of redundant connections that this node opened, and
+    /// introduces the peer to gossip.
     async fn handle_greeted(&mut self, greeted: GreetedConnection) {
         let peer = greeted.hello.node;
         let addr = greeted.hello.addr;
@@ -248,7 +253,8 @@ impl MeshTask {
         self.publish_roster();
     }
 
-    /// Sets the connection that the core and the link tasks send on.
+    /// Carries out a change of the connection on which this node sends to `peer`, and informs the core and the link
+    /// tasks. If no connection is left and gossip has lost the peer too, reports the peer as dead.
     async fn apply_peer_action(&mut self, peer: NodeId, next: PeerAction) {
         match next {
             PeerAction::Same => {}
@@ -332,6 +338,8 @@ impl MeshTask {
     }
 
     /// Runs `act` on the core, and keeps sending gossip while the core's lock is busy.
+    ///
+    /// Under the same lock, also records in the core each node that has departed.
     async fn with_core(&mut self, act: impl FnOnce(&mut Core, Instant)) {
         let hub = Arc::clone(&self.local.hub);
         let departed: Vec<_> = self.departed.keys().copied().collect();
@@ -505,7 +513,9 @@ impl MeshTask {
         }
     }
 
-    /// Closes silent links. Dials the members without a link, and the other addresses that should answer.
+    /// Does the periodic work: closes silent connections, and forgets nodes that departed `DEPARTED_FOR` ago unless
+    /// they are still refused. Then dials the members without a link, and the other known addresses that have not
+    /// answered.
     fn handle_tick(&mut self) {
         let now = clock::now();
         self.close_silent(now);

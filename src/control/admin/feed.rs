@@ -42,6 +42,8 @@ pub(in crate::control) struct Feed {
 }
 
 impl Handler for Feed {
+    /// Subscribes a new client to the event feed, and wakes the feed's task. For the first client, records each topic's
+    /// current message count, so that only later messages are reported.
     async fn ready(&self, session: &Session) -> Result<(), Close> {
         session.join(streams::ATMOSPHERE_PATH).await?;
         self.joined.notify_one();
@@ -62,7 +64,9 @@ impl Feed {
         Self { node, counted: Mutex::default(), joined: Notify::new() }
     }
 
-    /// Publishes events to `stream` while clients follow it, until the node has shut down.
+    /// Publishes the node's events and the operators' actions to `stream` in Atmosphere's format, until the node has
+    /// shut down. Events are queued, up to `MAX_WAITING`, and sent after each `FLUSH_EVERY`. That timer rests while no
+    /// client follows the stream and no destroyed broadcaster needs watching.
     pub(in crate::control) async fn run(&self, broadcasters: &Broadcasters, stream: &Topic) {
         let mut events = self.node.events();
         let mut audit = self.node.audit_log().follow();

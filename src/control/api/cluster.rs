@@ -257,7 +257,8 @@ async fn bridges(State(node): State<Node>) -> Json<Bridges> {
     Json(Bridges { items: all.into_values().collect(), unanswered })
 }
 
-/// Adds the counts of one node to those of the others. The state is that of the node that runs the bridge.
+/// Merges one node's report on a bridge into `all`, by the bridge's name. The counts are summed. The other fields come
+/// from the node that runs the bridge, or else from the first report.
 fn add_bridge(all: &mut BTreeMap<String, BridgeReport>, mut report: BridgeReport) {
     let known = all.entry(report.name.clone()).or_default();
     if report.node.is_some() || known.name.is_empty() {

@@ -268,7 +268,7 @@ pub(super) struct NodesQuery {
 }
 
 impl NodesQuery {
-    /// Asks the selected nodes.
+    /// Sends `request` to the node that the query names, or to all nodes if it names none. Returns each node's answer.
     pub(super) async fn ask<T: DeserializeOwned>(
         &self,
         node: &Node,

@@ -130,6 +130,7 @@ pub(super) fn check_ready(node: &Node, hub: &Hub) -> Result<(), String> {
     if let Some(why) = hub.why_unable() {
         return Err(why);
     }
+    // Only the linked peers matter here, and not their snapshots.
     let has_peer = || {
         !hub.tasks().is_cancelled()
             && hub.read(|core| snapshot_bytes_by_peer(core).next().is_some())
@@ -271,6 +272,8 @@ impl ValidMessage {
         Ok(Self { topic, message: fields.message()?, key: fields.key })
     }
 
+    /// Publishes the message, with the caller's trace context if there is one. With a key, a repeated call publishes it
+    /// only once.
     async fn publish(self, trace: Option<TraceContext>) -> Result<Receipt, PublishError> {
         let message = match trace {
             Some(trace) => self.message.traced(trace),
@@ -290,7 +293,7 @@ fn trace_of(request: &Request) -> Option<TraceContext> {
 
 /// Reads a call's body, within the limits on size and time.
 async fn read_body(request: Request) -> Result<Bytes, Problem> {
-    // The number of a token's calls limits their memory.
+    // Each call gets a pool of its own: the limit on a token's concurrent calls bounds their total memory.
     let memory = UploadPool::new(MAX_BODY_BYTES);
     match receive(request.into_body(), MAX_BODY_BYTES, BODY_TIMEOUT, &memory).await {
         Ok(posted) => Ok(posted.body),
@@ -331,11 +334,12 @@ fn check_all(
     Ok(batch)
 }
 
-/// Waits until this node's journal, up to its present end, has the node's durability or the best one available.
-/// Returns `None` if the backend must try again.
+/// Waits until everything in this node's journal so far is stored as the node's durability setting asks, or as well as
+/// is possible now. Returns the level reached. Returns `None` if that falls short while the setting is strict or the
+/// node is stopping: the backend must then try again.
 ///
-/// The journal's end also covers a repeated message that another node has published first, because the core has
-/// then made this journal depend on that message.
+/// The journal's end also covers a repeated message that another node has published first, because the core has then
+/// made this journal depend on that message.
 pub(super) async fn stored(node: &Node, hub: &Hub) -> Option<Level> {
     let (durability, end) =
         hub.read(|core| (core.limits().durability, core.replica().applied().get(hub.id())));

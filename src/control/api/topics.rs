@@ -153,6 +153,8 @@ impl Publication {
         self.to.is_some() || self.except.is_some()
     }
 
+    /// Publishes the message to `topic`: for all its sessions, only for those in `to`, or for all but those in
+    /// `except`.
     async fn publish(&self, topic: &Topic) -> Result<Receipt, Problem> {
         let message = self.message()?;
         let published = match (&self.to, &self.except) {

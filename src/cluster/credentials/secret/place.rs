@@ -35,6 +35,7 @@ impl Secret {
 }
 
 impl UserDirs {
+    /// Returns the current user's state and runtime directories, where the cluster secret may be stored.
     fn of_user() -> Self {
         let runtime =
             env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from).filter(|dir| dir.is_absolute());
@@ -45,6 +46,11 @@ impl UserDirs {
         }
     }
 
+    /// Loads the secret from the file `name` in the state directory. A missing file is created, with the secret that an
+    /// earlier version has left in the runtime directory if there is one.
+    ///
+    /// Returns two secrets if the directories disagree, that of the runtime directory first. If the state directory is
+    /// unusable, uses only the runtime directory.
     fn load(&self, name: &str) -> Result<Vec<Secret>, SecretError> {
         let path = |dir: &PathBuf| dir.join("exosphere").join(name);
         let runtime = self.runtime.as_ref().map(path);

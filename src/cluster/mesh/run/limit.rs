@@ -14,6 +14,9 @@ use crate::{
 
 impl MeshTask {
     /// Enforces the licensed node limit on the current members. Must be called several times a second.
+    ///
+    /// Refuses the nodes that exceed the limit, announces this node's licence state if it has changed, and redials the
+    /// peers that have excluded this node.
     pub(super) async fn handle_licenses(&mut self) {
         let Some(enforcer) = self.local.enforcer.clone() else { return };
         let facts = self.facts();
@@ -43,8 +46,9 @@ impl MeshTask {
         self.local.enforcer.as_ref().is_some_and(|enforcer| enforcer.lock().refuses(node))
     }
 
-    /// Returns whether the limit lets this node dial `addr` now. If so, a starting node waits for the seat request of
-    /// `node`.
+    /// Returns whether the licensed node limit lets this node dial `addr` now. It does not if the node there is
+    /// refused, or during the pause after it has excluded this node. If dialing is allowed and `node` is known, a
+    /// starting node also begins to wait for that node's seat request.
     pub(super) fn may_dial(&self, node: Option<NodeId>, addr: SocketAddr) -> bool {
         let Some(enforcer) = &self.local.enforcer else { return true };
         let mut enforcer = enforcer.lock();
@@ -69,7 +73,8 @@ impl MeshTask {
         enforcer.lock().exclusions.peers(clock::now()).collect()
     }
 
-    /// Collects the members and the progress of discovery for the enforcer.
+    /// Collects the members and the progress of discovery for the licence enforcer. Members are the nodes that gossip
+    /// believes to be alive, and linked peers that have not excluded this node, without those that have departed.
     fn facts(&self) -> ClusterFacts {
         let excluding_peers = self.excluding_peers();
         let mut members: BTreeMap<_, _> = self.peers.iter().collect();

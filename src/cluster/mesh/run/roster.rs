@@ -15,6 +15,8 @@ use crate::{
 impl MeshTask {
     /// Publishes the member list: the nodes that gossip believes to be alive, and linked nodes that gossip
     /// has not heard of yet.
+    ///
+    /// If the list has changed, also logs and broadcasts an event for each change.
     pub(super) fn publish_roster(&mut self) {
         let live = self.live.iter().map(|(&node, &addr)| (node, addr));
         // A busy node's gossip may be late. As long as its link lasts, it is a member all the same.
@@ -43,7 +45,9 @@ impl MeshTask {
         }
     }
 
-    /// Reports to the join status which of the other `members` have a link, and why addresses may be silent.
+    /// Passes the state of the links to the join status, which tracks whether this node has found its cluster: which
+    /// other `members` are linked, how many of those may be refused a seat, and which addresses are silent for a known
+    /// reason, such as a node that has left.
     fn report_links(&self, mut members: BTreeMap<NodeId, SocketAddr>) {
         members.remove(&self.local.hub.id());
         let is_linked = |node: &NodeId| self.peers.has_accepted(*node);
