@@ -138,6 +138,7 @@ enum BridgedTopics {
 }
 
 impl Bridge {
+    /// Creates a bridge to `stream` at the broker at `url`, with default settings and no topics chosen yet.
     fn new(broker: Broker, url: String, stream: String) -> Self {
         Self {
             broker,

@@ -75,7 +75,8 @@ fn cause(error: &Failure) -> String {
 }
 
 impl BridgeConfig {
-    /// Checks the settings of a bridge.
+    /// Validates a bridge's stream, topics, name, subject and URL, and returns its configuration. A bridge without a
+    /// name gets one such as `STREAM-into-TOPIC`.
     pub(crate) fn new(bridge: Bridge) -> Result<Self, InvalidBridge> {
         let Bridge { broker, ref stream, .. } = bridge;
         if stream.is_empty() {
@@ -131,6 +132,7 @@ impl BridgeConfig {
 }
 
 impl BrokerServers {
+    /// Parses the URL of a broker. Fails if its scheme does not belong to this kind of broker.
     fn new(broker: Broker, url: &str) -> Result<Self, Failure> {
         let expect = |schemes: &[&str]| {
             if schemes.iter().any(|scheme| url.starts_with(scheme)) {
@@ -159,8 +161,8 @@ impl BrokerServers {
     }
 }
 
-/// Returns the topic for a message that comes from the topic `origin`. An unknown origin is an error if the
-/// template needs it.
+/// Returns the target topic of a message: `template`, with `{topic}` replaced by the message's source topic `origin`.
+/// If the template needs an origin and there is none, returns the error of an empty topic name.
 pub(super) fn topic_of(
     template: &str,
     origin: Option<&str>,

@@ -23,7 +23,10 @@ pub(super) struct DeduplicationKey {
 }
 
 impl DeduplicationKey {
-    /// Returns the deduplication key of a message, if it can have copies. All versions must derive the same one.
+    /// Returns a digest of what caused a message: the application's key for the publish, or else the session and key of
+    /// a push. Copies of one message get the same digest. Returns `None` if the message has no recorded cause.
+    ///
+    /// Nodes of all versions must derive the same digest.
     pub(super) fn of(entry: &Entry, cluster: &str) -> Option<Self> {
         let (cause, topic) = (entry.cause()?, entry.topic());
         let named = match cause.published_key() {

@@ -58,6 +58,8 @@ pub(super) struct RecentMessages {
 }
 
 impl RecentMessages {
+    /// Remembers that the message with this deduplication key was published as `id`. Forgets the oldest key once there
+    /// are more than `MAX_RECENT`.
     fn insert(&mut self, key: &str, id: MessageId) {
         let key = Arc::<str>::from(key);
         if self.ids.insert(Arc::clone(&key), id).is_none() {
@@ -135,6 +137,9 @@ impl BridgeTask {
     ///
     /// If the target topic depends on the message, the affected topics are unknown. Then every topic that the
     /// bridge can publish to gets the gap.
+    ///
+    /// Returns `None` if no topic got a gap, or if this node has recently published the gap before the same broker id
+    /// `next`.
     pub(super) fn publish_gap(&self, next: &str) -> Option<Receipt> {
         let Direction::Into(template) = &self.config.direction else { return None };
         let key = format!("{}:{next}", self.config.name);
@@ -156,8 +161,10 @@ impl BridgeTask {
         Some(Receipt::new(id, Arc::clone(&self.hub)))
     }
 
-    /// Publishes a broker's message to its target topic. Skips a message that this cluster sent to the broker
-    /// from that same topic, because the topic already has it.
+    /// Publishes a broker's message to its target topic, unless it was published before, and returns the receipt.
+    ///
+    /// Returns `None` for a message that this cluster sent to the broker from that same topic, because the topic
+    /// already has it. Also returns `None` if the bridge does not import into topics.
     async fn publish(&self, incoming: &Incoming) -> Result<Option<Imported>, PublishError> {
         let Direction::Into(template) = &self.config.direction else { return Ok(None) };
         let Incoming { id, message, topic, origin, .. } = incoming;

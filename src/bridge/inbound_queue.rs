@@ -90,6 +90,7 @@ impl<'a, T> InboundQueue<'a, T> {
 }
 
 impl<T> Drop for InboundQueue<'_, T> {
+    /// Reports the messages that are still queued as lost, together with earlier losses that were not reported yet.
     fn drop(&mut self) {
         let state = self.state.get_mut();
         let lost = state.unreported + state.messages.len() as u64;

@@ -107,7 +107,10 @@ struct LossDetector {
 }
 
 impl LossDetector {
-    /// Returns how many messages were lost before a delivery with these numbers.
+    /// Records a delivery from JetStream, and returns how many messages were lost before it.
+    ///
+    /// `message` is the message's sequence number in the stream, and `delivery` is the consumer's number for this
+    /// delivery. Skipped delivery numbers went to another node, so that many skipped messages do not count as lost.
     fn count(&mut self, message: u64, delivery: u64) -> u64 {
         self.elsewhere += delivery.saturating_sub(self.delivery + 1);
         self.delivery = delivery;
@@ -186,6 +189,9 @@ async fn consumer_of(
 }
 
 /// Publishes a stream's messages to topics in batches, and acknowledges each once the cluster has stored it.
+///
+/// The size of each batch adapts to the bytes and the duration of the last read. Messages that the stream removed
+/// before the bridge read them are reported as a gap.
 async fn import_stream(task: &BridgeTask, client: &Client) -> Result<Infallible, Failure> {
     let (consumer, mut cursor, mut losses) = consumer_of(task, client).await?;
     task.handle_connected();
@@ -240,10 +246,11 @@ async fn import_stream(task: &BridgeTask, client: &Client) -> Result<Infallible,
     }
 }
 
-/// Takes up to `count` messages that are there, or else waits a while for one of any size.
+/// Requests messages from the consumer. With a `count`, returns up to that many of those that are available now. With
+/// `None`, waits a while for one message of any size. The result may be empty.
 ///
-/// Nothing is asked for in advance. So the server never has much to send, and cannot deliver a message again that is
-/// still on its way.
+/// The bridge requests nothing in advance. So the server never has much to send, and cannot redeliver a message that is
+/// still in transit.
 async fn pull(
     task: &BridgeTask,
     client: &Client,
@@ -300,7 +307,10 @@ async fn pull(
     Ok(read)
 }
 
-/// Publishes the messages of topics to a stream.
+/// Publishes the messages of `topics` to a JetStream stream, batch by batch, until an error occurs.
+///
+/// `send` counts the forwarded messages itself, and records their ids so that a retry skips them. After a complete
+/// batch, this function only advances the position and forgets those ids.
 async fn write(
     task: &BridgeTask,
     client: &Client,
@@ -322,7 +332,12 @@ async fn write(
     }
 }
 
-/// Sends messages, and waits until the stream has them. Skips those that an earlier try has settled.
+/// Publishes a batch to JetStream, and waits for the acknowledgement of each message. Leaves out the messages that an
+/// earlier attempt has already stored or skipped.
+///
+/// Skips a message that the stream rejects permanently. Also skips one whose subject is forbidden or not part of the
+/// stream, but only if the bridge has forwarded a message before. Any other failure is returned, so that the batch is
+/// retried.
 async fn send(
     task: &BridgeTask,
     context: &Context,

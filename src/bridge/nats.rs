@@ -86,7 +86,8 @@ async fn publish_all(
     }
 }
 
-/// Publishes the messages of topics under a subject.
+/// Publishes the messages of `topics` to NATS until the connection ends. Meanwhile, reports each subject to which the
+/// server forbids publishing.
 async fn write(task: &BridgeTask, nats: &Nats, topics: &Selection) -> Result<Infallible, Failure> {
     let Connection { client, mut ended, forbidden, .. } = nats.connect(|options| options).await?;
     let outbox = task.outbox(topics, None);
@@ -144,7 +145,8 @@ pub(super) fn consumer(task: &BridgeTask) -> String {
     format!("exosphere-{cluster}-{}", task.name())
 }
 
-/// Converts a NATS message into an `Incoming`.
+/// Converts a NATS message into the bridge's broker-independent form. Its source topic is the one in the `FROM` header,
+/// if the bridge trusts that header or it matches the subject. Otherwise the topic is derived from the subject.
 pub(super) fn incoming(
     task: &BridgeTask,
     id: String,
@@ -174,7 +176,10 @@ fn is_subject_of(topic: &str, subject: &str) -> bool {
     subject == own || subject.split_once('.').is_some_and(|(_, rest)| rest == own)
 }
 
-/// Returns the headers of a message. JetStream deduplicates messages by their id header.
+/// Returns the NATS headers of an outgoing message: its id, topic and cluster, and whether it is binary.
+///
+/// JetStream drops a message whose `ONCE` header it has recently seen. That header is built from the deduplication key
+/// if possible, so that copies of one message share it, and otherwise from the message's id.
 pub(super) fn headers(task: &BridgeTask, message: &Outgoing) -> HeaderMap {
     let mut headers = HeaderMap::new();
     let once = message.deduplication_key.as_ref().and_then(DeduplicationKey::with_period);

@@ -75,7 +75,8 @@ fn key(task: &BridgeTask) -> String {
     format!("exosphere:{}:{}", task.cluster, task.name())
 }
 
-/// Returns the key of a bridge that writes. In cluster mode, a transaction can only have keys of one slot.
+/// Returns the Redis key that holds an outbound bridge's position. A transaction in Redis Cluster needs all keys in one
+/// hash slot, so if `EXISTS` on both keys fails with `CROSSSLOT`, returns a key in the slot of the stream.
 async fn writers_key(task: &BridgeTask, redis: &mut Connection) -> Result<String, Failure> {
     let (stream, key) = (task.stream(), key(task));
     match cmd("EXISTS").arg(stream).arg(&key).exec_async(redis).await {
@@ -117,7 +118,8 @@ struct Cursor {
 }
 
 impl Cursor {
-    /// Returns the cursor at which the bridge resumes or starts.
+    /// Returns the cursor at which the bridge resumes: the one in Redis, or this node's if that is newer. A new bridge
+    /// starts at the stream's end or oldest entry. Reports a gap if the cursor is unreadable or the stream is gone.
     async fn load(task: &BridgeTask, redis: &mut Connection) -> Result<Self, Failure> {
         let info = StreamInfo::load(task.stream(), redis).await?;
         let first = match &info {
@@ -274,6 +276,7 @@ impl StreamInfo {
         }
     }
 
+    /// Parses the fields of a reply to `XINFO STREAM`.
     fn new(mut values: HashMap<String, Value>) -> RedisResult<Self> {
         let mut take = |name| values.remove(name).unwrap_or_default();
         let first_id = match take("first-entry") {
@@ -302,7 +305,8 @@ impl StreamInfo {
     }
 }
 
-/// Publishes a stream's entries to topics, and saves the cursor after each batch.
+/// Publishes a stream's entries to topics, and saves the cursor after each batch. Waits with a blocking read of one
+/// entry. After every `CHECK_AFTER` empty reads, checks whether the stream was deleted, replaced or trimmed.
 async fn import_stream(task: &BridgeTask, redis: &mut Connection) -> Result<Infallible, Failure> {
     let stream = task.stream();
     let mut cursor = Cursor::load(task, redis).await?;
@@ -392,7 +396,8 @@ fn bytes_of(entries: &Entries) -> usize {
     fields.map(|(name, value)| name.len() + value.len()).sum()
 }
 
-/// Converts a stream entry into an `Incoming`.
+/// Converts a Redis stream entry into a message. The payload is the value of `field`. Without that field, it is a JSON
+/// object of all fields except `OWN_FIELDS`, in which a sending bridge describes the message.
 fn incoming(id: String, fields: Fields, field: &str) -> Incoming {
     let mut values = HashMap::new();
     let mut others = Vec::new();
@@ -488,8 +493,8 @@ struct Appended {
     stored: Option<Vec<u8>>,
 }
 
-/// Appends messages and stores the `sent` position in one transaction, unless another node has written since the
-/// last call.
+/// Appends a batch to the stream, and stores the position `sent` at `key`, in one transaction. Redis aborts it if
+/// another node has changed `key`. Returns whether it was committed, and the current value of `key`.
 async fn append(
     task: &BridgeTask,
     batch: &BrokerBatch,

@@ -136,6 +136,9 @@ impl BridgeTask {
     }
 
     /// Records that everything before `position` was sent to the broker, by this node or another.
+    ///
+    /// If the position then names more than `MANY_ORIGINS` nodes, removes those that ended long ago, so that it can
+    /// still be parsed.
     fn handle_position(&self, position: &Position) {
         let mut status = self.status.lock();
         let sent = status.sent.get_or_insert_default();
@@ -298,6 +301,8 @@ impl BridgeTask {
 
     /// Logs why a connection has ended or was never made, unless the same error was just logged. Returns whether
     /// the bridge has made progress since the last failure.
+    ///
+    /// Also counts consecutive timeouts. The log level rises to a warning once the outage is long.
     fn handle_lost(&self, error: &Failure) -> Progress {
         let text = chain(error);
         let mut status = self.status.lock();

@@ -74,6 +74,9 @@ pub(super) struct Renewal {
 
 impl Renewal {
     /// Schedules the renewal of an accepted credential, which expires in `millis`, or never if `None`.
+    ///
+    /// Schedules nothing if the credential expires no more than `LATER` after the one that was last renewed. Otherwise
+    /// the client would reconnect in a loop while the application has no newer credential.
     pub(super) fn handle_accepted(&mut self, millis: Option<u64>, dice: &mut Dice, now: Instant) {
         let left = millis.map(Duration::from_millis);
         self.expires = left.and_then(|left| now.checked_add(left));

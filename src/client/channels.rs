@@ -124,7 +124,8 @@ struct Open {
 
 /// Calls from the application, and queries.
 impl Channels {
-    /// Adds a hold on a channel, and marks the channel for the next request to the node.
+    /// Registers `holder`, a subscriber or a shared state, as a user of a channel, and returns its handle. Marks the
+    /// channel for the next request to the node. Only the first subscriber can ask for history.
     pub(super) fn subscribe(&mut self, name: &str, holder: Holder) -> Hold {
         let channel = self.all.entry(name.to_owned()).or_insert_with(|| Channel::leaving(name));
         if matches!(channel.phase, Phase::Leaving) {
@@ -169,6 +170,7 @@ impl Channels {
         }
     }
 
+    /// Marks a channel as leaving, so that the next request asks the node to unsubscribe from it.
     fn unsubscribe(&mut self, name: &str) {
         if let Some(channel) = self.all.get_mut(name) {
             channel.phase = Phase::Leaving;
@@ -269,7 +271,8 @@ impl Channels {
         }
     }
 
-    /// Passes a message, a gap, a fleeting message or presence to the inbox, now or once its channel is open.
+    /// Passes a message, a gap, a fleeting message or presence to the inbox. Holds messages and gaps back while their
+    /// channel is opening, and drops frames while it is leaving, unless the server has joined the session to the topic.
     pub(super) fn handle_frame(&mut self, frame: FromNode, inbox: &mut ReceiveQueue) {
         let (FromNode::Message { topic, .. }
         | FromNode::Gap { topic, .. }
@@ -303,7 +306,8 @@ impl Channels {
         self.pending.as_ref().is_some_and(|(pending, _)| pending == key)
     }
 
-    /// Handles the answer to the pending request. If the answer is missing or invalid, schedules a retry.
+    /// Applies the node's answer to the pending subscription request: removes the channels that were left, and applies
+    /// each other channel's outcome. Schedules a retry if the answer is missing or invalid, or defers a channel.
     pub(super) fn handle_answer(
         &mut self,
         answer: Option<&Message>,
@@ -344,7 +348,8 @@ impl Channels {
         }
     }
 
-    /// Applies the node's answer for one channel: opens it, ends it, or marks it for another request.
+    /// Applies the node's answer for one channel: opens it, ends it, or marks it for another request. If the node wants
+    /// a newer credential, first asks for one reconnect. Delivers the frames that were held back during the opening.
     fn handle_outcome(&mut self, outcome: Outcome, session: SessionId, inbox: &mut ReceiveQueue) {
         let name = outcome.topic.clone();
         let Some(channel) = self.all.get_mut(&name) else { return };
@@ -452,7 +457,8 @@ impl Channel {
         }
     }
 
-    /// Returns the subscription to request, or `None` if the session should leave the topic.
+    /// Returns the subscription to request, or `None` if the session should leave the topic. An open channel sends its
+    /// position and the last message ids that it has `seen`, so that it continues where it was.
     fn wanted(&self, name: &str, seen: &DuplicateFilter) -> Option<Wanted> {
         let presence = self.wants_presence;
         let wanted = Wanted { topic: name.to_owned(), presence, ..Wanted::default() };
@@ -469,6 +475,9 @@ impl Channel {
 
     /// Opens the channel after the node has accepted it, and returns the frames that were held until then. Returns
     /// `None` if the channel is not open after all.
+    ///
+    /// The channel stays unopened if it is leaving, if its history is missing, or if too many frames were held. A
+    /// channel that is already open reports a gap if a new session continues at another position.
     fn begin(
         &mut self,
         outcome: Outcome,

@@ -75,7 +75,8 @@ pub(super) struct Address {
 }
 
 impl Address {
-    /// Parses a URL.
+    /// Parses a `ws://` or `wss://` URL. Moves a user and password from the URL into a Basic authorization header. For
+    /// `wss://`, also records the name that the server's certificate must have.
     pub(super) fn parse(url: &str) -> Result<Self, ConnectError> {
         let invalid = || ConnectError::InvalidUrl { url: without_password(url) };
         let mut uri: Uri = url.parse().map_err(|_| invalid())?;
@@ -319,6 +320,8 @@ impl Connector {
 
     /// Connects to one of the resolved addresses in `found`, with TLS if `address` needs it. The connection reports its
     /// progress to `watcher`.
+    ///
+    /// A simulation's `dialer` replaces both TCP and TLS with an in-memory connection.
     pub(super) async fn open(
         &self,
         address: &Address,

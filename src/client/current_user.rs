@@ -52,8 +52,12 @@ impl CurrentUser {
     /// For how many renewals the writes may wait. Those of further ones are given up.
     const MAX_UNNAMED: usize = 64;
 
-    /// Starts a new range of writes, because the user may have changed. Returns the earlier writes that must be
-    /// discarded because their user will never be known.
+    /// Records that the application has renewed its credentials, so later writes (pushes and questions) may be another
+    /// user's. `written` counts the writes so far.
+    ///
+    /// If no node has named the user since the previous renewal, the writes between the two renewals are kept with
+    /// their credentials, to be checked later. Returns their range if they must be discarded instead: no credentials
+    /// were recorded for them, or too many ranges already wait.
     pub(super) fn renew(&mut self, written: SentCounts) -> Option<Range<SentCounts>> {
         let credentials = self.credentials.take();
         if !mem::take(&mut self.has_failed) && credentials.is_none() && self.renewed_at.is_some() {
@@ -90,7 +94,8 @@ impl CurrentUser {
         Some(self.unnamed.pop_front()?.writes)
     }
 
-    /// Returns the writes before `end`, except the unnamed ones.
+    /// Returns the ranges of pushes and questions before `end` whose user is known. These lie between the `unnamed`
+    /// ranges, which were written with credentials whose user no node has named yet.
     pub(super) fn named_before(&self, end: SentCounts) -> Vec<Range<SentCounts>> {
         let mut from = SentCounts::default();
         let mut named = Vec::new();
@@ -119,7 +124,10 @@ impl CurrentUser {
         self.renewals += 1;
     }
 
-    /// Records the user whom a hello names. If the user has changed, returns the end of the previous user's writes.
+    /// Records the `key` of the user whom a node's hello frame names. `written` counts the pushes and questions so far.
+    ///
+    /// If the user has changed, returns how many of them belong to the previous user: those before the last renewal of
+    /// the credentials, or all if there was none. A `resumed` session never changes its user.
     pub(super) fn handle_hello(
         &mut self,
         key: Option<String>,
@@ -149,8 +157,11 @@ impl CurrentUser {
         Author { changes: self.changes, renewal: self.renewed_at.map(|_| self.renewals) }
     }
 
-    /// Returns whether a write of `author` would still be sent as that user. `None` while a pending renewal leaves that
-    /// open.
+    /// Returns whether a call that began as `author` would still be sent as that user. Returns `None` if the
+    /// credentials were renewed since, and no node has named the new user yet.
+    ///
+    /// A call that began during the latest renewal belongs to the user of that renewal, so one change of user is
+    /// allowed. Any other call allows none, and fails if it began during a renewal whose user was never named.
     pub(super) fn is_current_author(&self, author: Author) -> Option<bool> {
         if author.renewal == Some(self.renewals) {
             Some(self.changes <= author.changes + 1)

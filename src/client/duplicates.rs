@@ -53,7 +53,8 @@ impl DuplicateFilter {
     /// How many causes are remembered.
     const CAUSES: NonZeroUsize = NonZeroUsize::new(16_384).expect("it is not zero");
 
-    /// Records a received message. Returns whether it is new.
+    /// Records a received message, and returns whether it is new. It is a duplicate if the client already has this or a
+    /// later message from the same node in this topic, or another message with the same `cause`, such as the same push.
     pub(super) fn record(
         &mut self,
         topic: &TopicName,
@@ -81,8 +82,9 @@ impl DuplicateFilter {
         self.values.pop(topic);
     }
 
-    /// Records a message from a history page. Returns whether the application gets it from this page only. If
-    /// the message is also in flight on the connection, that copy then counts as a duplicate.
+    /// Records a message from a page of history. Returns false if the connection has already delivered this message or
+    /// an earlier one from the same node, so the page must leave it out. Otherwise returns true, and a copy that is
+    /// still in transit on the connection will count as a duplicate.
     pub(super) fn try_record_older(
         &mut self,
         topic: &TopicName,
@@ -147,8 +149,11 @@ impl DuplicateFilter {
         self.progress.get_or_insert_mut((topic.clone(), origin), OriginProgress::default)
     }
 
-    /// Records `id` as the first message of its cause, unless another one came before. Returns false for such a
-    /// duplicate. A key counts as a new cause once `TWINS_WITHIN` has passed.
+    /// Returns whether `id` is the first message with this cause, such as a push or a publish key, and records it if
+    /// so.
+    ///
+    /// A publish key may be reused: if the two messages were published at least `TWINS_WITHIN` apart, both count as
+    /// first, and the later one is remembered.
     fn is_first_of(&mut self, cause: NamedCause, id: MessageId) -> bool {
         let first = self.causes.get_or_insert_mut(cause.name, || (id, cause.keyed_at));
         match first.1.zip(cause.keyed_at) {

@@ -112,6 +112,9 @@ impl ReceiveQueue {
 
     /// Passes a change or a gap to the shared states that follow its topic, and with `has_subscribed` to the
     /// application too. All other frames go only to the application.
+    ///
+    /// `has_subscribed` is true if the application has subscribed to the topic itself. If it has not, the change or gap
+    /// still goes to the channel's listeners.
     pub(super) fn route_frame(&mut self, frame: FromNode, has_subscribed: bool) {
         let has_version = |json: serde_json::Value| json["version"].is_u64();
         match &frame {
@@ -155,6 +158,9 @@ impl ReceiveQueue {
     }
 
     /// Queues a message, a gap, a fleeting message or presence.
+    ///
+    /// If a topic keeps only its last value, a value that is older than the one already received is recorded as
+    /// seen, but not queued.
     fn handle_frame(&mut self, frame: FromNode) {
         match frame {
             FromNode::Message { id, topic, cause, order: Some(order), is_value: true, .. }
@@ -225,7 +231,11 @@ impl ReceiveQueue {
         }
     }
 
-    /// Queues a gap, or an event about the connection.
+    /// Queues an event for the application, by the rule for its kind. Also passes gaps and presence to listeners, and
+    /// the end of a channel to its shared states.
+    ///
+    /// A presence event replaces the older one of its topic. A client that only pushes queues no gaps or channel
+    /// errors.
     pub(super) fn handle_event(&mut self, event: Event) {
         if let Event::ChannelEnded { channel, .. } = &event {
             self.notify_followers(channel, &event);
@@ -263,7 +273,9 @@ impl ReceiveQueue {
         self.check();
     }
 
-    /// Attaches a mark to the last unconsumed event, or passes the mark at once if no event holds it back.
+    /// Handles a mark: a checkpoint in the node's frames, which the client confirms once the application has consumed
+    /// all earlier events. Attaches the mark to the last unconsumed event. If there is none to wait for, "passes" the
+    /// mark, which makes it ready to be confirmed.
     pub(super) fn handle_mark(&mut self, mark: ReceivedMark) {
         if self.live_since.is_none() {
             self.live_since.clone_from(&mark.position);
@@ -297,7 +309,8 @@ impl ReceiveQueue {
         }
     }
 
-    /// Returns the next event, and confirms the one before.
+    /// Returns the next event for the application, and counts the previously returned one as consumed. Presence and
+    /// fleeting messages come before all other events.
     pub(super) fn next(&mut self) -> Option<Event> {
         self.done();
         self.begin_polling();
@@ -352,8 +365,8 @@ impl ReceiveQueue {
         }
     }
 
-    /// Appends an event to the queue of `next`. While the application only uses listeners, buffers a counted event for
-    /// those instead.
+    /// Appends an event to the queue that `Client::next` reads. Messages, gaps and errors count toward the queue's
+    /// limits. While the application only uses listeners, those events are buffered for later listeners instead.
     fn add(&mut self, event: Event, bytes: usize) {
         if is_counted(&event) {
             if self.listeners.is_buffering() {
@@ -366,8 +379,9 @@ impl ReceiveQueue {
         self.check();
     }
 
-    /// Queues the event of a lost connection. If the application has not yet read the matching connect event,
-    /// both are dropped, unless the connect event reports a new session.
+    /// Queues the event of a lost connection, unless the queue already ends with two unread connection events: a loss
+    /// and a reconnect. Then the new event is dropped, so that a flapping connection cannot fill the queue. The
+    /// reconnect is removed too, unless it reports a new session or user.
     fn queue_interrupted(&mut self, event: Event) {
         let mut newest = self.waiting.iter_mut().rev().take_while(|item| !is_counted(&item.event));
         let Some((last, before)) = newest.next().zip(newest.next()) else {

@@ -157,6 +157,7 @@ impl ClientMachine {
     /// How many kinds of fleeting messages may wait. At the limit, the oldest is dropped.
     const MAX_FLEETING: usize = 32;
 
+    /// Creates the state machine of a client that has no session yet, and is due to connect at once.
     pub(super) fn new(config: &Config, now: Instant) -> Self {
         let mut dice = Dice::new(config.seed);
         Self {
@@ -221,7 +222,8 @@ impl ClientMachine {
         }
     }
 
-    /// Counts received bytes as a sign of life, and pauses the wait clock until their frame is complete.
+    /// Counts received bytes as a sign that the node is alive, which restarts the timeout of a connection attempt.
+    /// Pauses the clock that times acknowledgements and answers, until the incoming frame is complete.
     pub(super) fn handle_bytes(&mut self, now: Instant) {
         if let Phase::Dialing { since } | Phase::Greeting { since } = &mut self.phase {
             *since = now;
@@ -243,9 +245,12 @@ impl ClientMachine {
         self.read_text(text, now);
     }
 
-    /// Decodes and handles a frame, without counting it as a sign of life. The response to a post proves nothing about
-    /// the polls. Drops the connection if the frame is invalid, or if a learned node's hello does not match this
-    /// client.
+    /// Decodes and handles a frame from the node. Does not count it as a sign of life, because it may be the response
+    /// to a POST, which does not prove that long polling works.
+    ///
+    /// Drops the connection if the frame is invalid. Also drops it if a node that the client has discovered, rather
+    /// than been configured with, greets it as another user or may be of another cluster. If the credentials were
+    /// renewed during the handshake (`is_outdated`), connects again.
     pub(super) fn read_text(&mut self, text: &str, now: Instant) {
         match (FromNode::decode(text), &self.phase) {
             (Ok(Some(FromNode::Hello { cluster, resumed: false, .. })), Phase::Greeting { .. })
@@ -284,7 +289,8 @@ impl ClientMachine {
         }
     }
 
-    /// Handles the timeout that [`poll_timeout`](Self::poll_timeout) named.
+    /// Does what is due at `now`: gives up a connection attempt or a silent connection, schedules a ping, resends
+    /// pushes, retries subscriptions, and reconnects to renew the credentials.
     ///
     /// Calling this early, late or twice does no harm.
     pub(super) fn handle_timeout(&mut self, now: Instant) {

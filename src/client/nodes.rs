@@ -99,6 +99,7 @@ impl Nodes {
     /// How many learned nodes are kept.
     const MAX_LEARNED: usize = 16;
 
+    /// Creates the list of known nodes from the URLs that the application has configured (`own`).
     pub(super) fn new(own: Vec<Address>, now: Instant) -> Self {
         Self {
             discovers: true,
@@ -132,7 +133,9 @@ impl Nodes {
         }
     }
 
-    /// Replaces the learned nodes with those that the current node names.
+    /// Records the cluster's size and id from the current node's report. If discovery is on, replaces the discovered
+    /// addresses with the URLs in that report. Leaves out the configured URLs, and loopback addresses named by a remote
+    /// node.
     pub(super) fn handle_view(&mut self, view: &ClusterView, dice: &mut Dice) {
         self.size = Some(view.size);
         self.cluster_id = view.id.clone().or_else(|| self.cluster_id.take());
@@ -156,7 +159,10 @@ impl Nodes {
         self.begin_search(true, now);
     }
 
-    /// Handles the end of a connection. Returns when to dial next.
+    /// Plans the reconnect after an established connection has ended, and returns when to dial next.
+    ///
+    /// `was_stable` means that the connection lasted long enough to reset the backoff. The same node is tried first
+    /// only if the connection was stable and the node did not fall silent.
     pub(super) fn handle_loss(
         &mut self,
         was_stable: bool,
@@ -175,7 +181,11 @@ impl Nodes {
         self.next_dial_time(dice, now)
     }
 
-    /// Handles an attempt that has failed. Returns when to dial next.
+    /// Records a failed connection attempt, and returns when to dial next. An address that a probe has found ready
+    /// meanwhile is dialed at once.
+    ///
+    /// After a refusal of the client (401, 403 or 429), it backs off instead. After a refusal or a timeout, the rest of
+    /// this round tries only the configured URLs, not the discovered ("learned") ones.
     pub(super) fn handle_failure(
         &mut self,
         rejection: Rejection,
@@ -206,8 +216,10 @@ impl Nodes {
         self.next_dial_time(dice, now)
     }
 
-    /// Ends the current attempt, silent since `since`, if it has timed out or a probe has found a ready node. Returns
-    /// false if the attempt continues.
+    /// Returns whether to abandon the current connection attempt, which has been silent since `since`. That is so if it
+    /// has timed out, or if a probe has found a ready node, which is then dialed next.
+    ///
+    /// Counts such failures for each address, so that later attempts there get more time.
     pub(super) fn try_give_up(&mut self, since: Instant, now: Instant) -> bool {
         if let Some(winner) = self.race.overtake(now) {
             if winner.has_origin_of(&self.current) {
@@ -283,7 +295,8 @@ impl Nodes {
         true
     }
 
-    /// Returns the address of the attempt that begins now.
+    /// Begins a connection attempt, and returns its address: the one that a probe or a redirect has found, else the
+    /// next untried one of this round, else the current one again.
     pub(super) fn take_next(&mut self) -> Address {
         let Search { round, found, .. } = &mut self.search;
         let next = found.take().or_else(|| round.untried.pop_front());
@@ -294,7 +307,11 @@ impl Nodes {
         self.current.clone()
     }
 
-    /// Returns the address to probe now. Starts a new sweep first, if one is due.
+    /// Returns the next address to probe for a ready node, or `None` if no probe is due.
+    ///
+    /// First queues a new series of probes (a sweep), if one is due. It covers the configured URLs only while an
+    /// attempt is running, and the discovered ones unless a node has refused the client. Addresses that sent
+    /// `Retry-After` wait until that time.
     pub(super) fn poll_probe(&mut self, now: Instant) -> Option<Address> {
         if self.race.is_sweep_due(now) {
             let dialed = self.race.has_attempt().then_some(&self.current);
@@ -318,7 +335,8 @@ impl Nodes {
         &self.current
     }
 
-    /// Returns each address once, the own ones first.
+    /// Returns each known address once: the configured URLs first, then the target of a drain, the discovered nodes,
+    /// and the node that last accepted the client.
     pub(super) fn all(&self) -> Vec<Address> {
         let mut all = self.own.clone();
         for address in self.drain_target.iter().chain(&self.learned).chain(&self.accepted) {
@@ -361,8 +379,10 @@ impl Nodes {
         contains(&self.own, address)
     }
 
-    /// Plans the first round. Rotates the application's URLs, so that the one of the last connection comes last among
-    /// them. With `prefers_last`, the node of the last connection comes first instead.
+    /// Plans the order in which to try all known addresses after a lost connection, starting at the time `from`.
+    ///
+    /// The configured URLs come first, rotated so that the previous connection's node is the last of them. A discovered
+    /// previous node comes last of all. With `prefers_last`, the previous node comes first instead.
     fn begin_search(&mut self, prefers_last: bool, from: Instant) {
         let mut order = self.all();
         let is_last = |address: &Address| {
@@ -392,7 +412,11 @@ impl Nodes {
         self.search.round.from.max(now)
     }
 
-    /// Plans a round of the application's URLs after a backoff, and schedules probes of the learned nodes.
+    /// Plans the next pass (round) through the configured URLs. It begins after the backoff, and not before some URL's
+    /// `Retry-After` has passed.
+    ///
+    /// Unless a node has refused the client, also schedules probes of the discovered nodes: at once, or after
+    /// `SWEEP_EVERY` if the last round has already tried them.
     fn next_round(&mut self, dice: &mut Dice, now: Instant) {
         let Round { from, is_refused, covers_learned, had_short_timeout, .. } = self.search.round;
         // The time of silent attempts counts as a pause.
@@ -417,6 +441,7 @@ impl Nodes {
 }
 
 impl Search {
+    /// Starts a search for a node, which dials the `untried` addresses in order, beginning at the time `from`.
     const fn new(untried: VecDeque<Address>, from: Instant) -> Self {
         Self {
             round: Round {

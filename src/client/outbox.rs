@@ -61,6 +61,8 @@ impl Outbox {
     /// The longest wait for an acknowledgement before pushes are sent again.
     pub(super) const MAX_RETRY_AFTER: Duration = Duration::from_secs(60);
 
+    /// Creates an empty outbox, whose pushes are numbered from 1. A push is resent if it has no acknowledgement after
+    /// `ack_interval`.
     pub(super) fn new(ack_interval: Duration, dice: &mut Dice) -> Self {
         Self {
             run_id: dice.roll(),
@@ -92,8 +94,10 @@ impl Outbox {
         self.check();
     }
 
-    /// Handles a new connection to a new session, which knows no push. The numbers begin again, unless the old session
-    /// may have handled a push that is sent again.
+    /// Prepares to send all unacknowledged pushes again, in a new session.
+    ///
+    /// If none of them was ever sent, they are renumbered from 1 under a new random `run_id`. Otherwise they keep their
+    /// keys, because the old session may have handled one of them.
     pub(super) fn handle_new_session(&mut self, dice: &mut Dice) {
         if self.sent == self.oldest {
             self.run_id = dice.roll();
@@ -106,7 +110,8 @@ impl Outbox {
         self.check();
     }
 
-    /// Fails the pushes in a range with `PushError::UserChanged`. The range counts all pushes from 0.
+    /// Fails the queued pushes in the range `serials` with `PushError::UserChanged`. The range counts this client's
+    /// pushes from 0, whereas a push's own serial number counts from 1.
     pub(super) fn discard_writes(&mut self, serials: Range<PushSerial>, now: Instant) {
         for push in &mut self.queue {
             if let Some((serial, _)) = push.take_if(|(serial, _)| serials.contains(&(*serial - 1)))
@@ -173,7 +178,8 @@ impl Outbox {
         self.check();
     }
 
-    /// Returns the next push to send.
+    /// Returns the next push to send, and starts the resend timer if it is not running. Returns `None` if all are sent,
+    /// or if `WINDOW` pushes await their acknowledgement. Skips the empty slots that refused pushes have left.
     pub(super) fn poll_transmit(&mut self, now: Instant) -> Option<FromClient> {
         while self.cursor < self.oldest + Self::WINDOW {
             let number = self.cursor;

@@ -97,7 +97,9 @@ struct Restarts {
 }
 
 impl Restarts {
-    /// Returns a growing pause if `session` has replaced another one within `RESTART_WITHIN`.
+    /// Returns how long to pause before the next poll, so that a client whose sessions keep ending does not create new
+    /// ones in a tight loop. There is a pause only if `session` is new, and the previous one began less than
+    /// `RESTART_WITHIN` ago. It grows with each such session in a row.
     fn pause_before_poll(&mut self, session: Option<SessionId>, now: Instant) -> Option<Duration> {
         let new = session.filter(|&session| self.last.is_none_or(|(last, _)| last != session))?;
         let (_, since) = self.last.replace((new, now))?;
@@ -322,6 +324,9 @@ impl<'a> Polls<'a> {
     }
 
     /// Passes the frames of a poll response to the machine. Returns an error if the connection must end.
+    ///
+    /// Returns whether to poll again at once, or first to wait until the node has accepted the client's confirmation.
+    /// The client waits if the response has messages and begins a new series of poll responses.
     fn handle_answer(&self, answer: HttpResponse) -> Result<AfterPoll, ConnectionLoss> {
         let frames: Vec<_> =
             answer.body.lines().filter_map(|line| line.strip_prefix("data:")).collect();
@@ -354,7 +359,8 @@ impl<'a> Polls<'a> {
         }
     }
 
-    /// Counts a poll response in the current series, or begins a new series if its `first` frame is a hello with one.
+    /// Counts a poll response. A node groups consecutive responses into a named series, and announces a new one with a
+    /// hello as the `first` frame. Returns `Switched` if this response replaces an earlier series.
     fn count_response(&self, first: &str) -> SeriesChange {
         let mut series = self.series.lock();
         if let Ok(Some(FromNode::Hello { series: Some(name), .. })) = FromNode::decode(first) {
@@ -367,7 +373,11 @@ impl<'a> Polls<'a> {
         SeriesChange::None
     }
 
-    /// Takes as many outgoing frames from the state machine as fit into one post. It sends the rest later.
+    /// Builds the next POST from as many outgoing frames as fit. Returns `None` if there is nothing to send. Pushes
+    /// that do not fit are sent later, and fleeting messages that do not fit are dropped.
+    ///
+    /// `unconfirmed` keeps the latest confirmation of received messages, which is repeated until a POST with it
+    /// succeeds. A ping becomes a test request, or an empty POST if the node's version has no channels.
     fn take_post(&self, unconfirmed: &mut Option<Confirmation>) -> Option<Post> {
         let mut post = Post::default();
         let mut is_ping = false;

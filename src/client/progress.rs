@@ -36,6 +36,7 @@ impl WaitClock {
     /// How long a node's report holds that a long frame is arriving. It reports that about once a second.
     const REPORT_HOLDS: Duration = Duration::from_secs(3);
 
+    /// Creates the clock that times the waits for acknowledgements and answers. It starts out running.
     pub(super) const fn new(now: Instant) -> Self {
         Self {
             stopped: Duration::ZERO,
@@ -113,6 +114,7 @@ impl Metered {
 }
 
 impl AsyncRead for Metered {
+    /// Reads from the stream, and reports any received bytes to the client's state machine as a sign of life.
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -129,6 +131,7 @@ impl AsyncRead for Metered {
 }
 
 impl AsyncWrite for Metered {
+    /// Writes to the stream. A write that succeeds after a blocked one counts as a sign that the node is alive.
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

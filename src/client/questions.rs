@@ -48,6 +48,9 @@ pub(super) enum Unanswered {
 
 impl Unanswered {
     /// Converts this into the result of `ask`. Without `reports_failures`, a handler's failure counts as a refusal.
+    ///
+    /// `Had` means that an earlier session accepted the question, and the answer was lost with it. That counts as a
+    /// success without an answer.
     pub(super) fn of_ask(self, reports_failures: bool) -> Result<Option<Message>, AnswerError> {
         Err(match self {
             Self::Had => return Ok(None),
@@ -63,6 +66,8 @@ impl Unanswered {
 }
 
 impl From<Unanswered> for CallError {
+    /// Converts the reason why a question got no answer into the error of a call. `Had` means that an earlier session
+    /// accepted the call, and the answer was lost with it.
     fn from(why: Unanswered) -> Self {
         match why {
             Unanswered::Had | Unanswered::SessionOver => Self::SessionOver,
@@ -187,7 +192,11 @@ impl ClientQuestions {
         self.handle_connected();
     }
 
-    /// Fails the questions of another user, and drops that user's answers. The range counts all questions from 0.
+    /// Fails the questions in the range `numbers`, because they belong to a previous user. The range counts this
+    /// client's questions from 0, whereas their keys count from 1.
+    ///
+    /// A range from 0 discards everything except the later questions. That includes the questions that the node has
+    /// asked this client, and the client's unacknowledged answers to them.
     pub(super) fn discard_writes(&mut self, numbers: Range<u64>) {
         let (run_id, others) = (self.run_id, numbers.end..self.asked);
         let later: BTreeSet<_> =
@@ -228,7 +237,11 @@ impl ClientQuestions {
         }
     }
 
-    /// Handles the answer to a question, or the refusal of a question or of an answer.
+    /// Completes the question with this `key`, and queues the answer or refusal for its caller. The key may also name
+    /// an answer of this client that the node has refused.
+    ///
+    /// Stops resending it, with one exception: an application's question that got an answer stays queued until it is
+    /// acknowledged.
     pub(super) fn handle_answer(&mut self, key: &PushKey, answer: Answer) {
         let is_handled = |unacknowledged: &UnacknowledgedQuestion| {
             unacknowledged.after.is_some() && answer.is_ok()
@@ -304,6 +317,8 @@ impl ClientQuestions {
         key
     }
 
+    /// Queues a question or an answer for sending. For a question of the application, `after` is the last push that was
+    /// made before it.
     fn queue(&mut self, key: PushKey, message: Message, after: Option<PushSerial>) {
         self.unacknowledged.push_back(UnacknowledgedQuestion {
             key,

@@ -80,6 +80,8 @@ impl<'a> HttpReader<'a> {
 
     /// Sends one GET to the node of the current session. The error is `NotConnected` if the client has no connection
     /// for `within`.
+    ///
+    /// Fails if the session changes during the request. A 401 or 410 response may make the client reconnect.
     pub(super) async fn get(
         &mut self,
         own: &[OwnHeader],
@@ -135,8 +137,11 @@ impl<'a> Requests<'a> {
         Self { shared, endpoint, purpose, losses, progressed: None, idle: None }
     }
 
-    /// Sends a request, which is a POST if it has a body. Waits until all of the answer has come, or the node has
-    /// been silent for `within`.
+    /// Sends a request with the application's credentials and the protocol headers in `own`. It is a POST if it has a
+    /// body. Returns the whole response, or fails once the node has been silent for `within`.
+    ///
+    /// Follows redirects within the same origin and, except for polls and probes, to the target of a draining node.
+    /// After a 401, retries once if the application has different credentials. Remembers the credentials that succeed.
     pub(super) async fn send(
         &mut self,
         own: &[OwnHeader],
@@ -302,6 +307,8 @@ impl HttpResponse {
     /// The longest `Retry-After` that the client obeys, in seconds.
     const MAX_WAIT_SECONDS: u64 = 3_600;
 
+    /// Extracts what the client needs from an HTTP response: a node's refusal, a redirect, and a capped `Retry-After`.
+    /// The header `x-atmosphere-error` shows that an error comes from a node rather than a proxy.
     pub(super) fn new(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Self {
         let seconds = headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
         let location = headers.get(LOCATION).filter(|_| status.is_redirection());

@@ -352,6 +352,9 @@ impl Shared {
     }
 
     /// Subscribes to a channel, and waits for the node's answer.
+    ///
+    /// Returns the handle that keeps the subscription. Releases it again if the node refuses, the wait times out, or
+    /// the future is dropped.
     pub(super) async fn subscribe(
         &self,
         name: &str,

@@ -469,7 +469,9 @@ fn empty<S: DeserializeOwned>() -> Option<S> {
     ["null", "[]", "{}", "\"\"", "0"].into_iter().find_map(|json| serde_json::from_str(json).ok())
 }
 
-/// Parses a message as a change. A change of an unknown type counts as missing, which causes a load.
+/// Parses a message as a change of a shared state, or as an order to reload it. A change carries its version and a
+/// hash, which reveals a version that is used twice. If `read` does not know the change, only its version is kept,
+/// which causes a reload.
 fn read_change<S, C>(message: &Message, read: &ChangeParser<C>) -> ReceivedChange<S, C> {
     let json: Value = message.parse_json().unwrap_or_default();
     if json["reset"] == true {

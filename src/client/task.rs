@@ -321,6 +321,9 @@ impl ClientTask {
     }
 
     /// Reads, writes and handles timeouts until the connection is lost or given up.
+    ///
+    /// If the client has ended or given up its session, then sends a normal close frame. Returns `Ended` if that was
+    /// sent in time.
     async fn exchange(&self, socket: Socket) -> ConnectionLoss {
         let (mut sink, stream) = socket.split();
         let lost = tokio::select! {
@@ -343,6 +346,9 @@ impl ClientTask {
     }
 
     /// Passes received frames to the machine. Pauses while the inbox is full.
+    ///
+    /// A pong that does not answer the client's ping is the node's report that a long frame of the client is still
+    /// arriving.
     async fn read(&self, mut stream: SplitStream<Socket>) -> ConnectionLoss {
         loop {
             self.shared.wait_for_room().await;
@@ -368,7 +374,8 @@ impl ClientTask {
         }
     }
 
-    /// Writes all that the machine has to send, whenever there is something.
+    /// Writes the state machine's outgoing frames to the WebSocket whenever it is woken, until a write fails. Sends a
+    /// ping if it is woken with nothing to send, and has written nothing for `PING_WITHIN`.
     async fn write(&self, sink: &mut SplitSink<Socket, Message>) -> ConnectionLoss {
         let mut written_at = clock::now();
         loop {

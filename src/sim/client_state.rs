@@ -52,7 +52,8 @@ impl ClientState {
         Self { run_id, next_number: 1, next_to_push: 1, ..Self::default() }
     }
 
-    /// Notes a new connection, which belongs to `session`.
+    /// Records a new connection to `session`, and counts an expiry if that replaces another session. In a new session
+    /// with no pushes pending, push numbers restart at 1 under the new id `run_id`.
     pub(super) fn handle_attached(&mut self, session: SessionId, run_id: u64) {
         let before = self.session.replace(session);
         let is_new = before.is_some_and(|before| before != session);
@@ -100,7 +101,8 @@ impl ClientState {
         self.acknowledged += usize::from(self.try_remove(key));
     }
 
-    /// Removes a push of the current run from the outbox. Returns whether it was there.
+    /// Removes the push with this key from the outbox, and returns whether it was there. Ignores a key with another
+    /// `run_id`: it dates from before the push numbers restarted.
     fn try_remove(&mut self, key: &PushKey) -> bool {
         match *key {
             PushKey::Counted { epoch: run_id, number } if run_id == self.run_id => {
@@ -125,6 +127,9 @@ impl ClientState {
     }
 
     /// Returns whether a message with this cause is no duplicate, and records the cause if so.
+    ///
+    /// The cause is what produced the message, such as a push or a publish key. A publish key counts as new again after
+    /// `KEY_LIVES_FOR`.
     fn is_first_of(&mut self, cause: &Cause) -> bool {
         let now = clock::now();
         let has_expired =

@@ -78,6 +78,9 @@ impl Dialer {
     }
 
     /// Waits until the client reaches a node. Returns `None` once the test has closed the client.
+    ///
+    /// `intent` says whether the test wants the client connected, and to which node. A repeated attempt at the same
+    /// node first waits for `RETRY`. If that node is down, the client takes the next running one.
     pub(super) async fn dial(&mut self) -> Option<Arc<SimulatedNode>> {
         loop {
             if self
@@ -192,7 +195,8 @@ async fn catch_up(hub: &Hub, asked: SessionId, nodes: usize) {
     let _ = timeout(CATCH_UP_TIMEOUT, caught_up).await; // After that, the client begins a new session.
 }
 
-/// Serves the client until the node ends the connection.
+/// Runs a simulated connection: sends the client's pushes, delivers the node's messages, and acknowledges each batch,
+/// with network latency in between. Returns the close with which the node ends the connection.
 async fn serve(feed: &Feed, network: &Network, state: &Mutex<ClientState>) -> Close {
     loop {
         let next_batch = poll_fn(|cx| {

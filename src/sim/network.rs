@@ -80,6 +80,8 @@ struct View {
 }
 
 impl Network {
+    /// Creates a network with room for `nodes` nodes, none of them running or linked yet. `seed` determines its random
+    /// delays.
     pub(super) fn new(seed: u64, nodes: usize, tasks: Tasks) -> Self {
         let pairs = (0..nodes).flat_map(|a| (a + 1..nodes).map(move |b| (a, b)));
         let state = NetworkState {
@@ -204,7 +206,7 @@ impl Network {
         self.state.lock().dice.roll()
     }
 
-    /// Waits until a condition on links and cuts holds.
+    /// Waits until `holds` returns true. Checks it again after each change of the simulated network.
     async fn until(&self, holds: impl Fn() -> bool) {
         loop {
             let mut changed = pin!(self.changed.notified());
@@ -414,7 +416,8 @@ fn make_links(
     }
 }
 
-/// Sends the frames that a node has for another.
+/// Takes the frames that a node has for the node `to` on one lane of their link, and queues each in `out` with its
+/// simulated arrival time. Ends when the link is replaced or the node crashes.
 async fn send(wire: Wire, hub: Arc<Hub>, to: NodeId, out: mpsc::Sender<FrameInFlight>) {
     let Wire { network, direction, generation, lane } = wire;
     let lanes = hub.lanes(to);

@@ -75,7 +75,8 @@ pub(super) struct Application {
 }
 
 impl NodeSettings {
-    /// Makes the handlers of one node. They run only while its process does.
+    /// Builds one simulated node's application from the settings: its guards, routes, Socket.IO namespaces and
+    /// channels. The handlers are wrapped so that they stop while `process` is frozen or has crashed.
     pub(super) fn application(&self, process: &Process) -> Result<Application, InvalidRoute> {
         let mut gate = Gate::default();
         for (pattern, add) in &self.gate {
@@ -342,6 +343,7 @@ impl AnyHandler for CrashingHandler {
         self.handler.has_guard()
     }
 
+    /// Asks the wrapped handler's guard whether the client may access `topic`. The call stops if the node crashes.
     fn ask_guard<'a>(
         &'a self,
         requester: &'a Requester,

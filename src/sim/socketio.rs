@@ -113,6 +113,7 @@ pub struct SocketIoClient {
 }
 
 impl SocketIoClient {
+    /// Creates a simulated Socket.IO client with the identity `holder`, and spawns the task that connects it to `node`.
     fn start(cluster: &Cluster, holder: Holder, node: usize, namespace: &str, auth: Value) -> Self {
         assert!(cluster.settings.socket_io.is_some(), "call `socket_io` on the builder first");
         assert!(auth.is_object(), "`auth` must be a JSON object");
@@ -223,7 +224,8 @@ impl SocketIoClient {
         }
     }
 
-    /// Sends and receives packets until the connection ends.
+    /// Sends and receives packets until the connection ends or the server dismisses the client. Always returns `None`:
+    /// the `Option` only serves the `?` operator.
     async fn exchange(
         &self,
         socket: &mut WebSocketStream<DuplexStream>,
@@ -313,7 +315,10 @@ impl ClientState {
         self.last_id
     }
 
-    /// Returns the frames that are due.
+    /// Returns the frames to send now. Events are sent only once the namespace is connected, which sets `id`.
+    ///
+    /// Events in `retried` go one at a time. The first is sent again if its acknowledgement has not come within
+    /// `ACK_TIMEOUT`.
     fn take_frames(&mut self) -> Vec<Frame> {
         let now = clock::now();
         if let Some((id, _)) = self.attempt.take_if(|(_, due)| *due <= now) {
@@ -372,6 +377,9 @@ impl ClientState {
     }
 
     /// Applies a Socket.IO packet from the node to the client's state.
+    ///
+    /// `pid` and `offset` belong to Socket.IO's connection state recovery: the client saves the private session id and
+    /// the last event's offset in `auth`, and sends them when it reconnects.
     fn handle_packet(&mut self, packet: PacketData) -> Result<(), Malformed> {
         match packet {
             PacketData::Connect(greeting) => {
@@ -464,6 +472,8 @@ impl Peers for SimulatedPeers {
         Some(self.network.upgrade()?.fresh_session())
     }
 
+    /// Sends a request to another node, with simulated latency each way. Resolves to `None` if that node is down or
+    /// unreachable.
     fn ask(&self, node: NodeId, question: PeerRequest) -> ResponseFuture<'_> {
         Box::pin(async move {
             let network = self.network.upgrade()?;

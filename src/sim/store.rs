@@ -41,6 +41,9 @@ impl Store {
     }
 
     /// Writes a node's records and checkpoints as they become due, until the future is dropped.
+    ///
+    /// Each write takes one tick. A checkpoint replaces all earlier contents, and is reported to the core with a
+    /// nominal size of 1 MiB.
     pub(super) async fn write(&self, hub: &Hub) {
         loop {
             let work = hub.with(|core, _| core.poll_work());

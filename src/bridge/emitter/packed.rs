@@ -101,7 +101,8 @@ impl<'de> Visitor<'de> for PackedVisitor {
         Ok(Packed::Object(object))
     }
 
-    /// Reads an extension: a date, or `undefined`.
+    /// Reads a MessagePack extension value. A date becomes text. JavaScript's `undefined`, which is extension type 0
+    /// with one zero byte, becomes null.
     fn visit_newtype_struct<D: Deserializer<'de>>(self, inner: D) -> Result<Packed, D::Error> {
         let (kind, content) = <(i8, Packed)>::deserialize(inner)?;
         match (kind, content) {
@@ -117,7 +118,10 @@ impl<'de> Visitor<'de> for PackedVisitor {
     }
 }
 
-/// Returns a date as JavaScript writes it in JSON.
+/// Converts a MessagePack timestamp into the text that JavaScript writes for a date in JSON.
+///
+/// A timestamp has 4 bytes (seconds), 8 bytes (30 bits of nanoseconds, then 34 bits of seconds), or 12 bytes (4 of
+/// nanoseconds, then 8 of seconds). Returns `None` for any other length.
 fn date(bytes: &[u8]) -> Option<String> {
     let (seconds, nanos) = match bytes.len() {
         4 => (i64::from(u32::from_be_bytes(bytes.try_into().ok()?)), 0),

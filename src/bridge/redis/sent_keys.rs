@@ -43,7 +43,8 @@ impl SentKeys {
         Ok(Self { prefix: None })
     }
 
-    /// Removes the messages of which the stream has a copy.
+    /// Removes from `messages` those of which a copy was already sent to the stream. Redis holds a time in milliseconds
+    /// for each publish key that was sent, which tells a copy from a later reuse of the key.
     pub(super) async fn remove_copies(
         &self,
         messages: &mut Vec<Outgoing>,

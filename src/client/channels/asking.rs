@@ -16,6 +16,9 @@ const REQUEST_CHANNELS: usize = 32;
 
 impl Channels {
     /// Queues a request that subscribes to or leaves the changed channels, unless an earlier request is still pending.
+    ///
+    /// Also waits until a scheduled retry is due. A request names a limited number of channels, and the others follow
+    /// in the next one.
     pub(in crate::client) fn sync(
         &mut self,
         questions: &mut ClientQuestions,

@@ -40,7 +40,7 @@ impl ClientBuilder {
     }
 }
 
-/// Returns a list as JSON in ASCII, for a header.
+/// Encodes the names as a JSON array for an HTTP header. Escapes each character that is not printable ASCII.
 fn encode(people: Vec<String>) -> String {
     let json = serde_json::Value::from(people).to_string();
     let mut ascii = String::with_capacity(json.len());

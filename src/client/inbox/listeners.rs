@@ -88,7 +88,9 @@ impl ReceiveQueue {
         }
     }
 
-    /// Adds a listener. It begins with the events that have waited for it.
+    /// Adds a listener for the events of `channel` that match `selector`, and returns its id. It inherits the queue
+    /// that a removed listener of the same selector and subscription (`hold`) has left. Otherwise it starts with the
+    /// matching events that have already arrived.
     pub(in crate::client) fn listen(
         &mut self,
         channel: &str,
@@ -164,6 +166,8 @@ impl ReceiveQueue {
     }
 
     /// Moves the buffered events to the queue of `next`, when the application first calls `next`.
+    ///
+    /// A buffer that has overflowed begins with a gap. An `Event::Ended` stays at the end of the queue.
     pub(super) fn begin_polling(&mut self) {
         if mem::replace(&mut self.listeners.has_polled, true) {
             return;
@@ -183,7 +187,8 @@ impl ReceiveQueue {
         self.waiting.extend(last);
     }
 
-    /// Passes the marks that only events about the connection hold back. Returns false if a message waits.
+    /// Makes all queued marks (the node's checkpoints) ready to be confirmed, if only events about the connection are
+    /// unconsumed. Returns false and does nothing if a message, gap or error is still unconsumed.
     pub(super) fn try_pass_idle_marks(&mut self) -> bool {
         if self.messages > 0
             || self.last_returned.as_ref().is_some_and(|item| is_counted(&item.event))
@@ -229,7 +234,11 @@ impl ReceiveQueue {
         queue
     }
 
-    /// Removes counted items from the queue of `next`. Their marks move to the item before.
+    /// Removes the selected items from the queue that `Client::next` reads, and returns their events, except those of
+    /// an earlier subscription. Only items that count toward the queue's limits may be selected.
+    ///
+    /// A removed item's mark (a checkpoint to confirm to the node) moves to the item before it. If there is none, the
+    /// mark is ready to be confirmed.
     fn extract(&mut self, is_selected: impl Fn(&Item) -> bool) -> Vec<Event> {
         let mut events = Vec::new();
         for item in mem::take(&mut self.waiting) {
@@ -255,6 +264,9 @@ impl ReceiveQueue {
 impl Listeners {
     /// Adds an event to each listener's queue that matches it. Returns false if none does. The listeners of shared
     /// states get no history.
+    ///
+    /// A presence listener keeps only the latest event. `factor` multiplies the queue's size limits, and depends on
+    /// whether a listener currently reads the queue.
     pub(super) fn try_deliver(&mut self, queued: &QueuedEvent, is_history: bool) -> bool {
         let event = &queued.event;
         let entries = channel_of(event).and_then(|channel| self.by_channel.get_mut(channel));
@@ -327,6 +339,9 @@ impl EventSelector {
 
 impl Queue {
     /// Adds an event, and drops the oldest ones beyond `factor` times the limits of the inbox.
+    ///
+    /// Fleeting messages have a lower limit: once `MAX_FLEETING` events are queued, a new one replaces the oldest
+    /// fleeting one, which does not count as a loss.
     fn push(&mut self, queued: QueuedEvent, factor: usize) {
         let is_fleeting = |queued: &QueuedEvent| matches!(queued.event, Event::Fleeting { .. });
         if is_fleeting(&queued)

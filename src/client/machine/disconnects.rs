@@ -15,6 +15,9 @@ use crate::{
 
 impl ClientMachine {
     /// Handles a node's close frame: ends the session for a final code, and otherwise schedules a reconnect.
+    ///
+    /// A close as `Superseded` is not final shortly after the client has abandoned an attempt, because that attempt may
+    /// have taken the session. If the close names another node, the client goes there next.
     pub(in crate::client) fn handle_closed(&mut self, code: u16, reason: &str, now: Instant) {
         if !self.is_connected() && self.is_forgotten {
             return;

@@ -24,8 +24,11 @@ use crate::{
 };
 
 impl ClientMachine {
-    /// Handles a node's hello. It arrives on a new connection, or when a connection resumes on the same or another
-    /// node.
+    /// Handles a node's hello frame, which names the client's session. It arrives on each new connection, and again
+    /// when an existing connection resumes on the same or another node.
+    ///
+    /// Tells the application whether its session has expired, moved to another node or resumed. A new connection or
+    /// session then resends the unacknowledged pushes, and the client counts as connected.
     fn handle_hello(
         &mut self,
         session: SessionId,

@@ -95,6 +95,7 @@ impl Liveness {
         is_due
     }
 
+    /// Returns the next deadline: when to send a ping or, if one is already due or sent, when the node counts as dead.
     pub(super) fn poll_timeout(
         &self,
         heartbeat: Duration,

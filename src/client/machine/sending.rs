@@ -13,7 +13,8 @@ use crate::{
 };
 
 impl ClientMachine {
-    /// Returns what to send next.
+    /// Returns the next ping or frame to send, or `None` if there is nothing or no connection. If the node's version
+    /// has no channels, a push to a channel is refused locally instead of being sent.
     pub(in crate::client) fn poll_transmit(&mut self, now: Instant) -> Option<Transmit> {
         let Phase::Live { liveness, .. } = &mut self.phase else { return None };
         if liveness.take_due_ping() {

@@ -70,6 +70,9 @@ impl ConnectTimeout {
 
     /// Returns the timeout for an attempt at `address`. `is_opaque` is true if that address answers probes without
     /// reporting its load.
+    ///
+    /// The timeout is 1.5 times the duration of the last handshake, and at least `SHORTEST`. Before the first
+    /// connection it is `FIRST`, or `SHORTEST` if `is_opaque`. Earlier timeouts at this address double it.
     pub(super) fn limit(&self, address: &Address, is_opaque: bool) -> Duration {
         let first = match self.handshake {
             Some(handshake) => Self::SHORTEST.max(handshake * 3 / 2),

@@ -163,8 +163,11 @@ impl ProbeRace {
         self.sweep_at = Some(at);
     }
 
-    /// Queues probes of the `dialed` address and then of the `others`. Unstarted probes of the last sweep keep their
-    /// place before the `others`, so that quick rounds leave no address out.
+    /// Queues a new series of probes (a sweep): first of the address of the running connection attempt, `dialed`, then
+    /// of the `others`. Leaves the `others` out once a ready node is known.
+    ///
+    /// Unstarted probes of the last sweep stay ahead of the `others`, so that each address gets its turn. The probes
+    /// start one after another, all within `SWEEP_WITHIN`.
     pub(in crate::client) fn sweep(
         &mut self,
         dialed: Option<&Address>,
@@ -191,6 +194,10 @@ impl ProbeRace {
     }
 
     /// Handles a probe that has found a node. `dialed` is the address of the current attempt, if there is one.
+    ///
+    /// If the dialed address itself answers as busy or with an unknown load, that is a sign of life for the attempt.
+    /// Any other answer makes its address the `winner`, to be dialed instead. The queued probes of other addresses are
+    /// then dropped in both cases.
     pub(in crate::client) fn handle_probed(
         &mut self,
         probed: ProbeResult,
@@ -212,7 +219,8 @@ impl ProbeRace {
         sweep.addresses.retain(|queued| dialed.is_some_and(|dialed| dialed.has_origin_of(queued)));
     }
 
-    /// Returns the address to probe now.
+    /// Takes the next address to probe from the queue, or returns `None` if none is due. The following probe waits for
+    /// `stagger`, unless it goes to the same address.
     pub(in crate::client) fn poll_probe(&mut self, now: Instant) -> Option<Address> {
         let sweep = self.sweep.as_mut().filter(|sweep| sweep.next_at <= now)?;
         let address = sweep.addresses.pop_front()?;
@@ -228,7 +236,10 @@ impl ProbeRace {
         sweep.map(|sweep| sweep.next_at).into_iter().chain(self.sweep_at).min()
     }
 
-    /// Returns when the current attempt is overtaken, as far as is known.
+    /// Returns when to abandon the silent connection attempt for the ready node that a probe has found (`winner`).
+    /// Returns `None` if there is no such node, or if the dialed node has shown a sign of life.
+    ///
+    /// The delay includes four round trips of the probe, to allow for a slow network.
     pub(in crate::client) fn overtakes_at(&self) -> Option<Instant> {
         let winner = self.winner.as_ref().filter(|_| self.signs_of_life.is_none())?;
         // Behind a balancer, a slow guard on one node looks like a frozen node. It must get its time in the end.

@@ -113,6 +113,8 @@ struct PendingLoad {
 }
 
 impl<S: Clone, C> Follower<S, C> {
+    /// Creates the tracker of a shared state from its first load: the state `confirmed`, at `version`. It reloads the
+    /// state if a change is missing for `missing_change_timeout`.
     pub(super) fn new(
         version: u64,
         confirmed: S,
@@ -159,7 +161,8 @@ impl<S: Clone, C> Follower<S, C> {
         self.own_count
     }
 
-    /// Handles the answer to an own change. Without a version, the change is no longer shown.
+    /// Records the `version` that the handler has given to this client's change with this `number`. The change is shown
+    /// optimistically until the state reaches that version. With `None`, it has failed, and is taken back at once.
     pub(super) fn handle_answer(&mut self, number: u64, version: Option<u64>, now: Instant) {
         let version = version.unwrap_or(0);
         if let Some((_, answered @ None)) = self.own_changes.get_mut(&number) {
@@ -169,7 +172,9 @@ impl<S: Clone, C> Follower<S, C> {
         self.handle_timeout(now);
     }
 
-    /// Queues a received change or load. It waits briefly for the answers to this client's earlier changes.
+    /// Queues a received change or loaded state. It is applied once this client's own earlier changes have their
+    /// answers, which tell whether it already contains them. A change waits at most 1 s for that, and a loaded state 30
+    /// s.
     pub(super) fn handle_received(&mut self, received: ReceivedChange<S, C>, now: Instant) {
         let wait = if matches!(received, ReceivedChange::Loaded(..)) {
             super::ANSWER_WITHIN
@@ -182,6 +187,9 @@ impl<S: Clone, C> Follower<S, C> {
 
     /// Applies the queued changes and loads that need not wait any longer, drops this client's confirmed changes, and
     /// schedules a load if the state is stale or older rows are wanted.
+    ///
+    /// A stale state is reloaded after `missing_change_timeout`, which gives a missing change time to arrive. After a
+    /// reset, it waits only a tenth of that.
     pub(super) fn handle_timeout(&mut self, now: Instant) {
         let before = self.version;
         let unanswered = self
@@ -214,6 +222,9 @@ impl<S: Clone, C> Follower<S, C> {
     }
 
     /// Returns the load that must begin now. Its result must be passed to `handle_received`.
+    ///
+    /// A stale state is reloaded from the first row of its window, and the node may omit it if it still has the `known`
+    /// version. Otherwise the request asks for the `wanted` older rows before the window.
     pub(super) fn poll_load(&mut self, now: Instant) -> Option<Request> {
         if !matches!(self.load, Load::Due(at) if at <= now) {
             return None;
@@ -349,6 +360,8 @@ impl<S: Clone, C> Follower<S, C> {
     }
 
     /// Applies the waiting changes in version order, up to the first missing one. Inserts an older page at its version.
+    ///
+    /// If deletions leave a list with at most half of `fill_to` rows, asks for older rows to fill it again.
     fn apply_ahead(&mut self) {
         // Changes wait for a state that they fit. They also wait for an older page, which must join at its own version.
         if self.staleness == Staleness::Reset

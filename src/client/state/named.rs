@@ -101,6 +101,8 @@ impl<S: Clone + DeserializeOwned + Send + 'static> IntoFuture for Follow<S> {
     type Output = Result<LiveState<S>, SubscribeError>;
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
+    /// Loads the shared state, and starts following it. A change arrives as `[name, data]`, and is applied by the
+    /// reducer of that name, if the data has the reducer's type.
     fn into_future(self) -> Self::IntoFuture {
         let Self { shared, topic, window, reducers } = self;
         shared.command(|machine| machine.inbox.use_names());

@@ -26,6 +26,9 @@ impl VersionReuseDetector {
 
     /// Records a change, and returns whether its version was used before for another change. `current` is the version
     /// of the client's copy.
+    ///
+    /// A recent version is compared by the `hash` of its change. Any other version counts as reused if it is at most
+    /// `current` and at most `floor`, the version up to which no further change is expected.
     pub(super) fn is_reused(&mut self, version: u64, hash: u64, current: u64) -> bool {
         let is_other = match self.recent.iter().find(|(recent, _)| *recent == version) {
             Some((_, before)) => *before != hash,

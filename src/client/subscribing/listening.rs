@@ -66,6 +66,8 @@ pub struct Listener<T> {
 }
 
 impl<T> Listener<T> {
+    /// Registers a listener for the events of `channel` that match `selector`. `read` converts each into the listener's
+    /// type.
     fn new(
         channel: &Channel,
         selector: EventSelector,
