@@ -75,6 +75,7 @@ impl FromStr for NodeId {
 }
 
 impl<'de> Deserialize<'de> for NodeId {
+    /// Reads the id as a number in binary formats. Readable formats, such as JSON, may have its text form or a number.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         if !deserializer.is_human_readable() {
             return u64::deserialize(deserializer).map(Self);
@@ -153,6 +154,7 @@ impl FromStr for SessionId {
 }
 
 impl<'de> Deserialize<'de> for SessionId {
+    /// Reads the id as 16 bytes in binary formats. Readable formats, such as JSON, may also have its text form.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         #[derive(Deserialize)]
         struct Bits(#[serde(deserialize_with = "deserialize_bits")] u128);
@@ -312,6 +314,8 @@ impl FromStr for MessageId {
 }
 
 impl<'de> Deserialize<'de> for MessageId {
+    /// Reads a message id as its two parts: the publishing node, and the number in that node's journal. Readable
+    /// formats, such as JSON, may also have its text form.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let written = if deserializer.is_human_readable() {
             ReadableId::deserialize(deserializer)?
@@ -366,6 +370,7 @@ fn serialize_bits<S: Serializer>(bits: &u128, serializer: S) -> Result<S::Ok, S:
     serializer.serialize_bytes(&bits.to_be_bytes())
 }
 
+/// Reads a 128-bit id from exactly 16 big-endian bytes, given as a byte string or as a sequence of numbers.
 fn deserialize_bits<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u128, D::Error> {
     struct Visitor;
     impl<'de> de::Visitor<'de> for Visitor {

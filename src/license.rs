@@ -100,7 +100,8 @@ impl License {
         Ok(Self { token: text.into(), grant, vendors: vendors.into() })
     }
 
-    /// Reads and checks all tokens of a licence file.
+    /// Verifies all tokens of a licence file, and fails if one is invalid. Each token begins with `START`, and commas
+    /// may separate them. A file that begins otherwise is verified as a single token, which yields the fitting error.
     pub(crate) fn verify_all(
         file: &[u8],
         vendors: &[PublicKey],
@@ -172,6 +173,8 @@ impl License {
 }
 
 /// Strips what mail programs, editors and clipboards add to a token.
+///
+/// Fails if the bytes are another kind of file, such as a key, or hold several tokens, or are too long.
 fn clean(token: &[u8]) -> Result<String, InvalidLicense> {
     let token = without_comments(token);
     let text = compact(&token);
@@ -207,6 +210,8 @@ struct Token<'a> {
 }
 
 impl<'a> Token<'a> {
+    /// Splits a licence token, `<version>.<payload>.<signature>`, without verifying it. `signed` is the text before the
+    /// last dot. Fails if the token lacks the prefix `FORM`, has a character outside Base64url, or has another version.
     fn split(text: &'a str) -> Result<Self, InvalidLicense> {
         let number = text.strip_prefix(FORM).ok_or(InvalidLicense::NotAToken)?;
         let is_foreign = |c: &char| !c.is_ascii_alphanumeric() && !matches!(c, '-' | '_' | '.');

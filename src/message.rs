@@ -296,6 +296,8 @@ impl fmt::Display for TraceContext {
 impl FromStr for TraceContext {
     type Err = InvalidTraceContext;
 
+    /// Parses a W3C `traceparent` header: `<version>-<trace id>-<span id>-<flags>`, with 2, 32, 16 and 2 hexadecimal
+    /// digits. Neither id may be zero.
     fn from_str(text: &str) -> Result<Self, InvalidTraceContext> {
         let mut fields = text.split('-');
         let version = number(fields.next(), 2)?;

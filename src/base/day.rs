@@ -19,7 +19,11 @@ pub(crate) fn rfc_3339(seconds: i64, millis: u32) -> String {
     format!("{date}T{:02}:{:02}:{:02}.{millis:03}Z", second / 3_600, second / 60 % 60, second % 60)
 }
 
-/// Formats a day since 1970. Years count from March on here, so that a leap day is the last day of its year.
+/// Formats a number of days since 1970 as `YYYY-MM-DD`, with Howard Hinnant's algorithm `civil_from_days`.
+///
+/// It finds the cycle of 400 years, the year in that cycle, and the day in that year. Years begin in March here, so
+/// that a leap day comes last. 1,460, 36,524 and 146,096 correct for the leap rules of 4, 100 and 400 years. From March
+/// on, five months have 153 days. January and February belong to the next calendar year.
 fn date(days: i64) -> String {
     const DAYS_OF_400_YEARS: i64 = 146_097;
     let days = days + 719_468; // Since the first of March of the year 0.

@@ -26,6 +26,9 @@ pub(crate) async fn look_up(authority: &str) -> io::Result<Vec<SocketAddr>> {
 }
 
 /// Connects to the first of these addresses that answers. The caller must apply a timeout.
+///
+/// An attempt at the next address begins when one fails, or after `NEXT_AFTER`. Earlier attempts continue meanwhile. If
+/// all fail, the last error is returned.
 pub(crate) async fn connect(addrs: &[SocketAddr]) -> io::Result<TcpStream> {
     let (mut left, mut attempts) = (addrs.iter(), FuturesUnordered::new());
     let mut error = io::Error::other("the name has no address");
@@ -40,9 +43,9 @@ pub(crate) async fn connect(addrs: &[SocketAddr]) -> io::Result<TcpStream> {
     }
 }
 
-/// Returns settings for TLS that trust these authorities. `None` if none of them can be used.
+/// Returns TLS client settings that trust these certificate authorities, or `None` if none of them can be used.
 ///
-/// They name their provider, because the default one panics in a program that has two.
+/// The settings name their crypto provider, because the default one panics in a program that links two.
 pub(crate) fn trusting(authorities: Vec<CertificateDer<'static>>) -> Option<ClientConfig> {
     let mut roots = RootCertStore::empty();
     let (usable, _) = roots.add_parsable_certificates(authorities);
@@ -53,11 +56,12 @@ pub(crate) fn trusting(authorities: Vec<CertificateDer<'static>>) -> Option<Clie
     (usable > 0).then(|| builder.with_root_certificates(roots).with_no_client_auth())
 }
 
-/// Returns settings for TLS that trust the authorities of the system, or those in `SSL_CERT_FILE`.
+/// Returns TLS client settings that trust the system's certificate authorities, or those in `SSL_CERT_FILE`.
 ///
 /// # Errors
 ///
-/// There is none. `setting` is how the user can name a file.
+/// Fails if no usable authority is found. The error's text may suggest `setting`, the name of the option with which the
+/// user can supply a file of authorities.
 pub(crate) fn trusting_the_system(setting: &str) -> Result<ClientConfig, String> {
     let found = rustls_native_certs::load_native_certs();
     trusting(found.certs).ok_or_else(|| match found.errors.first() {

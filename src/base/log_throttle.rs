@@ -23,8 +23,9 @@ impl LogThrottle {
         self.count_up_to(self.total + 1, interval, now)
     }
 
-    /// Sets the total of events that are counted elsewhere. Returns how many a line should report now, if the last line
-    /// is at least `interval` old and the total has risen since.
+    /// Updates the throttle with the `total` of events so far, which the caller counts. Returns the number of events
+    /// not yet logged, if the caller should log them now. Returns `None` if there is no new event, or if the last log
+    /// line is younger than `interval`.
     pub(crate) fn count_up_to(
         &mut self,
         total: u64,

@@ -16,7 +16,10 @@ use thiserror::Error;
 
 use super::text_encoding::{Contents, decoded, repair_pem};
 
-/// Reads the certificates in a file, of which there must be at least one.
+/// Reads the certificates in a PEM file, of which there must be at least one.
+///
+/// If fewer can be parsed than the file has `BEGIN CERTIFICATE` lines, this repairs the file's white space and tries
+/// again. If some are still missing, it fails.
 pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, PemError> {
     let bytes = read(path)?;
     let all = |pem: &[u8]| CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
@@ -111,7 +114,8 @@ impl PemKind {
         }
     }
 
-    /// Returns the text of the error: what is wrong, and how to fix it.
+    /// Returns the error text for a file that should hold `self`, but holds `contents`. If a command can convert the
+    /// file, the text names it.
     fn sentence(self, contents: Contents) -> String {
         let convert = match (self, contents) {
             (Self::Certificate, Contents::Der) => "openssl x509 -inform der -in FILE",

@@ -95,7 +95,8 @@ impl Tasks {
         self.spawn_boxed(span, Box::pin(task));
     }
 
-    /// Starts a task in its span, and supervises it if this handle is essential.
+    /// Starts a task in a tracing span. If this handle is marked as essential, a panic of the task fails the node, but
+    /// the task may end normally.
     fn spawn_boxed(&self, span: Span, task: BoxTask) {
         match self.essential {
             Some(name) => self.start(self.clone().supervise(name, task.instrument(span), false)),
@@ -116,8 +117,10 @@ impl Tasks {
         self.start(self.clone().supervise(name, task.instrument(span), true));
     }
 
-    /// Spawns a tracked task with the node's log subscriber. Uses this handle's runtime if it has one, or else the
-    /// application's if the caller's thread has none or is reserved.
+    /// Spawns a task that the shutdown waits for, with the node's log subscriber.
+    ///
+    /// The task runs on this handle's own runtime, if it has one. Otherwise it runs on the caller's runtime, unless the
+    /// calling thread has none or is reserved for other work: then it runs on the application's.
     fn start(&self, task: impl Future<Output = ()> + Send + 'static) {
         let is_outside = IS_RESERVED.get() || Handle::try_current().is_err();
         let home = self.shared.runtime.as_ref().filter(|_| is_outside);
@@ -237,7 +240,8 @@ mod sabotage {
     }
 
     impl Sabotage {
-        /// Runs a task until a test makes it panic.
+        /// Wraps a task so that a test can make it panic, by setting `victim` to its `name`. Otherwise the task runs as
+        /// usual.
         pub(super) fn expose<T>(
             &self,
             name: &'static str,

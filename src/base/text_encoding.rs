@@ -45,8 +45,9 @@ pub(crate) fn compact(bytes: &[u8]) -> String {
     compact.trim_matches(is_quotation_mark).to_owned()
 }
 
-/// Returns all PEM sections of a file in the form of RFC 7468, whatever their lines look like in
-/// the file. The result is empty if there are none.
+/// Returns the PEM sections of a file, each rewritten as three lines: `BEGIN`, the Base64 body, and `END`. This undoes
+/// lost or escaped line ends, stray blanks and mail quoting. Incomplete sections are skipped, so the result may be
+/// empty.
 pub(crate) fn repair_pem(bytes: &[u8]) -> String {
     let text = decode_or_latin_1(bytes).replace("\\r", "\n").replace("\\n", "\n");
     let visible = text.chars().filter(|&c| c.is_whitespace() || !is_blank(c));
@@ -96,7 +97,10 @@ pub(crate) enum Contents {
 }
 
 impl Contents {
-    /// Returns the contents of a file, if they are of a known kind.
+    /// Recognizes what kind of file this is, such as a certificate or a key. Returns `None` for an unknown kind.
+    ///
+    /// Binary formats are recognized by their first bytes, and text by a prefix in `BEGINNINGS`. A PEM header also
+    /// counts in the middle of the text.
     pub(crate) fn of(bytes: &[u8]) -> Option<Self> {
         let binary = match bytes {
             // Both formats begin with an ASN.1 SEQUENCE (0x30). In PKCS#12, its first element is the

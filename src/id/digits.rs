@@ -29,6 +29,8 @@ pub(crate) struct Digits {
 }
 
 impl Digits {
+    /// Formats `first` as 16 hexadecimal digits, followed by `separator` (at index 16) and by `decimal` in decimal
+    /// digits.
     #[inline]
     pub(super) fn new(first: u64, separator: u8, mut decimal: u64) -> Self {
         let mut bytes = [separator; _];
@@ -45,7 +47,8 @@ impl Digits {
         str::from_utf8(self.as_ref()).expect("digits are ASCII")
     }
 
-    /// Reads the two numbers. The text must be exactly what [`new`](Self::new) makes of them.
+    /// Parses 16 lower-case hexadecimal digits, `separator`, and a decimal number without leading zeros. Returns the
+    /// two numbers, or `None` for any other text.
     pub(super) fn parse(text: &str, separator: u8) -> Option<(u64, u64)> {
         let (digits, rest) = text.as_bytes().split_first_chunk::<16>()?;
         if rest.first() != Some(&separator) || !matches!(rest[1..], [b'0'] | [b'1'..=b'9', ..]) {

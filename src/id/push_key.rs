@@ -54,7 +54,8 @@ impl PushKey {
         }
     }
 
-    /// Returns whether both keys are counted keys with the same run id, and this one has the lower number.
+    /// Returns whether this push key precedes `other` in one numbered sequence of pushes. Keys of different sequences
+    /// (`epoch` identifies the sequence) and keys that are free-form names have no order, so the result is false.
     pub(crate) fn is_before(&self, other: &Self) -> bool {
         match (self, other) {
             (
@@ -67,6 +68,7 @@ impl PushKey {
 }
 
 impl fmt::Display for PushKey {
+    /// Writes a numbered key as `<16 hexadecimal digits>.<number>`, and a named key as its name.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Counted { epoch, number } => {
@@ -89,6 +91,7 @@ impl FromStr for PushKey {
 }
 
 impl Serialize for PushKey {
+    /// Writes the key as a string: `<16 hexadecimal digits>.<number>` for a numbered key, or else its name.
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
             Self::Counted { epoch, number } => {

@@ -61,6 +61,7 @@ impl TopicName {
         &self.0
     }
 
+    /// Checks the syntax of a topic's name: a valid length, no control character, no `//`, and no `/` at the end.
     fn check(name: &str) -> Result<(), InvalidTopicName> {
         if name.is_empty() || name.len() > Self::MAX_BYTES {
             return Err(InvalidTopicName::Length(name.len()));

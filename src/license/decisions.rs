@@ -61,6 +61,8 @@ impl Decisions {
         self.0.iter().find(|decision| decision.fingerprint == wanted).map(|found| found.action)
     }
 
+    /// Records an operator's decision to install or remove the licence with this fingerprint, unless the same or a
+    /// later decision about it is known. Beyond `MAX_DECISIONS`, the oldest decision is forgotten.
     fn add(&mut self, decision: Decision) {
         let is_same = |other: &Decision| other.fingerprint == decision.fingerprint;
         if self.0.iter().any(|other| is_same(other) && *other >= decision) {
@@ -76,6 +78,8 @@ impl Decisions {
 }
 
 impl fmt::Display for Decisions {
+    /// Writes each decision as `+` (installed) or `-` (removed), the licence's fingerprint, `@`, and the number that
+    /// orders the decisions. Commas separate them.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, Decision { number, action, fingerprint }) in self.0.iter().enumerate() {
             let comma = if index == 0 { "" } else { "," };
@@ -87,6 +91,8 @@ impl fmt::Display for Decisions {
 }
 
 impl Decision {
+    /// Parses one decision: `+` (installed) or `-` (removed), the licence's fingerprint in hexadecimal, `@`, and the
+    /// number that orders the decisions. Returns `None` if the text is invalid.
     fn read(text: &str) -> Option<Self> {
         let (action, rest) = match text.split_at_checked(1)? {
             ("+", rest) => (OperatorAction::Installed, rest),

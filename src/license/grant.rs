@@ -183,6 +183,8 @@ pub enum Validity {
 }
 
 impl Validity {
+    /// Returns where `now` lies in a grant's lifetime: before its start, within its term, in the days of grace after
+    /// its end, or later. A grant without an end never expires.
     pub(super) fn of(grant: &Grant, now: SystemTime) -> Self {
         let now = seconds(now);
         let grace = DAY.as_secs() * u64::from(grant.grace_days);

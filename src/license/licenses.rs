@@ -74,7 +74,9 @@ impl Licenses {
     /// How many days before its end a licence causes a warning.
     pub(crate) const WARNING_DAYS: u32 = 30;
 
-    /// Returns the licences that a node of `cluster` knows when it starts.
+    /// Returns the licences that a node of `cluster` knows when it starts: those in its settings (`own`), and the valid
+    /// ones in its store. It also trusts the vendors of its own licences, and restores the operators' stored decisions
+    /// to install or remove licences.
     pub(crate) fn new(settings: LicenseSettings, cluster: String, now: SystemTime) -> Self {
         let LicenseSettings { licenses: own, mut vendors, unlicensed, stored, .. } = settings;
         for vendor in own.iter().flat_map(|license| &*license.vendors) {
@@ -105,6 +107,9 @@ impl Licenses {
 
     /// Merges the licences and decisions that other nodes announce now. Invalid tokens are ignored, and so are those of
     /// vendors that this node does not trust.
+    ///
+    /// `kept` are the cluster's licences, which this node retains even when their senders are gone. `offered` are those
+    /// of nodes that start together with this one. `self.announced` caches the result of verifying each token.
     pub(crate) fn handle_announced(&mut self, announced: &AnnouncedLicenses<'_>, now: SystemTime) {
         for text in &announced.decisions {
             self.decisions.merge(text);
@@ -139,7 +144,11 @@ impl Licenses {
         Ok(())
     }
 
-    /// Adds a licence that applies now or later.
+    /// Verifies and installs a licence that applies now or later. The change is tried on a copy, so an error changes
+    /// nothing.
+    ///
+    /// Also fails if more future licences would wait than a node can announce to its peers, or if the licence would
+    /// never apply because another one outranks it.
     pub(crate) fn install(
         &mut self,
         token: &[u8],
@@ -185,7 +194,11 @@ impl Licenses {
         Ok(license)
     }
 
-    /// Makes the schedule from all known licences, and forgets the oldest of those that will never apply.
+    /// Rebuilds the schedule, which says which licence applies when, and forgets the oldest licences that will never
+    /// apply.
+    ///
+    /// Licences that an operator has removed are left out. One that another starting node has `offered` counts only if
+    /// it grants more seats than the licence that would otherwise be in force.
     pub(crate) fn plan(&mut self, now: SystemTime) {
         let decisions = &self.decisions;
         let is_wanted =
@@ -204,7 +217,11 @@ impl Licenses {
         self.forget_replaced(now);
     }
 
-    /// Returns what the customer would lose by installing a licence, while `used` nodes serve.
+    /// Returns, as sentences, what the customer would lose by installing `token` while `used` nodes serve. Installs
+    /// nothing.
+    ///
+    /// The licence is compared with its predecessor in the schedule, or else with the current one. If it would be the
+    /// next to take over, a shortage of seats at that time is listed too.
     pub(crate) fn losses(
         &self,
         token: &[u8],
@@ -328,7 +345,8 @@ impl Licenses {
         Some(last)
     }
 
-    /// Returns the kind and the text of a warning about dates, if there is one.
+    /// Returns the kind and the text of a warning if the licence is not in force, is in its days of grace, or ends
+    /// within `WARNING_DAYS`. If renewals follow without a gap, only the end of the last one counts.
     pub(crate) fn date_warning(&self, now: SystemTime) -> Option<(&'static str, String)> {
         if let Some(reason) = self.not_in_force(now) {
             let limit = self.unlicensed;

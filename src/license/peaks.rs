@@ -53,7 +53,8 @@ impl Peaks {
         others.rev().cloned().collect()
     }
 
-    /// Merges a peak into the entry of its licence. At the limit, forgets the oldest licence.
+    /// Records that up to `peak` nodes have served under the licence `id` since `since_ms`. A known licence keeps the
+    /// higher count and the earlier time. Beyond `MAX_PEAKS` licences, the oldest is forgotten.
     fn add(&mut self, id: &str, since_ms: u64, peak: u32) {
         let license = shortened(id);
         match self.0.iter_mut().find(|known| known.license == license) {

@@ -16,6 +16,8 @@ pub(crate) struct SavedLicenses {
 }
 
 impl SavedLicenses {
+    /// Parses the store's licence file. One prefixed line holds the operators' decisions to install or remove licences,
+    /// and one the peak numbers of nodes. Every other line is a licence token, which is not verified here.
     pub(crate) fn read(text: &str) -> Self {
         let mut saved = Self::default();
         for line in text.lines() {

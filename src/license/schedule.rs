@@ -19,6 +19,9 @@ pub(super) struct Schedule {
 
 impl Schedule {
     /// Orders the `known` licences that apply from `now` on by the time at which each takes over.
+    ///
+    /// The first is the one for `now`. The choice can change only when some licence starts, ends or runs out of grace,
+    /// so only those times are tried. `next_at` is when the first later licence takes over.
     pub(super) fn new(known: &[&License], cluster: &str, now: SystemTime) -> Self {
         let changes = known.iter().flat_map(|license| {
             let grant = &license.grant;
@@ -65,10 +68,11 @@ impl Schedule {
     }
 }
 
-/// Returns the licence that applies at some time, or else the one that comes closest.
+/// Returns the licence that applies to `cluster` at the time `at`, or else the one that comes closest. `rank` lists the
+/// criteria, the most important first. Returns `None` only if `known` is empty.
 ///
-/// The first day of a renewal begins in some time zones while the last day before it lasts in others. Then the licence
-/// that ends stays, unless the renewal takes nothing away.
+/// Because of time zones, a renewal's first day overlaps the last day of the licence before it. During that overlap the
+/// old licence still applies if the renewal grants less, such as fewer seats.
 pub(super) fn applying<'a>(
     known: &[&'a License],
     cluster: &str,

@@ -106,6 +106,8 @@ pub struct InvalidKey {
 }
 
 impl InvalidKey {
+    /// Returns the error text for input that is not the wanted kind of key. It names what was found instead, if that is
+    /// known, and otherwise says what such a key looks like.
     fn sentence(&self) -> String {
         let wanted = self.wanted.name();
         match self.found.filter(|found| *found != self.wanted) {

@@ -159,7 +159,8 @@ impl<'a> Named<'a> {
         serde_json::from_slice(message.as_bytes()).ok()
     }
 
-    /// Reads an event, which may be the change of a shared state.
+    /// Reads the name and data of an event. The message is `["name", data]`, or, for a shared state, a JSON object that
+    /// has the event in its field `change`. Returns `None` for any other message.
     pub(crate) fn of_event(message: &'a Message) -> Option<Self> {
         let change = || serde_json::from_slice::<Change<Self>>(message.as_bytes()).ok();
         Self::parse(message).or_else(|| {
@@ -185,6 +186,7 @@ impl<'de> Visitor<'de> for NamedVisitor {
         f.write_str("an array of a name and its data")
     }
 
+    /// Reads an event from the array `["name", data]`. Missing data becomes `null`, and further elements are ignored.
     fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<Named<'de>, A::Error> {
         /// A `Cow` by itself would always be a copy.
         #[derive(Deserialize)]

@@ -126,7 +126,8 @@ impl Refusal {
         object
     }
 
-    /// Returns the text in which nodes store a refusal. A plain refusal is only its reason.
+    /// Returns the text in which nodes store a refusal. It begins with the reason. If there is a code or data, the
+    /// marker character `DETAILS` and their JSON follow. The marker `TEMPORARY` ends the text if a retry may help.
     pub(crate) fn encode(&self) -> String {
         let mut text = self.reason.trim_end_matches(TEMPORARY).to_owned();
         // A reason may quote a client, who must not be able to add a code.

@@ -3,6 +3,9 @@
 use std::borrow::Cow;
 
 /// Returns JSON in which U+FFFD replaces each escaped surrogate that has no partner, as a browser does for text.
+///
+/// A UTF-16 pair is a high surrogate (D800 to DBFF) followed by a low one (DC00 to DFFF). `next` is the end of the last
+/// escape that was read, so that an escaped backslash or the second half of a pair is not read again.
 pub(crate) fn well_formed(json: &str) -> Cow<'_, str> {
     const ESCAPE_BYTES: usize = r"\u0000".len();
     let unit = |at: usize| {

@@ -199,6 +199,8 @@ impl OtherNode {
 impl Licensing {
     /// Creates the state of node `own`, which starts at `now`. `started` is the same moment by the
     /// node's clock, in milliseconds since 1970.
+    ///
+    /// If `waits` is true and no seat is free, the node becomes a standby instead of being refused.
     pub fn new(
         own: NodeId,
         seat_limit: SeatLimit,
@@ -258,8 +260,8 @@ impl Licensing {
         }
     }
 
-    /// Updates the live nodes and their seat requests. For a node that is gone, `has_left` returns whether
-    /// it certainly left.
+    /// Updates the live nodes and their seat requests. A node that is missing from `live` is marked as gone. It is
+    /// forgotten at once if `has_left` says that it certainly left, unless it is refused for exceeding the licence.
     pub fn handle_members(
         &mut self,
         live: &BTreeMap<NodeId, SeatRequest>,
@@ -283,8 +285,12 @@ impl Licensing {
         });
     }
 
-    /// Takes the steps that are due. Call it after each change of the members, and several times a
-    /// second.
+    /// Advances this node's seat state. Call it after each change of the members, and several times a second.
+    ///
+    /// A node looks for peers for `LOOK`, requests a seat, and waits out a probation to hear of earlier requests. It
+    /// then becomes active if the nodes that rank before it (`active`) leave a seat free. Spare seats count only
+    /// shortly after it found its cluster. These steps pause while it searches for the cluster, or awaits its members'
+    /// requests.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.forget_lost_nodes(now);
         self.mark_nodes_over_limit(now);
@@ -354,6 +360,10 @@ impl Licensing {
     }
 
     /// Records another node's seat request, and marks that node as live.
+    ///
+    /// This node also adopts the highest request number that the other has heard of. Until it has requested a seat
+    /// itself (`seq` is 0), it adopts the older lineage too: the start time by which groups of nodes rank after a
+    /// partition.
     fn note_request(&mut self, node: NodeId, request: &SeatRequest) {
         self.request.highest = self.request.highest.max(request.highest);
         if self.request.seq == 0 {
@@ -365,7 +375,10 @@ impl Licensing {
         other.gone_since = None;
     }
 
-    /// Requests a seat behind all known requests, and starts the probation.
+    /// Requests a seat, and starts the probation, during which the node waits to hear of earlier requests.
+    ///
+    /// Requests rank by lineage (the start time of a group of nodes), and then by number. To rank last, this one takes
+    /// the lineage of the last known request, and a number above all known ones.
     fn join(&mut self, now: Instant) {
         // A node that has started long ago, or whose clock is behind, must not rank before those that have a seat.
         // Lost nodes count if no live one has a seat: they may be beyond a partition.
@@ -386,8 +399,8 @@ impl Licensing {
         self.seat_state = if self.waits { SeatState::Standby { active } } else { end };
     }
 
-    /// Tracks how long this active node has been over the limit, and gives up its seat after `GRACE` or `SPARE_FOR`.
-    /// `active` is the number of nodes that rank before it.
+    /// Makes this active node give up its seat if it has been over the limit for too long: for `SPARE_FOR` in all, or
+    /// for `GRACE` without even a spare seat to cover it. `active` is the number of nodes that rank before it.
     fn check_active_seat(&mut self, active: u32, now: Instant) {
         let Some(beyond) = active.checked_sub(self.seat_limit.staying.get()) else {
             self.over = None;
@@ -415,6 +428,9 @@ impl Licensing {
 
     /// Records which nodes are over the limit. Only an active node does so: it has waited long
     /// enough to hear of all others.
+    ///
+    /// A node is over the limit if the nodes with more seniority fill all seats, by the higher of its own limit and
+    /// this node's. A node that is gone keeps the mark only if it is already refused.
     fn mark_nodes_over_limit(&mut self, now: Instant) {
         if self.seat_state != SeatState::Active {
             for other in self.others.values_mut() {

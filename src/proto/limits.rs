@@ -92,6 +92,9 @@ impl CoreLimits {
     /// Messages get 20 % of it, the tails of all journals 10 %, and operations that wait for a snapshot 5 %. The
     /// other 65 % are for snapshots. Sessions are limited so that a snapshot of them and of all messages fits.
     /// Otherwise a full cluster could accept no further node.
+    ///
+    /// Remembered keys of published messages are limited to a tenth of the budget, but the budget never lowers them
+    /// below `MIN_KEYS`. `None` means that there is no budget.
     #[must_use]
     pub fn within(self, memory_bytes: Option<usize>) -> Self {
         let mut limits = Self { memory_bytes, ..self };

@@ -206,7 +206,8 @@ pub enum Op {
 }
 
 impl Op {
-    /// Returns the operation that accepts a push.
+    /// Returns the operation that stores a client's push. The plain form is used if there are no further `facts` to
+    /// record.
     pub(super) fn accepting(
         session: SessionId,
         key: PushKey,
@@ -220,7 +221,8 @@ impl Op {
         }
     }
 
-    /// Returns the operation that closes a session.
+    /// Returns the operation that closes a session. With `knew`, it also states that all pushes accepted before that
+    /// position are handled, or were dropped on purpose.
     pub(super) fn closing(
         session: SessionId,
         owner: NodeId,
@@ -234,6 +236,9 @@ impl Op {
     }
 
     /// Returns whether this operation may wait for the next batch to a peer that does not read its topic.
+    ///
+    /// Messages, pushes and the records of handled pushes may wait. A push that is a client's answer to a question of
+    /// the server may not, because the node that asked is waiting for it.
     pub(super) fn may_wait(&self) -> bool {
         match self {
             // The question may have been asked on any node.

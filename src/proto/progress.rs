@@ -36,8 +36,11 @@ impl Report {
     /// hold for the unlisted ones.
     pub const MAX_BEHIND: usize = 64;
 
-    /// Creates the report of a node that has seen `as_of` about its sessions in `topic`. Returns
-    /// `None` if it has none there.
+    /// Creates a report of how far this node's sessions have read `topic`, from the position that each has
+    /// acknowledged. `as_of` is everything that the node knows now. Returns `None` if there is no session.
+    ///
+    /// The `MAX_BEHIND` slowest sessions (`last`) may be listed one by one. The others (`most`), of which there is at
+    /// least one, are summed up by `common`, the position that all of them have reached.
     pub fn of<'a>(
         as_of: Position,
         topic: TopicName,
@@ -81,6 +84,9 @@ impl Report {
     }
 
     /// Returns the acknowledged position of `session`, if this report of `sender` covers the session.
+    ///
+    /// A report covers a session if the sender owns it, and knew of that claim and of the session's membership in the
+    /// topic when it made the report (`as_of`).
     pub fn position_of(
         &self,
         sender: NodeId,
@@ -112,7 +118,11 @@ pub(super) struct ProgressIndex {
 }
 
 impl ProgressIndex {
-    /// Sets the position of a session, or removes the session. Returns its previous position.
+    /// Sets the position of a session, or removes the session if `new` is `None`. Returns its previous position.
+    ///
+    /// This also updates `ranking`, which orders the sessions from the slowest, and `counts`, which says for each
+    /// publishing node (origin) how many sessions are at each operation. For a new origin, all known sessions start at
+    /// the first one.
     pub(super) fn set(&mut self, session: SessionId, new: Option<&Position>) -> Option<Position> {
         for (origin, _) in new.into_iter().flat_map(Position::iter) {
             let all = (!self.positions.is_empty()).then_some((Seq::FIRST, self.positions.len()));
@@ -142,7 +152,11 @@ impl ProgressIndex {
         old
     }
 
-    /// Returns the same report as [`Report::of`] for these sessions.
+    /// Returns a report of how far these sessions have read `topic`, or `None` if there are none. It equals that of
+    /// `Report::of`, but does not visit each session.
+    ///
+    /// The slowest sessions may be listed one by one. `common` is the position that all others have reached: for each
+    /// publishing node (origin), the lowest operation at which `counts` has more sessions than just the slowest.
     pub(super) fn report(&self, as_of: Position, topic: TopicName) -> Option<Report> {
         let few = Report::MAX_BEHIND.min(self.positions.len().checked_sub(1)?);
         let slowest = self.ranking.iter().take(few).map(|(_, id)| (*id, &self.positions[id]));
@@ -158,6 +172,7 @@ impl ProgressIndex {
     }
 }
 
+/// Deserializes a report's list of the sessions that lag behind, and rejects a list longer than `MAX_BEHIND`.
 fn at_most_max_behind<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Vec<(SessionId, Position)>, D::Error> {

@@ -43,6 +43,9 @@ impl Time {
     }
 
     /// Returns the time for a new message of `node`. `self` is the topic's latest time, and `elapsed` its age.
+    ///
+    /// The result is the wall clock (`since_1970`) in microseconds, but at least the latest time plus its age, so times
+    /// always rise. The low `NODE_BITS` come from the node's id, so that two nodes hardly ever make the same time.
     pub(super) fn next(self, elapsed: Duration, since_1970: Duration, node: NodeId) -> Self {
         let last = u128::from(self.0 >> NODE_BITS);
         let micros = (last + elapsed.as_micros().max(1)).max(since_1970.as_micros());

@@ -157,7 +157,8 @@ impl<'a> Header<'a> {
         T::deserialize(&mut self.0).map_err(|_| WireError::Malformed)
     }
 
-    /// Reads the state of a session, and its attributes and claims if there are any.
+    /// Reads the state of a session, and up to three optional arrays after it: its attributes, the claims of its
+    /// signed-in user as JSON, and one byte for each of its topics that encodes the membership's `Choice`.
     fn read_session(&mut self) -> Result<SessionState, WireError> {
         let mut state: SessionState = self.read()?;
         state.attributes = self.read().unwrap_or_default();

@@ -151,6 +151,8 @@ impl AccountingReport {
         Self::of(&accounting.stored, accounting.unaccounted())
     }
 
+    /// Converts the core's message counts into their public report. `unaccounted` is the number of messages by which
+    /// the counts do not add up, which is 0 unless there is a bug. `awaited` is not known here.
     fn of(tally: &Tally, unaccounted: u64) -> Self {
         let dropped = tally.dropped;
         Self {

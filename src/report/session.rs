@@ -232,6 +232,8 @@ pub struct KeptReport {
 }
 
 impl ExplanationReport {
+    /// Converts the explanation of whether a session got a message into its public report. `all_facts` has the answer
+    /// of each node that was asked.
     pub(crate) fn of(explanation: &Explanation, all_facts: &[DeliveryFacts]) -> Self {
         Self {
             message: explanation.message.to_string(),
@@ -251,6 +253,8 @@ impl ExplanationReport {
 }
 
 impl KeptReport {
+    /// Reports what has become of a message on one node: it is still kept, never arrived (`unheard`), is forgotten, or
+    /// has ended. `cause` says why it was dropped, if it was.
     fn of(facts: &DeliveryFacts) -> Self {
         let (fate, cause) = match facts.kept {
             Kept::Still => ("kept", None),
@@ -295,6 +299,8 @@ fn name_of(cause: DropCause) -> String {
     name.to_owned()
 }
 
+/// Returns a name for programs and a sentence for people for one event on a message's way to a session. In the
+/// sentences about joining and leaving a topic, "it" is the session.
 fn describe_step(what: What) -> (&'static str, String) {
     let say = |text: &str| text.to_owned();
     match what {

@@ -72,6 +72,8 @@ impl Directory {
     }
 
     /// Calls `open`. If the process is out of file descriptors, frees a reserved one and tries again.
+    ///
+    /// The reserve consists of duplicates of the lock file's descriptor, and each call refills it first.
     fn open_by<T>(&self, open: impl Fn() -> io::Result<T>) -> io::Result<T> {
         let mut reserve = self.reserve.borrow_mut();
         while reserve.len() < RESERVED
@@ -167,6 +169,7 @@ fn has_other_files(path: &Path) -> io::Result<bool> {
     Ok(names(path)?.iter().any(|name| !ours.contains(&name.as_str())))
 }
 
+/// Returns the text of the file that names the version and cluster of the store at `path`, or `None` if it is missing.
 fn read_identity(path: &Path) -> io::Result<Option<String>> {
     let file = match File::open(path.join(IDENTITY)) {
         Ok(file) => file,

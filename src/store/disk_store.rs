@@ -64,7 +64,8 @@ impl<F: Files> DiskStore<F> {
         Ok(Self { files, node, next, journal, checkpoint, newest, is_restarting })
     }
 
-    /// Restarts after an error with new files, beginning with a checkpoint.
+    /// Prepares to continue after a disk error: closes the open files, and removes the remains of the last checkpoint
+    /// if that was not completed. Nothing is stored until the caller begins a new checkpoint.
     pub(crate) fn restart(&mut self) -> io::Result<()> {
         (self.journal, self.checkpoint) = (None, None); // Their descriptors are free from now on.
         let last = self.next - 1;
@@ -110,8 +111,9 @@ impl<F: Files> DiskStore<F> {
         Ok(())
     }
 
-    /// Continues the checkpoint for some milliseconds. Returns its size in bytes once all of it is
-    /// on the disk.
+    /// Writes and syncs the next `SLICE_BYTES` of the checkpoint. After the last part, gives the file its final name,
+    /// removes outdated files, and returns the checkpoint's size in bytes. Returns `None` if parts remain, or if no
+    /// checkpoint is in progress.
     pub(crate) fn continue_checkpoint(&mut self) -> io::Result<Option<u64>> {
         let Some(Checkpoint { number, parts, output }) = &mut self.checkpoint else {
             return Ok(None);
@@ -159,7 +161,8 @@ impl<F: Files> DiskStore<F> {
         Ok(Output { file, seed, buffer, written_bytes: 0 })
     }
 
-    /// Removes all files older than the checkpoint before `number`, which is now on the disk.
+    /// Records that checkpoint `number` is on the disk, and removes outdated files and unfinished ones (`.new`). The
+    /// previous checkpoint and its journals stay, in case the new one is damaged.
     fn remove_older(&mut self, number: u64) -> io::Result<()> {
         let keep_from = self.newest.replace(number).unwrap_or(number);
         for name in self.files.list()? {
@@ -192,6 +195,7 @@ impl<A: Append> Output<A> {
         self.file.sync()
     }
 
+    /// Writes the buffered bytes to the file, without syncing it.
     fn write(&mut self) -> io::Result<()> {
         if !self.buffer.is_empty() {
             self.file.append(&self.buffer)?;

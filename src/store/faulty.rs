@@ -102,6 +102,9 @@ impl FaultyFiles {
 
     /// Simulates a power failure. `dice` chooses how much is left of what was not synced. It
     /// returns a number below the one that it is given.
+    ///
+    /// A prefix of the unsynced directory changes survives, and a prefix of each file's unsynced bytes, of which one
+    /// may be corrupted. Injected faults end.
     #[cfg(test)]
     pub(crate) fn crash(&self, mut dice: impl FnMut(usize) -> usize) {
         let mut disk = self.lock();
@@ -130,7 +133,8 @@ impl FaultyFiles {
 }
 
 impl Disk {
-    /// Returns the fault of this call, if there is one.
+    /// Counts one disk call towards the injected fault. Returns the fault once its countdown is over, and for every
+    /// later call.
     fn fault(&mut self) -> Option<DiskFault> {
         match &mut self.fault {
             Some((0, fault)) => Some(*fault),
@@ -142,6 +146,8 @@ impl Disk {
         }
     }
 
+    /// Changes the directory, unless an injected fault prevents it. Until the next sync, a simulated crash may undo the
+    /// change.
     fn change(&mut self, change: DirectoryChange) -> io::Result<()> {
         if let Some(DiskFault::Broken | DiskFault::Full) = self.fault() {
             return Err(io::ErrorKind::StorageFull.into());
@@ -153,6 +159,8 @@ impl Disk {
 }
 
 impl DirectoryChange {
+    /// Applies the creation, renaming or removal of a file to a directory, which maps names to the indexes of their
+    /// contents.
     fn apply(&self, names: &mut BTreeMap<String, usize>) {
         match self {
             Self::Named(name, content) => {
@@ -179,6 +187,7 @@ impl Files for FaultyFiles {
         Ok(Box::new(io::Cursor::new(disk.contents[*content].bytes.clone())))
     }
 
+    /// Creates an empty file in the simulated directory, unless an injected fault prevents it.
     fn create(&self, name: &str) -> io::Result<FaultyFile> {
         let mut disk = self.lock();
         if disk.fault() == Some(DiskFault::NoDescriptors) {
@@ -200,6 +209,7 @@ impl Files for FaultyFiles {
         self.lock().change(DirectoryChange::Removed(name.to_owned()))
     }
 
+    /// Makes the directory's entries survive a simulated crash, unless an injected fault prevents it.
     fn sync(&self) -> io::Result<()> {
         let mut disk = self.lock();
         if let Some(DiskFault::Broken | DiskFault::SyncFails) = disk.fault() {
@@ -212,6 +222,8 @@ impl Files for FaultyFiles {
 }
 
 impl Append for FaultyFile {
+    /// Appends to the simulated file. On a broken disk this fails and writes nothing. On a full one it fails after
+    /// half.
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         let mut disk = self.disk.lock();
         let (written, result) = match disk.fault() {
@@ -223,6 +235,8 @@ impl Append for FaultyFile {
         result
     }
 
+    /// Makes the file's bytes survive a simulated crash, unless an injected fault prevents it. A disk that `is_lying`
+    /// reports success, but syncs nothing.
     fn sync(&mut self) -> io::Result<()> {
         let mut disk = self.disk.lock();
         if let Some(DiskFault::Broken | DiskFault::SyncFails) = disk.fault() {

@@ -22,6 +22,8 @@ pub(crate) fn recovery(bytes: &[u8]) {
     as_damage(bytes);
 }
 
+/// Recovers a store whose checkpoint and journal are the two halves of the fuzzer's input. Checks that recovery does
+/// not report more bytes as discarded than the files have. Each `cut` is the damaged end of one file.
 fn as_files(bytes: &[u8]) {
     let (checkpoint, journal) = bytes.split_at(bytes.len() / 2);
     let files = FaultyFiles::default();
@@ -32,7 +34,8 @@ fn as_files(bytes: &[u8]) {
     assert!(all <= bytes.len() as u64);
 }
 
-/// Splits the input into frames, whose lengths also come from the input, so that any frame can occur.
+/// Recovers a store whose records have valid checksums but arbitrary content, which must not cause a panic. The
+/// fuzzer's input is split into frames: each is one byte of length, followed by that many bytes.
 fn as_records(bytes: &[u8]) {
     let files = FaultyFiles::default();
     for kind in [head::FileKind::Checkpoint, head::FileKind::Journal] {
@@ -52,6 +55,8 @@ fn as_records(bytes: &[u8]) {
     read(&files, |_| true);
 }
 
+/// Writes a valid store, damages its journal as the fuzzer's input says, and recovers it. Checks that recovery yields
+/// only a prefix of the operations that were written, unchanged and in order.
 fn as_damage(bytes: &[u8]) {
     let files = FaultyFiles::default();
     let store = || {

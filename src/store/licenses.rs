@@ -16,7 +16,7 @@ const UNFINISHED: &str = "licenses.tmp";
 /// How much of the file is read. That is room for 64 of the longest lines.
 const MAX_BYTES: u64 = 64 << 10;
 
-/// Returns the text in the store at `path`, without checking it.
+/// Returns the text of the licence file in the store at `path`, without verifying it. It is empty if there is no file.
 pub(crate) fn read(path: &Path) -> io::Result<String> {
     let file = match File::open(path.join(NAME)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(String::new()),

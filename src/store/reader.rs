@@ -30,6 +30,9 @@ struct FileReader<'a> {
 
 impl<'a> FileReader<'a> {
     /// Opens a file, and reads its header.
+    ///
+    /// The header gives the seed of the records' checksums. If it is damaged or names another file, the reader has no
+    /// seed, and yields no records.
     fn open(files: &'a impl Files, kind: FileKind, number: u64) -> io::Result<Self> {
         let name = name_of(kind, number);
         let input = BufReader::with_capacity(BUFFER_BYTES, files.read(&name)?);
@@ -93,7 +96,11 @@ pub(crate) enum Loaded {
     Record(Frame),
 }
 
-/// Passes each stored item to `load`, in order. `load` returns whether it could use the item.
+/// Passes the newest intact checkpoint to `load`, and then each record of the journals that follow it, in order. `load`
+/// returns whether it could use the item.
+///
+/// The result counts the used records, except clock ticks, and the unusable ones (`unfit`). Its `cuts` list the damaged
+/// ends of files, which were skipped.
 ///
 /// # Errors
 ///
@@ -132,7 +139,8 @@ pub(crate) fn recover(
     Ok(recovered)
 }
 
-/// Returns the parts of a checkpoint, if it is intact.
+/// Returns the parts of checkpoint `number`, or `None` if its file is damaged or lacks the final part. A damaged end of
+/// the file is added to `recovered.cuts`.
 fn checkpoint(
     files: &impl Files,
     number: u64,

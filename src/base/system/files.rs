@@ -68,7 +68,8 @@ mod unix {
         Ok(file.metadata()?.nlink() == 0)
     }
 
-    /// Returns who can access an open file.
+    /// Returns an open file's owner and permission bits, this process's user (`reader`), and whether the file system is
+    /// read-only. On Unix, the result is never `None`.
     pub(crate) fn access_to(file: &File) -> io::Result<Option<Access>> {
         let facts = file.metadata()?;
         let flags = fstatvfs(file)?.f_flag;

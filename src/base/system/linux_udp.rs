@@ -54,6 +54,8 @@ impl AsyncUdpSocket for SystemSocket {
         sent
     }
 
+    /// Receives a batch of datagrams, and returns their number. A batch that is not full has emptied the socket, so the
+    /// next call waits for readiness instead of making a futile system call.
     fn poll_recv(
         &self,
         cx: &mut Context<'_>,
@@ -101,6 +103,10 @@ struct Writable {
 }
 
 impl UdpPoller for Writable {
+    /// Waits until the socket can send. It is ready at once, unless the last send found the buffer full.
+    ///
+    /// The socket itself is registered only for reading. So this waits on `copy`, a duplicate of its descriptor that is
+    /// registered for writing, and closes the duplicate afterwards.
     fn poll_writable(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.copy.is_none() && self.shared.is_full.swap(false, Relaxed) {
             let copy = self.shared.socket.get_ref().try_clone();

@@ -125,7 +125,11 @@ type Decision = (Outcome, String);
 const WITHDRAWN: Ending = Ending::Dropped(DropCause::Withdrawn);
 
 impl CollectedFacts<'_> {
-    /// Decides the outcome. The checks run in order of precedence, and the first match wins.
+    /// Decides whether the session got the message, or why not, from the facts that all nodes have reported. Returns
+    /// the outcome with a sentence for the operator. The first check that matches wins.
+    ///
+    /// A step is an event that a node has recorded: `Given` means handed to the client's connection, `Withheld` means
+    /// stopped by a filter, and `Gap { over: true }` is a gap that includes the message.
     fn decide(&self) -> Decision {
         if self.has_step(What::Confirmed) {
             return self.certain(Outcome::Acknowledged);
@@ -184,6 +188,9 @@ impl CollectedFacts<'_> {
     }
 
     /// Decides the outcome when no node that answered has or remembers the message.
+    ///
+    /// It is a gap if the message was lost before it reached a node and the session has not read past it, or if the
+    /// node that published it (its origin) has died. Otherwise the outcome is unknown, and the sentence says why.
     fn decide_unheard(&self) -> Decision {
         let origin = self.all.iter().find(|facts| facts.node == self.message.origin);
         let is_lost = |facts: &&DeliveryFacts| facts.is_lost && facts.seat == InTopic::In;
@@ -216,6 +223,9 @@ impl CollectedFacts<'_> {
     }
 
     /// Decides the outcome of a message that was taken back from the session.
+    ///
+    /// `is_given` says that a node recorded handing the message to the client's connection. Without that record, the
+    /// outcome is unknown if the session has read past the message and the nodes may have forgotten the delivery.
     fn decide_withdrawn(&self, is_given: bool) -> Decision {
         let is_past = self.all.iter().any(|facts| facts.is_past);
         match is_given {
@@ -225,7 +235,11 @@ impl CollectedFacts<'_> {
         }
     }
 
-    /// Decides the outcome for a session that has ended.
+    /// Decides the outcome for a session that has ended without a recorded confirmation of the message.
+    ///
+    /// The outcome is `Closed` if the message was handed to its connection (`Given`), or if the nodes remember all
+    /// their deliveries, which proves that it was not. Otherwise the client may have had it, and the outcome is
+    /// unknown.
     fn decide_for_ended_session(&self) -> Decision {
         if self.has_step(What::Given) {
             (Outcome::Closed, sentence::ENDED_UNCONFIRMED.to_owned())
@@ -248,6 +262,11 @@ impl CollectedFacts<'_> {
     }
 
     /// Decides the outcome for a session that was in the topic and was not notified of a gap.
+    ///
+    /// `owner` holds the facts of the node that owns the session, and `is_past` says that the session has read past the
+    /// message. That proves a delivery only if no gap, filter or later join can explain it: otherwise a `HAD_OR_`
+    /// sentence names the doubt. A message that the session has not passed is delivered but unconfirmed, lost, or still
+    /// on its way.
     fn decide_for_member(&self) -> Decision {
         let is_kept = self.all.iter().any(|facts| facts.kept == Kept::Still);
         let owner = self.owner;
@@ -328,7 +347,9 @@ impl CollectedFacts<'_> {
         self.all.iter().any(may_have_joined_later)
     }
 
-    /// Decides the outcome of a message that is kept and not yet confirmed, and names what it waits for.
+    /// Returns `InFlight` for a message that a node still keeps and the client has not confirmed. The sentence says
+    /// what it waits for: the client to return, the connection to take it, or its arrival at the session's node. The
+    /// outcome is unknown if the node that owns the session has not answered.
     fn decide_in_flight(&self) -> Decision {
         let Some(owner) = self.owner else {
             return self.unknown(sentence::OWNER_UNKNOWN);
@@ -351,7 +372,8 @@ impl CollectedFacts<'_> {
         self.certain(loss.unwrap_or(Outcome::Gap))
     }
 
-    /// Decides the outcome when the session's membership is not known.
+    /// Returns the outcome `Unknown`, for a session that may or may not have been in the topic. The sentence says why:
+    /// no node knows the session, or it is past the message but may have joined after it, or its joins are forgotten.
     fn unknown_membership(&self) -> Decision {
         let is_known = self.all.iter().any(|facts| facts.owner.is_some() || facts.closed.is_some());
         match is_known {

@@ -112,7 +112,8 @@ impl FlightRecorder {
         self.now
     }
 
-    /// Records an event of a session.
+    /// Records an event of a session in a bounded ring, and counts it if it is a gap. Nothing is recorded until the
+    /// recorder has been given a time. If an old event is evicted, the record is complete only `since` that event.
     pub(in crate::proto) fn record(&mut self, session: SessionId, happened: SessionEvent) {
         if self.is_counting && matches!(happened, SessionEvent::Gap(_)) {
             self.counted.gaps += 1;
@@ -124,8 +125,8 @@ impl FlightRecorder {
         }
     }
 
-    /// Records messages that a session's attachment was given to write. `mark` holds the number of
-    /// the attachment and the number of its last mark before the messages.
+    /// Records that these messages were handed to a session's connection now. `mark` holds the number of the
+    /// connection, and that of the last mark (a numbered point that the client confirms) before the messages.
     pub(in crate::proto) fn give(
         &mut self,
         session: SessionId,
@@ -136,8 +137,9 @@ impl FlightRecorder {
         self.give_at(session, mark, messages.map(|id| (id, at)));
     }
 
-    /// Does the same as [`give`](Self::give) for messages that were given earlier, each at its own
-    /// [time](Self::micros).
+    /// Records and counts messages that were handed to a session's connection, each with its time in microseconds since
+    /// the recorder began. `mark` holds the number of the connection, and that of the last mark (a numbered point that
+    /// the client confirms) before the messages.
     pub(in crate::proto) fn give_at(
         &mut self,
         session: SessionId,
@@ -152,7 +154,8 @@ impl FlightRecorder {
         }
     }
 
-    /// Records that a filter withheld messages that had been handed to a session's attachment.
+    /// Records and counts messages that a delivery filter withheld from a session. The client never confirms them, so
+    /// their entries have `(0, 0)` instead of the numbers of a connection and a confirmation mark.
     pub(in crate::proto) fn withhold(
         &mut self,
         session: SessionId,
@@ -167,8 +170,9 @@ impl FlightRecorder {
         }
     }
 
-    /// Records that a session's client has everything written before a mark. `messages` counts the
-    /// messages that were not confirmed before.
+    /// Records that a session's client has confirmed a mark: it has everything written before that point. `mark` holds
+    /// the numbers of the connection and of the mark, and `messages` counts the newly confirmed messages. The entry is
+    /// about no single message, so it gets a dummy id.
     pub(in crate::proto) fn confirm(
         &mut self,
         session: SessionId,
@@ -188,7 +192,8 @@ impl FlightRecorder {
         self.counted.slow += u64::from(self.is_counting);
     }
 
-    /// Appends a delivery to the ring, and notes the time of the entry that this evicts.
+    /// Appends a delivery to the bounded ring. If that evicts an entry, its time is kept in `forgotten`, and also in
+    /// `forgotten_withheld` if a filter had withheld it. These times show from when on the record is complete.
     fn record_delivery(&mut self, delivery: Delivery) {
         let forgotten = push_within(&mut self.deliveries, self.limits.deliveries, delivery);
         if let Some(forgotten) = forgotten.filter(|_| self.began.is_some()) {
@@ -310,6 +315,9 @@ enum DeliveryKind {
 const _: () = assert!(size_of::<Delivery>() <= 48);
 
 impl Delivery {
+    /// Creates a compact entry. `attachment` is the number of the session's connection, and `mark` that of a point
+    /// which the client confirms. To save memory, both are truncated, and `kind` is packed into the bits above the
+    /// mark.
     fn new(
         kind: DeliveryKind,
         session: SessionId,
@@ -329,9 +337,11 @@ impl Delivery {
         self.tagged >> MARK_BITS == kind as u32
     }
 
-    /// Finds the last delivery of a message to a session, and when its client confirmed it. The
-    /// search begins at the newest entry. A client confirms one mark after the other. So the first
-    /// confirmation on the same connection of a mark after the message is the one that counts.
+    /// Searches the entries, newest first, for the last delivery of a message to a session. Returns it with the time of
+    /// the client's confirmation in microseconds, if there was one.
+    ///
+    /// A client confirms numbered marks between the messages, in order. So the message counts as confirmed by the
+    /// earliest confirmation of a later mark on the same connection (`attachment`).
     fn find<'a>(
         from_last: impl Iterator<Item = &'a Self>,
         session: SessionId,

@@ -127,7 +127,12 @@ impl Ledger {
         self.bytes = self.bytes - entry.cost() + left.cost();
     }
 
-    /// Records the ending of a message that has left its log.
+    /// Records how a message that has left its topic's log ended: acknowledged, expired or dropped.
+    ///
+    /// This counts the ending, also as `unsure` for a peer's message while this node catches up. It reports a loss to
+    /// the application, and queues the ending for a caller that watches the message. The message's line in the ledger
+    /// keeps the ending, and the recipients if they are few. Only the latest `MAX_ENDED` ended messages keep their
+    /// lines.
     pub(crate) fn end(&mut self, entry: &Entry, how: Ending) {
         let id = entry.id();
         self.total.count(self.is_own(id), |tally| tally.end(how));

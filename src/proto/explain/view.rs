@@ -153,6 +153,11 @@ impl<'a> View<'a> {
     }
 
     /// Returns the limits that are reached or nearly reached: those that are used by 80 % or more.
+    ///
+    /// The limits of the whole node come first. Three more are checked for each peer: the size of a snapshot that
+    /// arrives from it, a snapshot offered to it that it has repeatedly failed to restore, and how many of this node's
+    /// operations it has not confirmed. The last counts only if the peer is linked and awaits no snapshot that includes
+    /// them.
     pub fn near_limits(&self) -> Vec<NearLimit> {
         let applied = self.replica.applied().iter();
         let origins = applied.filter(|&(node, _)| node != self.id).count();
@@ -223,7 +228,9 @@ pub struct Usage {
 }
 
 impl View<'_> {
-    /// Returns how much this node holds.
+    /// Returns how much this node holds: its messages, the events that it remembers for diagnosis, and its replication
+    /// queues. For the queues of peers and the tails (recent operations) of journals, it reports the longest, not the
+    /// sum.
     pub fn usage(&self) -> Usage {
         let topics = self.replica.topics();
         let messages = topics.messages();

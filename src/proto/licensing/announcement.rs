@@ -114,6 +114,8 @@ impl Status {
         Self { activity, limit, peak, spare_until_ms: None }
     }
 
+    /// Parses a node's status from gossip: `<activity>,<seat limit>,<peak number of nodes>`, optionally followed by the
+    /// time at which a spare seat ends. Returns `None` if one of the first three is invalid.
     fn read(text: &str) -> Option<Self> {
         let mut fields = text.split(',');
         let name = fields.next()?;

@@ -69,7 +69,9 @@ impl SeatRequest {
         self.has_place().then_some(Seniority { lineage: self.lineage, seq: self.seq, node })
     }
 
-    /// Parses the text form. Returns `None` if it is invalid or not canonical.
+    /// Parses `<lineage>,<seq>,<highest>`: when the node's group began, the number of its request, and the highest
+    /// number that it has heard of. The ids of lost nodes whose seats an earlier version reserves (`held`) may follow.
+    /// Returns `None` if the text is invalid or not canonical.
     fn read(text: &str) -> Option<Self> {
         let mut parts = text.split(',');
         let mut number = || parts.next()?.parse::<u64>().ok();

@@ -20,7 +20,10 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// Notes how many nodes serve now.
+    /// Records that `used` nodes serve now, and since when they exceed the regular seats and the spare ones.
+    ///
+    /// A count above the regular seats raises the peak only after `BELIEVED_AFTER`, because a dead node and its
+    /// successor may briefly both be counted.
     pub fn observe(&mut self, used: u32, seat_limit: SeatLimit, now: Instant) {
         let seats = seat_limit.joining.get();
         let most = seats.saturating_add(seat_limit.spare);

@@ -21,6 +21,8 @@ impl<V> IdMap<V> {
         Self(BTreeMap::new())
     }
 
+    /// Sets the value of `id`. Consecutive ids of one node share a page, and most go to that node's last page. A new
+    /// last page reserves room for as many values as the one before it holds.
     pub(crate) fn insert(&mut self, id: MessageId, value: V) {
         let (number, offset) = split(id.seq);
         let pages = self.0.entry(id.origin).or_default();
@@ -100,6 +102,8 @@ impl<V> Page<V> {
         self.taken |= 1 << offset;
     }
 
+    /// Removes the value at `offset` of this page, and clears its bit in `taken`. Once at most an eighth of the
+    /// capacity is in use, the values move to a smaller allocation, because a few of them may stay for long.
     fn remove(&mut self, offset: u8) {
         let Ok(index) = self.find(offset) else { return };
         self.values.remove(index);

@@ -120,6 +120,8 @@ impl<K: Copy + Ord, V: Clone> SharedMap<K, V> {
     }
 
     /// Returns the value of `key`. If there is none, inserts the result of `make` first.
+    ///
+    /// The entries are kept in sorted chunks. A chunk that becomes full is split in halves.
     pub(in crate::proto) fn get_or_insert_with(
         &mut self,
         key: K,
@@ -149,6 +151,8 @@ impl<K: Copy + Ord, V: Clone> SharedMap<K, V> {
         &mut self.entries_mut(chunk)[at].1
     }
 
+    /// Removes `key`, and returns its value. Frees its chunk if that is now empty, or shrinks it if it is mostly
+    /// unused.
     pub(in crate::proto) fn remove(&mut self, key: &K) -> Option<V> {
         let (chunk, Ok(at)) = self.find(key) else { return None };
         self.len -= 1;
@@ -168,7 +172,9 @@ impl<K: Copy + Ord, V: Clone> SharedMap<K, V> {
         Frozen { chunks: chunks.collect(), at: 0, left: self.len }
     }
 
-    /// Returns the index of the chunk for `key`, and where the key is or would be in that chunk.
+    /// Returns the index of the chunk for `key`, and the key's index in that chunk: `Ok` if it is there, or `Err` with
+    /// where it would be inserted. The place of the previous lookup, cached in `last`, is tried before the binary
+    /// search.
     fn find(&self, key: &K) -> (usize, Result<usize, usize>) {
         let last = self.last.0.load(Relaxed);
         let guess = self
@@ -208,6 +214,8 @@ pub(in crate::proto) struct Frozen<K, V> {
 impl<K: Clone, V: Clone> Iterator for Frozen<K, V> {
     type Item = (K, V);
 
+    /// Returns a copy of the next entry, and releases its chunk once that is read. The chunks are stored in reverse
+    /// order.
     fn next(&mut self) -> Option<(K, V)> {
         let entries = self.chunks.last()?;
         let entry = entries[self.at].clone();

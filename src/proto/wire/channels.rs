@@ -153,6 +153,8 @@ impl FailedPush {
     /// The largest message that goes back to its client.
     const MAX_BYTES: usize = 64 << 10;
 
+    /// Creates the notice that tells a client why its push failed. The pushed message is included as text or as Base64,
+    /// unless it is longer than `MAX_BYTES`.
     pub(crate) fn new(key: &PushKey, pushed: &Message, refusal: &Refusal) -> Self {
         let pushed = Some(pushed).filter(|pushed| pushed.len() <= Self::MAX_BYTES);
         let message = pushed.and_then(Message::as_text).map(str::to_owned);
@@ -214,6 +216,8 @@ impl Envelope {
         str::from_utf8(&rest[..rest.iter().position(|&byte| byte == b'\n')?]).ok()
     }
 
+    /// Encodes the envelope as a binary message: `MAGIC`, a letter, and the content. `r` precedes a request as JSON.
+    /// `t` (text) or `b` (binary) precedes a push: its topic, a line feed, and its message.
     pub(crate) fn encode(&self) -> Message {
         Message::binary(match self {
             Self::Request(request) => {

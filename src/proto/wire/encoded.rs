@@ -65,7 +65,8 @@ impl Encoded {
         }
     }
 
-    /// Encodes the frame that forwards a client's post. `number` is this node's id for the post.
+    /// Encodes the frame that forwards a client's post: its pushes, and what it confirms. `number` identifies the post.
+    /// The header lists each push's key, kind and length, and the payload joins their messages.
     pub fn post(number: u64, post: &Post) -> Self {
         let confirmed = post.confirmed.map(|(series, mark)| (series, mark.get()));
         let pushes = post.pushes.iter();
@@ -396,6 +397,8 @@ impl Head {
         self.array(ages).array(&list).payload(payload.into())
     }
 
+    /// Begins a frame of this kind in the thread's reused buffer. The four bytes of its length are filled in at the
+    /// end.
     #[inline]
     pub(super) fn new(kind: u8) -> Self {
         let mut bytes = BUFFER.try_with(Cell::take).unwrap_or_default();
@@ -442,7 +445,7 @@ impl Head {
         self
     }
 
-    /// Appends two fields: a session, and the key of one of its pushes.
+    /// Appends a session id and a push's key as MessagePack. A key under 32 bytes is written by hand, which is faster.
     fn push_key(mut self, session: SessionId, key: &PushKey) -> Self {
         self.0.extend_from_slice(&[BYTES, 16]);
         self.0.extend_from_slice(&session.to_bits().to_be_bytes());
@@ -459,6 +462,8 @@ impl Head {
         self.fields(2).number(origin.to_bits()).number(seq.get())
     }
 
+    /// Appends a position as an array of (node, number) pairs. Serde takes over if it needs a long header: from 16
+    /// pairs.
     fn position(self, position: &Position) -> Self {
         let Ok(count @ ..16) = u8::try_from(position.iter().count()) else {
             return self.field(position);
@@ -470,7 +475,8 @@ impl Head {
         head
     }
 
-    /// Ends the frame of a published message.
+    /// Ends the frame of a published message: its topic, recipients and cause, then its time and age unless they are 0.
+    /// `Everyone`, the usual recipients, is written by hand as `[0, []]`.
     fn published(
         self,
         topic: &TopicName,
@@ -531,7 +537,7 @@ impl Head {
         self.message_and_array(message, facts.bits().map(|bits| (bits,)))
     }
 
-    /// Ends a frame whose payload is a message. `further` is an array that follows the trace, or nil in its place.
+    /// Ends a frame whose payload is a message. `further` follows the trace, so a missing trace is then written as nil.
     fn message_and_array(mut self, message: &Message, further: Option<impl Serialize>) -> Encoded {
         if message.trace().is_some() || further.is_some() {
             self = self.array(&message.trace());
@@ -548,7 +554,7 @@ impl Head {
         self.flag(text).payload(message.as_bytes().clone())
     }
 
-    /// Ends a frame with this payload.
+    /// Ends a frame with this payload, and fills in the lengths of the frame (bytes 0 to 3) and of its header (from 6).
     pub(super) fn payload(self, payload: Bytes) -> Encoded {
         let Self(mut head) = self;
         let length = |bytes| u32::try_from(bytes).expect("every limit is far below 4 GiB");

@@ -380,7 +380,8 @@ fn read_pushes(
     if payload.is_empty() { Ok(pushes) } else { Err(WireError::Malformed) }
 }
 
-/// Reads the answers that an inbox keeps. The payload holds their messages, one after another.
+/// Reads the answers to a session's pushes that a snapshot carries. The header lists each one's push key, kind, text
+/// flag and length, and the payload holds their messages, one after another. An answer of an unknown kind is skipped.
 fn read_answers(header: &mut Header<'_>, mut payload: Bytes) -> Result<Vec<KeptAnswer>, WireError> {
     let list: Vec<(PushKey, u32, bool, usize)> = header.read_optional().unwrap_or_default();
     let mut answers = Vec::new();
@@ -394,7 +395,8 @@ fn read_answers(header: &mut Header<'_>, mut payload: Bytes) -> Result<Vec<KeptA
     Ok(answers)
 }
 
-/// Reads the pushed message that fills the payload, and the facts that follow its trace.
+/// Reads a pushed message from the payload. Returns it with the push's flags (`PushFacts`), which follow the trace
+/// context in the header. A frame without them has none set.
 fn read_pushed(
     header: &mut Header<'_>,
     payload: Bytes,
@@ -422,7 +424,8 @@ fn read_fleeting(
     })
 }
 
-/// Reads the message that fills the payload, and the array that follows its trace.
+/// Reads the message that fills the payload, and two optional items of the header: the message's trace context, which
+/// may be nil, and a further array. Returns the message and that array, if the header has it.
 fn read_message_and_array<'a, T: Deserialize<'a>>(
     header: &mut Header<'a>,
     payload: Bytes,

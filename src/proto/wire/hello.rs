@@ -79,7 +79,8 @@ pub struct Hello {
 }
 
 impl Hello {
-    /// Creates the hello of `node` of `cluster`.
+    /// Creates the first frame that `node` sends on a link. `have` says which operations it has, and `proof` proves its
+    /// identity on this connection.
     pub fn new(
         cluster: &str,
         node: NodeId,

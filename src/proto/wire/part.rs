@@ -134,7 +134,8 @@ impl SnapshotPart {
     /// How much memory every part takes in addition to its contents, in bytes.
     const OVERHEAD_BYTES: usize = 512;
 
-    /// Returns the part for a session that has ended.
+    /// Returns the snapshot's part for a session that has ended. With `knew`, the part also says which pushes the close
+    /// has covered: those accepted before that position, and the keys in `handled`. Without it, `handled` is ignored.
     pub(in crate::proto) fn closing(
         session: SessionId,
         closed: Closed,

@@ -252,7 +252,9 @@ pub(crate) enum InvalidFrame {
 }
 
 impl FromClient {
-    /// Reads a client's frame.
+    /// Reads a client's JSON frame. A push has an `id`, and either `message` or `binary` (Base64). Its `was` lists
+    /// earlier sessions in which it was sent. A confirmation has the number of a mark in `confirm`, or else 0 there and
+    /// the id of the last consumed message in `had`.
     pub(crate) fn decode(text: &str) -> Result<Self, InvalidFrame> {
         /// Within an `Option`, a `Cow` would always be a copy.
         #[derive(Deserialize)]
@@ -290,7 +292,8 @@ impl FromClient {
         Ok(Self::Push { key, message, was: named.filter_map(|id| id.parse().ok()).collect() })
     }
 
-    /// Returns the frame as JSON text.
+    /// Returns the frame as JSON text. `was` lists the earlier sessions in which a push was sent. `Had` confirms
+    /// everything up to a message id, and `Confirm` everything before the node's mark with that number.
     pub(crate) fn encode(&self) -> String {
         let mut out = Object::new();
         match self {

@@ -28,7 +28,8 @@ impl Rows {
         Self { first: i64::MIN, last: i64::MAX, limit: count as i64 + 1 }
     }
 
-    /// Parses the value of [`ROWS_HEADER`]. Returns `None` if it is invalid.
+    /// Parses the value of the header `ROWS_HEADER`, `<first>,<last>,<count>`: the lowest and the highest cursor of the
+    /// wanted rows, and their number. An empty cursor means no bound. Returns `None` if the text is invalid.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let mut parts = text.splitn(3, ',');
         let mut bound = |open| {

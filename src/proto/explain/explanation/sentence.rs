@@ -94,6 +94,7 @@ pub(super) fn unknown(missing: &str, unanswered: &[NodeId]) -> String {
     }
 }
 
+/// Returns the sentence that tells an operator why a message was dropped before the session's client had it.
 fn dropped(cause: DropCause) -> &'static str {
     match cause {
         DropCause::TopicMessages => {

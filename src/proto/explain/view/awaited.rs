@@ -11,7 +11,9 @@ const MAX_COMPARED: usize = 16;
 impl View<'_> {
     /// Returns how many messages of a topic a session or a subscription has yet to get, as far as this node has heard.
     ///
-    /// Like a trim, this visits each session and message of the topic. It adds their number to `steps`.
+    /// `sessions` and `subscribers` are the positions that all readers of that kind have reached, or `None` if there is
+    /// no such reader. This may visit each session and message of the topic. It adds their number to `steps`, the
+    /// caller's measure of the work done.
     pub(crate) fn awaited(self, key: TopicKey, steps: &mut usize) -> u64 {
         let topic = self.replica.topics().get(key);
         *steps += 1;
@@ -35,7 +37,8 @@ impl View<'_> {
     }
 }
 
-/// Returns false if it is cheap to see that no recipient lacks a message.
+/// Returns whether a recipient among the topic's sessions may still lack a message. If more than `MAX_COMPARED`
+/// sessions would have to be checked, it returns true without checking.
 fn may_be_lacked(topic: &TopicState, entry: &Entry) -> bool {
     let lacks =
         |session| topic.members.get(session).is_some_and(|member| member.lacks(entry.place()));

@@ -108,6 +108,10 @@ impl View<'_> {
     }
 
     /// Returns whether a session was in the topic when a message was published there.
+    ///
+    /// The recorded joins and leaves decide first, then the session's present membership, then its past departure.
+    /// `is_complete` means that this node remembers every join and leave since it stored the message. `place` is the id
+    /// by which read positions refer to the message.
     fn in_topic(&self, query: Query<'_>) -> InTopic {
         let Some(topic) = query.topic else {
             return InTopic::Unknown;
@@ -136,7 +140,11 @@ impl View<'_> {
         }
     }
 
-    /// Like `in_topic`, using the remembered joins and leaves.
+    /// Returns whether a session was in the topic when a message was published, by replaying its recorded joins and
+    /// leaves. `is_complete` means that none since the message was stored is forgotten.
+    ///
+    /// `is_in` says whether the latest join came before the message, if that is known. `is_new` says that the record
+    /// goes back to the session's start. `Behind` means that the session joined after the message.
     fn in_topic_by_events(&self, query: Query<'_>, is_complete: bool) -> InTopic {
         let mut in_topic = InTopic::Unknown;
         let mut is_in = None;
@@ -172,7 +180,11 @@ impl View<'_> {
         in_topic
     }
 
-    /// Like `in_topic`, for a session that is not in the topic and has no remembered join or leave there.
+    /// Returns whether a session was in the topic when a message was published, if it is no member now and has no
+    /// recorded join or leave there.
+    ///
+    /// `is_complete` means that no join or leave since the message is forgotten, so a known departure came before the
+    /// message. So did one that has a lower number in the same node's journal.
     fn in_topic_by_departure(
         &self,
         query: Query<'_>,
@@ -211,7 +223,11 @@ impl View<'_> {
         given.is_some_and(|given| given.covers(message))
     }
 
-    /// Returns the remembered events on the way of a message to a session.
+    /// Returns the remembered events on the way of a message to a session, in the order of time. `calendar` converts an
+    /// instant to milliseconds since 1970.
+    ///
+    /// Beyond `MAX_STEPS`, the oldest events that only report a client coming or going are left out first, and then the
+    /// oldest of any kind.
     fn steps(&self, query: Query<'_>, calendar: impl Fn(Instant) -> u64) -> Vec<Step> {
         let mut steps = Vec::new();
         let mut add_step = |at, what| steps.push((at, what));
@@ -313,7 +329,10 @@ impl Pending {
 }
 
 impl View<'_> {
-    /// Returns the fate of a message.
+    /// Returns what has become of a message on this node: it never arrived, has ended, is forgotten, or is pending.
+    ///
+    /// For a pending message, this counts the sessions that it is for and those that have acknowledged it. It lists up
+    /// to `MAX_WAITING` of the others, starting from the lowest session id.
     pub fn fate(&self, id: MessageId) -> Fate {
         let Some(line) = self.replica.topics().ledger.line(id) else {
             return if self.replica.known().covers(id) { Fate::Forgotten } else { Fate::Unheard };

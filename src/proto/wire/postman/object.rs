@@ -43,7 +43,7 @@ impl Object {
         if value.is_some() { self.field(name, value) } else { self }
     }
 
-    /// Writes a text, which is given as UTF-8.
+    /// Writes a field whose value is a JSON string. `text` must be UTF-8, and is escaped where necessary.
     pub(super) fn text(&mut self, name: &'static str, text: impl AsRef<[u8]>) -> &mut Self {
         let text = text.as_ref();
         if !needs_escapes(text) {
