@@ -311,7 +311,8 @@ impl Node {
         self.shut_down(clock::now() + drain::MIN_FINISH_TIMEOUT).await;
     }
 
-    /// Shuts the node down. It waits for silent peers until `end`.
+    /// Shuts the node down: disconnects the clients, lets handlers finish, hands the data to the peers, and closes the
+    /// store. Waits for silent peers until `end`. Logs and records how many messages may be lost.
     async fn shut_down(&self, end: Instant) {
         let Inner { hub, mesh, clients, ended, lost, .. } = &*self.inner;
         let steps = async {

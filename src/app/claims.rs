@@ -59,7 +59,8 @@ impl Session {
         self.latest_principal().map_or(Ok(None), |principal| principal.claims())
     }
 
-    /// Returns the principal with the claims of the client's last connection.
+    /// Returns the session's user with the claims of the client's last connection. For a channel's handler, or if this
+    /// node does not know the session, returns the user that this handle was created with. `None` for a guest.
     pub(super) fn latest_principal(&self) -> Option<Principal> {
         let latest = self.hub().read(|core| {
             let session = core.replica().session_or_closed(self.id())?;

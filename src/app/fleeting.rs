@@ -30,6 +30,8 @@ impl Topic {
         self.send_fleeting(None, Recipients::Everyone, message.into())
     }
 
+    /// Runs the application's filters on an ephemeral message, and sends it to the recipients `to` in this topic.
+    /// `from` is the sending session, if there is one.
     pub(crate) fn send_fleeting(
         &self,
         from: Option<SessionId>,

@@ -252,7 +252,8 @@ pub(crate) trait AnyHandler: Send + Sync {
         false
     }
 
-    /// Asks that guard.
+    /// Asks the handler's own guard whether a client may use a topic, and returns what the guard grants. By default,
+    /// there is no such guard, and every client passes.
     fn ask_guard<'a>(
         &'a self,
         _: &'a Requester,
@@ -294,6 +295,7 @@ impl<H: Handler> AnyHandler for H {
         Box::pin(Handler::request(self, session, request))
     }
 
+    /// Passes one event of a session to the matching method of the application's `Handler`, and returns its result.
     fn call<'a>(&'a self, session: &'a Session, call: Call) -> BoxFuture<'a, Result<(), Close>> {
         Box::pin(async move {
             match call {

@@ -34,6 +34,7 @@ pub struct HistoryPage {
 }
 
 impl From<Page> for HistoryPage {
+    /// Converts a page of a topic's history from the core. Each message gets the position just after it.
     fn from(page: Page) -> Self {
         let Page { entries, start, end, older, .. } = page;
         let mut position = start.clone();
@@ -125,6 +126,9 @@ impl Retention {
     }
 
     /// Adds topics whose latest message each new reader gets. The error says what is invalid.
+    ///
+    /// Such topics keep a history of `LAST_VALUES` messages that never expires. Its byte limit fits that many messages
+    /// of the largest size, with 4 KiB to spare for each.
     pub(crate) fn add_last_value(&mut self, pattern: &str) -> Result<(), String> {
         let pattern = pattern.parse::<Pattern>().map_err(|error| error.to_string())?;
         let bytes = LAST_VALUES * (MAX_MESSAGE_BYTES + 4_096);

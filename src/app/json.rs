@@ -67,6 +67,9 @@ where
     In: DeserializeOwned + Send + 'static,
     Out: Serialize + Send + 'static,
 {
+    /// Parses a message as JSON, calls the application's function, and sends its reply to the destination that the
+    /// reply names. For invalid JSON, a client that waits for an answer gets a refusal, and any other gets an `error`
+    /// message.
     async fn message(&self, session: &Session, message: Message) -> Result<(), Close> {
         let value = match message.parse_json() {
             Ok(value) => value,

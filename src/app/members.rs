@@ -65,6 +65,7 @@ impl Clone for Members {
 impl Stream for Members {
     type Item = Roster;
 
+    /// Yields the list of the cluster's nodes each time that it changes.
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Roster>> {
         let Self { roster, change } = self.get_mut();
         let waiting =

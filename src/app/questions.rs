@@ -52,8 +52,12 @@ impl Session {
         }
     }
 
-    /// Answers the current question with the handler's result, unless the handler has answered it. If the handler ends
-    /// the session, the client gets the close reason instead.
+    /// Answers the question (a push whose client waits for an answer) that is being handled, unless the handler has
+    /// answered it. `Ok` becomes an empty answer, and a failure becomes a refusal. If the handler ends the session, the
+    /// client gets the close reason instead.
+    ///
+    /// If the client may retry the push, the session also records marker keys, which say that the push has failed and
+    /// whether the failure is temporary.
     pub(super) fn conclude(&self, result: &Result<(), Close>) {
         let Some(question) = current_question(self.id()) else { return };
         let (answer, message) = match result {
@@ -75,6 +79,8 @@ impl Session {
 
     /// Returns the acknowledgement callback for the event that is being handled, if the client waits for an
     /// answer.
+    ///
+    /// The callback sends its payload to the client as that answer.
     #[cfg(feature = "socketio")]
     pub(crate) fn answering(&self) -> Option<crate::hub::Acknowledge> {
         let session = self.clone();

@@ -123,6 +123,8 @@ where
     S::Future: Send,
     B: http_body::Body<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>> + Send + 'static,
 {
+    /// Posts a client's message to the application's HTTP service, and delivers the body of the response. If the client
+    /// waits for an answer, a status of 400 or higher becomes a refusal.
     async fn message(&self, session: &Session, message: Message) -> Result<(), Close> {
         let (path, body) = path_and_body(session, &message).await?;
         let mut request = Request::new(Body::from(body));
@@ -185,7 +187,10 @@ fn to_message(body: Bytes) -> Message {
     Message::from_utf8(body.clone()).unwrap_or_else(|_| Message::binary(body))
 }
 
-/// Returns the path that a message is for, and its body.
+/// Returns the path to which a client's message is posted, and the body to post.
+///
+/// A text of the form `@@/below@@body` goes to `/below` under the session's path, if the client may write there. Any
+/// other message goes unchanged to the session's path.
 async fn path_and_body(session: &Session, message: &Message) -> Result<(Uri, Bytes), Close> {
     let rest = message.as_text().and_then(|text| text.strip_prefix(PATH_DELIMITER));
     let (below, body) = match rest.and_then(|rest| rest.split_once(PATH_DELIMITER)) {

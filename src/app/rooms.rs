@@ -92,7 +92,10 @@ impl Rooms {
         Self { authorize: Box::new(authorize), last: AtomicU64::new(0) }
     }
 
-    /// Adds a member to a room, sends it the member list and the replay, and announces it to the others.
+    /// Adds a member to an Atmosphere room, and sends it the member list and the earlier messages after number `since`.
+    ///
+    /// The others get an announcement only if the member was not in the room yet, with this session or another, and the
+    /// room is small enough to list all its members.
     async fn join(
         &self,
         session: &Session,
@@ -192,6 +195,8 @@ impl Handler for Rooms {
         Ok(())
     }
 
+    /// Decodes a frame of Atmosphere's room protocol, and joins a room or acts in one. If that fails but the session
+    /// goes on, the client also gets an error frame.
     async fn message(&self, session: &Session, message: Message) -> Result<(), Close> {
         set_away(session, false).await;
         let (done, room) = match ClientFrame::decode(message.as_text().unwrap_or_default()) {
@@ -215,6 +220,8 @@ impl Handler for Rooms {
         done
     }
 
+    /// Starts a timer when a client disconnects. If the client is still away after the presence grace period, its rooms
+    /// learn that it has left.
     async fn detached(&self, session: &Session, _: Detachment) {
         let (hub, absent) = (Arc::clone(session.hub()), session.clone());
         let grace = hub.read(|core| core.limits().presence_grace);
@@ -262,7 +269,8 @@ async fn announce(session: &Session, has_joined: bool) {
     }
 }
 
-/// Returns the paths at which a handler of rooms would use this topic. No client may name such a topic itself.
+/// Returns each route path under which `topic` would be an internal topic of a room. Those topics have the form
+/// `{path}/{MESSAGES or EVENTS}/{dialect}/{room}`, and no client may name one itself.
 pub(super) fn possible_routes(topic: &str) -> impl Iterator<Item = &str> {
     let is_of_room = |below: &str| {
         let mut segments = below.split('/');
@@ -295,6 +303,8 @@ struct Room<'a> {
 }
 
 impl<'a> Room<'a> {
+    /// Creates a session's handle to the room `name`. A room has two topics for each dialect of the protocol: one for
+    /// messages, and one for events such as joins. Fails if `name` makes a topic name invalid.
     fn new(session: &'a Session, name: &'a str) -> Result<Self, Close> {
         let mut topics = BTreeMap::new();
         for dialect in RoomsDialect::ALL {
@@ -311,8 +321,8 @@ impl<'a> Room<'a> {
         &self.topics[&(dialect, part)]
     }
 
-    /// Returns the sessions of the member `named`, or else the first [`MAX_SCANNED`] of the room, as far as this
-    /// node knows.
+    /// Returns sessions in this room with their member records, as far as this node knows them. With `named`, these are
+    /// all sessions of the member with that id. With `None`, they are the first [`MAX_SCANNED`] that are not away.
     fn members(&self, named: Option<&str>) -> Vec<(SessionId, Member)> {
         // A substring search avoids parsing the attributes of all other sessions.
         let wanted = named.map(|id| serde_json::Value::from(id).to_string()).unwrap_or_default();
@@ -374,6 +384,8 @@ impl<'a> Room<'a> {
     }
 
     /// Refuses a join that would fail at the limit of a session's topics, before the client is told that it has joined.
+    ///
+    /// A join needs up to three new topics: the room's two, and the session's private topic.
     fn check_limit(&self, dialect: RoomsDialect) -> Result<(), Close> {
         let session = self.session.id();
         let topics = self.session.hub().read(|core| {
@@ -393,7 +405,8 @@ impl<'a> Room<'a> {
         Ok(())
     }
 
-    /// Announces that a member has come back or left, unless it is there with another session.
+    /// Announces to the room that a member has come back (`has_joined`) or left. Does nothing if the member is also
+    /// there with another session, or if the room has more than `MAX_ANNOUNCED` sessions.
     async fn announce(&self, member: &Member, has_joined: bool) -> Result<(), Close> {
         let members = self.members(None);
         let mut others = members.iter().filter(|(id, _)| *id != self.session.id());
@@ -429,7 +442,8 @@ impl<'a> Room<'a> {
     }
 }
 
-/// Returns where the replay starts for a client that has the messages up to number `since`.
+/// Returns the position from which a joining client reads a room's messages: before the kept messages whose numbers are
+/// above `since`. With `None`, it is before the last `REPLAYED` messages.
 fn replay_start(core: &Core, topic: &TopicName, since: Option<u64>) -> Position {
     let topics = core.replica().topics();
     let mut start = topics.end_of(topic, core.replica().applied());

@@ -109,7 +109,11 @@ impl Routes {
         self.directory.session(id)
     }
 
-    /// Returns a session's mailbox of this kind, and creates it if none is in use. `None` if the path has no handler.
+    /// Returns a session's mailbox (its queue of handler calls) of this kind, and creates it if none is in use. `None`
+    /// if the path has no handler.
+    ///
+    /// Entries of dropped mailboxes are removed whenever the map has doubled, plus 64 so that a small map is rarely
+    /// swept.
     fn session_mailbox(
         &self,
         session: SessionId,
@@ -159,6 +163,8 @@ impl ClusterLookup {
 }
 
 impl EventReceivers for Routes {
+    /// Returns the session's queue for `call`, or `None` if its path has no handler. Requests about channels have a
+    /// queue of their own, so that they do not wait for handlers.
     fn mailbox_for(&self, session: &SessionRecord, call: &Call) -> Option<Arc<Mailbox>> {
         let queue = if matches!(call, Call::Request) {
             MailboxKind::Requests
@@ -168,6 +174,9 @@ impl EventReceivers for Routes {
         self.session_mailbox(session.id, queue, &session.path, session.holder.principal.as_ref())
     }
 
+    /// Acts on a change of access rights. Closes the bare WebSockets (those without a session) of a dismissed user, or
+    /// makes all users reconnect theirs if this node has missed dismissals. For a topic whose delivery is held back,
+    /// asks the guards again.
     fn handle_access(&self, news: AccessNews) {
         match news {
             AccessNews::Dismissed { dismissal, at } => {
@@ -195,6 +204,8 @@ impl Application for Routes {
         self.has_guards
     }
 
+    /// Authenticates a request, and discards any earlier result. Returns the requester with its user. Response headers
+    /// from the application go into `added`.
     fn identify<'a>(
         &'a self,
         mut requester: Requester,
@@ -205,6 +216,7 @@ impl Application for Routes {
         Box::pin(self.directory.hub.gate().identify(&self.directory, requester, topic, added))
     }
 
+    /// Asks the gate, which checks authorization and rate limits, whether a client may use `topic` as it intends.
     fn admit<'a>(
         &'a self,
         requester: &'a Requester,
@@ -215,6 +227,7 @@ impl Application for Routes {
         Box::pin(hub.gate().admit(hub, &self.directory, requester, topic, intent))
     }
 
+    /// Asks the gate whether a session may use a topic, for a message that is not stored. May reuse a cached decision.
     fn admit_again<'a>(
         &'a self,
         requester: &'a Requester,
@@ -224,6 +237,7 @@ impl Application for Routes {
         Box::pin(hub.gate().admit_again(hub, &self.directory, requester, asked))
     }
 
+    /// Records for operators that a limit of the node has refused a client, and returns `denial`.
     fn refuse(&self, requester: &Requester, topic: Option<&TopicName>, denial: Denial) -> Denial {
         let subject = RefusedClient {
             route: topic
@@ -236,6 +250,11 @@ impl Application for Routes {
         self.directory.hub.gate().refusals().refuse(&subject, denial)
     }
 
+    /// Returns the queue through which an admitted client's messages reach its handler. Without a `session`, the queue
+    /// serves a single message. `None` if the path has no handler of sessions.
+    ///
+    /// If the client can name further topics, its request is kept for their guards. If its user or claims have changed,
+    /// delivery of the topics that it chose is held back until their guards agree again.
     fn mailbox(&self, permit: &AccessPermit, session: Option<SessionId>) -> Option<GatedMailbox> {
         let (id, mailbox) = match session {
             Some(id) => (
@@ -265,6 +284,8 @@ impl Application for Routes {
         self.directory.resume_channels(attached.session, attached.key)
     }
 
+    /// Asks whether the client of `permit` may also read the channel `name`, and returns a permit for that channel. A
+    /// signed-in client may always read `@me`, the topic of its own user.
     fn admit_reader<'a>(
         &'a self,
         permit: &'a AccessPermit,
@@ -289,6 +310,8 @@ impl Application for Routes {
         Box::pin(self.directory.admit_to_inbox(requester))
     }
 
+    /// Passes a plain HTTP request to the handler of its path. Without a `session`, the handler gets a temporary one.
+    /// Returns `None` if there is no handler, or if the handler does not answer the request.
     fn request<'a>(
         &'a self,
         permit: &'a AccessPermit,
@@ -302,6 +325,8 @@ impl Application for Routes {
         Box::pin(async move { bound?.request(request).await })
     }
 
+    /// Asks whether a client may see who is present at its own path, and stores the presence attributes that the guard
+    /// gives it. Returns which attributes and how many people it may see, or `None` if the path shares no presence.
     fn admit_to_presence<'a>(
         &'a self,
         permit: &'a AccessPermit,
@@ -323,6 +348,8 @@ impl Application for Routes {
         })
     }
 
+    /// Builds the parts that serve a bare WebSocket (one without a session) for an admitted client. `None` if the path
+    /// has no handler of bare WebSockets.
     fn bare(&self, permit: &AccessPermit) -> Option<BareSocketParts> {
         let found = self.table().at(permit.topic())?;
         let Route::WebSockets(_, handler) = found.value else { return None };

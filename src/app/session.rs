@@ -187,6 +187,8 @@ impl Session {
     }
 
     /// Sends a message to this client, with `cause` as its deduplication tag. Sends nothing in a dry run.
+    ///
+    /// A dry run is a call of `ready` or `disconnect` for a client without a session, and has no effects.
     pub(super) fn send_because(
         &self,
         message: Message,
@@ -407,7 +409,8 @@ impl Session {
         read(self.hub().with(|core, _| find(core)).as_deref())
     }
 
-    /// Sets or removes an attribute, within the limits of size. A dry run changes only its own copy.
+    /// Sets a session attribute, or with `None` removes it, within the limits of size. In a dry run (a call of `ready`
+    /// or `disconnect` for a client without a session), only the stand-in session's copy changes.
     fn change_attribute(&self, name: &str, value: Option<&str>) -> Result<(), AttributeError> {
         if !(1..=MAX_NAME_BYTES).contains(&name.len()) {
             return Err(AttributeError::InvalidName { bytes: name.len() });

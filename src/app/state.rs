@@ -79,6 +79,8 @@ impl Versioned {
     }
 
     /// Encodes the shared state as the JSON that clients receive, and checks its version and size.
+    ///
+    /// A state with a `cursor` field is a list, of which only the requested `rows` are encoded.
     fn encode(self, rows: Rows) -> Result<Loaded, HandlerError> {
         let version = checked_version(self.version.unwrap_or(0))?;
         let json = match self.cursor {
@@ -109,6 +111,7 @@ impl fmt::Debug for Versioned {
     }
 }
 
+/// Returns the version of a shared state, or an error if it exceeds `MAX_VERSION`.
 pub(crate) fn checked_version(version: u64) -> Result<u64, HandlerError> {
     if version > MAX_VERSION {
         return Err(format!(

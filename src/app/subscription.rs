@@ -124,6 +124,7 @@ impl PublishedMessage {
         }
     }
 
+    /// Builds the application's view of a log entry. `position` is the reader's position after that entry.
     pub(super) fn new(entry: &Entry, position: Position) -> Self {
         let id = entry.id();
         let topic = entry.topic().clone();
@@ -140,6 +141,7 @@ impl PublishedMessage {
 }
 
 impl Subscription {
+    /// Wraps the core's subscription `key`, which starts at `position`. It ends when the node's tasks are cancelled.
     fn new(hub: &Arc<Hub>, (key, position): (SubscriptionKey, Position)) -> Self {
         let tasks = hub.tasks().clone();
         let end = Box::pin(async move { tasks.cancelled().await }.fuse());
@@ -224,7 +226,7 @@ impl Subscription {
         &self.position
     }
 
-    /// Moves the position past a reading, and converts the reading to an event.
+    /// Converts a message or gap that was read from the log into an event, and moves the position past it.
     fn advance(&mut self, reading: Reading) -> SubscriptionEvent {
         match reading {
             Reading::Message { entry, position } => {
@@ -242,6 +244,8 @@ impl Subscription {
 impl Stream for Subscription {
     type Item = SubscriptionEvent;
 
+    /// Yields the next event: first changes of an exclusive subscription's lease, then the messages and gaps already
+    /// read, and then new ones from the core. Ends when the node or the subscription does.
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<SubscriptionEvent>> {
         let this = self.get_mut();
         loop {

@@ -283,7 +283,9 @@ impl Topic {
         self.hub.with(|core, _| core.is_waiting(self.name(), name))
     }
 
-    /// Filters and schedules a message, and waits until another node has it, if there is one.
+    /// Filters a message, and schedules it under `name` to be published after `delay`, and then every `period` if that
+    /// is set. Waits until another node has it, if there is one. Does nothing in a dry run (a call of `ready` or
+    /// `disconnect` for a client without a session).
     async fn publish_later(
         &self,
         name: &str,
@@ -348,7 +350,8 @@ impl Topic {
         self.publish_because(&[path, &self.name], Recipients::Everyone, message, next_cause)
     }
 
-    /// Filters and publishes a message, with `cause` as its deduplication tag. Publishes nothing in a dry run.
+    /// Runs the filters of the topics `filtered_as` on a message, and publishes it with `cause` as its deduplication
+    /// tag. Publishes nothing in a dry run (a call of `ready` or `disconnect` for a client without a session).
     fn publish_because(
         &self,
         filtered_as: &[&TopicName],

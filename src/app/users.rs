@@ -69,8 +69,8 @@ pub(super) fn topic_of(principal: &Principal) -> TopicName {
     topic_named(principal.as_str())
 }
 
-/// Returns the topic of a user. All versions must agree on it. A name that does not fit is replaced by its
-/// digest, behind `%%`, with which no escaped name begins.
+/// Returns the topic of the user `name`, which is percent-encoded in it. All versions must agree on this topic. A name
+/// that is too long is replaced by `%%` and its digest. No encoded name begins with `%%`, so the two forms never clash.
 fn topic_named(name: &str) -> TopicName {
     TopicName::parse(&format!("{USERS}{}", utf8_percent_encode(name, ESCAPED))).unwrap_or_else(
         |_| {

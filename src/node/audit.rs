@@ -45,7 +45,8 @@ impl Default for AuditLog {
 }
 
 impl AuditLog {
-    /// Adds an entry, and numbers it. Texts of more than 512 bytes are cut.
+    /// Numbers and logs an audit entry, keeps it, and sends it to the subscribers. Texts of more than 512 bytes are
+    /// cut. Completed and refused actions have separate bounded queues, in which a new entry evicts the oldest.
     pub(crate) fn write(&self, mut entry: AuditEntry) {
         let AuditEntry { who, what, target, detail, message, .. } = &mut entry;
         for text in [who, what, target, detail].into_iter().chain(message) {

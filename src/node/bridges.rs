@@ -121,6 +121,9 @@ impl Node {
 }
 
 /// Starts and stops the bridges whenever leases, members or reports change.
+///
+/// Polls the peers for their reports: more often just after a bridge has changed hands, and all peers with a bridge
+/// while some bridge has no peer that runs it.
 async fn follow(node: &Node, mut runners: Vec<BridgeRunner>, mut reports: Reports) {
     let mut members = node.members();
     loop {
@@ -176,6 +179,9 @@ impl BridgeRunner {
     }
 
     /// Starts or stops the bridge on this node, according to its lease and the reports of the peers.
+    ///
+    /// The node competes for the lease unless it is inactive and an active peer has the bridge. Even with the lease, it
+    /// runs the bridge only once no peer reports running it.
     fn decide(&mut self, node: &Node, reports: &Reports) {
         let hub = &node.inner.hub;
         let name = format!("(bridge) {}", self.task.name());

@@ -399,7 +399,8 @@ impl Builder {
         }
     }
 
-    /// Returns the first mistake in the settings.
+    /// Checks the settings, adds the routes of the mounted applications, and reads the licence file. Returns the first
+    /// error.
     fn check(&mut self) -> Result<(), StartError> {
         check_cluster(&self.mesh.cluster)?;
         self.mistake.take().map_or(Ok(()), Err)?;
@@ -509,7 +510,8 @@ async fn open_store(
     Ok(Some(store))
 }
 
-/// Starts the mesh, and gives the gate the secret for the keys of users.
+/// Starts the networking between nodes, and gives the gate the secret from which it derives the keys of users. That is
+/// the first cookie key if the nodes share a secret, and otherwise the cluster's name.
 async fn start_mesh(config: MeshConfig, key: NodeKey, hub: &Arc<Hub>) -> Result<Mesh, StartError> {
     let (cluster, is_secret_set) = (config.cluster.to_string(), config.security.is_shared());
     let mesh = Mesh::start(config, key, Arc::clone(hub)).await?;
@@ -534,6 +536,7 @@ fn log_started(node: &Node) {
     info!(id = %node.id(), cluster, peers = %node.addr(), version, "node started");
 }
 
+/// Checks that a cluster's name has 1 to `MAX_CLUSTER_BYTES` bytes, and no control characters.
 fn check_cluster(name: &str) -> Result<(), StartError> {
     let is_valid = (1..=MAX_CLUSTER_BYTES).contains(&name.len());
     if is_valid && !name.chars().any(char::is_control) {

@@ -112,7 +112,8 @@ impl Node {
         });
     }
 
-    /// Announces the drain, redirects the clients at `pace`, waits for streams and pushes, and shuts the node down.
+    /// Announces the drain, redirects the clients at `pace`, waits for text streams and pushes, and shuts the node
+    /// down. The waits share one time budget, `time_for_streams(pace)`, and some have a minimum of their own.
     async fn run_drain(&self, pace: Pace) {
         let Inner { hub, mesh, connection_limit, ended, .. } = &*self.inner;
         if ended.is_cancelled() {
@@ -169,7 +170,8 @@ impl Node {
 
     /// Waits until the clients that were connected when the drain `began` have left, at most for `max_wait`.
     ///
-    /// A polling client learns of the drain from its next poll. A stock client counts until it is back at another node.
+    /// A polling client learns of the drain from its next poll. An unmodified Atmosphere client counts until it has
+    /// connected to another node.
     async fn await_departures(&self, began: Instant, max_wait: Duration) {
         let hub = &self.inner.hub;
         if timeout(max_wait, hub.until(|| !hub.has_client_from(began))).await.is_err() {

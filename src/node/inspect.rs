@@ -211,6 +211,8 @@ fn member(member: &Member) -> MemberReport {
     }
 }
 
+/// Reports the number of the next operation in each journal that this node applies, and how much of its `own` is on
+/// disk.
 fn journal(core: &Core, own: NodeId) -> JournalReport {
     let applied = core.replica().applied();
     JournalReport {
@@ -220,6 +222,7 @@ fn journal(core: &Core, own: NodeId) -> JournalReport {
     }
 }
 
+/// Reports how many messages, topics, sessions and journal operations this node holds.
 fn usage(core: &Core) -> UsageReport {
     let usage = core.view().usage();
     UsageReport {

@@ -82,7 +82,11 @@ impl Node {
         }
     }
 
-    /// Waits until the node knows whether it has a seat, unless its cluster is slow to appear. Shuts a refused node down.
+    /// Waits until the node knows whether it has a seat, and starts the task that follows later changes. If the seat is
+    /// denied, shuts the node down and returns the error.
+    ///
+    /// Unless the setting is `IfFull::Block`, also returns for a standby, and for a node that has not found its cluster
+    /// within `SEARCH_TIMEOUT`.
     pub(super) async fn take_seat(&self) -> Result<(), StartError> {
         let Some(enforcer) = self.inner.mesh.enforcer() else { return Ok(()) };
         let mut seat_statuses = enforcer.lock().seat_status();
@@ -162,6 +166,9 @@ impl Node {
 
     /// Waits until another node serves, if one is about to take the seat of this draining node. `patience` is the
     /// timeout.
+    ///
+    /// A successor is expected if a peer is joining, or if nodes wait for seats (`IfFull::Wait`) and this one has no
+    /// store.
     pub(super) async fn await_successor(&self, patience: Duration) {
         let Some(enforcer) = self.inner.mesh.enforcer() else { return };
         let had_seat = *enforcer.lock().seat_status().borrow() == SeatStatus::Granted;
@@ -216,6 +223,8 @@ impl Stream for LicenseChanges {
     }
 }
 
+/// Waits until the licence in force changes. Returns the change, or `None` once the node has ended, together with both
+/// arguments for the next wait. Without `licenses`, waits only for the node's end.
 async fn next_change(
     mut licenses: Option<watch::Receiver<Option<License>>>,
     ended: CancellationToken,

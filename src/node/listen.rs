@@ -214,7 +214,8 @@ impl Node {
         Ok(listener)
     }
 
-    /// Serves a service on a socket that already listens. `connection_limit` limits how many clients can connect.
+    /// Serves `service` on a socket that already listens, until the node has ended. `whom` names the audience in the
+    /// log.
     pub(crate) async fn serve_to(
         &self,
         whom: &str,
@@ -397,6 +398,7 @@ impl IntoFuture for NodeServer {
     type IntoFuture = Pin<Box<dyn Future<Output = Result<(), ServeError>> + Send>>;
 
     // Never inlined, so that the HTTP server is compiled here and not in each application.
+    /// Serves until the node has ended. If a shutdown signal was set, drains the node when that signal arrives.
     #[inline(never)]
     fn into_future(self) -> Self::IntoFuture {
         let Self { node, listener, local_addr, whom, service, tls, signal, pace } = self;

@@ -45,6 +45,8 @@ impl Node {
         page.text
     }
 
+    /// Writes the metrics of the cluster's nodes by state, and of gossip. An unlisted state counts as `other` (index
+    /// 3).
     fn write_members(&self, page: &mut MetricsPage, licensing: Option<&LicensingReport>) {
         let standbys = licensing.map_or(&[][..], |licensing| &licensing.standbys);
         let states = ["active", "draining", "standby", "other"];
@@ -69,6 +71,7 @@ impl Node {
         page.counter("gossip_received_bytes_total", help).value(gossip.received_bytes);
     }
 
+    /// Writes the metrics of published, stored, scheduled and evicted messages, and of the flight recorder's size.
     fn write_messages(&self, page: &mut MetricsPage) {
         let (accounting, usage, scheduled) = self
             .inner
@@ -151,6 +154,8 @@ fn write_calls(page: &mut MetricsPage, counts: &[CallCount]) {
     }
 }
 
+/// Writes a counter for each way in which the node refuses, slows or drops what clients send, by route and cause. Each
+/// counter's `HELP` and `TYPE` lines (`head`) are written even if it has no values yet.
 fn write_refusals(page: &mut MetricsPage, counts: &[RefusalCount]) {
     for (name, action, help) in [
         (
@@ -335,7 +340,8 @@ fn write_deliveries(page: &mut MetricsPage, statistics: &Statistics) {
     page.histogram("handler_seconds", help, &statistics.handler);
 }
 
-/// Writes what became of messages of one kind.
+/// Writes the metrics of what became of messages of one kind. `prefix` begins their names, and `which` describes the
+/// kind in their help texts. `unheard` counts the messages that were wrongly taken for delivered to all.
 fn write_tally(page: &mut MetricsPage, prefix: &str, which: &str, tally: &Tally) {
     let Tally { accepted, acknowledged, pending, expired, dropped, .. } = *tally;
     let Dropped { topic_messages, topic_bytes, node_bytes, unheard, withdrawn, .. } = dropped;
@@ -376,6 +382,7 @@ impl MetricsPage {
         self.metric("counter", name, help)
     }
 
+    /// Writes durations as a Prometheus histogram, in seconds.
     fn histogram(&mut self, name: &str, help: &str, times: &Times) {
         let mut metric = self.metric("histogram", name, help);
         for (bound, count) in &times.upto {
@@ -414,6 +421,8 @@ impl Metric<'_> {
         }
     }
 
+    /// Writes one Prometheus sample: the metric's name with `suffix`, the labels, and the value. The metric's `HELP`
+    /// and `TYPE` lines (`head`) go before its first sample.
     fn series(&mut self, suffix: &str, labels: &[(&str, &str)], value: impl Display) {
         let escape =
             |text: &str| text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");

@@ -72,7 +72,7 @@ pub(super) const MAX_ASKED_SESSIONS: usize = 1_000;
 pub(super) type OperatorResponse = Result<Value, String>;
 
 impl Node {
-    /// Asks a node, this one or a peer.
+    /// Sends an operator's request to a node, this one or a peer, and returns its decoded answer.
     ///
     /// # Cancel safety
     ///

@@ -79,6 +79,8 @@ fn load(directory: &Directory, core: &mut Core, now: Instant) -> std::io::Result
     Ok(recovered)
 }
 
+/// Logs how many records the store has loaded. Warns of damaged file ends that were ignored (`cuts`), and of records
+/// that were skipped because they depend on lost ones (`unfit`).
 fn log_recovery(recovered: &Recovered) {
     let Recovered { records, unfit, cuts } = recovered;
     info!(records, "loaded the store");

@@ -49,6 +49,7 @@ impl Node {
     }
 }
 
+/// Converts the node's statistics to the report that operators see.
 fn report(statistics: &Statistics) -> StatisticsReport {
     let connections = statistics.connections.iter().map(|of| ConnectionCount {
         transport: transport_name(of.transport).to_owned(),
@@ -95,6 +96,7 @@ pub(super) fn transport_name(transport: Option<Transport>) -> &'static str {
     transport.map_or("websocket_bare", Transport::name)
 }
 
+/// Summarizes durations as their count, mean, median and 99th percentile, in milliseconds.
 fn times(times: &Times) -> TimesReport {
     let quantile = |part| times.quantile(part).map(|time| time.as_secs_f64() * 1e3);
     let count = times.count();

@@ -10,7 +10,9 @@ use super::Node;
 const URL_WITHIN: Duration = Duration::from_secs(3);
 
 impl Node {
-    /// Starts the task that sends each change of the nodes to the clients.
+    /// Starts the task that sends the nodes' public URLs to the clients whenever the membership changes. It first gives
+    /// a new node a moment to announce its URL. It also checks that cookies reach all URLs, and announces the ports
+    /// (`page_ports`) that nodes which start later must learn.
     pub(super) fn follow_urls(&self) {
         let hub = Arc::clone(&self.inner.hub);
         let inner = Arc::downgrade(&self.inner);

@@ -46,6 +46,8 @@ impl From<JoinError> for Close {
 }
 
 impl From<JsonError> for Close {
+    /// Converts a JSON error into the failure of one message, after which the session goes on. The client learns the
+    /// cause only if the JSON could not be read.
     fn from(err: JsonError) -> Self {
         let cause = err.to_string();
         match err {
@@ -57,6 +59,8 @@ impl From<JsonError> for Close {
 }
 
 impl From<PublishError> for Close {
+    /// Converts a failed publish into the failure of one message. If the node is shutting down, closes the connection
+    /// instead.
     fn from(err: PublishError) -> Self {
         let cause = err.to_string();
         let code = match err {
@@ -119,6 +123,8 @@ impl From<Close> for HandlerError {
 }
 
 impl<E: Into<Box<dyn StdError + Send + Sync>>> From<E> for HandlerError {
+    /// Converts any error that a handler returns with `?`. An error of an unknown type fails the message as an internal
+    /// error, and only the log shows its text.
     fn from(error: E) -> Self {
         let error = error.into();
         // These error types have their own conversion to `Close`, which keeps internal details out of the

@@ -71,7 +71,10 @@ impl Retries {
         self.0 > 0
     }
 
-    /// Returns the pause before the next run, if the handler asks for one and has one left.
+    /// Counts a retry and returns the pause before it, or returns `None` if the handler's `result` is final.
+    ///
+    /// A handler is retried if it asks for that, at most `MAX_RETRIES` times (`self.0` is the count so far). Once
+    /// retries have begun, a refusal with the code `UNAVAILABLE` is retried too.
     pub(in crate::app) fn pause_after(&mut self, result: &Result<(), Close>) -> Option<Duration> {
         let close = result.as_ref().err()?;
         // A channel's guard often needs the same database as the handler that waits for it.

@@ -104,6 +104,8 @@ struct MemberFields {
 }
 
 impl ClientFrame {
+    /// Parses a client's JSON frame of Atmosphere's room protocol. The fields of a join show which of the two dialects
+    /// the client speaks.
     pub(super) fn decode(text: &str) -> Result<Self, InvalidFrame> {
         let frame: ClientFields = serde_json::from_str(&well_formed(text))?;
         let room = frame.room;
@@ -144,7 +146,8 @@ impl RoomsDialect {
         }
     }
 
-    /// Returns a frame as JSON text.
+    /// Encodes a frame for the clients of `room` as JSON, in this dialect of Atmosphere's room protocol. Null fields
+    /// are left out, except `data`.
     pub(super) fn encode(self, room: &str, frame: &ServerFrame<'_>) -> String {
         let member = |member: &Member| match &member.info {
             Some(info) => json!({ "id": member.id, "info": info }),

@@ -62,6 +62,8 @@ pub(super) struct BoundSession {
 }
 
 impl BoundSession {
+    /// Binds the handler of `path` to the session `id`, without a guard's answer. `None` if no route of sessions
+    /// matches.
     pub(super) fn new(
         directory: &Arc<ClusterLookup>,
         id: SessionId,
@@ -71,7 +73,8 @@ impl BoundSession {
         Self::with_access(directory, id, path, principal, None)
     }
 
-    /// Binds the handler of a topic to a client that has just passed its gate.
+    /// Binds the handler of the permit's topic to the session `id`, with the user and the guard's answer from the
+    /// permit. `None` if no route of sessions matches.
     pub(super) fn admitted(
         directory: &Arc<ClusterLookup>,
         id: SessionId,
@@ -120,7 +123,8 @@ impl BoundSession {
         }
     }
 
-    /// Binds the handler to a client without a session, for one request.
+    /// Binds the handler of the permit's topic to a visitor: a client that makes one request without a session. `None`
+    /// if no route of sessions matches.
     pub(super) fn of_visitor(
         directory: &Arc<ClusterLookup>,
         permit: &AccessPermit,
@@ -137,8 +141,11 @@ impl BoundSession {
         self.session.id()
     }
 
-    /// Returns the handler's answer to a request. One that the handler answers counts as a message, unless it only
-    /// reads.
+    /// Passes a plain HTTP request to the handler. Returns its response, 500 if it panics, or `None` if it does not
+    /// answer.
+    ///
+    /// A request that writes, such as a POST, first waits for the rate limits. If the handler answers it, it counts as
+    /// one message against them.
     pub(super) async fn request(&self, request: Request<Bytes>) -> Option<Response<Bytes>> {
         let written = Some(request.body().len()).filter(|_| !request.method().is_safe());
         if written.is_some() {
@@ -158,8 +165,8 @@ impl BoundSession {
         answer
     }
 
-    /// Ends the session for its handler, and counts the pushes that this drops. The handler has returned `close` for
-    /// `last`.
+    /// Ends the session because its handler has returned `close`, and records each waiting push that this drops. `last`
+    /// is the push that the handler was running, if any.
     pub(super) fn abort(&self, close: Close, last: Option<&PushKey>) {
         let hub = self.session.hub();
         let denial = Denial::of_close(RefusalCause::Handler, close.clone());
@@ -173,6 +180,9 @@ impl BoundSession {
     }
 
     /// Runs a call and records its duration. If the client has sent it (`is_written`), first waits for the rate limits.
+    ///
+    /// Skips the call if the application ends the session during that wait. If the call fails at the limit of topics,
+    /// records that as a refusal.
     async fn serve<F>(&self, is_written: bool, call: impl FnOnce(Instant) -> F) -> Result<(), Close>
     where
         F: Future<Output = Result<(), Close>>,
@@ -195,7 +205,8 @@ impl BoundSession {
         result
     }
 
-    /// Passes a message of the client to its handler.
+    /// Charges a client's message to its rate limits, and passes it to the handler of its path or of the channel that
+    /// it names. A raw route's handler runs again, after a pause, while it asks for a retry.
     async fn message(&self, call: Call, now: Instant) -> Result<(), Close> {
         self.session.hub().counters().received();
         self.charge(call.bytes(), now);
@@ -221,7 +232,8 @@ impl BoundSession {
         }
     }
 
-    /// Handles any call that is neither a message nor a push.
+    /// Passes an event of the session, other than a message or a push, to the handler. Skips `Detached` and `Resumed`
+    /// if they are out of date. Before `Disconnect`, each of the session's channels gets `Unsubscribed`.
     async fn dispatch(&self, call: Call) -> Result<(), Close> {
         let hub = self.session.hub();
         match call {
@@ -308,7 +320,9 @@ impl BoundSession {
         if self.was_ready.load(Ordering::Relaxed) { Ok(()) } else { Box::pin(self.ready()).await }
     }
 
-    /// Calls the handler's `ready` for the session, unless that was done before.
+    /// Calls the handler's `ready` for the session, unless a node has done so. If another node may be calling it now,
+    /// first waits a while for that node. Fails if `ready` refuses the client, or if the session ended before it was
+    /// ready.
     async fn ready(&self) -> Result<(), Close> {
         let id = self.id();
         let hub = self.session.hub();
@@ -369,8 +383,9 @@ impl BoundSession {
             && limiter.wait(self.bucket_owner, clock::now()).is_some()
     }
 
-    /// Waits until the client's rate limits allow its next message. Returns false if the application has ended the
-    /// session, so that the backlog of a flood ends with it.
+    /// Waits until the node has capacity and the client's rate limits allow its next message. Returns false if the
+    /// client is over its limits and the application has ended the session: the caller then drops the message, so that
+    /// the backlog of a flooding client is not worked off.
     async fn try_wait_for_rate(&self) -> bool {
         let directory = self.session.directory();
         directory.hub.load().wait_for_capacity().await;
@@ -443,6 +458,8 @@ impl BoundHandler for BoundSession {
         self.abort(close, None);
     }
 
+    /// Logs a handler's error, refusal or panic, under the route of the channel that failed or else the session's own.
+    /// Repeated warnings are throttled, and carry a count. The session's id is shortened to eight characters.
     fn log(&self, fault: HandlerFault<'_>) {
         let failed = self.channel_route.lock().take().unwrap_or_else(|| Arc::clone(&self.route));
         let route = &*failed.template;
@@ -483,7 +500,7 @@ impl ClusterLookup {
         }
     }
 
-    /// Runs a handler, and charges the topics that it opens to its client.
+    /// Runs a handler's `call`, and counts the topics that it creates against the client's rate limit for new topics.
     pub(super) async fn charging_topics<T>(
         &self,
         bucket_owner: BucketOwner,

@@ -21,7 +21,8 @@ impl BoundSession {
         }
     }
 
-    /// Runs the handler, and runs it again while it asks for that.
+    /// Runs the handler of the client's own channel for one call, and again after a pause while it asks for a retry.
+    /// The handler's answer goes into `answer`.
     async fn call_until_done(&self, message: Message, answer: AnswerSlot) -> Result<(), Close> {
         let mut retries = Retries::default();
         loop {

@@ -53,6 +53,9 @@ type JoinRefusal = Box<Outcome>;
 impl BoundSession {
     /// Handles a client's request: leaves and joins the named channels, and answers with an outcome for each
     /// subscription.
+    ///
+    /// A channel's refusal is put off while a push from before the request is unhandled, and its outcome is then
+    /// undecided. If all outcomes are, the answer first waits briefly for that push.
     pub(super) async fn change_channels(&self, request: Request) -> Result<(), Close> {
         let Request { unsubscribe, subscribe } = request;
         if unsubscribe.len().max(subscribe.len()) > SessionState::MAX_TOPICS {
@@ -113,7 +116,10 @@ impl BoundSession {
         });
     }
 
-    /// Subscribes to one channel if the session is ready, and returns the outcome for the client.
+    /// Subscribes to one channel, and returns the outcome for the client, which may be a refusal. If the session is not
+    /// ready, the client must ask again. `earlier` is the last unhandled push before the request.
+    ///
+    /// The outcome repeats the channel's name, cut to just above the longest valid length.
     async fn outcome_of(
         &self,
         wanted: &Wanted,
@@ -172,7 +178,11 @@ impl BoundSession {
         TopicName::parse(name).map_err(|error| refusal(&error.to_string()))
     }
 
-    /// Lets this session read one channel, within its rates. `earlier` is the last open push before the request.
+    /// Subscribes this session to one channel, if its rate limits and the guards allow that.
+    ///
+    /// `earlier` is the last unhandled push that the client sent before this request. While that push is unhandled, a
+    /// final refusal is put off: the client gets an undecided outcome, and asks again. A refusal is final unless it
+    /// invites the client to retry (`again`) or to renew its credential (`renew`).
     async fn subscribe(
         &self,
         wanted: &Wanted,
@@ -224,7 +234,8 @@ impl BoundSession {
         outcome
     }
 
-    /// Refuses a subscription that exceeds the rate for reading, or with `opening` the rate for new topics.
+    /// Refuses a subscription that exceeds a rate limit. `reading` names the limit for subscribing. `opening` names the
+    /// limit for creating topics, and is `None` if the topic exists.
     fn check_rates(
         &self,
         topic: &TopicName,
@@ -240,7 +251,10 @@ impl BoundSession {
         checked.map_err(|denial| of_denial(&gate.refusals().refuse(&subject, denial)))
     }
 
-    /// Asks the gate whether this session may subscribe. The topic of its own user needs no permit.
+    /// Asks the gate whether this session may subscribe to `topic`, and returns the permit.
+    ///
+    /// Returns `None` for the topic of the session's own user, which needs no permit. For that topic, the sign-in is
+    /// checked again if the client's latest request is older than `REUSED_FOR`.
     async fn admit(&self, topic: &TopicName) -> Result<Option<AccessPermit>, JoinRefusal> {
         let directory = self.session.directory();
         let gate = directory.hub.gate();
@@ -263,8 +277,11 @@ impl BoundSession {
         permit.map(Some).map_err(|denial| of_denial(&denial))
     }
 
-    /// Joins a channel, or plans a page of its history, after the gate has admitted the connection `key`. A client that
-    /// polls may be on another node by now, which then asks the gate again.
+    /// Joins a channel after the gate has admitted the connection `key`, and starts its presence updates if the client
+    /// wants them. With `wanted.before`, only plans a page of the history. `permit` is `None` for the user's own topic.
+    ///
+    /// If the user may have been removed since the guards decided, undoes the join, and the client must ask again. A
+    /// client that polls may be on another node by now, which then asks the gate again.
     fn begin_channel(
         &self,
         key: Option<AttachmentKey>,
@@ -314,7 +331,11 @@ impl BoundSession {
     }
 }
 
-/// Lets a session join a channel, and puts into `outcome` where it reads from.
+/// Joins a session to a channel. If the topic keeps a history, the session resumes at the client's position, and starts
+/// with a gap if messages are missing.
+///
+/// Sets `outcome.position` to where the session reads from. Sets `outcome.kept` if the topic keeps a history and the
+/// client has missed nothing. A refusal has `again` set if a later attempt may succeed.
 fn join(
     core: &mut Core,
     session: SessionId,

@@ -82,8 +82,9 @@ impl BoundSession {
         }
     }
 
-    /// Passes a client's message through the gate of a channel to its handler. `key` and the result are as for
-    /// [`handle_envelope`](Self::handle_envelope).
+    /// Asks the gate whether the client may write to the channel `topic`, and then passes `call` to the channel's
+    /// handler. `key` is that of the push, if the call is a stored one. Returns the handler's result or the refusal, or
+    /// `None` if the push is left to another node.
     pub(super) async fn route_to_channel(
         &self,
         topic: &TopicName,
@@ -127,6 +128,10 @@ impl BoundSession {
     }
 
     /// Asks the gate about a stored push until it decides. Returns `None` if the push is left to another node.
+    ///
+    /// An acknowledged push must not be dropped lightly, so whether a refusal stands depends on the session's phase. If
+    /// the credential of a connected client is refused, the client first gets time to renew it. For a client that is
+    /// away, no refusal stands. For an ending session, a temporary refusal stands after `session_kept`.
     async fn admit_stored(
         &self,
         topic: &TopicName,
@@ -177,6 +182,10 @@ impl BoundSession {
     }
 
     /// Asks the gate once about a stored push, and caches the permit if that is allowed.
+    ///
+    /// This node may lack the client's HTTP request, which authentication needs, or the session may have ended. A push
+    /// from a client that had the right to write then counts as authenticated. Without the request, other pushes are
+    /// refused, and so are those of a live session whose credential has expired.
     async fn ask_gate(
         &self,
         topic: &TopicName,
@@ -263,8 +272,9 @@ impl BoundSession {
         })
     }
 
-    /// Records that the gate has refused a push. Notifies the client if [`report_failure`](Self::report_failure) does
-    /// not, which is the case for a push with a named key.
+    /// Handles the gate's refusal of a message. If it is a stored push (`key` is set), counts it as dropped. If the
+    /// push has a named key and its channel is not of an `App`, also notifies the client, because
+    /// [`report_failure`](Self::report_failure) does not.
     fn report_denial(&self, topic: &TopicName, key: Option<&PushKey>, denial: &Denial) {
         if key.is_some() {
             self.count_drop(&self.subject_in(topic), denial);
@@ -289,7 +299,8 @@ impl BoundSession {
         hub.with(|core, now| send_push_failure(core, self.id(), (key, message), &refusal, now));
     }
 
-    /// Refuses a message that no route can take. `key` is that of its push, if it is stored.
+    /// Returns the refusal of a message that no route can take. If it is a stored push (`key` is set), also counts it
+    /// as dropped. The result is always `Some`, because callers use `None` for a push that is left to another node.
     fn refuse_unroutable(
         &self,
         subject: &RefusedClient,

@@ -19,6 +19,8 @@ use crate::{
 };
 
 impl RouteGuards for Arc<ClusterLookup> {
+    /// Returns the pattern of the route that matches `topic`, and whether its handler has a guard. `None` if no route
+    /// matches.
     fn route_of(&self, topic: &TopicName) -> Option<GuardedRoute> {
         Some(match self.table.at(topic)?.value {
             Route::Sessions(route) => GuardedRoute {
@@ -35,6 +37,7 @@ impl RouteGuards for Arc<ClusterLookup> {
         rooms::possible_routes(topic).any(|path| self.table.sessions_at(path).is_some())
     }
 
+    /// Asks the guard of the topic's handler whether a client may use the topic. Without a handler, the client passes.
     fn ask_guard<'a>(
         &'a self,
         requester: &'a Requester,
@@ -53,6 +56,10 @@ impl RouteGuards for Arc<ClusterLookup> {
         })
     }
 
+    /// Lets the handler's `ready` accept or refuse a client that has no session. This is a dry run: the handler gets a
+    /// stand-in session, and what it sends or publishes has no effect.
+    ///
+    /// Returns a value that calls the handler's `disconnect` when dropped, or `None` if there is no `ready` to call.
     fn try_ready<'a>(
         &'a self,
         requester: &'a Requester,
@@ -92,6 +99,7 @@ struct DryRunVisit {
 }
 
 impl Drop for DryRunVisit {
+    /// Calls the handler's `disconnect` in a new task, on the stand-in session that its `ready` got. Logs a panic.
     fn drop(&mut self) {
         let session = self.session.clone();
         let handler = Arc::clone(&self.handler);
@@ -109,10 +117,10 @@ impl Drop for DryRunVisit {
 }
 
 impl Session {
-    /// Asks the gate of a further topic, whose name may come from this session's client.
+    /// Asks the gate whether this session's client may read, or with `is_write` write, a topic other than its own path.
     ///
-    /// Guards see the client's request if it has reached this node. Otherwise they see its principal and claims,
-    /// and an empty request.
+    /// Guards see the client's request if it has reached this node. Otherwise they see its principal and claims, and an
+    /// empty request.
     pub(crate) async fn check_access(
         &self,
         topic: &TopicName,
@@ -125,8 +133,10 @@ impl Session {
         hub.gate().admit(hub, directory, &requester, topic, intent).await.map(drop)
     }
 
-    /// Joins a topic whose name may come from this session's client, if the gate agrees. It is asked again at each
-    /// return. Returns `None` if it refuses.
+    /// Joins a topic that the client may have named, if the gate agrees. Returns `None` if the gate refuses. The gate
+    /// is asked again each time that the client reconnects.
+    ///
+    /// If the user may have been removed while the guards decided, undoes the join and starts over.
     #[cfg(feature = "socketio")]
     pub(crate) async fn join_through_gate(
         &self,

@@ -38,6 +38,9 @@ enum NextPush {
 
 impl BoundSession {
     /// Passes the next push to the handler. Does nothing if no push is pending, or if another node must run it.
+    ///
+    /// If the push has just begun to wait for another node, keeps the client's request for the guards that will check
+    /// it.
     pub(super) async fn push(&self) -> Result<(), Close> {
         let hub = self.session.hub();
         if self.has_left_push.load(Ordering::Relaxed) {
@@ -73,7 +76,8 @@ impl BoundSession {
         }
     }
 
-    /// Begins the session's next push, if one may run on this node now.
+    /// Marks the session's next push as running and returns it, if one may run on this node now. Returns `NewlyHeld`
+    /// the first time that a push is found which must still wait.
     fn begin_next_push(&self, core: &mut Core, now: Instant) -> NextPush {
         let id = self.id();
         let was_held = PushScheduler::has_held_push(core, id);
@@ -89,7 +93,9 @@ impl BoundSession {
         NextPush::Started(StartedPush { key, message, facts, at: now, may_skip_gate })
     }
 
-    /// Handles a push that this node has begun, or leaves it to the session's next owner.
+    /// Runs the handler for a push that this node has begun, with retries, and then marks the push as handled. Ends the
+    /// session if the handler closes it. If this node cannot finish the push, gives it up, so that the session's owner
+    /// can begin it again.
     async fn run(&self, push: &StartedPush) -> Result<(), Close> {
         let (id, hub, key) = (self.id(), self.session.hub(), &push.key);
         self.charge(push.message.len(), push.at);
@@ -197,7 +203,8 @@ impl BoundSession {
         Box::pin(clients.until_cancelled(tokio::time::sleep(pause))).await.is_some()
     }
 
-    /// Keeps the client's request while its pushes wait. The client may leave meanwhile, and guards need that request.
+    /// Keeps the client's latest HTTP request in memory while its pushes wait, by holding the mailbox that keeps it.
+    /// The client may leave meanwhile, and guards need that request.
     pub(super) fn keep_request(&self) {
         let (id, directory) = (self.id(), Arc::clone(self.session.directory()));
         let Some(mailbox) = directory.requesters.mailbox(id) else { return };

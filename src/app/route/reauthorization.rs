@@ -38,7 +38,8 @@ pub(super) const GUARD_BACKOFF: Backoff = Backoff::from_millis(125, 2_000);
 const NOT_OPEN: &str = "no client may subscribe to this topic: cover it with `Builder::authorize`";
 
 impl ClusterLookup {
-    /// Asks the gate about a channel, which a guard must cover.
+    /// Asks the gate whether a client may use the channel `topic`. Refuses a topic that no guard covers. If the channel
+    /// has a shared state, also starts the periodic check of its version.
     pub(super) async fn admit_to_channel(
         self: &Arc<Self>,
         requester: &Requester,
@@ -51,7 +52,8 @@ impl ClusterLookup {
         Ok(permit)
     }
 
-    /// Refuses a topic that cannot be a channel.
+    /// Refuses a topic that cannot be a channel, and records the refusal. A channel's name begins with a slash, and a
+    /// guard covers it.
     pub(super) fn check_is_channel(
         &self,
         requester: &Requester,
@@ -80,8 +82,9 @@ impl ClusterLookup {
         self.table.sessions_at(topic)?.presence_sharing.get()
     }
 
-    /// Starts to reauthorize each topic that is held back for a session's new connection. The future waits for the
-    /// first answers.
+    /// Asks the guards again about each topic whose delivery is held back for the session's new connection `key`.
+    /// Returns `None` if there is no such topic. Otherwise the future waits until each topic has had a first answer, or
+    /// for `FIRST_ROUND_TIMEOUT`.
     pub(super) fn resume_channels(
         self: &Arc<Self>,
         session: SessionId,
@@ -104,7 +107,9 @@ impl ClusterLookup {
         }))
     }
 
-    /// Asks the gate about a held topic until it decides, or the connection ends. Drops `first` after the first answer.
+    /// Starts a task that asks the gate whether a session may still read a topic whose delivery is held back. The task
+    /// retries until the gate decides, or the connection ends. It drops `first` after the first answer, which signals
+    /// that answer to a waiting caller.
     pub(super) fn spawn_reauthorization(
         self: &Arc<Self>,
         session: SessionId,
@@ -127,7 +132,10 @@ impl ClusterLookup {
         });
     }
 
-    /// Asks the gate once about a held topic. Returns false if it must be asked again.
+    /// Asks the gate once whether the connection `key` may still read a topic whose delivery is held back. If so,
+    /// resumes delivery and presence updates. If the gate refuses, removes the session from the topic.
+    ///
+    /// Returns false if the gate must be asked again: it could not decide, or the user or claims changed meanwhile.
     async fn try_reauthorize(
         self: &Arc<Self>,
         session: SessionId,
@@ -260,7 +268,8 @@ impl LatestRequests {
         }
     }
 
-    /// Takes the push for which a channel waits, if it does.
+    /// Removes and returns the key of the push for which the refusal of a subscription to `topic` was put off. `None`
+    /// if no refusal was put off.
     pub(super) fn take_deferred_refusal(
         &self,
         session: SessionId,

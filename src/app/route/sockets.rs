@@ -70,6 +70,8 @@ impl Drop for BoundSocket {
 }
 
 impl BoundHandler<SocketCall> for BoundSocket {
+    /// Passes an event of a bare WebSocket to its handler. A message first waits for the node's capacity and the
+    /// client's rate limits. Once the handler has accepted a new socket, starts forwarding broadcasts to it.
     fn call(&self, call: SocketCall) -> BoxFuture<'_, Result<(), Close>> {
         Box::pin(async move {
             if call.is_message() {

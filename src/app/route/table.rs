@@ -58,6 +58,7 @@ struct NamedHandler {
 }
 
 impl SessionRoute {
+    /// Creates the route for the path pattern `template`. Its handler is named after that pattern.
     pub(super) fn new(template: &str, handler: Arc<dyn AnyHandler>) -> Self {
         Self {
             template: template.into(),

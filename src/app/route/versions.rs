@@ -41,8 +41,11 @@ impl ClusterLookup {
         }
     }
 
-    /// Checks the version of a topic's shared state periodically, and publishes a new version or a reset. Ends once the
-    /// topic has no clients here.
+    /// Checks the version of a topic's shared state periodically, to find changes that nobody has published. Ends once
+    /// the topic has no clients here.
+    ///
+    /// Publishes the version if it is new, and a reset if it is lower than one that was published or `served` to a
+    /// client. If the application refuses every reader, invalidates the state.
     async fn check_versions(self: &Arc<Self>, name: &TopicName, every: Duration) {
         let Ok(topic) = ClusterHandle::new(Arc::clone(self)).topic(name) else { return };
         let mut announced = None;
@@ -90,6 +93,9 @@ impl ClusterLookup {
 
     /// Loads the version on behalf of one of the topic's readers. If the application refuses a reader, tries the next.
     /// `failed_for` holds the last reader that failed, so that the next check continues after it.
+    ///
+    /// Returns `Refused` if the application has refused all readers that were tried. Returns `None` if no reader could
+    /// be tried, the load failed temporarily, or the state has no version.
     async fn version_of(
         &self,
         topic: &TopicName,
@@ -125,7 +131,8 @@ fn published_version(core: &Core, topic: &TopicName) -> u64 {
     topics.find(topic).map_or(0, |key| topics.get(key).log.version.0)
 }
 
-/// Returns a session that reads a topic here, if possible the next one after `skipped`.
+/// Returns the first admitted reader of a topic that is connected to this node and has an id above `skipped`. If there
+/// is none above, starts again at the lowest id. `None` if the topic has no such reader.
 fn next_reader(core: &Core, topic: &TopicName, skipped: Option<SessionId>) -> Option<SessionId> {
     let topics = core.replica().topics();
     let members = topics.get(topics.find(topic)?).members.keys().copied();

@@ -7,8 +7,11 @@ use serde_json::value::RawValue;
 use super::{MAX_BYTES, MAX_VERSION};
 use crate::proto::wire::rows::Rows;
 
-/// Returns the JSON fields `state`, `cursor` and, if there may be older rows, `start`. The error says what is wrong
-/// with the rows.
+/// Encodes one page of a list: the newest rows of the array `json` that fit the `wanted` count and the size limit.
+/// `cursor` names the integer field that orders the rows.
+///
+/// Returns the JSON fields `state` (the rows, oldest first), `cursor` and, if there may be older rows, `start` (the
+/// lowest cursor value that the page covers). The error says what is wrong with the rows.
 pub(super) fn window(json: &str, cursor: &str, wanted: Rows) -> Result<String, String> {
     let all: Option<Vec<&RawValue>> =
         serde_json::from_str(json).map_err(|_| "the rows of a list must be an array")?;

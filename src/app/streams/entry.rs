@@ -76,7 +76,8 @@ impl StreamEntry {
         message.message.parse_json().ok()
     }
 
-    /// Does the same as [`of`](Self::of), but leaves the parts out, which saves reading them.
+    /// Parses a message of a text stream, but leaves its parts of text out, which saves reading them. Returns `None`
+    /// for a message that something else has published to the topic.
     pub(super) fn outline_of(message: &Message) -> Option<Self> {
         let fields = message.as_text()?.strip_prefix(r#"{"run":"#);
         match fields.and_then(|fields| fields.split_once(',')) {
@@ -121,7 +122,9 @@ impl StreamRun {
         Self::up_to(u64::MAX, topic)
     }
 
-    /// Reads the history of a topic backwards, up to the start of the latest run whose number is at most `highest`.
+    /// Finds the latest run of a text stream whose number is at most `highest`, by reading the topic's history
+    /// backwards to the run's start. A run is one writing of the stream, from a start to its end. `None` if no such run
+    /// is kept.
     pub(super) fn up_to(highest: u64, topic: &Topic) -> Option<Self> {
         let mut page = topic.history(None, PAGE_ENTRIES);
         let end = page.end.clone();
@@ -176,6 +179,7 @@ pub(super) struct Backlog {
 impl Iterator for Backlog {
     type Item = StreamEntry;
 
+    /// Returns the next kept entry of the text stream, oldest first. Loads the next page of the history when needed.
     fn next(&mut self) -> Option<StreamEntry> {
         loop {
             if let Some(entry) = self.page.find_map(|message| StreamEntry::of(&message)) {

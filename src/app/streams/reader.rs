@@ -108,7 +108,8 @@ impl TextStream {
         self.reader(run, Some(behind_all_parts)).next().await
     }
 
-    /// Returns whether the node of a run's writer is alive, or appears before readers would give it up.
+    /// Returns whether the node that writes this run of the text stream is a member of the cluster, or becomes one
+    /// within `GONE_FOR`. Returns true if the writer is unknown.
     pub(super) async fn has_writer(&self, run: &StreamRun) -> bool {
         let Some(writer) = run.writer else { return true }; // Its start is no longer kept.
         let mut members = self.cluster.members();
@@ -121,7 +122,8 @@ impl TextStream {
         tokio::time::timeout(GONE_FOR, appears).await == Ok(Some(()))
     }
 
-    /// Returns the latest run, once this node knows one that is as expected.
+    /// Returns the latest run (one writing, from start to end) of the text stream, if `is_expected` accepts it.
+    /// Otherwise waits briefly for such a run to arrive from the peers, and returns `None` if none does.
     pub(super) async fn find(&self, is_expected: impl Fn(&StreamRun) -> bool) -> Option<StreamRun> {
         let hub = &self.topic.hub;
         hub.until_caught_up().await; // A node that has just started may know no run, or an earlier one.
@@ -151,7 +153,9 @@ impl TextStream {
         let _ = tokio::time::timeout_at(until.into(), answered).await; // The peers may have died.
     }
 
-    /// Creates a reader of `latest`. `from` names a run and the number of its parts to skip.
+    /// Creates a reader of `latest`, the latest run (one writing, from start to end) of the text stream. To resume,
+    /// `from` gives a run's number and how many of its parts to skip. If `latest` has replaced that run, the reader
+    /// ends at once as stopped.
     fn reader(&self, latest: StreamRun, from: Option<(u64, usize)>) -> StreamReader {
         let (run, parts) = from.unwrap_or((latest.number, 0));
         let mut decoder =
@@ -187,7 +191,9 @@ impl StreamReader {
         }
     }
 
-    /// Does the same as [`next`](Self::next), and skips no JSON.
+    /// Waits for the next piece of the text stream: a text, a JSON part or the end. Returns `None` after the end, or
+    /// once this node has ended. If the writer's node is gone, ends the stream as failed, and publishes a notice of
+    /// that.
     pub(super) async fn next_piece(&mut self) -> Option<Piece> {
         while !self.is_ready() && !self.decoder.has_ended {
             tokio::select! {
@@ -212,7 +218,8 @@ impl StreamReader {
         self.decoder.ready.pop_front()
     }
 
-    /// Takes the next piece, if it is a text and [ready](Self::is_ready).
+    /// Takes the next piece of the text stream if it is a text and available without waiting. Otherwise leaves it
+    /// queued.
     pub(super) fn take_text(&mut self) -> Option<String> {
         self.is_ready();
         match self.decoder.ready.pop_front()? {
@@ -224,7 +231,8 @@ impl StreamReader {
         }
     }
 
-    /// Returns whether [`next_piece`](Self::next_piece) returns without waiting.
+    /// Decodes entries from the history until a piece of the text stream is available, and returns whether one is. If
+    /// the start of the stream is no longer kept, the stream fails at the end of the history.
     pub(super) fn is_ready(&mut self) -> bool {
         while self.decoder.ready.is_empty()
             && !self.decoder.has_ended
@@ -275,8 +283,8 @@ fn not_kept() -> StreamEnd {
 }
 
 impl WriterNode {
-    /// Waits until the node has been gone for [`GONE_FOR`]. Each reader decides that by itself,
-    /// so a node that is cut off cannot end the stream for others.
+    /// Waits until the writer's node has been absent from the cluster for [`GONE_FOR`]. Each reader decides that by
+    /// itself, so a node that is cut off cannot end the text stream for others.
     async fn until_gone(&mut self) {
         loop {
             let is_there = self.id.is_some_and(|id| self.members.current().get(id).is_some());

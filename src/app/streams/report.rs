@@ -22,7 +22,8 @@ pub(crate) struct KeptRun {
 }
 
 impl KeptRun {
-    /// Finds the latest run in the log of a stream's topic.
+    /// Collects the messages of the latest run in the log of a text stream's topic. A run is one writing of the stream,
+    /// from a start to its end. `None` if the log has no run.
     pub(crate) fn latest(log: Vec<Arc<proto::Entry>>) -> Option<Self> {
         let mut latest = Self { number: 0, messages: Vec::new(), end: None };
         for kept in log {
@@ -46,7 +47,8 @@ impl KeptRun {
         (latest.number > 0).then_some(latest)
     }
 
-    /// Returns a report without the text.
+    /// Returns the operator's report on this run (one writing) of a text stream, without the text. A run that has not
+    /// ended counts as failed if its writer's node is not alive.
     pub(crate) fn report(&self, is_alive: impl Fn(NodeId) -> bool) -> StreamReport {
         let first = &self.messages[0];
         let writer = first.id().origin;
@@ -70,7 +72,7 @@ impl KeptRun {
         }
     }
 
-    /// Returns the end of the text, and whether the beginning is missing.
+    /// Returns the last `MAX_TEXT_BYTES` or fewer of the stream's text, and whether the beginning is missing.
     pub(crate) fn text(&self) -> (String, bool) {
         let mut pieces = Vec::new();
         let mut read_bytes = 0;
@@ -94,7 +96,7 @@ impl KeptRun {
     }
 }
 
-/// Reverses [`topic_of`](super::topic_of).
+/// Returns the name of the text stream that has this topic. Unescapes a leading slash or percent sign.
 fn name_of(topic: &str) -> String {
     let name = topic.strip_prefix(STREAMS).unwrap_or(topic);
     match name.split_at_checked(3) {

@@ -135,7 +135,8 @@ struct AiMessage {
 }
 
 impl AiMessage {
-    /// Returns the chunks for one piece, with a `text-start` or `text-end` chunk where a text begins or ends.
+    /// Encodes one piece of a text stream as events of the AI SDK's protocol. Adds a `text-start` or `text-end` event
+    /// where a series of text parts begins or ends. `self.texts` counts those series, so that each has its own id.
     fn encode(&mut self, piece: Piece) -> String {
         let id = if self.texts == 0 { "text".to_owned() } else { format!("text-{}", self.texts) };
         let is_text = matches!(piece, Piece::Event(StreamEvent::Part(_)));
@@ -211,6 +212,7 @@ fn respond(
     event_stream(stream::iter([Ok(start.into())]).chain(writes).boxed())
 }
 
+/// Returns a response of server-sent events, with headers that stop proxies from caching or buffering it.
 fn event_stream(writes: BoxStream<'static, io::Result<Bytes>>) -> Response<StreamBody> {
     let mut response = Response::new(StreamBody(writes));
     for (name, value) in [

@@ -185,7 +185,11 @@ impl TextStream {
             && hub.runs() == 0
     }
 
-    /// Stops the latest run if `is_meant` accepts it. Returns whether this call has stopped a running stream.
+    /// Stops the latest run (one writing) of the text stream if `is_meant` accepts it. Returns whether this call has
+    /// stopped a running stream.
+    ///
+    /// Asks the writer to stop, and waits for the end. A writer of an earlier version does not publish the end itself
+    /// (`ends_itself`), so this call publishes it.
     async fn stop_if(&self, is_meant: impl Fn(&StreamRun) -> bool) -> Result<bool, PublishError> {
         let Some(run) = self.find(is_meant).await.filter(|run| !run.has_ended()) else {
             return Ok(false);
@@ -339,8 +343,11 @@ struct WriterTask {
 }
 
 impl WriterTask {
-    /// Publishes the writer's parts in batches until the run ends, and returns how it ended. `others` receives all
-    /// entries of the stream.
+    /// Publishes the writer's parts in batches until the text stream ends, then publishes that end and returns it.
+    /// Batches become rarer as the stream grows. `others` receives all entries of the stream, and so shows whether
+    /// somebody has stopped or restarted it.
+    ///
+    /// After a pause of the process, first waits for the peers, because the stream may have been ended meanwhile.
     async fn run(
         mut self,
         mut commands: mpsc::Receiver<WriterCommand>,
@@ -386,7 +393,8 @@ impl WriterTask {
         end
     }
 
-    /// Waits until so many peers have answered, and this node has what they have published meanwhile.
+    /// Publishes an empty entry as a probe. Waits until `peers` other nodes have stored it and this node has caught up
+    /// with them, at most for `ANSWER_TIMEOUT`.
     async fn wait_for_peers(&self, peers: usize) {
         let nothing = StreamEntry::new(self.run, EntryKind::Parts(self.parts, Vec::new()));
         let Ok((id, _)) = nothing.publish(&self.topic) else { return };
@@ -397,7 +405,8 @@ impl WriterTask {
         let _ = tokio::time::timeout(ANSWER_TIMEOUT, heard).await; // A peer may have died.
     }
 
-    /// Publishes the parts that wait. Returns the end of the run, if it has come.
+    /// Publishes the command `first` and those queued behind it as one message, up to about `PART_BYTES`. `first` is
+    /// `None` if the writer was dropped. Returns how the text stream has ended, or `None` if it goes on.
     fn publish(
         &mut self,
         first: Option<WriterCommand>,
@@ -444,10 +453,11 @@ impl WriterTask {
     }
 }
 
-/// Waits until a run is stopped or replaced, or its node ends.
+/// Waits until `run`, one writing of a text stream, is stopped or replaced by a later one, or until this node ends.
+/// Returns how it has ended.
 ///
-/// A reader that has given the writer up counts only if the writer `was_paused`. Otherwise a node that was cut off
-/// would end the run for everybody.
+/// A reader's notice that the writer's node is gone counts only if the writer's process `was_paused`. Otherwise a node
+/// that was cut off would end the run for everybody.
 async fn ended_elsewhere(
     run: u64,
     entries: &mut Subscription,

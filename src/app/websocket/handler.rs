@@ -165,6 +165,7 @@ impl<H: WebSocketHandler> AnyWebSocketHandler for H {
         WebSocketHandler::whole_bytes(self)
     }
 
+    /// Passes one event of a WebSocket to the matching method of the application's handler, and returns its result.
     fn call<'a>(
         &'a self,
         socket: &'a WebSocket,

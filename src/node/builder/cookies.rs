@@ -59,7 +59,8 @@ pub(super) struct CookieSettings {
 }
 
 impl CookieSettings {
-    /// Returns the part of the server that reads and gives cookies.
+    /// Builds the part of the server that reads and sets the browser's cookie. Fails if this node must set cookies
+    /// (`are_given`), but has no key to protect them.
     pub(super) fn into_browser_cookies(
         self,
         mesh: &Mesh,

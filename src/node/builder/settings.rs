@@ -83,6 +83,7 @@ impl ShownSettings {
         self.0.insert(name, values.into_iter().map(|value| value.to_string()).collect());
     }
 
+    /// Records the settings of the cluster's networking and licensing, as operators will see them.
     fn set_mesh(&mut self, mesh: &MeshConfig) {
         self.set("bind", mesh.bind);
         self.set("advertise", mesh.advertise);
@@ -106,6 +107,7 @@ impl ShownSettings {
         self.set("tag", announced.tags.iter().map(|(name, value)| format!("{name}={value}")));
     }
 
+    /// Returns a report for each known setting, with its recorded values, or with its default if it has none.
     fn into_reports(mut self) -> Vec<SettingReport> {
         let reports = SETTINGS.iter().map(|row| {
             let [group, name, title, otherwise] = row.map(str::to_owned);
@@ -118,7 +120,8 @@ impl ShownSettings {
 }
 
 impl Builder {
-    /// Adds the settings that the builder's fields hold. Methods with a pattern have added theirs already.
+    /// Records the builder's settings as texts for operators. Builder methods that take a pattern, such as `authorize`,
+    /// have recorded theirs already.
     pub(super) fn show_settings(&mut self) {
         let Self { shown, gate, connect_policy, .. } = self;
         shown.set_mesh(&self.mesh);

@@ -71,6 +71,7 @@ impl Builder {
         self.check_state("*", set)
     }
 
+    /// Keeps the error from adding a shared state, if it is the builder's first error, so that `start` returns it.
     fn check_state(mut self, pattern: &str, added: Result<(), String>) -> Self {
         if let Err(why) = added {
             self.mistake.get_or_insert_with(|| StartError::InvalidState {

@@ -188,6 +188,8 @@ impl Builder {
         self
     }
 
+    /// Checks that a new filter has an unused name and fits the limit. Returns its parsed pattern, or why it is
+    /// invalid.
     fn check_filter(&self, name: &str, pattern: &str) -> Result<Pattern, String> {
         if self.filters.iter().any(|named| named.info.name == name) {
             return Err("another filter has this name".to_owned());

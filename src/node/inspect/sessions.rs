@@ -84,6 +84,9 @@ impl Node {
 
     /// Returns the next sessions that match, without regard to their transport. There are at most `limit`,
     /// or more if the transport may exclude some of them later.
+    ///
+    /// Scans in slices, so that the core's lock is held only briefly. `compared` counts the messages that a slice has
+    /// checked to count the pending ones. Each report comes with the session's node.
     async fn find_sessions(
         &self,
         search: &mut Search<'_>,
@@ -206,7 +209,8 @@ impl Node {
         })
     }
 
-    /// Returns the person whom a text names, and a filter for all sessions of that person.
+    /// Returns the person whom `text` names, and a filter for all sessions of that person. `text` is a session's id or
+    /// a user's name. A guest's session counts as a person of its own.
     async fn identify(&self, text: &str) -> Result<(Identity, SessionFilter), InvalidPrincipal> {
         let session = text.parse::<SessionId>().ok();
         let holder = self.inspect(|core| Some(core.replica().session(session?)?.holder.clone()));
@@ -402,6 +406,8 @@ struct Search<'a> {
 }
 
 impl<'a> Search<'a> {
+    /// Starts a search for the sessions that match `filter` and come after `after`. Fails if a field of the filter is
+    /// invalid.
     fn new(
         filter: &'a SessionFilter,
         after: Option<SessionId>,
@@ -469,7 +475,9 @@ pub struct InvalidSessionFilter {
     pub why: String,
 }
 
-/// Explains a person's presence with `count` sessions. `left` is the grace period left after a disconnect.
+/// Returns a sentence for operators on why a person is present or not. `count` sessions count towards the presence, and
+/// `others` are the person's remaining ones. `left` is the grace period left after a disconnect. `is_in_topic` says
+/// whether the question is about a topic, rather than the whole cluster.
 fn presence_sentence(
     count: usize,
     left: Option<Duration>,
@@ -500,6 +508,7 @@ fn presence_sentence(
     }
 }
 
+/// Builds the operator's report on a present person, without the library's internal attributes.
 fn person_report((person, session_count): (Person, usize)) -> PersonReport {
     let attributes = person
         .attributes

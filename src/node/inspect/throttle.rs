@@ -19,8 +19,9 @@ const MIN_PAUSE: Duration = Duration::from_millis(2);
 pub(in crate::node) struct InspectionThrottle(tokio::sync::Mutex<Option<Instant>>);
 
 impl InspectionThrottle {
-    /// Waits until the next inspection may begin, and then calls `read` under the core's lock. The reader of `session`
-    /// is not lent then.
+    /// Calls `read` under the core's lock for an operator's query. Spaces such queries out, so that they leave the lock
+    /// to clients. If `session` is set, the core first records all that was delivered to it, so `read` sees its true
+    /// position.
     pub(super) async fn read<T>(
         &self,
         hub: &Hub,

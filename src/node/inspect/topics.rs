@@ -212,6 +212,7 @@ impl Node {
     }
 }
 
+/// Builds the operator's report on a topic: its readers, the size of its log, and its history settings.
 fn topic_report(core: &Core, topic: &TopicState) -> TopicReport {
     TopicReport {
         name: topic.name.as_str().to_owned(),
@@ -225,6 +226,7 @@ fn topic_report(core: &Core, topic: &TopicState) -> TopicReport {
     }
 }
 
+/// Builds the report on an exclusive subscription. `calendar` converts an instant to Unix milliseconds.
 fn subscription_report(
     reader: &ExclusiveReader<'_>,
     calendar: impl Fn(Instant) -> u64,

@@ -97,7 +97,8 @@ impl Node {
         });
     }
 
-    /// Saves what the application has done with a licence, and writes it to the audit log.
+    /// Saves the licences in the store, and writes the application's action `what` on `license` to the audit log. If
+    /// saving fails, warns and says so in the entry.
     fn save_and_record(&self, what: &str, license: &License) {
         let store = self.inner.license_store.as_ref().ok_or_else(no_store);
         let mut detail = String::new();

@@ -40,6 +40,8 @@ pub(in crate::node) fn kinds() -> impl Iterator<Item = &'static str> {
 }
 
 /// Logs each active warning once a minute, and its end, until the node ends.
+///
+/// Also logs nodes that were lost while the broker was unreachable, and evictions of history and of deduplication keys.
 pub(in crate::node) async fn watch(hub: Arc<Hub>) {
     let mut active = ActiveWarnings::at_most_every(WARN_EVERY);
     let mut evictions = LogThrottle::default();

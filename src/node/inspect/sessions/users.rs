@@ -137,6 +137,7 @@ impl Node {
         users.into_iter().take(wanted).map(|(user, _)| user).collect()
     }
 
+    /// Reports how many sessions a user has, how many are connected, and how many messages are in the user's inbox.
     async fn user_report(&self, user: &Principal) -> UserReport {
         let topic = self.topic_of_user(user.as_str());
         let read = |core: &Core| {

@@ -24,7 +24,8 @@ impl Node {
         self.inner.hub.awaited()
     }
 
-    /// Returns a topic with its filters, limits and tasks, if it exists, is closed, or has a scheduled message.
+    /// Returns the operator's report on a topic, with its filters, limits, scheduled messages and exclusive
+    /// subscriptions. `None` unless the topic exists, is closed, or has a scheduled message.
     pub(crate) async fn topic_details(&self, name: &TopicName) -> Option<TopicDetails> {
         let mut schedules = self.schedule_reports(Some(name.as_str()), MAX_TASKS).items;
         schedules.retain(|schedule| schedule.topic == name.as_str());
@@ -57,7 +58,8 @@ impl Node {
         Some(self.inspect(read).await)
     }
 
-    /// Returns the streams whose names begin with `prefix`, and whose topics come after `after`.
+    /// Returns a page of reports on the text streams whose names begin with `prefix`, and whose topics come after
+    /// `after`. A text stream can be started several times, and each writing is a run. Only the latest run is reported.
     pub(crate) async fn stream_reports(
         &self,
         prefix: &str,
@@ -93,6 +95,7 @@ impl Node {
     }
 }
 
+/// Reports the limits of a topic's log and history. A topic that does not exist gets the node's general log limits.
 fn limits(core: &Core, name: &TopicName) -> TopicLimits {
     let topics = core.replica().topics();
     let general = core.limits().log;
