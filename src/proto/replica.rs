@@ -127,7 +127,8 @@ impl KnownSession {
         }
     }
 
-    /// Remembers that the session has departed from a topic, which it left at `left`.
+    /// Remembers that the session's membership in `topic` has ended for good. `left` is the stamp of its leave, and the
+    /// latest stamp is kept. Beyond `MAX_DEPARTED` topics, the oldest is forgotten.
     fn depart(&mut self, topic: TopicName, left: Stamp) {
         match self.departed.iter_mut().find(|(name, _)| *name == topic) {
             Some((_, stamp)) => *stamp = left.max(*stamp),
@@ -244,6 +245,9 @@ impl Replica {
     }
 
     /// Records that `session` has everything in `topic` below `position`. Returns whether that was new.
+    ///
+    /// The position may come from a node that has retired other dead nodes than this one has. It is then converted
+    /// first, because positions cover the messages of retired nodes by one shared entry, `PAST`.
     pub fn acknowledge(
         &mut self,
         session: SessionId,
@@ -277,7 +281,11 @@ impl Replica {
         }
     }
 
-    /// Drops tombstones so old that their session's claim can no longer arrive.
+    /// Drops the tombstones (records of closed sessions) that exceed the limit, or are so old that their session's
+    /// claim can no longer arrive.
+    ///
+    /// Also does the replica's other periodic cleanup: it expires old records and kept answers, and removes retired
+    /// nodes from the positions kept for forgotten topics and decisions.
     pub fn sweep_tombstones(&mut self, now: Instant) {
         self.topics.horizons_mut().renew(&self.applied, self.origins.own());
         self.changes.extend(self.records.sweep(now).into_iter().map(Change::RecordSet));
@@ -389,7 +397,8 @@ impl Replica {
         closed.filter(move |(_, closed)| is_news(closed))
     }
 
-    /// Returns the sessions that were closed after `since` and whose handler `owner` had to notify.
+    /// Returns the closed sessions for which the node `owner` had to notify the handler, each with its close. With
+    /// `since`, returns only those that were closed after it.
     pub fn closed_for(
         &self,
         owner: NodeId,
@@ -407,7 +416,8 @@ impl Replica {
         self.sessions.get(&session).map(|known| &known.inbox)
     }
 
-    /// See [`Inbox::begin`].
+    /// Marks the session's first open push that this node has not begun as begun, and returns it. `is_request` selects
+    /// between requests about channels and pushes for a handler. See [`Inbox::begin`].
     pub(super) fn begin_push(
         &mut self,
         session: SessionId,
@@ -426,7 +436,12 @@ impl Replica {
         }
     }
 
-    /// Returns what a node must have applied before it runs the pushes of a session that it owns by `claim`.
+    /// Returns the position that a node must have applied before it runs the pushes of a session that it owns by
+    /// `claim`.
+    ///
+    /// The position covers all operations that may have handled those pushes: the merged snapshots, and the last
+    /// operations on the session's inbox. It also covers a later claim, if there is one. For a session that has ended,
+    /// it covers all that this node has applied. For an unknown session, it is empty.
     pub(super) fn awaited_by(&self, session: SessionId, claim: Stamp) -> Position {
         let Some(known) = self.sessions.get(&session) else {
             let has_ended =
@@ -488,7 +503,9 @@ impl Replica {
         &mut self.topics
     }
 
-    /// Remembers the idempotency key of a message. Returns an emptied copy if another node has published the same key.
+    /// Remembers the idempotency key of a message, if it has one, and returns the entry to store. If this node already
+    /// has another message with that key, the result is a copy without payload and recipients. An entry that another
+    /// node has emptied in that way is restored first, so that this node decides for itself.
     fn deduplicate(&mut self, mut entry: Arc<Entry>, now: Instant) -> Arc<Entry> {
         if entry.original.is_some() {
             entry = entry.unemptied();
@@ -503,6 +520,9 @@ impl Replica {
     }
 
     /// Appends a message to its topic's log. A private message also makes its session a member of the private topic.
+    ///
+    /// If it answers a push, the answer is kept with the session. A withdrawal that arrived before the message is
+    /// applied now.
     fn store(&mut self, entry: Arc<Entry>, now: Instant) {
         let key = self.topics.open(&entry.topic);
         let addressee = entry.topic.private_session();
@@ -520,6 +540,8 @@ impl Replica {
 
     /// Makes a session a member of its private topic, from the start. No operation does that: the
     /// first message to the session is enough.
+    ///
+    /// If the session is not known yet, and not closed, its `first` message is remembered in `early` until it is.
     fn join_private(&mut self, session: SessionId, topic: TopicKey, first: MessageId) {
         let stamp = Stamp::new(Epoch::default(), first.origin, first.seq);
         if let Some(known) = self.sessions.get_mut(&session)

@@ -35,7 +35,8 @@ impl Closures {
     /// forgetting a reopened one. The one with the lowest `turn` is forgotten first.
     pub const MAX: usize = 1_024;
 
-    /// Applies a decision. Returns whether it is later than the known one, and so changes something.
+    /// Applies a decision to close or to reopen `topic`. Returns false and changes nothing unless the decision is later
+    /// than the known one. Beyond `MAX` topics, one decision is evicted.
     pub(in crate::proto) fn merge(&mut self, topic: &TopicName, closure: Closure) -> bool {
         if self.get(topic).is_some_and(|here| here >= closure) {
             return false;

@@ -71,8 +71,8 @@ impl Entry {
         Self::new(id, topic, to, message)
     }
 
-    /// Records the sender of a fleeting message. It is stored in `cause`, which a fleeting message does not otherwise
-    /// use.
+    /// Records the sender of a fleeting message: its session, and its user's name, which is empty for a guest. Both are
+    /// stored in the field `cause`, which a fleeting message does not otherwise use.
     pub(in crate::proto) fn signed_by(
         self,
         session: SessionId,
@@ -223,6 +223,8 @@ impl Entry {
     }
 
     /// Returns how much memory the entry takes, in bytes.
+    ///
+    /// A duplicate whose payload was removed counts with its `original` payload and recipients, if it still holds them.
     pub(in crate::proto) fn cost(&self) -> usize {
         let original = self.original.as_deref().map(|(to, message)| (to, message));
         let (to, message) = original.unwrap_or((&self.to, &self.message));

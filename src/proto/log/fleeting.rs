@@ -22,7 +22,7 @@ pub struct Fleeting {
 }
 
 impl Fleeting {
-    /// Creates a message to a topic.
+    /// Creates a fleeting message for the recipients `to` in `topic`. `from` is the session that sent it, if any.
     pub fn new(
         from: Option<SessionId>,
         topic: TopicName,
@@ -43,7 +43,8 @@ impl Fleeting {
         Self { from: Some(from), entry: Arc::new(entry) }
     }
 
-    /// Returns whether this message supersedes an earlier one.
+    /// Returns whether this message supersedes an earlier one: both have the same sending session, topic, recipients
+    /// and event name. A message that no session has sent supersedes nothing.
     fn replaces(&self, earlier: &Self) -> bool {
         let new = &self.entry;
         let old = &earlier.entry;
@@ -76,7 +77,8 @@ pub(in crate::proto) type PeerQueue = FleetingQueue<1_024, { 2 << 20 }>;
 pub(in crate::proto) struct FleetingQueue<const MAX: usize, const MAX_BYTES: usize>(Vec<Fleeting>);
 
 impl<const MAX: usize, const MAX_BYTES: usize> FleetingQueue<MAX, MAX_BYTES> {
-    /// Adds a message. Returns how many others are dropped for it.
+    /// Queues a message, in place of an earlier one that it supersedes. Drops the oldest messages while the queue
+    /// exceeds its limits, but always keeps one. Returns how many messages were superseded or dropped.
     pub(in crate::proto) fn push(&mut self, message: Fleeting) -> u64 {
         let before = self.0.len();
         match self.0.iter_mut().find(|earlier| message.replaces(earlier)) {

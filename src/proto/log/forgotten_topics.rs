@@ -26,7 +26,11 @@ impl ForgottenTopics {
     /// How many topics are remembered. At the limit, the topic that was forgotten first moves to a horizon.
     const MAX: usize = 4_096;
 
-    /// Saves the drop positions of a topic that is being removed.
+    /// Saves `gone`, which says up to where a topic has dropped messages, when the topic is removed. Saves nothing for
+    /// a private topic, or if nothing was dropped.
+    ///
+    /// Beyond `MAX` topics, the oldest one moves into a horizon: a compact summary of many topics. Topics with a
+    /// history, whose dropped messages have a time, use a separate horizon.
     pub(crate) fn remember(&mut self, topic: &TopicName, gone: DropPositions) {
         if gone.is_nothing() || topic.private_session().is_some() {
             return;
@@ -71,7 +75,8 @@ impl ForgottenTopics {
         self.topics.iter().map(|(topic, (_, gone))| (topic, gone))
     }
 
-    /// Forgets an origin of which no message is left.
+    /// Removes the node `origin`, of which no message is left, from the drop positions of all remembered topics.
+    /// Removes a topic if nothing else is remembered of it.
     pub(crate) fn forget(&mut self, origin: NodeId) {
         let order = &mut self.order;
         self.topics.retain(|_, (serial, gone)| {
@@ -120,8 +125,12 @@ impl DropPositions {
         self.lost.get(PAST).max(self.settled.get(PAST)).max(self.absent.get(PAST))
     }
 
-    /// Returns whether a reader that has `position`, and the messages `seen` since, has missed messages of retired
-    /// origins. `retired` returns the place of an origin in the order of retirement.
+    /// Returns whether a returning reader has missed dropped messages, even of retired origins: dead nodes that
+    /// positions no longer name.
+    ///
+    /// The reader was at `position`, and has received the messages `seen` since. `retired` returns the index of an
+    /// origin in the order of retirement, or `None` if it is not retired. The `PAST` entry of a position says how far
+    /// its reader has read the messages of all retired origins.
     pub(crate) fn is_missed_in_past(
         &self,
         position: &Position,
@@ -146,7 +155,10 @@ impl DropPositions {
         })
     }
 
-    /// Records that other nodes have dropped settled messages below `before`.
+    /// Records that other nodes have dropped this topic's messages below `before`, because all their readers had them.
+    ///
+    /// These messages count as `absent` here. Only those of retired nodes, which positions list under the pseudo-origin
+    /// `PAST`, count as `settled`: no reader misses them.
     pub(crate) fn handle_passed(&mut self, before: &Position) {
         self.handle_past_dropped(before.get(PAST));
         // The past is kept by the same limits on all nodes. No reader that is there now waits for its beginning.
@@ -180,8 +192,9 @@ impl DropPositions {
         self.is_cut = true;
     }
 
-    /// Advances `position` past the dropped messages that its [`PAST`] entry covers. The node that made the position
-    /// has retired their origins before this node.
+    /// Advances `position` past the dropped messages of dead nodes that this node has not retired yet, if the position
+    /// covers them. The node that made the position may have retired those nodes already. The position then covers
+    /// their messages only through [`PAST`], its single entry for all retired nodes.
     pub(in crate::proto) fn translate(&self, position: &mut Position, origins: &Origins) {
         for last @ (id, _) in self.last.iter() {
             let is_dead = !origins.is_alive(id.origin) && !origins.is_retired(id.origin);

@@ -54,6 +54,10 @@ pub struct Page {
 
 impl Topics {
     /// Returns the last messages of a topic before `end`: up to `at_most` messages and about `bytes` bytes.
+    ///
+    /// The page has only unexpired messages that are for `reader`, oldest first. Its `start` is the position before
+    /// them, and `older` says whether earlier messages are kept, were dropped, or never existed. With `None` for `now`,
+    /// no message ages.
     pub(in crate::proto) fn page(
         &self,
         topic: &TopicName,

@@ -65,7 +65,8 @@ impl Horizon {
         }
     }
 
-    /// Adds the topics of another node.
+    /// Merges another node's horizon, its summary of forgotten topics, into this one. `names` is a Bloom filter of the
+    /// topics' names, and `end` covers all their messages.
     fn merge(&mut self, other: &Self) {
         if other.is_empty() {
             return;
@@ -77,7 +78,9 @@ impl Horizon {
         }
     }
 
-    /// Moves `end` to `applied` if `end` names a retired origin, which no current position would cover.
+    /// Replaces `end`, the position that covers all messages of the forgotten topics, if it names a retired node. New
+    /// positions omit retired nodes, so no reader could ever reach that `end`. The replacement is `applied`, the
+    /// position of this node, whose id is `own`.
     fn renew(&mut self, applied: &Position, own: NodeId) {
         let is_retired = |origin: NodeId| applied.get(origin) == Seq::FIRST;
         if self.end.iter().any(|(origin, _)| is_retired(origin)) {

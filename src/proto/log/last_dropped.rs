@@ -19,7 +19,10 @@ const MAX_ORIGINS: usize = 8;
 pub(crate) struct LastDropped(Vec<(MessageId, Time)>);
 
 impl LastDropped {
-    /// Notes a dropped message. The origins for which `is_needed` returns true stay listed.
+    /// Records `id` as the last dropped message of its origin, unless a later one is listed. The list stays sorted by
+    /// time. A message without a time (`Time::NONE`) has no order, so it stays only until the next one is recorded.
+    ///
+    /// At `MAX_ORIGINS`, the earliest origins are evicted, except those for which `is_needed` returns true.
     pub(crate) fn note(&mut self, id: MessageId, time: Time, is_needed: impl Fn(NodeId) -> bool) {
         if self.iter().any(|(known, _)| known.origin == id.origin && known.seq >= id.seq) {
             return;

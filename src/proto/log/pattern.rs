@@ -46,6 +46,8 @@ impl Pattern {
 impl FromStr for Pattern {
     type Err = InvalidPattern;
 
+    /// Parses a topic pattern into pieces: literal text, `*` for any text, `{name}` for one path segment, and `{*name}`
+    /// for any text of at least one character.
     fn from_str(pattern: &str) -> Result<Self, InvalidPattern> {
         let invalid = |why| InvalidPattern { pattern: pattern.to_owned(), why };
         let mut pieces = Vec::new();
@@ -81,6 +83,8 @@ impl FromStr for Pattern {
 }
 
 impl fmt::Display for Pattern {
+    /// Writes the pattern in the syntax that it is parsed from, without the names of its parameters. `{*}` is stored as
+    /// two pieces, `Character` and then `Any`, so the second is skipped.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut pieces = self.0.iter();
         while let Some(piece) = pieces.next() {
@@ -140,6 +144,8 @@ fn matches(pieces: &[Piece], text: &str) -> bool {
 
 /// Matches the pieces before the next `*` at the start of `text`. Returns the pieces and the text
 /// that are left.
+///
+/// Returns `None` if the text does not match.
 fn match_prefix<'a, 'b>(
     mut pieces: &'a [Piece],
     mut text: &'b str,

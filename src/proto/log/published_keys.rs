@@ -61,8 +61,11 @@ struct KnownKey {
 }
 
 impl PublishedKeys {
-    /// Remembers the key of a message that this node stores. Returns false if this node had another message
-    /// with it.
+    /// Remembers the idempotency key of a message that this node stores. Returns false if the message is a duplicate:
+    /// this node has already stored another message with that key.
+    ///
+    /// A key that is known only from a snapshot (`was_here` is false) makes no duplicate. It is assigned to this
+    /// message.
     pub(crate) fn remember(&mut self, key: &PushKey, entry: &Entry, now: Instant) -> bool {
         let place = (entry.topic.clone(), key.clone());
         let Some(known) = self.insert(place, entry.id, entry.age, entry.keyed_at(), now) else {
@@ -91,7 +94,10 @@ impl PublishedKeys {
         self.known.values_mut().for_each(|known| known.came_late = true);
     }
 
-    /// Forgets up to `at_most` keys that are too old, or beyond the limit.
+    /// Removes up to `at_most` idempotency keys, oldest first. A key is removed if it has expired, or if the table has
+    /// more than `limit` keys. Only the second case counts as `evicted`.
+    ///
+    /// The `Threshold` calls only record which limit was reached. `is_crossed_if` returns its argument.
     pub(crate) fn forget(&mut self, at_most: usize, now: Instant) {
         let clock = self.clock(Some(now));
         for _ in 0..at_most {
@@ -114,7 +120,8 @@ impl PublishedKeys {
         (self.age(known, Some(now)) < KEPT_FOR).then_some(known.id)
     }
 
-    /// Returns all unexpired keys with their messages and ages, by topic.
+    /// Returns each unexpired idempotency key as its topic and key, the id of its message, and its age at `now`. The
+    /// keys are sorted by topic. With `None`, the time for which this node has run is not counted.
     pub(crate) fn iter(
         &self,
         now: Option<Instant>,
@@ -129,8 +136,12 @@ impl PublishedKeys {
         self.evicted
     }
 
-    /// Remembers the key of a message of this age, unless it is known, and returns the key's entry. Returns `None` if
-    /// the key has expired already, or was used again since.
+    /// Remembers an idempotency key for the message `id`, and returns the key's entry. `place` is the topic and the
+    /// key. The message is `age` old, and was published at `time` since 1970, if that is known.
+    ///
+    /// An existing entry stays if it is for this message, or for one published less than `TWINS_WITHIN` apart.
+    /// Otherwise the newer message gets the key. Returns `None` if this message is the older one, or if its key has
+    /// expired. Each new key removes up to two old ones, so the table shrinks back to its limit.
     fn insert(
         &mut self,
         place: Place,

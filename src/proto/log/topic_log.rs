@@ -96,7 +96,7 @@ pub struct TopicLog {
 }
 
 impl TopicLog {
-    /// Creates an empty log. `gone` holds the topic's earlier losses.
+    /// Creates an empty log. `gone` says up to where the topic has dropped messages before this log existed.
     pub(in crate::proto) fn new(limits: LogLimits, history: History, gone: DropPositions) -> Self {
         Self {
             entries: VecDeque::new(),
@@ -116,7 +116,8 @@ impl TopicLog {
         }
     }
 
-    /// Adds a message, which was not here before.
+    /// Appends a message that is new to this node, counts it here and in the node's `ledger`, and enforces the limits.
+    /// Also updates the shared state's version, the order by time, and the end of retired nodes' messages (`past_end`).
     pub(in crate::proto) fn push(
         &mut self,
         mut entry: Arc<Entry>,
@@ -126,7 +127,7 @@ impl TopicLog {
         self.version.note(entry.message().as_bytes());
         let unshared = Arc::make_mut(&mut entry);
         unshared.is_value = self.has_last_value && unshared.to.include_application();
-        self.track_order(unreplicated_count, now);
+        self.track_order(unshared, now);
         if entry.is_past {
             self.past_end = self.past_end.max(entry.time.seq().next());
         }
@@ -170,7 +171,10 @@ impl TopicLog {
         true
     }
 
-    /// Returns the outcome of taking a message back from the sessions in `from`, if the message is kept.
+    /// Computes the effect of withdrawing the message `id` from the sessions in `from`, without changing anything.
+    /// Returns `None` if the log does not have the message.
+    /// The result has the remaining recipients (`to`), and all sessions that the message is then withdrawn from
+    /// (`from`). `is_news` is true if that adds a session, and neither list names too many.
     pub(in crate::proto) fn withdrawal(
         &self,
         id: MessageId,
@@ -251,6 +255,8 @@ impl TopicLog {
 
     /// Drops messages that all readers and nodes have, even from the history and before [`LogLimits::floor`],
     /// until the rest takes `bytes` or less. Returns how many were dropped.
+    /// `settled` is the position that all readers have reached, or `None` if there are no readers. `stable` is the
+    /// position that all nodes have stored. Messages of retired nodes (`is_past`) need not wait for it.
     pub(in crate::proto) fn release(
         &mut self,
         settled: Option<&Position>,
@@ -277,9 +283,11 @@ impl TopicLog {
         }
     }
 
-    /// Drops messages that `settled` and `stable` cover and that are older than [`LogLimits::floor`],
-    /// because everybody has them and they are not kept for later readers. A crowded log does not wait for the floor.
-    /// Also drops messages that have waited too long. Returns whether any were dropped.
+    /// Drops the oldest messages that are no longer needed, except those that the history keeps. Returns whether any
+    /// were dropped.
+    /// A message is no longer needed once all readers have it (`settled`, or `None` without readers), all nodes have it
+    /// (`stable`), and it is older than [`LogLimits::floor`]. A crowded log does not wait for that age. A message that
+    /// is still unread after `unread_for` is dropped as lost.
     pub(in crate::proto) fn trim(
         &mut self,
         settled: Option<&Position>,
@@ -351,7 +359,7 @@ impl TopicLog {
             && (self.entries.len() > messages - messages / 4 || self.bytes > bytes - bytes / 4)
     }
 
-    /// Returns whether the newest message has filled the log to seven eighths.
+    /// Returns whether the newest message has just filled the log to seven eighths, by count or by bytes.
     pub(in crate::proto) fn has_become_nearly_full(&self) -> bool {
         if self.len() < self.limits.messages.get() / 2 && self.bytes < self.limits.bytes.get() / 2 {
             return false;
@@ -372,9 +380,12 @@ impl TopicLog {
         }
     }
 
-    /// Handles a late reader: a session that reads from `from` on, and that this node learns of only
-    /// now. Messages dropped as settled may have been for that session too. They count as lost then. But
-    /// unless the session `is_here`, its node gets them from a journal, if no snapshot has replaced that.
+    /// Handles a session that reads from `from` on, and that this node learns of only now. Messages that were dropped
+    /// because all known readers had them may have been for that session too. They now count as lost, so it gets a gap.
+    ///
+    /// The `ledger` also revokes their delivery. If another node owns the session (`is_here` is false), that node gets
+    /// the messages from a journal, so only those that a snapshot has skipped are revoked. `late` remembers the last
+    /// revocation, so that further sessions do not repeat it.
     pub(in crate::proto) fn handle_late_reader(
         &mut self,
         topic: &TopicName,
@@ -435,9 +446,10 @@ impl TopicLog {
         self.iter().rev().find(|entry| entry.id == id)
     }
 
-    /// Returns whether a session that has left at `until`, and has everything before `had`, misses a message
-    /// because two nodes published it with one key. `entry` is the emptied duplicate from before the leave, and
-    /// the one that this node has kept is from after it.
+    /// Returns whether a session misses a message because two nodes published it with the same idempotency key.
+    /// This node delivers one copy, and has removed the payload and the recipients of the other, `entry`. The session
+    /// left the topic at `until`, and has received everything before `had`. It misses the message if `entry` is from
+    /// before its leave, and the deliverable copy is from after it.
     pub(in crate::proto) fn is_missed_duplicate(
         &self,
         entry: &Entry,
@@ -480,8 +492,9 @@ impl TopicLog {
         self.entries.is_empty()
     }
 
-    /// Drops the oldest message, and counts it as ended by `how`, or as withdrawn if it was taken back. Returns
-    /// its place.
+    /// Drops the oldest message, and counts it with the ending `how`, or as withdrawn if it was withdrawn from all
+    /// recipients. Returns the id under which positions list the message, and the ending that was counted. Returns
+    /// `None` if the log is empty.
     fn end_oldest(&mut self, how: Ending, ledger: &mut Ledger) -> Option<(MessageId, Ending)> {
         let entry = self.pop(ledger)?;
         let was_withdrawn = self.withdrawn.remove(&entry.id).is_some() && entry.to.are_none();

@@ -106,7 +106,9 @@ impl Topics {
         key
     }
 
-    /// Creates the topic `name`, with its history limits and any drop positions that are remembered of it.
+    /// Creates the topic `name`, and schedules its first check for messages to drop. If the topic has existed before,
+    /// its log remembers up to where messages were dropped. A public topic is also counted, reported as opened, and
+    /// listed for eviction while it has no sessions.
     fn create(&mut self, name: &TopicName) -> TopicKey {
         let mut log = TopicLog::new(self.limits, self.history_of(name), self.forgotten.take(name));
         log.has_last_value = self.has_last_value(name);
@@ -122,8 +124,9 @@ impl Topics {
         key
     }
 
-    /// Takes the next topic to check, or returns `None` at the end of a round. The caller must
-    /// [settle](Self::settle) it afterwards.
+    /// Takes the next topic to check for messages to drop. Topics whose history has expired come first, and then the
+    /// `due` ones in the order of their keys. Returns `None` after the last one, and the next call starts over. The
+    /// caller must [settle](Self::settle) the topic afterwards.
     pub(in crate::proto) fn next_due(&mut self, now: Instant) -> Option<TopicKey> {
         if let Some(&(_, key)) = self.history_expiries.first().filter(|(due, _)| *due <= now) {
             self.remove_history_only(key);
@@ -163,8 +166,8 @@ impl Topics {
             && self.latest.iter().any(|pattern| pattern.matches(topic))
     }
 
-    /// Returns the position from which a new reader of a topic reads: the end of what was `applied`, or before
-    /// the latest message.
+    /// Returns the position at which a new reader of a topic starts. That is the topic's end, given the operations that
+    /// this node has `applied`. If the topic keeps its last value, the reader starts just before that message.
     pub(in crate::proto) fn start_of(&self, topic: &TopicName, applied: &Position) -> Position {
         let mut start = self.end_of(topic, applied);
         let open = self.by_name(topic).filter(|_| self.has_last_value(topic));
@@ -183,6 +186,9 @@ impl Topics {
 
     /// Ends the check of a topic. Closes the topic if it is idle. Schedules another check if a message may still
     /// be dropped or a session may still depart.
+    ///
+    /// A topic that keeps only its history needs no regular checks. It moves to `history_only` until the history
+    /// expires, and its message counts are added to `history_only_counts`.
     pub(in crate::proto) fn settle(&mut self, key: TopicKey, now: Instant) {
         self.close_idle(key);
         self.update_idle_order(key);
@@ -202,7 +208,8 @@ impl Topics {
         }
     }
 
-    /// Removes a topic from `history_only`, and its messages from the sums.
+    /// Removes a topic from `history_only`, the topics that keep only a history and need no regular checks. Also
+    /// cancels its expiry, and subtracts its messages from the total counts of those topics.
     fn remove_history_only(&mut self, key: TopicKey) {
         if let Some(HistoryOnlyTopic { counts: (stored, published), until }) =
             self.history_only.remove(&key)
@@ -248,8 +255,8 @@ impl Topics {
         lost.filter(|(_, lost)| **lost != Position::new())
     }
 
-    /// Returns up to where messages of each topic were dropped because everybody had them. Topics that are
-    /// forgotten are included.
+    /// Returns each public topic that has dropped messages, with the position up to which it has dropped them, for
+    /// whatever reason. Removed topics that are still remembered are included.
     pub(in crate::proto) fn passed(&self) -> impl Iterator<Item = (&TopicName, Position)> {
         let open = self.iter().map(|(_, topic)| (&topic.name, topic.log.gone.passed()));
         let forgotten = self.forgotten.iter().map(|(name, gone)| (name, gone.passed()));
@@ -362,11 +369,11 @@ impl Topics {
         self.ledger.bytes
     }
 
-    /// Counts the kept messages again, in the logs. A message that disappeared without an ending is
-    /// missing in the accounting from then on.
+    /// Recomputes the ledger's counts of kept messages from the logs: all stored ones, and those that this node has
+    /// published. Topics that keep only a history are already summed in `history_only_counts`.
     ///
-    /// This is a cross-check: the ledger's running count cannot reveal a loss that bypassed the ledger. It is skipped
-    /// while more than `at_most` topics are due.
+    /// This is a cross-check. If a message has left a log without being counted, the ledger's totals no longer add up
+    /// afterwards. It is skipped while more than `at_most` topics are due for a check.
     pub(in crate::proto) fn recount(&mut self, at_most: usize) {
         if self.due.len() > at_most {
             return;

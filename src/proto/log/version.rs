@@ -5,7 +5,10 @@
 pub(crate) struct HighestVersion(pub(crate) u64);
 
 impl HighestVersion {
-    /// Notes a message. Only its first bytes are read, because every message of every topic comes here.
+    /// Updates the highest version from a message that begins with `{"version": N`. If the message is
+    /// `{"version": N, "reset": true}`, N replaces the version even if it is lower. Other messages are ignored.
+    ///
+    /// Spaces and colons are skipped. Only 48 further bytes are read, because every message of every topic comes here.
     pub(super) fn note(&mut self, message: &[u8]) {
         let Some(rest) = message.strip_prefix(br#"{"version""#) else { return };
         let mut bytes = rest.iter().take(48).filter(|byte| !b" :".contains(byte)).peekable();

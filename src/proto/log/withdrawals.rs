@@ -28,8 +28,9 @@ impl Withdrawals {
     /// is forgotten.
     pub(crate) const MAX_NAMED: usize = 64 * Recipients::MAX_NAMED;
 
-    /// Records that a message was taken back from the sessions in `from`. All withdrawals of one
-    /// message together may name no more sessions than a single one may.
+    /// Records that the message `id` was withdrawn from the sessions in `from`, in addition to earlier withdrawals of
+    /// it. The call is ignored if they would together name too many sessions, or if the earlier ones name another
+    /// topic. Beyond the table's limits, the oldest withdrawals are forgotten.
     pub(crate) fn learn(&mut self, topic: &TopicName, id: MessageId, from: &Recipients) {
         match self.taken.get_mut(&id) {
             Some((known, before)) if known == topic => {

@@ -110,6 +110,7 @@ pub enum Parting {
 }
 
 impl Attachment {
+    /// Creates the state of a client that has just connected to `session` on this node. It reads no topic yet.
     pub(in crate::proto) fn new(session: SessionId, claim: ConnectionClaim) -> Self {
         Self {
             session,
@@ -142,8 +143,10 @@ impl Attachment {
         }
     }
 
-    /// Adds a reader for `topic` that starts at the client's acknowledged position. If the topic
-    /// has a reader already, updates it from `member`. Returns true if the reader is held from now on.
+    /// Adds a reader for `topic` that starts at the client's acknowledged position. If the topic has a reader already,
+    /// updates it from `member`, whose `until` is set once the session has left the topic.
+    ///
+    /// Returns true if the reader has just become held: it delivers nothing until the access check has granted it.
     pub(in crate::proto) fn follow(&mut self, topic: TopicKey, member: &Membership) -> bool {
         let permission =
             if member.is_gated() { ReadPermission::Held } else { ReadPermission::NotRequired };
@@ -186,7 +189,7 @@ impl Attachment {
         }
     }
 
-    /// Releases the held reader of `topic`, because the gate has granted access.
+    /// Lets the reader of `topic` deliver messages, if it was waiting for the access check, which has now succeeded.
     pub(in crate::proto) fn agree(&mut self, topic: TopicKey) {
         let is_held_reader = |reader: &&mut Reader| {
             reader.topic == topic && reader.permission == ReadPermission::Held
@@ -196,7 +199,7 @@ impl Attachment {
         }
     }
 
-    /// Holds again the readers to which the gate had granted access, and returns their topics.
+    /// Suspends all readers that have passed an access check until they pass another one. Returns their topics.
     pub(in crate::proto) fn hold_all(&mut self) -> Vec<TopicKey> {
         let mut held = Vec::new();
         for reader in
@@ -272,7 +275,8 @@ impl Attachment {
         self.readers.iter().map(|reader| reader.topic)
     }
 
-    /// Returns whether a fleeting message is for this client. `topic` is `None` for a direct message.
+    /// Returns whether a fleeting message is for this client. The session must be among its recipients. It must also
+    /// read `topic`, without having left it or waiting for an access check. `topic` is `None` for a direct message.
     pub(in crate::proto) fn is_recipient(&self, topic: Option<TopicKey>, entry: &Entry) -> bool {
         let reads = |topic| {
             let mut open =
@@ -307,6 +311,10 @@ impl Attachment {
 
     /// Adds the next messages to `batch`, up to `budget`. If `only_reported` is set, reads only the
     /// topics in which the client has reported its position.
+    ///
+    /// Queued gaps of joined topics come first, and fleeting messages last. Readers that wait for an access check are
+    /// skipped. The topics take turns: when the budget ends, the next call starts at the following one, unless the
+    /// session is leaving the current one. `streak` counts the consecutive batches from one topic.
     pub(in crate::proto) fn read<'a>(
         &mut self,
         topic: impl Fn(TopicKey) -> &'a TopicState,
@@ -350,8 +358,9 @@ impl Attachment {
         batch.more |= !left.has_room();
     }
 
-    /// Creates a mark that covers all messages handed out so far. Returns `None` if a mark is
-    /// outstanding or there is nothing new.
+    /// Creates a mark: a numbered request that the client confirm all messages handed out so far. Remembers the
+    /// positions that the confirmation will acknowledge. Returns `None` if an earlier mark is still unconfirmed, or if
+    /// nothing was handed out since.
     pub(in crate::proto) fn mark(&mut self) -> Option<Mark> {
         if self.marked.is_some() || !self.unmarked {
             return None;

@@ -109,8 +109,8 @@ impl Attachments {
         (&mut self.wakes, &mut self.lent_due)
     }
 
-    /// Starts or stops a session's reading of `topic`, as its membership says. Returns true if the topic is held
-    /// for the gate from now on.
+    /// Starts or updates a connected session's reading of `topic` if it is a member, and stops it otherwise. Returns
+    /// true if the reader now begins to wait for an access check. Does nothing if the session is not connected here.
     pub(crate) fn follow(&mut self, session: SessionId, topic: TopicKey, topics: &Topics) -> bool {
         let Some(key) = self.key_of(session) else { return false };
         let (_, attachment) = &mut self.entries[key.index];
@@ -171,7 +171,8 @@ impl Attachments {
         }
     }
 
-    /// Updates the positions of all attachments after origins were retired.
+    /// Removes retired (dead) nodes from the read positions of all connected clients. It works in batches, and first
+    /// loads each batch into the processor's cache.
     pub(crate) fn retire(&mut self, retired: &Retired<'_>) {
         let mut rest = self.entries.iter_mut().map(|(_, (_, attachment))| attachment).peekable();
         while rest.peek().is_some() {
@@ -223,7 +224,8 @@ impl Attachments {
         }
     }
 
-    /// Lends an attachment's reader to a live topic, if it has read all of `log`.
+    /// Lends a client's reader to a live topic, where it reads without the core's lock. `waiter` is what wakes the
+    /// client there. Returns `None` if the reader cannot be lent, for example because it has not read all of `log`.
     pub(crate) fn lend<W: Clone>(
         &mut self,
         key: AttachmentKey,

@@ -55,7 +55,11 @@ impl Bookmark {
         token.iter().filter(|&(origin, next)| !is_further(origin, next)).collect()
     }
 
-    /// Creates the bookmark of a client that has sent `token`, on a node that has the operations `known`.
+    /// Creates the bookmark of a client that has connected to the topic `path` with the position `token`.
+    ///
+    /// The bookmark keeps the token's further entries, which carry the bit `FURTHER` and say what the client has of
+    /// other topics. An ordinary entry becomes a further one if it is ahead of `known`, the operations that this node
+    /// has. So the client does not get those messages again once they arrive here.
     pub(crate) fn new(path: TopicName, token: &Position, known: &Position, now: Instant) -> Self {
         let mut bookmark = Self {
             path,
@@ -79,8 +83,11 @@ impl Bookmark {
         bookmark
     }
 
-    /// Removes the messages that the client has, and notes the others as sent. A new session has joined its other
-    /// topics afresh, so it gets all of their messages, such as a last value.
+    /// Removes from `entries` the messages that the client had when it connected. Records the remaining ones as sent,
+    /// if they are of other topics than that of its path. Forgets records that have not changed for `KEPT`.
+    ///
+    /// A new session (`is_resumed` is false) has joined its other topics afresh, so it gets all of their messages, such
+    /// as a last value.
     pub(crate) fn send(&mut self, entries: &mut Vec<Arc<Entry>>, is_resumed: bool, now: Instant) {
         if self.at_connect != Position::new() {
             let may_have = |entry: &Entry| is_resumed || *entry.topic() == self.path;
@@ -116,8 +123,11 @@ impl Bookmark {
         })
     }
 
-    /// Returns the client's token after everything that was sent. `given` is its position in the topic of its path, if
-    /// it reads that. Returns `None` without `given`, unless the client was sent messages of other topics.
+    /// Returns the position token with which the client can resume after everything that it was sent.
+    ///
+    /// The token has `given`, the position in the topic of the client's path, if it reads that. It also has the entries
+    /// for other topics and the count of their messages, unless it would get too long. Returns `None` if there is
+    /// neither `given` nor a message of another topic.
     pub(crate) fn token(&self, given: Option<&Position>) -> Option<Position> {
         let mut further = self.further_part();
         if self.count > 0 {
@@ -128,7 +138,8 @@ impl Bookmark {
         Some(if further.iter().count() <= Position::MAX_ORIGINS { further } else { given.clone() })
     }
 
-    /// Turns the token after a message into the token before it.
+    /// Turns the client's position token after the message `entry` into the token before it. For a message of another
+    /// topic than that of the client's path, this also lowers the token's `COUNT` of such messages by one.
     pub(crate) fn step_back(&self, token: &mut Position, entry: &Entry) {
         if *entry.topic() == self.path {
             token.retreat(entry.place());
@@ -141,7 +152,8 @@ impl Bookmark {
         }
     }
 
-    /// Advances the further entry of `origin` to `next`, and makes it the newest. Evicts the oldest one at the limit.
+    /// Records that the client has the messages before `next` of `origin`, an id that stands for one node in one topic.
+    /// The record becomes the newest in `further`. Beyond `MAX_FURTHER`, the oldest one is evicted.
     fn advance(&mut self, origin: NodeId, next: Seq, now: Instant) {
         let known = self.further.iter().position(|&(other, ..)| other == origin);
         let before = known.and_then(|index| self.further.remove(index));

@@ -31,7 +31,9 @@ impl DurableReaders {
     /// How many names a cluster remembers.
     pub(crate) const MAX: usize = 10_000;
 
-    /// Returns the name of the record of a subscription. No topic's name contains a line feed.
+    /// Returns the name of the replicated record that stores the progress of the exclusive subscription `name` to
+    /// `topics`. Line feeds separate its parts, because no topic's name contains one. The part of `name` beyond
+    /// `MAX_NAME_BYTES` is replaced by its hash.
     pub(crate) fn record_of(topics: &Selection, name: &str) -> Arc<str> {
         let cut = (MAX_NAME_BYTES..name.len()).find(|&at| name.is_char_boundary(at));
         let (start, rest) = name.split_at(cut.unwrap_or(name.len()));
@@ -63,7 +65,8 @@ impl DurableReaders {
         selection_of(record) == Some(Self::jobs())
     }
 
-    /// Sets up to where a subscription has handled its messages, or removes it.
+    /// Sets the position up to which the exclusive subscription with this `record` name has handled its messages.
+    /// `None` removes the subscription. A new one is also indexed by its topic or pattern.
     pub(crate) fn set(&mut self, record: &Arc<str>, handled: Option<Position>) {
         let Some(handled) = handled else { return self.remove(record) };
         if self.positions.insert(Arc::clone(record), handled).is_some() {

@@ -34,7 +34,8 @@ pub(crate) struct HeldReports {
 }
 
 impl HeldReports {
-    /// Holds a report that needs the operation `missing`.
+    /// Keeps a peer's report of read positions until the operation `missing`, to which it refers, has arrived. Reports
+    /// wait in one queue while they come in order and fit. Otherwise they wait by topic.
     pub(crate) fn hold(&mut self, report: Report, missing: MessageId) {
         let is_in_order =
             self.queue.back().is_none_or(|(_, last)| report.as_of.includes(&last.as_of));
@@ -45,8 +46,11 @@ impl HeldReports {
         }
     }
 
-    /// Takes a report whose operations have all arrived. Pass `origin` if no other journal has grown since the last
-    /// call that returned `None`.
+    /// Takes a held report for which this node now has all operations, or returns `None`. Of two such reports on one
+    /// topic, only the later is returned. A report that still lacks an operation goes on waiting for that one.
+    ///
+    /// To shorten the search, pass `origin` if only that node's journal has grown since the last call that returned
+    /// `None`.
     pub(crate) fn pop(&mut self, origin: Option<NodeId>, replica: &Replica) -> Option<Report> {
         if let Some((missing, report)) = self.queue.front_mut()
             && has_arrived(*missing, replica)

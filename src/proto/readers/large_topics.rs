@@ -39,7 +39,9 @@ impl LargeTopics {
         self.own.clear();
     }
 
-    /// Updates a session in the index of `topic`, if there is one. Returns whether peers need a new report.
+    /// Updates a session's read position in the index that a large topic keeps of this node's sessions. Removes it
+    /// there if the session has left or moved to another node. Returns true if an indexed position has changed or was
+    /// removed, so that peers need a new report. Returns false if the topic has no index.
     pub(crate) fn index(&mut self, session: SessionId, topic: TopicKey, replica: &Replica) -> bool {
         let Some(index) = self.own.get_mut(&topic) else { return false };
         let is_own = replica.owner(session) == Some(replica.origins().own());
@@ -50,6 +52,8 @@ impl LargeTopics {
     }
 
     /// Returns a report on how far this node's sessions have read `topic`, if it has any there.
+    ///
+    /// A topic with up to `at_once` members is scanned. A larger one gets an index, so that later reports need no scan.
     pub(crate) fn report_on(
         &mut self,
         key: TopicKey,

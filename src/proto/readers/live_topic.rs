@@ -167,7 +167,8 @@ impl<W: Clone> LiveTopic<W> {
         self.readers.iter().map(|(place, (reader, _))| Loan { key: reader.key, place }).collect()
     }
 
-    /// Adds a reader that has everything before `sent`. Returns `None` if it is not at the end.
+    /// Adds a reader whose client has all messages before `sent`, and returns its loan. `waiter` wakes the client when
+    /// a message arrives. Returns `None` if there are other readers, and this one is not at the end of their messages.
     pub(in crate::proto) fn admit(
         &mut self,
         reader: LentReader,

@@ -101,6 +101,8 @@ pub(in crate::proto) struct Subscriptions {
 
 impl Subscriptions {
     /// Adds a subscription. Returns its key, and the position at which it begins.
+    ///
+    /// `since` is the current time of day, if that is known.
     pub(in crate::proto) fn insert(
         &mut self,
         selection: Selection,
@@ -159,7 +161,8 @@ impl Subscriptions {
         }
     }
 
-    /// Makes an exclusive subscription wait, because another one reads. It will resume at another position.
+    /// Makes an exclusive subscription a standby, because another one is the active reader. Its queued gaps are
+    /// dropped, as it will resume at another position.
     pub(in crate::proto) fn wait(&mut self, key: SubscriptionKey) {
         self.wake(key); // The subscriber must learn that it is no longer the active reader.
         if let Some(subscription) = self.all.get_mut(&key)
@@ -173,7 +176,8 @@ impl Subscriptions {
         }
     }
 
-    /// Activates an exclusive subscription at `from`, but not before what it has confirmed itself.
+    /// Makes an exclusive subscription the active reader, and wakes it. It starts at `from`, but not before what it has
+    /// confirmed itself. Its reading state is rebuilt, unless it still stands at its start position and that is `from`.
     pub(in crate::proto) fn resume(
         &mut self,
         key: SubscriptionKey,
@@ -233,7 +237,8 @@ impl Subscriptions {
         Some(&self.all.get(&key)?.exclusive.as_ref()?.handled)
     }
 
-    /// Stops delivering to an exclusive subscription. Returns `None` if it is not the active reader.
+    /// Stops delivering to an exclusive subscription, and counts everything that it was given as handled. Returns an
+    /// empty list as the result of its read, or `None` if it is not the active reader.
     pub(in crate::proto) fn finish(&mut self, key: SubscriptionKey) -> Option<Vec<Reading>> {
         let subscription = self.all.get_mut(&key)?;
         let exclusive =
@@ -310,7 +315,9 @@ impl Subscriptions {
         }
     }
 
-    /// Wakes all subscribers after a snapshot was restored. `before` is this node's earlier position.
+    /// Wakes all subscribers after a snapshot was restored. `before` is this node's earlier position. If that names no
+    /// other node, this node has just joined its cluster, and subscriptions that began with `StartAt::Now` skip the
+    /// snapshot's messages of retired nodes.
     pub(in crate::proto) fn handle_restored(&mut self, before: &Position, replica: &Replica) {
         // The first snapshot from a cluster brings the older messages of its topics.
         if before.iter().all(|(origin, _)| origin == replica.origins().own()) {
@@ -333,7 +340,8 @@ impl Subscriptions {
         self.hold(topic, &replica.topics().get(topic).name, replica.settled(topic))
     }
 
-    /// Does the same as [`read_by_all`](Self::read_by_all), but includes the exclusive subscriptions of all nodes.
+    /// Returns the position up to which all readers have a topic's messages, or `None` if it has no readers. Unlike
+    /// [`read_by_all`](Self::read_by_all), this includes the exclusive subscriptions of all nodes.
     pub(in crate::proto) fn had_by_all(
         &self,
         topic: TopicKey,
@@ -356,6 +364,8 @@ impl Subscriptions {
 
     /// Lowers `settled`, the position up to which all sessions have a topic's messages, to what all
     /// subscriptions have read.
+    ///
+    /// `None`, as argument or as result, means that no reader needs any message of the topic.
     pub(in crate::proto) fn hold(
         &self,
         key: TopicKey,

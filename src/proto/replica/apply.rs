@@ -14,6 +14,9 @@ use crate::{
 
 impl Replica {
     /// Applies the effect of an operation that is already counted as applied.
+    ///
+    /// An operation on a session that is not known yet is buffered until the session is. A `Published` operation has no
+    /// effect here, because `apply` stores its message.
     pub(in crate::proto) fn fold(&mut self, id: MessageId, op: Op, now: Instant) {
         if let Some(session) = op.concerned()
             && !self.sessions.contains_key(&session)
@@ -98,7 +101,8 @@ impl Replica {
         }
     }
 
-    /// Marks a push as handled by operation `by`. Reports the end of another node's run if this node owns the session.
+    /// Marks a push as handled by the operation `by`. If another node has run the handler and this node owns the
+    /// session, queues `Change::RunEnded`, because the session's next push may be waiting for that.
     fn apply_handled(&mut self, session: SessionId, key: &PushKey, by: MessageId, now: Instant) {
         let own = self.origins.own();
         let Some(known) = self.known_mut(session) else { return };
@@ -108,7 +112,8 @@ impl Replica {
         }
     }
 
-    /// Merges what is known of a record.
+    /// Merges a version of the replicated record `name`, and queues a change if the record has changed. For the record
+    /// of an exclusive subscription, the two versions are also combined into one value (`merged`).
     pub(in crate::proto) fn apply_record(&mut self, name: &Arc<str>, record: Record) {
         let merged = ReaderRecord::merged(name, &record, self);
         let is_set = self.records.merge(name, record);
@@ -165,6 +170,8 @@ impl Replica {
 
     /// Keeps an operation on a session that is not known yet. For example, a handler on a node that
     /// does not own the session may have let it join a topic.
+    ///
+    /// For a closed session, the operation is dropped, except that its tombstone still records a handled push.
     fn buffer_early_op(&mut self, session: SessionId, id: MessageId, op: Op) {
         if !self.tombstones.contains_key(&session) {
             self.early_ops.push_back((session, id, op));
@@ -176,8 +183,10 @@ impl Replica {
         }
     }
 
-    /// Applies a leave. There may be no membership, because another node has let the session depart after
-    /// an earlier leave. Then the session has received everything, and departs after this leave as well.
+    /// Records that a session has left `topic`, and still gets the messages before `until`.
+    ///
+    /// There may be no membership, because another node has removed it after an earlier leave. Then the session has
+    /// received everything, so the new membership counts as acknowledged up to `until`.
     pub(super) fn apply_leave(
         &mut self,
         id: SessionId,
@@ -205,6 +214,10 @@ impl Replica {
     }
 
     /// Adds a session, or merges `state` into the known one.
+    ///
+    /// The later claim decides which node owns the session. Attributes, departures and memberships are merged. A
+    /// membership that this node has already seen and removed is not added again. If a direct message arrived before
+    /// the session, the session now joins its private topic.
     pub(super) fn upsert(&mut self, state: SessionState) {
         let SessionState { mut session, memberships, departed, attributes } = state;
         let id = session.id;
@@ -269,6 +282,9 @@ impl Replica {
     }
 
     /// Adds a membership or merges it into the known one, unless the session is closed or has departed since.
+    ///
+    /// The membership's positions are first converted for this node's log. Queues a change for the membership, and
+    /// another if it has become, or ceased to be, a channel.
     pub(super) fn merge_member(
         &mut self,
         session: SessionId,

@@ -45,8 +45,10 @@ impl Replica {
         self.before_pause = self.known.clone();
     }
 
-    /// Returns the snapshot parts for the recently closed sessions. A node that has a close may have deferred it, and still
-    /// needs to know which pushes are handled.
+    /// Returns the snapshot parts for the recently closed sessions, for a peer at position `have`.
+    ///
+    /// A close that names the pushes which its node `knew` is included even if the peer has it. The peer may have
+    /// deferred that close, and still needs to know which pushes are handled.
     pub(in crate::proto) fn closed_parts(&self, have: &Position) -> Vec<SnapshotPart> {
         let needed = self
             .tombstones
@@ -62,8 +64,11 @@ impl Replica {
         needed.map(part).collect()
     }
 
-    /// Applies a close. It ends every claim, earlier or later, so the outcome does not depend on the order of arrival.
-    /// `knew` is `None` for the close of an earlier version.
+    /// Closes a session, whichever node has claimed it, so the outcome does not depend on the order of arrival.
+    ///
+    /// `knew` covers the operations that the closing node had. If the session has open pushes beyond that, the close is
+    /// deferred until they are handled. `knew` is `None` for the close of an earlier version. Then only the session's
+    /// owner defers it, for pushes that arrived after its last pause.
     pub(super) fn apply_close(
         &mut self,
         id: SessionId,
@@ -93,7 +98,10 @@ impl Replica {
         self.replace_with_tombstone(id, closed, knew, now);
     }
 
-    /// Applies the close of a snapshot. The pushes that are `handled` may have been accepted a second time, or after it.
+    /// Applies a session's close that came in a snapshot. `knew` covers the operations that the closing node had.
+    ///
+    /// The pushes whose keys are `handled` are finished first, so that they do not defer the close. `knew` may not
+    /// cover them, because they may have been accepted a second time, or after the close.
     pub(super) fn merge_close(
         &mut self,
         id: SessionId,
@@ -140,8 +148,11 @@ impl Replica {
         }
     }
 
-    /// Ends a session that a snapshot lacks, although its sender knew the claim. The sender has forgotten the close, which
-    /// is therefore old. Only a push that has waited through a pause of this node can be as old.
+    /// Ends a session that a snapshot lacks, although its sender, at position `view`, knew the session. So the sender
+    /// has closed it long ago, and has forgotten the close.
+    ///
+    /// If this node owns the session, the close waits for the open pushes that the sender cannot have handled. It can
+    /// have handled only those that this node already had before its last pause.
     pub(super) fn close_absent(&mut self, id: SessionId, view: &Position) {
         let own = self.origins.own();
         let is_known = |replica: &Self, push| {
@@ -175,7 +186,9 @@ impl Replica {
         self.changes.push_back(Change::CloseDeferred(id));
     }
 
-    /// Replaces a session with its tombstone.
+    /// Removes a session, and keeps a tombstone with what is still needed of it. Drops its buffered operations. `knew`
+    /// covers the operations that the closing node had, if the close says so. If a tombstone exists already, only its
+    /// `knew` is extended.
     fn replace_with_tombstone(
         &mut self,
         id: SessionId,

@@ -51,6 +51,7 @@ pub(super) struct Retirements {
 }
 
 impl Origins {
+    /// Creates the record of which nodes' journals are active or retired. At first, only this node, `own`, is alive.
     pub(super) fn new(own: NodeId) -> Self {
         Self {
             own,
@@ -95,7 +96,8 @@ impl Replica {
         after.iter().filter(|&(node, _)| node != self.origins.own()).count() <= Position::MAX_OTHERS
     }
 
-    /// Notes that an operation of `origin` was applied.
+    /// Moves `origin` to the end of the active nodes, because one of its operations was just applied. A new node is
+    /// appended, and retired nodes make room for it in the `known` position if necessary.
     pub(super) fn note_active(&mut self, origin: NodeId) {
         let active = &mut self.origins.active;
         match active.iter().rposition(|&active| active == origin) {
@@ -118,7 +120,9 @@ impl Replica {
         is_free
     }
 
-    /// Retires dead origins that own no sessions, and whose kept messages all readers have.
+    /// Retires the dead nodes `origins`: removes them from this replica's positions, so that positions stay small. They
+    /// must own no sessions, and all readers must have their kept messages. Returns what the caller needs to update
+    /// other positions in the same way.
     pub(in crate::proto) fn retire<'a>(&mut self, origins: &'a [NodeId]) -> Retired<'a> {
         for known in self.sessions.values_mut().filter(|known| known.inbox.has_handled()) {
             let inbox = &mut Arc::make_mut(known).inbox;
@@ -210,7 +214,9 @@ impl Replica {
         self.strip(position);
     }
 
-    /// Does the same as [`translate`](Self::translate) for a topic that may not be open.
+    /// Adjusts a position from another node or an earlier time for the retirements of dead nodes here, so that it
+    /// covers the same messages of `topic`. Unlike [`translate`](Self::translate), this also works for a topic that is
+    /// not open.
     pub(crate) fn translate_in(&self, topic: &TopicName, position: &mut Position) {
         match self.topics.find(topic) {
             Some(key) => self.translate(key, position),
@@ -247,8 +253,8 @@ impl Replica {
         self.origins.active.iter().copied().filter(|&origin| !self.is_alive(origin)).collect()
     }
 
-    /// Encodes the retired and the active origins for a snapshot, then the horizons, and then the origins that are
-    /// retired elsewhere. What is empty at the end is left out.
+    /// Encodes three values for a snapshot: the lists of retired and active nodes, the horizons (summaries of forgotten
+    /// topics), and the nodes that only peers have retired so far. Trailing values that are empty are left out.
     pub(in crate::proto) fn encode_origins(&self) -> Bytes {
         let origins = (&self.origins.order, &self.origins.active);
         let mut bytes = rmp_serde::to_vec(&origins).expect("writing to memory does not fail");
@@ -263,8 +269,12 @@ impl Replica {
         bytes.into()
     }
 
-    /// Merges the origins of a snapshot that brings the operations `news`. Those that its sender has retired are
-    /// retired here, too, unless this node has anything of them. They are removed from `news`.
+    /// Merges a snapshot's `encoded` lists of retired and active nodes, and its summaries of forgotten topics. `news`
+    /// covers the operations that the snapshot brings.
+    ///
+    /// A dead node that the sender has retired is retired here too, and removed from `news`, unless this node has
+    /// operations or sessions of it. If it has operations, it only records that a peer has retired that node. Returns
+    /// the nodes that were retired now, and those that the sender has yet to retire.
     pub(super) fn merge_origins(&mut self, mut encoded: &[u8], news: &mut Position) -> Retirements {
         let (retired, active): (Vec<NodeId>, Vec<NodeId>) =
             rmp_serde::from_read(&mut encoded).unwrap_or_default();
@@ -317,7 +327,8 @@ impl Replica {
         }
     }
 
-    /// Forgets where the journals of retired origins end, as far as peers would refuse `known` otherwise.
+    /// Removes retired nodes from the position `known`, oldest first, until it names fewer than `MAX_OTHERS` nodes.
+    /// Peers refuse a position that names too many.
     pub(super) fn limit_known(&mut self) {
         let mut recent = self.origins.order.iter().rev().take(MAX_KNOWN_RETIRED).rev();
         while self.known.iter().count() >= Position::MAX_OTHERS

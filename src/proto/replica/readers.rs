@@ -50,7 +50,8 @@ fn settled(topic: &TopicState, early: &VecDeque<(SessionId, MessageId)>) -> Opti
     }
 }
 
-/// Returns the person who reads a topic, if all its sessions belong to one person and are few.
+/// Returns the only person who reads a topic: a user, or else a guest's session. Returns `None` if the topic has no
+/// readers, several people, or more than `MAX_OWN_SESSIONS` sessions.
 fn only_reader(
     topic: &TopicState,
     sessions: &SharedMap<SessionId, Arc<KnownSession>>,
@@ -58,7 +59,8 @@ fn only_reader(
     if topic.members.len() > MAX_OWN_SESSIONS {
         return None;
     }
-    // A snapshot may bring the messages to a session before that session, and they may outlast it.
+    // The session of a private topic counts as a reader even if it is not a member: its messages can arrive in a
+    // snapshot before the session is known, and remain after it ends.
     let addressee = topic.name.private_session();
     let mut readers = topic.members.keys().chain(&addressee).map(|session| {
         let principal =

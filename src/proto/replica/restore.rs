@@ -54,6 +54,9 @@ impl Replica {
 
     /// Begins to merge a snapshot from a node that knew `view`. Returns `None` if this node already
     /// knows everything within it.
+    ///
+    /// The sender's list of active and retired nodes is merged at once. It is the value of the record with the empty
+    /// name. `news` is `view` without the retired nodes. `try_complete_restore` merges the `parts` afterwards.
     pub(in crate::proto) fn begin_restore(
         &mut self,
         view: Position,
@@ -176,7 +179,11 @@ impl Replica {
         }
     }
 
-    /// Merges a record. One that stands for a decision which this node has missed has that decision's effect.
+    /// Merges a record of a snapshot. Some records stand for a decision, such as a dismissal. If this node has missed
+    /// that operation, its effect is queued in `restoring.missed`.
+    ///
+    /// Records with an empty name are markers, and are not stored. One of them says up to where the sender has
+    /// forgotten decisions.
     fn merge_record(&mut self, restoring: &mut SnapshotMerge, name: &Arc<str>, record: Record) {
         if let Some(forgotten) = Records::read_forgotten(name, &record) {
             if !self.knows(&forgotten) {
@@ -216,7 +223,8 @@ impl Replica {
             && self.topics.by_name(&entry.topic).is_some_and(|topic| topic.log.has_cause_of(entry))
     }
 
-    /// Finishes the merge: removes what the snapshot does not contain, and marks the rest as known.
+    /// Finishes the merge of a snapshot. Removes the sessions and records that its sender knew and no longer has. Then
+    /// counts the snapshot's operations as applied and known, and queues the decisions that this node had missed.
     fn finish_restore(&mut self, restoring: &mut SnapshotMerge, now: Instant) {
         let mut named = std::mem::take(&mut restoring.named);
         named.sort_unstable();
@@ -273,7 +281,10 @@ impl Replica {
         });
     }
 
-    /// Merges a session of a snapshot.
+    /// Merges a session of a snapshot whose sender was at position `view`.
+    ///
+    /// A session that this node knew and no longer has is closed, so it is ignored. A membership that the sender knew
+    /// and no longer lists has ended, so it is removed here, except in the session's private topic.
     fn merge_session(&mut self, state: SessionState, view: &Position, now: Instant) {
         let id = state.session.id;
         match self.state_of(id) {
@@ -295,7 +306,8 @@ impl Replica {
         self.apply_claim(state, now);
     }
 
-    /// Merges the pushes of a session, once all of them are there.
+    /// Merges the pushes and the kept answers that were collected from the snapshot for one session, if there are any.
+    /// Call it only once all parts of that session have been read.
     fn merge_inbox(&mut self, restoring: &mut SnapshotMerge, now: Instant) {
         if let Some((session, mut memory, open)) = restoring.inbox.take() {
             for answer in std::mem::take(&mut memory.answers) {

@@ -7,8 +7,11 @@ use crate::{
 };
 
 impl Replica {
-    /// Returns where a new session continues in `topic`, whose client has the position `from` and the messages `seen`
-    /// since, if it names those. Also returns the gap before that place, unless the topic's log will show it.
+    /// Returns the position at which a new session continues in `topic` for a returning client. The client was at
+    /// `from`, and has received the messages `seen` since, if it reports those.
+    ///
+    /// Also returns a gap if the client may have missed messages of which the topic's log has no trace. If the log
+    /// knows of the dropped messages, its reader reports the gap, and none is returned here.
     pub(crate) fn resume_point(
         &self,
         topic: &TopicName,
@@ -65,8 +68,11 @@ impl Replica {
         origins.peek().is_some() && origins.all(|(origin, _)| self.has_lost(origin, Seq::new(1)))
     }
 
-    /// Returns whether a topic may have had messages after `had` of which no trace is left. A reader that has a
-    /// message of which there is a trace has been there after those.
+    /// Returns whether a reader at position `had` may have missed messages of a topic that this node has since
+    /// forgotten. Only the horizon, a compact summary of all forgotten topics, still hints at those.
+    ///
+    /// The reader has missed none if it has the topic's first kept message, or one of its last dropped ones, because
+    /// those came later.
     pub(in crate::proto) fn is_behind_horizon(&self, topic: &TopicName, had: &Position) -> bool {
         let first = self.topics.by_name(topic).and_then(|topic| topic.log.iter().next());
         let dropped = self.topics.gone(topic).into_iter().flat_map(|gone| gone.last.iter());

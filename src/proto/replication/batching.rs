@@ -47,8 +47,11 @@ pub(crate) struct Batching {
 }
 
 impl Batching {
-    /// Holds a new operation until the next beat, if the node is busy and the batch has room. Returns false if the
-    /// operation must go to all peers now.
+    /// Adds a new operation of `bytes` to the batch that is sent at the next timer tick, if the node is busy and the
+    /// batch has room. Returns false if the operation must go to all peers now.
+    ///
+    /// Each operation advances `paced_until` by `BUSY_EVERY`. The node is busy once that is more than `BUSY_AHEAD` in
+    /// the future. It is capped at twice that, so that the node soon stops being busy when the load ends.
     pub(crate) fn try_hold(&mut self, bytes: usize, now: Instant) -> bool {
         let paced_until = self.paced_until.map_or(now, |until| until.max(now)) + BUSY_EVERY;
         self.paced_until = Some(paced_until.min(now + BUSY_AHEAD * 2));
@@ -107,6 +110,9 @@ pub(crate) struct Coalescing {
 impl Coalescing {
     /// Holds a new message if messages of several topics follow each other closely. Returns true if the message waits
     /// until [`due`](Self::due).
+    ///
+    /// `changes` counts how often the topic has differed from that of the previous message. A pause of `DENSE_WITHIN`
+    /// resets it. At `COALESCE_FROM` changes, messages are held for `COALESCE_FOR`.
     pub(crate) fn try_hold(&mut self, topic: &TopicName, now: Instant) -> bool {
         let Some((then, before)) = self.last.replace((now, topic.clone())) else { return false };
         self.changes = self.changes.saturating_add(u32::from(before != *topic));

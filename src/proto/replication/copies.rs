@@ -41,7 +41,9 @@ struct Awaited {
 }
 
 impl Copies {
-    /// Adds operations that need copies.
+    /// Adds new operations to those for which no peers have been chosen yet to store a copy. Together they need the
+    /// larger number of copies, and go to the readers' nodes of both. `message` stays set only if all of them are
+    /// messages.
     pub(super) fn add(&mut self, new: Unplaced) {
         let Some(all) = &mut self.unplaced else {
             self.unplaced = Some(new);
@@ -82,7 +84,11 @@ impl Copies {
 }
 
 impl Unplaced {
-    /// Returns the peers that keep the copies. `ring` has the linked peers with their round trips, the successor first.
+    /// Chooses up to `self.copies` peers to store a copy of the new operations. `ring` has the linked peers with their
+    /// round-trip times, in the order of their ids, starting after this node.
+    ///
+    /// Peers that get the operations for their readers anyway are preferred, unless their round trip takes over about
+    /// twice that of the ring's first peers. Those first peers fill the remaining places.
     pub(super) fn choose_peers(
         &self,
         ring: impl Iterator<Item = (NodeId, Duration)> + Clone,

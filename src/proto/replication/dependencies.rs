@@ -60,8 +60,8 @@ pub(crate) struct Dependencies {
 }
 
 impl Dependencies {
-    /// Returns the operation that orders this node's next ones after those of `origin` before `next`, unless
-    /// its journal has one already.
+    /// Returns a `Follows` operation for this node's journal. It makes peers apply this node's later operations only
+    /// after those of `origin` before `next`. Returns `None` if the journal already records that dependency.
     pub(crate) fn follow(&mut self, origin: NodeId, next: Seq) -> Option<Op> {
         let followed = self.followed.entry(origin).or_default();
         if *followed >= next {
@@ -71,7 +71,11 @@ impl Dependencies {
         Some(Op::Follows { after: MessageId::new(origin, Seq::new(next.get() - 1)) })
     }
 
-    /// Returns whether an operation must wait for a dependency. Dead nodes are forgotten after `dead_kept`.
+    /// Returns whether the operation `id` must be deferred: earlier operations of its origin wait already, or it
+    /// `Follows` an operation that this node lacks.
+    ///
+    /// The wait ends if the missing operation's node is retired, or has been dead for `dead_kept`. It ends sooner if no
+    /// peer can supply the operation, and its node has been dead for `GIVE_UP_AFTER` or a peer has given up on it.
     pub(crate) fn must_wait(
         &self,
         id: MessageId,
@@ -180,6 +184,9 @@ impl Dependencies {
 
     /// Returns the operation to apply in place of `op`, the next one of its origin. That is `op` itself, unless it is
     /// [in doubt](DoubtedOperations). Then `op` is set aside, and the result is [`Op::Unknown`].
+    ///
+    /// A `Handled` operation is in doubt if its node's journal depends on an operation that this node gave up waiting
+    /// for. The handler's messages may then be lost, so the push must stay open.
     pub(crate) fn suspend_if_in_doubt(&mut self, id: MessageId, op: Op, replica: &Replica) -> Op {
         if let Op::Follows { after } = op {
             let mut followed = Position::new();

@@ -122,7 +122,8 @@ impl Disk {
         }
     }
 
-    /// Queues a tick for the disk, if its last one is older than `pause`.
+    /// Queues a tick, a record of the running time and the time of day, for the disk. Does nothing without a store, or
+    /// if the last tick is at most `pause` old.
     pub(in crate::proto) fn record_time(
         &mut self,
         pause: Duration,
@@ -151,6 +152,9 @@ impl Disk {
     }
 
     /// Queues the read positions of all nodes' sessions for the disk, if that is due.
+    ///
+    /// One call covers up to `at_most` topics. The final call before the node stops (`is_last`) covers all that have
+    /// changed.
     pub(crate) fn record_progress(
         &mut self,
         replica: &Replica,

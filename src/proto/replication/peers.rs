@@ -233,7 +233,8 @@ impl Peers {
             .all(|stored| stored == end || stored.get() == 0)
     }
 
-    /// See [`Core::heard_of`](crate::proto::Core::heard_of).
+    /// Returns the position that covers all operations which any linked, reachable peer has reported as stored, without
+    /// those of retired nodes. See [`Core::heard_of`](crate::proto::Core::heard_of).
     pub(crate) fn heard_of(&self, replica: &Replica) -> Position {
         let mut heard_of = Position::new();
         for peer in self.all.values().filter(|peer| peer.linked && !peer.unreachable) {
@@ -278,6 +279,8 @@ impl Peers {
     }
 
     /// Queues a request or an answer for a peer.
+    ///
+    /// The frame is dropped if the peer is unknown, or if its queue is full.
     pub(crate) fn push_control(&mut self, peer: NodeId, frame: Encoded) {
         if let Some(peer_state) = self.all.get_mut(&peer)
             && peer_state.control.len() < MAX_CONTROL
@@ -313,6 +316,9 @@ impl Peers {
 
     /// Schedules sending this node's stored position to all linked peers: at once if `is_urgent`, and otherwise soon,
     /// in one cumulative confirmation.
+    ///
+    /// Each linked peer beyond the third adds `HAVE_WITHIN_EACH` to the delay, so that a large cluster sends fewer
+    /// confirmations. A peer's progress lane is woken unless its timer fires by then anyway.
     pub(crate) fn confirm(&mut self, is_urgent: bool, now: Instant) {
         if !is_urgent && self.all.values().all(|peer| !peer.linked || peer.have_at.is_some()) {
             return;
@@ -338,6 +344,10 @@ impl Peers {
     }
 
     /// Takes the confirmation and the reports that are due for a peer.
+    ///
+    /// The confirmation is a `have` frame. If this node's stored position is due, the frame has that position. If the
+    /// peer has only asked for a confirmation, it names just the peer's journal and this node's last urgent operation.
+    /// Reports stay queued while their lane is busy.
     pub(crate) fn transmit_progress(
         &mut self,
         peer: NodeId,

@@ -116,7 +116,8 @@ impl Recorder {
         Self { has_gap: true, ..Self::default() }
     }
 
-    /// Adds a record.
+    /// Queues a record for the disk. If more than `MAX_WAITING_BYTES` are waiting, recording is interrupted
+    /// (`has_gap`): records are then only counted, until the next checkpoint saves the whole state.
     pub(in crate::proto) fn push(&mut self, record: Encoded) {
         self.count += 1;
         if self.has_gap {
@@ -156,8 +157,9 @@ impl Recorder {
         self.topics.insert(topic);
     }
 
-    /// Takes `at_most` of the topics whose acknowledgements must be stored now. `is_last` marks the final call,
-    /// which takes all.
+    /// Takes up to `at_most` topics whose changed read positions must be stored now. Changed topics become due
+    /// together, every `PROGRESS_EVERY`, and wait in `round` until they are taken. The final call (`is_last`) takes
+    /// all. Returns none while recording is interrupted until the next checkpoint (`has_gap`).
     pub(in crate::proto) fn poll_progress(
         &mut self,
         is_last: bool,
@@ -210,7 +212,9 @@ impl Recorder {
         Some(Work { records, checkpoint, up_to })
     }
 
-    /// Notes that the records of a [`Work`] are on the disk.
+    /// Records that the records of a [`Work`] are on the disk, so that everything before `up_to` is durable. If earlier
+    /// records were dropped, they become durable only with the checkpoint that closes that gap. Does nothing while the
+    /// store is suspended.
     pub(in crate::proto) fn handle_stored(&mut self, up_to: Recorded) {
         if self.is_suspended {
             return;

@@ -98,6 +98,9 @@ impl Records {
     const EXPIRE_EVERY: Duration = Duration::from_secs(3_600);
 
     /// Merges another node's version of a record. Returns true if that has changed the value or its time.
+    ///
+    /// The version with the higher rank wins. A version without a value is a removal. It is remembered in one of two
+    /// bounded lists: `cancelled` if it has the number of a new setting, and `finished` if it has that of an update.
     pub(in crate::proto) fn merge(&mut self, name: &Arc<str>, record: Record) -> bool {
         self.last_number = self.last_number.max(record.number);
         if let Some(known) = self.known.get_mut(name)
@@ -243,6 +246,8 @@ impl Records {
         gone
     }
 
+    /// Removes the record `name` without a trace. If it stood for a dismissal or a resumption, `forgotten_decisions`
+    /// advances past its operation, so that a snapshot can show a peer that it has missed such a decision.
     fn forget(&mut self, name: &Arc<str>) {
         if let Some(record) = self.known.remove(name) {
             self.bytes -= cost(name, &record);
@@ -252,7 +257,9 @@ impl Records {
         }
     }
 
-    /// Returns the snapshot part that says up to where decisions are forgotten, if any are. Earlier versions ignore it.
+    /// Returns the snapshot part with the position up to which this node has forgotten the records of dismissals and
+    /// resumptions. Returns `None` if it has forgotten none. The part is a record with an empty name, the marker number
+    /// `FORGOTTEN` and dummy values, so that earlier versions ignore it.
     pub(in crate::proto) fn forgotten_part(&self) -> Option<SnapshotPart> {
         (self.forgotten_decisions != Position::new()).then(|| SnapshotPart::Record {
             name: "".into(),

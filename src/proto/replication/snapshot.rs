@@ -74,8 +74,11 @@ struct Log {
 }
 
 impl Snapshot {
-    /// Creates a snapshot for a node at position `have`. `number` must be larger than that of every
-    /// earlier snapshot of this node. Without `now`, no age grows.
+    /// Creates a snapshot of `replica` for a node at position `have`, without the messages that this position covers.
+    /// `number` must be larger than that of every earlier snapshot of this node.
+    ///
+    /// Each message carries its age at `now`. With `None`, it keeps the age last recorded. `members` is indexed by
+    /// topic key, and each log has the position up to which the topic has `lost` messages, if it has lost any.
     pub(in crate::proto) fn new(
         replica: &Replica,
         number: u64,
@@ -185,7 +188,8 @@ impl Iterator for Snapshot {
 /// How many keys of published messages a part has at most.
 const KEYS_IN_PART: usize = 1_000;
 
-/// Returns the parts with the keys of published messages.
+/// Returns the snapshot parts with the idempotency keys of published messages, and their ages at `now`. Each part has
+/// up to `KEYS_IN_PART` keys of one topic.
 fn key_parts(replica: &Replica, now: Option<Instant>) -> Vec<SnapshotPart> {
     let mut parts: Vec<SnapshotPart> = Vec::new();
     for ((of, key), id, age) in replica.keys.iter(now) {
@@ -206,7 +210,9 @@ fn key_parts(replica: &Replica, now: Option<Instant>) -> Vec<SnapshotPart> {
     parts
 }
 
-/// Returns the parts that follow the messages.
+/// Returns the parts of a snapshot that follow its messages. They say what each topic has lost or dropped, which
+/// messages are withdrawn, and which topics are closed. Then come the idempotency keys, the replicated records, and the
+/// end with this node's position. Ages are measured at `now`. With `None`, records have the age zero.
 fn trailing_parts(replica: &Replica, now: Option<Instant>) -> Vec<SnapshotPart> {
     let lost = replica.topics().forgotten_lost();
     let lost =
@@ -274,6 +280,7 @@ pub(in crate::proto) struct IncomingSnapshot {
 }
 
 impl IncomingSnapshot {
+    /// Begins to receive the peer's snapshot with this `number`, whose first part arrives `now`.
     pub(in crate::proto) fn new(number: u64, now: Instant) -> Self {
         Self {
             number,

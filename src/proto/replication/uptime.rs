@@ -74,8 +74,9 @@ impl Uptime {
         std::mem::take(&mut self.replay)
     }
 
-    /// Adopts a peer's total if it is higher. If the cluster has run while this node's store was not in use, returns
-    /// when the store was loaded, and how much running time the store has missed.
+    /// Adopts the cluster's total running time from a peer's `tick`, if that is higher than this node's. The difference
+    /// may show that the cluster has run while this node's store was not in use. In that case, returns when the store
+    /// was loaded, and how much running time it has missed. Returns `None` if that is less than `PRECISION`.
     pub(in crate::proto) fn handle_peer(
         &mut self,
         tick: Tick,
@@ -99,7 +100,8 @@ impl Uptime {
         Tick { total: self.before.saturating_add(run), ..Tick::default() }
     }
 
-    /// Returns a tick for the store, if its last one is older than `pause`.
+    /// Returns a tick, a record of the running time, to write to the store. Returns `None` if the last one is at most
+    /// `pause` old. The first call only starts the timer.
     pub(in crate::proto) fn poll_store(&mut self, pause: Duration, now: Instant) -> Option<Tick> {
         let elapsed = now.saturating_duration_since(*self.stored_at.get_or_insert(now));
         if elapsed <= pause {
@@ -132,7 +134,8 @@ impl Replay {
         Some(self.age_of(id).saturating_add(self.downtime?).saturating_sub(PRECISION))
     }
 
-    /// Returns the time since an operation was stored, or since the checkpoint if that has it.
+    /// Returns how much running time the store has recorded since the operation `id` was written. For an operation that
+    /// is part of the checkpoint, returns the time since the checkpoint.
     pub(in crate::proto) fn age_of(&self, id: MessageId) -> Duration {
         match self.stored.range(..=id).next_back() {
             Some((first, &stored)) if first.origin == id.origin => {

@@ -27,7 +27,8 @@ impl TopicLog {
         stored.checked_add(self.history.kept_for.saturating_sub(entry.age))
     }
 
-    /// Returns all entries, oldest first, each with the time for which it has been kept by `now`.
+    /// Returns all entries, oldest first, each with its age: the time for which other nodes had kept it, plus the time
+    /// that it has been here by `now`. With `None`, only the first part counts.
     pub(in crate::proto) fn aged(
         &self,
         now: Option<Instant>,

@@ -77,7 +77,9 @@ impl Order {
         self.ends.get(origin)
     }
 
-    /// Counts an entry that leaves the log.
+    /// Updates the counts of duplicates for an entry that leaves the log. Entries are duplicates if they have the same
+    /// cause: the push or the key that published them. If the log is now empty (`is_last`), resets everything except
+    /// the latest time.
     pub(super) fn remove(&mut self, entry: &Entry, is_last: bool) {
         if let Some(cause) = entry.cause().filter(|_| !self.causes.is_empty())
             && let btree_map::Entry::Occupied(mut count) = self.causes.entry(hash(cause))
@@ -95,7 +97,8 @@ impl Order {
 }
 
 impl TopicLog {
-    /// Returns the time for a new message of `node`, whose clock says `since_1970`.
+    /// Returns the timestamp for a new message of `node`, whose clock says `since_1970`. It follows the timestamp of
+    /// the topic's latest message, even if that message was dropped.
     pub(in crate::proto) fn next_time(
         &self,
         since_1970: Duration,
@@ -108,6 +111,9 @@ impl TopicLog {
 
     /// Updates the order for an entry that is about to be appended. Gives the entry a new time if it has none, or one
     /// that contradicts the order of its origin.
+    ///
+    /// Also records the latest time, whether the entry leaves the log unsorted, and whether a history already has an
+    /// entry with the same cause (the push or the key that published it).
     pub(super) fn track_order(&mut self, entry: &mut Entry, now: Instant) {
         let origin = entry.id.origin;
         if entry.time == Time::NONE
@@ -150,7 +156,8 @@ impl TopicLog {
         cause.is_some_and(|cause| self.order.causes.get(&hash(cause)) > Some(&1))
     }
 
-    /// Returns whether a push has published this message twice, and `had` covers a copy that was for `session`.
+    /// Returns whether `entry` is a duplicate for `session`: the same push has published another copy for that session,
+    /// and the session's position `had` covers that copy. Messages with an idempotency key never count here.
     pub(in crate::proto) fn repeats(
         &self,
         entry: &Entry,
@@ -175,8 +182,9 @@ impl TopicLog {
         self.order.may_be_unsorted && self.history.messages > 0
     }
 
-    /// Sorts the first entries, as far as `read` covers them. No reader needs them, so its cursor may pass any of
-    /// them. Returns the number of these entries.
+    /// Sorts by time the entries at the front of the log that all readers have read, and returns their number.
+    /// Reordering them is safe, because no reader needs them. `read` is the position that all readers have reached, or
+    /// `None` if there are no readers.
     pub(in crate::proto) fn sort(&mut self, read: Option<&Position>) -> usize {
         let is_read = |entry: &&Arc<Entry>| read.is_none_or(|read| read.covers(entry.place()));
         let count = self.iter().take_while(is_read).count();
@@ -203,7 +211,11 @@ impl TopicLog {
         kept.last().map(|entry| entry.rank())
     }
 
-    /// Returns the history, the latest message first. Of messages with one cause, it has only the first.
+    /// Returns the history, the latest message first, without duplicates.
+    ///
+    /// Messages are duplicates if they have the same cause: the push or the key that published them. Only the earliest
+    /// is returned, unless the cause was used again so much later that it counts as new. If this node has emptied a
+    /// message as a duplicate, the message is returned with its original payload.
     pub(crate) fn latest_first(&self) -> Box<dyn Iterator<Item = Arc<Entry>> + '_> {
         if !self.order.may_be_unsorted && self.order.repeats == 0 {
             return Box::new(self.iter().rev().map(Entry::unemptied));
@@ -230,7 +242,9 @@ impl TopicLog {
         Box::new(shown.into_iter().rev().map(Entry::unemptied))
     }
 
-    /// Returns the place of the entry that gives a reader the latest message.
+    /// Returns the id under which positions list the topic's latest message for all readers, or `None` if there is
+    /// none. If this node has emptied that message as a duplicate, returns the id of the copy that still has
+    /// recipients.
     pub(in crate::proto) fn last_value(&self) -> Option<MessageId> {
         self.latest_first().filter(|latest| latest.to.include_application()).find_map(|latest| {
             let is_latest = |entry: &&Arc<Entry>| entry.id == latest.id && !entry.to.are_none();

@@ -30,7 +30,9 @@ impl TopicLog {
         self.past_end.max(self.gone.past_end())
     }
 
-    /// Prepares [`is_surely_read`](Self::is_surely_read) for these origins. Returns how many entries were scanned.
+    /// Caches a position that covers all entries up to the last message of `origins`, the nodes that are about to be
+    /// retired. With it, [`is_surely_read`](Self::is_surely_read) needs no scan. Returns how many entries were scanned:
+    /// zero if the cache was sufficient.
     pub(in crate::proto) fn summarize(&mut self, origins: &[NodeId]) -> usize {
         let end = self.end_of_all(origins);
         if end <= self.order.summary.end {
@@ -44,8 +46,11 @@ impl TopicLog {
         self.len()
     }
 
-    /// Returns true if none of `origins` is [needed](Self::needed_origins). It scans no entry, so it may also return
-    /// false in that case.
+    /// Returns true if all readers certainly have the messages of `origins`, and all earlier ones. `read` returns the
+    /// position that all readers have reached, or `None` if there are no readers.
+    ///
+    /// This is a quick form of [`needed_origins`](Self::needed_origins) that uses only the cached summary. So false
+    /// means "unknown".
     pub(in crate::proto) fn is_surely_read(
         &self,
         origins: &[NodeId],
@@ -66,7 +71,8 @@ impl TopicLog {
         origins.iter().map(|&origin| self.order.end_of(origin)).max().unwrap_or_default()
     }
 
-    /// Returns the origins whose messages cannot move to the past yet, if readers have everything before `read`.
+    /// Returns the nodes that cannot be retired yet: those with a message that is no older than the earliest unread
+    /// one. `read` is the position that all readers have reached, or `None` if there are no readers.
     pub(in crate::proto) fn needed_origins(&mut self, read: Option<&Position>) -> Vec<NodeId> {
         let count = self.sort(read);
         let first_unread = self.iter().skip(count).map(|entry| entry.time).min();
@@ -78,8 +84,10 @@ impl TopicLog {
         origins
     }
 
-    /// Returns the other origins with kept or lost messages that the past would pass at the retirement of `origin`.
-    /// A position that does not name one of them would then cover its messages.
+    /// Returns the other nodes whose kept or lost messages are so early that retiring `origin` would hide them.
+    ///
+    /// The retirement advances the `PAST` entry of positions beyond the times of the messages of `origin`. That entry
+    /// also covers the earlier messages of each dead node that a position does not name.
     pub(in crate::proto) fn origins_before(&self, origin: NodeId) -> BTreeSet<NodeId> {
         let Some(passed) = self.times_passed_by(origin) else { return BTreeSet::new() };
         let kept = self.iter().map(|entry| (entry.id, entry.time));
@@ -124,7 +132,8 @@ impl TopicLog {
         preload::touch(self.gone.last.time());
     }
 
-    /// [Preloads](preload) the entries that the retirement of `origins` reads.
+    /// [Loads into the processor's cache](preload) the first entries, which the retirement of the nodes `origins` is
+    /// about to read. Does nothing if the log has no messages of those nodes.
     pub(in crate::proto) fn preload_entries(&self, origins: &[NodeId]) {
         if origins.iter().any(|&origin| self.order.end_of(origin) > Seq::FIRST) {
             for entry in self.iter().take(preload::PER_ITEM) {
@@ -134,8 +143,10 @@ impl TopicLog {
         }
     }
 
-    /// Moves the messages of `origins` to the past, and forgets them otherwise. Returns the number in [`PAST`] that
-    /// all readers have reached by that.
+    /// Retires the dead nodes `origins` in this log. Their kept messages move to the pseudo-origin [`PAST`], where a
+    /// message's number is its time. All other records of these nodes are removed.
+    ///
+    /// Returns the number to which each reader's `PAST` entry must advance, so that it covers what the reader had.
     pub(in crate::proto) fn retire(&mut self, origins: &[NodeId]) -> Seq {
         let mut reached = Seq::FIRST;
         let has_any = self.end_of_all(origins) > Seq::FIRST;
@@ -172,7 +183,8 @@ impl TopicLog {
             && (is_found() || self.may_be_unsorted() && self.find(entry.id).is_some())
     }
 
-    /// Returns the place of a kept message in positions.
+    /// Returns the id under which positions list the message `id`. That is `id` itself, unless the log keeps the
+    /// message and its origin is retired. Then it is the message's number in the pseudo-origin `PAST`.
     pub(in crate::proto) fn place_of(&self, id: MessageId) -> MessageId {
         let has_past = self.past_end > Seq::FIRST;
         let may_be_past = |entry: &&Arc<Entry>| {
@@ -184,6 +196,9 @@ impl TopicLog {
 
     /// Adjusts a position from another node or an earlier time, so that it covers the same messages in this log. Where
     /// that is not possible, the position covers fewer.
+    ///
+    /// Positions differ because nodes retire a dead origin at different moments. Before that, a position names the
+    /// origin. Afterwards, it covers the origin's messages by their times, in its entry for the pseudo-origin `PAST`.
     pub(in crate::proto) fn translate(&self, position: &mut Position, origins: &Origins) {
         let past = position.get(PAST);
         // Without a history, messages move to the past only once all readers have them.

@@ -59,6 +59,9 @@ impl Topics {
 
     /// Empties the least recently used topic whose messages nobody waits for. The caller must
     /// [settle](Self::settle) it, which closes it.
+    ///
+    /// Returns that topic. Returns `None` if no topic without sessions is left, or after `MAX_SKIPPED` topics whose
+    /// messages a subscription still needs.
     pub(in crate::proto) fn empty_least_used(&mut self, readers: &Readers<'_>) -> Option<TopicKey> {
         let mut skipped = 0;
         while skipped < MAX_SKIPPED {
@@ -81,6 +84,10 @@ impl Topics {
     }
 
     /// Drops messages until all logs together take `limit_bytes` or less. Returns the topics that lost some.
+    ///
+    /// It drops in four steps, and stops as soon as the logs fit. First come the topics of single users who exceed a
+    /// fair share, then the least recently used topics without sessions. Next come messages that all readers have, and
+    /// last any messages of the largest users and topics.
     pub(in crate::proto) fn fit(
         &mut self,
         limit_bytes: usize,
@@ -133,7 +140,8 @@ impl Topics {
         }
     }
 
-    /// Returns the shares of people, and those of all other topics.
+    /// Groups the logs by who is charged for their memory. All topics that only one person reads form that person's
+    /// share. Each other topic is a share of its own.
     fn shares(&self, readers: &Readers<'_>) -> Shares {
         let mut shared = Vec::new();
         let mut of_people = BTreeMap::<Identity, MemoryShare>::new();

@@ -15,6 +15,8 @@ impl NameCache {
     /// How many buckets there are for each topic. Then few names share one.
     const BUCKETS_EACH: usize = 8;
 
+    /// Caches `key` as the topic of `name`. If the table is too small for that many topics, a larger, empty one
+    /// replaces it first.
     pub(super) fn note(&mut self, name: &str, key: TopicKey) {
         let buckets = (key.0 + 1) * Self::BUCKETS_EACH;
         if self.0.len() < buckets {
@@ -63,7 +65,8 @@ impl TopicSet {
         self.len
     }
 
-    /// Returns the topics after `after` in ascending order, or all of them.
+    /// Returns the topics of this bit set in ascending order: those after `after`, or all for `None`. Each word has the
+    /// bits of 64 topics.
     pub(super) fn after(&self, after: Option<TopicKey>) -> impl Iterator<Item = TopicKey> {
         let mut at = after.map_or(0, |key| key.0 + 1);
         std::iter::from_fn(move || {

@@ -32,7 +32,9 @@ impl Retired<'_> {
         self.reached.get(topic.0).copied().unwrap_or_default()
     }
 
-    /// Returns the number in the past that a reader of a whole selection has reached.
+    /// Returns how far a reader of all topics in `selection` has read the messages of retired nodes after this
+    /// retirement. The result is a number of the pseudo-origin `PAST`: the highest of any selected topic, open or
+    /// removed.
     pub(in crate::proto) fn reached_in(&self, selection: &Selection, topics: &Topics) -> Seq {
         if let Selection::Topic(topic) = selection {
             return match topics.find(topic) {
@@ -63,7 +65,8 @@ impl Topics {
         end
     }
 
-    /// Does the same as [`end_of`](Self::end_of) for all topics of a selection.
+    /// Returns the position of a reader that has all messages of the topics in `selection`. That is `applied`, plus an
+    /// entry for the pseudo-origin `PAST` that covers the messages of retired nodes.
     pub(crate) fn end_of_all(&self, selection: &Selection, applied: &Position) -> Position {
         if let Selection::Topic(topic) = selection {
             return self.end_of(topic, applied);
@@ -81,8 +84,9 @@ impl Topics {
         self.iter().filter(|(_, topic)| keeps(topic)).map(|(key, _)| key).collect()
     }
 
-    /// [Summarizes](crate::proto::TopicLog::summarize) further logs, with about `at_most` entries. Returns true if all
-    /// logs are summarized.
+    /// Prepares the retirement of the nodes `origins`: each log [caches](crate::proto::TopicLog::summarize) the
+    /// position that its readers must have reached. Stops after scanning about `at_most` entries. Returns true if all
+    /// logs are prepared, and false if another call is needed.
     pub(in crate::proto) fn summarize(&mut self, origins: &[NodeId], at_most: usize) -> bool {
         let mut entries = 0;
         for (_, topic) in &mut self.slots {
@@ -109,7 +113,7 @@ impl Topics {
         self.preload_members(batch);
     }
 
-    /// [Preloads](preload) the positions of the members of some topics.
+    /// [Loads into the processor's cache](preload) the read positions of the first members of each topic in `batch`.
     fn preload_members(&self, batch: &[TopicKey]) {
         // Each loop follows few pointers, so that many of its rounds overlap.
         for key in batch {
@@ -125,7 +129,9 @@ impl Topics {
         }
     }
 
-    /// Moves the messages of these origins to the past, and removes the origins from all positions.
+    /// Retires the dead nodes `origins` in all topics. Their messages move to the pseudo-origin `PAST`, and the
+    /// members' positions no longer name them. Returns what the caller needs to update other positions in the same way.
+    /// The `preload` calls only warm the processor's cache.
     pub(in crate::proto) fn retire<'a>(&mut self, origins: &'a [NodeId]) -> Retired<'a> {
         let mut retired = Retired { origins, reached: vec![Seq::FIRST; self.slots.capacity()] };
         for batch in self.keys_in_memory_order().chunks(preload::BATCH) {
@@ -148,7 +154,8 @@ impl Topics {
         retired
     }
 
-    /// Notes that all sessions have the operations of a retired origin before `next`, because it is back.
+    /// Adds a retired node that has come back to the read positions of all sessions again. Its operations before `next`
+    /// count as acknowledged.
     pub(in crate::proto) fn recall(&mut self, origin: NodeId, next: Seq) {
         // No topic needs a check: these operations are in the past, or gone.
         for batch in self.keys_in_memory_order().chunks(preload::BATCH) {
@@ -180,6 +187,9 @@ impl Topics {
     }
 
     /// Notes the last message of an origin that a topic has dropped on another node, unless it is still kept here.
+    ///
+    /// A message without a time (`Time::NONE`) has no order, so it is recorded only if no other dropped message is
+    /// known.
     pub(in crate::proto) fn handle_last_dropped(
         &mut self,
         topic: &TopicName,
@@ -209,11 +219,13 @@ impl TopicState {
             && !self.members.values().all(|member| self.log.is_known_to(&member.acknowledged))
     }
 
-    /// Returns whether a session has yet to learn that it has lost messages of an origin, or to get earlier ones
-    /// that the origin's retirement would hide.
+    /// Returns whether retiring the dead node `origin` would hide a gap or a message from a member of this topic.
     ///
-    /// A session that `reads_elsewhere` does not count. Its own node may have lost less, or have retired the origin,
-    /// and then never reports such a gap.
+    /// That is so if the member has not yet passed the lost messages of `origin`. It is also so if the member's
+    /// position does not name another node with earlier messages, because it would cover those after the retirement.
+    ///
+    /// A session that `reads_elsewhere`, on another node, does not count. That node may have lost less, or have retired
+    /// the origin, and then never reports such a gap.
     pub(in crate::proto) fn retirement_would_hide(
         &self,
         origin: NodeId,

@@ -57,6 +57,10 @@ impl Reader {
     }
 
     /// Adds the next messages and gaps to `batch`, and deducts the messages from `left`.
+    ///
+    /// The result says whether messages were skipped because the session has them or is not their recipient. A session
+    /// that has left the topic gets only the messages before `until`, and none if that position is empty.
+    /// `self.log.given` covers what the client has been handed so far.
     pub(super) fn read(
         &mut self,
         session: SessionId,

@@ -78,6 +78,8 @@ pub(super) struct Exclusivity {
 }
 
 impl Exclusivity {
+    /// Returns the state of a new exclusive subscription that starts at `handled`. It is a standby, and the cluster has
+    /// no record of it yet.
     pub(super) fn waiting(handled: Position) -> Self {
         Self {
             handled,
@@ -88,6 +90,7 @@ impl Exclusivity {
         }
     }
 
+    /// Returns the state of the active reader of an exclusive subscription, whose messages before `handled` are done.
     pub(super) fn reading(handled: Position) -> Self {
         Self {
             handled,
@@ -100,6 +103,8 @@ impl Exclusivity {
 }
 
 impl Subscription {
+    /// Creates a subscription to the topics of `selection` that begins at `start`. If messages after a given start
+    /// position were dropped, it reports gaps first. `since` is the current time of day, if that is known.
     pub(super) fn new(
         selection: Selection,
         start: &StartAt,
@@ -139,6 +144,8 @@ impl Subscription {
     }
 
     /// Queues a gap for each topic that has dropped messages after `from`.
+    ///
+    /// If no topic has a gap, but `from` is so old that this node cannot tell, queues one gap for the whole selection.
     fn find_gaps(&mut self, from: &Position, replica: &Replica) {
         for (topic, gone) in replica.topics().gone_of(&self.topics) {
             let mut to = from.clone();
@@ -162,7 +169,8 @@ impl Subscription {
         }
     }
 
-    /// Begins the first round, with the kept messages after `from`.
+    /// Prepares the first round, a pass over all selected topics. Each topic is read from `from`, or from after its
+    /// dropped messages, up to its current end.
     fn begin_at(&mut self, from: &Position, replica: &Replica) {
         self.given.clone_from(from);
         for (key, topic) in replica.topics().selected(&self.topics) {
@@ -217,8 +225,11 @@ impl Subscription {
         read
     }
 
-    /// Returns the queued gaps, and then the next messages of the round, within the budget `left`. Begins the next
-    /// round if a topic has grown.
+    /// Returns the queued gaps, and then the next messages, within the budget `left`. Messages that other nodes have
+    /// dropped (`missing`) become gaps first.
+    ///
+    /// Messages are read in rounds: passes over the topics that have grown, each up to a fixed end. After a round, the
+    /// subscription's position `given` advances to the round's `goal`, and the next round begins if a topic has grown.
     fn read_items(&mut self, replica: &Replica, mut left: Budget) -> Vec<Reading> {
         let (topics, applied) = (replica.topics(), replica.applied());
         for (topic, mut before) in std::mem::take(&mut self.missing) {
@@ -357,7 +368,8 @@ impl Subscription {
         end
     }
 
-    /// Updates the positions after origins were retired.
+    /// Removes retired (dead) nodes from the subscription's positions. Their messages are covered by each position's
+    /// entry for the pseudo-origin `PAST` instead.
     pub(super) fn retire(&mut self, retired: &Retired<'_>, topics: &Topics) {
         if self
             .exclusive
@@ -395,7 +407,8 @@ impl RecentCauses {
     /// How many causes are remembered. At the limit, the first one is forgotten.
     const MAX: usize = 1_024;
 
-    /// Remembers a cause. Returns false if it was known. `None` always counts as new.
+    /// Remembers the cause of a message, which is the push that published it. Returns false if the cause was known, so
+    /// that the message is a duplicate. `None` always counts as new. Only the last `MAX` causes are kept.
     fn try_remember(&mut self, cause: Option<&Cause>) -> bool {
         let Some(cause) = cause else { return true };
         let is_new = self.known.insert(cause.clone());

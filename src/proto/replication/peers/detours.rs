@@ -22,8 +22,9 @@ pub(super) struct Detours {
 }
 
 impl Peers {
-    /// Begins a round of reports to the live peers without a link, and sends them this node's stored position. In every
-    /// other round, the `unsettled` topics come first.
+    /// Begins a round of progress reports to the live peers that have no link to this node, and sends them this node's
+    /// stored position. A third node relays both. The rounds work through all topics. In every other round, the
+    /// `unsettled` topics, whose messages some reader still lacks, come first.
     pub(crate) fn begin_detours(&mut self, unsettled: &[TopicKey], replica: &Replica) {
         if self.unlinked().is_empty() {
             self.detours = Detours::default();

@@ -32,6 +32,10 @@ const PULL_AGAIN: Duration = Duration::from_millis(500);
 impl Peers {
     /// Schedules sending a new operation of this node. The peers that need it now get it at once, and so do at least
     /// `copies` peers. If this node is busy, the others get it with the next batch.
+    ///
+    /// The peers that need a message now are those with readers of its topic, and those that have asked for all
+    /// messages. `bytes` is the operation's size. A record or a claim also becomes the last `urgent` operation, which
+    /// peers wait for when a confirmation names it.
     pub(in crate::proto) fn announce(
         &mut self,
         id: MessageId,
@@ -124,7 +128,8 @@ impl Peers {
         }
     }
 
-    /// Schedules sending the operations that wait for a beat or are coalesced for `peer`, if their time has come.
+    /// Schedules sending delayed operations whose time has come: the messages that were briefly collected for `peer`,
+    /// and the periodic batch for all peers.
     pub(in crate::proto) fn send_due_batch(&mut self, peer: NodeId, now: Instant) {
         if self.all.get_mut(&peer).is_some_and(|peer| peer.coalescing.take_due(now)) {
             self.wake(Lane::Journal, Some(peer));
@@ -181,6 +186,10 @@ impl Peers {
 
     /// Requests the operations that peers have and this node lacks: those of dead nodes, and those of nodes
     /// whose own link does not deliver them. Returns whether this node lacks any.
+    ///
+    /// A request is sent at once if the origin has no link to this node. Otherwise, and for each repetition, it is sent
+    /// only after `PULL_AGAIN` without progress. `pulls` has the time and the first missing operation of the last
+    /// check.
     pub(in crate::proto) fn pull_missing(&mut self, replica: &Replica, now: Instant) -> bool {
         let mut asked = Vec::new();
         for (&peer, peer_state) in self.all.iter().filter(|(_, peer_state)| peer_state.linked) {
@@ -215,6 +224,10 @@ impl Peers {
     }
 
     /// Takes the next operations, posts and fleeting messages for a linked peer.
+    ///
+    /// Each kind takes about `limit_bytes`. If the peer needs operations that are no longer kept, or is new and needs
+    /// more than the journal, it is offered a snapshot instead. A request for confirmation follows the operations if
+    /// one is needed.
     pub(in crate::proto) fn transmit_journal(
         &mut self,
         peer: NodeId,
@@ -312,6 +325,9 @@ impl Peers {
     }
 
     /// Schedules sending a new message to a linked peer: at once, or together with the next ones.
+    ///
+    /// It is delayed only if the peer has announced that it does not need every message at once. The peer's progress
+    /// lane runs the timer for delayed messages, so it is woken for the first one.
     fn send_message(&mut self, node: NodeId, topic: &TopicName, now: Instant) {
         let peer = self.all.get_mut(&node).expect("the peer is linked");
         let has_timer = peer.coalescing.due().is_some();

@@ -33,6 +33,9 @@ pub(super) struct Reporting {
 impl Reporting {
     /// Returns the topics whose reports are repeated now. A topic with a recent report is skipped, because new reports
     /// replace a lost one.
+    ///
+    /// `fresh` has the topics that were reported since the last call. A skipped topic is considered again in the next
+    /// call. If at least `BUSY_TOPICS` are fresh, nothing is repeated, for up to `MAX_LEFT_OUT` calls in a row.
     pub(super) fn repeat(&mut self, unsettled: &[TopicKey]) -> Vec<TopicKey> {
         let fresh = take(&mut self.fresh);
         if fresh.len() >= BUSY_TOPICS && self.left_out < MAX_LEFT_OUT {
@@ -47,6 +50,8 @@ impl Reporting {
 
 impl Peers {
     /// Schedules a report on how far this node's sessions have read `topic`.
+    ///
+    /// A peer's progress lane is woken for its first change, unless its timer fires by the time that reports are due.
     pub(crate) fn report(&mut self, topic: TopicKey) {
         let due = self.batching.reports_at();
         let mut is_linked = false;

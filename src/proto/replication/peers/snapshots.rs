@@ -76,6 +76,9 @@ impl Peers {
     }
 
     /// Queues a snapshot for a peer that lacks an operation, unless one that contains it is under way.
+    ///
+    /// Nothing is queued while this node restores a snapshot itself, or while a new peer should get one from another
+    /// node. An earlier snapshot that the peer has not applied in time counts as `refused`, and is replaced.
     pub(super) fn offer_snapshot(
         &mut self,
         peer: NodeId,
@@ -108,6 +111,9 @@ impl Peers {
     }
 
     /// Returns whether this node must still wait for a node with a lower id to send a snapshot to the new node `peer`.
+    ///
+    /// Each linked node with a lower id gets one timeout in turn, counted from the start of the link to `peer`. The
+    /// timeout grows with the sessions and the bytes to restore.
     fn is_waiting_for_donor(&self, peer: NodeId, source: Source<'_>, now: Instant) -> bool {
         let sessions = source.replica.session_count();
         let topics = source.replica.topics();
@@ -125,9 +131,11 @@ impl Peers {
         self.all[&peer].linked_at.is_some_and(|since| now < since + own_delay)
     }
 
-    /// Adds a part to a peer's incoming snapshot. Returns true if the snapshot is now complete. All snapshots that are
-    /// arriving share `limit_bytes`. Refusing one costs little: the others hold most of its content, and the rest is
-    /// sent again.
+    /// Adds the part at `index` to the snapshot `number` that a peer is sending. Returns true if the snapshot is now
+    /// complete. A higher number replaces the peer's earlier snapshot, and parts with a lower one are ignored.
+    ///
+    /// All arriving snapshots share `limit_bytes`. Refusing one costs little: the others hold most of its content, and
+    /// the rest is sent again.
     pub(in crate::proto) fn handle_part(
         &mut self,
         peer: NodeId,
@@ -175,6 +183,9 @@ impl Peers {
     /// Returns whether the position `view` from `peer` is plausible: no node can be ahead of an origin in
     /// that origin's journal. If a false position were accepted, the real operations would later be ignored
     /// as duplicates.
+    ///
+    /// A third node's own report may be out of date, so `view` may be up to `MAX_AHEAD` operations ahead of it. An
+    /// origin without a link cannot be checked.
     pub(in crate::proto) fn is_credible(
         &self,
         peer: NodeId,

@@ -31,7 +31,9 @@ pub(crate) struct Minority {
 }
 
 impl Minority {
-    /// Notes that a live peer has vanished without a goodbye.
+    /// Records that a live peer has vanished without announcing its stop. It counts as lost for `LONGEST_HOLD` times as
+    /// long as a session is kept, but no longer than a dead node is remembered. If all earlier losses have expired,
+    /// they are cleared first.
     pub(crate) fn handle_lost(&mut self, peer: NodeId, limits: &CoreLimits, now: Instant) {
         let hold = limits.session_kept.saturating_mul(LONGEST_HOLD).min(limits.dead_kept);
         if self.lost.back().is_some_and(|&(_, until)| until <= now) {

@@ -90,6 +90,10 @@ pub(crate) enum Stage {
 
 impl Startup {
     /// Makes all transitions that `facts` allow, and returns the stage that the node has reached.
+    ///
+    /// A starting node alternates between two states. In `Meeting`, it waits up to `MEETS_WITHIN` for further peers. In
+    /// `Behind`, it catches up with what its peers had when the round began. A round that took long is followed by
+    /// another, up to `MAX_ROUNDS`. `Stranded` means that the wait is over, but the search for the cluster is not.
     pub(in crate::proto) fn advance(&mut self, facts: &StartupFacts, now: Instant) -> Stage {
         self.is_too_small = facts.search.is_too_small;
         loop {
@@ -140,6 +144,8 @@ impl Default for State {
 }
 
 impl Round {
+    /// Begins the round `number` of catching up at startup. Its target is all operations that peers have reported so
+    /// far.
     fn new(number: u32, facts: &StartupFacts, now: Instant) -> Self {
         Self {
             target: facts.heard_of.clone(),
@@ -150,8 +156,9 @@ impl Round {
         }
     }
 
-    /// Returns how many operations of the target the node lacks, or `None` if the round is complete. Also updates
-    /// `offered_at`.
+    /// Returns how many operations of this round's target the node lacks, or `None` if it has all and restores no
+    /// snapshot. Sets `offered_at` to `now` while a snapshot is being restored, or a peer still has a missing
+    /// operation.
     fn missing_operations(&mut self, facts: &StartupFacts, now: Instant) -> Option<u64> {
         // A peer that is left may be behind itself, so the target stays.
         let is_coming =
