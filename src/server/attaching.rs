@@ -41,6 +41,10 @@ const LONGEST_CREDENTIAL: Duration = Duration::from_secs(365 * 86_400);
 impl Feed {
     /// Attaches the session that a client asks for, if it belongs to the client, or a new one.
     ///
+    /// First waits until this node has replicated that session and the position that the client reports. If the
+    /// handler's `ready` is due, waits for it for at most `READY_TIMEOUT`. Presence updates start once `ready` has
+    /// accepted the client.
+    ///
     /// # Cancel safety
     ///
     /// If the future is dropped after the session was attached, the session is detached.
@@ -152,6 +156,9 @@ impl Feed {
 }
 
 /// Resumes a session's delivery in `path` from the position that its client reports.
+///
+/// For a plain event stream or gRPC, also moves the session back to that position, and reports a gap if messages after
+/// it are gone.
 fn resume(
     core: &mut Core,
     session: SessionId,

@@ -60,6 +60,8 @@ pub(crate) struct Server {
 }
 
 impl Server {
+    /// Creates the router of client requests. Starts the task that detaches clients which have stopped polling, and the
+    /// Socket.IO server if the application has one.
     pub(crate) fn new(
         hub: Arc<Hub>,
         application: Arc<dyn Application>,
@@ -105,7 +107,9 @@ impl Server {
         }
     }
 
-    /// Answers a request.
+    /// Answers a client's HTTP request. `try_answer` makes the response. This function adapts an error to clients that
+    /// cannot read it, and adds the application's headers and those for CORS. A node that refuses new clients also
+    /// closes an HTTP/1 connection after the response.
     pub(crate) async fn answer<B>(self: &Arc<Self>, mut request: Request<B>) -> Response<Body>
     where
         B: HttpBody<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>> + Send,
@@ -138,7 +142,9 @@ impl Server {
         }
     }
 
-    /// Answers a request, and puts headers for the response into `added`.
+    /// Checks a request's host and origin, and routes it: to a health check, Socket.IO, the script, a CORS preflight, a
+    /// client's probe of this node, a bare WebSocket (one without a session) or a route with sessions. Puts the
+    /// application's headers for the response into `added`.
     async fn try_answer<B>(
         self: &Arc<Self>,
         parts: &Arc<Parts>,
@@ -202,7 +208,9 @@ impl Server {
         self.answer_route(parts, &path, upgrade, body, added).await
     }
 
-    /// Answers a request for a path whose handler has sessions.
+    /// Answers a request for a path whose handler has sessions. Authenticates the client, and waits until this node can
+    /// know the session that it names. Then closes that session, attaches a WebSocket, an event stream or a poll to it,
+    /// or handles a request that attaches nothing, such as a post.
     async fn answer_route<B>(
         &self,
         parts: &Arc<Parts>,
@@ -285,6 +293,8 @@ impl Server {
     }
 
     /// Refuses a client if the node takes no more, or if a limit of sessions is reached.
+    ///
+    /// A stock Atmosphere client on a WebSocket is exempt from the first check.
     #[expect(clippy::result_large_err, reason = "it is the response, one for each request")]
     fn check_capacity(
         &self,
@@ -392,7 +402,9 @@ impl Server {
         Ok(response)
     }
 
-    /// Passes the connection of a request to a handler of bare WebSockets.
+    /// Admits a client to a route of bare WebSockets, which have no stored session, and returns the upgrade response.
+    /// The route's handler then serves the socket in a task of its own. The socket counts towards the limits of
+    /// sessions, and closes when the user's credential expires.
     async fn upgrade_bare_socket(
         &self,
         requester: &Requester,

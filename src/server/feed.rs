@@ -83,8 +83,10 @@ impl Feed {
         }
     }
 
-    /// Takes the next batch, and reports its gaps to the handler. Unless there is [more](Batch::more), the
-    /// task is woken once there is another one. `mark` asks for a mark under the same lock.
+    /// Takes the next batch of messages for the client, within `budget`, with the current time. Reports the batch's
+    /// gaps to the handler, and adds the requested pages of history to its answers. Unless there is
+    /// [more](Batch::more), the task is woken once there is another batch. `mark` asks for a mark, a point in the
+    /// delivery that the client can confirm, under the same lock.
     ///
     /// The batch leaves out the messages that the client's position token covers, and may be empty for that reason.
     ///
@@ -131,7 +133,8 @@ impl Feed {
         self.push_with(key, message, PushFacts::of_key(key))
     }
 
-    /// Does the same as [`push`](Self::push), for a transport that knows more about the push than its key says.
+    /// Passes a client's push to the core, and returns whether it is accepted, deferred or refused. `facts` is what the
+    /// transport knows about the push beyond its key. Fails if the push is a write, and the client may only read.
     pub(crate) fn push_with(
         &self,
         key: &PushKey,
@@ -179,7 +182,9 @@ impl Feed {
         token_of(&self.position(topic)?)
     }
 
-    /// Returns the client's token after each of `entries`, which are those of the last batch.
+    /// Returns, for each of `entries`, the position token with which the client can resume after that message.
+    /// `entries` must be those of the last batch: the tokens are computed backwards from the position after it. All are
+    /// `None` if the client uses no tokens, or its connection has lost the session.
     pub(super) fn tokens(&self, topic: &TopicName, entries: &[Arc<Entry>]) -> Vec<Option<String>> {
         let mut tokens = vec![None; entries.len()];
         if let Some((mut position, bookmark)) = self.position(topic).zip(self.bookmark.as_ref()) {
@@ -192,7 +197,8 @@ impl Feed {
         tokens
     }
 
-    /// Returns the client's token as a position. `None` once the attachment has ended.
+    /// Returns the position from which the client can resume `topic` once it has received all that was passed to its
+    /// transport. Returns `None` if there is none, or if this connection no longer has the session.
     fn position(&self, topic: &TopicName) -> Option<Position> {
         let given = self.hub.read(|core| {
             core.session_of(self.key())?;
@@ -218,7 +224,7 @@ impl Feed {
         })
     }
 
-    /// Returns the session's channels.
+    /// Returns the session's channels, each with a flag that is true if the application has joined the session to it.
     pub(super) fn subscribed(&self) -> Subscribed {
         let session = self.session();
         self.hub.read(|core| {
@@ -310,6 +316,7 @@ impl DerefMut for PooledBatch {
 }
 
 impl Drop for PooledBatch {
+    /// Empties the batch, and keeps it as this thread's spare, so that the next batch reuses its memory.
     fn drop(&mut self) {
         self.entries.clear();
         self.fleeting.clear();

@@ -78,6 +78,7 @@ type Route = Box<dyn Fn(Request<GrpcBody>) -> Answering + Send + Sync>;
 type Answering = Pin<Box<dyn Future<Output = Response<GrpcBody>> + Send>>;
 
 impl Grpc {
+    /// Creates the node's gRPC service, together with the standard services for health checks and for reflection.
     pub(crate) fn new(
         hub: Arc<Hub>,
         application: Arc<dyn Application>,
@@ -200,7 +201,8 @@ fn refusal(denial: Denial) -> Response<Body> {
     response
 }
 
-/// Refuses requests that a page in a browser could send.
+/// Refuses a request unless it uses HTTP/2 and a gRPC content type. That excludes the requests that a page in a browser
+/// could send. The error has the status and the text of the response.
 fn check<B>(request: &Request<B>) -> Result<(), (StatusCode, &'static str)> {
     if request.version() != Version::HTTP_2 {
         return Err((StatusCode::HTTP_VERSION_NOT_SUPPORTED, "gRPC needs HTTP/2"));
@@ -223,6 +225,7 @@ fn descriptors() -> tonic_reflection::server::Builder<'static> {
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
 }
 
+/// Boxes a `tower` service as a function from request to response, so that services of different types fit one list.
 fn route<S>(service: S) -> Route
 where
     S: Service<Request<GrpcBody>, Response = Response<GrpcBody>, Error = Infallible>,

@@ -47,6 +47,8 @@ pub(super) fn asked_channel(parts: &Parts) -> Option<String> {
 
 /// Responds with the latest messages, before a position if one is given, as JSON. The client must
 /// name its session, which must be in the topic.
+///
+/// The page has up to `at_most` messages of `topic`. `permit` is for the path that the client connects to.
 pub(super) async fn answer(
     hub: &Hub,
     tasks: &Tasks,
@@ -92,7 +94,9 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// Refuses the page for now, if the client reads too fast, or has not taken its earlier pages.
+    /// Refuses a request for a page of history or a shared state, and records the refusal, if the client has exceeded
+    /// its rate limit, or if responses that are not yet downloaded hold too much memory. The client may try again
+    /// later.
     fn check(&self, hub: &Hub) -> Result<(), Denial> {
         let gate = hub.gate();
         let checked = if gate.reads().has_room(self.user) {
@@ -166,6 +170,7 @@ fn acknowledged_by<'a>(
     member.until.is_none().then_some(&member.acknowledged)
 }
 
+/// Encodes a page of history as JSON: its messages, the positions of its start and end, and whether older ones exist.
 fn encode(topic: &TopicName, page: &Page) -> String {
     let messages: Vec<_> = page.entries.iter().map(|entry| postman_frame(entry).encode()).collect();
     let messages = messages.join(",");

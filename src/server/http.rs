@@ -104,6 +104,8 @@ pub(crate) fn raise_backlog(listener: &std::net::TcpListener) {
 
 /// Accepts and serves connections until the node shuts down. Open requests may then finish.
 ///
+/// If accepting fails for a reason that is not one client's, warns and pauses, for longer with each failure in a row.
+///
 /// # Cancel safety
 ///
 /// Dropping the future stops accepting connections. Open connections continue.
@@ -181,7 +183,8 @@ fn hold_shutdown(tasks: &Tasks) -> oneshot::Sender<Infallible> {
     serving
 }
 
-/// Serves a new connection, or refuses it if the node is full.
+/// Sets the TCP options of a new connection, and serves it in a task of its own. If the node is at its limit of
+/// connections, the task only answers with an error. If too many such refusals are running, the connection is dropped.
 fn admit(
     (stream, peer): (TcpStream, SocketAddr),
     service: &Responder,

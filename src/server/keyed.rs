@@ -29,7 +29,10 @@ pub(super) fn push_key(feed: &Feed, text: &str, rerun: Rerun) -> (PushKey, PushF
     feed.hub().with(|core, now| key_in(core, feed.session(), text, rerun, now))
 }
 
-/// Does the same as [`push_key`] for any session. The key has an attempt number, so that a rerun is a new push.
+/// Converts a client's idempotency key `text` to the key of a push in `session`: a hash of the text, and an attempt
+/// number. A retry gets the number of the latest attempt, and so counts as a duplicate. If that attempt was refused
+/// temporarily, or if `rerun` allows it after any refusal, the retry gets the next number, and the handler runs again.
+/// The returned facts say whether the client's key is unique.
 pub(super) fn key_in(
     core: &Core,
     session: SessionId,
@@ -85,7 +88,9 @@ impl<T: PartialEq> AwaitedPushes<T> {
     /// How many pushes are awaited at most. At the limit, the oldest one gets no outcome.
     const MAX: usize = 1_024;
 
-    /// Records that the client waits for the outcome of a push.
+    /// Records that the client waits for the outcome of the push `key`. `tag` identifies the client's request, and
+    /// replaces an entry with the same tag. `is_stored` is true if the cluster has stored the push already. At the
+    /// limit, the oldest entry is dropped.
     pub(super) fn expect(&mut self, key: &PushKey, tag: T, is_stored: bool) {
         self.0.retain(|push| push.tag != tag);
         if self.0.len() == Self::MAX {

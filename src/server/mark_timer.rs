@@ -37,7 +37,11 @@ impl MarkTimer {
         Self { within, last: now.checked_sub(within).unwrap_or(now), due: None, is_hurried: false }
     }
 
-    /// Returns the earliest time at which a mark should be piggybacked on messages.
+    /// Returns the earliest time at which written messages should carry a mark, which asks the client to confirm them.
+    /// That saves a separate write for the mark.
+    ///
+    /// If all earlier messages have a mark, this is after a pause of almost `within`. Otherwise it is halfway from the
+    /// last write to the deadline: messages at that pace would next come too late to carry the mark.
     pub(super) fn with_messages_from(&self) -> Instant {
         // Messages may come a little later than expected.
         let margin = if self.is_hurried { HURRIED_MARGIN } else { self.within / 8 };
@@ -86,8 +90,9 @@ struct OpenMark {
 }
 
 impl Reminder {
-    /// Returns a new mark with its position in `topic`, or else the open one if it is time to repeat it. That has no
-    /// position, because the client may have a later one.
+    /// Returns the mark (a request to confirm what was sent) that the client should get now, if any. A new mark comes
+    /// with its position in `topic`. Otherwise an unconfirmed mark is repeated when its reminder is due. A repeated
+    /// mark has no position, because the client may have a later one.
     pub(super) fn ask(
         &mut self,
         feed: &Feed,

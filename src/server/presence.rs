@@ -81,6 +81,9 @@ impl View {
     }
 
     /// Starts sending presence updates, if the client has asked for them and can read them.
+    ///
+    /// A client that may not see presence, or whose selection is invalid, gets one frame with the reason instead. All
+    /// clients that watch everybody in a topic share one task, which the first of them starts.
     pub(super) fn show(self) {
         let Self { hub, key, topic, selection, sharing } = self;
         match (selection, sharing) {
@@ -150,6 +153,8 @@ async fn show_to_one(
 }
 
 /// Sends presence updates to the clients of a topic, until none of them is connected to this node.
+///
+/// After a list of more than `LISTED` people, pauses in proportion to the excess, to bound the traffic to each client.
 async fn show_to_all(hub: Arc<Hub>, topic: TopicName, sharing: Arc<PresenceSharing>) {
     let mut feed = PresenceFeed::new(Arc::new(hub.presence(Some(&topic))), sharing.listed);
     loop {

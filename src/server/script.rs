@@ -23,6 +23,7 @@ struct File {
 }
 
 impl File {
+    /// Prepares a file that is served at `path` with the content type `kind`: computes its ETag and its gzipped form.
     fn new(path: &'static str, kind: &'static str, text: String) -> Self {
         let tag = responses::entity_tag(&text);
         let mut gzipped = Vec::new();

@@ -51,6 +51,7 @@ pub(super) struct Wakers {
 }
 
 impl Signals {
+    /// Creates the signals of a running task. All flags are set, so that the task polls each source once at first.
     pub(super) fn new() -> Arc<Self> {
         let fired = || Flag(AtomicBool::new(true));
         Arc::new(Self {
@@ -152,6 +153,8 @@ impl ResettableTimer {
     }
 
     /// Resets the deadline. Must be followed by a [poll](Self::poll).
+    ///
+    /// Before a later deadline, the timer is first set a second beyond it, so that the final reset moves it earlier.
     pub(super) fn set(&mut self, due: Instant) {
         if due > self.due && !self.sleep.is_elapsed() {
             // Tokio moves a timer only to an earlier deadline. Otherwise it still wakes its thread at the old one.

@@ -244,6 +244,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Endpoint {
+    /// Creates the node's Socket.IO endpoint, and starts the task that ends its timed-out connections.
     pub(crate) fn start(
         settings: Settings,
         hub: Arc<Hub>,
@@ -306,6 +307,10 @@ impl Endpoint {
     }
 
     /// Handles a post, on whichever node its connection is.
+    ///
+    /// While the connection has room for more posts, this returns success after `ANSWER_POST_WITHIN` at the latest, and
+    /// the packets are handled in the background. Otherwise it waits until they are handled, which slows the client
+    /// down.
     pub(in crate::server) async fn post(
         &self,
         request: ConnectionRequest,

@@ -100,7 +100,8 @@ fn follows_redirects(request: &Request<()>, negotiation: &Negotiation) -> bool {
         || agent.is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"))
 }
 
-/// Returns the relative URL of the same request with one more redirect, unless it has had enough.
+/// Returns a relative URL that repeats the request's `query`, with the count in its `REDIRECTS` parameter raised by
+/// one. Returns `None` after `MAX_REDIRECTS` redirects, or if the query is too long.
 fn same_url_again(query: &str) -> Option<HeaderValue> {
     let (query, count) = match query.rsplit_once(&format!("&{REDIRECTS}")) {
         Some((rest, count)) => (rest, count.parse().ok()?),

@@ -73,6 +73,9 @@ pub(super) struct Stream {
 }
 
 impl Stream {
+    /// Creates the body of an event stream or a streamed response. Prepares its first bytes: the `retry` field or
+    /// padding, the client's position, and the greetings. An event stream without heartbeats gets comments in their
+    /// place. Any other response without them ends after `QUIET_FOR` of silence.
     pub(super) fn new(feed: Feed, negotiation: &Negotiation, path: &TopicName) -> Self {
         let dialect = Dialect::new(negotiation, path);
         let is_events = negotiation.uses(Transport::EventStream);
@@ -133,6 +136,9 @@ impl Stream {
 
     /// Returns the next piece, or `None` at the end. Must be called only after the last piece was
     /// written.
+    ///
+    /// The call therefore proves that write, and starts the timeout after which the written messages count as received.
+    /// A postman client (one that speaks exosphere's own protocol) is asked to confirm them instead.
     pub(super) fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
         if self.next.is_empty()
             && std::mem::take(&mut self.has_unwritten_piece)
@@ -165,7 +171,9 @@ impl Stream {
         }
     }
 
-    /// Encodes a batch as one piece. Each plain event has the client's position after it as its id.
+    /// Encodes a batch as one piece of the response body, followed by a request to confirm it if one is due. If
+    /// `has_ids`, each event has the client's position after it as its id. The last message is not copied if it is
+    /// large, or all that there is to send: it is queued in `next`, and its bytes stay shared with other readers.
     fn encode(&mut self, batch: &mut Batch, now: Instant) -> Bytes {
         let has_ids = self.has_ids;
         let mut ids =
@@ -212,7 +220,9 @@ impl Stream {
         Some(self.dialect.mark(mark, position.as_ref()))
     }
 
-    /// Handles the timers that are due. Returns a heartbeat, or an empty piece if the stream ends or a mark may be due.
+    /// Waits for the next timer. Acknowledges written messages whose timeout has passed (`mark`). Returns the heartbeat
+    /// when that is due. Returns empty bytes if a stream without heartbeats ends for its silence, or if it is time to
+    /// remind the client to confirm.
     fn poll_timer(&mut self, cx: &mut Context<'_>) -> Poll<Bytes> {
         loop {
             let marks = self.mark.due().into_iter().chain(self.reminder.due());

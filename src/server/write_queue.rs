@@ -43,7 +43,8 @@ impl WriteQueue {
     /// How many bytes may wait before [`has_room`](Self::has_room) is false.
     pub(crate) const LIMIT_BYTES: usize = 256 * 1024;
 
-    /// Appends a piece.
+    /// Appends bytes to the queue. If small writes are being collected in one buffer (`staged`), they are copied there
+    /// if they fit. Otherwise that buffer becomes a piece of the queue first, which keeps the order.
     ///
     /// This never fails. The caller must stop when there is no more [room](Self::has_room).
     pub(crate) fn push(&mut self, piece: Bytes) {
@@ -68,6 +69,9 @@ impl WriteQueue {
     }
 
     /// Writes everything, as fast as the connection accepts it. Ready once all is written.
+    ///
+    /// The buffer of collected small writes (`staged`) goes first. Then small pieces are copied into one write, and
+    /// larger ones use a vectored write if the connection has that.
     ///
     /// # Errors
     ///
@@ -146,7 +150,8 @@ impl WriteQueue {
         self.written_bytes + self.waiting_bytes() as u64
     }
 
-    /// Stages `bytes`, unless pieces wait or they are too long. Returns whether it did.
+    /// Copies `bytes` into `staged`, the buffer that collects small writes, which is borrowed from the thread's spares.
+    /// Returns false, and copies nothing, if they do not fit, or if queued pieces must be written before them.
     fn try_stage(&mut self, bytes: &[u8]) -> bool {
         let fits = bytes.len() < LARGE_BYTES && self.staged.len() + bytes.len() <= STAGED_BYTES;
         if !fits || !self.pieces.is_empty() {
@@ -159,7 +164,8 @@ impl WriteQueue {
         true
     }
 
-    /// Makes a piece of the staged bytes after the first `written`, and returns their buffer to the thread.
+    /// Empties `staged`, the buffer that collects small writes. Its first `written` bytes were sent, and the rest is
+    /// queued as a piece. The buffer goes back to the thread's spares.
     fn unstage(&mut self, written: usize) {
         let mut staged = mem::take(&mut self.staged);
         if written < staged.len() {
@@ -183,6 +189,7 @@ impl WriteQueue {
         self.pieces.iter().take_while(fits).count()
     }
 
+    /// Writes the first piece of the queue, which must not be empty. Returns how many bytes were offered and written.
     fn poll_write_first<IO: AsyncWrite + Unpin>(
         &self,
         cx: &mut Context<'_>,

@@ -25,6 +25,10 @@ use crate::{
 impl Server {
     /// Answers a poll. Continues with the session's `Poller` if the client has received the last answer. Otherwise
     /// attaches the session again, with a new `Poller`.
+    ///
+    /// A postman client (one that speaks exosphere's own protocol) numbers its polls in a series, and gets an error if
+    /// its count of answers differs from the node's. An Atmosphere client that may have lost its connection gets the
+    /// handshake again. `pending_connect` counts this request as a connect in progress until it is attached.
     pub(super) async fn poll(
         &self,
         negotiation: &Negotiation,
@@ -94,7 +98,9 @@ impl Server {
         Ok(response)
     }
 
-    /// Answers the next poll of a series whose session the application has ended, perhaps on another node.
+    /// Answers a poll whose session the application has ended since the client's last poll, perhaps on another node.
+    /// The answer has the session's last messages and its close reason. Returns `None` if there is no such end, or if
+    /// the poll continues no series (the numbered polls of exosphere's own clients).
     async fn answer_missed_end(
         &self,
         negotiation: &Negotiation,
@@ -122,7 +128,8 @@ impl Server {
         self.polls.find(asked?, path)
     }
 
-    /// Answers a plain poll, and adds the position that its client has reached with the answer.
+    /// Waits for messages, and answers a plain HTTP poll with one complete response. The response names the position
+    /// that the client has reached with it. If too many polls wait on this node already, this one is answered at once.
     async fn answer_whole(&self, mut poll: LongPoll, negotiation: &Negotiation) -> Answer {
         let place = self.connect_policy.parking.take(1);
         if place.is_none() {

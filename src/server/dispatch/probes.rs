@@ -28,6 +28,9 @@ impl Server {
     ///
     /// Some load balancers send `OPTIONS /` without a host. No application can have a route for
     /// that here.
+    ///
+    /// `LIVENESS` succeeds while the node runs and none of its tasks has failed. The other checks succeed only if the
+    /// node is ready for clients.
     pub(super) fn health(&self, parts: &Parts) -> Option<Response<Body>> {
         let path = parts.uri.path();
         let is_asked = match (&parts.method, path) {

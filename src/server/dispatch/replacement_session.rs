@@ -24,8 +24,9 @@ pub(super) fn kept_id(negotiation: &Negotiation) -> Option<SessionId> {
     negotiation.asked.session().filter(|_| !reads_new_id)
 }
 
-/// Redirects a request whose session `kept` is gone to its open replacement session. If there is none, chooses the id
-/// for a new one.
+/// Handles a client that keeps sending the session id `kept`, because it cannot learn a new one. If that session is
+/// gone, makes the request resume an open replacement session, whose id is derived from `kept`. If none is open,
+/// chooses the first unused derived id for a new session.
 pub(super) fn follow(
     negotiation: &mut Negotiation,
     kept: SessionId,

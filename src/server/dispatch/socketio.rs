@@ -94,7 +94,9 @@ impl EngineQuery {
 }
 
 impl Server {
-    /// Answers a request of Engine.IO, under the same rules as any other request.
+    /// Answers a request of Engine.IO, the transport of Socket.IO, after the usual checks of origin and sign-in. A
+    /// request without a connection id (`sid`) opens a connection, once the node is ready. A request with one polls
+    /// that connection, posts packets to it, or upgrades it to a WebSocket.
     pub(super) async fn answer_socket_io<B>(
         &self,
         endpoint: &Arc<Endpoint>,

@@ -22,7 +22,9 @@ use crate::{
 };
 
 impl Server {
-    /// Answers a request that attaches no session, either at once or when its handler has returned.
+    /// Answers a request that attaches no session: a `GET` for a page of history or for a shared state, a post of
+    /// pushes from a postman client (one that speaks exosphere's own protocol), or any other request, which goes to the
+    /// route's handler.
     pub(super) async fn answer_unattached<B>(
         &self,
         negotiation: &Negotiation,
@@ -84,6 +86,9 @@ impl Server {
     }
 
     /// Answers a request for the shared state of the channel `name`.
+    ///
+    /// If the user was removed from a topic or signed out while the state was loading, the session and the right to
+    /// read are checked again before the state is sent.
     async fn answer_state(
         &self,
         negotiation: &Negotiation,
@@ -109,8 +114,8 @@ impl Server {
         Ok(response)
     }
 
-    /// Closes the session of a client that leaves. A plain client gets a success even if there is no such
-    /// session.
+    /// Closes the session of a client that leaves. For a postman client (one that speaks exosphere's own protocol), the
+    /// close is handled as an empty last post. Any other client gets a success even if there is no such session.
     pub(super) async fn close(
         &self,
         negotiation: &Negotiation,
@@ -137,7 +142,9 @@ impl Server {
         Ok(responses::done())
     }
 
-    /// Passes a request to the handler, which may override the default response.
+    /// Admits a plain HTTP request, and offers it to the route's handler, which may return a response of its own. By
+    /// default, `GET` and `HEAD` get an empty success, and the body of a `POST` becomes a message for the handler. An
+    /// Atmosphere heartbeat or acknowledgement in a session needs only the right to read, and is not offered.
     async fn request(
         &self,
         negotiation: &Negotiation,
@@ -176,6 +183,9 @@ impl Server {
 
     /// Passes a posted message to the handler of the path, in the name of the session if the client
     /// has one. The answer is the handler's result.
+    ///
+    /// `protocol` is true if the client speaks the Atmosphere protocol. Its heartbeats and acknowledgements then do not
+    /// count as messages, and its response has no body.
     async fn post(
         &self,
         permit: &AccessPermit,

@@ -73,6 +73,9 @@ pub(in crate::server) enum Decoded {
 }
 
 impl Dialect {
+    /// Chooses how messages are encoded for a client that connects to `path`, from the options in its request.
+    /// `postman` is exosphere's own client protocol. Its options `closes`, `patient` and `parts` apply only to
+    /// WebSockets.
     pub(in crate::server) fn new(negotiation: &Negotiation, path: &TopicName) -> Self {
         let is_socket = negotiation.uses(Transport::WebSocket);
         // Polls of a postman client are answered in the event stream format.
@@ -119,7 +122,8 @@ impl Dialect {
         }
     }
 
-    /// Returns the `Hello` frame that a postman client gets right after the greeting.
+    /// Returns the `Hello` frame, which tells a client its session, its node, when its credential expires, and what the
+    /// node supports. Returns `None` unless the client speaks postman, exosphere's own protocol.
     pub(in crate::server) fn hello(&self, feed: &Feed, negotiation: &Negotiation) -> Option<Bytes> {
         let Negotiation { holder, location, .. } = negotiation;
         self.postman.as_ref()?;
@@ -146,7 +150,9 @@ impl Dialect {
         Some(self.frame(&hello))
     }
 
-    /// Passes the presence, gaps and messages of a batch to `out`, in the order in which they are sent.
+    /// Encodes a batch, and passes the bytes to `out` in the order in which they are sent: presence, an empty frame if
+    /// the batch must show that the node is alive, ephemeral messages, gaps and stored messages. Long frames are split
+    /// if the client has asked for that.
     pub(in crate::server) fn write(&self, batch: &Batch, mut out: impl FnMut(&Bytes)) {
         let mut write = |bytes: &Bytes| {
             if self.wants_parts { frame::in_parts(bytes, &mut out) } else { out(bytes) }
@@ -164,7 +170,8 @@ impl Dialect {
         batch.entries.iter().for_each(|entry| write(self.message(entry)));
     }
 
-    /// Returns a message's encoded form, which is shared by all clients that use the same form.
+    /// Returns a message as it is encoded for this client. The entry caches each encoding for all clients that use it.
+    /// Each `form` has two slots in that cache: one without a length prefix, and one with it.
     pub(in crate::server) fn message<'a>(&self, entry: &'a Entry) -> &'a Bytes {
         let form = match (self.envelope, &self.postman) {
             (Envelope::Frame, None) => form::FRAME,
@@ -190,8 +197,9 @@ impl Dialect {
         self.notice("gap", &FromNode::Gap { topic, from, to }.encode())
     }
 
-    /// Wraps a postman control frame, if the client can read it. An `EventSource` gets it as an
-    /// event of the type `kind`, so that only pages that listen for it receive it.
+    /// Encodes a notice, such as a gap or a presence update. A postman client (one that speaks exosphere's own
+    /// protocol) gets it as an ordinary frame. An `EventSource` gets it as an event of the type `kind`, so that only
+    /// pages that listen for it receive it. Returns `None` for other clients, which cannot read notices.
     fn notice(&self, kind: &str, text: &str) -> Option<Bytes> {
         if self.is_postman() {
             return Some(self.envelope.wrap(self.framing, text));
@@ -256,7 +264,8 @@ impl Dialect {
         }
     }
 
-    /// Decodes a message from the client.
+    /// Decodes a message from the client: as a heartbeat if it speaks the Atmosphere protocol, as a frame if it speaks
+    /// postman (exosphere's own protocol), and otherwise as a plain message for the handler.
     ///
     /// # Errors
     ///
@@ -314,7 +323,8 @@ impl Dialect {
     }
 }
 
-/// Returns the frame of a message, for a client that speaks postman.
+/// Converts a log entry to a frame of postman, exosphere's own client protocol: an `Answer` if the entry answers one of
+/// the client's pushes, and otherwise a `Message`. The entry's cause is the push or publish key that produced it.
 pub(crate) fn postman_frame(entry: &Entry) -> FromNode {
     let cause = entry.cause();
     let message = entry.message().clone();

@@ -35,7 +35,9 @@ pub(crate) enum Greeting {
 }
 
 impl Greeting {
-    /// Returns the greeting that this client expects.
+    /// Returns what an Atmosphere client expects first on a connection. A new client gets the handshake, which names
+    /// its session. A returning modern client gets it again unless it polls, and a returning older one gets whitespace
+    /// on a WebSocket. A client that has not asked for the Atmosphere protocol gets nothing.
     pub(crate) fn of(negotiation: &Negotiation) -> Self {
         use crate::hub::connection::Transport::{EventStream, Streaming, WebSocket};
         let modern = negotiation.client == ClientVersion::Modern;

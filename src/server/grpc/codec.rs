@@ -120,6 +120,7 @@ impl Answer {
         self.is_over || self.body.lock().is_end_stream()
     }
 
+    /// Ends the response, and returns its last frame: the trailers that carry `status`.
     fn end(&mut self, status: &Status) -> Poll<Option<Frame<Bytes>>> {
         self.is_over = true;
         // Ignore a failure to add the status message, which may be an invalid header value. The status code is

@@ -35,6 +35,7 @@ pub(super) fn file_set() -> FileDescriptorSet {
     FileDescriptorSet { file: vec![file] }
 }
 
+/// Describes `AtmosphereService` and its three methods, for gRPC reflection.
 fn service() -> ServiceDescriptorProto {
     let method = |name: &str, client_streams: bool, server_streams: bool| MethodDescriptorProto {
         name: Some(name.to_owned()),
@@ -55,6 +56,7 @@ fn service() -> ServiceDescriptorProto {
     }
 }
 
+/// Describes the protobuf type `AtmosphereMessage`, for gRPC reflection. The numbers are its field numbers.
 fn message() -> DescriptorProto {
     let one = Label::Optional;
     DescriptorProto {
@@ -80,6 +82,7 @@ fn message() -> DescriptorProto {
     }
 }
 
+/// Describes the protobuf enum `MessageType`, for gRPC reflection. Its values are numbered from zero.
 fn kinds() -> EnumDescriptorProto {
     let names = ["SUBSCRIBE", "UNSUBSCRIBE", "MESSAGE", "HEARTBEAT", "ACK", "ERROR"];
     let value = |(number, name): (i32, &str)| EnumValueDescriptorProto {
@@ -94,6 +97,7 @@ fn kinds() -> EnumDescriptorProto {
     }
 }
 
+/// Describes one field of a protobuf message, for gRPC reflection.
 fn field(name: &str, number: i32, label: Label, kind: Type) -> FieldDescriptorProto {
     FieldDescriptorProto {
         name: Some(name.to_owned()),

@@ -103,6 +103,9 @@ impl Dispatcher {
 
     /// Handles the message of a `Send` call, which identifies its session by tracking id.
     ///
+    /// Returns the reply: an `ACK` with the handler's answer, or the outcome of a message with an idempotency key. An
+    /// empty topic means the session's own. A message for another topic is posted to its handler without a session.
+    ///
     /// # Errors
     ///
     /// The session is unknown, or the gate or the handler refuses.
@@ -165,7 +168,8 @@ impl Dispatcher {
         find().ok_or_else(unknown_session)
     }
 
-    /// Admits the caller to the path of a session that belongs to it.
+    /// Admits the caller to the path of `session`. If the session belongs to somebody else, the error is the same as
+    /// for an unknown session.
     async fn permit_for(
         &self,
         session: &SessionRecord,

@@ -92,7 +92,9 @@ impl AtmosphereMessage {
         Self::new(MessageType::Ack, topic, "").of(session)
     }
 
-    /// Returns the outcome of the message with the client's key `key`. No other message repeats a key.
+    /// Builds the reply to the message that the client sent with the idempotency key `key`: an `ACK` with the handler's
+    /// answer if there is one, or an `ERROR`. The reply repeats the key in a header, which no other kind of message
+    /// does.
     pub(super) fn outcome(
         topic: &str,
         session: SessionId,
@@ -250,7 +252,9 @@ pub(super) enum Sent {
     Keyed(Keyed),
 }
 
-/// Returns the id by which a client recognizes a duplicate. A handler that runs twice makes two messages of one cause.
+/// Returns the id by which a client recognizes a duplicate. If a push or a publish key has caused the message, the id
+/// is a hash of that cause, so it stays the same when a handler runs twice. A publish key may be reused later, so its
+/// id also has the number of the period in which the key was used.
 fn id_of(entry: &Entry) -> String {
     let Some(cause) = entry.cause() else { return entry.id().to_string() };
     let name = name_of(cause, entry.topic());

@@ -31,6 +31,8 @@ impl http_body::Body for MeteredBody {
     type Data = Bytes;
     type Error = Status;
 
+    /// Passes on the next frame of the request body. While the body waits in the middle of a gRPC message, the bytes
+    /// received of that message count towards the node's memory limit. Fails if they do not fit.
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

@@ -68,7 +68,8 @@ pub(super) struct Outcomes {
 }
 
 impl Outcomes {
-    /// Pushes a keyed message. Pending while the session takes no push: the feed's task is then woken once it may.
+    /// Pushes a message that has an idempotency key, and records that the client awaits its outcome. Pending while the
+    /// session accepts no push: the feed's task is then woken once it does.
     ///
     /// # Errors
     ///
@@ -127,7 +128,8 @@ impl Outcomes {
         self.keyed.conclude(std::mem::take(&mut self.known));
     }
 
-    /// Returns the next outcome or refusal for the client of `session`, which has subscribed to `topic`.
+    /// Returns the next reply for the client of `session`, which has subscribed to `topic`: the outcome of a message
+    /// with an idempotency key, or else the handler's refusal of a message without one (those in `plain`).
     pub(super) fn poll_next(
         &mut self,
         topic: &str,
@@ -217,6 +219,9 @@ fn outcome_of(
 }
 
 /// Posts a push until the cluster has stored it.
+///
+/// A post that times out is repeated with twice the timeout, within `STORED_WITHIN`. One that is not accepted is
+/// repeated within `ACCEPTED_WITHIN`, or for as long as the session's queue is full. Then this fails as unavailable.
 async fn store(hub: &Hub, permit: &AccessPermit, post: &Post) -> Result<(), Status> {
     let mut began = clock::now();
     let mut attempt_timeout = REPEAT_AFTER;

@@ -144,6 +144,8 @@ impl StreamCall {
     }
 
     /// Handles one message of the client according to its type. Queues an error message if that fails.
+    ///
+    /// The error for a failed first `SUBSCRIBE` to a topic also tells the client that this subscription is over.
     fn handle(&mut self, message: AtmosphereMessage) {
         let due = self.written_at + HEARTBEAT_AFTER;
         self.heartbeat.get_or_insert_with(|| ResettableTimer::new(due));
@@ -169,7 +171,8 @@ impl StreamCall {
         }
     }
 
-    /// Passes the blocked message to its session. Ready once the session has accepted or refused it.
+    /// Passes the client's waiting message (`blocked`), if any, to the session of its topic. Ready once the session has
+    /// accepted or refused it. A refusal is queued for the client.
     fn poll_blocked(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let Some((topic, sent)) = &self.blocked else { return Poll::Ready(()) };
         let taken = match self.subscriptions.get_mut(topic) {
@@ -298,6 +301,8 @@ impl StreamCall {
 impl Stream for StreamCall {
     type Item = Result<Bytes, Status>;
 
+    /// Returns the next encoded message for the client. If none is queued, first polls the subscriptions, the client's
+    /// requests and the heartbeat. After the client's last request, the call ends once no outcome is awaited any more.
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = &mut *self;
         if this.out.is_empty() && this.phase != Phase::Over {

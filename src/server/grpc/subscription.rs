@@ -70,6 +70,8 @@ struct AckTracker {
 pub(super) type AskedHistory = Option<(usize, Option<Position>)>;
 
 impl GrpcSubscription {
+    /// Creates a subscription to `topic`, which the client calls `name`. `asked` is the position from which the client
+    /// wants to resume, if it has sent one.
     pub(super) fn new(feed: Feed, topic: TopicName, name: String, asked: Option<Position>) -> Self {
         debug!(resumed = feed.attached().resumed, "gRPC client subscribed");
         Self {
@@ -84,7 +86,9 @@ impl GrpcSubscription {
         }
     }
 
-    /// Appends the encoded messages for the client to `out`. Ready once the session is over.
+    /// Appends to `out` the next batch of the topic's messages, and then the outcomes of the client's own messages. An
+    /// outcome waits until no batch is left, so that it follows what its handler has sent. Ready once the session is
+    /// over.
     pub(super) fn poll(&mut self, out: &mut VecDeque<Bytes>, cx: &mut Context<'_>) -> Poll<Close> {
         self.outcomes.look_up(&self.feed);
         let mut end = Poll::Pending;
@@ -166,7 +170,10 @@ impl GrpcSubscription {
         self.outcomes.is_awaited()
     }
 
-    /// Encodes a batch into `out`: presence, gaps, ephemeral messages and stored messages. Then sets a mark.
+    /// Encodes a batch into `out`: presence, gaps, ephemeral messages and stored messages. Each stored message carries
+    /// the token with which the client can resume after it. A gap carries one only if no gap or stored message follows.
+    /// Answers to the client's own messages are kept back as outcomes. Then sets a mark, the point up to which the
+    /// batch is acknowledged later.
     fn write(&mut self, batch: &mut Batch, out: &mut VecDeque<Bytes>) {
         let session = self.feed.session();
         self.outcomes.handle_stored(batch);
@@ -210,7 +217,8 @@ impl GrpcSubscription {
         }
     }
 
-    /// Encodes a message. The part that all readers of a topic get is encoded once, and kept.
+    /// Encodes a message for this client, with its session id and the position `token`. The rest is the same for all
+    /// readers, and is cached in the entry, unless the client knows the topic by another name, such as `@me`.
     fn delivery(&self, entry: &Entry, token: Option<String>) -> Bytes {
         let name = self.name_of(entry.topic());
         let encode = |entry: &Entry| AtmosphereMessage::delivery(entry, name);
@@ -228,7 +236,8 @@ impl GrpcSubscription {
         if is_own { &self.name } else { topic.as_str() }
     }
 
-    /// Acknowledges the timed mark once it is due.
+    /// Acknowledges the written messages on the client's behalf once their timeout has passed. Does nothing for a
+    /// client that sends acknowledgements itself.
     fn poll_timer(&mut self, cx: &mut Context<'_>) {
         while let Some(due) = self.mark.due()
             && !self.acks.is_used
@@ -283,6 +292,8 @@ impl SubscribeCall {
 impl Stream for SubscribeCall {
     type Item = Result<Bytes, Status>;
 
+    /// Returns the next encoded message of the subscription. When the session ends, returns its close reason as an
+    /// error, and `None` from then on.
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let Self { subscription, out } = &mut *self;
         let Some(open) = subscription else { return Poll::Ready(None) };

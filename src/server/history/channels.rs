@@ -19,7 +19,10 @@ use crate::{
 /// How many bytes the pages of one answer may have.
 const PAGES_BYTES: usize = 512 << 10;
 
-/// Returns an answer that [has planned pages](Entry::has_pages), with these pages. Their memory is added to `held`.
+/// Completes the answer to a client's request about channels, if it [has planned pages](Entry::has_pages): replaces
+/// each plan with the page of history that it describes. All pages share `PAGES_BYTES`, and their memory is added to
+/// `held`. A page that cannot be read now tells the client to ask again. Returns `None` if the answer is not valid
+/// JSON.
 pub(in crate::server) fn fill_pages(
     hub: &Hub,
     session: SessionId,
@@ -38,8 +41,12 @@ pub(in crate::server) fn fill_pages(
     Some(Arc::new(answer.with_pages(Message::json(&outcomes).ok()?)))
 }
 
-/// Returns the outcome with its page, and subtracts the page's size from `left`. After an error the client asks again:
-/// at once for `None`, and after a pause if the error has a text.
+/// Reads the page of history that `planned` describes, and returns the planned outcome with that page in it. `left` is
+/// the number of bytes that the answer still has room for, and is reduced by the page's size. A page that is too large
+/// for an empty answer is cut to its latest messages.
+///
+/// After an error the client asks again: at once for `None`, which means that earlier pages have used up the room, and
+/// after a pause if the error has a text.
 fn fill(
     hub: &Hub,
     session: SessionId,
@@ -94,8 +101,8 @@ fn fill(
     Ok(outcome)
 }
 
-/// Encodes the latest messages of a page, the latest first, as far as they fit into `room`. A message that fits into
-/// no answer is `None`.
+/// Encodes the latest messages of a page, the latest first, as far as they fit into `room` bytes. A message larger than
+/// `PAGES_BYTES` can never be sent, so it appears as `None` and takes no room.
 fn latest_frames(page: &Page, mut room: usize) -> Vec<Option<String>> {
     let mut frames = Vec::new();
     for entry in page.entries.iter().rev() {

@@ -19,7 +19,8 @@ use crate::{
     server::{Body, Parameters, http::responses},
 };
 
-/// Returns the version and rows that a request names, if it asks for shared state. The error is for invalid rows.
+/// Parses a request for a shared state: the version that the client has, and the rows that it wants. Returns `None` for
+/// any other request, and an error response if the rows are invalid. 20 and 64 limit the bytes of the two values.
 pub(in crate::server) fn asked(parts: &Parts) -> Option<Result<LoadRequest, Response<Body>>> {
     let parameters = Parameters::new(&parts.uri, &parts.headers);
     let known = parameters.get(STATE_HEADER, 20)?.parse().ok();
@@ -44,7 +45,9 @@ pub(in crate::server) fn no_session() -> Response<Body> {
     )
 }
 
-/// Responds with the version, and with the state unless the client has it. `path` is that of the session's connection.
+/// Loads the shared state of the permit's topic. Responds with its version, and with the state unless the client has
+/// that version. The load counts towards the client's limits for reading, and fails if they are exceeded. `path` is
+/// that of the session's connection.
 pub(in crate::server) async fn answer(
     hub: &Arc<Hub>,
     session: SessionId,

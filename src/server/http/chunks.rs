@@ -93,6 +93,8 @@ where
         }
     }
 
+    /// Queues `data` as one chunk of HTTP's chunked encoding: its length in hex, then the bytes. Short data is copied
+    /// into one buffer with that framing, for which 16 bytes are reserved. Long data is queued without a copy.
     fn push(&mut self, mut data: B::Data) {
         let count = data.remaining();
         if count == 0 {
@@ -111,7 +113,8 @@ where
         self.queue.push(Bytes::from_static(b"\r\n"));
     }
 
-    /// Reads what the client sends, and fails if the client has closed the connection.
+    /// Buffers what the client sends during the response, such as pipelined requests. Fails if the client has closed
+    /// the connection, or sends more after `MAX_AHEAD_BYTES`.
     fn read_ahead(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         let mut buffer = [0; 512];
         loop {

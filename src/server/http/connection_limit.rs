@@ -148,6 +148,9 @@ impl ConnectionLimit {
     }
 
     /// Takes a permit for this connection, if one is free. Warns if the limit is reached.
+    ///
+    /// Only Tower Control's limit has `kept`, which bounds the connections that stay open between requests. Beyond that
+    /// bound, this also tells an idle connection to close.
     pub(crate) fn take(
         &self,
         stream: &TcpStream,

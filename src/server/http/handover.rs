@@ -85,6 +85,8 @@ impl Body for HandoverBody {
     type Data = Bytes;
     type Error = BoxError;
 
+    /// Passes on the frames of an ordinary body (`is_whole`). A long-running body yields no frame here: it is moved
+    /// into `handover`, from which the connection's task takes it and writes it without hyper.
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

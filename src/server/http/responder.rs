@@ -47,6 +47,7 @@ impl Responder {
         Self { respond: self.respond.copy(), connection_permit: Some(connection_permit) }
     }
 
+    /// Starts answering a request. First adds the connection's permit and the client's address to its extensions.
     pub(super) fn call(&self, mut request: Request<Incoming>) -> Responding {
         if let Some(connection_permit) = &self.connection_permit {
             request.extensions_mut().insert(connection_permit.clone());

@@ -115,7 +115,8 @@ fn ended_plainly(code: CloseCode, reason: &str) -> Response<Body> {
     error(status, reason)
 }
 
-/// Returns the response of an `App`'s sign-in. It carries the refusal, for transports without responses.
+/// Returns the response for a client that an `App`'s sign-in has refused: 401, unless the refusal is temporary. The
+/// refusal is also stored as an extension, for transports that send no HTTP response.
 #[cfg(feature = "live")]
 pub(crate) fn refused_sign_in(refusal: crate::message::Refusal) -> Response<Bytes> {
     let mut response = ended(refusal.clone().into()).map(|_| refusal.to_json().to_string().into());

@@ -55,8 +55,11 @@ const RELEASE_BUFFERS_AFTER: Duration = Duration::from_secs(1);
 /// How long a client may take to close its side of a connection that the node has ended.
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Serves a connection to its end. Returns `None` if that took too long after the node shut down,
-/// or if the client was idle for too long.
+/// Serves an HTTP/1 connection to its end. Returns `None` if that took too long after the node shut down, or if the
+/// client was idle for too long.
+///
+/// To save memory, hyper has the connection only while it handles requests. This loop takes the connection back when it
+/// is idle, and to write the body of a long-running response. It starts hyper again for the next request.
 pub(super) async fn serve(
     stream: impl Io,
     service: Responder,
@@ -132,7 +135,9 @@ async fn lingering_close<IO: AsyncRead + AsyncWrite + Unpin>(mut io: IO) {
     let _ = tokio::time::timeout(DISCONNECT_TIMEOUT, ended).await;
 }
 
-/// Wraps a service so that long-running responses are handed over.
+/// Wraps a service so that the body of a long-running response is handed over: hyper writes only the head, and the
+/// connection's task writes the rest. Also records the connection's activity, and marks a response as the last one if
+/// the connection is to close. `is_kept` means that the connection stays open for another request.
 fn with_handover(
     service: Responder,
     handover: Arc<Handover>,
@@ -174,8 +179,9 @@ enum Pause {
 /// Why hyper stopped driving the connection, and the connection's parts, unless it was upgraded.
 type Paused<IO, S> = (Result<Pause, BoxError>, Option<Parts<TokioIo<Watched<IO>>, S>>);
 
-/// Lets hyper serve requests until there is a pause. Returns `None` if that took too long after the
-/// node shut down.
+/// Lets hyper serve requests until the connection ends, is idle, or has a long-running body to hand over. Returns which
+/// of these happened, and the connection's parts unless it has become a WebSocket. Returns `None` if that took too long
+/// after the node shut down.
 async fn run_hyper<IO: Io, S>(
     connection: UpgradeableConnection<TokioIo<Watched<IO>>, S>,
     handover: &Handover,
@@ -204,7 +210,9 @@ struct HyperDriver<'a, C> {
 }
 
 impl<C> HyperDriver<'_, C> {
-    /// Waits until no request has come for `RELEASE_BUFFERS_AFTER`. The timer is not reset for each request.
+    /// Ready once the connection is idle, and no request was answered during one period of `RELEASE_BUFFERS_AFTER`.
+    /// Instead of resetting the timer for each request, this compares the count of answered requests each time it
+    /// fires.
     fn poll_idle(&mut self, cx: &mut Cx<'_>) -> Poll<()> {
         let activity = &self.handover.activity;
         if !activity.is_idle() {
@@ -231,6 +239,7 @@ where
 {
     type Output = Result<Pause, BoxError>;
 
+    /// Drives hyper's connection. Ready when it ends, when a long-running body waits to be written, or when it is idle.
     fn poll(mut self: Pin<&mut Self>, cx: &mut Cx<'_>) -> Poll<Self::Output> {
         match Pin::new(&mut self.connection).poll(cx) {
             Poll::Ready(served) => Poll::Ready(served.map(|()| Pause::Over).map_err(Into::into)),
@@ -242,6 +251,8 @@ where
     }
 }
 
+/// Configures hyper's HTTP/1 server with these limits. The timeout for a request's head also runs while hyper holds an
+/// idle connection, so that time, `RELEASE_BUFFERS_AFTER`, is added.
 fn builder(limits: HttpLimits) -> http1::Builder {
     let mut builder = http1::Builder::new();
     builder

@@ -101,6 +101,8 @@ impl<IO: 'static> Watched<IO> {
 }
 
 impl<IO: AsyncRead + Unpin> AsyncRead for Watched<IO> {
+    /// Reads the bytes left in `unread` first, and then from the connection. Records in `activity` that bytes were
+    /// read.
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

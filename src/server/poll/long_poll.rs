@@ -90,8 +90,9 @@ enum Progress {
 }
 
 impl LongPoll {
-    /// Parks a poll of a client. `is_certain` is false if the client may be waiting for a
-    /// handshake.
+    /// Creates a poll that waits for messages. Chooses from the client's options how many messages the answer may have,
+    /// how long the poll waits, and what is sent if nothing comes. `is_certain` is false if an Atmosphere client may be
+    /// waiting for a handshake. `postman` is exosphere's own client protocol.
     pub(in crate::server) fn new(
         poller: Arc<Poller>,
         number: PollNumber,
@@ -149,7 +150,9 @@ impl LongPoll {
         }
     }
 
-    /// Returns the next piece of the response's body, or `None` at its end.
+    /// Returns the next piece of the response's body, or `None` at its end. The pieces are the padding that old clients
+    /// need, and then the whole answer. For JSONP there is no padding, and the answer is wrapped in the page's
+    /// callback.
     pub(in crate::server) fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
         if self.progress != Progress::Parked {
             self.finish();
@@ -217,6 +220,9 @@ impl LongPoll {
     }
 
     /// Waits for the whole answer, which is empty if there is nothing to send until the timeout.
+    ///
+    /// The answer is held back for one round of the runtime's event loop. In that round the runtime detects a closed
+    /// connection, so that an answer to a client that is gone does not count as received.
     fn poll_answer(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, Close>> {
         if self.held.is_none() {
             // An error also marks the poll as answered. Otherwise a JSONP answer would be repeated for
@@ -233,7 +239,11 @@ impl LongPoll {
         Poll::Ready(Ok(answer))
     }
 
-    /// Waits for something to send.
+    /// Waits for the bytes of the answer: a greeting if one is due, otherwise the next batch or the session's close
+    /// reason. At the timeout, or when a newer poll supersedes this one, the answer has no messages.
+    ///
+    /// While the `hello` frame is unsent, a batch with only presence is held back with it until `presence_due`.
+    /// Otherwise a client that reaches another node with each poll would poll without pause.
     fn poll_content(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, Close>> {
         if let Some(greeting) = self.greeting.take() {
             return Poll::Ready(Ok(greeting));

@@ -188,8 +188,8 @@ impl Poller {
         }
     }
 
-    /// Begins a poll, and ends the one that is parked. The client may report its position in the
-    /// topic or in a series.
+    /// Begins a poll, and ends the previous one if it still waits. Checks that the client has the last answer: by its
+    /// count of answers if it numbers its polls (`series`), and otherwise by its position `at` or its connection.
     ///
     /// # Errors
     ///
@@ -243,7 +243,9 @@ impl Poller {
         is_newest
     }
 
-    /// Acknowledges the last answer, unless the client may not have received it.
+    /// Acknowledges the messages of the last answer, `given`, if the client has received it. The client's position `at`
+    /// shows that. Without one, the answer must have been fetched whole, on a connection that is still open. Fails if
+    /// the client may lack the answer, or is ahead of this node: the session must then be attached again.
     fn settle(&self, given: LastAnswer, at: Option<&Position>) -> Result<(), MissedAnswer> {
         if let Some(mark) = given.mark {
             let is_dropped =
@@ -279,7 +281,9 @@ impl Poller {
         })
     }
 
-    /// Waits for something to send. `connection` will carry the answer.
+    /// Waits for a batch or a request to confirm, as the answer to the poll `number`. Records the answer so that the
+    /// next poll can prove its arrival: by a count if the client numbers its polls (`series`), and otherwise by a mark
+    /// after its messages and by `connection`, which will carry it.
     pub(in crate::server) fn poll(
         &self,
         number: PollNumber,

@@ -18,7 +18,9 @@ enum Port {
 }
 
 impl<'a> AllowedOrigin<'a> {
-    /// Returns `None` if no page can have such an origin.
+    /// Parses an origin such as `https://example.com:8443`. The host may begin with `*.` for its subdomains, and the
+    /// port may be `*`. Returns `None` if no page can have such an origin, or if the wildcard covers a whole top-level
+    /// domain.
     pub(crate) fn parse(text: &'a str) -> Option<Self> {
         let (scheme, rest) = text.split_once("://")?;
         let is = |name| scheme.eq_ignore_ascii_case(name);
@@ -47,6 +49,8 @@ impl<'a> AllowedOrigin<'a> {
     }
 
     /// Returns whether this allows the page that has sent `origin`.
+    ///
+    /// A pattern for subdomains is stored as `.example.com`, and is compared with the end of the page's host.
     pub(crate) fn allows(self, origin: &str) -> bool {
         let Some(page) = AllowedOrigin::parse(origin).filter(|_| !origin.contains('*')) else {
             return false;

@@ -21,7 +21,9 @@ impl ClientVersion {
     /// A suffix that only the old code base appends to its version, though not always.
     const LEGACY_MARK: &str = "-javascript";
 
-    /// Reads a version such as `3.1.3-javascript` or `5.0.7`.
+    /// Classifies an Atmosphere client by its version, such as `3.1.3-javascript` or `5.0.7`. It is ancient below
+    /// `OLDEST`, modern from the major version `MODERN` on unless the text contains `LEGACY_MARK`, and otherwise
+    /// legacy.
     pub(crate) fn read(text: &str) -> Self {
         let numbers = text.split('-').next().unwrap_or(text);
         let mut version = [0; 3];

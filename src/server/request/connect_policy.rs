@@ -86,7 +86,8 @@ pub(crate) struct ConnectPolicy {
 }
 
 impl ConnectPolicy {
-    /// Creates the default settings, with limits for what is being received and for waiting polls.
+    /// Creates the default settings. The arguments limit the bytes of all request bodies in memory, the bytes of all
+    /// incomplete WebSocket and gRPC messages, and the number of plain polls that wait.
     pub(crate) fn new(posted_bytes: usize, partial_bytes: usize, parked_polls: usize) -> Self {
         Self {
             origins: Vec::new(),

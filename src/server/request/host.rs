@@ -40,6 +40,8 @@ impl Hosts {
 
     /// Checks the host of a request that came in on the address `local`, if that is known.
     ///
+    /// Without a list of allowed hosts, only requests to a loopback address are checked, against DNS rebinding.
+    ///
     /// # Errors
     ///
     /// Returns the requested host if the node does not serve it.

@@ -185,7 +185,7 @@ impl Negotiation {
         self.postman && (self.uses(Transport::EventStream) || self.uses(Transport::LongPolling))
     }
 
-    /// Returns how the client will be connected.
+    /// Returns the client's transport, and what counts as evidence that the client has received a message on it.
     pub(crate) fn connection(&self) -> Connection {
         let transport = match self.purpose {
             Purpose::Connect(transport) => transport,

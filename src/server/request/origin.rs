@@ -66,6 +66,8 @@ impl Origin {
     }
 }
 
+/// Returns whether the origin `page` has the same host and port as the request's `host`. A missing port is the default
+/// of the page's `scheme`, which must be `http` or `https`.
 fn is_same(scheme: &str, page: &Authority, host: &Authority) -> bool {
     let default = match scheme {
         "http" => 80,

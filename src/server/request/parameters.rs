@@ -41,6 +41,8 @@ impl<'a> Parameters<'a> {
         self.raw(name).is_some()
     }
 
+    /// Returns the value of the header `name`, or else the decoded value of the query parameter of that name. Ignores
+    /// the case of the name, and does not limit the value's length.
     fn raw(self, name: &str) -> Option<Cow<'a, str>> {
         // A request has few headers, and a lookup by text would parse and hash the name first.
         let mut headers = self.headers.iter();

@@ -152,7 +152,9 @@ const FORWARDED_TIMEOUT: Duration = Duration::from_secs(2);
 /// which slows its client down and is no error.
 const ROOM_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Handles a post of a client that speaks postman: its pushes, and its confirmation.
+/// Handles an HTTP post of a client that speaks postman, exosphere's own protocol. Checks the client's rights, passes
+/// its ephemeral messages to the handler, and has the cluster store its pushes and its confirmation. A push that an
+/// earlier session of the client has accepted (`had`) is only acknowledged.
 ///
 /// The answer has one line for each push that is stored. These are always the first ones of the
 /// post. The client must post the others again, to any node.
@@ -260,8 +262,9 @@ async fn refuse_channel_writes(
     Vec::new()
 }
 
-/// Cuts a post off before its first refused push, and returns the lines that refuse pushes. Each line stands for one of
-/// the post's first pushes, so a post either refuses or stores.
+/// Removes the first push for which `is_refused` holds from a post, with all later ones. If allowed pushes remain,
+/// returns nothing: they are stored first, and the client posts the rest again. Otherwise returns a refusal for each of
+/// the leading refused pushes. So one response either refuses pushes or stores them.
 fn refuse_pushes(
     post: &mut Post,
     reason: &str,
@@ -277,6 +280,9 @@ fn refuse_pushes(
 }
 
 /// Passes a post to the cluster, and returns the acknowledgements of those of its first pushes that are stored.
+///
+/// A post that is forwarded to the session's owner gets a timeout that grows with its size, `bytes`. If the session's
+/// queue is full, waits a while for room, and acknowledges nothing. Any other failure asks the client to post again.
 async fn store(
     hub: &Hub,
     permit: &AccessPermit,
@@ -310,7 +316,10 @@ struct Frames {
     had: Vec<(usize, PushKey)>,
 }
 
-/// Reads the frames of a post. `is_had` returns whether an earlier session has accepted a push.
+/// Parses the body of a post, one frame a line, into pushes, ephemeral messages and a confirmation. Pushes beyond
+/// `Post::MAX_PUSHES` are ignored. A push may name earlier sessions to which it was sent (`was`). If `is_had` says that
+/// one of them has accepted it, it goes into `had`, with its index among the post's pushes. A confirmation needs
+/// `series`, which names the client's current event stream or sequence of polls.
 fn read(
     session: SessionId,
     series: Option<Series>,

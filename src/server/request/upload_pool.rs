@@ -69,8 +69,9 @@ impl UploadPool {
 }
 
 impl PoolState {
-    /// Evicts incomplete messages until `more` bytes of the message with this `order` fit, as far as that is allowed.
-    /// Returns the wakers of the evicted messages.
+    /// Evicts incomplete messages until `more` bytes of the message with this `order` fit. A message is evicted only if
+    /// it has been incomplete for `PROTECTED_FOR`, or if it is large and the new one is small. Returns the wakers of
+    /// the evicted messages.
     fn make_room(&mut self, more: usize, order: EvictionOrder, now: Instant) -> Vec<Waker> {
         let mut evicted = Vec::new();
         while self.bytes + more > self.limit_bytes
@@ -171,7 +172,8 @@ impl Drop for Reservation {
     }
 }
 
-/// Takes a message out of the pool. Returns the number of an incomplete one, and when it began.
+/// Releases the bytes of `allocation` from the pool. For an incomplete message, returns its number in the order of
+/// arrival, and when it began. Fails if that message was evicted meanwhile.
 fn take(
     allocation: &mut Allocation,
     state: &mut PoolState,

@@ -82,6 +82,8 @@ impl Channel {
     /// Beyond it the connection ends, so that the client does not wait for dropped packets.
     const MAX_DIRECT_BYTES: usize = 8 << 20;
 
+    /// Creates a client's link to one namespace. `offsets` is `None` unless connection state recovery is on. `greeting`
+    /// is the payload of the `CONNECT` packet, if that is still to be sent.
     pub(super) fn new(
         namespace: String,
         feed: Feed,
@@ -109,7 +111,8 @@ impl Channel {
         self.offsets.as_ref().map(Offsets::whole)
     }
 
-    /// Queues a packet behind everything that this node has published.
+    /// Queues a packet for this client alone, to be sent after everything that this node has published so far. Drops it
+    /// if the queue is over its limit: the next `write` then disconnects the client as too slow.
     pub(super) fn push(&mut self, direct: DirectPacket) {
         if self.direct_bytes <= Self::MAX_DIRECT_BYTES {
             self.direct_bytes += direct.cost();
@@ -126,6 +129,9 @@ impl Channel {
     }
 
     /// Writes pending packets and at most one batch of messages. Returns whether there may be more.
+    ///
+    /// Once no messages are left, also writes the acknowledgements of events with an idempotency key (`retried`), and
+    /// the packets for this client alone (`direct`). So these follow what their handlers have emitted.
     ///
     /// # Errors
     ///
@@ -179,6 +185,10 @@ impl Channel {
     }
 
     /// Writes the events of a batch in order, with their offsets if recovery is on. Fails if the batch has a gap.
+    ///
+    /// An offset is the position from which the client can recover. Packets for this client alone (`direct`) are
+    /// written between the events, in the order in which they were queued. An entry that answers one of the client's
+    /// events is written as an acknowledgement.
     fn write_batch(&mut self, batch: &mut Batch, sink: &mut dyn Sink) -> Result<(), Close> {
         for stored in batch.acknowledged.drain(..) {
             self.retried.set_stored(&stored.key);
@@ -238,6 +248,9 @@ impl Channel {
     }
 
     /// Writes one message as a Socket.IO event, with `offset` as its last argument if there is one.
+    ///
+    /// A shared state's message, which begins with its version, is written only if it describes a change. The thread
+    /// caches the text of the last offset, because many clients get the same one.
     fn write_entry(&self, entry: &Entry, offset: Option<&Position>, sink: &mut dyn Sink) {
         let knows_events = self.form != EventForm::Messages;
         let encode = |entry: &Entry| {
@@ -263,7 +276,8 @@ impl Channel {
         });
     }
 
-    /// Writes the queued packets that come before this message, or all of them.
+    /// Writes the packets for this client alone that were queued before this node published the message `before`.
+    /// Writes none if another node has published that message, and all for `None`.
     fn write_direct(&mut self, before: Option<MessageId>, sink: &mut dyn Sink) {
         let own = self.feed.hub().id();
         let is_due = |next: Seq| before.is_none_or(|id| id.origin == own && id.seq >= next);

@@ -74,6 +74,9 @@ impl From<Rejection> for Denied {
 }
 
 impl From<Denial> for Denied {
+    /// Converts the gate's denial to the reaction of Socket.IO. A final denial, or a guard's temporary one with a code,
+    /// rejects only this namespace. Any other ends the connection, so that the client reconnects, perhaps to another
+    /// node.
     fn from(mut denial: Denial) -> Self {
         // The guard of one channel must not end the connection of all.
         if denial.close().coded().is_some() && (denial.is_final() || denial.is_undecided()) {
@@ -98,6 +101,8 @@ pub(crate) fn public_id(session: SessionId) -> String {
 }
 
 /// Returns the narrow range of session ids that may have this public id, or `None` if `id` is malformed.
+///
+/// A public id is base64. Its first `SID_OPEN_BYTES` are those of the session id, and the rest is a digest.
 pub(crate) fn sessions_like(id: &str) -> Option<RangeInclusive<SessionId>> {
     const ID_CHARS: usize = (SID_OPEN_BYTES + SID_DIGEST_BYTES) * 4 / 3;
     let bytes = Some(id).filter(|id| id.len() == ID_CHARS)?;
@@ -227,6 +232,8 @@ impl EngineConnection {
     }
 
     /// Adds the session of a namespace to this connection.
+    ///
+    /// If the connection has ended or moved to another node meanwhile, detaches the session instead.
     pub(super) fn add(self: &Arc<Self>, channel: Channel) {
         self.endpoint.register(channel.feed.session(), self);
         let mut state = self.state.lock();
@@ -253,6 +260,9 @@ impl EngineConnection {
 
     /// Resumes the client's previous session. Returns `None` if the session has ended, or if messages for
     /// the client were lost.
+    ///
+    /// `offset` is the position of the last event that the client has received. Returns the session's feed, and the
+    /// state that numbers its further events.
     pub(super) async fn resume(
         &self,
         session: SessionId,

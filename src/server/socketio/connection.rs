@@ -137,6 +137,7 @@ impl From<Malformed> for End {
 }
 
 impl End {
+    /// Returns the reason with which the sessions of a connection are detached when it ends this way.
     pub(super) fn detachment(self) -> Detachment {
         match self {
             Self::Left => Detachment::Left,
@@ -216,7 +217,8 @@ impl EngineConnection {
         Ok(None)
     }
 
-    /// Handles a packet of Socket.IO.
+    /// Handles a complete Socket.IO packet: a connect, a disconnect, an event or an acknowledgement. Returns the work
+    /// that the caller must await before the next packet, if any. An error ends the connection.
     fn handle(self: &Arc<Self>, packet: Packet) -> Result<Option<Work>, End> {
         let namespace = packet.ns.to_string();
         match packet.inner {
@@ -250,6 +252,9 @@ impl EngineConnection {
 
     /// Passes an event to the namespace's handler. An event for a namespace that the client is not
     /// connected to is ignored, because it may have raced with a disconnect.
+    ///
+    /// `id` is set if the client wants an acknowledgement. Returns work for the caller to await if the event travels as
+    /// a push, or must wait for room in the mailbox or for a takeover. Returns `None` if it was passed on or dropped.
     fn emit(
         self: &Arc<Self>,
         namespace: String,
@@ -338,8 +343,8 @@ impl EngineConnection {
         is_there
     }
 
-    /// Sends an event that the client must acknowledge. `None` if the client is not
-    /// connected to the session's namespace, or has too many such events already.
+    /// Sends an event that the client must acknowledge, and returns the receiver of that acknowledgement. Returns
+    /// `None` if the client is not connected to the session's namespace, or has too many unacknowledged events already.
     pub(super) fn ask(
         &self,
         session: SessionId,
@@ -373,6 +378,9 @@ impl EngineConnection {
 
     /// Writes pending packets while `sink` has room. Returns whether there may be more. If not, the task
     /// of `cx` is woken when new packets arrive.
+    ///
+    /// Engine.IO's own packets go first, then those of each namespace. A namespace whose session has ended is removed,
+    /// and the client gets a `DISCONNECT` for it.
     ///
     /// # Errors
     ///
@@ -498,6 +506,9 @@ impl ConnectionState {
     }
 
     /// Queues a ping if one is due, and checks all timeouts. Returns false if the client has timed out.
+    ///
+    /// An overdue pong is no timeout if the client has sent other packets, or if the node is still busy with them. An
+    /// upgrade that has taken too long is abandoned, and the connection goes on polling.
     pub(super) fn try_keep_alive(&mut self, now: Instant, settings: &Settings) -> bool {
         if self.connect_by.is_some_and(|due| due <= now) {
             return false;

@@ -187,6 +187,9 @@ pub(super) fn encode_shared(DecodedEvent { json, attachments }: &DecodedEvent<'_
 }
 
 /// Writes an event from [`encode_shared`] for one reader, with the reader's offset as its last argument.
+///
+/// `shared` has the event's JSON array without its closing bracket, and then its attachments, each after its length.
+/// `42` is the packet type of an event, and `45N-` that of an event with N binary attachments.
 pub(super) fn write_shared(
     namespace: &str,
     mut shared: &[u8],

@@ -23,7 +23,8 @@ pub(crate) struct Part {
     is_last: bool,
 }
 
-/// Returns the parts of a text, in the order in which they must be sent.
+/// Splits a long request to a peer into parts of at most `MAX_PART_BYTES`, in the order in which they must be sent. All
+/// parts carry the same random id, `question`, by which the peer joins them.
 pub(super) fn split(mut text: &str) -> impl Iterator<Item = Part> {
     let question = Uuid::new_v4().as_u64_pair().0;
     std::iter::from_fn(move || {
@@ -42,7 +43,8 @@ pub(super) fn split(mut text: &str) -> impl Iterator<Item = Part> {
 pub(super) struct Joiner(HashMap<u64, (Instant, String)>);
 
 impl Joiner {
-    /// Adds a part. Returns the whole text if it is the last one.
+    /// Appends a part to the text of its request, whose id is `question`. Returns the whole text if this is the last
+    /// part. Also forgets incomplete texts that have had no part for `KEPT_FOR`.
     pub(super) fn push(&mut self, part: Part, now: Instant) -> Option<String> {
         self.0.retain(|_, (at, _)| now < *at + KEPT_FOR);
         let mut text = self.0.remove(&part.question).map(|(_, text)| text).unwrap_or_default();

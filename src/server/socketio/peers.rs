@@ -204,7 +204,8 @@ const BUSY_PAUSE: Duration = Duration::from_millis(50);
 /// How long the reply to a forwarded POST waits for its handling. The handling continues after this timeout.
 const POST_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Sends a request to a node once, in parts if it is long.
+/// Sends a request to a node, in parts if it is long, and returns the response, or `None` if the node gave none. If the
+/// first part gets no response, sends the request whole instead.
 async fn ask_in_parts(
     peers: &dyn Peers,
     node: NodeId,
@@ -230,7 +231,8 @@ async fn ask_in_parts(
 }
 
 impl Endpoint {
-    /// Sends a request to a node, and retries while the connection is busy.
+    /// Sends a request to a node. While the node answers `Busy`, retries: a post without limit, and any other request
+    /// for `BUSY_TIMEOUT`. Fails if the node refuses or does not answer.
     pub(super) async fn ask_peer(
         &self,
         node: NodeId,
@@ -265,7 +267,9 @@ impl Endpoint {
         answer.map(|answer| answer.json)
     }
 
-    /// Sends a request with a ticket, and waits for the deferred result. Fails if the link is lost.
+    /// Sends a request whose result `node` returns later, in a request of its own, and waits for that result.
+    /// `peer_request` builds the request from this node's id and a ticket, a random number that the result repeats.
+    /// Fails if `node` refuses, has no result, or loses its link to this node.
     pub(super) async fn ask_for_answer(
         &self,
         node: NodeId,
@@ -306,6 +310,9 @@ impl Endpoint {
     }
 
     /// Executes a complete request of another node.
+    ///
+    /// `Busy` tells that node to try again. The result of a `Poll` or an `Ask` takes time, so a task sends it later, as
+    /// an `Answered` request with the same `ticket`.
     async fn answer_whole(self: &Arc<Self>, peer_request: PeerRequest) -> PeerResponse {
         let answered = match peer_request {
             PeerRequest::Part(_) => Err(Refused),
@@ -402,6 +409,9 @@ impl Endpoint {
 
 impl EngineConnection {
     /// Answers a poll that the node `from` has forwarded.
+    ///
+    /// The answer goes back with `ticket`, which identifies the poll there. If it does not arrive, it is kept for a
+    /// retry of the poll where that is possible. Otherwise the poll counts as lost.
     async fn answer_forwarded_poll(
         self: Arc<Self>,
         request: ConnectionRequest,
@@ -433,6 +443,9 @@ impl EngineConnection {
     }
 
     /// Takes the state that another node needs to continue this connection.
+    ///
+    /// That is the unsent packets, each namespace's session and offset, and a partly received packet. Queued packets
+    /// for this client alone (`asides`) are included up to `MAX_PART_BYTES`, and the rest is forwarded one by one.
     fn hand_over(&self, parser: Parser) -> Handover {
         let mut state = self.state.lock();
         let out = state.out.drain(..).filter(|packet| matches!(packet, EnginePacket::Message(_)));

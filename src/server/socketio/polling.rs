@@ -68,7 +68,9 @@ pub(super) struct LastAnswer {
 }
 
 impl LastAnswer {
-    /// Returns the stored response if `poll` is a retry of the last poll.
+    /// Returns the stored response if `poll` is a retry of the last poll: it has the same name, and either it came
+    /// through another node or the response was lost. The response is replayed at most once. A poll with another name
+    /// clears `last`.
     fn repeat(last: &mut Option<Self>, poll: Option<&PollId>) -> Option<String> {
         let Some(same) =
             last.as_mut().filter(|answer| poll.is_some_and(|poll| poll.name == answer.poll.name))
@@ -126,7 +128,10 @@ impl EngineConnection {
         answer
     }
 
-    /// Starts a poll, which confirms the previous response. Returns a response if one is ready at once.
+    /// Starts a poll, which confirms the previous response. Returns a response if one is ready at once: the replay for
+    /// a retried poll, or the last packet of an ended connection. `None` means that the poll now waits (`is_parked`).
+    /// Fails if the connection does not poll any more. A second poll while one waits fails too, and ends the
+    /// connection.
     fn begin_poll(&self, poll: Option<&PollId>) -> Result<Option<String>, Refused> {
         if let Some(answer) = LastAnswer::repeat(&mut self.state.lock().answered, poll) {
             return Ok(Some(answer));
@@ -182,7 +187,8 @@ impl EngineConnection {
         self.state.lock().answer(packets, now)
     }
 
-    /// Handles the packets of a post, after those of earlier ones.
+    /// Handles the packets of a post, after those of earlier posts. A close packet or a malformed one ends the
+    /// connection, and sets the packet with which the client's poll is answered.
     pub(super) async fn post(self: &Arc<Self>, body: &str) -> Result<(), PostError> {
         let mut parser = self.parser.lock().await;
         if !self.is_polling() {
@@ -316,7 +322,9 @@ impl EngineConnection {
 }
 
 impl ConnectionState {
-    /// Returns the answer to a poll, once there is one.
+    /// Returns `packets` as the answer to the waiting poll, and records the marks that the next poll will confirm.
+    /// Without packets the poll goes on waiting, unless the connection has stopped polling, or an upgrade to a
+    /// WebSocket needs the poll to end with a `NOOP`.
     fn answer(&mut self, packets: String, now: Instant) -> Poll<Result<String, Refused>> {
         let is_noop_due = match &mut self.transport {
             EngineTransport::Ended { last, .. } => {

@@ -49,6 +49,9 @@ impl EngineConnection {
 }
 
 impl Channel {
+    /// Pushes an event that has the idempotency key `key`, and returns whether the core has accepted, deferred or
+    /// refused it. With an `id`, the client awaits an acknowledgement. A retry runs the handler again after a failure:
+    /// for a channel's call, only after a temporary one.
     fn push_event(&mut self, key: &str, event: &Message, id: Option<i64>) -> Push {
         let rerun = match self.form {
             EventForm::Calls => Rerun::AfterTemporaryFailure,

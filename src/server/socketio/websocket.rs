@@ -55,6 +55,8 @@ pub(in crate::server) struct EngineUpgrade {
 }
 
 impl Upgrade for EngineUpgrade {
+    /// Serves an Engine.IO WebSocket: opens a new connection, or upgrades the polling one that `upgraded` names. Closes
+    /// the socket if that upgrade fails. `unread` has the bytes that were already read from `io`.
     fn serve<IO: Io>(self, io: IO, unread: Bytes) -> impl Future<Output = ()> + Send + 'static {
         let Self { endpoint, upgraded, client, connection_permit, memory } = self;
         let mut socket =
@@ -102,7 +104,9 @@ impl Endpoint {
         EngineConnection::new(sid, EngineTransport::Socket, client, Arc::clone(self))
     }
 
-    /// Waits until the client has upgraded its connection, and returns it with its parser.
+    /// Runs Engine.IO's upgrade from polling to this WebSocket: answers the client's probe, and waits for its `Upgrade`
+    /// packet. Takes the connection over if another node has it. Returns the connection with its parser, or `None` if a
+    /// step fails or times out. The client then goes on polling if it can.
     async fn upgrade<IO: AsyncRead + AsyncWrite + Unpin>(
         self: &Arc<Self>,
         socket: &mut Socket<IO>,
@@ -153,6 +157,9 @@ impl Endpoint {
     }
 
     /// Takes a connection over from the node that has it.
+    ///
+    /// Waits until this node has applied that node's operations up to the handover (`next`). Then restores the unsent
+    /// packets (`out`), and resumes the session of each namespace. Fails if one of them cannot be resumed.
     async fn take_over(
         self: &Arc<Self>,
         owner: NodeId,
@@ -280,6 +287,8 @@ impl SocketProtocol for EngineProtocol {
         self.work.take_if(|work| work.as_mut().poll(cx).is_ready());
     }
 
+    /// Handles a WebSocket frame of the client. A message is an Engine.IO packet. The pong to the latest ping
+    /// acknowledges what was written before that ping. An error ends the connection.
     fn receive(&mut self, _: &mut Socket<impl Io>, incoming: Incoming) -> Result<(), End> {
         let packet = match incoming {
             Incoming::Message(message) => match message.as_text() {
@@ -302,6 +311,8 @@ impl SocketProtocol for EngineProtocol {
         Ok(())
     }
 
+    /// Queues the connection's packets while the socket has room, and returns whether more may wait. Adds a mark, a
+    /// ping whose pong confirms these packets, if one is due and no earlier one is unanswered.
     fn write(&mut self, socket: &mut Socket<impl Io>, cx: &Context<'_>) -> Result<Backlog, End> {
         let before = socket.queue().waiting_bytes();
         let mut backlog = Backlog::More;
@@ -327,6 +338,8 @@ impl SocketProtocol for EngineProtocol {
         self.mark_due().map_or(self.beat_at, |due| due.min(self.beat_at))
     }
 
+    /// Sends the heartbeat and the request to confirm written packets (`mark`), each if it is due. Fails if the client
+    /// has timed out.
     fn handle_timeout(&mut self, socket: &mut Socket<impl Io>, now: Instant) -> Result<(), End> {
         if now >= self.beat_at {
             let mut state = self.connection.state.lock();
@@ -342,6 +355,8 @@ impl SocketProtocol for EngineProtocol {
         Ok(())
     }
 
+    /// Ends and unregisters the connection, and queues a close frame. The Java client gets none, because it would then
+    /// ignore the end of the connection until its ping times out.
     fn finish(&mut self, socket: &mut Socket<impl Io>, why: End) {
         self.connection.end(why, None);
         self.connection.endpoint.remove(&self.connection);

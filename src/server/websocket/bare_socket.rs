@@ -116,6 +116,8 @@ impl SocketProtocol for BareProtocol {
         }
     }
 
+    /// Turns a frame of the client into a call for the handler, which waits in `blocked` until the mailbox has room.
+    /// Any frame resets the count of silent heartbeats. Fails if the connection has ended.
     fn receive(&mut self, _: &mut Socket<impl Io>, incoming: Incoming) -> Result<(), WebSocketEnd> {
         self.heartbeat.silent = 0;
         self.blocked = match incoming {
@@ -135,6 +137,8 @@ impl SocketProtocol for BareProtocol {
         Ok(())
     }
 
+    /// Moves the application's next message or ping to the socket, or records its wish to close. Returns `Empty` if
+    /// nothing was queued.
     fn write(
         &mut self,
         socket: &mut Socket<impl Io>,
@@ -162,6 +166,8 @@ impl SocketProtocol for BareProtocol {
         self.expires.map_or(self.beat_at, |end| end.min(self.beat_at))
     }
 
+    /// Ends the connection if the client's credential has expired, or if it has timed out. Otherwise runs the
+    /// heartbeat.
     fn handle_timeout(
         &mut self,
         socket: &mut Socket<impl Io>,
@@ -174,6 +180,7 @@ impl SocketProtocol for BareProtocol {
         self.beat(socket).map_or(Ok(()), Err)
     }
 
+    /// Queues a close frame if this side has ended the connection, ends the application's queue, and tells the handler.
     fn finish(&mut self, socket: &mut Socket<impl Io>, end: WebSocketEnd) {
         if let WebSocketEnd::Ours { code, reason } = &end {
             socket.start_close(*code, reason);
@@ -191,7 +198,9 @@ impl BareProtocol {
         (!is_heartbeat).then_some(SocketCall::Pong(payload))
     }
 
-    /// Handles a heartbeat that is due. Returns `Some` if the client has timed out.
+    /// Handles a heartbeat that is due. Returns `Some` if the client has sent nothing (`silent`), or read nothing
+    /// (`stuck`), for more than `MAX_MISSED` heartbeats. Otherwise pings it, unless a ping of the application (`asked`)
+    /// is unanswered.
     fn beat(&mut self, socket: &mut Socket<impl Io>) -> Option<WebSocketEnd> {
         let heartbeat = &mut self.heartbeat;
         if socket.take_progress() {

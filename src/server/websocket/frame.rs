@@ -67,6 +67,8 @@ pub(crate) fn close(code: u16, reason: &str) -> Bytes {
 
 /// Passes an encoded text message to `write`: a short one as it is, and a long one as several messages. Each of
 /// these begins with `+`, but the last with `=`. The text is not copied.
+///
+/// The original frame's header is dropped: 4 bytes with a 16-bit length (`SHORT`), and otherwise 10.
 pub(crate) fn in_parts(frame: &Bytes, mut write: impl FnMut(&Bytes)) {
     if frame.len() <= PART_BYTES {
         return write(frame);
@@ -97,6 +99,9 @@ fn frame(opcode: u8, prefix: &[u8], payload: &[u8]) -> Bytes {
 }
 
 /// Returns the header of a frame, with room for its payload.
+///
+/// As RFC 6455 says, a tiny length is the header's second byte. For a longer one, that byte is `SHORT` or `LONG`, and
+/// the length follows in 2 or 8 bytes.
 fn begin(opcode: u8, len: usize) -> Vec<u8> {
     let (second, extended_bytes) = match len {
         0..=MAX_TINY => (len as u8, 0),

@@ -287,6 +287,9 @@ struct Payload {
 impl Payload {
     /// Takes the payload's bytes from the front of `input`, and appends them to `bytes` unmasked.
     /// Returns true if the payload is complete.
+    ///
+    /// The 4-byte mask is then rotated by the number of bytes taken, so that the next call continues where this one
+    /// ends.
     fn try_complete(&mut self, input: &mut &[u8], bytes: &mut Vec<u8>) -> bool {
         let (taken, rest) = input.split_at(self.missing_bytes.min(input.len()));
         *input = rest;

@@ -131,6 +131,10 @@ struct Heartbeat {
 /// Serves the client of a session until it is gone.
 ///
 /// This is not an `async fn`, because its future would reserve space for its arguments.
+///
+/// The greetings are queued first. The client's frames are read only once the session's takeover from another node, if
+/// any, is complete. A client with a shorter heartbeat interval than the configured one may miss proportionally more
+/// heartbeats, so that it is given no less time.
 pub(in crate::server) fn serve<IO: Io>(
     mut socket: Socket<IO>,
     feed: Feed,
@@ -191,6 +195,7 @@ impl SocketProtocol for SessionProtocol {
         self.blocked.is_some() || self.dialect.is_postman() && !socket.has_room()
     }
 
+    /// Passes the call that waits for the handler's mailbox to it, once it has room. Reading can then go on.
     fn resume(&mut self, cx: &mut Context<'_>) {
         if matches!(self.blocked, Some(Blocked::Mailbox(_)))
             && self.feed.mailbox().poll_room(cx).is_ready()
@@ -200,6 +205,9 @@ impl SocketProtocol for SessionProtocol {
         }
     }
 
+    /// Handles a frame of the client. An error says how the connection ends: a normal close by the client ends its
+    /// session too (`Done`). After other ends the session can be resumed, by a stock Atmosphere client that leaves only
+    /// within `RETURN_WITHIN`.
     fn receive(&mut self, socket: &mut Socket<impl Io>, incoming: Incoming) -> Result<(), End> {
         match incoming {
             Incoming::Message(message) => self
@@ -235,6 +243,9 @@ impl SocketProtocol for SessionProtocol {
         self.send_keepalive(socket, clock::now());
     }
 
+    /// Queues the session's next batch on the socket, and returns whether more may wait. Adds a mark, which asks the
+    /// client to confirm the messages, if one is due and no earlier one is unconfirmed (`marked`). `batch.hurry` makes
+    /// the mark due sooner. Writes nothing while the connection is closing.
     fn write(&mut self, socket: &mut Socket<impl Io>, cx: &Context<'_>) -> Result<Backlog, End> {
         if self.graceful_close.is_some() {
             return Ok(Backlog::Empty);
@@ -281,6 +292,8 @@ impl SocketProtocol for SessionProtocol {
         Ok(())
     }
 
+    /// Returns the next deadline: the end of a graceful close if one is running, and otherwise the earliest of the
+    /// heartbeat, the keepalive and the next request to confirm messages (`mark`).
     fn timeout(&self) -> Instant {
         if let Some(graceful_close) = &self.graceful_close {
             return graceful_close.closes_at;
@@ -291,6 +304,8 @@ impl SocketProtocol for SessionProtocol {
         self.mark_due().map_or(beat, |mark| mark.min(beat))
     }
 
+    /// Handles the deadlines that have passed. Ends the connection if a graceful close or the client has timed out.
+    /// Otherwise sends what is due: the heartbeat, the keepalive, and the request to confirm messages (`mark`).
     fn handle_timeout(&mut self, socket: &mut Socket<impl Io>, now: Instant) -> Result<(), End> {
         if let Some(graceful_close) =
             self.graceful_close.take_if(|graceful_close| graceful_close.closes_at <= now)
@@ -311,6 +326,8 @@ impl SocketProtocol for SessionProtocol {
         Ok(())
     }
 
+    /// Detaches the session when its connection ends. First sends a close frame if the node has ended the connection,
+    /// or closes the session if the client has left for good.
     fn finish(&mut self, socket: &mut Socket<impl Io>, end: End) {
         let why = match end {
             End::Closed(close, why) => {
@@ -336,7 +353,9 @@ impl SocketProtocol for SessionProtocol {
 }
 
 impl SessionProtocol {
-    /// Ends the connection, because the node has ended the attachment. A stock client first confirms what it has.
+    /// Ends the connection with `close`, by returning the error, because the node has detached the session. For a
+    /// graceful disconnect of a stock Atmosphere client, sends a ping and returns `Ok` instead: the pong confirms the
+    /// client's messages, and the close follows then, or after `GRACEFUL_CLOSE_TIMEOUT`.
     fn end(&mut self, socket: &mut Socket<impl Io>, close: Close) -> Result<(), End> {
         if !self.feed.is_stock || !is_graceful_disconnect(&close) {
             return Err(End::Closed(close, Detachment::Other));
@@ -359,6 +378,9 @@ impl SessionProtocol {
 
     /// Handles a pong, which also answers all earlier pings. A number that was never sent has no
     /// effect.
+    ///
+    /// Depending on what those pings were sent for, this completes a graceful close, reports a heartbeat to the
+    /// handler, or acknowledges the messages that were written before the ping.
     fn handle_pong(&mut self, socket: &mut Socket<impl Io>, number: u64) {
         if number > self.pings {
             return;
@@ -408,6 +430,9 @@ impl SessionProtocol {
     }
 
     /// Decodes a message of the client, and handles it as a handler call, a confirmation or a push.
+    ///
+    /// `Had` names the last message that the client has received. A push that one of the client's earlier sessions
+    /// (`was`) has accepted is only acknowledged. Fails if the message is invalid in the client's protocol.
     fn handle_message(
         &mut self,
         socket: &mut Socket<impl Io>,
@@ -436,7 +461,8 @@ impl SessionProtocol {
         }
     }
 
-    /// Passes a push to the core, or keeps it until the core accepts it.
+    /// Passes a push to the core. If the core defers it, keeps it in `blocked` for a retry. If the push is refused,
+    /// tells the client why. The cork holds the resulting operations back, so that they go to the peers together.
     fn push(&mut self, socket: &mut Socket<impl Io>, key: PushKey, message: Message) {
         // So the acknowledgement shares a write with what the handler publishes before it first waits.
         let push = || self.feed.mailbox().call_after(|| self.feed.push(&key, &message));
@@ -458,7 +484,7 @@ impl SessionProtocol {
         }
     }
 
-    /// Acknowledges everything that was written.
+    /// Acknowledges everything that was written: up to the pending request to confirm (`marked`), and all after it.
     fn acknowledge_all(&mut self) {
         if let Some((mark, _)) = self.marked.take() {
             self.feed.acknowledge(mark);
@@ -469,7 +495,8 @@ impl SessionProtocol {
         self.mark_timer.handle_mark();
     }
 
-    /// Queues the acknowledgements and messages of a batch, and a mark if one is due.
+    /// Queues the acknowledgements and messages of a batch, and a mark (a request to confirm them) if one is due. A
+    /// client that allows delayed marks (`is_patient`) gets one soon after many bytes, or shortly after it has resumed.
     fn write_batch(
         &mut self,
         socket: &mut Socket<impl Io>,
@@ -505,7 +532,9 @@ impl SessionProtocol {
         }
     }
 
-    /// Asks the client to confirm what it was sent, if there is a mark for that.
+    /// Asks the client to confirm what it was sent up to `mark`: with a frame if it speaks postman, exosphere's own
+    /// protocol, and otherwise with a ping, whose pong confirms. With `None` there is nothing to confirm, and only the
+    /// timer is reset.
     fn mark(&mut self, socket: &mut Socket<impl Io>, mark: Option<(Mark, Option<Position>)>) {
         self.mark_timer.handle_mark();
         self.unmarked_bytes = 0;

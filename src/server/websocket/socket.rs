@@ -276,7 +276,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Socket<IO> {
         }
     }
 
-    /// Answers a ping or a close frame.
+    /// Reacts to a frame, and returns it. A ping gets a pong, which waits in `pong` if the queue is full. A close is
+    /// echoed, and ends reading. A message releases the memory that was reserved while it was incomplete.
     fn handle_frame(&mut self, frame: Incoming) -> Incoming {
         match &frame {
             Incoming::Message(_) | Incoming::Piece { .. } => self.release(),

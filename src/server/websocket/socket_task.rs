@@ -147,6 +147,9 @@ impl<IO: Io, P: SocketProtocol> SocketTask<IO, P> {
 }
 
 impl<IO: Io, P: SocketProtocol> FanOutTarget for SocketTask<IO, P> {
+    /// Queues the client's new messages from the fan-out loop, without waking the socket's task. Returns true if all
+    /// are queued. Returns false if the task must take over: the socket is locked, busy or has unwritten bytes, or more
+    /// waits.
     fn try_queue(&self) -> bool {
         let Some(mut driver) = self.driver.try_lock() else { return false };
         let Driver { socket, protocol, .. } = &mut *driver;
@@ -174,6 +177,9 @@ impl<IO: Io, P: SocketProtocol> FanOutTarget for SocketTask<IO, P> {
 
 impl<IO: Io, P: SocketProtocol> Driver<IO, P> {
     /// Reads, writes and handles timeouts as far as possible without waiting. `cx` is woken when there is more to do.
+    ///
+    /// Each flag in `signals` says that its source (`reading`, `writing` or `timing`) may have work. The loop ends once
+    /// all that the protocol has is written, or the socket is full. An error says why the connection ends.
     fn serve(
         &mut self,
         cx: &mut Context<'_>,
@@ -218,7 +224,9 @@ impl<IO: Io, P: SocketProtocol> Driver<IO, P> {
         Ok(())
     }
 
-    /// Reads what the client sends. If that leaves input unread, the flag for reading stays set.
+    /// Passes the client's frames to the protocol, until none is left or the protocol is busy. After `MAX_READ` frames,
+    /// wakes the task again instead, so that other work can run. The flag for reading stays set while input may be
+    /// unread.
     fn read(&mut self, cx: &mut Context<'_>, reading: &Waker) -> Result<(), P::End> {
         for _ in 0..MAX_READ {
             self.protocol.resume(cx);

@@ -81,6 +81,8 @@ pub(in crate::server) struct BareUpgrade {
 }
 
 impl Upgrade for BareUpgrade {
+    /// Tells the handler that its bare WebSocket has opened, and serves it. The socket counts towards the node's limits
+    /// (`counted`, `permit`) until it ends. `unread` has the bytes that were already read from `io`.
     fn serve<IO: Io>(self, io: IO, unread: Bytes) -> impl Future<Output = ()> + Send + 'static {
         let Self { bare, request, tasks, connection_permit, heartbeat, time_left, memory } = self;
         let BareSocketParts { mailbox, queue, whole_bytes, counted } = bare;
