@@ -196,6 +196,9 @@ impl Core {
     /// idempotency key of the application. If any node already published a message for that cause, returns that
     /// message's id and publishes nothing.
     ///
+    /// The message is stamped with a time that follows the time of the topic's last message, even if the topic has been
+    /// dropped since.
+    ///
     /// # Errors
     ///
     /// [`Refused`]: nothing was published.
@@ -240,6 +243,8 @@ impl Core {
     /// Records that messages for a topic were lost before they came to this cluster. Each reader of the topic
     /// gets a gap at this place. A gap that was recorded with the same key, on any node, counts once.
     ///
+    /// The gap is stored as a message without recipients, whose idempotency key starts with `GAP_KEY`.
+    ///
     /// Nodes of earlier versions do not report this gap to their readers.
     ///
     /// # Errors
@@ -282,8 +287,9 @@ impl Core {
         }
     }
 
-    /// Ends an attachment whose connection is gone. If the client is not back within `kept`, its session is
-    /// closed as abandoned for the same reason.
+    /// Ends an attachment, which ties a session to its connection, because that connection is gone for the reason
+    /// `why`. If the client is not back within `kept`, its session is closed as abandoned for the same reason. A
+    /// session that no client can resume does not wait for `kept`.
     ///
     /// Harmless if the attachment has ended already.
     pub fn detach(&mut self, key: AttachmentKey, why: Detachment, kept: Duration, now: Instant) {
@@ -407,7 +413,8 @@ impl Core {
         self.replica.topics().accounting()
     }
 
-    /// Appends an operation to this node's journal and applies it.
+    /// Appends an operation to this node's journal, queues it for the disk and the peers, and applies it. Returns its
+    /// id. If the operation ends a session, the client's unread messages are read first.
     fn commit(&mut self, op: Op, now: Instant) -> MessageId {
         self.take_final_messages(&op);
         let id = MessageId::new(self.id, self.replica.applied().get(self.id));
@@ -496,7 +503,8 @@ impl Core {
         self.schedule_trim(now);
     }
 
-    /// Drops what this node keeps for a session that has ended. `owner` is the node that notifies its handler.
+    /// Drops what this node keeps for a session that has ended, and ends its connection. `topics` are the topics that
+    /// the session was in. `owner` is the node that notifies its handler.
     fn handle_closed(
         &mut self,
         session: SessionRecord,
@@ -532,8 +540,9 @@ impl Core {
         self.commit(Op::RecordSet { name: Arc::clone(name), number, value }, now);
     }
 
-    /// Updates the scheduled message or the exclusive subscription whose replicated record has changed, or reports a
-    /// dismissal that came in a snapshot.
+    /// Reacts to a change of the replicated record `name`, whose prefix says what it describes. A scheduled message or
+    /// an exclusive subscription is updated. A dismissal, which takes a user's access away, is reported to the hub: it
+    /// may have come in a snapshot, without its operation.
     fn handle_record(&mut self, name: &Arc<str>, now: Instant) {
         if name.starts_with(SCHEDULE) {
             self.schedules.handle_record(name, self.replica.records());

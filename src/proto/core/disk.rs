@@ -56,7 +56,9 @@ impl Core {
         }
     }
 
-    /// Ends the loading, after the last record.
+    /// Ends the loading of the store, after the last record. Messages, idempotency keys and scheduled messages get the
+    /// age that they have reached meanwhile. If the store had any operations, this node counts as behind until it has
+    /// caught up with its peers.
     pub fn finish_loading(&mut self, now: Instant) {
         self.audiences.departures.clear(); // These sessions left before this node started.
         self.replica.keys.finish_loading(self.disk.uptime.downtime());
@@ -153,8 +155,9 @@ impl Core {
         self.disk.is_idle()
     }
 
-    /// Loads a report, which covers all sessions that were in the topic when it was made. Returns false if operations
-    /// that the report depends on are missing.
+    /// Loads a stored report of how far the sessions of a topic have acknowledged its messages. Sessions that the
+    /// report lists as `behind` get their own position, and all others get its `common` one. Returns false if
+    /// operations that the report depends on are missing.
     fn try_load_report(&mut self, report: &Report, now: Instant) -> bool {
         if !self.replica.knows(&report.as_of) {
             return false; // A session that is still here may have ended by then.

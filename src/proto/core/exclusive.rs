@@ -27,8 +27,8 @@ const REPORT_EVERY: Duration = Duration::from_millis(250);
 const RENEW_EVERY: Duration = Duration::from_secs(86_400);
 
 impl Core {
-    /// Begins to read topics for the application on one node of the cluster. Of all subscriptions with the same
-    /// name and topics, one reads at a time. The application has handled a message once it reads on.
+    /// Starts an exclusive subscription: of all subscriptions in the cluster with the same name and topics, only one
+    /// reads at a time. A message counts as handled once the application asks for the next ones.
     ///
     /// The first of them begins at `start`, and each later one where the last reader was. Returns also the
     /// position at which this one would begin.
@@ -93,6 +93,9 @@ impl Core {
     }
 
     /// Returns whether an exclusive subscription is the one that reads, at the [last known time](Self::set_now).
+    ///
+    /// The state is `InDoubt` if the subscription holds the lease, but this node must not act on it now, as after a
+    /// pause.
     pub fn lease_state(&self, key: SubscriptionKey) -> LeaseState {
         match self.exclusives.held(key) {
             Some(_) if self.flight_recorder.now().is_some_and(|now| !may_use_lease(self, now)) => {
@@ -118,7 +121,9 @@ impl Core {
         self.check_exclusive(name, now);
     }
 
-    /// Like `check_exclusives`, for the subscriptions that share the record `name`.
+    /// Decides whether this node reads for the exclusive subscription whose replicated record is `name`. Only the first
+    /// local subscription of that name competes for the lease, and the others wait once the record exists. Does nothing
+    /// while a snapshot is being restored.
     pub(super) fn check_exclusive(&mut self, name: &Arc<str>, now: Instant) {
         if self.restoring.is_some() {
             return;
@@ -131,7 +136,9 @@ impl Core {
         self.choose_reader(first, name, now);
     }
 
-    /// Reports the final positions of ended subscriptions to other nodes.
+    /// Writes the final positions of ended exclusive subscriptions to their replicated records, and releases their
+    /// leases, so that another reader can continue there. Leaves a record alone if another node wrote it last. Does
+    /// nothing during a restore.
     fn hand_over_ended(&mut self, now: Instant) {
         if self.restoring.is_none() {
             for (name, handled) in self.exclusives.take_ended() {
@@ -145,6 +152,8 @@ impl Core {
     }
 
     /// Decides whether the subscription `key` waits, requests the lease `name`, begins to read or keeps reading.
+    ///
+    /// The lease is the right to be the only reader. `known` is its replicated record, if there is one.
     fn choose_reader(&mut self, key: SubscriptionKey, name: &Arc<str>, now: Instant) {
         let known = ReaderRecord::read(name, &self.replica);
         let (holder, node_rank) = (
@@ -191,6 +200,9 @@ impl Core {
 
     /// Requests the lease by setting its record. Reading will continue at the position in the `known` record, or else
     /// at the subscription's own position.
+    ///
+    /// The record `name` is replicated. If several nodes set it, the one with the highest `number` wins, so a request
+    /// with the number 1 yields to an established record.
     fn request_lease(
         &mut self,
         key: SubscriptionKey,
@@ -238,6 +250,9 @@ impl Core {
 
     /// Updates the record of the subscription that holds the lease, when that is due. Releases the lease if this node
     /// is leaving, and requests it again if another node may have had a higher epoch.
+    ///
+    /// Also skips the messages that other readers have handled, which the record lists in `ahead`. `record` says when
+    /// and with which number the replicated record was written, and `recorded` is its decoded value.
     fn renew_lease(
         &mut self,
         key: SubscriptionKey,

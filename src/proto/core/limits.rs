@@ -15,8 +15,8 @@ use crate::{
 /// no time is left to hand the work over. It always accepts operations of other nodes, because all replicas
 /// must converge.
 impl Core {
-    /// Applies new limits, except those of journals, which stay. Messages beyond the limits are dropped at
-    /// once. Sessions that exist are kept, even if they are too many.
+    /// Applies new limits, except `tail`, the limit of the operations that are kept for peers, which cannot change.
+    /// Messages beyond the limits are dropped at once. Sessions that exist are kept, even if they are too many.
     pub fn set_limits(&mut self, limits: CoreLimits, now: Instant) {
         self.limits = CoreLimits { tail: self.limits.tail, ..limits };
         self.replica.keys.limit = limits.keys;
@@ -44,8 +44,8 @@ impl Core {
         if self.leaving { Err(Refused::Leaving) } else { Ok(()) }
     }
 
-    /// Returns whether there is room for a client that asks for this session, or for a new one: see
-    /// [`attach`](Self::attach).
+    /// Returns whether a client may connect under the limit of sessions. At the limit, it may only resume: `asked` must
+    /// name an existing session with the same `path` and the same `holder`, the client's identity.
     pub fn has_room_for_session(
         &self,
         asked: Option<SessionId>,
@@ -66,6 +66,8 @@ impl Core {
 
     /// Returns an error if a topic is closed, or if it does not exist and no other topic can be evicted to make room
     /// for it.
+    ///
+    /// Private topics of sessions do not count against the limit.
     pub(super) fn make_room_for(&mut self, topic: &TopicName, now: Instant) -> Result<(), Refused> {
         if self.is_closed(topic) {
             return Err(Refused::TopicClosed);

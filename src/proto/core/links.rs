@@ -15,7 +15,9 @@ use crate::{
 };
 
 impl Core {
-    /// Handles a new link to `peer`, which has stored `have`.
+    /// Handles a new link to `peer`, which has stored the operations before the position `have`. Resets what is left of
+    /// an earlier link, and checks whether either node must catch up with the other. Then sends the peer this node's
+    /// opening control frames, and marks it as alive.
     pub fn handle_link_up(&mut self, peer: NodeId, mut have: Position, now: Instant) {
         self.handle_link_down(peer);
         self.subscriptions.handle_link(&have, &self.replica);
@@ -56,7 +58,8 @@ impl Core {
         }
     }
 
-    /// Notes that membership reports `node` as alive.
+    /// Records that the failure detector reports `node` as alive, and reinstates it if it was retired as dead. If it
+    /// was not alive before, sessions that wait for the answers of peers ask again. Ignores this node's own id.
     pub fn handle_live(&mut self, node: NodeId, now: Instant) {
         self.queues.note_news();
         if node != self.id {
@@ -81,7 +84,9 @@ impl Core {
         self.handle_node_lost(node, true, now);
     }
 
-    /// Handles the loss of a node. `may_return` is true if the node may still be alive.
+    /// Handles the loss of a node: adopts its sessions, fetches its missing operations from other peers, and rechecks
+    /// all that waited for it. `may_return` is true if the node has only gone silent and may still be alive, and false
+    /// if it is known to have stopped.
     fn handle_node_lost(&mut self, node: NodeId, may_return: bool, now: Instant) {
         if self.sync.has_unnoticed_pause(now) {
             self.check_pause(now); // Without its last peer, this node would not notice a pause.
@@ -229,6 +234,9 @@ impl Core {
 
     /// Returns the next frames for `peer` on one lane, about `limit_bytes` of them. [`Lane::Journal`] can
     /// return about as many bytes of posts in addition. Returns nothing if the peer has everything.
+    ///
+    /// A lane is one kind of traffic on the link. A post is a client's request with pushes, which a node forwards to
+    /// the owner of the session.
     pub fn poll_transmit(
         &mut self,
         peer: NodeId,
@@ -324,6 +332,9 @@ impl Core {
     }
 
     /// Applies the deferred operations whose dependencies have arrived.
+    ///
+    /// Repeats until nothing more can be applied, because one operation may release others. The time for which a
+    /// message has waited is added to its age.
     pub(super) fn apply_deferred_ops(&mut self, now: Instant) {
         let mut has_progressed = self.dependencies.has_any_deferred();
         while std::mem::take(&mut has_progressed) {
@@ -360,8 +371,9 @@ impl Core {
         }
     }
 
-    /// Applies an operation if it is the next of its origin, and returns true if so. An operation in doubt has no
-    /// effect for now.
+    /// Applies an operation if it is the next in the journal of its origin, and returns true if so. If `Dependencies`
+    /// has doubts about the operation, it counts as applied, but its effect is suspended until they are resolved. A
+    /// claim of a session that is connected here is also recorded with that connection.
     pub(super) fn try_apply_next(&mut self, id: MessageId, op: Op, now: Instant) -> bool {
         let is_next = id.seq == self.replica.applied().get(id.origin);
         let op =
@@ -397,8 +409,10 @@ impl Core {
         is_next
     }
 
-    /// Schedules confirmations after this node has stored more operations. If they all come from one `origin`, peers
-    /// get one cumulative confirmation soon. Otherwise they had been held up, and are confirmed at once.
+    /// Continues all that waited for operations, after this node has applied more of them: confirmations to peers,
+    /// suspended operations, held reports and waiting pushes. `origin` is the node that made all of the operations, and
+    /// peers then get one cumulative confirmation soon. `None` means that the operations had been held up, so they are
+    /// confirmed at once.
     pub(super) fn handle_progress_made(&mut self, origin: Option<NodeId>, now: Instant) {
         self.peers.confirm(origin.is_none(), now);
         self.dependencies.check_doubts(&mut self.replica, now);
@@ -409,6 +423,8 @@ impl Core {
     }
 
     /// Handles a peer's report of what it has stored, which may complete watches, pushes and lease requests.
+    ///
+    /// If the peer has operations that this node lacks, of a node to which it has no link, an early sweep fetches them.
     fn handle_have(&mut self, peer: NodeId, mut have: Position, now: Instant) {
         self.reinstate_origins_in(&have);
         self.replica.strip(&mut have);
@@ -427,6 +443,8 @@ impl Core {
 }
 
 /// Handles a frame of the live node `from` that a third node has passed on.
+///
+/// Only reports of stored operations and of read positions are accepted this way. Other frames are ignored.
 fn handle_detour(core: &mut Core, from: NodeId, frame: &Bytes, now: Instant) {
     if !core.peers.liveness.is_live(from) {
         return;

@@ -82,7 +82,8 @@ impl Core {
         Ok(())
     }
 
-    /// Takes access away on all nodes.
+    /// Carries out a dismissal on all nodes: it ends a session or a user's sessions, or takes a user out of a topic. A
+    /// user's dismissal is also kept as a replicated record, for nodes that catch up by a snapshot.
     ///
     /// # Errors
     ///
@@ -105,6 +106,8 @@ impl Core {
 
     /// Carries out a dismissal for this node's sessions. The deciding node `by` does so for all sessions that it knows,
     /// because their owners may be dead, or of an earlier version.
+    ///
+    /// A dismissal takes access away: each session that it concerns either ends, or leaves a topic.
     pub(super) fn handle_dismissal(&mut self, dismissal: Dismissal, by: NodeId, now: Instant) {
         // A node that catches up must not deliver this node's later messages before it has the dismissal.
         if matches!(dismissal.whom, Dismissed::Person { .. }) && !self.replica.is_retired(by) {
@@ -138,7 +141,9 @@ impl Core {
         }
     }
 
-    /// Ends the local connections of a topic's sessions.
+    /// Makes the clients of a topic's sessions reconnect, if they are connected to this node. For a private topic, that
+    /// is the client of its session. If a transport disconnects gracefully, it is only notified, and ends the
+    /// connection itself.
     pub(super) fn handle_resumed(&mut self, topic: &TopicName, now: Instant) {
         let open = self.replica.topics().by_name(topic);
         let sessions: Vec<_> = match topic.private_session() {
@@ -206,7 +211,9 @@ pub(super) fn reconnect_all(core: &mut Core, now: Instant) {
     core.queues.push(CoreEvent::DismissalsMissed);
 }
 
-/// Reports the dismissal that has ended a session whose client is connected here. A snapshot brings only its record.
+/// Reports to the hub which dismissal (a withdrawal of access) has ended a session whose client is connected here, if
+/// there is one. It is looked up in the replicated records, because a node that catches up by a snapshot never sees the
+/// dismissal's operation.
 pub(super) fn report_dismissal(core: &mut Core, session: &SessionRecord, reason: CloseReason) {
     let attachment = core.attachment_of(session.id);
     if attachment.is_some()

@@ -13,6 +13,9 @@ use crate::{
 impl Core {
     /// Detects whether this node was paused. After a pause, the node asks its peers for an answer before it acts for
     /// the cluster. Ends the wait for peers once they have answered, or the node has caught up.
+    ///
+    /// If the wait after a pause ends without any linked peer, another node may have taken over this node's exclusive
+    /// subscriptions, so their leases are marked as outdated.
     pub(super) fn check_pause(&mut self, now: Instant) {
         if let Some(pause) = self.sync.handle_awake(!self.peers.liveness.is_alone(), now) {
             handle_pause(self, pause, now);
@@ -139,7 +142,8 @@ pub(crate) fn record_departure(core: &mut Core, node: crate::id::NodeId) {
     core.sync.minority.handle_gone(node);
 }
 
-/// Returns how many kept messages and open pushes no peer is known to have, not even a silent one.
+/// Returns how many kept messages and unhandled pushes no peer is known to have. Peers that have stopped answering
+/// still count as having their copies. Messages of retired nodes (`is_past`) are left out.
 #[cfg(feature = "node")]
 pub(crate) fn unreplicated_count(core: &Core) -> usize {
     let is_unshared = |id| !core.peers.iter().any(|(_, peer)| peer.have.covers(id));

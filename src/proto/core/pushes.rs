@@ -46,8 +46,10 @@ impl Core {
         self.push_for(attachment, None, key, message, PushFacts::of_key(key), now)
     }
 
-    /// Accepts a push as [`push`](Self::push) does, with the `facts` that its transport knows. If it came with a post,
-    /// the post receives the acknowledgement.
+    /// Accepts a push from the client of `attachment`, with the `facts` that its transport knows about it. A repeated
+    /// push is acknowledged again, but not stored twice. Returns `Push::Later` if the client must try again, because
+    /// this node is leaving, overloaded or not ready for the session. If the push came in a `post`, a separate request
+    /// of the client, the answer to that post carries the acknowledgement.
     pub(crate) fn push_for(
         &mut self,
         attachment: AttachmentKey,
@@ -119,6 +121,9 @@ impl Core {
 
     /// Orders this node's next operations after the one that first accepted a push, perhaps on another node.
     /// A peer that has stored the next ones has then stored the acceptance, too.
+    ///
+    /// They are also ordered after the session's handled pushes, and after the journals of all dead nodes, any of which
+    /// may contain the acceptance.
     fn follow_acceptance(&mut self, session: SessionId, key: &PushKey, now: Instant) {
         if let Some(id) = self.replica.open_push(session, key).map(|push| push.id) {
             self.follow_journal(id.origin, id.seq.next(), now);
@@ -226,6 +231,9 @@ impl Core {
     }
 
     /// Acknowledges the pushes that have reached the configured durability.
+    ///
+    /// If strict durability needs more peers than there are, no waiting push is acknowledged. Their clients are asked
+    /// to reconnect instead.
     pub(super) fn acknowledge_pushes(&mut self, now: Instant) {
         if !self.pushes.has_unstored() {
             return;
@@ -245,7 +253,9 @@ impl Core {
         }
     }
 
-    /// Acknowledges a push with the level that it has reached.
+    /// Acknowledges a push with the durability level that it has reached, and wakes its connection. If the push came in
+    /// a post, a separate request of the client, the acknowledgement goes into the answer to that post instead of over
+    /// the connection.
     fn acknowledge_push(&mut self, push: UnacknowledgedPush) {
         let (key, post) = (push.attachment, push.post);
         let mut acknowledgement = Some(push.acknowledgement(self.id, &self.peers, &self.disk));

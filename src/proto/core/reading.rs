@@ -30,7 +30,12 @@ impl Core {
         batch
     }
 
-    /// Reads as [`read`](Self::read) does, into an empty batch that may have been used before.
+    /// Fills `batch` with what the client of the attachment `key` must be sent next: messages up to `budget`, gaps, and
+    /// acknowledgements of its pushes. The batch must be empty, but may have been used before.
+    ///
+    /// A client that is too slow gets no messages. While the session's last owner may still report how far the client
+    /// has read, the client gets only the topics for which it has stated its own position. Messages that were skipped,
+    /// because they are for other sessions, are acknowledged here if nothing is unconfirmed.
     pub fn read_into(&mut self, key: AttachmentKey, budget: Budget, batch: &mut Batch) {
         (batch.more, batch.is_partial, batch.is_late) = (false, false, false);
         batch.hurry = false;
@@ -124,7 +129,9 @@ impl Core {
         self.attachments.get(key).is_some_and(|attachment| attachment.has_gap(topic))
     }
 
-    /// Records that an attachment's client has everything that was written before `mark`.
+    /// Records that an attachment's client has everything that was written before `mark`, a numbered point in its
+    /// stream of messages. If nothing is unconfirmed then, the session's positions also move past the messages that
+    /// were skipped since, because those were addressed to other sessions.
     ///
     /// A mark that is not outstanding, because a client invented it, is ignored.
     pub fn acknowledge(&mut self, key: AttachmentKey, mark: Mark) {
@@ -136,7 +143,8 @@ impl Core {
         }
     }
 
-    /// Records that the client has everything before `mark`, if that mark is outstanding.
+    /// Advances a session's acknowledged positions to `mark`, a numbered point in the client's stream of messages that
+    /// the client has confirmed. Does nothing unless the attachment `key` is waiting for the confirmation of that mark.
     fn confirm(&mut self, key: AttachmentKey, mark: Mark) {
         if let Some(attachment) = self.attachments.get_mut(key)
             && let Some((messages, positions)) = attachment.confirm(mark)
@@ -228,9 +236,10 @@ impl Core {
         }
     }
 
-    /// Attaches a client that is connected to `path` and has shown that it is `holder`. It resumes the
-    /// session `asked` if that session is known, has the same path, and belongs to `holder`. Otherwise it
-    /// gets the session `fresh`, which belongs to `holder`. That is new, unless an equal request has just begun it.
+    /// Connects a client to a session. The client has connected to `path`, and `holder` is the identity that it has
+    /// proved. It resumes the session `asked` if that session is known, has the same path, and belongs to `holder`.
+    /// Otherwise it gets a session with the id `fresh`. That session is new, unless a duplicate of this request has
+    /// just created it.
     ///
     /// A session has one attachment: an older one, here or elsewhere, is ended.
     pub fn attach(
@@ -244,7 +253,11 @@ impl Core {
         self.attach_after(Duration::ZERO, asked, fresh, path, holder, now)
     }
 
-    /// Like [`attach`](Self::attach), for a request that has `waited` for this node to catch up.
+    /// Connects a client to the session `asked`, if `path` and its identity `holder` match, or else to a session with
+    /// the id `fresh`. This node claims the session, and ends any older connection of it.
+    ///
+    /// `waited` is how long the request has waited for this node to catch up. An old request does not prove that the
+    /// client is still here, so its claim is marked as weak: a connection that it displaces may resume the session.
     pub(crate) fn attach_after(
         &mut self,
         waited: Duration,
@@ -313,6 +326,8 @@ impl Core {
 
     /// Resumes a session after `offset`, up to which its client has the messages of all topics. Returns false
     /// if the client has missed messages that were dropped.
+    ///
+    /// With `None`, the positions stay as they are, and only that check is made.
     pub fn recover(&mut self, key: AttachmentKey, offset: Option<&Position>) -> bool {
         if let (Some(session), Some(offset)) = (self.session_of(key), offset) {
             for topic in self.replica.topics_of(session).to_vec() {
@@ -327,10 +342,10 @@ impl Core {
         !self.has_gap(key)
     }
 
-    /// Records that a client that is back has everything of `topic` below `position`, which can be more than
-    /// this node knew. If its session is new and has not joined `topic`, it will read from there once it
-    /// joins. If its session was on another node, it reads `topic` at once, because that node cannot know
-    /// better.
+    /// Records that a reconnected client has all messages of `topic` before `position`, which can be more than this
+    /// node knew. If the session has not joined `topic`, the position is kept, and the session reads from there once it
+    /// joins. If the session comes from another node, it reads `topic` at once, without waiting for that node to report
+    /// the client's position.
     pub fn resume_at(&mut self, session: SessionId, topic: &TopicName, position: &Position) {
         let from = position;
         if self.replica.membership(session, topic).is_none() {

@@ -9,7 +9,9 @@ use crate::{
 };
 
 impl Core {
-    /// Schedules a report after a session acknowledged messages of `topic`, or its membership changed.
+    /// Schedules a report of read positions to the peers and the disk, after a session acknowledged messages of
+    /// `topic`, or its membership changed. A large topic has an index of its members' positions, in which only this
+    /// session is updated.
     pub(super) fn report_session(&mut self, session: SessionId, topic: TopicKey) {
         if self.large.is_indexed(topic) {
             self.disk.note_progress(topic);
@@ -42,7 +44,8 @@ impl Core {
         }
     }
 
-    /// Applies the waiting reports whose operations have all arrived. With `origin`, only its journal has grown.
+    /// Applies the peers' reports of read positions that were held back for missing operations, if those have all
+    /// arrived. `origin` is the only node whose journal has grown. With `None`, any journal may have grown.
     pub(super) fn release_reports(&mut self, origin: Option<NodeId>, now: Instant) {
         let mut ready = Vec::new();
         for (node, peer) in self.peers.iter_mut() {
@@ -55,7 +58,10 @@ impl Core {
         }
     }
 
-    /// Applies a report whose operations have all arrived, or defers it to the next sweep.
+    /// Applies a peer's report of how far its sessions have read a topic, or defers it to the next sweep. Applying a
+    /// report visits every member. So in a large topic, only the peer's first report is applied at once, and later ones
+    /// are deferred unless a receipt waits for them. A deferred report that the new one does not supersede is applied
+    /// now.
     fn accept_report(&mut self, peer: NodeId, report: Report, now: Instant) {
         let Some(topic) = self.replica.topics().find(&report.topic) else {
             return;
@@ -76,7 +82,8 @@ impl Core {
         }
     }
 
-    /// Applies the deferred reports on a topic. Returns how many members were visited.
+    /// Applies the peers' reports of read positions in a large topic that were deferred to save work. Returns how many
+    /// members were visited, which the sweep counts against its budget.
     pub(super) fn apply_deferred_reports(&mut self, topic: TopicKey) -> usize {
         let mut members = 0;
         for (peer, report) in self.large.take_all(topic) {
@@ -91,7 +98,8 @@ impl Core {
         members
     }
 
-    /// Applies what deferred reports say about a session, before this node claims it.
+    /// Updates one session's read positions from the deferred reports of its owner, before this node claims the
+    /// session. Each report is then deferred again, because it has not been applied to the other sessions.
     pub(super) fn apply_deferred_reports_to(&mut self, session: SessionId) {
         let Some(owner) = self.replica.owner(session) else { return };
         for topic in self.replica.topics_of(session).to_vec() {

@@ -16,6 +16,10 @@ const MESSAGES_PER_STEP: usize = 8;
 
 impl Core {
     /// Retires the nodes that have been dead for long, or that are too many, once no reader needs their messages.
+    ///
+    /// A retired node no longer appears in positions. Beyond `MAX_DEAD` inactive nodes, the oldest are retired early if
+    /// they are known to be dead. Beyond twice that number, they are retired even if they are not. The ends of the
+    /// journals that this node is the first to retire are announced to the peers.
     pub(super) fn retire_dead(&mut self, now: Instant) {
         if self.restoring.is_some() {
             return;
@@ -79,7 +83,9 @@ impl Core {
         }
     }
 
-    /// Reinstates a retired origin that has turned out to be alive, or to have done more.
+    /// Undoes the retirement of a node that has turned out to be alive, or to have made more operations. Positions must
+    /// name that node again, so the read positions of all topics are stored and reported again. Does nothing if the
+    /// node is not retired.
     pub(super) fn reinstate_origin(&mut self, origin: NodeId) {
         if self.replica.recall(origin) {
             self.large.clear_indexes();
@@ -110,7 +116,8 @@ impl Core {
         self.peers.is_ignored_by_peers()
     }
 
-    /// Removes the origins from `due` whose retirement would hide a message or a gap from a session in a topic.
+    /// Keeps dead nodes from being retired, by removing them from `due`, if that would hide a message or a gap in the
+    /// topic `key` from one of its sessions.
     fn postpone_hiding(&self, key: TopicKey, due: &mut Vec<NodeId>) {
         let reads_elsewhere = |session| {
             let known = self.replica.session(session);
@@ -124,7 +131,10 @@ impl Core {
         }
     }
 
-    /// Removes the origins from `due` whose messages in a topic cannot move to the past yet.
+    /// Keeps dead nodes from being retired, by removing them from `due`, while a reader of the topic `key` still needs
+    /// their messages. `elsewhere` lists the nodes that a peer has retired already. `has_old_peer` is true if a peer
+    /// runs an earlier version, and then no message counts as read. A quick check comes first, so that the log is
+    /// scanned only if necessary.
     fn postpone_needed(
         &mut self,
         key: TopicKey,
@@ -145,7 +155,10 @@ impl Core {
         }
     }
 
-    /// Returns the origins whose messages in a topic cannot move to the past yet.
+    /// Returns the nodes that cannot be retired yet, because a reader still needs their messages in the topic `key`. In
+    /// a topic without a history, the exclusive subscriptions of all nodes count as readers, except for the nodes in
+    /// `elsewhere`, which a peer has retired already. If a peer runs an earlier version (`has_old_peer`), no message
+    /// counts as read.
     fn needed_origins(
         &mut self,
         key: TopicKey,

@@ -86,6 +86,9 @@ impl Core {
 
     /// Publishes the messages whose time has come, if it is this node's turn. [`handle_timeout`](Self::handle_timeout)
     /// does this as well.
+    ///
+    /// It handles at most `at_once` messages in one call. A message is retried if there is no room for its topic.
+    /// Otherwise its record is set to the next repetition, or removed if it is not periodic.
     pub fn publish_due(&mut self, now: Instant) {
         self.check_pause(now);
         let mut left = self.limits.at_once.get();

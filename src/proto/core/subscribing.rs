@@ -67,8 +67,8 @@ impl Core {
         self.replica.topics_mut().set_latest(latest);
     }
 
-    /// Returns the last kept messages of a topic before a position, or the last ones of all: at most `at_most`
-    /// and about a mebibyte of them.
+    /// Returns a page of a topic's history as `reader` may see it: the newest kept messages before the position
+    /// `before`, or the newest of all with `None`. The page has at most `at_most` messages, and about a mebibyte.
     pub fn history(
         &self,
         topic: &TopicName,

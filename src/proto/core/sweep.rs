@@ -22,7 +22,9 @@ use crate::{
 const MISSED_CLOSE_WINDOW: Duration = Duration::from_secs(5);
 
 impl Core {
-    /// Schedules a sweep that may find something to drop.
+    /// Schedules the next sweep, the periodic cleanup that trims the logs. It comes soon if anything depends on it:
+    /// slow clients must be closed, the logs exceed their memory, or this node has a store, waits for its peers or has
+    /// exclusive subscriptions. Otherwise it can wait.
     pub(super) fn schedule_trim(&mut self, now: Instant) {
         let is_urgent = self.limits.slow_consumers == SlowConsumers::Close
             || self.replica.topics().bytes() > self.limits.logs_bytes
@@ -46,7 +48,9 @@ impl Core {
             && self.peers.liveness.is_assigned_here(session.id)
     }
 
-    /// Adopts the orphans in the next slice of all sessions.
+    /// Takes over sessions whose owner is gone and that are assigned to this node. It checks a limited number of
+    /// sessions, beginning behind `after` or with the first, and schedules the rest for later. While an owner's death
+    /// is in doubt, only some of its sessions are adopted, but always those with unhandled pushes.
     pub(super) fn adopt_after(&mut self, after: Option<SessionId>, now: Instant) {
         let mut orphans = Vec::new();
         let mut last = after;
@@ -97,8 +101,9 @@ impl Core {
         }
     }
 
-    /// Closes a session whose deadline has passed, once its pushes are handled: an ended one, or a detached one of this
-    /// node.
+    /// Closes a session whose deadline has passed, once its pushes are handled. That is either a session that the
+    /// application has ended, or a session of this node whose client has not reconnected in time. Any other session is
+    /// left alone.
     pub(super) fn close_abandoned(&mut self, session: SessionId, now: Instant) {
         if self.replica.is_ended(session) {
             SessionEnd::of(self, session).handle_timeout(now);
@@ -112,7 +117,9 @@ impl Core {
         }
     }
 
-    /// Trims logs, enforces limits, retransmits to peers, and schedules the next sweep.
+    /// Runs the periodic cleanup: trims logs, enforces limits, retransmits to peers, and schedules the next sweep. If
+    /// trimming needs more than one slice of work, the rest waits for another sweep, which is due at once. `stable` is
+    /// the position up to which all live nodes have stored everything.
     pub(super) fn sweep(&mut self, now: Instant) {
         let stable = self.peers.stable(self.replica.applied());
         self.peers.tails.trim(&stable);
@@ -153,7 +160,8 @@ impl Core {
         }
     }
 
-    /// Checks the next slice of the topics that are due. Returns true if no due topic is left.
+    /// Trims the topics that are due for a check, until the work budget of one slice is used up. Returns true if no due
+    /// topic is left. `stable` is the position up to which all live nodes have stored everything.
     fn try_finish_trimming(&mut self, stable: &Position, now: Instant) -> bool {
         let mut steps = 0;
         while steps < self.limits.steps_at_once() {
@@ -166,7 +174,9 @@ impl Core {
         false
     }
 
-    /// Drops what a topic need not keep any more. Returns how many members and messages were visited.
+    /// Drops the messages that a topic need not keep any more, after sorting its log if that is due. `stable` is the
+    /// position up to which all live nodes have stored everything. Returns how many members and messages were visited,
+    /// which the sweep counts against its budget.
     pub(super) fn trim_log(&mut self, key: TopicKey, stable: &Position, now: Instant) -> usize {
         let before = self.replica.topics().get(key).log.len();
         let mut steps = 0;
@@ -220,6 +230,9 @@ impl Core {
     }
 
     /// Brings the number of topics and their memory within the limits. Other nodes may have exceeded both.
+    ///
+    /// `stable` is the position up to which all live nodes have stored everything. The readers of each topic that has
+    /// lost messages are woken.
     fn enforce_limits(&mut self, stable: &Position, now: Instant) {
         self.evict_topics(self.limits.topics, now);
         let limit_bytes = self.limits.logs_bytes;
@@ -251,7 +264,9 @@ impl Core {
         }
     }
 
-    /// Sends again what peers may have missed, and cleans up after dead nodes.
+    /// Does the sweep's less frequent work. It sends again the reports that peers may have missed, adopts the sessions
+    /// of dead nodes and retires those nodes. It also retries or ends what has been waiting: throttled clients, missing
+    /// operations, deferred closes and incomplete snapshots.
     fn retransmit_and_clean_up(&mut self, now: Instant) {
         let unsettled = self.large.next_repeated(self.replica.topics());
         self.peers.repeat(&unsettled, self.replica.applied());
@@ -275,7 +290,9 @@ impl Core {
         self.retire_dead(now);
     }
 
-    /// Declares origins dead that have been unknown to membership for too long.
+    /// Declares nodes dead that the failure detector has reported neither as alive nor as dead for too long. It checks
+    /// the nodes that this node knows of indirectly: those that have made operations, own sessions, or are waited for
+    /// by a deferred operation.
     fn watch_strangers(&mut self, now: Instant) {
         let origins = self.replica.known().iter().map(|(origin, _)| origin);
         let owners = self.replica.owners();
@@ -288,8 +305,8 @@ impl Core {
         }
     }
 
-    /// Returns whether periodic sweeps can pause: there are no kept messages, unreported drops, pending leaves or
-    /// other known nodes.
+    /// Returns whether periodic sweeps can pause. They can if there are no kept messages, unreported drops, topics due
+    /// for a check or other known nodes, and if neither an exclusive subscription nor this node itself is waiting.
     fn is_quiet(&self) -> bool {
         let is_settled = self.replica.topics().messages() == 0;
         let are_drops_reported = !self.replica.topics().ledger.events.has_drops();

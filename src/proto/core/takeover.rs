@@ -42,8 +42,9 @@ impl Core {
         self.waits.holding().map(|(_, owner)| owner).collect()
     }
 
-    /// Notes that the process of `node` is gone, although its link is still up and membership considers it
-    /// alive. Its former clients are written to without its reports.
+    /// Records that the process of `node` is gone, although its link is still up and the failure detector considers it
+    /// alive. Clients that have moved here from that node get their messages at once, instead of waiting until it
+    /// reports how far they have read.
     pub fn handle_unreachable(&mut self, node: NodeId) {
         if let Some(peer) = self.peers.get_mut(node) {
             peer.unreachable = true;
@@ -69,7 +70,8 @@ impl<'a> Takeover<'a> {
         Self { core, session }
     }
 
-    /// Makes this node the owner. Returns its claim. [`begin`](Self::begin) must follow.
+    /// Makes this node the session's owner, by committing its state with the next epoch. Returns the claim: that epoch,
+    /// this node, and the operation's number. [`begin`](Self::begin) must follow.
     pub(super) fn claim(&mut self, mut session_state: SessionState, now: Instant) -> Stamp {
         let core = &mut *self.core;
         let seq = core.replica.applied().get(core.id);
@@ -81,6 +83,9 @@ impl<'a> Takeover<'a> {
 
     /// Makes this node the owner of a session whose client is not here. If the client is connected elsewhere, it counts as
     /// gone for the reason `why`.
+    ///
+    /// The session expires unless its client returns within `session_kept`. A session that no client can resume is kept
+    /// only briefly, in case its node was taken for dead by mistake.
     pub(super) fn adopt(&mut self, why: Detachment, now: Instant) {
         let session = self.session;
         let Some(mut session_state) = self.core.replica.state_of(session) else { return };
@@ -101,6 +106,11 @@ impl<'a> Takeover<'a> {
     }
 
     /// Raises the fence for this node's new `claim` of a session that `last_owner` had.
+    ///
+    /// The fence keeps the session's pushes from running until other nodes have given it up. If the last owner can
+    /// still answer, messages to the client also wait for its report of the client's position. A handover from that
+    /// owner is enough to pass the fence, unless this node has already answered a query about a higher claim
+    /// (`has_promised`).
     pub(super) fn begin(&mut self, claim: Stamp, last_owner: NodeId, now: Instant) {
         let Self { core, session } = self;
         let has_promised = core.waits.has_promised(*session, claim);
@@ -125,6 +135,9 @@ impl<'a> Takeover<'a> {
     }
 
     /// Handles a new claim of a session that this node owned, by another node or by this one again.
+    ///
+    /// If another node has won and the client is still connected here, the connection's `evidence` decides. This node
+    /// either claims the session back, or ends the connection and hands the session over.
     pub(super) fn handle_lost_claim(&mut self, now: Instant) {
         let session = self.session;
         self.core.deadlines.clear(&session);
@@ -184,6 +197,10 @@ impl<'a> Takeover<'a> {
 
     /// Answers a query about a claim, or forwards it if it is for another node. If the claim is higher than this node's
     /// own, this node stops beginning the session's pushes.
+    ///
+    /// A node that claims a session asks its peers before it runs the session's pushes. The answer names the operations
+    /// that it must apply first, and the pushes that this node still runs. If the claim itself has not arrived yet,
+    /// this node remembers it as a promise.
     pub(super) fn handle_query(&mut self, peer: NodeId, query: &ClaimQuery, now: Instant) {
         let Self { core, session } = self;
         let ClaimQuery { to, claim, .. } = *query;
@@ -242,6 +259,10 @@ impl<'a> Takeover<'a> {
 
     /// Sends the handover to the new owner. It says how far the client has read, and passes on the right to run pushes
     /// if this node has that right.
+    ///
+    /// This node has the right if it has passed its own fence, and no other node may have run the pushes meanwhile. The
+    /// handover then names `next`, the end of this node's journal, which the new owner must apply first. It also lists
+    /// the pushes that still run, and the silent nodes that this node has not asked.
     fn release(&mut self, now: Instant) {
         let is_in_doubt = PushScheduler::of(self.core, self.session).is_in_doubt(now);
         let running = self.own_runs();

@@ -97,7 +97,9 @@ impl Timer {
     }
 }
 
-/// Ends one slice of the sessions whose deadlines have passed. A node in the minority extends the deadlines instead.
+/// Closes up to `at_once` sessions whose deadlines have passed. A node that has lost most of its peers extends the
+/// deadlines instead, because the clients may be on the other side of a partition. Sessions that the application has
+/// ended get no extension.
 fn expire_sessions(core: &mut Core, now: Instant) {
     for _ in 0..core.limits.at_once.get() {
         let Some(session) = core.deadlines.pop_due(now) else { break };

@@ -150,7 +150,9 @@ impl Exclusives {
         }
     }
 
-    /// Returns who reads, as far as this node can tell.
+    /// Returns which node holds the lease of an exclusive subscription, according to its replicated record `known`. The
+    /// holder is `Unknown` if the record names a node that is neither alive nor known to be gone. It is also unknown
+    /// while this node still expects its first peers, or has no record and has not caught up.
     pub(in crate::proto) fn holder(
         &self,
         known: Option<&(Record, ReaderRecord)>,
@@ -171,7 +173,8 @@ impl Exclusives {
         }
     }
 
-    /// Returns the cluster's exclusive subscriptions that follow the cursor `after`.
+    /// Lists the cluster's exclusive subscriptions whose keys sort after `after`, each with the live node that reads
+    /// it, if any. A key has the topics and the name, separated by a line break.
     pub(in crate::proto) fn list<'a>(
         replica: &'a Replica,
         peers: &'a Peers,

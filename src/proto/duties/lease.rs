@@ -99,6 +99,10 @@ pub(crate) enum LeaseAction {
 impl Lease {
     /// Advances the lease, and returns what this node must do. `node_rank` is how many live nodes come before this one.
     /// `is_answered` is true if all live nodes have this node's request, and this node has their earlier operations.
+    ///
+    /// The lease is the right to be the only reader of an exclusive subscription. A node requests a free lease after a
+    /// delay that grows with its rank, so that nodes rarely compete. It begins to read once its request is answered, or
+    /// after `ANSWER_TIMEOUT`.
     pub(crate) fn decide(
         &mut self,
         holder: LeaseHolder,

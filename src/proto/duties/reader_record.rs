@@ -38,8 +38,10 @@ impl ReaderRecord {
         Some(Self { handled, is_taken, epoch: LeaseRank::MAX_EPOCH.min(epoch), ahead })
     }
 
-    /// Returns the value that the record `name` must have once `arriving` is merged. Returns `None` if that is simply
-    /// the winner's value.
+    /// Merges two versions of an exclusive subscription's replicated record `name`: the local one and `arriving`.
+    /// Returns the value of the higher-ranked one, with the highest epoch of both, and with the loser's further
+    /// progress in `ahead`. Returns `None` if there is nothing to merge, because the record is of another kind, or a
+    /// value is missing or unreadable. The winner's value then applies unchanged.
     pub(in crate::proto) fn merged(
         name: &str,
         arriving: &Record,

@@ -107,8 +107,9 @@ impl Schedules {
         self.timers.due(now).cloned()
     }
 
-    /// Returns the message of an expired timer once the nodes ranked before this one have had their time to publish it.
-    /// Otherwise sets the timer again.
+    /// Returns the scheduled message `name`, whose timer has expired, if this node must publish it now. Each node waits
+    /// `WAIT_PER_RANK` for every live node that ranks before it, so that usually only one publishes. Returns `None` and
+    /// sets the timer again if it is too early. Returns `None` and clears the timer if the message is gone.
     pub(in crate::proto) fn check(
         &mut self,
         name: &Arc<str>,
@@ -140,6 +141,8 @@ impl Schedules {
     }
 
     /// Computes the age of the scheduled messages that were loaded from a store.
+    ///
+    /// `today` is the calendar time at `now`. Each record is backdated by its age, so that its message is due on time.
     ///
     /// `stored_for` returns how long the store has had an operation, by this machine's clock alone. Only if it
     /// cannot tell does the clock of the scheduling node count, which may differ from this one.
@@ -190,7 +193,8 @@ impl DueMessage {
         Cause::published(PushKey::Named(key.into()))
     }
 
-    /// Returns the value of the record for the next repetition, if the message is periodic.
+    /// Returns the encoded record that schedules the next repetition of a message, or `None` if it is not periodic. The
+    /// repetition is due at the next whole period after `now`. `today` is the calendar time, if it is known.
     pub(in crate::proto) fn repetition(
         self,
         today: Option<Duration>,
@@ -211,6 +215,9 @@ impl DueMessage {
 
 impl ScheduleRecord {
     /// Creates the record for a message that the operation `accepted` will schedule.
+    ///
+    /// `delay` and `period` are clamped to their limits. `turn` counts the periods that have passed, and `today` is the
+    /// calendar time, if it is known.
     pub(in crate::proto) fn new(
         topic: TopicName,
         message: &Message,
@@ -237,7 +244,8 @@ impl ScheduleRecord {
         [&length[..], &plan, body].concat().into()
     }
 
-    /// Decodes the header and the message. Returns `None` if another version has written them differently.
+    /// Decodes a record's value: the header's length in four bytes, the header in MessagePack, and then the message.
+    /// Returns `None` if the value is invalid, for example because another version has written it differently.
     fn decode(value: &Bytes) -> Option<(Self, Message)> {
         let length = u32::from_be_bytes(*value.first_chunk()?) as usize;
         let end = length.checked_add(4).filter(|&end| end <= value.len())?;

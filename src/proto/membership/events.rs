@@ -46,6 +46,9 @@ impl EventQueue {
     }
 
     /// Counts a message that was dropped before all sessions had it.
+    ///
+    /// Drops are counted by topic and cause (`ending`), and only while the application subscribes to events. Once there
+    /// are `MAX_KINDS` such counts, a drop of a new kind is added to the last count.
     pub(in crate::proto) fn count_drop(&mut self, topic: &TopicName, ending: Ending) {
         if !self.is_followed {
             return;
@@ -69,7 +72,8 @@ impl EventQueue {
         !self.drops.is_empty()
     }
 
-    /// Takes the events that are due.
+    /// Takes the queued events. Adds the counts of dropped messages, at most once in each `GATHER_FOR`, and the number
+    /// of events that were missed, if any.
     pub(in crate::proto) fn poll(&mut self, now: Instant) -> Vec<NodeEvent> {
         let mut events = std::mem::take(&mut self.waiting);
         let is_due = |last| now.saturating_duration_since(last) >= GATHER_FOR;

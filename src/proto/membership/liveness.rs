@@ -52,8 +52,8 @@ impl Liveness {
         is_news
     }
 
-    /// Updates the strangers from `named`, the nodes that the replica refers to. Returns the nodes that have been
-    /// strangers for `STRANGER_FOR`.
+    /// Tracks the strangers: the nodes in `named`, which the replica refers to, that are known neither as alive nor as
+    /// dead. Returns those that have been strangers for `STRANGER_FOR`.
     pub(crate) fn watch_strangers(
         &mut self,
         mut named: BTreeSet<NodeId>,

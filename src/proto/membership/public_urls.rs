@@ -48,6 +48,9 @@ impl PublicUrls {
     }
 
     /// Rebuilds the list of URLs from the active members, and adds the loopback ports that they announce.
+    ///
+    /// The list begins with the member after this node and ends with this node, so each node offers another order. A
+    /// member's local URL and page ports count only if it runs on the same machine.
     pub(crate) fn handle_roster(&mut self, roster: &Roster) {
         let members = roster.members();
         let Some(at) = members.iter().position(|member| member.this) else { return };
@@ -77,7 +80,9 @@ impl PublicUrls {
         self.own_ports.insert(port);
     }
 
-    /// Returns the location of a client that shows no sign of a proxy. `dialed` is the host and port that it has used.
+    /// Returns whether a client that shows no sign of a proxy is remote or on this machine. `dialed` is the host and
+    /// port that it has used. It is on this machine if that is one of this node's loopback ports, and the result then
+    /// says whether it used the name `localhost` or an address.
     pub(crate) fn location(&self, dialed: &str) -> ClientLocation {
         if !loopback_port(dialed).is_some_and(|port| self.own_ports.contains(&port)) {
             ClientLocation::Remote
@@ -90,6 +95,8 @@ impl PublicUrls {
 
     /// Returns the cluster's size and the URLs that a client at `location` may learn, or `None` before the first
     /// roster.
+    ///
+    /// Remote clients get no loopback URLs. A client that has dialed `localhost` gets them with that name.
     pub(crate) fn view(&self, location: ClientLocation) -> Option<ClusterView> {
         let urls = self.urls.iter().filter_map(|url| match location {
             _ if loopback_port(url).is_none() => Some(url.clone()),
@@ -119,7 +126,8 @@ impl PublicUrls {
         })
     }
 
-    /// Returns whether a node has joined that is probably about to announce a URL, as this one has.
+    /// Returns whether the URL of a new node is probably about to arrive. That is so if `roster` has more members than
+    /// the last one, this node has a URL, and some member has none yet.
     pub(crate) fn awaits_url(&self, roster: &Roster) -> bool {
         let has_url =
             |member: &Member| member.url().is_some() || member.announcement().local_url.is_some();

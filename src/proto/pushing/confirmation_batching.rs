@@ -40,6 +40,10 @@ pub(crate) struct ConfirmationBatching {
 impl ConfirmationBatching {
     /// Counts a push, and returns whether it must request a confirmation now. `previous_push_at` is the time of its
     /// client's previous push.
+    ///
+    /// It must if the node is not busy, if its client may be waiting for each acknowledgement, or if the current batch
+    /// has been open too long. With `None`, it always must. The node is busy once `paced_until`, which each push
+    /// advances by `BUSY_INTERVAL`, is more than `BUSY_LEAD` ahead of `now`.
     pub(crate) fn must_request(&mut self, previous_push_at: Option<Instant>, now: Instant) -> bool {
         let paced_until = self.paced_until.map_or(now, |until| until.max(now)) + BUSY_INTERVAL;
         self.paced_until = Some(paced_until.min(now + BUSY_LEAD + EAGER_WITHIN));

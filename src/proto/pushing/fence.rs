@@ -89,7 +89,9 @@ impl Fence {
         }
     }
 
-    /// Forgets all answers, and waits for those of the peers that are alive now.
+    /// Starts a new round of asking, under the number `query`. Forgets all answers and any handover that has arrived,
+    /// and waits for the answers of the peers that are alive now. Each peer is listed with how often it was asked
+    /// through other nodes.
     pub(super) fn start(&mut self, query: u64, peers: &Peers, now: Instant) {
         if self.handed_over_by().is_some() {
             self.handover = Handover::None;
@@ -116,6 +118,10 @@ impl Fence {
 
     /// Accepts a complete handover from the last owner, if one is expected. After an incomplete one, or one from
     /// another node, all peers are queried at once.
+    ///
+    /// A handover is complete if it passes on the right to run pushes (`next`), its sender has overlooked no live node,
+    /// and no node that runs a push is lost. The fence then needs no answers, only the operations that the handover
+    /// names.
     pub(crate) fn handle_released(
         &mut self,
         from: NodeId,
@@ -155,6 +161,9 @@ impl Fence {
 
     /// Returns the peers to query now about this node's `claim`, and schedules the next round. Stops waiting for peers
     /// that are cut off, and for peers of an earlier version that have stored the claim.
+    ///
+    /// A peer without a link is asked through other nodes, and counts as cut off after `MAX_DETOURS` such attempts.
+    /// Returns nothing if the next round is not due.
     pub(super) fn poll_queries(
         &mut self,
         claim: Stamp,
@@ -194,6 +203,8 @@ impl Fence {
 
     /// Returns what is still missing, or `None` once the fence is passed. `rival` is a live node whose higher claim this
     /// node has answered, and which therefore has the right to run the pushes.
+    ///
+    /// After `LONGEST_WAIT`, the fence counts as passed whatever is missing.
     pub(super) fn missing(
         &self,
         rival: Option<NodeId>,

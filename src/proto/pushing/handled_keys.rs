@@ -25,8 +25,10 @@ pub struct HandledKeys {
 }
 
 impl HandledKeys {
-    /// Creates the set from the accepted keys. `named` has the oldest name first. Leaves out those that are `open`,
-    /// since no handler will get them.
+    /// Creates the set of a session's handled pushes from the keys of its accepted ones. `runs` has the accepted
+    /// numbers of each client run, a series of pushes that the client numbers in order. `named` has the keys that are
+    /// names, oldest first, of which the newest `MAX_NAMED` are kept. `open` pushes are not handled, so they are left
+    /// out, and a run's range ends before its first open push.
     pub(super) fn new<'a>(
         runs: impl Iterator<Item = (u64, Range<u64>)>,
         named: impl DoubleEndedIterator<Item = &'a Arc<str>>,
@@ -54,6 +56,7 @@ impl HandledKeys {
         }
     }
 
+    /// Adds the handled pushes of `other`: its ranges of push numbers, and its named keys, oldest first.
     pub(in crate::proto) fn merge(&mut self, other: Self) {
         for (run, numbers) in other.runs {
             self.add_range(run, numbers);
@@ -79,7 +82,8 @@ impl HandledKeys {
         }
     }
 
-    /// Adds handled numbers of a client run, and joins them to a range that they touch.
+    /// Records that the pushes with the numbers `new` are handled. `run` identifies the series in which the client has
+    /// numbered them. Extends a range that they touch, or adds one. Beyond `MAX_RANGES`, the oldest range is forgotten.
     fn add_range(&mut self, run: u64, new: Range<u64>) {
         let touches = |(other, known): &&mut (u64, Range<u64>)| {
             *other == run && known.start <= new.end && new.start <= known.end

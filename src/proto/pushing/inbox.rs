@@ -180,8 +180,9 @@ impl Inbox {
         self.open.iter()
     }
 
-    /// Marks the first open push that this node has not begun as begun, and returns it. `is_request` selects between
-    /// the client's requests about channels and the pushes for a handler.
+    /// Marks the first unhandled push that this node has not begun as begun by `runner`, and returns it. If
+    /// `is_request` is true, it looks only at the client's requests about channels, and otherwise only at the pushes
+    /// for a handler.
     pub(in crate::proto) fn begin(
         &mut self,
         runner: Runner,
@@ -207,7 +208,8 @@ impl Inbox {
         self.handled.advance(own, next);
     }
 
-    /// Returns the last operations that have accepted or handled a push, or that a handler has made for an open one.
+    /// Returns the position just after all operations that concern this session's pushes: those that marked a push as
+    /// handled, those that accepted an unhandled push, and the messages that handlers have published for one.
     pub(in crate::proto) fn last_operations(&self) -> Position {
         let mut last = self.handled.clone();
         for push in &self.open {
@@ -223,7 +225,8 @@ impl Inbox {
         self.find_mut(key).map(|push| &mut push.runner)
     }
 
-    /// Returns whether an earlier push of the same client run is still missing on this node.
+    /// Returns whether this node has not yet accepted some push that the client numbered before `key`. A client numbers
+    /// the pushes of each run, or series, from 1. A key that is a name has no order, so the result is false.
     pub fn lacks_before(&self, key: &PushKey) -> bool {
         let PushKey::Counted { epoch: run_id, number } = key else {
             return false;
@@ -254,7 +257,9 @@ impl Inbox {
         self.open.is_empty()
     }
 
-    /// Returns the deduplication state: the keys of the accepted pushes. Without `now`, they have no ages.
+    /// Returns the keys of the accepted pushes, by which another node can recognize duplicates. Each named key carries
+    /// its age at `now` in seconds, and expired ones are left out. With `None`, all named keys are included, without
+    /// ages.
     pub fn memory(&self, now: Option<Instant>) -> InboxMemory {
         let age = |since| Some(now?.saturating_duration_since(since));
         let named = self.named.iter().filter(|(since, _)| age(*since) < Some(NAMED_FOR));
@@ -266,7 +271,8 @@ impl Inbox {
         }
     }
 
-    /// Returns the keys of the handled pushes, which the session's tombstone keeps.
+    /// Returns the keys of the handled pushes, which are remembered after the session is closed. Of each series of
+    /// numbered pushes, only the numbers after the last missing one are included.
     pub(in crate::proto) fn handled_keys(&self) -> HandledKeys {
         let runs = self.runs.iter().map(|(&run_id, run)| {
             let first = run.missing.last().map_or(1, |missing| missing + 1);
@@ -277,8 +283,9 @@ impl Inbox {
         HandledKeys::new(runs, named, &open)
     }
 
-    /// Merges what another node remembers. `told_at` returns whether that node knew an operation,
-    /// and `known_here` whether this node does.
+    /// Merges another node's copy of this inbox: `memory` has the keys of the pushes that it has accepted, and `open`
+    /// its unhandled pushes. `told_at` returns whether that node knew an operation, and `known_here` whether this node
+    /// does.
     ///
     /// A push that is open here is done if the other node knew it and has it no longer open. A push
     /// that is open there is done if it was accepted here and is no longer open. A push may have
@@ -341,7 +348,8 @@ impl Inbox {
         true
     }
 
-    /// Remembers that push `number` of a client run was accepted.
+    /// Remembers that push `number` was accepted. `run_id` identifies the run, the series in which the client numbers
+    /// its pushes. A new run may displace an old one.
     fn remember_number(&mut self, run_id: u64, number: u64) {
         if let Some(run) = self.runs.get_mut(&run_id) {
             return run.insert(number);
@@ -391,7 +399,8 @@ impl ClientRun {
         }
     }
 
-    /// Marks all numbers below `next` that were not heard of as missing.
+    /// Raises the next expected push number to `next`, and marks the numbers in between as missing. Only the newest
+    /// `MAX_MISSING` missing numbers are remembered.
     fn extend_to(&mut self, next: u64) {
         if next > self.next {
             let first = self.next.max(next.saturating_sub(MAX_MISSING as u64));
@@ -441,7 +450,8 @@ impl InboxMemory {
         }
     }
 
-    /// Returns how much memory the contents take, in bytes.
+    /// Estimates how much memory the contents take, in bytes. Each missing push number counts twice, to allow for the
+    /// overhead of its set.
     pub(in crate::proto) fn cost(&self) -> usize {
         let run = |(run_id, run): &(u64, ClientRun)| {
             size_of_val(run_id) + size_of_val(run) + 2 * size_of::<u64>() * run.missing.len()

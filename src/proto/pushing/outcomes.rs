@@ -85,7 +85,9 @@ impl KeptAnswer {
 pub(in crate::proto) struct Outcomes(VecDeque<(Instant, KeptAnswer)>);
 
 impl Outcomes {
-    /// Keeps an answer. The first answer to a push stays, unless it is a refusal and a later run has succeeded.
+    /// Stores a handler's answer to a push. An earlier answer to the same push stays, unless it is a refusal, which the
+    /// new answer replaces. The oldest answers are dropped beyond `MAX_ANSWERS` or `MAX_BYTES`, but the newest always
+    /// stays.
     pub(in crate::proto) fn keep(&mut self, mut answer: KeptAnswer, now: Instant) {
         self.expire(now);
         if self.get(&answer.key).is_some_and(|kept| kept.kind != Answer::Refusal) {

@@ -31,6 +31,9 @@ impl Post {
 
     /// Creates a post that does not end its session. It keeps the first [`MAX_PUSHES`](Self::MAX_PUSHES)
     /// pushes.
+    ///
+    /// `confirmed` says up to where the client confirms messages: the id of its connection's series of marks, and the
+    /// mark.
     pub fn new(
         session: SessionId,
         confirmed: Option<(u64, Mark)>,

@@ -66,6 +66,8 @@ impl Posts {
     }
 
     /// Forwards a client's post to the owner of its session, if that can be done now.
+    ///
+    /// If the owner has no link, or too many forwarded posts are waiting, the client is asked to post again later.
     pub(crate) fn forward(&mut self, key: PostKey, owner: NodeId, post: &Post, peers: &mut Peers) {
         match peers.get_mut(owner).filter(|peer| peer.linked && peer.forwarded_posts.has_room()) {
             Some(peer) => {
@@ -107,6 +109,8 @@ impl Posts {
 
     /// Counts one pending item of an open post as done: a push, or the acceptance of the post itself. Answers the post
     /// after the last item.
+    ///
+    /// `stored` is the push's acknowledgement, if it has one. The answer lists all of them.
     pub(crate) fn finish_pending(
         &mut self,
         key: PostKey,

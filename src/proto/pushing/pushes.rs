@@ -72,6 +72,9 @@ pub(crate) struct PushOutputs<'a> {
 
 impl UnacknowledgedPush {
     /// Returns the acknowledgement of this push, with the level that it has reached by now. `own` is this node.
+    ///
+    /// `last` is the operation of this node that must be stored for the push to be safe. `nodes` counts the nodes that
+    /// have it, including this one.
     pub(crate) fn acknowledgement(self, own: NodeId, peers: &Peers, disk: &Disk) -> StoredPush {
         let last = MessageId::new(own, Seq::new(self.next.get().saturating_sub(1)));
         let nodes = 1 + peers.storing(last).count();
@@ -149,7 +152,9 @@ impl Pushes {
         }
     }
 
-    /// Takes the oldest push if it has reached `durability`. This node's journal has reached that level up to `stored`.
+    /// Takes the oldest unacknowledged push if it has reached `durability`. This node's journal has reached that level
+    /// up to `stored`. If a working disk is required, a repeated push also waits until the disk has the operation that
+    /// first accepted it, which may be another node's.
     pub(crate) fn pop_stored(
         &mut self,
         stored: Seq,

@@ -64,7 +64,8 @@ pub(crate) struct Wait {
 }
 
 impl Waits {
-    /// Starts the fence of a session, or starts it again. The caller must then call [`advance`](Self::advance).
+    /// Starts the fence of a session, or starts it again under a new query number, and returns it. The session's pushes
+    /// then wait until the peers have answered. The caller must then call [`advance`](Self::advance).
     pub(crate) fn raise_fence(
         &mut self,
         session: SessionId,
@@ -125,6 +126,8 @@ impl Waits {
     }
 
     /// Makes the waits due whose missing operations have now been applied.
+    ///
+    /// The index is sorted by operation, so one range for each origin finds them. Session 0 is only the lowest bound.
     pub(crate) fn handle_applied(&mut self, replica: &Replica, now: Instant) {
         if self.by_missing_operation.is_empty() {
             return;
@@ -148,8 +151,10 @@ impl Waits {
         urgent.or_else(|| self.timers.pop_due(now))
     }
 
-    /// Advances the wait of a session that this node owns by `claim`. Sends the due queries, drops the runs that have
-    /// ended, and ends the wait if nothing is left to wait for. Returns the fence if it is passed now.
+    /// Advances the wait of a session that this node owns by `claim`. Sends the fence's due queries, and records what
+    /// the fence still lacks, for a warning if that takes too long. Once the fence is passed, forgets the pushes that
+    /// other nodes no longer run. Ends the wait if nothing is left to wait for. Returns the fence if this call has
+    /// passed it.
     pub(crate) fn advance(
         &mut self,
         session: SessionId,
@@ -196,8 +201,9 @@ impl Waits {
         passed
     }
 
-    /// Returns the live node whose higher claim this node has answered, but will never apply, because a snapshot has moved
-    /// its position past that claim. Waiting for the operation would not stop this node from running the pushes too.
+    /// Returns a live node that has a higher claim on the session than this node's `own`, if that claim will never be
+    /// applied here. That happens if this node has answered the query about the claim, and a snapshot has then moved
+    /// its position past the claim. The fence must wait for that node, or both nodes would run the pushes.
     fn skipped_rival(
         &self,
         session: SessionId,

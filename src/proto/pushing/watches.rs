@@ -83,7 +83,11 @@ struct Settling {
 }
 
 impl Watches {
-    /// Watches a message until it is settled.
+    /// Starts a watch that reports when a message is settled: all recipients have acknowledged it, or it was dropped or
+    /// withdrawn. Returns the watch's key. If the message is settled already, or unknown, the verdict is queued at
+    /// once.
+    ///
+    /// `ended` is `None` for a message that is not remembered, and `Some(None)` for one that is not settled yet.
     pub(in crate::proto) fn watch_settled(
         &mut self,
         id: MessageId,
@@ -104,8 +108,9 @@ impl Watches {
         key
     }
 
-    /// Counts an open watch as a receipt. Returns its topic if the topic is new in `awaited`. Private topics need no
-    /// count.
+    /// Records that an application's receipt waits for the watch `key`, so that the topic's clients can be asked to
+    /// confirm promptly. Returns the topic if it was not in `awaited` before. Returns `None` otherwise, and also for a
+    /// finished watch or a private topic, which needs no count.
     pub(in crate::proto) fn count_as_receipt(
         &mut self,
         key: WatchKey,
@@ -172,7 +177,9 @@ impl Watches {
         self.verdicts.retain(|(watch, _)| *watch != key);
     }
 
-    /// Checks the watches whose laggard is `session`, after its position or its topics have changed.
+    /// Rechecks the watches that wait for `session` to acknowledge a message, after its position or its topics have
+    /// changed. Each such watch is indexed under one session that lacks its message, its laggard. `from` is the lowest
+    /// possible key.
     pub(in crate::proto) fn handle_session(&mut self, session: SessionId, replica: &mut Replica) {
         if self.laggards.is_empty() {
             return;
@@ -237,6 +244,9 @@ impl Watches {
     }
 
     /// Updates the watches of a message that was withdrawn from some sessions, or from all.
+    ///
+    /// If the message was withdrawn from all, the watches finish. Otherwise they wait only for the remaining
+    /// recipients.
     pub(in crate::proto) fn handle_withdrawn(&mut self, id: MessageId, replica: &mut Replica) {
         let Some((_, to)) = replica.find_message(id) else { return };
         for key in self.settling_of(id).collect::<Vec<_>>() {
@@ -249,8 +259,8 @@ impl Watches {
         }
     }
 
-    /// Searches for a session that lacks the watched message, beginning with the last laggard. Settles the watch if
-    /// there is none.
+    /// Finds a recipient that has not acknowledged the watched message, and records it as the laggard for which the
+    /// watch waits. The search begins with the previous laggard. If there is none, the watch finishes as acknowledged.
     fn find_laggard(&mut self, key: WatchKey, replica: &mut Replica) {
         let Some(Settling { topic, to, laggard, .. }) = self.settling.get(&key) else {
             return;
@@ -291,7 +301,8 @@ impl Watches {
         self.verdicts.push((key, Verdict::Settled(Some(how))));
     }
 
-    /// Removes a watch that waits for settlement from all indexes, without a result.
+    /// Cancels a watch that waits for a message to be acknowledged: removes it from all indexes and counts, without
+    /// reporting a result.
     fn end_settling(&mut self, key: WatchKey, replica: &mut Replica) {
         if let Some(settling) = self.settling.remove(&key) {
             self.laggards.remove(&(settling.laggard, key));

@@ -51,6 +51,9 @@ impl Attributes {
     }
 
     /// Merges what another node knows. Returns whether that changed anything.
+    ///
+    /// For each name, the attribute with the higher number wins, and the node's id breaks a tie. Beyond `MAX_NAMES`,
+    /// removed attributes are forgotten first, and then the oldest ones.
     pub fn merge(&mut self, other: &Self) -> bool {
         let mut is_changed = false;
         for (name, attribute) in other.0.iter() {

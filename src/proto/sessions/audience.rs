@@ -157,7 +157,9 @@ impl Audience {
 }
 
 impl PersonSessions {
-    /// Remembers a session whose attributes stay if it has only lost its connection.
+    /// Remembers a session of this person that has gone, so that its attributes still count until its grace time ends
+    /// at `leaves_at`. Forgets the sessions whose grace time is over. Remembers at most `MAX_GONE`, and none without
+    /// attributes.
     fn record_departure(&mut self, seen: &SeenSession, now: Instant) {
         if seen.attributes.is_empty() {
             return;
@@ -225,8 +227,8 @@ impl Audiences {
         self.audiences.is_empty()
     }
 
-    /// Returns the audience of a topic, or of the whole cluster, to be used until it is [left](Self::leave). The caller
-    /// must fill a new audience.
+    /// Registers one more use of the audience, the list of who is present, of a topic or (with `None`) of the whole
+    /// cluster. It is kept until it is [left](Self::leave). If the result says that it is new, the caller must fill it.
     pub(in crate::proto) fn enter(&mut self, topic: Option<&TopicName>) -> EnteredAudience {
         let known = self.find(topic);
         let key = known.unwrap_or_else(|| self.fresh_key());
@@ -241,6 +243,9 @@ impl Audiences {
     }
 
     /// Ends one use of an audience, or a watch. Returns whether nobody uses it any more.
+    ///
+    /// `key` names either a watch on some people, which ends at once, or an audience. An unused audience is kept for
+    /// `UNUSED_FOR`.
     pub(in crate::proto) fn leave(&mut self, key: AudienceKey, now: Instant) -> bool {
         if let Some(watch) = self.watches.remove(&key) {
             for principal in watch.people {
@@ -306,6 +311,9 @@ impl Audiences {
 
     /// Updates an audience after a change of one session. `is_member` is true if the session belongs to the
     /// audience.
+    ///
+    /// A person appears with their first attached session. When the last one goes, the person stays until `leaves_at`,
+    /// the end of the grace time, unless a session attaches before that.
     pub(in crate::proto) fn update(
         &mut self,
         key: AudienceKey,
@@ -356,7 +364,8 @@ impl Audiences {
         }
     }
 
-    /// Merges the attributes of a person again if some are those of a session that is no longer attached.
+    /// Schedules a rebuild of a person's attributes if the session `seen` no longer counts among their sessions, but
+    /// some of the attributes that they show came from it.
     fn drop_attributes(&mut self, key: AudienceKey, seen: &SeenSession, now: Instant) {
         let Some(audience) = self.audiences.get(&key) else { return };
         let Some(here) = audience.people.get(&seen.identity) else { return };
@@ -376,8 +385,9 @@ impl Audiences {
         }
     }
 
-    /// Gives a person the attributes of the attached sessions, and of the detached ones that are within their grace time.
-    /// A person without an attached session loses none.
+    /// Rebuilds a person's attributes from their attached sessions, and from the detached ones that are within their
+    /// grace time. A person without an attached session keeps all attributes. Schedules the next rebuild for the end of
+    /// the first grace time, and reports the person if anything has changed.
     fn merge_attributes_again(
         &mut self,
         key: AudienceKey,

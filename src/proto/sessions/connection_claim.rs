@@ -58,10 +58,13 @@ impl ConnectionClaim {
         self.has_rival = true;
     }
 
-    /// Records whether another node's claim is a rival or the successor of this one. `own` is this node. The
-    /// memberships in `claimed` name the previous claim: they were carried by that claim, or began under it. A join
-    /// that this node has applied, as `known` shows, is ignored. Any node may have made it, and the claim of a rival
-    /// would have arrived before it.
+    /// Compares another node's claim of the session, in `claimed`, with the claim of this connection. `own` is this
+    /// node. The other claim is the successor if it has the next epoch and no rival is known. A rival is another node's
+    /// claim with the same epoch as this one.
+    ///
+    /// The claim that came before `claimed` may be a rival too. The memberships name it: they were carried by that
+    /// claim, or began under it. A join that this node has applied, as `known` shows, is ignored. Any node may have
+    /// made it, and the claim of a rival would have arrived before it.
     pub(crate) fn note_claim(&mut self, claimed: &SessionState, own: NodeId, known: &Position) {
         let claim = claimed.session.claim;
         let named = |member: &Membership| {
@@ -77,6 +80,11 @@ impl ConnectionClaim {
 
     /// Decides what becomes of the connection, now that the claim in `winner` has won. `is_away` is true for a polling
     /// client between two requests.
+    ///
+    /// A claim is weak if it does not prove that the client is at the claiming node. The connection is superseded if
+    /// its client is away, or if a strong claim has knowingly replaced it. This node claims the session back if the
+    /// winner has no client, or if its own claim is strong and the winner's is weak or at most one epoch later.
+    /// Otherwise the client must reconnect, which shows where it is.
     pub(crate) fn action_after_loss(self, winner: &SessionState, is_away: bool) -> LostClaimAction {
         let epoch = winner.session.claim.epoch;
         let is_weak = winner.attributes.get(WEAK).is_some_and(|weak| **weak == epoch.to_string());

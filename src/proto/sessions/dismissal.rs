@@ -57,7 +57,9 @@ impl Dismissal {
         Some(format!("{DISMISSAL}{code}\n{reason}\n{topic}\n{}", principal.as_str()))
     }
 
-    /// Reads the name of a [record](Self::record).
+    /// Parses a user's dismissal from the name of its replicated [record](Self::record). After the prefix, the name has
+    /// four lines: the close code, the reason, the topic (empty for all topics) and the user. Returns `None` for any
+    /// other name.
     pub(in crate::proto) fn of_record(name: &str) -> Option<Self> {
         let mut fields = name.strip_prefix(DISMISSAL)?.splitn(4, '\n');
         let code =
@@ -70,6 +72,9 @@ impl Dismissal {
     }
 
     /// Returns the latest recorded dismissal that may have ended a session, and when it was made.
+    ///
+    /// A dismissal takes a user's access away. It can have ended only a user's session that the application has closed,
+    /// and only if it concerns all topics or the session's own path.
     pub(in crate::proto) fn latest_of(
         session: &SessionRecord,
         reason: CloseReason,
@@ -100,7 +105,8 @@ impl Dismissal {
         })
     }
 
-    /// Returns the sessions that this concerns, as far as `replica` knows them.
+    /// Returns the sessions that this dismissal concerns, as far as `replica` knows them, and whether each must end or
+    /// only leave a topic.
     pub(crate) fn consequences(&self, replica: &Replica) -> Vec<(SessionId, Consequence<'_>)> {
         let (principal, topic) = match &self.whom {
             Dismissed::Session(session) => return vec![(*session, Consequence::Ends)],

@@ -14,8 +14,8 @@ use crate::{
     proto::{Entry, Position},
 };
 
-/// Sorts messages so that those of one node come in the order of its journal. Messages of one topic keep
-/// their order, in which each node's messages are in that order already.
+/// Sorts messages of several topics so that each node's messages come in the order of its journal. The messages of each
+/// topic keep their order as far as possible. If all are of one topic, they are in journal order already.
 pub(crate) fn in_order(entries: Vec<Arc<Entry>>) -> Vec<Arc<Entry>> {
     let is_one_topic = entries.windows(2).all(|pair| pair[0].topic() == pair[1].topic());
     if is_one_topic {
@@ -61,6 +61,8 @@ fn is_next(entry: &Arc<Entry>, expected: &Expected) -> bool {
     expected.get(&origin).and_then(|seqs| seqs.last()) == Some(&seq)
 }
 
+/// Removes and returns the message at index `at` of a topic's queue. It must be the next one that is `expected` of its
+/// origin, and is removed from that list too.
 fn take(
     topic: &mut VecDeque<Arc<Entry>>,
     at: usize,
@@ -113,6 +115,10 @@ impl Offsets {
 
     /// Drains `entries` in the order in which the client gets them, and passes each to `write` with the offset after
     /// it. `unread` are the topics that have more messages for the client.
+    ///
+    /// The offset is one position for all topics, at which the client can resume. It covers a message only once no
+    /// earlier one can be unread in another topic. Messages that the client had before this node applied them
+    /// (`head_start`) are dropped.
     pub(crate) fn number(
         &mut self,
         entries: &mut Vec<Arc<Entry>>,
@@ -134,6 +140,9 @@ impl Offsets {
 
     /// Returns the client's offset after message `id`. `is_next` is true if the client has all earlier messages
     /// of the same origin. `is_last` is true if no message of any origin is left unread.
+    ///
+    /// If neither is true, the offset cannot cover the message yet, so the message is remembered in `ahead` until
+    /// nothing is unread.
     fn after(&mut self, id: MessageId, is_next: bool, is_last: bool) -> &Position {
         if is_next || is_last {
             self.whole.advance(id.origin, id.seq.next());
@@ -146,7 +155,8 @@ impl Offsets {
         &self.whole
     }
 
-    /// Starts a new period if `KEPT` has passed, and forgets what was received before the last one.
+    /// Keeps the client's offset, `whole`, short. Once in each period of `KEPT`, removes the nodes from it of which the
+    /// client has received no message during that period. `earlier` is the offset at the start of the period.
     pub(crate) fn fade(&mut self, now: Instant) {
         if self
             .period_started_at

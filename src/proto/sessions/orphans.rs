@@ -34,6 +34,8 @@ impl Orphans {
     }
 
     /// Returns whether a session of the dead `owner` may be adopted now, and counts it if so.
+    ///
+    /// While the owner's death is in doubt, only a limited number of its sessions may be adopted. Afterwards all may.
     pub(crate) fn try_admit(&mut self, owner: NodeId, now: Instant) -> bool {
         match self.doubts.get_mut(&owner).filter(|(until, _)| now < *until) {
             Some((_, 0)) => {

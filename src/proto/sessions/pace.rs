@@ -35,6 +35,9 @@ pub enum Pace {
 
 impl Pace {
     /// Returns how long after the start of the drain client `number` of `total` is sent away.
+    ///
+    /// `Grace` spreads the clients over at most two thirds of its time. The last third is a reserve for slow clients,
+    /// and for data that the peers still lack.
     pub fn turn(self, number: usize, total: usize) -> Duration {
         let number = u32::try_from(number).unwrap_or(u32::MAX);
         let total = u32::try_from(total).unwrap_or(u32::MAX).max(1);

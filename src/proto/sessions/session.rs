@@ -160,6 +160,9 @@ impl Membership {
     }
 
     /// Merges what another node knows of the same membership.
+    ///
+    /// The join or leave with the later stamp wins, and the acknowledged positions are combined. `choice`, which
+    /// records who asked for the join, is taken from the earlier one if the later one does not state it.
     pub fn merge(&mut self, other: Self) {
         let (earlier, later) =
             if other.stamp > self.stamp { (&*self, &other) } else { (&other, &*self) };
@@ -244,6 +247,8 @@ pub enum CloseReason {
 }
 
 impl From<u8> for CloseReason {
+    /// Decodes a close reason from its wire code. Codes above `ABANDONED` also say why the client was disconnected. An
+    /// unknown code becomes `Other`.
     fn from(code: u8) -> Self {
         match code {
             2 => Self::Application,
@@ -255,6 +260,7 @@ impl From<u8> for CloseReason {
 }
 
 impl From<CloseReason> for u8 {
+    /// Returns the wire code of a close reason. For an abandoned session, it includes why the client was disconnected.
     fn from(reason: CloseReason) -> Self {
         match reason {
             CloseReason::Other => 0,
@@ -296,6 +302,7 @@ pub enum Detachment {
 }
 
 impl From<u8> for Detachment {
+    /// Decodes from its wire code why a client was disconnected. An unknown code becomes `Other`.
     fn from(code: u8) -> Self {
         match code {
             1 => Self::Left,
@@ -311,6 +318,7 @@ impl From<u8> for Detachment {
 }
 
 impl From<Detachment> for u8 {
+    /// Returns the wire code for the reason why a client was disconnected.
     fn from(why: Detachment) -> Self {
         match why {
             Detachment::Left => 1,
@@ -380,7 +388,9 @@ pub struct Released {
 }
 
 impl Released {
-    /// Creates the message for the node that claimed `session` with `epoch`.
+    /// Creates the handover that a session's last owner sends to the node that claimed it with `epoch`. `positions` say
+    /// how far the client has read each topic. `next` is the end of the sender's journal, which the new owner must
+    /// apply before it runs pushes. It is `None` if the sender cannot pass on the right to run them.
     pub const fn new(
         session: SessionId,
         epoch: Epoch,

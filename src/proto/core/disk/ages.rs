@@ -4,7 +4,9 @@ use std::time::{Duration, Instant};
 
 use crate::{id::MessageId, proto::Core};
 
-/// Adds `age_of` to the age of each message that was loaded from the disk, and drops those that have expired.
+/// Makes each message that was loaded from the disk, at or before `loaded_at`, older by `age_of` its id. Messages that
+/// this node has published since its start keep their age. Then requests a checkpoint, and drops the messages that have
+/// expired.
 pub(in crate::proto::core) fn add(
     core: &mut Core,
     loaded_at: Instant,

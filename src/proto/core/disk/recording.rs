@@ -11,7 +11,9 @@ use crate::{
 };
 
 impl Core {
-    /// Records the events of an operation that is about to be applied.
+    /// Records what an operation of `node` does to a session, before it is applied: departures for presence, joins and
+    /// leaves for the flight recorder (the sessions' diagnostic history), and connects and disconnects for the
+    /// application.
     pub(in crate::proto::core) fn note_op(&mut self, node: NodeId, op: &Op, now: Instant) {
         self.audiences.departures.handle_op(
             node,

@@ -63,7 +63,8 @@ impl Restoration {
 }
 
 impl Core {
-    /// Stores a part of a peer's snapshot, and begins the restore once the snapshot is complete.
+    /// Stores part `index` of the snapshot `number` of `peer`, and begins the restore once that snapshot is complete. A
+    /// snapshot that is being restored counts against the memory limit for snapshots.
     pub(in crate::proto::core) fn handle_part(
         &mut self,
         peer: NodeId,
@@ -112,6 +113,9 @@ impl Core {
     }
 
     /// Starts to restore the next complete snapshot, unless one is being restored.
+    ///
+    /// A snapshot is discarded if its `view`, the position up to which it contains the journals, is not credible or
+    /// names more nodes than there is room for.
     fn begin_restoration(&mut self, now: Instant) {
         while self.restoring.is_none()
             && let Some((peer, snapshot)) = self.peers.take_snapshot()
@@ -139,8 +143,9 @@ impl Core {
         }
     }
 
-    /// Catches up on the work that the restore held back, and applies the held operations. `before` is what this node
-    /// had applied before the merge ended.
+    /// Finishes the restore of a snapshot: forgets the nodes that are now retired, catches up on the work that was
+    /// suspended, and applies the operations that arrived meanwhile. `before` is what this node had applied before the
+    /// snapshot was merged.
     fn end_restoration(&mut self, before: &Position, restoration: Restoration, now: Instant) {
         let Restoration { held, .. } = restoration;
         self.flight_recorder.set_now(now);

@@ -12,7 +12,9 @@ use crate::{
 };
 
 impl Core {
-    /// Accepts a client's post. Its result appears in the [outputs](Self::outputs).
+    /// Accepts a post, a request with pushes that a client sends next to its connection, or forwards it to the node
+    /// that owns the session. If the session is unknown, the client is asked to post again later. The result appears in
+    /// the [outputs](Self::outputs), under the returned key.
     pub fn post(&mut self, post: Post, now: Instant) -> PostKey {
         let key = self.posts.make_key();
         match self.replica.owner(post.session) {
@@ -56,6 +58,10 @@ impl Core {
     }
 
     /// Accepts a post's pushes in order, up to the first one that cannot be accepted now.
+    ///
+    /// A post is a request that a client sends next to its connection. It may also confirm messages, or end the session
+    /// (`is_done`). `poster` gets its answer once the accepted pushes are stored.
+    /// If none was accepted, it is asked to post again later.
     fn accept_post(&mut self, poster: Poster, post: Post, now: Instant) {
         if post.is_done {
             // The attachment may be gone already, as it ended with the client's connection.

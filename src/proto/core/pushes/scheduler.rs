@@ -60,8 +60,10 @@ impl<'a> PushScheduler<'a> {
         }
     }
 
-    /// Advances the session's wait: sends the due queries, and reports the open pushes again once the fence is passed
-    /// or the wait has ended.
+    /// Advances what a session of this node waits for before its pushes may run: its fence, and pushes that other nodes
+    /// still run. Sends the due queries to peers, and raises a new fence if a node that ran a push is lost. Wakes the
+    /// connection once it may deliver messages again. Reports the unhandled pushes to the hub again once the fence is
+    /// passed or the wait has ended.
     pub(in crate::proto::core) fn advance(&mut self, now: Instant) {
         let Self { core, session } = self;
         if core.sync.has_unnoticed_pause(now) {
@@ -111,7 +113,9 @@ impl<'a> PushScheduler<'a> {
         self.report_push(key);
     }
 
-    /// Reports an open push: to a caller that waits for it as an answer, and to the session's owner.
+    /// Notifies the hub of a push that is not handled yet. If the push is the client's answer to a question of the
+    /// server, it is passed on for the code that waits for it. If this node owns the session and is not still taking it
+    /// over, it also queues an event, so that the push is run.
     fn report_push(&mut self, key: &PushKey) {
         let Self { core, session } = self;
         let Some(push) = core.replica.open_push(*session, key) else { return };
@@ -176,6 +180,9 @@ impl<'a> PushScheduler<'a> {
 
     /// Returns whether this node may begin a push: it owns the session, is not leaving, and has passed the fence. A
     /// push for a handler also waits for other nodes' runs. Raises the fence if this node is in doubt.
+    ///
+    /// `is_request` is true for a request about channels, such as a subscription. A node that is stopping still begins
+    /// those, but leaves the pushes for handlers to its peers, if it has any.
     fn may_begin(&mut self, is_request: bool, now: Instant) -> bool {
         let Self { core, session } = self;
         let is_stopping = core.pushes.is_stopped && !is_request && !core.peers.linked().is_empty();
@@ -213,6 +220,10 @@ impl<'a> PushScheduler<'a> {
     }
 
     /// Orders this node's next operations after those of the earlier owners, and checks whether the session must end.
+    ///
+    /// If a node that may be behind has passed the fence by the answers of all peers, the session is marked as
+    /// confirmed, so that they are not asked again. If the last owner has handed the session over instead, the
+    /// connection records that.
     fn handle_fence_passed(&mut self, fence: &Fence, now: Instant) {
         if fence.handed_over_by().is_none() && self.is_in_doubt(now) {
             self.core.waits.confirmed.insert(self.session);

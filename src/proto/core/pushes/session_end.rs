@@ -43,6 +43,10 @@ impl<'a> SessionEnd<'a> {
     }
 
     /// Ends the session's connection now, and the session once its pushes are handled. Harmless if it has ended.
+    ///
+    /// The session is closed at once if it has no unhandled pushes and no other live node owns it. Otherwise the
+    /// attribute `ENDED` asks its owner to close it. If another owner has not done so after `OWNER_TIMEOUT`, this node
+    /// does.
     pub(crate) fn begin(&mut self, now: Instant) {
         self.acknowledge_begun();
         let Self { core, session } = self;
@@ -58,8 +62,9 @@ impl<'a> SessionEnd<'a> {
         }
     }
 
-    /// Returns the open pushes for a handler whose client has an acknowledgement, or gets one now. The client sends the
-    /// others again.
+    /// Returns the session's unhandled pushes that the client will not send again, because they are acknowledged.
+    /// Pushes that a handler has begun are acknowledged first. Requests about channels, and the client's answers to the
+    /// server, are left out.
     #[cfg(feature = "node")]
     pub(crate) fn acknowledged_pushes(&mut self) -> Vec<crate::proto::OpenPush> {
         self.acknowledge_begun();
@@ -106,7 +111,9 @@ impl<'a> SessionEnd<'a> {
         self.core.close_when_idle(self.session, reason, now);
     }
 
-    /// See [`Core::close`].
+    /// Commits the close of the session, unless it is closed already. The operation names the node that must notify the
+    /// handler: the owner if it is a live peer, or else this node. It also says which operations this node `knew`, so
+    /// that a node with further pushes can defer the close. Repeating a deferred close keeps its node and its reason.
     pub(in crate::proto::core) fn close(&mut self, reason: CloseReason, now: Instant) {
         let Self { core, session } = self;
         let Some(owner) = core.replica.owner(*session) else { return };
@@ -124,8 +131,9 @@ impl<'a> SessionEnd<'a> {
         core.commit(Op::ClosedKnowing { session: *session, owner, reason, knew }, now);
     }
 
-    /// Makes sure that some node handles the pushes that a close has overlooked, and then closes the session. An owner
-    /// that has accepted none of them may have dropped the session already, so this node claims it.
+    /// Continues a close that was deferred, because the closing node did not know all pushes of the session. Some node
+    /// must handle those pushes, and then close the session again. If the owner is gone, or has accepted none of them
+    /// and so may have dropped the session, this node claims the session, at most once in each `OWNER_TIMEOUT`.
     pub(in crate::proto::core) fn finish_pushes(&mut self, now: Instant) {
         let Self { core, session } = self;
         let Some(close) = core.replica.deferred_close(*session) else { return };
@@ -161,8 +169,10 @@ impl<'a> SessionEnd<'a> {
         self.set_attribute(DONE, false, now);
     }
 
-    /// Continues the end of a session that has ended, whose close is deferred, or whose client is done. Ends the local
-    /// connection of an ended session. The owner closes the session once its pushes are handled.
+    /// Checks whether the session must end, and continues that end. It must if its client has said that it is done, if
+    /// an earlier close was deferred, or if the application has ended it. In the last case, a client that is connected
+    /// here gets its final messages, and is disconnected. In all cases, the owner closes the session once its pushes
+    /// are handled.
     pub(in crate::proto::core) fn check(&mut self, now: Instant) {
         if self.has_attribute(DONE) == Some(true)
             && self.core.replica.owner(self.session) == Some(self.core.id)

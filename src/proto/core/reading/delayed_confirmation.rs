@@ -36,7 +36,9 @@ impl DelayedConfirmation {
         }
     }
 
-    /// Watches a message until it is settled, and makes all nodes ask its recipients to confirm promptly.
+    /// Starts a watch that reports when a message is settled: all recipients have acknowledged it, or it was dropped.
+    /// Returns the key of the watch. For the first such watch in a topic, all nodes are told to ask the topic's clients
+    /// for prompt confirmations.
     pub(crate) fn await_settled(core: &mut Core, id: MessageId) -> WatchKey {
         let key = core.watch_settled(id);
         if let Some(topic) = core.watches.count_as_receipt(key, core.replica.topics()) {
@@ -61,7 +63,9 @@ impl DelayedConfirmation {
         }
     }
 
-    /// Handles [`Frame::Awaits`](crate::proto::wire::Frame::Awaits).
+    /// Records whether receipts on `peer` wait for messages of `topic`, so that this node's clients must confirm them
+    /// promptly. Without a topic, the peer starts an empty list. If its list grows too long, it becomes `None`, which
+    /// means that all topics count as awaited.
     pub(in crate::proto::core) fn handle_awaits(
         core: &mut Core,
         peer: NodeId,
@@ -82,6 +86,9 @@ impl DelayedConfirmation {
 
     /// Returns whether the client must be asked to confirm `batch` promptly, and records that request. Returns true at
     /// most once for each mark.
+    ///
+    /// Only a client that may delay its confirmations is asked. The reason is a gap or a private message in the batch,
+    /// a topic that the session is leaving, or a topic whose confirmations are urgent.
     pub(in crate::proto::core) fn take_hurry(
         core: &mut Core,
         key: AttachmentKey,
@@ -98,6 +105,9 @@ impl DelayedConfirmation {
     }
 
     /// Returns whether the readers of any of these topics must confirm promptly.
+    ///
+    /// They must if the logs use more than half of their memory, or if unread messages may expire before an absent
+    /// session does. They also must if a topic's log is filling up, or if a receipt on any node waits for its messages.
     pub(in crate::proto::core) fn is_any_urgent(
         core: &Core,
         mut keys: impl Iterator<Item = TopicKey>,

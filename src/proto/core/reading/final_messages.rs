@@ -18,6 +18,8 @@ const BUDGET: Budget = Budget { messages: 16_384, bytes: 32 << 20 };
 
 impl Core {
     /// Reads all unread messages of a session that `op` is about to end, if its client is connected here.
+    ///
+    /// This applies only if the application has ended the session, or if `op` repeats a close that was deferred.
     pub(in crate::proto::core) fn take_final_messages(&mut self, op: &Op) {
         if let &Op::SessionClosed { session, reason, .. }
         | &Op::ClosedKnowing { session, reason, .. } = op
@@ -29,6 +31,9 @@ impl Core {
     }
 
     /// Reads all unread messages of a session whose connection is about to end, and queues them for the driver.
+    ///
+    /// If the handler's `ready` has not accepted the session, the client gets only the answers to its pushes, and their
+    /// acknowledgements.
     pub(in crate::proto::core) fn read_final_messages(&mut self, session: SessionId) {
         let Some(key) = self.attachment_of(session) else { return };
         let mut batch = Box::<Batch>::default();

@@ -26,6 +26,10 @@ impl Core {
     /// Lends an attachment's reader to a live topic, if it has read everything. The driver must
     /// [take it back](Self::take_back) before it reads from the core, asks for a mark, or asks how far the
     /// attachment has read, such as with [`given`](Self::given).
+    ///
+    /// The client then reads under that topic's lock instead of the core's. `waiter` is what wakes it for new messages.
+    /// Returns `None` if the reader cannot be lent, for example because the client is too slow, or the session's last
+    /// owner has yet to report its position.
     pub fn lend<W: Clone>(
         &mut self,
         key: AttachmentKey,
@@ -56,8 +60,9 @@ impl Core {
         live.dismiss(loan);
     }
 
-    /// Gives a live topic the new messages of its log, and returns the readers to wake. If anything unusual has
-    /// happened in the topic, this ends all its loans instead.
+    /// Copies the new messages of a topic's log to its `LiveTopic`, where lent readers get them without the core's
+    /// lock. Returns the readers to wake. If the messages cannot simply be appended, or if clients must be asked to
+    /// confirm promptly, the core takes all readers back instead.
     pub fn supply<W: Clone>(&mut self, live: &mut LiveTopic<W>, now: Instant) -> Vec<W> {
         let log = self.replica.topics().try_get(live.topic).map(|topic| &topic.log);
         let must_hurry = live.has_delaying_reader

@@ -35,6 +35,9 @@ impl<'a> Memberships<'a> {
     }
 
     /// Lets the session read a topic, at the application's request.
+    ///
+    /// The join records that the application made it only if the topic could also be a channel that the client
+    /// subscribes to: its name starts with `/` or `@`, and it is not the session's own path.
     pub(crate) fn add(&mut self, topic: &TopicName, now: Instant) -> Result<(), Refused> {
         let known = self.core.replica.session(self.session);
         let is_own = known.is_some_and(|known| *known.path == *topic.as_str());
@@ -46,7 +49,8 @@ impl<'a> Memberships<'a> {
         )
     }
 
-    /// Joins a topic at the position that [`Core::resume_at`] has noted for it, if there is one.
+    /// Lets the session read a topic. `choice` records who asked for that, the application or the client. If the client
+    /// has reconnected with a position in this topic (see [`Core::resume_at`]), it reads from there.
     pub(in crate::proto::core) fn add_as(
         &mut self,
         topic: &TopicName,
@@ -63,6 +67,9 @@ impl<'a> Memberships<'a> {
     /// Lets the session read a topic from a [resume point](crate::proto::Replica::resume_point). Without one, it reads
     /// from the end of what this node knows, or from the topic's last value. A session that has left with unread
     /// messages continues with those, unless it subscribes.
+    ///
+    /// `choice` records who asked for the join, and `Choice::CHANNEL` means that the client has subscribed. A session
+    /// that is a member already keeps its position, and only its `choice` is updated.
     pub(crate) fn join(
         &mut self,
         topic: &TopicName,
@@ -103,9 +110,10 @@ impl<'a> Memberships<'a> {
         Ok(())
     }
 
-    /// Lets a client that is back read `topic` from its own position `from`. A node that cannot ask a client for
-    /// confirmations counts messages as received after a while, although a proxy may have lost them. Returns the gap of
-    /// the messages that are no longer kept.
+    /// Moves a reconnected client's reader of `topic` back to `from`, the position that the client states. That may lie
+    /// before the acknowledged one: a node that cannot ask a client for confirmations counts messages as received after
+    /// a while, although a proxy may have lost them. Returns a gap if some of those messages are no longer kept.
+    /// Returns `None` if all are kept, or if the session is not a connected member.
     #[cfg(feature = "node")]
     pub(crate) fn rewind(&mut self, topic: &TopicName, from: &Position) -> Option<Gap> {
         let replica = &self.core.replica;
@@ -170,8 +178,9 @@ impl<'a> Memberships<'a> {
         Ok(())
     }
 
-    /// Undoes what the client has chosen. It gets no further message of the topic, unless the application has joined
-    /// it, too. If there is a `reason`, a channel ends with it.
+    /// Ends the client's own subscription to a topic, if it has one. The client gets no further message of the topic,
+    /// unless the application has joined the session to it, too. With a `reason`, the client is notified that its
+    /// channel has ended.
     pub(crate) fn withdraw(
         &mut self,
         topic: &TopicName,
@@ -194,7 +203,7 @@ impl<'a> Memberships<'a> {
         Ok(())
     }
 
-    /// Lets the connection `key` read a topic, because the gate has agreed.
+    /// Lets the connection `key` read a topic, and wakes it. The hub calls this once its access check has allowed that.
     pub(crate) fn agree(&mut self, key: AttachmentKey, topic: &TopicName) {
         if let Some(topic) = self.core.replica.topics().find(topic)
             && let Some(attachment) = self.core.attachments.get_mut(key)
@@ -252,7 +261,9 @@ impl<'a> Memberships<'a> {
             && !core.is_ending(session)
     }
 
-    /// Commits a join. Without `from`, a member keeps its acknowledged position.
+    /// Commits the operation by which the session joins `topic` and reads it from the position `from`. With `None`, the
+    /// session must be a member already, and keeps its acknowledged position. `choice` records whether the application
+    /// or the client asked for the join.
     fn commit_join(
         &mut self,
         topic: &TopicName,

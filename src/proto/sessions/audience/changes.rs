@@ -10,6 +10,10 @@ use crate::{
 
 impl Audiences {
     /// Returns the key of the audience of a topic, or of the whole cluster. A new one is built from the replica.
+    ///
+    /// An audience is the list of who is present. `grace` is how long a person stays in it after their last connection.
+    /// A new audience also gets those who have left within that time and may return: each is added and removed again,
+    /// which starts the countdown.
     pub(in crate::proto) fn open(
         &mut self,
         topic: Option<&TopicName>,
@@ -121,7 +125,8 @@ impl Audiences {
     }
 }
 
-/// Returns what an audience needs to know of a session.
+/// Returns what presence needs to know of a session: whose it is, its attributes, and whether it is connected.
+/// `leaves_at` is when its person would stop being present if it went now: after the `grace` period.
 pub(super) fn seen_session(
     replica: &Replica,
     session: &SessionRecord,

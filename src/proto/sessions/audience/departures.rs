@@ -41,6 +41,10 @@ impl RecentDepartures {
 
     /// Remembers the attached session that an operation of `origin` detaches, closes or takes out of a topic. Must be
     /// called before the operation is applied.
+    ///
+    /// An audience that is created within the `grace` period then still shows that person. The session is remembered
+    /// for each of its topics and for the whole cluster (`None`), or `only` for the topic that it leaves. Operations
+    /// from the `backlog` of a new link are old, and are ignored.
     pub(in crate::proto) fn handle_op(
         &mut self,
         origin: NodeId,
@@ -79,7 +83,7 @@ impl RecentDepartures {
         *self = Self::default();
     }
 
-    /// Forgets the sessions whose grace time is over.
+    /// Forgets the departed sessions whose grace time is over, and the oldest ones beyond `MAX_DEPARTURES`.
     pub(super) fn expire(&mut self, now: Instant) {
         while let Some((_, key)) = self
             .order
