@@ -15,7 +15,7 @@ use tokio::{sync::Notify, time::timeout};
 use super::{Hub, Incident, JoinStatus};
 use crate::{
     base::{Tasks, clock},
-    proto::{Search, Stage, advance_startup, is_returning, snapshot_bytes_by_peer},
+    proto::{Search, Stage, advance_startup, incoming_snapshot_bytes, is_returning},
 };
 
 /// How often the watcher task of a starting node checks the node's progress.
@@ -95,7 +95,7 @@ impl Hub {
         let Stage::Behind(operations) = self.advance_stage() else { return None };
         let why =
             format!("this node is catching up with the cluster: it lacks {operations} operations");
-        Some(match self.read(|core| snapshot_bytes_by_peer(core).max().unwrap_or(0)) >> 10 {
+        Some(match self.read(incoming_snapshot_bytes) / 1024 {
             0 => why,
             kib => format!("{why}, and has received {kib} KiB of a snapshot"),
         })

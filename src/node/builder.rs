@@ -413,11 +413,17 @@ impl Builder {
         Ok(self.limits.check()?)
     }
 
-    /// Checks the settings, starts the hub, the store, the mesh and the server, and waits for the node's startup.
-    async fn launch(mut self) -> Result<Node, StartError> {
+    /// Checks the settings, records them for operators, and raises the process's limit of open files to match.
+    fn prepare(&mut self) -> Result<(), StartError> {
         self.check()?;
         self.show_settings();
         self.limits.raise_open_files();
+        Ok(())
+    }
+
+    /// Checks the settings, starts the hub, the store, the mesh and the server, and waits for the node's startup.
+    async fn launch(mut self) -> Result<Node, StartError> {
+        self.prepare()?;
         let key = NodeKey::generate();
         let id = key.id();
         let span = info_span!("node", id = %id.short());
@@ -438,8 +444,8 @@ impl Builder {
         let members = Members::new(mesh.roster());
         let routes = Routes::new(self.routes, hub.clone(), clients.clone(), members, span.clone());
         let browser_cookies = self.cookies.into_browser_cookies(&mesh, &self.connect_policy)?;
-        *hub.public_urls().write() =
-            PublicUrls::of_cluster(browser_cookies.cluster_id.as_str().into(), is_one_machine);
+        let cluster_id = browser_cookies.cluster_id.as_str().into();
+        *hub.public_urls().write() = PublicUrls::of_cluster(cluster_id, is_one_machine);
         start_upkeep(&hub, &tasks, &span);
         let app = Arc::clone(&routes) as Arc<dyn Application>;
         let connect_policy = self.connect_policy;
@@ -479,15 +485,20 @@ impl Builder {
         node.answer_peers();
         node.set_limits(self.limits)?;
         node.follow_licenses(license_file, &span);
-        tokio::select! {
-            biased;
-            begun = begin(&node) => begun?,
-            _ = tasks.failed() => {} // A failed node must not wait for a licence.
-        }
+        begin_unless_failed(&node).await?;
         watch_for_failure(&node, span.clone());
         stop.disarm();
         span.in_scope(|| log_started(&node));
         Ok(node)
+    }
+}
+
+/// Runs `begin`, but returns at once if the node fails meanwhile. A failed node must not wait for a licence.
+async fn begin_unless_failed(node: &Node) -> Result<(), StartError> {
+    tokio::select! {
+        biased;
+        begun = begin(node) => begun,
+        _ = node.inner.hub.tasks().failed() => Ok(()),
     }
 }
 

@@ -73,8 +73,8 @@ use disk::restoration::Restoration;
 use outputs::Queues;
 #[cfg(feature = "node")]
 pub(crate) use pauses::{
-    advance_startup, ask_peers, have_answered, is_cut_off, is_returning, may_lack_sessions,
-    record_departure, silent_nodes, snapshot_bytes_by_peer, unreplicated_count,
+    advance_startup, ask_peers, have_answered, incoming_snapshot_bytes, is_cut_off, is_returning,
+    linked_peers, may_lack_sessions, record_departure, silent_nodes, unreplicated_count,
 };
 pub(crate) use pushes::{scheduler::PushScheduler, session_end::SessionEnd};
 pub(crate) use reading::delayed_confirmation::DelayedConfirmation;

@@ -8,7 +8,7 @@ use tracing::{info, warn};
 use super::Mesh;
 use crate::{
     base::clock,
-    proto::{Core, Position, is_cut_off, snapshot_bytes_by_peer, unreplicated_count},
+    proto::{Core, Position, is_cut_off, linked_peers, unreplicated_count},
 };
 
 /// How much a link must carry in one step to count as progress. Gossip and heartbeats stay far below that.
@@ -67,7 +67,7 @@ impl Mesh {
             let before = self.links();
             let is_done = |core: &Core| {
                 core.has_handed_over(view)
-                    && (stalled_steps_left.is_none() || snapshot_bytes_by_peer(core).count() > 0)
+                    && (stalled_steps_left.is_none() || linked_peers(core) > 0)
             };
             if timeout(step, hub.until_reported(is_done)).await.is_ok() {
                 return true;

@@ -87,7 +87,7 @@ fn recheck_subscriptions(core: &mut Core, now: Instant) {
 pub(crate) fn advance_startup(core: &mut Core, search: Search, now: Instant) -> Stage {
     let known = StartupFacts {
         applied: core.replica.known().clone(),
-        peers: snapshot_bytes_by_peer(core).count(),
+        peers: linked_peers(core),
         heard_of: core.heard_of(),
         is_restoring: core.is_restoring(),
         search,
@@ -113,11 +113,18 @@ pub(crate) fn have_answered(core: &Core, asked: MessageId) -> bool {
     !core.peers.liveness.is_alone() && core.peers.have_answered(asked, core.replica.applied())
 }
 
-/// Returns, for each linked peer, how many bytes of a snapshot have arrived from it.
+/// Returns how many peers have a working link to this node.
 #[cfg(feature = "node")]
-pub(crate) fn snapshot_bytes_by_peer(core: &Core) -> impl Iterator<Item = usize> {
+pub(crate) fn linked_peers(core: &Core) -> usize {
+    core.peers.iter().filter(|(_, peer)| peer.linked && !peer.unreachable).count()
+}
+
+/// Returns how many bytes have arrived of the largest snapshot that a linked peer is sending.
+#[cfg(feature = "node")]
+pub(crate) fn incoming_snapshot_bytes(core: &Core) -> usize {
     let linked = core.peers.iter().filter(|(_, peer)| peer.linked && !peer.unreachable);
-    linked.map(|(_, peer)| peer.arriving.as_ref().map_or(0, |snapshot| snapshot.kept_bytes()))
+    let snapshots = linked.filter_map(|(_, peer)| peer.arriving.as_ref());
+    snapshots.map(|snapshot| snapshot.kept_bytes()).max().unwrap_or(0)
 }
 
 /// Returns whether a node has no link, although a peer may be alive: it counts as live, or went silent a short while ago.
@@ -125,8 +132,7 @@ pub(crate) fn snapshot_bytes_by_peer(core: &Core) -> impl Iterator<Item = usize>
 pub(crate) fn is_cut_off(core: &Core, now: Instant) -> bool {
     let liveness = &core.peers.liveness;
     let is_recent = |&node: &_| !liveness.is_dead_for(node, core.limits.dead_kept, now);
-    snapshot_bytes_by_peer(core).next().is_none()
-        && (!liveness.is_alone() || liveness.silent.iter().any(is_recent))
+    linked_peers(core) == 0 && (!liveness.is_alone() || liveness.silent.iter().any(is_recent))
 }
 
 /// Returns the dead nodes that have not said goodbye.

@@ -240,15 +240,7 @@ fn read_op(
             let (session, epoch, topic, until) = header.read()?;
             Op::Left { session, epoch, topic, until }
         }
-        kind::PUBLISHED => {
-            let (topic, to, cause) = header.read()?;
-            let (mut message, time) = read_message_and_array(header, payload, is_text)?;
-            if time.is_some() {
-                (message.age_ms,) = header.read_optional().unwrap_or_default();
-            }
-            let (time,) = time.unwrap_or((Time::NONE,));
-            Op::Published { topic, to, message: time.stamp(message), cause }
-        }
+        kind::PUBLISHED => read_published(header, payload, is_text)?,
         kind::SESSION_CLAIMED => Op::SessionClaimed(header.read_session()?),
         kind::SESSION_CLOSED => {
             let (session, owner, reason) = header.read()?;
@@ -275,6 +267,17 @@ fn read_op(
         kind::SESSION_READY => Op::SessionReady { session: header.read::<(_,)>()?.0 },
         _ => Op::Unknown,
     })
+}
+
+/// Decodes a published message. Earlier versions send neither its time nor its age.
+fn read_published(header: &mut Header<'_>, payload: Bytes, is_text: bool) -> Result<Op, WireError> {
+    let (topic, to, cause) = header.read()?;
+    let (mut message, time) = read_message_and_array(header, payload, is_text)?;
+    if time.is_some() {
+        (message.age_ms,) = header.read_optional().unwrap_or_default();
+    }
+    let (time,) = time.unwrap_or((Time::NONE,));
+    Ok(Op::Published { topic, to, message: time.stamp(message), cause })
 }
 
 /// Decodes the dismissal of a session or a user. An unknown close code becomes `Forbidden`.

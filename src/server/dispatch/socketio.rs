@@ -120,13 +120,8 @@ impl Server {
         if !self.connect_policy.offers(transport) {
             return Err(EngineErrorCode::UnknownTransport.into());
         }
-        if sid.is_none()
-            && let Some(why) = self.hub.until_ready(crate::hub::CATCH_UP_TIMEOUT).await
-        {
-            return Err(responses::elsewhere(&why));
-        }
-        if sid.is_none() && self.hub.turned_away().is_some() {
-            return Err(responses::elsewhere("this node accepts no new clients"));
+        if sid.is_none() {
+            self.accept_new_client().await?;
         }
         let mut requester = self.browser_cookies.receive(parts);
         if endpoint.settings.auth_token {
@@ -170,6 +165,18 @@ impl Server {
             self.count_client(parts);
         }
         Ok(response)
+    }
+
+    /// Waits until this node is ready. Returns the response that sends a new client to another node, if this one is
+    /// not ready in time, or accepts no new clients.
+    async fn accept_new_client(&self) -> Result<(), Response<Body>> {
+        if let Some(why) = self.hub.until_ready(crate::hub::CATCH_UP_TIMEOUT).await {
+            return Err(responses::elsewhere(&why));
+        }
+        if self.hub.turned_away().is_some() {
+            return Err(responses::elsewhere("this node accepts no new clients"));
+        }
+        Ok(())
     }
 
     /// Handles the packets in a post.
