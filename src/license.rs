@@ -37,7 +37,7 @@ pub use licenses::{InstallError, RemoveError};
 pub use signing_key::{InvalidKey, PublicKey, SigningKey};
 
 /// The start of every token, before the number of its version.
-const FORM: &str = "EXO";
+const TOKEN_PREFIX: &str = "EXO";
 
 /// The start of every token of this version.
 const VERSION: &str = "EXO1";
@@ -211,11 +211,12 @@ struct Token<'a> {
 
 impl<'a> Token<'a> {
     /// Splits a licence token, `<version>.<payload>.<signature>`, without verifying it. `signed` is the text before the
-    /// last dot. Fails if the token lacks the prefix `FORM`, has a character outside Base64url, or has another version.
+    /// last dot. Fails if the token lacks the prefix `TOKEN_PREFIX`, has a character outside Base64url, or has another
+    /// version.
     fn split(text: &'a str) -> Result<Self, InvalidLicense> {
-        let number = text.strip_prefix(FORM).ok_or(InvalidLicense::NotAToken)?;
+        let after_prefix = text.strip_prefix(TOKEN_PREFIX).ok_or(InvalidLicense::NotAToken)?;
         let is_foreign = |c: &char| !c.is_ascii_alphanumeric() && !matches!(c, '-' | '_' | '.');
-        if let Some(character) = number.chars().find(is_foreign) {
+        if let Some(character) = after_prefix.chars().find(is_foreign) {
             return Err(InvalidLicense::Character { character });
         }
         let (signed, signature) = text.rsplit_once('.').ok_or(InvalidLicense::NotAToken)?;

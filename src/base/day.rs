@@ -32,8 +32,8 @@ fn date(days: i64) -> String {
     let day = day - (365 * year + year / 4 - year / 100);
     let month = (5 * day + 2) / 153;
     let day_of_month = day - (153 * month + 2) / 5 + 1;
-    let (month, later) = if month < 10 { (month + 3, 0) } else { (month - 9, 1) };
-    let year = days.div_euclid(DAYS_OF_400_YEARS) * 400 + year + later;
+    let (month, year_carry) = if month < 10 { (month + 3, 0) } else { (month - 9, 1) };
+    let year = days.div_euclid(DAYS_OF_400_YEARS) * 400 + year + year_carry;
     format!("{year:04}-{month:02}-{day_of_month:02}")
 }
 

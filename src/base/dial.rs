@@ -13,7 +13,7 @@ use tokio::{
 pub(crate) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(11);
 
 /// How long an address may be silent before the next one is tried beside it (RFC 8305).
-const NEXT_AFTER: Duration = Duration::from_millis(250);
+const NEXT_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// Returns the addresses of `host:port`.
 pub(crate) async fn look_up(authority: &str) -> io::Result<Vec<SocketAddr>> {
@@ -27,14 +27,14 @@ pub(crate) async fn look_up(authority: &str) -> io::Result<Vec<SocketAddr>> {
 
 /// Connects to the first of these addresses that answers. The caller must apply a timeout.
 ///
-/// An attempt at the next address begins when one fails, or after `NEXT_AFTER`. Earlier attempts continue meanwhile. If
-/// all fail, the last error is returned.
+/// An attempt at the next address begins when one fails, or after `NEXT_ATTEMPT_DELAY`. Earlier attempts continue
+/// meanwhile. If all fail, the last error is returned.
 pub(crate) async fn connect(addrs: &[SocketAddr]) -> io::Result<TcpStream> {
-    let (mut left, mut attempts) = (addrs.iter(), FuturesUnordered::new());
+    let (mut untried, mut attempts) = (addrs.iter(), FuturesUnordered::new());
     let mut error = io::Error::other("the name has no address");
     loop {
-        attempts.extend(left.next().map(|&addr| TcpStream::connect(addr)));
-        match timeout(NEXT_AFTER, attempts.next()).await {
+        attempts.extend(untried.next().map(|&addr| TcpStream::connect(addr)));
+        match timeout(NEXT_ATTEMPT_DELAY, attempts.next()).await {
             Ok(Some(Ok(stream))) => return stream.set_nodelay(true).map(|()| stream),
             Ok(Some(Err(failed))) => error = failed,
             Ok(None) => return Err(error),
@@ -112,7 +112,7 @@ mod tests {
         let full = full.listen(1).unwrap();
         let silent = full.local_addr().unwrap();
         let mut queued = Vec::new();
-        while let Ok(Ok(stream)) = timeout(NEXT_AFTER, TcpStream::connect(silent)).await {
+        while let Ok(Ok(stream)) = timeout(NEXT_ATTEMPT_DELAY, TcpStream::connect(silent)).await {
             queued.push(stream);
         }
         let open = TcpListener::bind("127.0.0.1:0").await.unwrap();

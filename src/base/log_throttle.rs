@@ -12,9 +12,9 @@ const WARN_EVERY: Duration = Duration::from_secs(1);
 pub(crate) struct LogThrottle {
     total: u64,
     /// The total at the last line.
-    logged: u64,
+    logged_total: u64,
     /// When the current interval began, with a line.
-    began: Option<Instant>,
+    last_logged_at: Option<Instant>,
 }
 
 impl LogThrottle {
@@ -34,17 +34,17 @@ impl LogThrottle {
     ) -> Option<u64> {
         self.total = total;
         let is_early =
-            self.began.is_some_and(|began| now.saturating_duration_since(began) < interval);
-        if is_early || total <= self.logged {
+            self.last_logged_at.is_some_and(|at| now.saturating_duration_since(at) < interval);
+        if is_early || total <= self.logged_total {
             return None;
         }
-        self.began = Some(now);
+        self.last_logged_at = Some(now);
         Some(self.take_unlogged())
     }
 
     /// Returns how many events no line has reported, for an extra line. Does not restart the interval.
     pub(crate) fn take_unlogged(&mut self) -> u64 {
-        self.total - std::mem::replace(&mut self.logged, self.total)
+        self.total - std::mem::replace(&mut self.logged_total, self.total)
     }
 
     /// Returns how many events there were in all.

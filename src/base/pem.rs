@@ -22,18 +22,18 @@ use super::text_encoding::{Contents, decoded, repair_pem};
 /// again. If some are still missing, it fails.
 pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, PemError> {
     let bytes = read(path)?;
-    let all = |pem: &[u8]| CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
+    let parse_all = |pem: &[u8]| CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
     let text = decoded(&bytes);
-    let begun = count_begun(&String::from_utf8_lossy(&text)).max(1);
-    let found = match all(&text) {
-        Ok(found) if found.len() >= begun => return Ok(found),
+    let begin_lines = count_begin_lines(&String::from_utf8_lossy(&text)).max(1);
+    let found = match parse_all(&text) {
+        Ok(found) if found.len() >= begin_lines => return Ok(found),
         Ok(_) => pem::Error::NoItemsFound,
         Err(error) => error,
     };
-    match all(repair_pem(&bytes).as_bytes()) {
-        Ok(repaired) if repaired.len() >= begun => Ok(repaired),
+    match parse_all(repair_pem(&bytes).as_bytes()) {
+        Ok(repaired) if repaired.len() >= begin_lines => Ok(repaired),
         Ok(repaired) if !repaired.is_empty() => Err(PemError::Contents(format!(
-            "only {} of its {begun} certificates are complete",
+            "only {} of its {begin_lines} certificates are complete",
             repaired.len()
         ))),
         _ => Err(PemError::of(&bytes, PemKind::Certificate, found)),
@@ -41,7 +41,7 @@ pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
 }
 
 /// Returns how many certificates begin in a text, except those that are indented or commented out.
-fn count_begun(text: &str) -> usize {
+fn count_begin_lines(text: &str) -> usize {
     let lines = text.lines().filter(|line| !line.starts_with([' ', '\t', '#']));
     lines.map(|line| line.matches("-----BEGIN CERTIFICATE-----").count()).sum()
 }
@@ -82,7 +82,7 @@ impl PemError {
         match Contents::of(bytes) {
             Some(Contents::Certificate) if wanted == PemKind::Certificate => damaged(),
             Some(Contents::PrivateKey) if wanted == PemKind::PrivateKey => damaged(),
-            Some(contents) => Self::Contents(wanted.sentence(contents)),
+            Some(contents) => Self::Contents(wanted.mismatch_text(contents)),
             None => Self::Contents(format!(
                 "it has no line `-----BEGIN {}-----`, so it is not {} as PEM",
                 wanted.label(),
@@ -116,7 +116,7 @@ impl PemKind {
 
     /// Returns the error text for a file that should hold `self`, but holds `contents`. If a command can convert the
     /// file, the text names it.
-    fn sentence(self, contents: Contents) -> String {
+    fn mismatch_text(self, contents: Contents) -> String {
         let convert = match (self, contents) {
             (Self::Certificate, Contents::Der) => "openssl x509 -inform der -in FILE",
             (Self::PrivateKey, Contents::Der) => "openssl pkey -inform der -in FILE",

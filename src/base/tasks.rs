@@ -22,7 +22,7 @@ type BoxTask = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 thread_local! {
     /// True if tasks that are spawned on this thread run on the application's runtime instead.
-    static IS_RESERVED: Cell<bool> = const { Cell::new(false) };
+    static IS_THREAD_RESERVED: Cell<bool> = const { Cell::new(false) };
 }
 
 /// All tasks of a node. Cheap to clone: a clone is the same set.
@@ -87,7 +87,7 @@ impl Tasks {
 
     /// Reserves the caller's thread for tasks that are spawned [on](Self::on) its runtime explicitly.
     pub(crate) fn reserve_this_thread() {
-        IS_RESERVED.set(true);
+        IS_THREAD_RESERVED.set(true);
     }
 
     /// Starts a task. It should end soon after [`cancelled`](Self::cancelled) returns.
@@ -122,22 +122,27 @@ impl Tasks {
     /// The task runs on this handle's own runtime, if it has one. Otherwise it runs on the caller's runtime, unless the
     /// calling thread has none or is reserved for other work: then it runs on the application's.
     fn start(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let is_outside = IS_RESERVED.get() || Handle::try_current().is_err();
-        let home = self.shared.runtime.as_ref().filter(|_| is_outside);
-        let _runtime = self.runtime.as_deref().or(home).map(Handle::enter);
+        let needs_app_runtime = IS_THREAD_RESERVED.get() || Handle::try_current().is_err();
+        let app_runtime = self.shared.runtime.as_ref().filter(|_| needs_app_runtime);
+        let _runtime = self.runtime.as_deref().or(app_runtime).map(Handle::enter);
         match &self.shared.log {
             Some(log) => self.shared.tracker.spawn(task.with_subscriber(log.clone())),
             None => self.shared.tracker.spawn(task),
         };
     }
 
-    /// Runs an essential task, and fails the node if the task panics. With `is_lasting`, the node also fails if
+    /// Runs an essential task, and fails the node if the task panics. With `must_keep_running`, the node also fails if
     /// the task ends before the shutdown.
-    async fn supervise(self, name: &'static str, task: impl Future<Output = ()>, is_lasting: bool) {
+    async fn supervise(
+        self,
+        name: &'static str,
+        task: impl Future<Output = ()>,
+        must_keep_running: bool,
+    ) {
         #[cfg(feature = "sim")]
         let task = self.shared.sabotage.expose(name, task);
         match AssertUnwindSafe(task).catch_unwind().await {
-            Ok(()) if is_lasting && !self.is_cancelled() => {
+            Ok(()) if must_keep_running && !self.is_cancelled() => {
                 self.fail(name, "the task ended before its node".to_owned());
             }
             Ok(()) => {}

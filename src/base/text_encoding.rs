@@ -54,16 +54,16 @@ pub(crate) fn repair_pem(bytes: &[u8]) -> String {
     let text: String = visible.map(|c| if c.is_whitespace() { ' ' } else { c }).collect();
     let mut repaired = String::new();
     let mut rest = &*text;
-    while let Some((_, begun)) = rest.split_once(BEGIN) {
-        rest = begun;
-        let Some((label, body)) = begun.split_once(DASHES) else { continue };
-        let Some((body, ended)) = body.split_once(END) else { continue };
+    while let Some((_, after_begin)) = rest.split_once(BEGIN) {
+        rest = after_begin;
+        let Some((label, body)) = after_begin.split_once(DASHES) else { continue };
+        let Some((body, after_end)) = body.split_once(END) else { continue };
         let label = label.split_whitespace().collect::<Vec<_>>().join(" ");
         // Each line of a quoted mail begins with `>`.
         let body: String = body.chars().filter(|c| !matches!(c, ' ' | '>')).collect();
         if !label.is_empty() && !body.contains(DASHES) {
             repaired += &format!("{BEGIN}{label}{DASHES}\n{body}\n{END}{label}{DASHES}\n");
-            rest = ended;
+            rest = after_end;
         }
     }
     repaired
@@ -113,11 +113,11 @@ impl Contents {
                 .then_some(Self::Document),
         };
         let text = || {
-            let text = compact(&bytes[..bytes.len().min(MAX_LOOKED_AT)]);
+            let text = compact(&bytes[..bytes.len().min(MAX_INSPECTED_BYTES)]);
             let begins = |(begin, contents): &(&str, Self)| {
                 let is_pem = begin.starts_with(DASHES);
-                let is_it = text.starts_with(begin) || is_pem && text.contains(begin);
-                is_it.then_some(*contents)
+                let is_match = text.starts_with(begin) || is_pem && text.contains(begin);
+                is_match.then_some(*contents)
             };
             if text.is_empty() { Some(Self::Empty) } else { BEGINNINGS.iter().find_map(begins) }
         };
@@ -146,7 +146,7 @@ impl Contents {
 }
 
 /// How many bytes of a file are examined to recognize its contents.
-const MAX_LOOKED_AT: usize = 64 << 10;
+const MAX_INSPECTED_BYTES: usize = 64 << 10;
 
 const DASHES: &str = "-----";
 const BEGIN: &str = "-----BEGIN ";

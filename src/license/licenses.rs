@@ -159,18 +159,18 @@ impl Licenses {
             Ok(()) | Err(NotInForce::NotYet { .. }) => {}
             Err(reason) => return Err(reason.into()),
         }
-        let mut after = self.clone();
-        after.decisions.decide(&license, OperatorAction::Installed);
-        after.keep(vec![license.clone()]);
-        after.plan(now);
-        // Further ones would stay on this node, and end with it.
-        let (_, later) = after.schedule.tokens(&self.cluster, now);
-        if after.later().len() > self.later().len() && later.len() > LicenseAnnouncement::MAX_LATER
+        let mut trial = self.clone();
+        trial.decisions.decide(&license, OperatorAction::Installed);
+        trial.keep(vec![license.clone()]);
+        trial.plan(now);
+        // A future licence that cannot be announced would stay on this node, and be lost with it.
+        let (_, later) = trial.schedule.tokens(&self.cluster, now);
+        if trial.later().len() > self.later().len() && later.len() > LicenseAnnouncement::MAX_LATER
         {
             return Err(InstallError::TooManyLater);
         }
-        if !after.schedule.licenses.contains(&license) {
-            let scheduled: Vec<_> = after.schedule.licenses.iter().collect();
+        if !trial.schedule.licenses.contains(&license) {
+            let scheduled: Vec<_> = trial.schedule.licenses.iter().collect();
             let other = applying(&scheduled, &self.cluster, license.grant.start().max(now));
             let other = other.expect("the schedule is not empty");
             return Err(InstallError::Superseded {
@@ -179,7 +179,7 @@ impl Licenses {
                 own_issued_ms: license.grant.issued_ms,
             });
         }
-        *self = after;
+        *self = trial;
         Ok(license)
     }
 
@@ -187,7 +187,7 @@ impl Licenses {
     pub(crate) fn remove(&mut self, id: &str, now: SystemTime) -> Result<License, RemoveError> {
         let has_id = |license: &&License| license.id() == id;
         let license =
-            self.schedule.licenses.iter().chain(self.without_offered()).find(has_id).cloned();
+            self.schedule.licenses.iter().chain(self.all_except_offered()).find(has_id).cloned();
         let license = license.ok_or_else(|| RemoveError::Unknown { id: id.to_owned() })?;
         self.decisions.decide(&license, OperatorAction::Removed);
         self.plan(now);
@@ -206,7 +206,7 @@ impl Licenses {
         for licenses in [&mut self.stored, &mut self.kept, &mut self.offered] {
             licenses.retain(is_wanted);
         }
-        let mut known: Vec<_> = self.without_offered().collect();
+        let mut known: Vec<_> = self.all_except_offered().collect();
         let mut schedule = Schedule::new(&known, &self.cluster, now);
         if !self.offered.is_empty() {
             let seats = schedule.in_force(&self.cluster, now).map(License::max_nodes);
@@ -228,9 +228,9 @@ impl Licenses {
         used: u32,
         now: SystemTime,
     ) -> Result<Vec<String>, InstallError> {
-        let mut after = self.clone();
-        let license = after.install(token, now)?;
-        let earlier = after.schedule.licenses.iter().take_while(|other| **other != license);
+        let mut trial = self.clone();
+        let license = trial.install(token, now)?;
+        let earlier = trial.schedule.licenses.iter().take_while(|other| **other != license);
         let Some(replaced) = earlier.last().or_else(|| self.current()) else {
             return Ok(Vec::new());
         };
@@ -238,8 +238,8 @@ impl Licenses {
         if license.grant.spare_nodes == 0 && replaced.grant.spare_nodes > 0 {
             losses.push("no spare seat is left for deploys".to_owned());
         }
-        if after.later().first() == Some(&license) {
-            losses.extend(after.coming_shortage(used, now).map(|(_, text)| text));
+        if trial.later().first() == Some(&license) {
+            losses.extend(trial.coming_shortage(used, now).map(|(_, text)| text));
         }
         Ok(losses)
     }
@@ -313,7 +313,7 @@ impl Licenses {
     pub(crate) fn replaced(&self, now: SystemTime) -> Option<License> {
         let in_force = self.in_force(now)?;
         let others: Vec<_> =
-            self.without_offered().filter(|license| *license != in_force).collect();
+            self.all_except_offered().filter(|license| *license != in_force).collect();
         Schedule::new(&others, &self.cluster, now).in_force(&self.cluster, now).cloned()
     }
 
@@ -366,9 +366,9 @@ impl Licenses {
             let effect = format!("nodes can start for {days} days after that");
             return Some((Self::GRACE, format!("{ended}: {effect}; {}", self.advice())));
         }
-        let is_near = last.validity(now + DAY * Self::WARNING_DAYS) > Validity::Valid;
+        let ends_soon = last.validity(now + DAY * Self::WARNING_DAYS) > Validity::Valid;
         let ends = format!("the licence of {customer} ends on {end}: {}", self.advice());
-        is_near.then_some((Self::ENDS, ends))
+        ends_soon.then_some((Self::ENDS, ends))
     }
 
     /// Returns the advice for a warning about a licence that ends.
@@ -383,7 +383,7 @@ impl Licenses {
     }
 
     /// Returns the own, stored and kept licences, without those that other starting nodes offer.
-    fn without_offered(&self) -> impl Iterator<Item = &License> {
+    fn all_except_offered(&self) -> impl Iterator<Item = &License> {
         let is_wanted =
             |license: &&License| self.decisions.about(license) != Some(OperatorAction::Removed);
         self.own.iter().filter(is_wanted).chain(&self.stored).chain(&self.kept)

@@ -80,20 +80,20 @@ pub(super) fn applying<'a>(
 ) -> Option<&'a License> {
     let rank = |license: &&'a License| {
         let Grant { issued_ms, max_nodes, expires, .. } = *license.grant;
-        let is_ours = license.is_for(cluster);
-        let is_in_force = is_ours && license.validity(at).allows_start();
+        let is_for_cluster = license.is_for(cluster);
+        let is_in_force = is_for_cluster && license.validity(at).allows_start();
         // Among undated licences, the days of grace count as any others.
         let is_paid = issued_ms.is_some() && license.validity(at) == Validity::Valid;
         let end = expires.unwrap_or(u64::MAX);
-        (is_in_force, is_ours, is_paid, issued_ms, max_nodes, end, &license.token)
+        (is_in_force, is_for_cluster, is_paid, issued_ms, max_nodes, end, &license.token)
     };
     let best = known.iter().copied().max_by_key(rank)?;
-    let second = known.iter().copied().filter(|license| *license != best).max_by_key(rank);
-    let ending = second.filter(|second| {
-        second.is_for(cluster)
-            && second.validity(at) == Validity::Valid
-            && best.grant.follows(&second.grant)
-            && !best.grant.losses_from(&second.grant).is_empty()
+    let runner_up = known.iter().copied().filter(|license| *license != best).max_by_key(rank);
+    let outgoing = runner_up.filter(|runner_up| {
+        runner_up.is_for(cluster)
+            && runner_up.validity(at) == Validity::Valid
+            && best.grant.follows(&runner_up.grant)
+            && !best.grant.losses_from(&runner_up.grant).is_empty()
     });
-    ending.or(Some(best))
+    outgoing.or(Some(best))
 }

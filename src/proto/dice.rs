@@ -63,10 +63,10 @@ impl Dice {
         if total == 0 {
             return None;
         }
-        let mut left = self.roll() % total;
-        weights.iter().position(|&weight| match left.checked_sub(weight) {
+        let mut remaining = self.roll() % total;
+        weights.iter().position(|&weight| match remaining.checked_sub(weight) {
             Some(rest) => {
-                left = rest;
+                remaining = rest;
                 false
             }
             None => true,

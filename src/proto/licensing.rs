@@ -150,20 +150,20 @@ pub struct Licensing {
     own: NodeId,
     seat_limit: SeatLimit,
     /// True if the node goes to standby, instead of being refused, when the licence has no free seat.
-    waits: bool,
+    may_stand_by: bool,
     request: SeatRequest,
     seat_state: SeatState,
     /// When the node began to look for others, or to join.
     since: Instant,
     /// True while the node has not found its cluster.
-    is_searching: bool,
+    is_seeking_cluster: bool,
     /// True while the node knows of members whose gossip entries have not arrived.
-    is_expecting: bool,
+    lacks_member_requests: bool,
     /// True while another starting node has not announced its seat request.
-    has_rival: bool,
+    has_starting_rival: bool,
     /// When the node found its cluster, or else started.
-    found_at: Instant,
-    over: Option<Excess>,
+    cluster_found_at: Instant,
+    over_limit: Option<Excess>,
     others: BTreeMap<NodeId, OtherNode>,
 }
 
@@ -183,7 +183,7 @@ struct OtherNode {
     /// When the node disappeared, if it is gone.
     gone_since: Option<Instant>,
     /// When the node was first seen over the limit, if it is. Only an active observer sets this.
-    over_since: Option<Instant>,
+    over_limit_since: Option<Instant>,
 }
 
 impl OtherNode {
@@ -192,7 +192,7 @@ impl OtherNode {
     }
 
     fn is_refused(&self, now: Instant) -> bool {
-        self.over_since.is_some_and(|over| now >= over + GRACE + MARGIN)
+        self.over_limit_since.is_some_and(|since| now >= since + GRACE + MARGIN)
     }
 }
 
@@ -200,26 +200,26 @@ impl Licensing {
     /// Creates the state of node `own`, which starts at `now`. `started` is the same moment by the
     /// node's clock, in milliseconds since 1970.
     ///
-    /// If `waits` is true and no seat is free, the node becomes a standby instead of being refused.
+    /// If `may_stand_by` is true and no seat is free, the node becomes a standby instead of being refused.
     pub fn new(
         own: NodeId,
         seat_limit: SeatLimit,
-        waits: bool,
+        may_stand_by: bool,
         started: u64,
         now: Instant,
     ) -> Self {
         Self {
             own,
             seat_limit,
-            waits,
+            may_stand_by,
             request: SeatRequest::new(started),
             seat_state: SeatState::Discovering,
             since: now,
-            is_searching: false,
-            is_expecting: false,
-            has_rival: false,
-            found_at: now,
-            over: None,
+            is_seeking_cluster: false,
+            lacks_member_requests: false,
+            has_starting_rival: false,
+            cluster_found_at: now,
+            over_limit: None,
             others: BTreeMap::new(),
         }
     }
@@ -231,18 +231,18 @@ impl Licensing {
 
     /// Sets whether there are members whose seat requests may still come. On a busy machine, gossip can take longer
     /// than [`LOOK`] and [`PROBATION`].
-    pub fn set_expecting(&mut self, is_expecting: bool) {
-        self.is_expecting = is_expecting;
+    pub fn set_expecting(&mut self, lacks_member_requests: bool) {
+        self.lacks_member_requests = lacks_member_requests;
     }
 
     /// Sets whether another starting node has yet to announce its seat request. That may rank before this node's.
-    pub fn set_rival(&mut self, has_rival: bool) {
-        self.has_rival = has_rival;
+    pub fn set_rival(&mut self, has_starting_rival: bool) {
+        self.has_starting_rival = has_starting_rival;
     }
 
     /// Sets whether the node still looks for its cluster. It decides nothing until it has found it.
-    pub fn set_searching(&mut self, is_searching: bool) {
-        self.is_searching = is_searching;
+    pub fn set_searching(&mut self, is_seeking_cluster: bool) {
+        self.is_seeking_cluster = is_seeking_cluster;
     }
 
     /// Gives up this node's seat, and stops requesting one.
@@ -285,7 +285,8 @@ impl Licensing {
         });
     }
 
-    /// Advances this node's seat state. Call it after each change of the members, and several times a second.
+    /// Advances this node's seat state. It sets no timer, so call it several times a second, and after each change of
+    /// the members.
     ///
     /// A node looks for peers for `LOOK`, requests a seat, and waits out a probation to hear of earlier requests. It
     /// then becomes active if the nodes that rank before it (`active`) leave a seat free. Spare seats count only
@@ -295,12 +296,15 @@ impl Licensing {
         self.forget_lost_nodes(now);
         self.mark_nodes_over_limit(now);
         let active = self.rank();
-        let spare = if now < self.found_at + SPARE_WITHIN { self.seat_limit.spare } else { 0 };
+        let spare =
+            if now < self.cluster_found_at + SPARE_WITHIN { self.seat_limit.spare } else { 0 };
         let may_join = active < self.seat_limit.joining.get().saturating_add(spare);
-        let awaits_members = self.is_expecting && now < self.found_at + TIMEOUT;
-        let probation = if self.has_rival { CONTESTED_PROBATION } else { PROBATION };
+        let awaits_members = self.lacks_member_requests && now < self.cluster_found_at + TIMEOUT;
+        let probation = if self.has_starting_rival { CONTESTED_PROBATION } else { PROBATION };
         match self.seat_state {
-            SeatState::Discovering | SeatState::Joining if self.is_searching => self.found_at = now,
+            SeatState::Discovering | SeatState::Joining if self.is_seeking_cluster => {
+                self.cluster_found_at = now
+            }
             SeatState::Discovering | SeatState::Joining if awaits_members => {}
             SeatState::Discovering if now >= self.since + LOOK => self.join(now),
             // Decide only after the probation: a node that ranked before this one may give up until then.
@@ -335,18 +339,20 @@ impl Licensing {
 
     /// Returns whether this node is active over the limit, and so will give up its seat.
     pub fn is_over(&self) -> bool {
-        self.seat_state == SeatState::Active && self.over.is_some()
+        self.seat_state == SeatState::Active && self.over_limit.is_some()
     }
 
     /// Returns when this node must give up its seat, if it has a spare seat.
     pub fn spare_until(&self) -> Option<Instant> {
-        let over = self.over.filter(|over| self.is_over() && over.uncovered_since.is_none())?;
-        Some(over.since + SPARE_FOR)
+        let over_limit = self
+            .over_limit
+            .filter(|over_limit| self.is_over() && over_limit.uncovered_since.is_none())?;
+        Some(over_limit.since + SPARE_FOR)
     }
 
     /// Returns since when this node is active although not even a spare seat covers it. It may stay for [`GRACE`].
     pub fn uncovered_since(&self) -> Option<Instant> {
-        self.over.filter(|_| self.is_over())?.uncovered_since
+        self.over_limit.filter(|_| self.is_over())?.uncovered_since
     }
 
     /// Returns the nodes that have stayed active over the limit for too long. No node may talk to them.
@@ -369,7 +375,8 @@ impl Licensing {
         if self.request.seq == 0 {
             self.request.lineage = self.request.lineage.min(request.lineage);
         }
-        let unknown = OtherNode { seniority: None, limit: 0, gone_since: None, over_since: None };
+        let unknown =
+            OtherNode { seniority: None, limit: 0, gone_since: None, over_limit_since: None };
         let other = self.others.entry(node).or_insert(unknown);
         other.seniority = request.seniority(node);
         other.gone_since = None;
@@ -392,26 +399,29 @@ impl Licensing {
         (self.seat_state, self.since) = (SeatState::Joining, now);
     }
 
-    /// Withdraws the node's seat request, because no seat is free. The node becomes a standby if it `waits`, and enters
-    /// the state `end` otherwise.
+    /// Withdraws the node's seat request, because no seat is free. The node becomes a standby if `may_stand_by`, and
+    /// enters the state `end` otherwise.
     fn give_up(&mut self, end: SeatState, active: u32) {
         self.request.seq = 0;
-        self.seat_state = if self.waits { SeatState::Standby { active } } else { end };
+        self.seat_state = if self.may_stand_by { SeatState::Standby { active } } else { end };
     }
 
     /// Makes this active node give up its seat if it has been over the limit for too long: for `SPARE_FOR` in all, or
     /// for `GRACE` without even a spare seat to cover it. `active` is the number of nodes that rank before it.
     fn check_active_seat(&mut self, active: u32, now: Instant) {
-        let Some(beyond) = active.checked_sub(self.seat_limit.staying.get()) else {
-            self.over = None;
+        let Some(places_over_limit) = active.checked_sub(self.seat_limit.staying.get()) else {
+            self.over_limit = None;
             return;
         };
-        let over = self.over.get_or_insert(Excess { since: now, uncovered_since: None });
-        let is_uncovered = beyond >= self.seat_limit.spare;
-        over.uncovered_since = is_uncovered.then(|| over.uncovered_since.unwrap_or(now));
-        if now >= over.since + SPARE_FOR || over.uncovered_since.is_some_and(|at| now >= at + GRACE)
+        let over_limit =
+            self.over_limit.get_or_insert(Excess { since: now, uncovered_since: None });
+        let is_uncovered = places_over_limit >= self.seat_limit.spare;
+        over_limit.uncovered_since =
+            is_uncovered.then(|| over_limit.uncovered_since.unwrap_or(now));
+        if now >= over_limit.since + SPARE_FOR
+            || over_limit.uncovered_since.is_some_and(|at| now >= at + GRACE)
         {
-            self.over = None;
+            self.over_limit = None;
             self.give_up(SeatState::Exceeded { active }, active);
         }
     }
@@ -434,7 +444,7 @@ impl Licensing {
     fn mark_nodes_over_limit(&mut self, now: Instant) {
         if self.seat_state != SeatState::Active {
             for other in self.others.values_mut() {
-                other.over_since = None;
+                other.over_limit_since = None;
             }
             return;
         }
@@ -444,13 +454,14 @@ impl Licensing {
         seniorities.sort_unstable();
         let own_limit = self.seat_limit.staying.get().saturating_add(self.seat_limit.spare);
         for other in self.others.values_mut() {
-            let most = usize::try_from(own_limit.max(other.limit)).unwrap_or(usize::MAX);
-            let before =
+            let max_seats = usize::try_from(own_limit.max(other.limit)).unwrap_or(usize::MAX);
+            let count_senior =
                 |seniority: Seniority| seniorities.partition_point(|&other| other < seniority);
-            let is_over = other.seniority.is_some_and(|seniority| before(seniority) >= most);
-            let counts = other.is_live() || other.is_refused(now);
-            let since = other.over_since.unwrap_or(now);
-            other.over_since = (is_over && counts).then_some(since);
+            let is_over =
+                other.seniority.is_some_and(|seniority| count_senior(seniority) >= max_seats);
+            let keeps_mark = other.is_live() || other.is_refused(now);
+            let since = other.over_limit_since.unwrap_or(now);
+            other.over_limit_since = (is_over && keeps_mark).then_some(since);
         }
     }
 

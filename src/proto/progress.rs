@@ -39,7 +39,7 @@ impl Report {
     /// Creates a report of how far this node's sessions have read `topic`, from the position that each has
     /// acknowledged. `as_of` is everything that the node knows now. Returns `None` if there is no session.
     ///
-    /// The `MAX_BEHIND` slowest sessions (`last`) may be listed one by one. The others (`most`), of which there is at
+    /// The `MAX_BEHIND` slowest sessions may be listed one by one. The others, of which there is at
     /// least one, are summed up by `common`, the position that all of them have reached.
     pub fn of<'a>(
         as_of: Position,
@@ -48,19 +48,20 @@ impl Report {
     ) -> Option<Self> {
         let ranked = acknowledged.map(|(session, position)| (position.total(), session, position));
         let mut sessions: Vec<_> = ranked.collect();
-        let few = Self::MAX_BEHIND.min(sessions.len().checked_sub(1)?);
+        let slowest_count = Self::MAX_BEHIND.min(sessions.len().checked_sub(1)?);
         let rank = |&(total, session, _): &(u64, SessionId, &Position)| (total, session);
-        sessions.select_nth_unstable_by_key(few, rank).0.sort_unstable_by_key(rank);
-        let (last, most) = sessions.split_at(few);
-        let mut common = most[0].2.clone();
-        for &(_, _, position) in most {
+        sessions.select_nth_unstable_by_key(slowest_count, rank).0.sort_unstable_by_key(rank);
+        let (slowest, others) = sessions.split_at(slowest_count);
+        let mut common = others[0].2.clone();
+        for &(_, _, position) in others {
             // Most sessions have the same position, and comparing is cheaper than `meet`.
             if *position != common {
                 common.meet(position);
             }
         }
-        let last: Vec<_> = last.iter().map(|&(_, session, position)| (session, position)).collect();
-        Some(Self::listing(as_of, topic, common, &last))
+        let slowest: Vec<_> =
+            slowest.iter().map(|&(_, session, position)| (session, position)).collect();
+        Some(Self::listing(as_of, topic, common, &slowest))
     }
 
     /// Creates a report that lists those of the `slowest` sessions that are behind `common`.
@@ -93,10 +94,10 @@ impl Report {
         session: &SessionRecord,
         membership: &Membership,
     ) -> Option<&Position> {
-        let is_meant = session.claim.node == sender
+        let is_covered = session.claim.node == sender
             && session.claim.is_known_at(&self.as_of)
             && membership.is_known_at(&self.as_of);
-        is_meant.then(|| self.listed(session.id))
+        is_covered.then(|| self.listed(session.id))
     }
 
     /// Returns the position of `session`, in case this report covers it.
@@ -112,36 +113,39 @@ impl Report {
 pub(super) struct ProgressIndex {
     positions: BTreeMap<SessionId, Position>,
     /// The sessions by the [total](Position::total) of their positions: the slowest is first.
-    ranking: BTreeSet<(u64, SessionId)>,
+    slowest_first: BTreeSet<(u64, SessionId)>,
     /// For each origin, how many sessions are at each of its operations.
-    counts: BTreeMap<NodeId, BTreeMap<Seq, usize>>,
+    sessions_per_seq: BTreeMap<NodeId, BTreeMap<Seq, usize>>,
 }
 
 impl ProgressIndex {
     /// Sets the position of a session, or removes the session if `new` is `None`. Returns its previous position.
     ///
-    /// This also updates `ranking`, which orders the sessions from the slowest, and `counts`, which says for each
-    /// publishing node (origin) how many sessions are at each operation. For a new origin, all known sessions start at
-    /// the first one.
+    /// This also updates `slowest_first`, which orders the sessions from the slowest, and `sessions_per_seq`, which
+    /// says for each publishing node (origin) how many sessions are at each operation. For a new origin, all known
+    /// sessions start at the first one.
     pub(super) fn set(&mut self, session: SessionId, new: Option<&Position>) -> Option<Position> {
         for (origin, _) in new.into_iter().flat_map(Position::iter) {
-            let all = (!self.positions.is_empty()).then_some((Seq::FIRST, self.positions.len()));
-            self.counts.entry(origin).or_insert_with(|| all.into_iter().collect());
+            let initial_count =
+                (!self.positions.is_empty()).then_some((Seq::FIRST, self.positions.len()));
+            self.sessions_per_seq
+                .entry(origin)
+                .or_insert_with(|| initial_count.into_iter().collect());
         }
         let old = match new {
             Some(new) => self.positions.insert(session, new.clone()),
             None => self.positions.remove(&session),
         };
         if let Some(old) = &old {
-            self.ranking.remove(&(old.total(), session));
+            self.slowest_first.remove(&(old.total(), session));
         }
-        self.ranking.extend(new.map(|new| (new.total(), session)));
-        for (&origin, counts) in &mut self.counts {
+        self.slowest_first.extend(new.map(|new| (new.total(), session)));
+        for (&origin, sessions_per_seq) in &mut self.sessions_per_seq {
             if let Some(new) = new {
-                *counts.entry(new.get(origin)).or_default() += 1;
+                *sessions_per_seq.entry(new.get(origin)).or_default() += 1;
             }
             if let Some(old) = &old
-                && let Entry::Occupied(mut count) = counts.entry(old.get(origin))
+                && let Entry::Occupied(mut count) = sessions_per_seq.entry(old.get(origin))
             {
                 *count.get_mut() -= 1;
                 if *count.get() == 0 {
@@ -156,16 +160,19 @@ impl ProgressIndex {
     /// `Report::of`, but does not visit each session.
     ///
     /// The slowest sessions may be listed one by one. `common` is the position that all others have reached: for each
-    /// publishing node (origin), the lowest operation at which `counts` has more sessions than just the slowest.
+    /// publishing node (origin), the lowest operation at which `sessions_per_seq` has more sessions than just the
+    /// slowest.
     pub(super) fn report(&self, as_of: Position, topic: TopicName) -> Option<Report> {
-        let few = Report::MAX_BEHIND.min(self.positions.len().checked_sub(1)?);
-        let slowest = self.ranking.iter().take(few).map(|(_, id)| (*id, &self.positions[id]));
+        let slowest_count = Report::MAX_BEHIND.min(self.positions.len().checked_sub(1)?);
+        let slowest =
+            self.slowest_first.iter().take(slowest_count).map(|(_, id)| (*id, &self.positions[id]));
         let slowest: Vec<_> = slowest.collect();
         let mut common = Position::new();
-        for (&origin, counts) in &self.counts {
+        for (&origin, sessions_per_seq) in &self.sessions_per_seq {
             let slow: Vec<_> = slowest.iter().map(|(_, position)| position.get(origin)).collect();
             let slow_at = |next| slow.iter().filter(|&reader| reader == next).count();
-            let (&lowest, _) = counts.iter().find(|&(next, &all)| all > slow_at(next))?;
+            let (&lowest, _) =
+                sessions_per_seq.iter().find(|&(next, &count)| count > slow_at(next))?;
             common.advance(origin, lowest);
         }
         Some(Report::listing(as_of, topic, common, &slowest))

@@ -47,10 +47,10 @@ impl Time {
     /// The result is the wall clock (`since_1970`) in microseconds, but at least the latest time plus its age, so times
     /// always rise. The low `NODE_BITS` come from the node's id, so that two nodes hardly ever make the same time.
     pub(super) fn next(self, elapsed: Duration, since_1970: Duration, node: NodeId) -> Self {
-        let last = u128::from(self.0 >> NODE_BITS);
-        let micros = (last + elapsed.as_micros().max(1)).max(since_1970.as_micros());
+        let latest_micros = u128::from(self.0 >> NODE_BITS);
+        let micros = (latest_micros + elapsed.as_micros().max(1)).max(since_1970.as_micros());
         // Half of all times stay free, so that even a clock that is far ahead leaves room for later messages.
-        let micros = micros.min(u128::from(u64::MAX >> NODE_BITS >> 1).max(last + 1));
+        let micros = micros.min(u128::from(u64::MAX >> NODE_BITS >> 1).max(latest_micros + 1));
         let time = (micros << NODE_BITS) + u128::from(node.to_bits() % (1 << NODE_BITS));
         Self(u64::try_from(time).unwrap_or(u64::MAX))
     }

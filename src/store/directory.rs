@@ -27,7 +27,7 @@ const TITLE: &str = "exosphere store ";
 
 /// How many file descriptors are reserved for when the process has no others left. A checkpoint needs two
 /// files, and the directory. Without the reserve, clients that connect would take the last descriptors.
-const RESERVED: usize = 4;
+const SPARE_DESCRIPTORS: usize = 4;
 
 /// The maximum size of the identity file. A larger file does not belong to a store.
 const MAX_IDENTITY_BYTES: u64 = 1024;
@@ -39,7 +39,7 @@ pub(crate) struct Directory {
     /// Unlocked when it is closed. The system closes it if the process is killed.
     lock: File,
     /// Descriptors that are closed when another is needed and none is left.
-    reserve: RefCell<Vec<File>>,
+    spare_descriptors: RefCell<Vec<File>>,
 }
 
 impl Directory {
@@ -62,7 +62,7 @@ impl Directory {
             Err(TryLockError::WouldBlock) => return Err(OpenError::InUse),
             Err(TryLockError::Error(error)) => return Err(error.into()),
         }
-        let directory = Self { path: path.to_owned(), lock, reserve: RefCell::default() };
+        let directory = Self { path: path.to_owned(), lock, spare_descriptors: RefCell::default() };
         // The process that had the lock may have written the identity since.
         match read_identity(path)? {
             Some(identity) => check_identity(&identity, cluster)?,
@@ -74,16 +74,16 @@ impl Directory {
     /// Calls `open`. If the process is out of file descriptors, frees a reserved one and tries again.
     ///
     /// The reserve consists of duplicates of the lock file's descriptor, and each call refills it first.
-    fn open_by<T>(&self, open: impl Fn() -> io::Result<T>) -> io::Result<T> {
-        let mut reserve = self.reserve.borrow_mut();
-        while reserve.len() < RESERVED
-            && let Ok(further) = self.lock.try_clone()
+    fn open_with_reserve<T>(&self, open: impl Fn() -> io::Result<T>) -> io::Result<T> {
+        let mut spare_descriptors = self.spare_descriptors.borrow_mut();
+        while spare_descriptors.len() < SPARE_DESCRIPTORS
+            && let Ok(duplicate) = self.lock.try_clone()
         {
-            reserve.push(further);
+            spare_descriptors.push(duplicate);
         }
         loop {
             match open() {
-                Err(error) if is_exhausted(&error) && reserve.pop().is_some() => {}
+                Err(error) if is_exhausted(&error) && spare_descriptors.pop().is_some() => {}
                 result => return result,
             }
         }
@@ -106,11 +106,11 @@ impl Files for Directory {
     type File = File;
 
     fn list(&self) -> io::Result<Vec<String>> {
-        self.open_by(|| names(&self.path))
+        self.open_with_reserve(|| names(&self.path))
     }
 
     fn read(&self, name: &str) -> io::Result<Box<dyn Read + '_>> {
-        Ok(Box::new(self.open_by(|| File::open(self.path.join(name)))?))
+        Ok(Box::new(self.open_with_reserve(|| File::open(self.path.join(name)))?))
     }
 
     fn create(&self, name: &str) -> io::Result<File> {
@@ -118,7 +118,7 @@ impl Files for Directory {
         check_named(&self.lock)?;
         let mut options = files::private_options();
         options.write(true).create(true).truncate(true);
-        self.open_by(|| options.open(self.path.join(name)))
+        self.open_with_reserve(|| options.open(self.path.join(name)))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -130,7 +130,7 @@ impl Files for Directory {
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.open_by(|| files::sync_dir(&self.path))
+        self.open_with_reserve(|| files::sync_dir(&self.path))
     }
 }
 

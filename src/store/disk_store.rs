@@ -4,7 +4,7 @@ use std::io;
 
 use super::{
     directory::{Append, Files},
-    head::{FileKind, Head, file_named, name_of, unfinished},
+    head::{FileKind, Head, name_of, parse_file_name, unfinished_name},
 };
 use crate::{id::NodeId, proto::wire::Encoded};
 
@@ -21,11 +21,11 @@ pub(crate) struct DiskStore<F: Files> {
     files: F,
     node: NodeId,
     /// The number of the next checkpoint and its journal.
-    next: u64,
+    next_number: u64,
     journal: Option<Output<F::File>>,
     checkpoint: Option<Checkpoint<F::File>>,
     /// The newest checkpoint that is on the disk.
-    newest: Option<u64>,
+    newest_checkpoint: Option<u64>,
     /// True if the store was restarted, and has stored no checkpoint since then.
     is_restarting: bool,
 }
@@ -40,7 +40,7 @@ struct Checkpoint<A> {
 #[derive(Debug)]
 struct Output<A> {
     file: A,
-    seed: u32,
+    checksum_seed: u32,
     buffer: Vec<u8>,
     written_bytes: u64,
 }
@@ -54,22 +54,22 @@ impl<F: Files> DiskStore<F> {
     /// Returns an error if the disk cannot be read. Nothing was changed then.
     pub(crate) fn new(files: F, node: NodeId) -> io::Result<Self> {
         let names = files.list()?;
-        let numbers = names.iter().filter_map(|name| file_named(name));
+        let numbers = names.iter().filter_map(|name| parse_file_name(name));
         let checkpoints = numbers.clone().filter(|&(kind, _)| kind == FileKind::Checkpoint);
-        let newest = checkpoints.map(|(_, number)| number).max();
-        let next = numbers.map(|(_, number)| number).max().map_or(1, |last| last + 1);
+        let newest_checkpoint = checkpoints.map(|(_, number)| number).max();
+        let next_number = numbers.map(|(_, number)| number).max().map_or(1, |last| last + 1);
         let journal = None;
         let checkpoint = None;
         let is_restarting = false;
-        Ok(Self { files, node, next, journal, checkpoint, newest, is_restarting })
+        Ok(Self { files, node, next_number, journal, checkpoint, newest_checkpoint, is_restarting })
     }
 
     /// Prepares to continue after a disk error: closes the open files, and removes the remains of the last checkpoint
     /// if that was not completed. Nothing is stored until the caller begins a new checkpoint.
     pub(crate) fn restart(&mut self) -> io::Result<()> {
         (self.journal, self.checkpoint) = (None, None); // Their descriptors are free from now on.
-        let last = self.next - 1;
-        if self.newest != Some(last) {
+        let last = self.next_number - 1;
+        if self.newest_checkpoint != Some(last) {
             self.remove_attempt(last)?;
         }
         self.is_restarting = true;
@@ -79,7 +79,7 @@ impl<F: Files> DiskStore<F> {
     /// Stores records after those that were stored before. They are on the disk when this returns.
     pub(crate) fn append(&mut self, records: Vec<Encoded>) -> io::Result<()> {
         let Some(journal) = &mut self.journal else {
-            return Ok(()); // The journal begins with the first checkpoint, which has these.
+            return Ok(()); // The journal begins with the first checkpoint, which includes these records.
         };
         if records.is_empty() {
             return Ok(());
@@ -98,12 +98,12 @@ impl<F: Files> DiskStore<F> {
     where
         P: IntoIterator<Item = Encoded, IntoIter: Send + 'static>,
     {
-        let number = self.next;
-        self.next += 1;
+        let number = self.next_number;
+        self.next_number += 1;
         let mut journal =
-            self.output(&name_of(FileKind::Journal, number), FileKind::Journal, number)?;
+            self.create_output(&name_of(FileKind::Journal, number), FileKind::Journal, number)?;
         journal.sync()?;
-        let output = self.output(&unfinished(number), FileKind::Checkpoint, number)?;
+        let output = self.create_output(&unfinished_name(number), FileKind::Checkpoint, number)?;
         self.files.sync()?;
         self.journal = Some(journal);
         let parts = Box::new(parts.into_iter());
@@ -119,22 +119,22 @@ impl<F: Files> DiskStore<F> {
             return Ok(None);
         };
         let end = output.written_bytes + SLICE_BYTES;
-        let mut is_whole = false;
-        while output.written_bytes < end && !is_whole {
+        let mut is_complete = false;
+        while output.written_bytes < end && !is_complete {
             match parts.next() {
                 Some(part) => output.push(&part)?,
-                None => is_whole = true,
+                None => is_complete = true,
             }
         }
         output.sync()?;
-        if !is_whole {
+        if !is_complete {
             return Ok(None);
         }
         let number = *number;
         let bytes = output.written_bytes;
         self.checkpoint = None;
         self.is_restarting = false;
-        self.files.rename(&unfinished(number), &name_of(FileKind::Checkpoint, number))?;
+        self.files.rename(&unfinished_name(number), &name_of(FileKind::Checkpoint, number))?;
         self.files.sync()?;
         self.remove_older(number)?;
         Ok(Some(bytes))
@@ -146,28 +146,33 @@ impl<F: Files> DiskStore<F> {
     fn remove_attempt(&self, number: u64) -> io::Result<()> {
         let names = self.files.list()?;
         let journal = name_of(FileKind::Journal, number);
-        let unfinished = unfinished(number);
-        let is_left =
-            |name: &&String| **name == unfinished || (self.is_restarting && **name == journal);
-        names.iter().filter(is_left).try_for_each(|name| self.files.remove(name))
+        let unfinished_name = unfinished_name(number);
+        let is_leftover =
+            |name: &&String| **name == unfinished_name || (self.is_restarting && **name == journal);
+        names.iter().filter(is_leftover).try_for_each(|name| self.files.remove(name))
     }
 
     /// Creates a file, and buffers its header.
-    fn output(&self, name: &str, kind: FileKind, number: u64) -> io::Result<Output<F::File>> {
+    fn create_output(
+        &self,
+        name: &str,
+        kind: FileKind,
+        number: u64,
+    ) -> io::Result<Output<F::File>> {
         let head = Head { kind, number, node: self.node };
         let file = self.files.create(name)?;
-        let seed = head.seed();
+        let checksum_seed = head.seed();
         let buffer = head.encode().to_vec();
-        Ok(Output { file, seed, buffer, written_bytes: 0 })
+        Ok(Output { file, checksum_seed, buffer, written_bytes: 0 })
     }
 
     /// Records that checkpoint `number` is on the disk, and removes outdated files and unfinished ones (`.new`). The
     /// previous checkpoint and its journals stay, in case the new one is damaged.
     fn remove_older(&mut self, number: u64) -> io::Result<()> {
-        let keep_from = self.newest.replace(number).unwrap_or(number);
+        let keep_from = self.newest_checkpoint.replace(number).unwrap_or(number);
         for name in self.files.list()? {
             let is_unfinished = name.ends_with(".new");
-            let is_old = file_named(&name).is_some_and(|(_, number)| number < keep_from);
+            let is_old = parse_file_name(&name).is_some_and(|(_, number)| number < keep_from);
             if is_old || is_unfinished {
                 self.files.remove(&name)?;
             }
@@ -180,7 +185,8 @@ impl<A: Append> Output<A> {
     /// Buffers a record after its checksum, and writes the buffer once it is full.
     fn push(&mut self, record: &Encoded) -> io::Result<()> {
         let [head, payload] = record.pieces();
-        let checksum = crc32c::crc32c_append(crc32c::crc32c_append(self.seed, head), payload);
+        let checksum =
+            crc32c::crc32c_append(crc32c::crc32c_append(self.checksum_seed, head), payload);
         self.buffer.extend(checksum.to_be_bytes());
         self.buffer.extend_from_slice(head);
         self.buffer.extend_from_slice(payload);

@@ -32,18 +32,18 @@ struct Disk {
     /// The directory entries as processes see them.
     names: BTreeMap<String, usize>,
     /// The directory entries on the disk, and the changes since the last sync.
-    stored_names: BTreeMap<String, usize>,
-    changes: Vec<DirectoryChange>,
+    synced_names: BTreeMap<String, usize>,
+    unsynced_changes: Vec<DirectoryChange>,
     /// After how many more calls a fault begins, and which.
     fault: Option<(u64, DiskFault)>,
     /// True if syncing a file does nothing, and reports success.
-    is_lying: bool,
+    skips_file_sync: bool,
 }
 
 #[derive(Debug, Default)]
 struct Content {
     bytes: Vec<u8>,
-    synced: usize,
+    synced_bytes: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -63,11 +63,11 @@ impl FaultyFiles {
     /// Adds a file, as if it had always been there.
     pub(crate) fn put(&self, name: &str, bytes: Vec<u8>) {
         let mut disk = self.lock();
-        let synced = bytes.len();
-        disk.contents.push(Content { bytes, synced });
+        let synced_bytes = bytes.len();
+        disk.contents.push(Content { bytes, synced_bytes });
         let content = disk.contents.len() - 1;
         disk.names.insert(name.to_owned(), content);
-        disk.stored_names.insert(name.to_owned(), content);
+        disk.synced_names.insert(name.to_owned(), content);
     }
 
     /// Returns the bytes of a file.
@@ -97,7 +97,7 @@ impl FaultyFiles {
     /// Makes syncing do nothing, and report success, from now on.
     #[cfg(test)]
     pub(crate) fn lie(&self) {
-        self.lock().is_lying = true;
+        self.lock().skips_file_sync = true;
     }
 
     /// Simulates a power failure. `dice` chooses how much is left of what was not synced. It
@@ -108,23 +108,24 @@ impl FaultyFiles {
     #[cfg(test)]
     pub(crate) fn crash(&self, mut dice: impl FnMut(usize) -> usize) {
         let mut disk = self.lock();
-        let kept = dice(disk.changes.len() + 1);
-        let changes: Vec<_> = disk.changes.drain(..).take(kept).collect();
-        for change in changes {
-            change.apply(&mut disk.stored_names);
+        let kept = dice(disk.unsynced_changes.len() + 1);
+        let unsynced_changes: Vec<_> = disk.unsynced_changes.drain(..).take(kept).collect();
+        for change in unsynced_changes {
+            change.apply(&mut disk.synced_names);
         }
-        disk.names = disk.stored_names.clone();
+        disk.names = disk.synced_names.clone();
         for content in &mut disk.contents {
-            let torn = content.synced + dice(content.bytes.len() - content.synced + 1);
-            content.bytes.truncate(torn);
+            let surviving_bytes =
+                content.synced_bytes + dice(content.bytes.len() - content.synced_bytes + 1);
+            content.bytes.truncate(surviving_bytes);
             // A sector that was to be written may hold anything.
-            if torn > content.synced && dice(2) == 0 {
-                let at = content.synced + dice(torn - content.synced);
+            if surviving_bytes > content.synced_bytes && dice(2) == 0 {
+                let at = content.synced_bytes + dice(surviving_bytes - content.synced_bytes);
                 content.bytes[at] ^= 1 + dice(255) as u8;
             }
-            content.synced = content.bytes.len();
+            content.synced_bytes = content.bytes.len();
         }
-        (disk.fault, disk.is_lying) = (None, false);
+        (disk.fault, disk.skips_file_sync) = (None, false);
     }
 
     fn lock(&self) -> MutexGuard<'_, Disk> {
@@ -153,7 +154,7 @@ impl Disk {
             return Err(io::ErrorKind::StorageFull.into());
         }
         change.apply(&mut self.names);
-        self.changes.push(change);
+        self.unsynced_changes.push(change);
         Ok(())
     }
 }
@@ -215,8 +216,8 @@ impl Files for FaultyFiles {
         if let Some(DiskFault::Broken | DiskFault::SyncFails) = disk.fault() {
             return Err(io::Error::other("input/output error"));
         }
-        disk.changes.clear();
-        disk.stored_names = disk.names.clone();
+        disk.unsynced_changes.clear();
+        disk.synced_names = disk.names.clone();
         Ok(())
     }
 }
@@ -235,16 +236,16 @@ impl Append for FaultyFile {
         result
     }
 
-    /// Makes the file's bytes survive a simulated crash, unless an injected fault prevents it. A disk that `is_lying`
-    /// reports success, but syncs nothing.
+    /// Makes the file's bytes survive a simulated crash, unless an injected fault prevents it. With `skips_file_sync`,
+    /// it reports success, but syncs nothing.
     fn sync(&mut self) -> io::Result<()> {
         let mut disk = self.disk.lock();
         if let Some(DiskFault::Broken | DiskFault::SyncFails) = disk.fault() {
             return Err(io::Error::other("input/output error"));
         }
-        if !disk.is_lying {
+        if !disk.skips_file_sync {
             let content = &mut disk.contents[self.content];
-            content.synced = content.bytes.len();
+            content.synced_bytes = content.bytes.len();
         }
         Ok(())
     }

@@ -30,8 +30,8 @@ fn as_files(bytes: &[u8]) {
     files.put("1.checkpoint", checkpoint.to_vec());
     files.put("1.journal", journal.to_vec());
     let read = read(&files, |_| true);
-    let all: u64 = read.cuts.iter().map(|cut| cut.bytes).sum();
-    assert!(all <= bytes.len() as u64);
+    let discarded_bytes: u64 = read.cuts.iter().map(|cut| cut.bytes).sum();
+    assert!(discarded_bytes <= bytes.len() as u64);
 }
 
 /// Recovers a store whose records have valid checksums but arbitrary content, which must not cause a panic. The

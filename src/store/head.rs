@@ -72,13 +72,13 @@ pub(crate) fn name_of(kind: FileKind, number: u64) -> String {
 }
 
 /// Returns the name of a checkpoint that is not complete yet.
-pub(crate) fn unfinished(number: u64) -> String {
+pub(crate) fn unfinished_name(number: u64) -> String {
     format!("{number}.checkpoint.new")
 }
 
 /// Returns the kind and the number of the file with this name. `None` if it is not a store's
 /// journal or checkpoint.
-pub(crate) fn file_named(name: &str) -> Option<(FileKind, u64)> {
+pub(crate) fn parse_file_name(name: &str) -> Option<(FileKind, u64)> {
     let (number, kind) = name.split_once('.')?;
     let number = number.parse().ok()?;
     let kind = match kind {
@@ -108,10 +108,10 @@ mod tests {
     #[test]
     fn a_file_name_is_parsed_into_kind_and_number() {
         for kind in [FileKind::Journal, FileKind::Checkpoint] {
-            assert_eq!(file_named(&name_of(kind, 17)), Some((kind, 17)));
+            assert_eq!(parse_file_name(&name_of(kind, 17)), Some((kind, 17)));
         }
         for name in ["lock", "17.checkpoint.new", "017.journal", "+1.journal", "x.journal"] {
-            assert_eq!(file_named(name), None, "{name}");
+            assert_eq!(parse_file_name(name), None, "{name}");
         }
     }
 }

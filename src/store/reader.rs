@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::{
     Cut, Recovered,
     directory::Files,
-    head::{FileKind, Head, file_named, name_of},
+    head::{FileKind, Head, name_of, parse_file_name},
 };
 use crate::proto::wire::{Frame, MAX_FRAME_BYTES, SnapshotPart};
 
@@ -21,11 +21,11 @@ struct FileReader<'a> {
     name: String,
     input: BufReader<Box<dyn Read + 'a>>,
     /// The seed of the records' checksums. `None` if the header is damaged, or belongs to another file.
-    seed: Option<u32>,
+    checksum_seed: Option<u32>,
     /// How many bytes of intact records were read, including the header.
     intact_bytes: u64,
     /// How many bytes were read in all.
-    read: u64,
+    bytes_read: u64,
 }
 
 impl<'a> FileReader<'a> {
@@ -36,18 +36,18 @@ impl<'a> FileReader<'a> {
     fn open(files: &'a impl Files, kind: FileKind, number: u64) -> io::Result<Self> {
         let name = name_of(kind, number);
         let input = BufReader::with_capacity(BUFFER_BYTES, files.read(&name)?);
-        let mut reader = Self { name, input, seed: None, intact_bytes: 0, read: 0 };
+        let mut reader = Self { name, input, checksum_seed: None, intact_bytes: 0, bytes_read: 0 };
         let head = reader.read_array()?.as_ref().and_then(Head::decode);
         if let Some(head) = head.filter(|head| head.kind == kind && head.number == number) {
-            reader.seed = Some(head.seed());
-            reader.intact_bytes = reader.read;
+            reader.checksum_seed = Some(head.seed());
+            reader.intact_bytes = reader.bytes_read;
         }
         Ok(reader)
     }
 
     /// Returns the next record, or `None` after the last intact one. It must not be called again then.
     fn next(&mut self) -> io::Result<Option<Frame>> {
-        let Some(seed) = self.seed else { return Ok(None) };
+        let Some(checksum_seed) = self.checksum_seed else { return Ok(None) };
         let (Some(checksum), Some(prefix)) = (self.read_array()?, self.read_array()?) else {
             return Ok(None);
         };
@@ -58,29 +58,31 @@ impl<'a> FileReader<'a> {
         // The length may be corrupt, so the buffer grows only with the bytes that are actually read.
         let mut frame = Vec::with_capacity(prefix.len() + length.min(BUFFER_BYTES));
         frame.extend(prefix);
-        let read = self.input.by_ref().take(length as u64).read_to_end(&mut frame)?;
-        self.read += read as u64;
-        if read < length || crc32c::crc32c_append(seed, &frame) != u32::from_be_bytes(checksum) {
+        let bytes_read = self.input.by_ref().take(length as u64).read_to_end(&mut frame)?;
+        self.bytes_read += bytes_read as u64;
+        if bytes_read < length
+            || crc32c::crc32c_append(checksum_seed, &frame) != u32::from_be_bytes(checksum)
+        {
             return Ok(None);
         }
         let Ok(frame) = Frame::decode(&Bytes::from(frame)) else { return Ok(None) };
-        self.intact_bytes = self.read;
+        self.intact_bytes = self.bytes_read;
         Ok(Some(frame))
     }
 
     /// Returns the next `N` bytes, or `None` if the file ends before.
     fn read_array<const N: usize>(&mut self) -> io::Result<Option<[u8; N]>> {
         let mut bytes = [0; N];
-        let read = io::copy(&mut self.input.by_ref().take(N as u64), &mut &mut bytes[..])?;
-        self.read += read;
-        Ok((read == N as u64).then_some(bytes))
+        let bytes_read = io::copy(&mut self.input.by_ref().take(N as u64), &mut &mut bytes[..])?;
+        self.bytes_read += bytes_read;
+        Ok((bytes_read == N as u64).then_some(bytes))
     }
 
     /// Returns where the file was cut, if it did not end with its last intact record.
-    fn cut(mut self) -> io::Result<Option<Cut>> {
-        self.read += io::copy(&mut self.input, &mut io::sink())?;
-        let bytes = self.read - self.intact_bytes;
-        let is_headless = self.seed.is_none();
+    fn damaged_tail(mut self) -> io::Result<Option<Cut>> {
+        self.bytes_read += io::copy(&mut self.input, &mut io::sink())?;
+        let bytes = self.bytes_read - self.intact_bytes;
+        let is_headless = self.checksum_seed.is_none();
         let cut = Cut { file: self.name, at: self.intact_bytes, bytes };
         Ok((bytes > 0 || is_headless).then_some(cut))
     }
@@ -110,20 +112,21 @@ pub(crate) fn recover(
     mut load: impl FnMut(Loaded) -> bool,
 ) -> io::Result<Recovered> {
     let mut recovered = Recovered::default();
-    let mut found: Vec<_> = files.list()?.iter().filter_map(|name| file_named(name)).collect();
+    let mut found: Vec<_> = files.list()?.iter().filter_map(|name| parse_file_name(name)).collect();
     found.sort_unstable_by_key(|&(_, number)| number);
-    let mut from = 0;
+    let mut first_journal = 0;
     let checkpoints = found.iter().rev().filter(|&&(kind, _)| kind == FileKind::Checkpoint);
     for &(_, number) in checkpoints {
-        if let Some(parts) = checkpoint(files, number, &mut recovered)? {
+        if let Some(parts) = read_checkpoint(files, number, &mut recovered)? {
             recovered.records += parts.len() as u64;
             load(Loaded::Checkpoint(parts));
-            from = number;
+            first_journal = number;
             break;
         }
     }
-    let journals =
-        found.iter().filter(|&&(kind, number)| kind == FileKind::Journal && number >= from);
+    let journals = found
+        .iter()
+        .filter(|&&(kind, number)| kind == FileKind::Journal && number >= first_journal);
     for &(_, number) in journals {
         let mut reader = FileReader::open(files, FileKind::Journal, number)?;
         while let Some(frame) = reader.next()? {
@@ -134,14 +137,14 @@ pub(crate) fn recover(
                 recovered.unfit += 1
             }
         }
-        recovered.cuts.extend(reader.cut()?);
+        recovered.cuts.extend(reader.damaged_tail()?);
     }
     Ok(recovered)
 }
 
 /// Returns the parts of checkpoint `number`, or `None` if its file is damaged or lacks the final part. A damaged end of
 /// the file is added to `recovered.cuts`.
-fn checkpoint(
+fn read_checkpoint(
     files: &impl Files,
     number: u64,
     recovered: &mut Recovered,
@@ -153,8 +156,8 @@ fn checkpoint(
             parts.push(part);
         }
     }
-    let cut = reader.cut()?;
-    let is_whole = cut.is_none() && matches!(parts.last(), Some(SnapshotPart::End { .. }));
+    let cut = reader.damaged_tail()?;
+    let is_complete = cut.is_none() && matches!(parts.last(), Some(SnapshotPart::End { .. }));
     recovered.cuts.extend(cut);
-    Ok(is_whole.then_some(parts))
+    Ok(is_complete.then_some(parts))
 }

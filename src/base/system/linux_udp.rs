@@ -24,7 +24,7 @@ use tokio::io::{Interest, unix::AsyncFd};
 pub(super) fn wrap(socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
     let state = UdpSocketState::new((&socket).into())?;
     let socket = register(socket, Interest::READABLE)?;
-    Ok(Arc::new(SystemSocket { socket, state, is_full: AtomicBool::new(false) }))
+    Ok(Arc::new(SystemSocket { socket, state, is_send_buffer_full: AtomicBool::new(false) }))
 }
 
 #[allow(
@@ -40,17 +40,17 @@ struct SystemSocket {
     socket: AsyncFd<UdpSocket>,
     state: UdpSocketState,
     /// True if the send buffer had no room for the last datagram, until its sender begins to wait.
-    is_full: AtomicBool,
+    is_send_buffer_full: AtomicBool,
 }
 
 impl AsyncUdpSocket for SystemSocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Box::pin(Writable { shared: self, copy: None })
+        Box::pin(Writable { shared: self, write_handle: None })
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let sent = self.state.send(self.socket.get_ref().into(), transmit);
-        self.is_full.store(sent.is_err(), Relaxed);
+        self.is_send_buffer_full.store(sent.is_err(), Relaxed);
         sent
     }
 
@@ -99,26 +99,28 @@ impl AsyncUdpSocket for SystemSocket {
 struct Writable {
     shared: Arc<SystemSocket>,
     /// A second descriptor of the socket, which is registered only during such a wait.
-    copy: Option<AsyncFd<UdpSocket>>,
+    write_handle: Option<AsyncFd<UdpSocket>>,
 }
 
 impl UdpPoller for Writable {
     /// Waits until the socket can send. It is ready at once, unless the last send found the buffer full.
     ///
-    /// The socket itself is registered only for reading. So this waits on `copy`, a duplicate of its descriptor that is
-    /// registered for writing, and closes the duplicate afterwards.
+    /// The socket itself is registered only for reading. So this waits on `write_handle`, a duplicate of its descriptor
+    /// that is registered for writing, and closes the duplicate afterwards.
     fn poll_writable(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.copy.is_none() && self.shared.is_full.swap(false, Relaxed) {
-            let copy = self.shared.socket.get_ref().try_clone();
-            self.copy = copy.and_then(|copy| register(copy, Interest::WRITABLE)).ok();
-            if self.copy.is_none() {
+        if self.write_handle.is_none() && self.shared.is_send_buffer_full.swap(false, Relaxed) {
+            let write_handle = self.shared.socket.get_ref().try_clone();
+            self.write_handle = write_handle
+                .and_then(|write_handle| register(write_handle, Interest::WRITABLE))
+                .ok();
+            if self.write_handle.is_none() {
                 cx.waker().wake_by_ref(); // The process has no file left. Try again after the other tasks.
                 return Poll::Pending;
             }
         }
-        if let Some(copy) = &self.copy {
-            ready!(copy.poll_write_ready(cx))?.retain_ready();
-            self.copy = None;
+        if let Some(write_handle) = &self.write_handle {
+            ready!(write_handle.poll_write_ready(cx))?.retain_ready();
+            self.write_handle = None;
         }
         Poll::Ready(Ok(()))
     }
@@ -135,7 +137,8 @@ mod tests {
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         let state = UdpSocketState::new((&socket).into()).unwrap();
         let socket = register(socket, Interest::READABLE).unwrap();
-        let shared = Arc::new(SystemSocket { socket, state, is_full: AtomicBool::new(true) });
+        let shared =
+            Arc::new(SystemSocket { socket, state, is_send_buffer_full: AtomicBool::new(true) });
         let mut poller = shared.create_io_poller();
         let mut writable = poll_fn(|cx| poller.as_mut().poll_writable(cx));
         assert!(futures_util::poll!(&mut writable).is_pending());

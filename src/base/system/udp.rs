@@ -49,13 +49,13 @@ pub(crate) fn poll_receive(
     cx: &mut Context<'_>,
     buffer: &mut [u8],
 ) -> Poll<io::Result<(usize, SocketAddr)>> {
-    let is_of_one_datagram = |error: &io::Error| {
+    let affects_one_datagram = |error: &io::Error| {
         cfg!(windows) && (is_port_closed(error) || error.raw_os_error() == Some(WSAEMSGSIZE))
     };
     let mut buffer = ReadBuf::new(buffer);
     loop {
         match ready!(socket.poll_recv_from(cx, &mut buffer)) {
-            Err(error) if is_of_one_datagram(&error) => {}
+            Err(error) if affects_one_datagram(&error) => {}
             received => return Poll::Ready(received.map(|from| (buffer.filled().len(), from))),
         }
     }

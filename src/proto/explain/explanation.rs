@@ -99,7 +99,8 @@ impl Explanation {
         unanswered: Vec<NodeId>,
     ) -> Self {
         let owner = all_facts.iter().find(|facts| facts.owner == Some(facts.node));
-        let collected = CollectedFacts { message, all: all_facts, unanswered: &unanswered, owner };
+        let collected =
+            CollectedFacts { message, node_facts: all_facts, unanswered: &unanswered, owner };
         let (outcome, sentence) = collected.decide();
         let mut steps: Vec<_> = all_facts.iter().flat_map(|facts| facts.steps.clone()).collect();
         steps.sort_by_key(|step| step.at_ms);
@@ -114,7 +115,7 @@ impl Explanation {
 /// The delivery facts of all nodes about one message and session.
 struct CollectedFacts<'a> {
     message: MessageId,
-    all: &'a [DeliveryFacts],
+    node_facts: &'a [DeliveryFacts],
     unanswered: &'a [NodeId],
     /// The facts of the node that owns the session, if it answered.
     owner: Option<&'a DeliveryFacts>,
@@ -132,42 +133,47 @@ impl CollectedFacts<'_> {
     /// stopped by a filter, and `Gap { over: true }` is a gap that includes the message.
     fn decide(&self) -> Decision {
         if self.has_step(What::Confirmed) {
-            return self.certain(Outcome::Acknowledged);
+            return self.with_default_sentence(Outcome::Acknowledged);
         }
         if self.has_step(What::Withheld) {
             return (Outcome::NotAddressed, sentence::FILTERED.to_owned());
         }
         if let Some(reported) =
-            self.all.iter().find(|facts| has_event(facts, What::Gap { over: true }))
+            self.node_facts.iter().find(|facts| has_event(facts, What::Gap { over: true }))
         {
             return self.decide_after_gap(reported);
         }
-        if !self.all.iter().any(has_had_message) {
-            return self.decide_unheard();
+        if !self.node_facts.iter().any(has_had_message) {
+            return self.decide_for_unknown_message();
         }
         // A delivery proves that the session was in the topic: the delivering node knew of the join and
         // of no leave, whatever other nodes know.
         let is_given = self.has_step(What::Given);
         let in_topic = if is_given { InTopic::In } else { self.in_topic() };
-        let was_elsewhere = matches!(in_topic, InTopic::Never | InTopic::Behind | InTopic::Left);
-        let is_not_for_it = self.all.iter().any(|facts| facts.is_for == Some(false));
-        let is_withdrawn_anywhere =
-            self.all.iter().any(|facts| facts.is_withdrawn || facts.kept == Kept::Ended(WITHDRAWN));
+        let was_outside_topic =
+            matches!(in_topic, InTopic::Never | InTopic::Behind | InTopic::Left);
+        let is_not_recipient = self.node_facts.iter().any(|facts| facts.is_for == Some(false));
+        let is_withdrawn_anywhere = self
+            .node_facts
+            .iter()
+            .any(|facts| facts.is_withdrawn || facts.kept == Kept::Ended(WITHDRAWN));
         match in_topic {
             // A delivered message was addressed to the session. If it no longer is, it was withdrawn.
-            _ if is_given && (is_withdrawn_anywhere || is_not_for_it) => {
+            _ if is_given && (is_withdrawn_anywhere || is_not_recipient) => {
                 self.decide_withdrawn(is_given)
             }
-            _ if is_withdrawn_anywhere && !was_elsewhere => self.decide_withdrawn(is_given),
-            _ if is_not_for_it && !is_withdrawn_anywhere => self.certain(Outcome::NotAddressed),
-            InTopic::Never | InTopic::Behind | InTopic::Left if self.is_contradicted() => {
+            _ if is_withdrawn_anywhere && !was_outside_topic => self.decide_withdrawn(is_given),
+            _ if is_not_recipient && !is_withdrawn_anywhere => {
+                self.with_default_sentence(Outcome::NotAddressed)
+            }
+            InTopic::Never | InTopic::Behind | InTopic::Left if self.any_node_saw_membership() => {
                 self.unknown_membership()
             }
-            InTopic::Never => self.certain(Outcome::NeverJoined),
-            InTopic::Behind => self.certain(Outcome::JoinedLater),
+            InTopic::Never => self.with_default_sentence(Outcome::NeverJoined),
+            InTopic::Behind => self.with_default_sentence(Outcome::JoinedLater),
             InTopic::Left if self.may_have_rejoined() => self.unknown_membership(),
-            InTopic::Left => self.certain(Outcome::LeftBefore),
-            _ if self.is_over() => self.decide_for_ended_session(),
+            InTopic::Left => self.with_default_sentence(Outcome::LeftBefore),
+            _ if self.has_session_ended() => self.decide_for_ended_session(),
             InTopic::In => self.decide_for_member(),
             InTopic::Unknown => self.unknown_membership(),
         }
@@ -177,36 +183,36 @@ impl CollectedFacts<'_> {
     /// session also left after the message, or if its position is past the message and no later join explains
     /// that.
     fn may_have_rejoined(&self) -> bool {
-        let is_past = self.all.iter().any(|facts| facts.is_past);
+        let is_past = self.node_facts.iter().any(|facts| facts.is_past);
         self.has_step(What::Left { before: false }) || (is_past && !self.has_joined_again())
     }
 
     /// Returns whether any node reports that the session was in the topic, whatever others
     /// remember.
-    fn is_contradicted(&self) -> bool {
-        self.all.iter().any(|facts| facts.seat == InTopic::In)
+    fn any_node_saw_membership(&self) -> bool {
+        self.node_facts.iter().any(|facts| facts.seat == InTopic::In)
     }
 
     /// Decides the outcome when no node that answered has or remembers the message.
     ///
     /// It is a gap if the message was lost before it reached a node and the session has not read past it, or if the
     /// node that published it (its origin) has died. Otherwise the outcome is unknown, and the sentence says why.
-    fn decide_unheard(&self) -> Decision {
-        let origin = self.all.iter().find(|facts| facts.node == self.message.origin);
+    fn decide_for_unknown_message(&self) -> Decision {
+        let origin = self.node_facts.iter().find(|facts| facts.node == self.message.origin);
         let is_lost = |facts: &&DeliveryFacts| facts.is_lost && facts.seat == InTopic::In;
-        let is_gone = self.all.iter().all(|facts| !facts.origin_lives);
+        let is_origin_dead = self.node_facts.iter().all(|facts| !facts.origin_lives);
         let knows_origin = |facts: &DeliveryFacts| facts.knows_origin;
-        if self.all.iter().filter(is_lost).any(|facts| !facts.is_past) {
-            self.certain(Outcome::Gap)
-        } else if self.all.iter().any(|facts| is_lost(&facts)) {
+        if self.node_facts.iter().filter(is_lost).any(|facts| !facts.is_past) {
+            self.with_default_sentence(Outcome::Gap)
+        } else if self.node_facts.iter().any(|facts| is_lost(&facts)) {
             self.unknown(sentence::HAD_OR_GAP)
-        } else if self.all.iter().any(|facts| facts.kept == Kept::Forgotten) {
+        } else if self.node_facts.iter().any(|facts| facts.kept == Kept::Forgotten) {
             self.unknown(sentence::FORGOTTEN)
         } else if origin.is_some() {
             self.unknown(sentence::NO_SUCH)
-        } else if !self.unanswered.is_empty() || !is_gone || self.all.is_empty() {
+        } else if !self.unanswered.is_empty() || !is_origin_dead || self.node_facts.is_empty() {
             self.unknown(sentence::ORIGIN_SILENT)
-        } else if !self.all.iter().any(knows_origin) {
+        } else if !self.node_facts.iter().any(knows_origin) {
             self.unknown(sentence::NO_SUCH_NODE)
         } else {
             (Outcome::Gap, sentence::died(self.message))
@@ -218,7 +224,8 @@ impl CollectedFacts<'_> {
         let reported =
             self.owner.map(|owner| owner.seat).filter(|in_topic| *in_topic != InTopic::Unknown);
         let best = [InTopic::In, InTopic::Left, InTopic::Behind, InTopic::Never];
-        let first = |in_topic: &InTopic| self.all.iter().any(|facts| facts.seat == *in_topic);
+        let first =
+            |in_topic: &InTopic| self.node_facts.iter().any(|facts| facts.seat == *in_topic);
         reported.or_else(|| best.into_iter().find(first)).unwrap_or(InTopic::Unknown)
     }
 
@@ -227,10 +234,12 @@ impl CollectedFacts<'_> {
     /// `is_given` says that a node recorded handing the message to the client's connection. Without that record, the
     /// outcome is unknown if the session has read past the message and the nodes may have forgotten the delivery.
     fn decide_withdrawn(&self, is_given: bool) -> Decision {
-        let is_past = self.all.iter().any(|facts| facts.is_past);
+        let is_past = self.node_facts.iter().any(|facts| facts.is_past);
         match is_given {
             true => (Outcome::Withdrawn, sentence::TAKEN_BACK_LATE.to_owned()),
-            false if !is_past || self.remembers_given() => self.certain(Outcome::Withdrawn),
+            false if !is_past || self.all_remember_deliveries() => {
+                self.with_default_sentence(Outcome::Withdrawn)
+            }
             false => self.unknown(sentence::HAD_OR_TAKEN_BACK),
         }
     }
@@ -243,22 +252,22 @@ impl CollectedFacts<'_> {
     fn decide_for_ended_session(&self) -> Decision {
         if self.has_step(What::Given) {
             (Outcome::Closed, sentence::ENDED_UNCONFIRMED.to_owned())
-        } else if self.remembers_given() {
-            self.certain(Outcome::Closed)
+        } else if self.all_remember_deliveries() {
+            self.with_default_sentence(Outcome::Closed)
         } else {
             self.unknown(sentence::HAD_OR_OVER)
         }
     }
 
     /// Returns whether all nodes that had the message remember to which sessions they gave it.
-    fn remembers_given(&self) -> bool {
-        self.all.iter().all(|facts| facts.remembers_given || facts.stored_ms.is_none())
+    fn all_remember_deliveries(&self) -> bool {
+        self.node_facts.iter().all(|facts| facts.remembers_given || facts.stored_ms.is_none())
     }
 
     /// Returns whether the session has ended and no node knows an owner of it.
-    fn is_over(&self) -> bool {
-        self.all.iter().all(|facts| facts.owner.is_none())
-            && self.all.iter().any(|facts| facts.closed.is_some())
+    fn has_session_ended(&self) -> bool {
+        self.node_facts.iter().all(|facts| facts.owner.is_none())
+            && self.node_facts.iter().any(|facts| facts.closed.is_some())
     }
 
     /// Decides the outcome for a session that was in the topic and was not notified of a gap.
@@ -268,42 +277,49 @@ impl CollectedFacts<'_> {
     /// sentence names the doubt. A message that the session has not passed is delivered but unconfirmed, lost, or still
     /// on its way.
     fn decide_for_member(&self) -> Decision {
-        let is_kept = self.all.iter().any(|facts| facts.kept == Kept::Still);
+        let is_kept = self.node_facts.iter().any(|facts| facts.kept == Kept::Still);
         let owner = self.owner;
-        let is_past =
-            owner.map_or_else(|| self.all.iter().any(|facts| facts.is_past), |facts| facts.is_past);
-        let loss = self.all.iter().find_map(loss_of);
-        let is_certain = owner.is_some_and(|owner| self.has_complete_history(owner));
-        let is_not_withheld =
-            self.all.iter().all(|facts| facts.remembers_withheld) || self.has_step(What::Given);
+        let is_past = owner.map_or_else(
+            || self.node_facts.iter().any(|facts| facts.is_past),
+            |facts| facts.is_past,
+        );
+        let loss = self.node_facts.iter().find_map(loss_of);
+        let is_history_complete = owner.is_some_and(|owner| self.has_complete_history(owner));
+        let is_not_withheld = self.node_facts.iter().all(|facts| facts.remembers_withheld)
+            || self.has_step(What::Given);
         match (is_past, loss) {
             // The owner never had the message. A node unaware of the session may have dropped it.
             (true, _) if owner.is_some_and(|facts| !has_had_message(facts)) => {
                 self.unknown(sentence::HAD_OR_GAP)
             }
             (true, _) if !is_not_withheld => self.unknown(sentence::HAD_OR_FILTERED),
-            (true, _) if is_certain => self.certain(Outcome::Acknowledged),
+            (true, _) if is_history_complete => self.with_default_sentence(Outcome::Acknowledged),
             // A node that is gone may have sent the session a gap, which also advances its position.
             (true, None)
-                if self.all.iter().any(|facts| facts.is_lost) || self.misses_an_owner() =>
+                if self.node_facts.iter().any(|facts| facts.is_lost)
+                    || self.has_unanswered_owner() =>
             {
                 self.unknown(sentence::HAD_OR_GAP)
             }
             (true, None) if !self.has_joined_again() && self.was_session_known() => {
-                self.certain(Outcome::Acknowledged)
+                self.with_default_sentence(Outcome::Acknowledged)
             }
             (true, None) => self.unknown(sentence::HAD_OR_JOINED),
             (true, Some(_)) => self.unknown(sentence::HAD_OR_GAP),
             (false, _)
                 if owner.is_some_and(|facts| facts.is_given && facts.kept == Kept::Still) =>
             {
-                self.certain(Outcome::Delivered)
+                self.with_default_sentence(Outcome::Delivered)
             }
-            (false, _) if owner.is_some_and(|facts| facts.is_lost) => self.certain(Outcome::Gap),
-            (false, Some(loss)) if !is_kept || owner.is_some_and(has_ended) => self.certain(loss),
+            (false, _) if owner.is_some_and(|facts| facts.is_lost) => {
+                self.with_default_sentence(Outcome::Gap)
+            }
+            (false, Some(loss)) if !is_kept || owner.is_some_and(has_message_ended) => {
+                self.with_default_sentence(loss)
+            }
             (false, _) if is_kept => self.decide_in_flight(),
             // A node dropped the message as acknowledged, unaware of this session or of what it lacks.
-            (false, _) if owner.is_some() => self.certain(Outcome::Gap),
+            (false, _) if owner.is_some() => self.with_default_sentence(Outcome::Gap),
             (false, _) => self.unknown(sentence::OWNER_UNKNOWN),
         }
     }
@@ -312,20 +328,20 @@ impl CollectedFacts<'_> {
     /// each node that owned the session since then reports that it remembers everything.
     fn has_complete_history(&self, owner: &DeliveryFacts) -> bool {
         let is_complete_on =
-            |node| self.all.iter().any(|facts| facts.node == node && facts.is_complete);
+            |node| self.node_facts.iter().any(|facts| facts.node == node && facts.is_complete);
         let mut others = self.other_owners();
         owner.is_complete && !may_have_joined_later(owner) && others.all(is_complete_on)
     }
 
     /// Returns whether any owner of the session since the message was stored has not answered.
-    fn misses_an_owner(&self) -> bool {
-        self.other_owners().any(|node| self.all.iter().all(|facts| facts.node != node))
+    fn has_unanswered_owner(&self) -> bool {
+        self.other_owners().any(|node| self.node_facts.iter().all(|facts| facts.node != node))
     }
 
     /// Returns the nodes from which or to which the session has moved since any node stored the message.
     fn other_owners(&self) -> impl Iterator<Item = NodeId> {
-        let stored_ms = self.all.iter().filter_map(|facts| facts.stored_ms).min();
-        let steps = self.all.iter().flat_map(|facts| &facts.steps);
+        let stored_ms = self.node_facts.iter().filter_map(|facts| facts.stored_ms).min();
+        let steps = self.node_facts.iter().flat_map(|facts| &facts.steps);
         steps.filter(move |step| Some(step.at_ms) >= stored_ms).filter_map(|step| match step.what {
             What::Adopted { from } | What::Attached { from: Some(from), .. } => Some(from),
             What::Claimed { by } => Some(by),
@@ -338,13 +354,13 @@ impl CollectedFacts<'_> {
     /// the message.
     fn was_session_known(&self) -> bool {
         let knew_both = |facts: &DeliveryFacts| has_had_message(facts) && facts.seat == InTopic::In;
-        self.all.iter().any(knew_both) || self.other_owners().next().is_none()
+        self.node_facts.iter().any(knew_both) || self.other_owners().next().is_none()
     }
 
     /// Returns whether the session joined again, perhaps after the message. Such a join alone can put the
     /// session's position past the message.
     fn has_joined_again(&self) -> bool {
-        self.all.iter().any(may_have_joined_later)
+        self.node_facts.iter().any(may_have_joined_later)
     }
 
     /// Returns `InFlight` for a message that a node still keeps and the client has not confirmed. The sentence says
@@ -368,17 +384,18 @@ impl CollectedFacts<'_> {
     /// Decides the outcome when the client was notified that the message is gone. The node that
     /// notified it knows why.
     fn decide_after_gap(&self, reported: &DeliveryFacts) -> Decision {
-        let loss = loss_of(reported).or_else(|| self.all.iter().find_map(loss_of));
-        self.certain(loss.unwrap_or(Outcome::Gap))
+        let loss = loss_of(reported).or_else(|| self.node_facts.iter().find_map(loss_of));
+        self.with_default_sentence(loss.unwrap_or(Outcome::Gap))
     }
 
     /// Returns the outcome `Unknown`, for a session that may or may not have been in the topic. The sentence says why:
     /// no node knows the session, or it is past the message but may have joined after it, or its joins are forgotten.
     fn unknown_membership(&self) -> Decision {
-        let is_known = self.all.iter().any(|facts| facts.owner.is_some() || facts.closed.is_some());
+        let is_known =
+            self.node_facts.iter().any(|facts| facts.owner.is_some() || facts.closed.is_some());
         match is_known {
             false => self.unknown(sentence::NO_SESSION),
-            true if self.all.iter().any(|facts| facts.is_past) => {
+            true if self.node_facts.iter().any(|facts| facts.is_past) => {
                 self.unknown(sentence::HAD_OR_JOINED)
             }
             true => self.unknown(sentence::NOT_REMEMBERED),
@@ -386,10 +403,10 @@ impl CollectedFacts<'_> {
     }
 
     fn has_step(&self, what: What) -> bool {
-        self.all.iter().any(|facts| has_event(facts, what))
+        self.node_facts.iter().any(|facts| has_event(facts, what))
     }
 
-    fn certain(&self, outcome: Outcome) -> Decision {
+    fn with_default_sentence(&self, outcome: Outcome) -> Decision {
         (outcome, sentence::of(outcome).to_owned())
     }
 
@@ -412,7 +429,7 @@ fn has_had_message(facts: &DeliveryFacts) -> bool {
     matches!(facts.kept, Kept::Ended(_) | Kept::Still)
 }
 
-fn has_ended(facts: &DeliveryFacts) -> bool {
+fn has_message_ended(facts: &DeliveryFacts) -> bool {
     matches!(facts.kept, Kept::Ended(_))
 }
 

@@ -85,11 +85,11 @@ pub(in crate::proto) struct FlightRecorder {
     sessions: VecDeque<TimedEvent>,
     deliveries: VecDeque<Delivery>,
     /// The time since which the record of joins, leaves and gaps is complete. `None` if it always was.
-    since: Option<Instant>,
+    complete_since: Option<Instant>,
     /// The time of the newest delivery that was evicted from the ring, in microseconds since `began`.
     forgotten: Option<u64>,
     /// The same time for the newest evicted delivery that a filter withheld.
-    forgotten_withheld: Option<u64>,
+    evicted_withheld_micros: Option<u64>,
     /// The counters. They do not change while `is_counting` is false.
     pub(in crate::proto) counted: Deliveries,
     pub(in crate::proto) is_counting: bool,
@@ -113,15 +113,15 @@ impl FlightRecorder {
     }
 
     /// Records an event of a session in a bounded ring, and counts it if it is a gap. Nothing is recorded until the
-    /// recorder has been given a time. If an old event is evicted, the record is complete only `since` that event.
+    /// recorder has been given a time. If an old event is evicted, the record is complete only since that event.
     pub(in crate::proto) fn record(&mut self, session: SessionId, happened: SessionEvent) {
         if self.is_counting && matches!(happened, SessionEvent::Gap(_)) {
             self.counted.gaps += 1;
         }
         let Some(at) = self.now else { return };
         let event = TimedEvent { session, at, happened };
-        if let Some(forgotten) = push_within(&mut self.sessions, self.limits.sessions, event) {
-            self.since = Some(forgotten.at);
+        if let Some(forgotten) = push_bounded(&mut self.sessions, self.limits.sessions, event) {
+            self.complete_since = Some(forgotten.at);
         }
     }
 
@@ -183,8 +183,8 @@ impl FlightRecorder {
             self.counted.confirmed += messages;
         }
         let at = self.micros();
-        let nothing = MessageId::new(NodeId::from_bits(0), Seq::FIRST);
-        self.record_delivery(Delivery::new(DeliveryKind::Confirmed, session, nothing, mark, at));
+        let dummy_id = MessageId::new(NodeId::from_bits(0), Seq::FIRST);
+        self.record_delivery(Delivery::new(DeliveryKind::Confirmed, session, dummy_id, mark, at));
     }
 
     /// Counts a connected client that read so slowly that the log dropped its unread messages.
@@ -193,44 +193,44 @@ impl FlightRecorder {
     }
 
     /// Appends a delivery to the bounded ring. If that evicts an entry, its time is kept in `forgotten`, and also in
-    /// `forgotten_withheld` if a filter had withheld it. These times show from when on the record is complete.
+    /// `evicted_withheld_micros` if a filter had withheld it. These times show from when on the record is complete.
     fn record_delivery(&mut self, delivery: Delivery) {
-        let forgotten = push_within(&mut self.deliveries, self.limits.deliveries, delivery);
+        let forgotten = push_bounded(&mut self.deliveries, self.limits.deliveries, delivery);
         if let Some(forgotten) = forgotten.filter(|_| self.began.is_some()) {
             let at = Some(forgotten.at_micros);
             // Lent readers are recorded late, so the ring is not in the order of time.
             self.forgotten = self.forgotten.max(at);
             if forgotten.is(DeliveryKind::Withheld) {
-                self.forgotten_withheld = at;
+                self.evicted_withheld_micros = at;
             }
         }
     }
 
     /// Records that events were missed, so the record is complete only from now on.
     pub(in crate::proto) fn handle_missed(&mut self) {
-        self.since = self.now;
+        self.complete_since = self.now;
     }
 
     /// Returns whether the recorder has every join, leave and gap that this node heard of since `then`.
     pub(in crate::proto) fn covers(&self, then: Instant) -> bool {
-        self.since.is_none_or(|since| since < then)
+        self.complete_since.is_none_or(|since| since < then)
     }
 
     /// Returns whether the recorder still has every delivery to this node's sessions since `then`.
-    pub(in crate::proto) fn covers_given(&self, then: Instant) -> bool {
+    pub(in crate::proto) fn remembers_deliveries_since(&self, then: Instant) -> bool {
         self.forgotten.and_then(|time| self.instant(time)).is_none_or(|forgotten| forgotten < then)
     }
 
     /// Returns whether the recorder still has every message withheld from this node's sessions
     /// since `then`. `None` means since the start.
     pub(in crate::proto) fn covers_withheld(&self, then: Option<Instant>) -> bool {
-        let forgotten = self.forgotten_withheld.and_then(|time| self.instant(time));
+        let forgotten = self.evicted_withheld_micros.and_then(|time| self.instant(time));
         forgotten.is_none_or(|forgotten| then.is_some_and(|then| forgotten < then))
     }
 
     /// Returns the time since when all joins, leaves and gaps are remembered.
     pub(in crate::proto) fn since(&self) -> Option<Instant> {
-        self.since.or(self.began)
+        self.complete_since.or(self.began)
     }
 
     /// Returns the events of a session, the oldest first.
@@ -299,7 +299,7 @@ struct Delivery {
     attachment: u32,
     /// The kind in the upper bits, and below it the number of a mark. For a message, that is the
     /// last mark before it.
-    tagged: u32,
+    kind_and_mark: u32,
 }
 
 /// How many bits of a mark's number are kept.
@@ -325,16 +325,16 @@ impl Delivery {
         (attachment, mark): (u64, u64),
         at_micros: u64,
     ) -> Self {
-        let tagged = (mark as u32 & ((1 << MARK_BITS) - 1)) | (kind as u32) << MARK_BITS;
-        Self { session, message, at_micros, attachment: attachment as u32, tagged }
+        let kind_and_mark = (mark as u32 & ((1 << MARK_BITS) - 1)) | (kind as u32) << MARK_BITS;
+        Self { session, message, at_micros, attachment: attachment as u32, kind_and_mark }
     }
 
     fn mark(&self) -> u32 {
-        self.tagged & ((1 << MARK_BITS) - 1)
+        self.kind_and_mark & ((1 << MARK_BITS) - 1)
     }
 
     fn is(&self, kind: DeliveryKind) -> bool {
-        self.tagged >> MARK_BITS == kind as u32
+        self.kind_and_mark >> MARK_BITS == kind as u32
     }
 
     /// Searches the entries, newest first, for the last delivery of a message to a session. Returns it with the time of
@@ -343,12 +343,12 @@ impl Delivery {
     /// A client confirms numbered marks between the messages, in order. So the message counts as confirmed by the
     /// earliest confirmation of a later mark on the same connection (`attachment`).
     fn find<'a>(
-        from_last: impl Iterator<Item = &'a Self>,
+        newest_first: impl Iterator<Item = &'a Self>,
         session: SessionId,
         message: MessageId,
     ) -> Option<(&'a Self, Option<u64>)> {
         let mut confirmations = Vec::new();
-        for delivery in from_last.filter(|event| event.session == session) {
+        for delivery in newest_first.filter(|event| event.session == session) {
             if delivery.is(DeliveryKind::Confirmed) {
                 confirmations.push(delivery);
             } else if delivery.message == message {
@@ -388,7 +388,7 @@ const _: () = assert!(size_of::<SessionEvent>() <= 32);
 
 /// Adds an item to a ring of at most `limit` items. Returns the evicted item, which is the new one
 /// if the limit is zero.
-fn push_within<T>(ring: &mut VecDeque<T>, limit: usize, item: T) -> Option<T> {
+fn push_bounded<T>(ring: &mut VecDeque<T>, limit: usize, item: T) -> Option<T> {
     if limit == 0 {
         return Some(item);
     }

@@ -46,14 +46,14 @@ pub(crate) struct LedgerLine {
 #[derive(Debug)]
 pub(crate) struct Ledger {
     /// The node that keeps the ledger.
-    own: NodeId,
+    own_node: NodeId,
     /// The counts of all messages that were stored here, including those of topics that are closed
     /// by now.
     pub(crate) total: Accounting,
     /// True while the node catches up. It may get the messages of a peer long before the reports of who has read them.
     pub(crate) is_behind: bool,
     /// The endings of other nodes' messages while `is_behind` was true. They are part of `total`.
-    unsure: Tally,
+    ended_while_behind: Tally,
     /// The memory that all kept messages take together, in bytes.
     pub(crate) bytes: usize,
     lines: IdMap<LedgerLine>,
@@ -63,7 +63,7 @@ pub(crate) struct Ledger {
     /// The messages for whose ending a caller waits.
     pub(crate) watched: BTreeSet<MessageId>,
     /// The watched messages that have ended, until [`take_watched_ends`](Self::take_watched_ends) takes them.
-    watched_ends: Vec<(MessageId, Ending)>,
+    watched_endings: Vec<(MessageId, Ending)>,
     /// The time of the last event.
     now: Option<Instant>,
     /// The queue of node events for the application.
@@ -73,19 +73,19 @@ pub(crate) struct Ledger {
 }
 
 impl Ledger {
-    /// Creates the empty ledger of node `own`.
-    pub(crate) fn new(own: NodeId) -> Self {
+    /// Creates the empty ledger of node `own_node`.
+    pub(crate) fn new(own_node: NodeId) -> Self {
         Self {
-            own,
+            own_node,
             total: Accounting::default(),
             is_behind: false,
-            unsure: Tally::default(),
+            ended_while_behind: Tally::default(),
             bytes: 0,
             lines: IdMap::new(),
             ended: VecDeque::new(),
             skipped: Position::new(),
             watched: BTreeSet::new(),
-            watched_ends: Vec::new(),
+            watched_endings: Vec::new(),
             now: None,
             events: EventQueue::default(),
             discarded: None,
@@ -129,21 +129,21 @@ impl Ledger {
 
     /// Records how a message that has left its topic's log ended: acknowledged, expired or dropped.
     ///
-    /// This counts the ending, also as `unsure` for a peer's message while this node catches up. It reports a loss to
-    /// the application, and queues the ending for a caller that watches the message. The message's line in the ledger
-    /// keeps the ending, and the recipients if they are few. Only the latest `MAX_ENDED` ended messages keep their
-    /// lines.
+    /// This counts the ending, also as `ended_while_behind` for a peer's message while this node catches up. It reports
+    /// a loss to the application, and queues the ending for a caller that watches the message. The message's line in
+    /// the ledger keeps the ending, and the recipients if they are few. Only the latest `MAX_ENDED` ended messages keep
+    /// their lines.
     pub(crate) fn end(&mut self, entry: &Entry, how: Ending) {
         let id = entry.id();
         self.total.count(self.is_own(id), |tally| tally.end(how));
         if self.is_behind && !self.is_own(id) {
-            self.unsure.end(how);
+            self.ended_while_behind.end(how);
         }
         if how != Ending::Acknowledged {
             self.events.count_drop(entry.topic(), how);
         }
         if self.watched.remove(&id) {
-            self.watched_ends.push((id, how));
+            self.watched_endings.push((id, how));
         }
         if let Some(line) = self.lines.get_mut(id) {
             (line.ending, line.ended) = (Some(how), self.now);
@@ -178,7 +178,7 @@ impl Ledger {
             for (id, line) in self.lines.range_mut(origin, from.get(origin)..end) {
                 if line.topic == *topic && line.ending == Some(Ending::Acknowledged) {
                     line.ending = Some(Ending::Dropped(DropCause::Unheard));
-                    self.total.count(origin == self.own, Tally::revoke);
+                    self.total.count(origin == self.own_node, Tally::revoke);
                     revoked.push(id);
                 }
             }
@@ -190,21 +190,21 @@ impl Ledger {
     /// better whether those are lost.
     #[cfg(any(test, feature = "node"))]
     pub(crate) fn sure_counts(&self) -> Tally {
-        let (mut stored, unsure) = (self.total.stored, self.unsure.dropped);
-        stored.dropped.topic_messages -= unsure.topic_messages;
-        stored.dropped.topic_bytes -= unsure.topic_bytes;
-        stored.dropped.node_bytes -= unsure.node_bytes;
+        let (mut stored, ended_while_behind) = (self.total.stored, self.ended_while_behind.dropped);
+        stored.dropped.topic_messages -= ended_while_behind.topic_messages;
+        stored.dropped.topic_bytes -= ended_while_behind.topic_bytes;
+        stored.dropped.node_bytes -= ended_while_behind.node_bytes;
         stored
     }
 
     /// Takes the watched messages that have ended.
     pub(crate) fn take_watched_ends(&mut self) -> Vec<(MessageId, Ending)> {
-        std::mem::take(&mut self.watched_ends)
+        std::mem::take(&mut self.watched_endings)
     }
 
     /// Returns whether this node published the message.
     pub(crate) fn is_own(&self, id: MessageId) -> bool {
-        id.origin == self.own
+        id.origin == self.own_node
     }
 
     /// Returns the entry of a message, if it is remembered.

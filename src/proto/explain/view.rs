@@ -130,11 +130,11 @@ impl<'a> View<'a> {
 
     /// Returns how far `peer` lags behind this node.
     pub fn lag_of(&self, peer: NodeId) -> Lag {
-        let Some(known) = self.peers.get(peer) else { return Lag::default() };
+        let Some(peer_state) = self.peers.get(peer) else { return Lag::default() };
         let next = self.replica.applied().get(self.id);
-        let operations = next.get().saturating_sub(known.have.get(self.id).get());
-        let snapshot = known.snapshot.as_ref().map_or(0, Snapshot::left);
-        let queued = known.control.len() + snapshot + known.posted.len();
+        let operations = next.get().saturating_sub(peer_state.have.get(self.id).get());
+        let snapshot = peer_state.snapshot.as_ref().map_or(0, Snapshot::left);
+        let queued = peer_state.control.len() + snapshot + peer_state.posted.len();
         Lag { operations, queued }
     }
 
@@ -166,14 +166,14 @@ impl<'a> View<'a> {
         let topics = topics.named().saturating_sub(topics.without_sessions());
         let limits = self.limits;
         let sessions = self.replica.session_count();
-        let names = self.subscriptions.durable.records().len();
-        let own = [
+        let exclusive_names = self.subscriptions.durable.records().len();
+        let node_limits = [
             NearLimit::new(LimitKind::Origins, origins, Position::MAX_OTHERS),
-            NearLimit::new(LimitKind::ExclusiveNames, names, DurableReaders::MAX),
+            NearLimit::new(LimitKind::ExclusiveNames, exclusive_names, DurableReaders::MAX),
             NearLimit::new(LimitKind::Sessions, sessions, limits.sessions),
             NearLimit::new(LimitKind::Topics, topics, limits.topics),
         ];
-        let of_peers = self.peers.iter().flat_map(|(peer, peer_state)| {
+        let peer_limits = self.peers.iter().flat_map(|(peer, peer_state)| {
             let snapshot = peer_state.arriving.as_ref();
             let arriving = snapshot.map(|snapshot| {
                 NearLimit::new(LimitKind::SnapshotIn, snapshot.bytes, limits.snapshot_bytes())
@@ -185,19 +185,22 @@ impl<'a> View<'a> {
                 let bytes = usize::try_from(offer.bytes).unwrap_or(usize::MAX).max(1);
                 NearLimit::new(LimitKind::SnapshotOut, bytes, bytes)
             });
-            let has = peer_state.have.get(self.id);
-            let awaits =
-                peer_state.offer.as_ref().is_some_and(|offer| offer.view.get(self.id) > has);
-            let tail = self.peers.tails.get(self.id).filter(|_| peer_state.linked && !awaits);
+            let confirmed_seq = peer_state.have.get(self.id);
+            let awaits_snapshot = peer_state
+                .offer
+                .as_ref()
+                .is_some_and(|offer| offer.view.get(self.id) > confirmed_seq);
+            let tail =
+                self.peers.tails.get(self.id).filter(|_| peer_state.linked && !awaits_snapshot);
             let unconfirmed = tail.map(|tail| {
-                let behind = tail.next().since(has).unwrap_or(0);
+                let behind = tail.next().since(confirmed_seq).unwrap_or(0);
                 let behind = usize::try_from(behind).unwrap_or(usize::MAX);
                 NearLimit::new(LimitKind::Unconfirmed, behind, tail.room())
             });
             let of_peer = [arriving, refused, unconfirmed].into_iter().flatten();
             of_peer.map(move |near| NearLimit { peer: Some(peer), ..near })
         });
-        own.into_iter().chain(of_peers).filter(NearLimit::is_near).collect()
+        node_limits.into_iter().chain(peer_limits).filter(NearLimit::is_near).collect()
     }
 }
 
@@ -242,10 +245,10 @@ impl View<'_> {
             usage.tail_ops = usage.tail_ops.max(tail.len());
         }
         for (_, peer) in self.peers.iter() {
-            let leaving = peer.snapshot.as_ref().map_or(0, Snapshot::left);
+            let unsent_frames = peer.snapshot.as_ref().map_or(0, Snapshot::left);
             let arriving = peer.arriving.as_ref().map_or(0, |snapshot| snapshot.parts.len());
             usage.requests = usage.requests.max(peer.control.len());
-            usage.snapshot_frames = usage.snapshot_frames.max(leaving);
+            usage.snapshot_frames = usage.snapshot_frames.max(unsent_frames);
             usage.arriving_parts = usage.arriving_parts.max(arriving);
             usage.held_reports = usage.held_reports.max(peer.held_reports.len());
         }

@@ -80,10 +80,10 @@ impl SeatRequest {
         let highest = number()?;
         let held: Result<_, _> = parts.take(Self::MAX_HELD + 1).map(str::parse).collect();
         let request = Self { lineage, seq, highest, held: held.ok()? };
-        let is_sound = seq <= highest && lineage.max(highest) <= Self::MAX_NUMBER;
+        let are_numbers_valid = seq <= highest && lineage.max(highest) <= Self::MAX_NUMBER;
         let is_short = request.held.len() <= Self::MAX_HELD;
         // Only the canonical encoding of a request is valid.
-        (is_sound && is_short && request.to_string() == text).then_some(request)
+        (are_numbers_valid && is_short && request.to_string() == text).then_some(request)
     }
 }
 

@@ -6,7 +6,7 @@ use super::{SPARE_FOR, SeatLimit};
 
 /// How long a count above the limit must last before it is accepted as real. A node may learn of a successor
 /// before it notices the death of the seat's last holder.
-const BELIEVED_AFTER: Duration = Duration::from_secs(5);
+const EXCESS_CONFIRM_DELAY: Duration = Duration::from_secs(5);
 
 /// The use of a licence's seats, as one node observes it.
 #[derive(Debug, Default)]
@@ -14,23 +14,24 @@ pub struct Usage {
     used: u32,
     peak: u32,
     /// Since when more nodes serve than there are seats.
-    beyond_seats: Option<Instant>,
+    over_seats_since: Option<Instant>,
     /// Since when the spare seats do not suffice either.
-    beyond_spare: Option<Instant>,
+    over_spare_since: Option<Instant>,
 }
 
 impl Usage {
     /// Records that `used` nodes serve now, and since when they exceed the regular seats and the spare ones.
     ///
-    /// A count above the regular seats raises the peak only after `BELIEVED_AFTER`, because a dead node and its
+    /// A count above the regular seats raises the peak only after `EXCESS_CONFIRM_DELAY`, because a dead node and its
     /// successor may briefly both be counted.
     pub fn observe(&mut self, used: u32, seat_limit: SeatLimit, now: Instant) {
         let seats = seat_limit.joining.get();
-        let most = seats.saturating_add(seat_limit.spare);
+        let seats_with_spare = seats.saturating_add(seat_limit.spare);
         self.used = used;
-        self.beyond_seats = (used > seats).then(|| self.beyond_seats.unwrap_or(now));
-        self.beyond_spare = (used > most).then(|| self.beyond_spare.unwrap_or(now));
-        if self.beyond_seats.is_none_or(|since| now >= since + BELIEVED_AFTER) {
+        self.over_seats_since = (used > seats).then(|| self.over_seats_since.unwrap_or(now));
+        self.over_spare_since =
+            (used > seats_with_spare).then(|| self.over_spare_since.unwrap_or(now));
+        if self.over_seats_since.is_none_or(|since| now >= since + EXCESS_CONFIRM_DELAY) {
             self.peak = self.peak.max(used);
         }
     }
@@ -58,8 +59,8 @@ impl Usage {
     /// Returns whether more nodes serve than the licence allows, also with its spare seats.
     pub fn is_excess(&self, now: Instant) -> bool {
         let has_lasted = |since: Option<Instant>, time| since.is_some_and(|at| now >= at + time);
-        has_lasted(self.beyond_spare, BELIEVED_AFTER)
-            || has_lasted(self.beyond_seats, SPARE_FOR + BELIEVED_AFTER)
+        has_lasted(self.over_spare_since, EXCESS_CONFIRM_DELAY)
+            || has_lasted(self.over_seats_since, SPARE_FOR + EXCESS_CONFIRM_DELAY)
     }
 }
 
@@ -79,7 +80,7 @@ mod tests {
         usage.observe(1, one_seat(0), start);
         usage.observe(2, one_seat(0), start);
         assert_eq!((usage.peak(), usage.is_excess(start)), (1, false));
-        let later = start + BELIEVED_AFTER;
+        let later = start + EXCESS_CONFIRM_DELAY;
         usage.observe(2, one_seat(0), later);
         assert_eq!((usage.peak(), usage.is_excess(later)), (2, true));
         usage.observe(1, one_seat(0), later);
@@ -91,6 +92,6 @@ mod tests {
         let (mut usage, start) = (Usage::default(), start());
         usage.observe(2, one_seat(1), start);
         assert!(!usage.is_excess(start + SPARE_FOR));
-        assert!(usage.is_excess(start + SPARE_FOR + BELIEVED_AFTER));
+        assert!(usage.is_excess(start + SPARE_FOR + EXCESS_CONFIRM_DELAY));
     }
 }

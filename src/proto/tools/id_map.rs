@@ -26,21 +26,21 @@ impl<V> IdMap<V> {
     pub(crate) fn insert(&mut self, id: MessageId, value: V) {
         let (number, offset) = split(id.seq);
         let pages = self.0.entry(id.origin).or_default();
-        let expected = match pages.last_entry() {
+        let capacity_hint = match pages.last_entry() {
             Some(last) if *last.key() == number => return last.into_mut().insert(offset, value),
             Some(last) if *last.key() < number => last.get().values.len(),
             _ => 1,
         };
-        let new = || Page { taken: 0, values: VecDeque::with_capacity(expected) };
+        let new = || Page { occupied_bits: 0, values: VecDeque::with_capacity(capacity_hint) };
         pages.entry(number).or_insert_with(new).insert(offset, value);
     }
 
-    /// Removes the value of `id`, if `is_over` returns true for it.
-    pub(crate) fn remove_if(&mut self, id: MessageId, is_over: impl FnOnce(&V) -> bool) {
+    /// Removes the value of `id`, if `should_remove` returns true for it.
+    pub(crate) fn remove_if(&mut self, id: MessageId, should_remove: impl FnOnce(&V) -> bool) {
         let (number, offset) = split(id.seq);
         if let Some(pages) = self.0.get_mut(&id.origin)
             && let Entry::Occupied(mut page) = pages.entry(number)
-            && page.get().get(offset).is_some_and(is_over)
+            && page.get().get(offset).is_some_and(should_remove)
         {
             page.get_mut().remove(offset);
             if page.get().values.is_empty() {
@@ -88,7 +88,7 @@ fn split(seq: Seq) -> (u64, u8) {
 #[derive(Debug)]
 struct Page<V> {
     /// One bit for each offset that has a value.
-    taken: u32,
+    occupied_bits: u32,
     /// In the order of their offsets.
     values: VecDeque<V>,
 }
@@ -99,15 +99,15 @@ impl<V> Page<V> {
             Ok(index) => self.values[index] = value,
             Err(index) => self.values.insert(index, value),
         }
-        self.taken |= 1 << offset;
+        self.occupied_bits |= 1 << offset;
     }
 
-    /// Removes the value at `offset` of this page, and clears its bit in `taken`. Once at most an eighth of the
+    /// Removes the value at `offset` of this page, and clears its bit in `occupied_bits`. Once at most an eighth of the
     /// capacity is in use, the values move to a smaller allocation, because a few of them may stay for long.
     fn remove(&mut self, offset: u8) {
         let Ok(index) = self.find(offset) else { return };
         self.values.remove(index);
-        self.taken &= !(1 << offset);
+        self.occupied_bits &= !(1 << offset);
         // A message of a history outlasts its neighbours.
         if self.values.len() * 8 <= self.values.capacity() {
             self.values = self.values.drain(..).collect();
@@ -124,15 +124,15 @@ impl<V> Page<V> {
     }
 
     fn offsets(&self) -> impl Iterator<Item = u64> + use<V> {
-        let taken = self.taken;
-        (0..PAGE_IDS).filter(move |offset| taken & (1 << offset) != 0)
+        let occupied_bits = self.occupied_bits;
+        (0..PAGE_IDS).filter(move |offset| occupied_bits & (1 << offset) != 0)
     }
 
     /// Returns the index of an offset's value, or else the index at which it belongs.
     fn find(&self, offset: u8) -> Result<usize, usize> {
         let bit = 1 << offset;
-        let index = (self.taken & (bit - 1)).count_ones() as usize;
-        if self.taken & bit == 0 { Err(index) } else { Ok(index) }
+        let index = (self.occupied_bits & (bit - 1)).count_ones() as usize;
+        if self.occupied_bits & bit == 0 { Err(index) } else { Ok(index) }
     }
 }
 

@@ -18,7 +18,7 @@ const CHUNK_ENTRIES: usize = 128;
 pub struct SharedMap<K, V> {
     chunks: Vec<Chunk<K, V>>,
     len: usize,
-    last: LastFound,
+    last_found: LastFound,
 }
 
 /// Where the last search has ended, as a guess for the next one. A push looks its session up some twenty times.
@@ -41,7 +41,7 @@ struct Chunk<K, V> {
 
 impl<K, V> Default for SharedMap<K, V> {
     fn default() -> Self {
-        Self { chunks: Vec::new(), len: 0, last: LastFound::default() }
+        Self { chunks: Vec::new(), len: 0, last_found: LastFound::default() }
     }
 }
 
@@ -169,25 +169,25 @@ impl<K: Copy + Ord, V: Clone> SharedMap<K, V> {
     /// Returns the entries as they are now. Later changes of the map do not affect the result.
     pub(in crate::proto) fn freeze(&self) -> Frozen<K, V> {
         let chunks = self.chunks.iter().rev().map(|chunk| Arc::clone(&chunk.entries));
-        Frozen { chunks: chunks.collect(), at: 0, left: self.len }
+        Frozen { chunks: chunks.collect(), at: 0, remaining: self.len }
     }
 
     /// Returns the index of the chunk for `key`, and the key's index in that chunk: `Ok` if it is there, or `Err` with
-    /// where it would be inserted. The place of the previous lookup, cached in `last`, is tried before the binary
+    /// where it would be inserted. The place of the previous lookup, cached in `last_found`, is tried before the binary
     /// search.
     fn find(&self, key: &K) -> (usize, Result<usize, usize>) {
-        let last = self.last.0.load(Relaxed);
+        let last_found = self.last_found.0.load(Relaxed);
         let guess = self
             .chunks
-            .get(last / CHUNK_ENTRIES)
-            .and_then(|chunk| chunk.entries.get(last % CHUNK_ENTRIES));
+            .get(last_found / CHUNK_ENTRIES)
+            .and_then(|chunk| chunk.entries.get(last_found % CHUNK_ENTRIES));
         if guess.is_some_and(|(other, _)| other == key) {
-            return (last / CHUNK_ENTRIES, Ok(last % CHUNK_ENTRIES));
+            return (last_found / CHUNK_ENTRIES, Ok(last_found % CHUNK_ENTRIES));
         }
         let Some(later) = self.chunks.get(1..) else { return (0, Err(0)) };
         let chunk = later.partition_point(|chunk| chunk.from <= *key);
         let at = self.chunks[chunk].entries.binary_search_by(|(other, _)| other.cmp(key));
-        self.last.0.store(chunk * CHUNK_ENTRIES + at.unwrap_or(0), Relaxed);
+        self.last_found.0.store(chunk * CHUNK_ENTRIES + at.unwrap_or(0), Relaxed);
         (chunk, at)
     }
 
@@ -208,7 +208,7 @@ pub(in crate::proto) struct Frozen<K, V> {
     chunks: Vec<Arc<Vec<(K, V)>>>,
     /// The index of the next entry in its chunk.
     at: usize,
-    left: usize,
+    remaining: usize,
 }
 
 impl<K: Clone, V: Clone> Iterator for Frozen<K, V> {
@@ -220,7 +220,7 @@ impl<K: Clone, V: Clone> Iterator for Frozen<K, V> {
         let entries = self.chunks.last()?;
         let entry = entries[self.at].clone();
         self.at += 1;
-        self.left -= 1;
+        self.remaining -= 1;
         if self.at == entries.len() {
             self.chunks.pop();
             self.at = 0;
@@ -229,7 +229,7 @@ impl<K: Clone, V: Clone> Iterator for Frozen<K, V> {
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        (self.left, Some(self.left))
+        (self.remaining, Some(self.remaining))
     }
 }
 

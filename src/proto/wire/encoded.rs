@@ -279,10 +279,10 @@ impl Encoded {
             head = head.array(&(Time::NONE,));
         }
         let mut age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-        let mut behind_age = rest;
-        if let Ok((before,)) = rmp_serde::from_read(&mut behind_age) {
+        let mut after_age = rest;
+        if let Ok((before,)) = rmp_serde::from_read(&mut after_age) {
             age_ms = age_ms.saturating_add(before);
-            rest = behind_age;
+            rest = after_age;
         }
         head = head.array(&(age_ms,));
         head.0.extend_from_slice(rest);

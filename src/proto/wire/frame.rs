@@ -375,8 +375,8 @@ fn read_pushes(
 ) -> Result<Vec<(PushKey, Message)>, WireError> {
     let pushes =
         header.read::<Vec<(PushKey, bool, usize)>>()?.into_iter().map(|(key, is_text, len)| {
-            let is_there = len <= payload.len();
-            let message = is_there.then(|| payload.split_to(len)).ok_or(WireError::Malformed)?;
+            let fits = len <= payload.len();
+            let message = fits.then(|| payload.split_to(len)).ok_or(WireError::Malformed)?;
             Ok((key, read_message(message, is_text)?))
         });
     let pushes = pushes.collect::<Result<_, _>>()?;

@@ -40,7 +40,7 @@ impl View<'_> {
         let key = topic.and_then(|topic| topics.find(topic));
         let query = Query { message, session, topic, key };
         let place = key.map_or(message, |key| self.replica.place_of(topics.get(key), message));
-        let known = self.replica.session(session);
+        let record = self.replica.session(session);
         let member = self.member(query);
         let kept = match line.map(|line| line.ending) {
             Some(Some(ending)) => Kept::Ended(ending),
@@ -63,8 +63,8 @@ impl View<'_> {
             knows_origin: self.has_heard_of(message.origin),
             is_withdrawn: topic
                 .is_some_and(|topic| self.replica.is_withdrawn_from(topic, message, session)),
-            owner: known.map(|known| known.claim.node),
-            away: known.and_then(|known| match known.presence {
+            owner: record.map(|record| record.claim.node),
+            away: record.and_then(|record| match record.presence {
                 Presence::Detached(why) => Some(why),
                 Presence::Attached => None,
             }),
@@ -76,7 +76,7 @@ impl View<'_> {
             is_complete: line.is_some_and(|line| self.flight_recorder.covers(line.stored)),
             complete_ms: self.flight_recorder.since().map(&calendar),
             remembers_given: line
-                .is_some_and(|line| self.flight_recorder.covers_given(line.stored)),
+                .is_some_and(|line| self.flight_recorder.remembers_deliveries_since(line.stored)),
             remembers_withheld: self.flight_recorder.covers_withheld(line.map(|line| line.stored)),
             steps: self.steps(query, calendar),
         }
@@ -121,15 +121,19 @@ impl View<'_> {
         }
         let line = self.replica.topics().ledger.line(query.message);
         // A join that is known only from a later owner of the session may have happened at any time.
-        let is_vague = |happened: &SessionEvent| matches!(happened, SessionEvent::Joined { topic, from: None } if Some(topic) == query.topic);
+        let is_undated_join = |happened: &SessionEvent| matches!(happened, SessionEvent::Joined { topic, from: None } if Some(topic) == query.topic);
         let is_complete = line.is_some_and(|line| self.flight_recorder.covers(line.stored))
-            && !self.flight_recorder.of(query.session).any(|event| is_vague(&event.happened));
+            && !self
+                .flight_recorder
+                .of(query.session)
+                .any(|event| is_undated_join(&event.happened));
         match self.in_topic_by_events(query, is_complete) {
             InTopic::Unknown => {}
             recorded => return recorded,
         }
-        let open = query.key.map(|key| self.replica.topics().get(key));
-        let place = open.map_or(query.message, |open| self.replica.place_of(open, query.message));
+        let topic_state = query.key.map(|key| self.replica.topics().get(key));
+        let place = topic_state
+            .map_or(query.message, |topic_state| self.replica.place_of(topic_state, query.message));
         match self.member(query) {
             Some(Membership { until: Some(until), .. }) if !until.covers(place) => InTopic::Left,
             // The session joined before all remembered events, and so before the message.
@@ -143,22 +147,28 @@ impl View<'_> {
     /// Returns whether a session was in the topic when a message was published, by replaying its recorded joins and
     /// leaves. `is_complete` means that none since the message was stored is forgotten.
     ///
-    /// `is_in` says whether the latest join came before the message, if that is known. `is_new` says that the record
-    /// goes back to the session's start. `Behind` means that the session joined after the message.
+    /// `joined_before_message` says whether the latest join came before the message, if that is known.
+    /// `saw_session_start` says that the record goes back to the session's start. `Behind` means that the session
+    /// joined after the message.
     fn in_topic_by_events(&self, query: Query<'_>, is_complete: bool) -> InTopic {
         let mut in_topic = InTopic::Unknown;
-        let mut is_in = None;
-        let mut is_new = false;
+        let mut joined_before_message = None;
+        let mut saw_session_start = false;
         for event in self.flight_recorder.of(query.session) {
             match &event.happened {
-                SessionEvent::Step(What::Attached { resumed: false, .. }) => is_new = true,
+                SessionEvent::Step(What::Attached { resumed: false, .. }) => {
+                    saw_session_start = true
+                }
                 SessionEvent::Joined { topic, from } if Some(topic) == query.topic => {
-                    is_in = from.as_ref().map(|from| !from.covers(query.message));
-                    match is_in {
+                    joined_before_message = from.as_ref().map(|from| !from.covers(query.message));
+                    match joined_before_message {
                         Some(true) => in_topic = InTopic::In,
                         // The session counts as having joined after the message only if it cannot have joined and
                         // left earlier.
-                        Some(false) if in_topic == InTopic::Unknown && (is_complete || is_new) => {
+                        Some(false)
+                            if in_topic == InTopic::Unknown
+                                && (is_complete || saw_session_start) =>
+                        {
                             in_topic = InTopic::Behind;
                         }
                         _ => {}
@@ -167,7 +177,7 @@ impl View<'_> {
                 SessionEvent::Left { topic, until } if Some(topic) == query.topic => {
                     // A session that leaves without a remembered join has joined before all remembered
                     // events.
-                    let was_in = is_in.take().unwrap_or(is_complete);
+                    let was_in = joined_before_message.take().unwrap_or(is_complete);
                     match (was_in, until.covers(query.message)) {
                         (true, true) => return InTopic::In,
                         (true, false) => in_topic = InTopic::Left,
@@ -254,11 +264,11 @@ impl View<'_> {
             }
         }
         steps.sort_by_key(|&(at, _)| at);
-        let mut spare = steps.len().saturating_sub(DeliveryFacts::MAX_STEPS);
+        let mut excess = steps.len().saturating_sub(DeliveryFacts::MAX_STEPS);
         steps.retain(|(_, what)| {
-            let is_spare = spare > 0 && what.is_presence();
-            spare -= usize::from(is_spare);
-            !is_spare
+            let is_omitted = excess > 0 && what.is_presence();
+            excess -= usize::from(is_omitted);
+            !is_omitted
         });
         steps.drain(..steps.len().saturating_sub(DeliveryFacts::MAX_STEPS));
         let step = |(at, what)| Step { at_ms: calendar(at), node: self.id, what };

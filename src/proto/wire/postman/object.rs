@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// The largest buffer that a thread keeps for its next frame.
-const KEPT_BYTES: usize = 4 << 10;
+const MAX_REUSED_BYTES: usize = 4 << 10;
 
 thread_local! {
     static BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
@@ -123,7 +123,7 @@ impl Object {
         let Self(mut json) = self;
         json.push(b'}');
         let result = read(str::from_utf8(&json).expect("JSON is UTF-8"));
-        if json.capacity() <= KEPT_BYTES {
+        if json.capacity() <= MAX_REUSED_BYTES {
             let _ = BUFFER.try_with(|buffer| buffer.set(json)); // It fails only while the thread ends.
         }
         result
