@@ -97,20 +97,20 @@ struct Inner {
     inspections: InspectionThrottle,
     hooks: Hooks,
     /// The address of `EXOSPHERE_HTTP`, until the node listens there.
-    http: Mutex<Option<SocketAddr>>,
+    env_http_addr: Mutex<Option<SocketAddr>>,
     shown: builder::ShownSettings,
     /// When the node was started.
-    since: Instant,
+    started_at: Instant,
     /// The tasks that serve clients, which end before the others do.
     clients: Tasks,
     /// Cancelled once the node has been shut down.
     ended: CancellationToken,
     /// Why the node ended, if the licence did not allow it to run.
-    denied: OnceLock<SeatDenial>,
+    seat_denial: OnceLock<SeatDenial>,
     /// Saves the cluster's licences, if the node has a limit and a store.
     license_store: Option<Arc<licensing::LicenseStore>>,
     /// How many messages the shutdown has lost, if any.
-    lost: OnceLock<usize>,
+    lost_messages: OnceLock<usize>,
     limits: Mutex<Limits>,
 }
 
@@ -288,7 +288,7 @@ impl Node {
         if let Some(Failure { task, reason }) = self.inner.hub.tasks().failure() {
             return Err(ServeError::Failed { task: (*task).to_owned(), reason: reason.clone() });
         }
-        match (self.inner.denied.get(), self.inner.lost.get()) {
+        match (self.inner.seat_denial.get(), self.inner.lost_messages.get()) {
             (Some(&SeatDenial { max, active, .. }), _) => {
                 Err(ServeError::MaxLicenses { max, active })
             }
@@ -314,7 +314,7 @@ impl Node {
     /// Shuts the node down: disconnects the clients, lets handlers finish, hands the data to the peers, and closes the
     /// store. Waits for silent peers until `end`. Logs and records how many messages may be lost.
     async fn shut_down(&self, end: Instant) {
-        let Inner { hub, mesh, clients, ended, lost, .. } = &*self.inner;
+        let Inner { hub, mesh, clients, ended, lost_messages, .. } = &*self.inner;
         let steps = async {
             hub.end_attachments(&Close::new(CloseCode::GoingAway, "the node is shutting down"));
             hub.with(|core, _| core.end_exclusives());
@@ -337,20 +337,20 @@ impl Node {
                 );
             }
             self.finish_exclusives(step_end).await;
-            let not_taken = mesh.leave(SHUTDOWN_STEP, end).await;
+            let not_handed_over = mesh.leave(SHUTDOWN_STEP, end).await;
             hub.tasks().shutdown(SHUTDOWN_STEP).await;
             hub.close_store(SHUTDOWN_STEP).await;
             let messages = match self.store_state() {
-                None => not_taken.max(self.report_stranded_pushes()),
+                None => not_handed_over.max(self.report_stranded_pushes()),
                 Some(StoreState::Closed) => 0,
-                Some(_) => self.kept_by_no_peer(),
+                Some(_) => self.count_unreplicated_messages(),
             };
             if messages > 0 {
                 warn!(
                     messages,
                     "shutdown: messages and pushes may be lost: no peer and no working store has confirmed them"
                 );
-                let _ = lost.set(messages); // Another call may have set it.
+                let _ = lost_messages.set(messages); // Another call may have set it.
             }
             mesh.close().await;
             ended.cancel();

@@ -260,7 +260,7 @@ pub(crate) trait AnyHandler: Send + Sync {
         _: &'a TopicName,
         _: super::session::ClusterHandle,
     ) -> BoxFuture<'a, Result<crate::hub::Granted, Denial>> {
-        Box::pin(async { Ok(Default::default()) })
+        Box::pin(async { Ok(crate::hub::Granted::new()) })
     }
 
     /// Returns whether [`Call::Ready`] runs code of the application, which may refuse a client.

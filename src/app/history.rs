@@ -98,9 +98,9 @@ impl History {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Retention {
     history: Vec<(Pattern, History)>,
-    latest: Vec<Pattern>,
+    last_value_patterns: Vec<Pattern>,
     /// How long streams are kept, if not for the default time.
-    pub(crate) streams_for: Option<Duration>,
+    pub(crate) stream_retention: Option<Duration>,
 }
 
 impl Retention {
@@ -121,7 +121,7 @@ impl Retention {
     #[cfg(feature = "live")]
     pub(crate) fn prefer_history(&mut self, pattern: &str, history: History) -> Result<(), String> {
         self.add_history(pattern, history)?;
-        self.history[self.latest.len()..].rotate_right(1);
+        self.history[self.last_value_patterns.len()..].rotate_right(1);
         Ok(())
     }
 
@@ -135,17 +135,17 @@ impl Retention {
         let history = History { messages: LAST_VALUES, bytes, kept_for: Duration::MAX };
         // Insert before the history rules: the first match wins, and a broader history pattern may keep
         // messages for a shorter time.
-        self.history.insert(self.latest.len(), (pattern.clone(), history));
-        self.latest.push(pattern);
+        self.history.insert(self.last_value_patterns.len(), (pattern.clone(), history));
+        self.last_value_patterns.push(pattern);
         Ok(())
     }
 
     /// Passes these rules to the core of a new node.
     pub(crate) fn apply(mut self, core: &mut Core, now: Instant) {
         let streams = format!("{STREAMS}*").parse().expect("the pattern of streams is valid");
-        let kept_for = self.streams_for.unwrap_or(KEPT.kept_for);
+        let kept_for = self.stream_retention.unwrap_or(KEPT.kept_for);
         self.history.insert(0, (streams, History { kept_for, ..KEPT }));
-        core.set_latest(self.latest);
+        core.set_latest(self.last_value_patterns);
         core.set_history(self.history, now);
     }
 }
@@ -161,6 +161,6 @@ mod tests {
         retention.add_last_value("/prices/{symbol}").unwrap();
         let kept: Vec<_> = retention.history.iter().map(|(_, rule)| rule.kept_for).collect();
         assert_eq!(kept, [Duration::MAX, History::default().kept_for]);
-        assert_eq!(retention.latest.len(), 1);
+        assert_eq!(retention.last_value_patterns.len(), 1);
     }
 }

@@ -72,7 +72,7 @@ type Authorize = Box<dyn Fn(&Session, &str, &str) -> bool + Send + Sync>;
 pub struct Rooms {
     authorize: Authorize,
     /// The last number that this node gave to a message.
-    last: AtomicU64,
+    last_issued_number: AtomicU64,
 }
 
 impl Rooms {
@@ -89,7 +89,7 @@ impl Rooms {
     pub fn authorized(
         authorize: impl Fn(&Session, &str, &str) -> bool + Send + Sync + 'static,
     ) -> Self {
-        Self { authorize: Box::new(authorize), last: AtomicU64::new(0) }
+        Self { authorize: Box::new(authorize), last_issued_number: AtomicU64::new(0) }
     }
 
     /// Adds a member to an Atmosphere room, and sends it the member list and the earlier messages after number `since`.
@@ -103,55 +103,59 @@ impl Rooms {
         member: Member,
         since: Option<u64>,
     ) -> Result<(), Close> {
-        let here = Room::new(session, room)?;
+        let room_handle = Room::new(session, room)?;
         if !(self.authorize)(session, room, &member.id) {
-            return here.refuse(member.dialect, "Unauthorized").await;
+            return room_handle.refuse(member.dialect, "Unauthorized").await;
         }
-        here.check_limit(member.dialect)?;
-        let others = here.members(None);
-        let is_complete = others.len() < MAX_SCANNED;
+        room_handle.check_limit(member.dialect)?;
+        let others = room_handle.members(None);
+        let has_all_members = others.len() < MAX_SCANNED;
         let mut rooms = rooms_of(session);
-        let is_back = rooms.get(room).is_some_and(|known| known.id == member.id);
-        let earlier = rooms.insert(room.to_owned(), member.clone());
+        let is_rejoining = rooms.get(room).is_some_and(|known| known.id == member.id);
+        let previous_member = rooms.insert(room.to_owned(), member.clone());
         session.set_attribute(ATTRIBUTE, &rooms).await?;
-        if let Some(earlier) = earlier.filter(|earlier| earlier.dialect != member.dialect) {
-            here.leave_topics(earlier.dialect).await?;
+        if let Some(previous_member) =
+            previous_member.filter(|previous| previous.dialect != member.dialect)
+        {
+            room_handle.leave_topics(previous_member.dialect).await?;
         }
         let is_new = others.iter().all(|(_, other)| other.id != member.id);
         let listed =
             others.into_iter().map(|(_, other)| other).filter(|other| other.id != member.id);
         let mut listed: Vec<_> = listed.take(MAX_ANNOUNCED - 1).collect();
-        let is_small = is_complete && listed.len() < MAX_ANNOUNCED - 1;
+        let is_small_room = has_all_members && listed.len() < MAX_ANNOUNCED - 1;
         listed.push(member.clone());
         session.send(member.dialect.encode(room, &ServerFrame::Joined(&listed))).await?;
-        session.join(here.topic(member.dialect, EVENTS).name().as_str()).await?;
-        here.join_messages(member.dialect, since)?;
-        if is_new && !is_back && is_small {
-            here.broadcast(EVENTS, &ServerFrame::Presence(&member, true)).await?;
+        session.join(room_handle.topic(member.dialect, EVENTS).name().as_str()).await?;
+        room_handle.join_messages(member.dialect, since)?;
+        if is_new && !is_rejoining && is_small_room {
+            room_handle.broadcast(EVENTS, &ServerFrame::Presence(&member, true)).await?;
         }
         Ok(())
     }
 
     /// Carries out a member's action in a room that it has joined.
     async fn act(&self, session: &Session, room: &str, action: Action) -> Result<(), Close> {
-        let here = Room::new(session, room)?;
+        let room_handle = Room::new(session, room)?;
         let Some(member) = rooms_of(session).remove(room) else {
-            return here.refuse(RoomsDialect::Members, "join the room first").await;
+            return room_handle.refuse(RoomsDialect::Members, "join the room first").await;
         };
         match action {
-            Action::Leave => here.leave(&member).await,
+            Action::Leave => room_handle.leave(&member).await,
             Action::Broadcast(data) => {
-                let number = self.next_number(&here);
-                here.broadcast(MESSAGES, &ServerFrame::Message(&member, &data, Some(number))).await
+                let number = self.next_number(&room_handle);
+                room_handle
+                    .broadcast(MESSAGES, &ServerFrame::Message(&member, &data, Some(number)))
+                    .await
             }
             Action::Typing(is_typing) => {
-                here.broadcast(EVENTS, &ServerFrame::Typing(&member, is_typing)).await
+                room_handle.broadcast(EVENTS, &ServerFrame::Typing(&member, is_typing)).await
             }
             Action::Direct(target, data) => {
-                let targets = here.members(Some(&target));
+                let targets = room_handle.members(Some(&target));
                 if targets.is_empty() {
                     let error = format!("Member not found: {target}");
-                    return here.refuse(member.dialect, &error).await;
+                    return room_handle.refuse(member.dialect, &error).await;
                 }
                 for (id, target) in targets {
                     let text =
@@ -168,13 +172,16 @@ impl Rooms {
     /// Returns the number for the next message. It is a timestamp, raised if necessary above every message
     /// number that this node knows in the room.
     fn next_number(&self, room: &Room<'_>) -> u64 {
-        let since = clock::calendar().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        let now = u64::try_from(since.as_millis()).unwrap_or_default() * NUMBERS_PER_MS;
-        let known = room.last_number();
-        let after = |last: u64| now.max(known.max(last) + 1);
+        let since_epoch =
+            clock::calendar().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let now = u64::try_from(since_epoch.as_millis()).unwrap_or_default() * NUMBERS_PER_MS;
+        let highest_in_room = room.last_number();
+        let number_after = |last: u64| now.max(highest_in_room.max(last) + 1);
         let last =
-            self.last.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(after(last)));
-        after(last.unwrap_or_else(|last| last))
+            self.last_issued_number.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| {
+                Some(number_after(last))
+            });
+        number_after(last.unwrap_or_else(|last| last))
     }
 }
 
@@ -321,12 +328,13 @@ impl<'a> Room<'a> {
         &self.topics[&(dialect, part)]
     }
 
-    /// Returns sessions in this room with their member records, as far as this node knows them. With `named`, these are
-    /// all sessions of the member with that id. With `None`, they are the first [`MAX_SCANNED`] that are not away.
-    fn members(&self, named: Option<&str>) -> Vec<(SessionId, Member)> {
+    /// Returns sessions in this room with their member records, as far as this node knows them. With `member_id`, these
+    /// are all sessions of the member with that id. With `None`, they are the first [`MAX_SCANNED`] that are not away.
+    fn members(&self, member_id: Option<&str>) -> Vec<(SessionId, Member)> {
         // A substring search avoids parsing the attributes of all other sessions.
-        let wanted = named.map(|id| serde_json::Value::from(id).to_string()).unwrap_or_default();
-        let at_most = if named.is_some() { usize::MAX } else { MAX_SCANNED };
+        let quoted_id =
+            member_id.map(|id| serde_json::Value::from(id).to_string()).unwrap_or_default();
+        let at_most = if member_id.is_some() { usize::MAX } else { MAX_SCANNED };
         let members: Vec<_> = self.session.hub().read(|core| {
             let replica = core.replica();
             let names = RoomsDialect::ALL.map(|dialect| self.topic(dialect, EVENTS).name());
@@ -337,7 +345,7 @@ impl<'a> Room<'a> {
                 let is_away = attributes.get(AWAY).is_some_and(|away| &**away == "true");
                 // A direct message waits for a member that is away.
                 let attribute =
-                    attributes.get(ATTRIBUTE).filter(|_| !is_away || named.is_some())?;
+                    attributes.get(ATTRIBUTE).filter(|_| !is_away || member_id.is_some())?;
                 Some((id, Arc::clone(attribute)))
             });
             found.take(at_most).collect()
@@ -345,11 +353,11 @@ impl<'a> Room<'a> {
         let member = |(id, attribute): (SessionId, Arc<str>)| {
             let mut rooms: BTreeMap<String, Member> = serde_json::from_str(&attribute).ok()?;
             let member = rooms.remove(self.name)?;
-            named.is_none_or(|named| member.id == named).then_some((id, member))
+            member_id.is_none_or(|member_id| member.id == member_id).then_some((id, member))
         };
         members
             .into_iter()
-            .filter(|(_, listed)| listed.contains(&wanted))
+            .filter(|(_, listed)| listed.contains(&quoted_id))
             .filter_map(member)
             .collect()
     }
@@ -391,13 +399,14 @@ impl<'a> Room<'a> {
         let topics = self.session.hub().read(|core| {
             let replica = core.replica();
             let is_new = |topic: &TopicName| replica.membership(session, topic).is_none();
-            let own = [MESSAGES, EVENTS].map(|part| self.topic(dialect, part).name().clone());
-            let new = own
+            let room_topics =
+                [MESSAGES, EVENTS].map(|part| self.topic(dialect, part).name().clone());
+            let new_topic_count = room_topics
                 .iter()
                 .chain([&TopicName::private(session)])
                 .filter(|topic| is_new(topic))
                 .count();
-            replica.topics_of(session).len() + new
+            replica.topics_of(session).len() + new_topic_count
         });
         if topics > SessionState::MAX_TOPICS {
             return Err(crate::JoinError::from(Refused::TooManyTopics).into());

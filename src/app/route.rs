@@ -127,8 +127,8 @@ impl Routes {
         }
         let bound = BoundSession::new(&self.directory, session, path, principal);
         #[cfg(any(feature = "grpc", feature = "socketio"))]
-        let bound =
-            bound.or_else(|| BoundSession::of_inbox(&self.directory, session, path, principal));
+        let bound = bound
+            .or_else(|| BoundSession::for_user_inbox(&self.directory, session, path, principal));
         let mailbox = Arc::new(Mailbox::new(bound?, self.directory.clients.clone()));
         if mailboxes.by_session.len() >= mailboxes.sweep_at {
             mailboxes.by_session.retain(|_, mailbox| mailbox.strong_count() > 0);
@@ -205,15 +205,20 @@ impl Application for Routes {
     }
 
     /// Authenticates a request, and discards any earlier result. Returns the requester with its user. Response headers
-    /// from the application go into `added`.
+    /// from the application go into `response_headers`.
     fn identify<'a>(
         &'a self,
         mut requester: Requester,
         topic: Option<&'a TopicName>,
-        added: &'a mut HeaderMap,
+        response_headers: &'a mut HeaderMap,
     ) -> BoxFuture<'a, Result<Requester, Denial>> {
         requester.begin_sign_in(&self.directory.hub);
-        Box::pin(self.directory.hub.gate().identify(&self.directory, requester, topic, added))
+        Box::pin(self.directory.hub.gate().identify(
+            &self.directory,
+            requester,
+            topic,
+            response_headers,
+        ))
     }
 
     /// Asks the gate, which checks authorization and rate limits, whether a client may use `topic` as it intends.
@@ -262,7 +267,7 @@ impl Application for Routes {
                 self.session_mailbox(id, MailboxKind::Handler, permit.topic(), permit.principal())?,
             ),
             None => {
-                let bound = BoundSession::of_visitor(&self.directory, permit)?;
+                let bound = BoundSession::for_visitor(&self.directory, permit)?;
                 (bound.id(), Arc::new(Mailbox::new(bound, self.directory.clients.clone())))
             }
         };
@@ -320,7 +325,7 @@ impl Application for Routes {
     ) -> BoxFuture<'a, Option<Response<Bytes>>> {
         let bound = match session {
             Some(id) => BoundSession::new(&self.directory, id, permit.topic(), permit.principal()),
-            None => BoundSession::of_visitor(&self.directory, permit),
+            None => BoundSession::for_visitor(&self.directory, permit),
         };
         Box::pin(async move { bound?.request(request).await })
     }
@@ -334,8 +339,10 @@ impl Application for Routes {
     ) -> BoxFuture<'a, Result<Option<Arc<PresenceSharing>>, Denial>> {
         Box::pin(async move {
             let (hub, topic) = (&self.directory.hub, permit.topic());
-            if let Some(asking) = hub.gate().channels.ask_online(hub, permit.requester(), topic) {
-                let allowed = asking.await.map_err(|denial| {
+            if let Some(guard_check) =
+                hub.gate().channels.ask_online(hub, permit.requester(), topic)
+            {
+                let allowed = guard_check.await.map_err(|denial| {
                     if denial.is_final() {
                         denial
                     } else {

@@ -183,13 +183,13 @@ impl Session {
     ///
     /// Dropping the future before it is ready means that nothing was sent.
     pub async fn send(&self, message: impl Into<Message>) -> Result<Receipt, PublishError> {
-        self.send_because(message.into(), next_cause)
+        self.send_with_cause(message.into(), next_cause)
     }
 
     /// Sends a message to this client, with `cause` as its deduplication tag. Sends nothing in a dry run.
     ///
     /// A dry run is a call of `ready` or `disconnect` for a client without a session, and has no effects.
-    pub(super) fn send_because(
+    pub(super) fn send_with_cause(
         &self,
         message: Message,
         cause: impl FnOnce() -> Option<Cause>,
@@ -223,7 +223,7 @@ impl Session {
     ///
     /// Dropping the future before it is ready means that nothing changed.
     pub async fn join(&self, topic: &str) -> Result<(), JoinError> {
-        self.check_slash(topic);
+        self.warn_if_slash_missing(topic);
         let topic = TopicName::parse(topic)?;
         Ok(self.hub().effect(|core, now| Memberships::of(core, self.inner.id).add(&topic, now))?)
     }
@@ -257,7 +257,7 @@ impl Session {
         topic: &str,
         message: impl Into<Message>,
     ) -> Result<Receipt, PublishError> {
-        self.check_slash(topic);
+        self.warn_if_slash_missing(topic);
         let topic = Topic::new(TopicName::parse(topic)?, Arc::clone(self.hub()));
         topic.publish_for(Recipients::Everyone, message.into())
     }
@@ -304,7 +304,7 @@ impl Session {
     }
 
     /// Warns once if `name` is the session's path without the leading slash, which is a different topic.
-    fn check_slash(&self, name: &str) {
+    fn warn_if_slash_missing(&self, name: &str) {
         static WARNED: Once = Once::new();
         let path = self.inner.path.as_str();
         if path.strip_prefix('/') == Some(name) {

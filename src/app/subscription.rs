@@ -59,12 +59,12 @@ pub struct Subscription {
     hub: Arc<Hub>,
     key: SubscriptionKey,
     /// Messages and gaps that were read from the logs but not yet returned.
-    read: VecDeque<Reading>,
+    unreturned_readings: VecDeque<Reading>,
     position: Position,
     /// The epoch with which the last events were read, if this is an exclusive subscription.
     epoch: Option<u64>,
     /// The changes of `epoch` that were not yet returned, if the application has asked for them.
-    changes: Option<VecDeque<SubscriptionEvent>>,
+    lease_events: Option<VecDeque<SubscriptionEvent>>,
     /// Completes when the node shuts down.
     end: Pin<Box<dyn FusedFuture<Output = ()> + Send + Sync>>,
 }
@@ -148,10 +148,10 @@ impl Subscription {
         Self {
             hub: Arc::clone(hub),
             key,
-            read: VecDeque::new(),
+            unreturned_readings: VecDeque::new(),
             position,
             epoch: None,
-            changes: None,
+            lease_events: None,
             end,
         }
     }
@@ -182,7 +182,7 @@ impl Subscription {
     #[must_use]
     pub fn with_epochs(mut self) -> Self {
         let acquired = self.epoch.map(|epoch| SubscriptionEvent::Acquired { epoch });
-        self.changes.get_or_insert_with(|| acquired.into_iter().collect());
+        self.lease_events.get_or_insert_with(|| acquired.into_iter().collect());
         self
     }
 
@@ -198,14 +198,14 @@ impl Subscription {
     }
 
     /// Updates the epoch from the lease, and queues `Lost` and `Acquired` events if the application has asked for them.
-    fn note_lease(&mut self, state: LeaseState) {
+    fn apply_lease_state(&mut self, state: LeaseState) {
         let epoch = match state {
             LeaseState::Holding { epoch } => Some(epoch),
             LeaseState::Waiting => None,
             LeaseState::InDoubt => return,
         };
         let before = std::mem::replace(&mut self.epoch, epoch);
-        if let Some(changes) = self.changes.as_mut().filter(|_| before != epoch) {
+        if let Some(changes) = self.lease_events.as_mut().filter(|_| before != epoch) {
             changes.extend(before.map(|_| SubscriptionEvent::Lost));
             changes.extend(epoch.map(|epoch| SubscriptionEvent::Acquired { epoch }));
         }
@@ -249,10 +249,10 @@ impl Stream for Subscription {
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<SubscriptionEvent>> {
         let this = self.get_mut();
         loop {
-            if let Some(change) = this.changes.as_mut().and_then(VecDeque::pop_front) {
+            if let Some(change) = this.lease_events.as_mut().and_then(VecDeque::pop_front) {
                 return Poll::Ready(Some(change));
             }
-            if let Some(reading) = this.read.pop_front() {
+            if let Some(reading) = this.unreturned_readings.pop_front() {
                 return Poll::Ready(Some(this.advance(reading)));
             }
             if this.end.as_mut().poll(cx).is_ready() || this.end.is_terminated() {
@@ -261,9 +261,11 @@ impl Stream for Subscription {
             let Some((read, lease)) = this.hub.read_subscription(this.key, cx) else {
                 return Poll::Ready(None);
             };
-            this.note_lease(lease);
-            this.read = read.into();
-            if this.read.is_empty() && this.changes.as_ref().is_none_or(VecDeque::is_empty) {
+            this.apply_lease_state(lease);
+            this.unreturned_readings = read.into();
+            if this.unreturned_readings.is_empty()
+                && this.lease_events.as_ref().is_none_or(VecDeque::is_empty)
+            {
                 return Poll::Pending;
             }
         }

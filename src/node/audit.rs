@@ -35,7 +35,7 @@ pub(crate) struct AuditLog {
 struct AuditEntries {
     done: VecDeque<AuditEntry>,
     refused: VecDeque<AuditEntry>,
-    written: u64,
+    next_number: u64,
 }
 
 impl Default for AuditLog {
@@ -55,11 +55,11 @@ impl AuditLog {
         let AuditEntry { who, what, target, done, detail, .. } = &entry;
         info!(who, what, target, done, detail, "audit");
         let mut kept = self.kept.lock();
-        entry.number = kept.written;
-        kept.written += 1;
-        let (entries, most) =
+        entry.number = kept.next_number;
+        kept.next_number += 1;
+        let (entries, capacity) =
             if entry.done { (&mut kept.done, MAX_DONE) } else { (&mut kept.refused, MAX_REFUSED) };
-        if entries.len() == most {
+        if entries.len() == capacity {
             entries.pop_front();
         }
         entries.push_back(entry.clone());

@@ -102,12 +102,12 @@ impl Node {
         }
         if !tasks.is_empty() {
             let mut reports = Reports::default();
-            let informed = async {
+            let fetch_peer_reports = async {
                 while !reports.try_refresh(self, true).await {
                     sleep(RETRY_EVERY).await;
                 }
             };
-            let _ = timeout(PEER_TIMEOUT, informed).await; // A peer may just have died.
+            let _ = timeout(PEER_TIMEOUT, fetch_peer_reports).await; // A peer may just have died.
             let mut runners: Vec<_> = tasks.iter().cloned().map(BridgeRunner::new).collect();
             for runner in &mut runners {
                 runner.decide(self, &reports);
@@ -212,25 +212,27 @@ impl BridgeRunner {
 struct Reports(BTreeMap<NodeId, Vec<BridgeReport>>);
 
 impl Reports {
-    /// Fetches the reports of the peers that have not answered yet or that run a bridge. With `all`, also asks the
-    /// other peers that have a bridge. Returns whether every asked peer was reached.
-    async fn try_refresh(&mut self, node: &Node, all: bool) -> bool {
-        let is_due = |known: &Vec<BridgeReport>| known.iter().any(|one| all || one.node.is_some());
+    /// Fetches the reports of the peers that have not answered yet or that run a bridge. With `asks_all_peers`, also
+    /// asks the other peers that have a bridge. Returns whether every asked peer was reached.
+    async fn try_refresh(&mut self, node: &Node, asks_all_peers: bool) -> bool {
+        let is_due = |known: &Vec<BridgeReport>| {
+            known.iter().any(|one| asks_all_peers || one.node.is_some())
+        };
         let roster = node.members().current();
         let peers = roster.members().iter().map(|member| member.id);
         let mut answers = FuturesUnordered::new();
         for peer in peers.filter(|peer| *peer != node.id() && self.0.get(peer).is_none_or(is_due)) {
             answers.push(async move { (peer, node.ask(peer, &OperatorRequest::Bridges).await) });
         }
-        let mut are_reached = true;
+        let mut all_peers_reached = true;
         while let Some((peer, answer)) = answers.next().await {
-            are_reached &= !matches!(answer, Err(AskError::Late | AskError::NoLink));
+            all_peers_reached &= !matches!(answer, Err(AskError::Late | AskError::NoLink));
             match answer {
                 Ok(reports) => self.0.insert(peer, reports),
                 Err(_) => self.0.remove(&peer), // A silent peer must not hold a bridge up.
             };
         }
-        are_reached
+        all_peers_reached
     }
 
     fn of(&self, task: &BridgeTask) -> impl Iterator<Item = (NodeId, &BridgeReport)> {

@@ -430,7 +430,7 @@ impl Builder {
         let tasks = Tasks::guarded();
         let clients = Tasks::default(); // `logging` says why these have no guard.
         let stop = cancel_on_drop(tasks.clone());
-        let hub = Hub::new(id, self.limits.of_core(&self.core), tasks.clone());
+        let hub = Hub::new(id, self.limits.to_core_limits(&self.core), tasks.clone());
         let hub = Arc::new(hub.with_gate(self.gate));
         hub.filters().set(self.filters);
         swappable::prepare_core(&hub, self.retention, &self.mesh);
@@ -472,19 +472,19 @@ impl Builder {
             audit: super::AuditLog::default(),
             inspections: super::InspectionThrottle::default(),
             hooks: self.hooks,
-            http: Mutex::new(self.http),
+            env_http_addr: Mutex::new(self.http),
             shown: self.shown,
-            since: clock::now(),
+            started_at: clock::now(),
             clients,
             ended: CancellationToken::new(),
-            denied: OnceLock::new(),
-            lost: OnceLock::new(),
+            seat_denial: OnceLock::new(),
+            lost_messages: OnceLock::new(),
             limits: Mutex::default(),
         };
         let node = Node { inner: Arc::new(inner) };
-        node.answer_peers();
+        node.start_answering_peers();
         node.set_limits(self.limits)?;
-        node.follow_licenses(license_file, &span);
+        node.start_license_tasks(license_file, &span);
         begin_unless_failed(&node).await?;
         watch_for_failure(&node, span.clone());
         stop.disarm();

@@ -131,11 +131,11 @@ impl Node {
         #[cfg(feature = "grpc")]
         self.inner.grpc.set_serving(false).await;
         let began = clock::now();
-        self.await_successor(time_for_streams(pace)).await;
+        self.await_successor(drain_time_budget(pace)).await;
         // A peer that has just gone silent may be running, and the warning `alone` is about that.
-        let is_only = roster.borrow().members().len() == 1
+        let is_only_node = roster.borrow().members().len() == 1
             && !hub.read(|core| is_cut_off(core, clock::now()));
-        if is_only && hub.attachment_count() > 0 {
+        if is_only_node && hub.attachment_count() > 0 {
             warn!(
                 "this is the cluster's only node: its clients have nowhere to go after the drain"
             );
@@ -152,18 +152,18 @@ impl Node {
             hub.refuse_new_clients(close.clone());
             hub.send_away(client, close);
         }
-        let left = time_for_streams(pace).saturating_sub(clock::now() - began);
-        self.await_departures(began, left.clamp(SHUTDOWN_STEP, LONGEST_DEPARTURE)).await;
+        let time_left = drain_time_budget(pace).saturating_sub(clock::now() - began);
+        self.await_departures(began, time_left.clamp(SHUTDOWN_STEP, LONGEST_DEPARTURE)).await;
         while connection_limit.taken() > 0 && clock::now() - began < MIN_DRAIN {
             sleep(COUNT_CONNECTIONS_EVERY).await;
         }
-        let left = time_for_streams(pace).saturating_sub(clock::now() - began);
-        let _ = timeout(left, hub.until_no_writers()).await;
+        let time_left = drain_time_budget(pace).saturating_sub(clock::now() - began);
+        let _ = timeout(time_left, hub.until_no_writers()).await;
         if let streams @ 1.. = hub.writers() {
             warn!(streams, "drain timed out: streams that are still being written may fail");
         }
-        let left = time_for_streams(pace).saturating_sub(clock::now() - began);
-        let end = clock::now() + left.clamp(MIN_FINISH_TIMEOUT, MAX_FINISH_TIMEOUT);
+        let time_left = drain_time_budget(pace).saturating_sub(clock::now() - began);
+        let end = clock::now() + time_left.clamp(MIN_FINISH_TIMEOUT, MAX_FINISH_TIMEOUT);
         self.finish_pushes(end).await;
         self.shut_down(end).await;
     }
@@ -211,14 +211,14 @@ impl Node {
     }
 
     /// Returns whether no other member is active.
-    fn is_last(&self) -> bool {
+    fn is_last_node(&self) -> bool {
         let stays = |member: &crate::Member| !member.this && member.state() == MemberState::Active;
         !self.members().current().members().iter().any(stays)
     }
 
     /// Logs the pushes that stay unhandled because no node is left to run them, and returns how many they are.
     pub(super) fn report_stranded_pushes(&self) -> usize {
-        if !self.is_last() {
+        if !self.is_last_node() {
             return 0;
         }
         let by_topic = self.inner.hub.read(waiting_pushes);
@@ -233,8 +233,8 @@ impl Node {
     }
 
     /// Returns how many messages and pushes no peer is known to keep after this node has stopped.
-    pub(super) fn kept_by_no_peer(&self) -> usize {
-        let is_last = self.is_last();
+    pub(super) fn count_unreplicated_messages(&self) -> usize {
+        let is_last = self.is_last_node();
         self.inner.hub.read(|core| {
             let all = if is_last { core.replica().topics().messages() } else { 0 };
             unreplicated_count(core).max(all)
@@ -243,7 +243,7 @@ impl Node {
 
     /// Starts to drain the node, and returns at once, so that the operator's request can be answered first.
     /// `per_second` is the number of clients a second; `None` means the usual pace.
-    pub(super) fn drain_later(&self, per_second: Option<NonZeroU32>) {
+    pub(super) fn spawn_drain(&self, per_second: Option<NonZeroU32>) {
         let pace = per_second.map(Pace::PerSecond).unwrap_or_default();
         let node = self.clone();
         // Spawned outside the node's task set: this task runs the shutdown, which waits for that set.
@@ -265,11 +265,11 @@ fn waiting_pushes(core: &Core) -> BTreeMap<String, usize> {
 }
 
 /// Returns how long after its start a drain waits for the streams that its node writes.
-fn time_for_streams(pace: Pace) -> Duration {
+fn drain_time_budget(pace: Pace) -> Duration {
     match pace {
         Pace::Grace(time) => time / 6 * 5, // The rest is for the hand-over.
         Pace::Within(time) => time,
-        _ => time_for_streams(Pace::default()),
+        _ => drain_time_budget(Pace::default()),
     }
 }
 
@@ -381,7 +381,7 @@ mod tests {
                 None,
             );
         }
-        node.drain_later(None);
+        node.spawn_drain(None);
         let line = log.line_with("drain timed out").await;
         assert!(line.contains("clients=2"), "{line}");
         timeout(Duration::from_secs(60), node.ended()).await.unwrap().unwrap();

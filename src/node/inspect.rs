@@ -48,7 +48,7 @@ impl Node {
         let refusals = self.inner.hub.gate().refusals();
         let licensing = self.licensing();
         let mut report = NodeReport {
-            member: with_standby(self.this_member(), licensing.as_ref()),
+            member: with_standby(self.own_member_report(), licensing.as_ref()),
             cluster: self.inner.mesh.cluster().to_owned(),
             server: self.server_report(),
             routes: self.routes().into_iter().map(route).collect(),
@@ -157,14 +157,14 @@ impl Node {
     }
 
     /// Builds the member report of this node.
-    fn this_member(&self) -> MemberReport {
+    fn own_member_report(&self) -> MemberReport {
         let announcement = Arc::new(self.inner.mesh.announcement());
         MemberReport {
             this: true,
             answered: true,
             host: process::host_name(),
             version: VERSION.to_owned(),
-            uptime_ms: millis(clock::now().saturating_duration_since(self.inner.since)),
+            uptime_ms: millis(clock::now().saturating_duration_since(self.inner.started_at)),
             sessions: self.inner.hub.with(|core, _| core.view().attached()),
             connections: self.open_connections(),
             totals: self.totals(),
@@ -211,12 +211,12 @@ fn member(member: &Member) -> MemberReport {
     }
 }
 
-/// Reports the number of the next operation in each journal that this node applies, and how much of its `own` is on
+/// Reports the number of the next operation in each journal that this node applies, and how much of its own is on
 /// disk.
-fn journal(core: &Core, own: NodeId) -> JournalReport {
+fn journal(core: &Core, own_id: NodeId) -> JournalReport {
     let applied = core.replica().applied();
     JournalReport {
-        next: applied.get(own).get(),
+        next: applied.get(own_id).get(),
         durable: core.durable().map(crate::id::Seq::get),
         origins: applied.iter().map(|(node, next)| (node.to_string(), next.get())).collect(),
     }
@@ -234,8 +234,8 @@ fn usage(core: &Core) -> UsageReport {
     }
 }
 
-/// Reports the limits in force. A memory budget may have lowered those of the core below the node's `own`.
-fn limits(limits: &proto::CoreLimits, own: &Limits) -> LimitsReport {
+/// Reports the limits in force. A memory budget may have lowered those of the core below `node_limits`.
+fn limits(limits: &proto::CoreLimits, node_limits: &Limits) -> LimitsReport {
     LimitsReport {
         topic_messages: limits.log.messages.get(),
         topic_bytes: limits.log.bytes.get(),
@@ -247,12 +247,12 @@ fn limits(limits: &proto::CoreLimits, own: &Limits) -> LimitsReport {
         topics: limits.topics,
         durability: format!("{:?}", limits.durability),
         slow_consumers: format!("{:?}", limits.slow_consumers),
-        connections: own.connections,
-        parked_polls: own.parked_polls,
-        posted_bytes: own.posted_bytes,
-        partial_bytes: own.partial_bytes,
-        heartbeat_ms: millis(own.heartbeat),
-        idle_connection_ms: millis(own.idle_connection),
+        connections: node_limits.connections,
+        parked_polls: node_limits.parked_polls,
+        posted_bytes: node_limits.posted_bytes,
+        partial_bytes: node_limits.partial_bytes,
+        heartbeat_ms: millis(node_limits.heartbeat),
+        idle_connection_ms: millis(node_limits.idle_connection),
     }
 }
 

@@ -74,7 +74,7 @@ impl Node {
     }
 
     /// Starts the tasks that save and audit the cluster's licences, and that watch the node's licence file.
-    pub(super) fn follow_licenses(&self, file: Option<PathBuf>, span: &Span) {
+    pub(super) fn start_license_tasks(&self, file: Option<PathBuf>, span: &Span) {
         self.start_saving_licenses(span.clone());
         self.audit_licenses(span.clone());
         if let Some(path) = file {
@@ -134,7 +134,7 @@ impl Node {
         };
         let reason = denied.reason.as_ref().map(|reason| format!("; {reason}")).unwrap_or_default();
         warn!("this node leaves the cluster: {}{reason}", too_many(denied.max, denied.active));
-        let _ = self.inner.denied.set(denied); // Only this task sets it.
+        let _ = self.inner.seat_denial.set(denied); // Only this task sets it.
         self.drain(Pace::Within(MARGIN)).await;
     }
 
@@ -173,16 +173,18 @@ impl Node {
         let Some(enforcer) = self.inner.mesh.enforcer() else { return };
         let had_seat = *enforcer.lock().seat_status().borrow() == SeatStatus::Granted;
         // In a rollout without surge, the successor starts only now. Without it, all data would end with this node.
-        let is_expected = enforcer.lock().if_full() == IfFull::Wait && self.store_state().is_none();
-        let is_over = |roster: &Roster| {
+        let expects_successor =
+            enforcer.lock().if_full() == IfFull::Wait && self.store_state().is_none();
+        let is_wait_over = |roster: &Roster| {
             let others = roster.members().iter().filter(|member| !member.this && member.has_told());
             let any_is = |state| others.clone().any(|member| member.state() == state);
-            any_is(MemberState::Active) || !(is_expected || any_is(MemberState::Joining))
+            any_is(MemberState::Active) || !(expects_successor || any_is(MemberState::Joining))
         };
         let mut roster = self.inner.mesh.roster();
-        if had_seat && !is_over(&roster.borrow()) {
+        if had_seat && !is_wait_over(&roster.borrow()) {
             info!(?patience, "draining: waiting for a node to take over the seat and the data");
-            if timeout(patience, roster.wait_for(is_over)).await.is_err() && is_expected {
+            if timeout(patience, roster.wait_for(is_wait_over)).await.is_err() && expects_successor
+            {
                 warn!(
                     "no successor has come: without a store, the messages and sessions end with this node"
                 );

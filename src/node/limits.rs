@@ -187,7 +187,7 @@ impl Limits {
     }
 
     /// Returns the core's limits: `before`, overridden by the values of `self`.
-    pub(super) fn of_core(&self, before: &proto::CoreLimits) -> proto::CoreLimits {
+    pub(super) fn to_core_limits(&self, before: &proto::CoreLimits) -> proto::CoreLimits {
         let count = |count| NonZeroUsize::new(count).unwrap_or(NonZeroUsize::MIN);
         let log = LogLimits {
             messages: count(self.topic_messages),
@@ -269,9 +269,9 @@ mod tests {
     #[test]
     fn a_memory_budget_lowers_other_limits_only_while_it_is_set() {
         let of = |bytes| Limits { memory_bytes: Some(bytes), ..Limits::default() };
-        let core = of(1 << 30).of_core(&proto::CoreLimits::default());
+        let core = of(1 << 30).to_core_limits(&proto::CoreLimits::default());
         assert_eq!((core.logs_bytes >> 20, core.sessions), (204, 65_535));
-        assert_eq!(Limits::default().of_core(&core).sessions, 1_000_000);
+        assert_eq!(Limits::default().to_core_limits(&core).sessions, 1_000_000);
         assert_eq!(of(512).check().unwrap_err().name, "memory_bytes");
     }
 
@@ -280,7 +280,7 @@ mod tests {
         let limits = Limits { topics: 7, topic_bytes: 9, ..Limits::default() };
         let mut before = proto::CoreLimits::default();
         before.log.floor = Duration::from_secs(77);
-        let core = limits.of_core(&before);
+        let core = limits.to_core_limits(&before);
         assert_eq!((core.topics, core.log.bytes.get(), core.sessions), (7, 9, 1_000_000));
         assert_eq!(core.log.floor, before.log.floor);
     }

@@ -74,7 +74,7 @@ impl Node {
             node: self.clone(),
             local_addr: listener.local_addr().map_err(ServeError::Bind)?,
             listener,
-            whom: CLIENTS,
+            audience: CLIENTS,
             service: self.service().responder(),
             tls: None,
             signal: None,
@@ -205,20 +205,20 @@ impl Node {
 
     /// Returns a listener for `on`. `EXOSPHERE_HTTP` replaces the first address, but never a socket.
     fn listener(&self, on: impl IntoListener) -> io::Result<TcpListener> {
-        let replacement = *self.inner.http.lock();
+        let replacement = *self.inner.env_http_addr.lock();
         let Some(addr) = replacement.filter(|_| on.is_address()) else { return on.into_listener() };
         let listener = listen(addr).map_err(|cause| {
             io::Error::new(cause.kind(), format!("EXOSPHERE_HTTP is {addr}: {cause}"))
         })?;
-        *self.inner.http.lock() = None;
+        *self.inner.env_http_addr.lock() = None;
         Ok(listener)
     }
 
-    /// Serves `service` on a socket that already listens, until the node has ended. `whom` names the audience in the
+    /// Serves `service` on a socket that already listens, until the node has ended. `audience` names the users in the
     /// log.
     pub(crate) async fn serve_to(
         &self,
-        whom: &str,
+        audience: &str,
         listener: TcpListener,
         service: Responder,
         tls: Option<&Tls>,
@@ -230,7 +230,7 @@ impl Node {
         let scheme = if tls.is_some() { "https" } else { "http" };
         let addr = listener.local_addr().map_err(ServeError::Bind)?;
         let serving = async {
-            info!("serving {whom} on {scheme}://{addr}");
+            info!("serving {audience} on {scheme}://{addr}");
             crate::server::serve(
                 listener,
                 service,
@@ -317,7 +317,7 @@ pub struct NodeServer {
     listener: TcpListener,
     local_addr: SocketAddr,
     /// Names the users in a log line, in the plural.
-    whom: &'static str,
+    audience: &'static str,
     service: Responder,
     tls: Option<TlsFiles>,
     signal: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
@@ -344,7 +344,7 @@ impl NodeServer {
         B: http_body::Body<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>>,
         B: Send + 'static,
     {
-        self.whom = CLIENTS;
+        self.audience = CLIENTS;
         self.service = service::responder(app);
         self
     }
@@ -352,7 +352,7 @@ impl NodeServer {
     /// Serves clients that speak gRPC, and no others, with [`Node::grpc_service`].
     #[cfg(feature = "grpc")]
     pub fn grpc(mut self) -> Self {
-        self.whom = "gRPC clients";
+        self.audience = "gRPC clients";
         self.service = self.node.grpc_service().responder();
         self
     }
@@ -401,16 +401,16 @@ impl IntoFuture for NodeServer {
     /// Serves until the node has ended. If a shutdown signal was set, drains the node when that signal arrives.
     #[inline(never)]
     fn into_future(self) -> Self::IntoFuture {
-        let Self { node, listener, local_addr, whom, service, tls, signal, pace } = self;
+        let Self { node, listener, local_addr, audience, service, tls, signal, pace } = self;
         Box::pin(async move {
             let tls = tls.map(|files| node.watch_tls(files)).transpose()?;
-            if whom == CLIENTS {
+            if audience == CLIENTS {
                 node.announce_listener(local_addr, tls.is_some()).await;
             }
             let connection_limit = &node.inner.connection_limit;
             let limits = HttpLimits::default();
             let mut serving = pin!(node.serve_to(
-                whom,
+                audience,
                 listener,
                 service,
                 tls.as_deref(),

@@ -132,13 +132,13 @@ impl Node {
     /// Changes the limits with a function of the current ones. Two such changes run one after the other, so
     /// neither undoes the other.
     fn change_limits(&self, change: impl FnOnce(Limits) -> Limits) -> Result<(), InvalidLimit> {
-        let mut kept = self.inner.limits.lock();
-        let limits = change(kept.clone());
+        let mut current_limits = self.inner.limits.lock();
+        let limits = change(current_limits.clone());
         limits.check()?;
         let Inner { hub, server, connection_limit, .. } = &*self.inner;
         hub.with(|core, now| {
-            let of_core = limits.of_core(core.limits());
-            core.set_limits(of_core, now);
+            let core_limits = limits.to_core_limits(core.limits());
+            core.set_limits(core_limits, now);
         });
         hub.set_heartbeat(limits.heartbeat);
         connection_limit.resize(limits.connections);
@@ -146,7 +146,7 @@ impl Node {
         server.connect_policy().parking.resize(limits.parked_polls);
         server.connect_policy().bodies.resize(limits.posted_bytes);
         server.connect_policy().partial.resize(limits.partial_bytes);
-        *kept = limits;
+        *current_limits = limits;
         Ok(())
     }
 }

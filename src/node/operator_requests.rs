@@ -117,13 +117,13 @@ impl Node {
     }
 
     /// Answers the requests of peers from now on.
-    pub(super) fn answer_peers(&self) {
+    pub(super) fn start_answering_peers(&self) {
         let node = Arc::downgrade(&self.inner);
         let peer_requests = self.inner.mesh.peer_requests();
         peer_requests
             .set_handler(Box::new(move |request| Box::pin(answer_peer(node.clone(), request))));
         #[cfg(feature = "socketio")]
-        self.reach_peers();
+        self.enable_socketio_peer_requests();
     }
 
     /// Carries out a request on this node, and returns the result as JSON.
@@ -155,7 +155,7 @@ impl Node {
             OperatorRequest::Reload => value(&self.reload().await?),
             OperatorRequest::ReloadFiles => value(&self.watched_files().reload().await),
             OperatorRequest::Drain { per_second } => {
-                self.drain_later(per_second);
+                self.spawn_drain(per_second);
                 value(&())
             }
             #[cfg(feature = "socketio")]

@@ -61,7 +61,7 @@ impl Node {
     }
 
     /// Lets the Socket.IO server ask the other nodes.
-    pub(super) fn reach_peers(&self) {
+    pub(super) fn enable_socketio_peer_requests(&self) {
         if let Some(endpoint) = self.socket_io() {
             endpoint.set_peers(Arc::new(NodePeers(Arc::downgrade(&self.inner))));
         }

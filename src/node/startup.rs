@@ -98,7 +98,7 @@ pub(super) async fn begin(node: &Node) -> Result<(), StartError> {
     let hub = Arc::clone(&node.inner.hub);
     node.inner.hub.tasks().spawn(Span::current(), async move { hub.watch_catching_up().await });
     node.take_seat().await?;
-    node.follow_urls();
+    node.spawn_url_broadcaster();
     catch_up(&node.inner.hub).await;
     #[cfg(feature = "grpc")]
     hold_grpc_health(node).await;

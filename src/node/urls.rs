@@ -13,7 +13,7 @@ impl Node {
     /// Starts the task that sends the nodes' public URLs to the clients whenever the membership changes. It first gives
     /// a new node a moment to announce its URL. It also checks that cookies reach all URLs, and announces the ports
     /// (`page_ports`) that nodes which start later must learn.
-    pub(super) fn follow_urls(&self) {
+    pub(super) fn spawn_url_broadcaster(&self) {
         let hub = Arc::clone(&self.inner.hub);
         let inner = Arc::downgrade(&self.inner);
         let mut rosters = self.inner.mesh.roster();

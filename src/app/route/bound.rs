@@ -54,9 +54,9 @@ pub(super) struct BoundSession {
     channel_route: Mutex<Option<Arc<SessionRoute>>>,
     /// True once the handler's `ready` is known to be done, so that later messages need not lock the core
     /// to check.
-    was_ready: AtomicBool,
+    is_ready_done: AtomicBool,
     /// True once this node has left a push to the next owner, because it shuts down. Later pushes must follow that one.
-    pub(super) has_left_push: AtomicBool,
+    pub(super) has_handed_over_push: AtomicBool,
     /// The visit of a client without a session. It must not end before the handler has returned.
     _visit: Option<Visit>,
 }
@@ -117,22 +117,22 @@ impl BoundSession {
             route,
             permissions: CachedPermissions::default(),
             channel_route: Mutex::default(),
-            was_ready: false.into(),
-            has_left_push: false.into(),
+            is_ready_done: false.into(),
+            has_handed_over_push: false.into(),
             _visit: None,
         }
     }
 
     /// Binds the handler of the permit's topic to a visitor: a client that makes one request without a session. `None`
     /// if no route of sessions matches.
-    pub(super) fn of_visitor(
+    pub(super) fn for_visitor(
         directory: &Arc<ClusterLookup>,
         permit: &AccessPermit,
     ) -> Option<Self> {
         let id = permit.visitor().map_or_else(SessionId::random, |(id, _)| *id);
         let mut bound = Self::admitted(directory, id, permit)?;
         bound.bucket_owner = directory.hub.gate().limiter().buckets_of_visitor(permit);
-        bound.was_ready = true.into(); // The gate has called `ready`, or a guard has decided instead.
+        bound.is_ready_done = true.into(); // The gate has called `ready`, or a guard has decided instead.
         bound._visit = permit.visitor().map(|(_, visit)| Arc::clone(visit));
         Some(bound)
     }
@@ -147,55 +147,62 @@ impl BoundSession {
     /// A request that writes, such as a POST, first waits for the rate limits. If the handler answers it, it counts as
     /// one message against them.
     pub(super) async fn request(&self, request: Request<Bytes>) -> Option<Response<Bytes>> {
-        let written = Some(request.body().len()).filter(|_| !request.method().is_safe());
-        if written.is_some() {
+        let written_bytes = Some(request.body().len()).filter(|_| !request.method().is_safe());
+        if written_bytes.is_some() {
             self.try_wait_for_rate().await;
         }
         let handler = self.route.handler();
-        let answer = self.charging_topics(async { handler.request(&self.session, request).await });
+        let answer =
+            self.run_charging_new_topics(async { handler.request(&self.session, request).await });
         let answer = AssertUnwindSafe(answer).catch_unwind().await.unwrap_or_else(|panic| {
             let route = &*self.route.template;
             let panic = message_of(&*panic);
             error!(route, panic, "handler panicked, request answered with 500");
             Some(internal_error("the handler failed"))
         });
-        if let (Some(bytes), Some(_)) = (written, &answer) {
+        if let (Some(bytes), Some(_)) = (written_bytes, &answer) {
             self.charge(bytes, clock::now());
         }
         answer
     }
 
-    /// Ends the session because its handler has returned `close`, and records each waiting push that this drops. `last`
-    /// is the push that the handler was running, if any.
-    pub(super) fn abort(&self, close: Close, last: Option<&PushKey>) {
+    /// Ends the session because its handler has returned `close`, and records each waiting push that this drops.
+    /// `running_push` is the push that the handler was running, if any.
+    pub(super) fn abort(&self, close: Close, running_push: Option<&PushKey>) {
         let hub = self.session.hub();
         let denial = Denial::of_close(RefusalCause::Handler, close.clone());
-        let aborted = hub.abort(self.id(), close, last);
+        let aborted = hub.abort(self.id(), close, running_push);
         for push in aborted.dropped {
             let topic =
                 Envelope::topic_of(&push.message).and_then(|name| TopicName::parse(name).ok());
-            let subject = topic.map_or_else(|| self.subject(), |topic| self.subject_in(&topic));
+            let subject =
+                topic.map_or_else(|| self.subject(), |topic| self.refused_client_in(&topic));
             hub.gate().refusals().record_dropped_push(&subject, &denial, aborted.is_connected);
         }
     }
 
-    /// Runs a call and records its duration. If the client has sent it (`is_written`), first waits for the rate limits.
+    /// Runs a call and records its duration. If the client has sent it (`is_from_client`), first waits for the rate
+    /// limits.
     ///
     /// Skips the call if the application ends the session during that wait. If the call fails at the limit of topics,
     /// records that as a refusal.
-    async fn serve<F>(&self, is_written: bool, call: impl FnOnce(Instant) -> F) -> Result<(), Close>
+    async fn serve<F>(
+        &self,
+        is_from_client: bool,
+        call: impl FnOnce(Instant) -> F,
+    ) -> Result<(), Close>
     where
         F: Future<Output = Result<(), Close>>,
     {
         let mut began = clock::now();
-        if is_written && self.must_wait(began) {
+        if is_from_client && self.must_wait(began) {
             if !Box::pin(self.try_wait_for_rate()).await {
                 return Ok(());
             }
             began = clock::now();
         }
-        // `charging_topics` holds copies of its argument, so it gets a pointer.
-        let result = self.charging_topics(pin!(call(began))).await;
+        // `run_charging_new_topics` holds copies of its argument, so it gets a pointer.
+        let result = self.run_charging_new_topics(pin!(call(began))).await;
         self.session.hub().counters().end_call(began);
         if let Err(close) = &result
             && close.is_topic_limit()
@@ -210,7 +217,7 @@ impl BoundSession {
     async fn message(&self, call: Call, now: Instant) -> Result<(), Close> {
         self.session.hub().counters().received();
         self.charge(call.bytes(), now);
-        self.ready_for_message().await?;
+        self.ensure_ready_called().await?;
         if self.is_channel && !call.is_channel_envelope() {
             return Box::pin(self.call_own_channel(call)).await;
         }
@@ -218,7 +225,7 @@ impl BoundSession {
             return self.route.handler().call(&self.session, call).await;
         };
         if call.is_channel_envelope() {
-            // This one is fleeting, so it gets no further run. Boxed, so that other messages reserve no memory for it.
+            // A fleeting message is never retried. The future is boxed, so that other messages reserve no memory.
             return Box::pin(self.handle_envelope(message, None)).await.unwrap_or(Ok(()));
         }
         let mut retries = Retries::default();
@@ -226,7 +233,7 @@ impl BoundSession {
             let result =
                 self.route.handler().call(&self.session, Call::Message(message.clone())).await;
             match retries.pause_after(&result) {
-                Some(pause) if self.try_pause(&result, pause).await => {}
+                Some(pause) if self.try_wait_before_retry(&result, pause).await => {}
                 _ => return result,
             }
         }
@@ -243,7 +250,7 @@ impl BoundSession {
             Call::Detached(_) => match hub.why_detached(self.id()) {
                 Some(why) => {
                     if hub.read(|core| core.is_taking_over(self.id())) {
-                        self.keep_request();
+                        self.retain_http_request();
                     }
                     self.route.handler().call(&self.session, Call::Detached(why)).await
                 }
@@ -269,9 +276,9 @@ impl BoundSession {
         let principal = self.session.latest_principal();
         let channel = Self::new(self.session.directory(), self.id(), topic, principal.as_ref());
         let Some(channel) = channel else { return Ok(()) };
-        let has_begun = matches!(call, Call::Subscribed(_));
+        let is_subscribing = matches!(call, Call::Subscribed(_));
         channel.call_channel_handler(self, call).await.unwrap_or_else(|Panicked| {
-            if has_begun {
+            if is_subscribing {
                 self.end_channel(channel.session.path().clone(), Panicked.to_close().to_refusal());
             }
             Ok(())
@@ -301,7 +308,7 @@ impl BoundSession {
     ) -> Result<Result<(), Close>, Panicked> {
         *sender.channel_route.lock() = Some(Arc::clone(&self.route));
         let calling = async { self.route.handler().call(&self.session, call).await };
-        let result = AssertUnwindSafe(self.charging_topics(calling)).catch_unwind().await;
+        let result = AssertUnwindSafe(self.run_charging_new_topics(calling)).catch_unwind().await;
         if matches!(result, Ok(Ok(()))) {
             *sender.channel_route.lock() = None;
         }
@@ -316,8 +323,12 @@ impl BoundSession {
     }
 
     /// Calls [`ready`](Self::ready) before a message, unless it is known to be done.
-    pub(super) async fn ready_for_message(&self) -> Result<(), Close> {
-        if self.was_ready.load(Ordering::Relaxed) { Ok(()) } else { Box::pin(self.ready()).await }
+    pub(super) async fn ensure_ready_called(&self) -> Result<(), Close> {
+        if self.is_ready_done.load(Ordering::Relaxed) {
+            Ok(())
+        } else {
+            Box::pin(self.ready()).await
+        }
     }
 
     /// Calls the handler's `ready` for the session, unless a node has done so. If another node may be calling it now,
@@ -328,14 +339,17 @@ impl BoundSession {
         let hub = self.session.hub();
         if hub.read(|core| may_be_ready_elsewhere(core, id)) {
             // Boxed, because this is rare, and the timer would enlarge every call's future.
-            let news = hub.until_reported(|core| !may_be_ready_elsewhere(core, id));
-            let _ = Box::pin(tokio::time::timeout(READY_ELSEWHERE_TIMEOUT, news)).await;
+            let ready_settled = hub.until_reported(|core| !may_be_ready_elsewhere(core, id));
+            let _ = Box::pin(tokio::time::timeout(READY_ELSEWHERE_TIMEOUT, ready_settled)).await;
         }
-        let (is_open, known) = hub.read(|core| {
+        let (is_open, ready_flag) = hub.read(|core| {
             let replica = core.replica();
-            (replica.session(id).is_some(), replica.session_or_closed(id).map(|known| known.ready))
+            (
+                replica.session(id).is_some(),
+                replica.session_or_closed(id).map(|record| record.ready),
+            )
         });
-        if known == Some(false) && !is_open {
+        if ready_flag == Some(false) && !is_open {
             // `ready` may have refused the client on another node.
             return Err(Close::of_message(
                 CloseCode::Normal,
@@ -343,7 +357,7 @@ impl BoundSession {
                 "the session ended before it was ready",
             ));
         }
-        if known == Some(false) {
+        if ready_flag == Some(false) {
             let ready = self.route.handler().call(&self.session, Call::Ready).await;
             ready.map_err(|close| self.refuse(close))?;
             let has_topics = hub.with(|core, now| {
@@ -357,7 +371,7 @@ impl BoundSession {
             }
         }
         // If this node does not know the session yet, it may be replicated here later and still need `ready`.
-        self.was_ready.store(known.is_some(), Ordering::Relaxed);
+        self.is_ready_done.store(ready_flag.is_some(), Ordering::Relaxed);
         Ok(())
     }
 
@@ -406,8 +420,8 @@ impl BoundSession {
         self.session.hub().gate().limiter().charge_message(self.bucket_owner, bytes, now);
     }
 
-    fn charging_topics<T>(&self, call: impl Future<Output = T>) -> impl Future<Output = T> {
-        self.session.directory().charging_topics(self.bucket_owner, call)
+    fn run_charging_new_topics<T>(&self, call: impl Future<Output = T>) -> impl Future<Output = T> {
+        self.session.directory().run_charging_new_topics(self.bucket_owner, call)
     }
 
     /// Describes this client at its own path, for refusal statistics and logs.
@@ -421,7 +435,7 @@ impl BoundSession {
     }
 
     /// Describes this client in one of its channels, for refusal statistics and logs.
-    pub(super) fn subject_in(&self, topic: &TopicName) -> RefusedClient {
+    pub(super) fn refused_client_in(&self, topic: &TopicName) -> RefusedClient {
         let route = self.session.directory().table.sessions_at(topic);
         let route = route.map(|route| Arc::clone(&route.template));
         RefusedClient { route, topic: Some(topic.clone()), ..self.subject() }
@@ -461,18 +475,19 @@ impl BoundHandler for BoundSession {
     /// Logs a handler's error, refusal or panic, under the route of the channel that failed or else the session's own.
     /// Repeated warnings are throttled, and carry a count. The session's id is shortened to eight characters.
     fn log(&self, fault: HandlerFault<'_>) {
-        let failed = self.channel_route.lock().take().unwrap_or_else(|| Arc::clone(&self.route));
-        let route = &*failed.template;
+        let failed_route =
+            self.channel_route.lock().take().unwrap_or_else(|| Arc::clone(&self.route));
+        let route = &*failed_route.template;
         let session = self.session.id().to_string();
         let session = &session[..8];
         match fault {
             HandlerFault::Error(Close { code, reason, .. }) => {
-                if let Some(sessions) = failed.ended.count(clock::now()) {
+                if let Some(sessions) = failed_route.close_warnings.count(clock::now()) {
                     warn!(route, session, ?code, %reason, sessions, "handler ended the session");
                 }
             }
             HandlerFault::Message(cause) => {
-                if let Some(messages) = failed.failed.count(clock::now()) {
+                if let Some(messages) = failed_route.failure_warnings.count(clock::now()) {
                     warn!(route, session, cause, messages, "handler failed, session goes on");
                 }
             }
@@ -501,7 +516,7 @@ impl ClusterLookup {
     }
 
     /// Runs a handler's `call`, and counts the topics that it creates against the client's rate limit for new topics.
-    pub(super) async fn charging_topics<T>(
+    pub(super) async fn run_charging_new_topics<T>(
         &self,
         bucket_owner: BucketOwner,
         call: impl Future<Output = T>,

@@ -35,7 +35,7 @@ impl BoundSession {
                 }
             };
             match retries.pause_after(&result) {
-                Some(pause) if self.try_pause(&result, pause).await => {}
+                Some(pause) if self.try_wait_before_retry(&result, pause).await => {}
                 _ => return result,
             }
         }

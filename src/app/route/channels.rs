@@ -14,7 +14,7 @@ use futures_util::{StreamExt, stream};
 use tokio::time::timeout;
 use tracing::Span;
 
-use super::{bound::BoundSession, reauthorization::adopt_unrecorded};
+use super::{bound::BoundSession, reauthorization::add_missing_channel_records};
 use crate::{
     app::{topic::JoinError, users::topic_of},
     base::clock,
@@ -64,25 +64,25 @@ impl BoundSession {
         let (hub, id) = (self.session.hub(), self.id());
         let question = current_question(id).ok_or_else(|| Refusal::new("this is no question"))?;
         let leaving = unsubscribe.iter().filter_map(|name| self.channel_topic(name).ok());
-        let left: Result<(), JoinError> = hub.with(|core, now| {
-            adopt_unrecorded(core, hub.gate(), id, now);
+        let leave_result: Result<(), JoinError> = hub.with(|core, now| {
+            add_missing_channel_records(core, hub.gate(), id, now);
             for topic in leaving {
                 Memberships::of(core, id).withdraw(&topic, None, now)?;
             }
             Ok(())
         });
-        left?;
+        leave_result?;
         let is_ready = self.try_wait_for_ready().await;
-        let earlier = hub.read(|core| PushScheduler::last_before(core, id, &question));
+        let earlier_push = hub.read(|core| PushScheduler::last_before(core, id, &question));
         let deciding =
-            subscribe.iter().map(|wanted| self.outcome_of(wanted, is_ready, earlier.as_ref()));
+            subscribe.iter().map(|wanted| self.outcome_of(wanted, is_ready, earlier_push.as_ref()));
         let outcomes: Vec<_> =
             stream::iter(Vec::from_iter(deciding)).buffered(DECIDED_AT_ONCE).collect().await;
         if let Some(key) =
-            earlier.filter(|_| !outcomes.is_empty() && outcomes.iter().all(is_undecided))
+            earlier_push.filter(|_| !outcomes.is_empty() && outcomes.iter().all(is_undecided))
         {
             // After the timeout, the client asks again.
-            let _ = timeout(UNDECIDED_FOR, hub.until(|| !self.is_push_open(&key))).await;
+            let _ = timeout(UNDECIDED_FOR, hub.until(|| !self.is_push_unhandled(&key))).await;
         }
         let has_pages = outcomes.iter().any(|outcome| outcome.page.is_some());
         let to = if has_pages { Recipients::only([id]) } else { Recipients::Everyone };
@@ -126,8 +126,11 @@ impl BoundSession {
         is_ready: bool,
         earlier: Option<&PushKey>,
     ) -> Outcome {
-        let outcome =
-            if is_ready { self.subscribe(wanted, earlier).await } else { Err(client_moving()) };
+        let outcome = if is_ready {
+            self.subscribe(wanted, earlier).await
+        } else {
+            Err(client_moving_refusal())
+        };
         let outcome = outcome.unwrap_or_else(|refusal| *refusal);
         let topic = wanted.topic.chars().take(TopicName::MAX_BYTES + 1).collect();
         Outcome { topic, joined: self.is_joined_anyway(&wanted.topic), ..outcome }
@@ -149,7 +152,7 @@ impl BoundSession {
         decided == Some(true)
     }
 
-    fn is_push_open(&self, key: &PushKey) -> bool {
+    fn is_push_unhandled(&self, key: &PushKey) -> bool {
         self.session.hub().read(|core| core.replica().is_open_push(self.id(), key))
     }
 
@@ -180,13 +183,13 @@ impl BoundSession {
 
     /// Subscribes this session to one channel, if its rate limits and the guards allow that.
     ///
-    /// `earlier` is the last unhandled push that the client sent before this request. While that push is unhandled, a
-    /// final refusal is put off: the client gets an undecided outcome, and asks again. A refusal is final unless it
-    /// invites the client to retry (`again`) or to renew its credential (`renew`).
+    /// `earlier_push` is the last unhandled push that the client sent before this request. While that push is
+    /// unhandled, a final refusal is put off: the client gets an undecided outcome, and asks again. A refusal is final
+    /// unless it invites the client to retry (`again`) or to renew its credential (`renew`).
     async fn subscribe(
         &self,
         wanted: &Wanted,
-        earlier: Option<&PushKey>,
+        earlier_push: Option<&PushKey>,
     ) -> Result<Outcome, JoinRefusal> {
         let topic = self.channel_topic(&wanted.topic)?;
         let requesters = &self.session.directory().requesters;
@@ -195,26 +198,26 @@ impl BoundSession {
             undecided(wanted)
         };
         // A client that keeps pushing must get its refusal, so only the pushes before its first request count.
-        let earlier = match requesters.take_deferred_refusal(self.id(), &topic) {
-            Some(key) if self.is_push_open(&key) => return Err(defer(key)),
+        let earlier_push = match requesters.take_deferred_refusal(self.id(), &topic) {
+            Some(key) if self.is_push_unhandled(&key) => return Err(defer(key)),
             Some(_) => None,
-            None => earlier,
+            None => earlier_push,
         };
         let (hub, principal) = (self.session.hub(), self.session.principal());
         let limiter = hub.gate().limiter();
-        let reading = limiter.buckets_for_reading(self.session.path(), &topic, self.id());
-        let opening = limiter.buckets_of(&topic, self.id(), principal);
+        let subscribe_buckets = limiter.buckets_for_reading(self.session.path(), &topic, self.id());
+        let new_topic_buckets = limiter.buckets_of(&topic, self.id(), principal);
         let (key, exists, was_member) = hub.read(|core| {
             let exists = core.replica().topics().find(&topic).is_some();
             (core.attachment_of(self.id()), exists, core.replica().is_member(self.id(), &topic))
         });
-        self.check_rates(&topic, reading, Some(opening).filter(|_| !exists))?;
+        self.check_rates(&topic, subscribe_buckets, Some(new_topic_buckets).filter(|_| !exists))?;
         let outcome = async {
-            let permit = self.admit(&topic).await.map_err(|refused| match earlier {
+            let permit = self.admit(&topic).await.map_err(|refused| match earlier_push {
                 Some(key) if !refused.again && !refused.renew => defer(key.clone()),
                 _ => refused,
             })?;
-            self.begin_channel(key, &topic, wanted, permit)
+            self.join_admitted_channel(key, &topic, wanted, permit)
         };
         let outcome = outcome.await;
         if was_member
@@ -227,28 +230,30 @@ impl BoundSession {
         }
         // First subscriptions cost no message token. Refused and repeated ones do, because they run the guards.
         if outcome.is_err() || was_member {
-            limiter.charge_message(reading, 0, clock::now());
-        } else if !exists && opening != self.bucket_owner {
-            limiter.charge_topics(opening, 1, clock::now());
+            limiter.charge_message(subscribe_buckets, 0, clock::now());
+        } else if !exists && new_topic_buckets != self.bucket_owner {
+            limiter.charge_topics(new_topic_buckets, 1, clock::now());
         }
         outcome
     }
 
-    /// Refuses a subscription that exceeds a rate limit. `reading` names the limit for subscribing. `opening` names the
-    /// limit for creating topics, and is `None` if the topic exists.
+    /// Refuses a subscription that exceeds a rate limit. `subscribe_buckets` names the limit for subscribing.
+    /// `new_topic_buckets` names the limit for creating topics, and is `None` if the topic exists.
     fn check_rates(
         &self,
         topic: &TopicName,
-        reading: BucketOwner,
-        opening: Option<BucketOwner>,
+        subscribe_buckets: BucketOwner,
+        new_topic_buckets: Option<BucketOwner>,
     ) -> Result<(), JoinRefusal> {
         let gate = self.session.hub().gate();
-        let checked = gate.limiter().check(reading, clock::now()).and_then(|()| {
-            opening.map_or(Ok(()), |opening| gate.limiter().check_topics(opening, clock::now()))
+        let checked = gate.limiter().check(subscribe_buckets, clock::now()).and_then(|()| {
+            new_topic_buckets.map_or(Ok(()), |new_topic_buckets| {
+                gate.limiter().check_topics(new_topic_buckets, clock::now())
+            })
         });
         let mut subject = self.subject();
         subject.topic = Some(topic.clone());
-        checked.map_err(|denial| of_denial(&gate.refusals().refuse(&subject, denial)))
+        checked.map_err(|denial| denial_to_join_refusal(&gate.refusals().refuse(&subject, denial)))
     }
 
     /// Asks the gate whether this session may subscribe to `topic`, and returns the permit.
@@ -263,18 +268,18 @@ impl BoundSession {
             if let Some((requester, _)) = latest.filter(|(_, at)| *at + REUSED_FOR <= clock::now())
             {
                 let confirmed = gate.confirm_user(&requester, self.session.path()).await;
-                confirmed.map_err(|denial| of_denial(&denial))?;
+                confirmed.map_err(|denial| denial_to_join_refusal(&denial))?;
             }
             return Ok(None);
         }
         // A node that has adopted the session lacks the request that guards read.
         let is_away = || directory.hub.read(|core| core.attachment_of(self.id())).is_none();
         if latest.is_none() && gate.covers(topic) && is_away() {
-            return Err(client_moving());
+            return Err(client_moving_refusal());
         }
         let requester = latest.map_or_else(|| self.session.requester(), |(requester, _)| requester);
         let permit = directory.admit_to_channel(&requester, topic, Intent::Subscribe).await;
-        permit.map(Some).map_err(|denial| of_denial(&denial))
+        permit.map(Some).map_err(|denial| denial_to_join_refusal(&denial))
     }
 
     /// Joins a channel after the gate has admitted the connection `key`, and starts its presence updates if the client
@@ -282,7 +287,7 @@ impl BoundSession {
     ///
     /// If the user may have been removed since the guards decided, undoes the join, and the client must ask again. A
     /// client that polls may be on another node by now, which then asks the gate again.
-    fn begin_channel(
+    fn join_admitted_channel(
         &self,
         key: Option<AttachmentKey>,
         topic: &TopicName,
@@ -296,22 +301,23 @@ impl BoundSession {
         let mut outcome = Outcome { readonly: readonly.map(str::to_owned), ..Outcome::default() };
         if let Some(before) = &wanted.before {
             Position::parse_token(before).map_err(|error| refusal(&error.to_string()))?;
-            return Ok(with_page(outcome, topic, wanted));
+            return Ok(with_history_page(outcome, topic, wanted));
         }
-        let shown = directory.presence_sharing(topic).filter(|_| wanted.presence);
-        if wanted.presence && shown.is_none() {
+        let shared_presence = directory.presence_sharing(topic).filter(|_| wanted.presence);
+        if wanted.presence && shared_presence.is_none() {
             outcome.refused = Some(server::presence::NOT_SHARED.to_owned());
         }
-        let choice = if shown.is_some() { Choice::CHANNEL_WITH_PRESENCE } else { Choice::CHANNEL };
+        let choice =
+            if shared_presence.is_some() { Choice::CHANNEL_WITH_PRESENCE } else { Choice::CHANNEL };
         let choice = if readonly.is_some() { choice.read_only() } else { choice };
         if let Some(permit) = &permit {
             permit.show(hub, id);
         }
         let question = current_question(id);
-        let here = hub.with(|core, now| {
+        let live_connection = hub.with(|core, now| {
             // While the guards decided, another node may have answered, and the client may have left again.
             if question.is_none_or(|question| !core.replica().is_open_push(id, &question)) {
-                return Err(client_moving());
+                return Err(client_moving_refusal());
             }
             join(core, id, (topic, choice), wanted, &mut outcome, now)?;
             if let Some(key) = key {
@@ -324,10 +330,10 @@ impl BoundSession {
             return Err(Box::new(Outcome { again: true, ..Outcome::default() }));
         }
         // A later connection shows presence once the gate has agreed for it.
-        if let Some((sharing, key)) = shown.zip(here) {
+        if let Some((sharing, key)) = shared_presence.zip(live_connection) {
             server::presence::start_channel_presence(hub, key, topic, sharing);
         }
-        Ok(if wanted.history > 0 { with_page(outcome, topic, wanted) } else { outcome })
+        Ok(if wanted.history > 0 { with_history_page(outcome, topic, wanted) } else { outcome })
     }
 }
 
@@ -344,51 +350,52 @@ fn join(
     outcome: &mut Outcome,
     now: Instant,
 ) -> Result<(), JoinRefusal> {
-    let mut kept = core.replica().topics().history_of(topic).messages > 0;
+    let mut is_history_complete = core.replica().topics().history_of(topic).messages > 0;
     let mut from = None;
     let mut gap = None;
-    match wanted.position.as_deref().filter(|_| kept).map(Position::parse_token) {
+    match wanted.position.as_deref().filter(|_| is_history_complete).map(Position::parse_token) {
         Some(Ok(position)) => {
             let seen = wanted.seen.iter().take(SEEN_ORIGINS);
             let seen = seen.filter_map(|id| id.parse::<MessageId>().ok());
             let seen = seen.map(|id| (id.origin, id.seq.next())).collect();
             let (position, missed) = core.replica().resume_point(topic, &position, Some(&seen));
             from = Some(position);
-            kept = missed.is_none();
+            is_history_complete = missed.is_none();
             gap = missed.filter(|_| !core.replica().is_member(session, topic));
         }
-        Some(Err(_)) => kept = false,
+        Some(Err(_)) => is_history_complete = false,
         None => {}
     }
-    let joined = mark_session(core, session, choice, now)
+    let joined = mark_channel_support(core, session, choice, now)
         .and_then(|()| Ok(Memberships::of(core, session).join(topic, choice, from, now)?));
     if let Err(error) = joined {
         // Topics that the session has left count until it has read them.
-        let has_left = core.replica().further_topics(session).len() + 2 < SessionState::MAX_TOPICS;
+        let has_room_soon =
+            core.replica().further_topics(session).len() + 2 < SessionState::MAX_TOPICS;
         let again = matches!(error, JoinError::NoRoom | JoinError::ShuttingDown)
-            || error == JoinError::TooManyTopics && has_left;
+            || error == JoinError::TooManyTopics && has_room_soon;
         return Err(Box::new(Outcome { again, ..*refusal(&error.to_string()) }));
     }
     if let Some(gap) = gap {
         Memberships::of(core, session).begin_with(gap);
     }
-    let member = core.replica().membership(session, topic).ok_or_else(client_moving)?;
+    let member = core.replica().membership(session, topic).ok_or_else(client_moving_refusal)?;
     outcome.position = Some(member.acknowledged.token());
-    outcome.kept = kept;
+    outcome.kept = is_history_complete;
     outcome.name = topic.starts_with(USERS).then(|| topic.to_string());
     Ok(())
 }
 
 /// Sets the attribute by which nodes know that a session's client understands channel notifications.
-fn mark_session(
+fn mark_channel_support(
     core: &mut Core,
     session: SessionId,
     choice: Choice,
     now: Instant,
 ) -> Result<(), JoinError> {
-    let known = core.replica().attributes(session).and_then(|all| all.get(ATTRIBUTE));
+    let current_value = core.replica().attributes(session).and_then(|all| all.get(ATTRIBUTE));
     let has_presence = choice.has(Choice::CHANNEL_WITH_PRESENCE);
-    if known.is_none_or(|known| has_presence && **known != *WITH_PRESENCE) {
+    if current_value.is_none_or(|current_value| has_presence && **current_value != *WITH_PRESENCE) {
         let value = if has_presence { WITH_PRESENCE } else { PLAIN };
         core.set_attribute(session, ATTRIBUTE, Some(value), now)?;
     }
@@ -397,7 +404,7 @@ fn mark_session(
 
 /// Returns an outcome with a planned page of history, which the delivering node fills in. A node that cannot do so
 /// delivers the outcome unchanged, and the client asks again.
-fn with_page(outcome: Outcome, topic: &TopicName, wanted: &Wanted) -> Outcome {
+fn with_history_page(outcome: Outcome, topic: &TopicName, wanted: &Wanted) -> Outcome {
     let error = wanted.before.is_some().then(|| "this node cannot show the page: ask again".into());
     let before = wanted.before.clone();
     let page = PlannedPage { topic: topic.clone(), at_most: wanted.history, before, outcome };
@@ -408,7 +415,7 @@ fn refusal(error: &str) -> JoinRefusal {
     Box::new(Outcome { error: Some(error.to_owned()), ..Outcome::default() })
 }
 
-fn of_denial(denial: &Denial) -> JoinRefusal {
+fn denial_to_join_refusal(denial: &Denial) -> JoinRefusal {
     let (again, renew) = (!denial.is_decision(), denial.is_about_credential());
     Box::new(Outcome { again, renew, ..Outcome::of_refusal(&denial.to_refusal()) })
 }
@@ -425,6 +432,6 @@ fn is_undecided(outcome: &Outcome) -> bool {
     outcome.again && outcome.error.is_none() && outcome.page.is_none()
 }
 
-fn client_moving() -> JoinRefusal {
+fn client_moving_refusal() -> JoinRefusal {
     Box::new(Outcome { again: true, ..*refusal("the client is moving to another node") })
 }

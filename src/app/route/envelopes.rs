@@ -93,8 +93,8 @@ impl BoundSession {
     ) -> Option<Result<(), Close>> {
         let is_fleeting = key.is_none() && matches!(call, Call::Message(_));
         let permit = match key {
-            Some(key) => self.admit_stored(topic, key).await?,
-            None => self.admit_unstored(topic).await,
+            Some(key) => self.admit_stored_push(topic, key).await?,
+            None => self.admit_unstored_call(topic).await,
         };
         let permit = match permit {
             Ok(permit) => permit,
@@ -113,13 +113,13 @@ impl BoundSession {
             Some(channel) => Some(channel.handle_channel_call(self, call).await),
             None => {
                 let reason = "no route handles pushes to this topic".into();
-                self.refuse_unroutable(&self.subject_in(topic), key, reason)
+                self.refuse_unroutable(&self.refused_client_in(topic), key, reason)
             }
         }
     }
 
     /// Asks the gate about a message that is not stored. The gate may reuse a cached decision.
-    async fn admit_unstored(&self, topic: &TopicName) -> Result<AccessPermit, Denial> {
+    async fn admit_unstored_call(&self, topic: &TopicName) -> Result<AccessPermit, Denial> {
         let (directory, requester) = (self.session.directory(), self.session.requester());
         let hub = &directory.hub;
         directory.check_is_channel(&requester, topic)?;
@@ -132,7 +132,7 @@ impl BoundSession {
     /// An acknowledged push must not be dropped lightly, so whether a refusal stands depends on the session's phase. If
     /// the credential of a connected client is refused, the client first gets time to renew it. For a client that is
     /// away, no refusal stands. For an ending session, a temporary refusal stands after `session_kept`.
-    async fn admit_stored(
+    async fn admit_stored_push(
         &self,
         topic: &TopicName,
         key: &PushKey,
@@ -145,7 +145,7 @@ impl BoundSession {
             return Some(Err(denial));
         }
         let mut give_up_at: Option<Instant> = None;
-        let mut renewed_by: Option<Instant> = None;
+        let mut renewal_deadline: Option<Instant> = None;
         for pause in GUARD_BACKOFF.pauses() {
             let context = hub.read(|core| self.check_context(core, topic, key))?;
             let answer = self.ask_gate(topic, context).await;
@@ -161,7 +161,9 @@ impl BoundSession {
             let is_decided = match context.phase {
                 Connected if denial.is_about_credential() => {
                     phase == Connected
-                        && *renewed_by.get_or_insert_with(|| self.ask_for_renewal(topic)) <= now
+                        && *renewal_deadline
+                            .get_or_insert_with(|| self.request_credential_renewal(topic))
+                            <= now
                 }
                 Connected => {
                     denial.is_decision()
@@ -210,22 +212,23 @@ impl BoundSession {
             let reason = "the client had not subscribed with the right to write, and is gone";
             return Err(Denial::new(RefusalCause::Authentication, reason));
         }
-        let is_remembered = directory.hub.gate().caches_permits()
+        let may_cache_permit = directory.hub.gate().caches_permits()
             && (context.phase, context.intent) == (SessionPhase::Connected, Intent::Member)
             && !lacks_request;
-        let asked = is_remembered.then(|| PermissionCheck::now(&requester));
+        let permission_check = may_cache_permit.then(|| PermissionCheck::now(&requester));
         let permit = directory.admit_to_channel(&requester, topic, context.intent).await?;
-        if let Some(asked) = asked
+        if let Some(permission_check) = permission_check
             && !directory.hub.gate().permit_lifetime(&permit).is_zero()
             && let Some(channel) = Self::admitted(directory, self.id(), &permit)
         {
-            self.permissions.keep(CachedPermission::new(channel, &permit, asked), clock::now());
+            self.permissions
+                .keep(CachedPermission::new(channel, &permit, permission_check), clock::now());
         }
         Ok(permit)
     }
 
     /// Asks the client to connect again, with its latest credential. Returns until when it has time for that.
-    fn ask_for_renewal(&self, topic: &TopicName) -> Instant {
+    fn request_credential_renewal(&self, topic: &TopicName) -> Instant {
         let outcome = Outcome { topic: topic.to_string(), renew: true, ..Outcome::default() };
         self.session.hub().with(|core, now| send_outcome(core, self.id(), outcome, now));
         clock::now() + RENEWAL_TIMEOUT
@@ -277,7 +280,7 @@ impl BoundSession {
     /// [`report_failure`](Self::report_failure) does not.
     fn report_denial(&self, topic: &TopicName, key: Option<&PushKey>, denial: &Denial) {
         if key.is_some() {
-            self.count_drop(&self.subject_in(topic), denial);
+            self.record_dropped_push(&self.refused_client_in(topic), denial);
         }
         // A call to an `App` gets its refusal as its answer, and only there.
         if matches!(key, Some(PushKey::Named(_)))
@@ -308,13 +311,13 @@ impl BoundSession {
         reason: String,
     ) -> Option<Result<(), Close>> {
         if key.is_some() {
-            self.count_drop(subject, &Denial::new(RefusalCause::Guard, reason.clone()));
+            self.record_dropped_push(subject, &Denial::new(RefusalCause::Guard, reason.clone()));
         }
         Some(Err(Refusal::new(reason).into()))
     }
 
     /// Records that no handler gets an acknowledged push.
-    fn count_drop(&self, subject: &RefusedClient, denial: &Denial) {
+    fn record_dropped_push(&self, subject: &RefusedClient, denial: &Denial) {
         let hub = self.session.hub();
         let is_client_notified = !hub.read(|core| core.is_ending(self.id()));
         hub.gate().refusals().record_dropped_push(subject, denial, is_client_notified);

@@ -49,7 +49,7 @@ impl ClusterLookup {
 
 impl BoundSession {
     /// Binds the built-in handler to a session, if its path is the topic of its own user.
-    pub(super) fn of_inbox(
+    pub(super) fn for_user_inbox(
         directory: &Arc<ClusterLookup>,
         id: SessionId,
         path: &str,

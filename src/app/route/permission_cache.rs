@@ -49,11 +49,11 @@ impl CachedPermissions {
     /// Caches a permission in place of the channel's earlier one. At the limit of channels, it is not kept.
     pub(super) fn keep(&self, permission: CachedPermission, now: Instant) {
         let topic = permission.channel.session.path();
-        let mut all = self.0.lock();
-        all.retain(|other| other.is_fresh(now) && other.channel.session.path() != topic);
-        if all.len() < SessionState::MAX_TOPICS {
-            all.reserve_exact(1);
-            all.push(Arc::new(permission));
+        let mut permissions = self.0.lock();
+        permissions.retain(|other| other.is_fresh(now) && other.channel.session.path() != topic);
+        if permissions.len() < SessionState::MAX_TOPICS {
+            permissions.reserve_exact(1);
+            permissions.push(Arc::new(permission));
         }
     }
 

@@ -31,7 +31,7 @@ struct StartedPush {
 enum NextPush {
     Started(StartedPush),
     /// The session's pushes have just begun to wait for another node.
-    NewlyHeld,
+    WaitsForOtherNode,
     /// No push may begin here now.
     Nothing,
 }
@@ -43,15 +43,15 @@ impl BoundSession {
     /// it.
     pub(super) async fn push(&self) -> Result<(), Close> {
         let hub = self.session.hub();
-        if self.has_left_push.load(Ordering::Relaxed) {
+        if self.has_handed_over_push.load(Ordering::Relaxed) {
             return Ok(());
         }
         let _running = hub.begin_run();
-        self.ready_for_message().await?;
+        self.ensure_ready_called().await?;
         match &hub.with(|core, now| self.begin_next_push(core, now)) {
             NextPush::Started(push) => self.run(push).await,
-            NextPush::NewlyHeld => {
-                self.keep_request();
+            NextPush::WaitsForOtherNode => {
+                self.retain_http_request();
                 Ok(())
             }
             NextPush::Nothing => Ok(()),
@@ -76,19 +76,19 @@ impl BoundSession {
         }
     }
 
-    /// Marks the session's next push as running and returns it, if one may run on this node now. Returns `NewlyHeld`
-    /// the first time that a push is found which must still wait.
+    /// Marks the session's next push as running and returns it, if one may run on this node now. Returns
+    /// `WaitsForOtherNode` the first time that a push is found which must still wait.
     fn begin_next_push(&self, core: &mut Core, now: Instant) -> NextPush {
         let id = self.id();
         let was_held = PushScheduler::has_held_push(core, id);
         let Some((key, message)) = core.begin_push(id, now) else {
             let is_newly_held = !was_held && PushScheduler::has_held_push(core, id);
-            return if is_newly_held { NextPush::NewlyHeld } else { NextPush::Nothing };
+            return if is_newly_held { NextPush::WaitsForOtherNode } else { NextPush::Nothing };
         };
         let facts = core.replica().open_push(id, &key).map(|push| push.facts).unwrap_or_default();
         let may_skip_gate = self.session.hub().gate().caches_permits()
             && Envelope::topic_of(&message)
-                .or_else(|| self.own_channel())
+                .or_else(|| self.own_path_as_channel())
                 .is_some_and(|topic| Memberships::is_connected_writer(core, id, topic));
         NextPush::Started(StartedPush { key, message, facts, at: now, may_skip_gate })
     }
@@ -119,7 +119,7 @@ impl BoundSession {
                 return result;
             };
             // If the other nodes took this node for dead during the pause, one of them has handled the push.
-            if !self.try_pause(&result, pause).await
+            if !self.try_wait_before_retry(&result, pause).await
                 || !hub.read(|core| core.replica().is_open_push(id, key))
             {
                 break;
@@ -127,7 +127,7 @@ impl BoundSession {
         }
         hub.with(|core, now| PushScheduler::of(core, id).resign(key, now));
         // A node that shuts down would begin the same push again, without any pause.
-        self.has_left_push
+        self.has_handed_over_push
             .store(self.session.directory().clients.is_cancelled(), Ordering::Relaxed);
         Ok(())
     }
@@ -184,18 +184,22 @@ impl BoundSession {
         let (topic, message) = if Envelope::is_one(&push.message) {
             Envelope::push_of(&push.message)?
         } else {
-            (self.own_channel()?, push.message.clone())
+            (self.own_path_as_channel()?, push.message.clone())
         };
         Some((self.permissions.find(topic, push.at)?, message))
     }
 
     /// Returns the session's path, if that is a channel of an `App`.
-    fn own_channel(&self) -> Option<&str> {
+    fn own_path_as_channel(&self) -> Option<&str> {
         self.is_channel.then(|| self.session.path().as_str())
     }
 
     /// Waits before a handler's next run. Returns false if the node shuts down first.
-    pub(super) async fn try_pause(&self, result: &Result<(), Close>, pause: Duration) -> bool {
+    pub(super) async fn try_wait_before_retry(
+        &self,
+        result: &Result<(), Close>,
+        pause: Duration,
+    ) -> bool {
         let cause = result.as_ref().err().and_then(|close| close.failure.as_deref());
         debug!(cause, ?pause, "handler asks for another run");
         let clients = &self.session.directory().clients;
@@ -205,7 +209,7 @@ impl BoundSession {
 
     /// Keeps the client's latest HTTP request in memory while its pushes wait, by holding the mailbox that keeps it.
     /// The client may leave meanwhile, and guards need that request.
-    pub(super) fn keep_request(&self) {
+    pub(super) fn retain_http_request(&self) {
         let (id, directory) = (self.id(), Arc::clone(self.session.directory()));
         let Some(mailbox) = directory.requesters.mailbox(id) else { return };
         self.session.spawn(Span::current(), async move {

@@ -92,29 +92,29 @@ impl ClusterLookup {
     ) -> Option<BoxFuture<'static, ()>> {
         let held: Vec<_> = self.hub.with(|core, now| {
             let held = Memberships::held(core, key).cloned().collect();
-            adopt_unrecorded(core, self.hub.gate(), session, now); // The core reports these by itself.
+            add_missing_channel_records(core, self.hub.gate(), session, now); // The core reports the added channels.
             held
         });
         if held.is_empty() {
             return None;
         }
-        let (asking, mut asked) = mpsc::channel::<()>(1);
+        let (pending_sender, mut first_answers) = mpsc::channel::<()>(1);
         for topic in held {
-            self.spawn_reauthorization(session, topic, Some(asking.clone()));
+            self.spawn_reauthorization(session, topic, Some(pending_sender.clone()));
         }
         Some(Box::pin(async move {
-            let _ = tokio::time::timeout(FIRST_ROUND_TIMEOUT, asked.recv()).await;
+            let _ = tokio::time::timeout(FIRST_ROUND_TIMEOUT, first_answers.recv()).await;
         }))
     }
 
     /// Starts a task that asks the gate whether a session may still read a topic whose delivery is held back. The task
-    /// retries until the gate decides, or the connection ends. It drops `first` after the first answer, which signals
-    /// that answer to a waiting caller.
+    /// retries until the gate decides, or the connection ends. It drops `first_answer_signal` after the first answer,
+    /// which signals that answer to a waiting caller.
     pub(super) fn spawn_reauthorization(
         self: &Arc<Self>,
         session: SessionId,
         topic: TopicName,
-        mut first: Option<mpsc::Sender<()>>,
+        mut first_answer_signal: Option<mpsc::Sender<()>>,
     ) {
         let Some(key) = self.hub.read(|core| core.attachment_of(session)) else { return };
         let directory = Arc::clone(self);
@@ -124,7 +124,7 @@ impl ClusterLookup {
                     if directory.try_reauthorize(session, key, &topic).await {
                         return;
                     }
-                    first.take();
+                    first_answer_signal.take();
                     tokio::time::sleep(pause).await;
                 }
             };
@@ -159,10 +159,10 @@ impl ClusterLookup {
         } else {
             self.hub.gate().admit(&self.hub, self, &requester, topic, intent).await.map(drop)
         };
-        if !is_alike(&requester, &client.requester()) {
+        if !has_same_user_and_claims(&requester, &client.requester()) {
             return false;
         }
-        let is_shown = self.hub.with(|core, now| match answer {
+        let shows_presence = self.hub.with(|core, now| match answer {
             Ok(()) => {
                 Memberships::of(core, session).agree(key, topic);
                 let choice = core.replica().choice(session, topic);
@@ -179,16 +179,22 @@ impl ClusterLookup {
             }
             Err(_) => None,
         });
-        if let Some(sharing) = self.presence_sharing(topic).filter(|_| is_shown == Some(true)) {
+        if let Some(sharing) = self.presence_sharing(topic).filter(|_| shows_presence == Some(true))
+        {
             server::presence::start_channel_presence(&self.hub, key, topic, sharing);
         }
-        is_shown.is_some()
+        shows_presence.is_some()
     }
 }
 
 /// Adds the missing channel records of a session that joined on a node of version `784da0be`. That version wrote none.
 /// It treated each guarded topic as a channel if the session had the channel attribute.
-pub(super) fn adopt_unrecorded(core: &mut Core, gate: &Gate, session: SessionId, now: Instant) {
+pub(super) fn add_missing_channel_records(
+    core: &mut Core,
+    gate: &Gate,
+    session: SessionId,
+    now: Instant,
+) {
     let replica = core.replica();
     let Some(kind) = replica.attributes(session).and_then(|all| all.get(ATTRIBUTE)) else { return };
     let choice =
@@ -205,7 +211,7 @@ pub(super) fn adopt_unrecorded(core: &mut Core, gate: &Gate, session: SessionId,
     }
 }
 
-fn is_alike(one: &Requester, other: &Requester) -> bool {
+fn has_same_user_and_claims(one: &Requester, other: &Requester) -> bool {
     Principal::are_alike(one.holder().principal.as_ref(), other.holder().principal.as_ref())
 }
 
@@ -239,15 +245,16 @@ impl LatestRequests {
     ) -> UserClaims {
         let mailbox = Arc::downgrade(mailbox);
         let lasting = server::lasting(requester, true);
-        let mut all = self.0.lock();
-        let deferred_refusals = all
+        let mut by_session = self.0.lock();
+        let deferred_refusals = by_session
             .get_mut(&session)
-            .map(|before| std::mem::take(&mut before.deferred_refusals))
+            .map(|previous| std::mem::take(&mut previous.deferred_refusals))
             .unwrap_or_default();
         let latest =
             LatestRequest { mailbox, requester: lasting, at: clock::now(), deferred_refusals };
-        let before = all.insert(session, Box::new(latest));
-        let has_changed = before.is_some_and(|before| !is_alike(&before.requester, requester));
+        let previous = by_session.insert(session, Box::new(latest));
+        let has_changed = previous
+            .is_some_and(|previous| !has_same_user_and_claims(&previous.requester, requester));
         if has_changed { UserClaims::Changed } else { UserClaims::Unchanged }
     }
 
@@ -275,8 +282,8 @@ impl LatestRequests {
         session: SessionId,
         topic: &TopicName,
     ) -> Option<PushKey> {
-        let mut all = self.0.lock();
-        let deferred_refusals = &mut all.get_mut(&session)?.deferred_refusals;
+        let mut by_session = self.0.lock();
+        let deferred_refusals = &mut by_session.get_mut(&session)?.deferred_refusals;
         Some(
             deferred_refusals
                 .swap_remove(deferred_refusals.iter().position(|(deferred, _)| deferred == topic)?)

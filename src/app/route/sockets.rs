@@ -82,7 +82,7 @@ impl BoundHandler<SocketCall> for BoundSocket {
             }
             let is_opening = matches!(call, SocketCall::Opened(_));
             self.directory
-                .charging_topics(self.bucket_owner, self.handler.call(&self.socket, call))
+                .run_charging_new_topics(self.bucket_owner, self.handler.call(&self.socket, call))
                 .await?;
             if is_opening {
                 self.broadcasts.start(self.socket.clone(), &self.directory.clients);

@@ -41,11 +41,11 @@ impl Route {
 /// A route for sessions. Its handler can be replaced while the node runs.
 pub(crate) struct SessionRoute {
     pub(super) template: Arc<str>,
-    current: RwLock<NamedHandler>,
+    current_handler: RwLock<NamedHandler>,
     /// Rate-limits the warning that the handler has ended a session with an error.
-    pub(super) ended: WarningLimiter,
+    pub(super) close_warnings: WarningLimiter,
     /// Rate-limits the warning that the handler could not handle a message.
-    pub(super) failed: WarningLimiter,
+    pub(super) failure_warnings: WarningLimiter,
     /// Ensures that the hint about sessions that join no topic is logged once per route.
     no_topics_logged: Once,
     /// What the route's clients see of each other. Unset if presence is not shared.
@@ -62,9 +62,9 @@ impl SessionRoute {
     pub(super) fn new(template: &str, handler: Arc<dyn AnyHandler>) -> Self {
         Self {
             template: template.into(),
-            current: RwLock::new(NamedHandler { name: template.to_owned(), handler }),
-            ended: WarningLimiter::default(),
-            failed: WarningLimiter::default(),
+            current_handler: RwLock::new(NamedHandler { name: template.to_owned(), handler }),
+            close_warnings: WarningLimiter::default(),
+            failure_warnings: WarningLimiter::default(),
             no_topics_logged: Once::new(),
             presence_sharing: OnceLock::new(),
         }
@@ -81,7 +81,7 @@ impl SessionRoute {
 
     /// Returns the route's current handler.
     pub(crate) fn handler(&self) -> Arc<dyn AnyHandler> {
-        Arc::clone(&self.current.read().handler)
+        Arc::clone(&self.current_handler.read().handler)
     }
 }
 
@@ -127,7 +127,7 @@ impl RouteTable {
             return Err(SwapError::NoRoute);
         };
         let handler = self.handlers.get(name).ok_or(SwapError::NoHandler)?;
-        *route.current.write() =
+        *route.current_handler.write() =
             NamedHandler { name: name.to_owned(), handler: Arc::clone(handler) };
         Ok(())
     }
@@ -162,7 +162,7 @@ impl RouteTable {
     pub(crate) fn routes(&self) -> Vec<RouteInfo> {
         let routes = self.templates.iter().map(|(template, route)| {
             let handler = match route {
-                Route::Sessions(route) => Some(route.current.read().name.clone()),
+                Route::Sessions(route) => Some(route.current_handler.read().name.clone()),
                 Route::WebSockets(..) => None,
             };
             RouteInfo { template: template.clone(), handler }

@@ -44,78 +44,81 @@ impl ClusterLookup {
     /// Checks the version of a topic's shared state periodically, to find changes that nobody has published. Ends once
     /// the topic has no clients here.
     ///
-    /// Publishes the version if it is new, and a reset if it is lower than one that was published or `served` to a
+    /// Publishes the version if it is new, and a reset if it is lower than one that was published or served to a
     /// client. If the application refuses every reader, invalidates the state.
-    async fn check_versions(self: &Arc<Self>, name: &TopicName, every: Duration) {
+    async fn check_versions(self: &Arc<Self>, name: &TopicName, interval: Duration) {
         let Ok(topic) = ClusterHandle::new(Arc::clone(self)).topic(name) else { return };
-        let mut announced = None;
-        let mut served = 0;
-        let mut failed_for = None;
+        let mut last_announced = None;
+        let mut highest_served = 0;
+        let mut last_failed_reader = None;
         loop {
-            tokio::time::sleep(every).await;
-            let is_read = self.hub.read(|core| next_reader(core, name, None)).is_some();
+            tokio::time::sleep(interval).await;
+            let has_reader = self.hub.read(|core| next_reader(core, name, None)).is_some();
             {
                 let mut watched = self.hub.gate().states.watched.lock();
                 let activity = watched.entry(name.clone()).or_default();
-                if !take(&mut activity.has_new_client) && !is_read {
+                if !take(&mut activity.has_new_client) && !has_reader {
                     watched.remove(name);
                     return;
                 }
                 if activity.is_unversioned {
                     continue;
                 }
-                served = take(&mut activity.served).max(served);
+                highest_served = take(&mut activity.served).max(highest_served);
             }
             let published = || self.hub.read(|core| published_version(core, name));
-            let highest_known = served.max(published());
-            let Some(checked) = self.version_of(name, every, &mut failed_for).await else {
+            let highest_known = highest_served.max(published());
+            let Some(checked) =
+                self.load_version_as_reader(name, interval, &mut last_failed_reader).await
+            else {
                 continue;
             };
             let publish_result = match checked {
                 VersionCheck::Version(version) if version < highest_known => {
                     topic.publish_reset(version).await
                 }
-                _ if Some(checked) == announced => continue,
+                _ if Some(checked) == last_announced => continue,
                 VersionCheck::Refused => topic.invalidate().await,
                 // The later change shows clients what they lack.
                 VersionCheck::Version(version) if version < published() => {
-                    announced = None;
+                    last_announced = None;
                     continue;
                 }
                 VersionCheck::Version(version) => topic.publish_version(version).await,
             };
             if publish_result.is_ok() {
-                announced = Some(checked);
-                served = 0;
+                last_announced = Some(checked);
+                highest_served = 0;
             }
         }
     }
 
     /// Loads the version on behalf of one of the topic's readers. If the application refuses a reader, tries the next.
-    /// `failed_for` holds the last reader that failed, so that the next check continues after it.
+    /// `last_failed_reader` holds the last reader that failed, so that the next check continues after it.
     ///
     /// Returns `Refused` if the application has refused all readers that were tried. Returns `None` if no reader could
     /// be tried, the load failed temporarily, or the state has no version.
-    async fn version_of(
+    async fn load_version_as_reader(
         &self,
         topic: &TopicName,
-        every: Duration,
-        failed_for: &mut Option<SessionId>,
+        interval: Duration,
+        last_failed_reader: &mut Option<SessionId>,
     ) -> Option<VersionCheck> {
         let mut tried = Vec::new();
         let mut checked = None;
         while tried.len() < MAX_REFUSED
-            && let Some(reader) = self.hub.read(|core| next_reader(core, topic, *failed_for))
+            && let Some(reader) =
+                self.hub.read(|core| next_reader(core, topic, *last_failed_reader))
             && !tried.contains(&reader)
         {
             tried.push(reader);
-            let before = failed_for.replace(reader);
+            let before = last_failed_reader.replace(reader);
             let Some((requester, _)) = self.requesters.latest(reader) else { continue };
             let loading =
                 ClientLoader { hub: &self.hub, requester: &requester, topic, allowed: None };
-            match loading.version(every).await {
+            match loading.version(interval).await {
                 Ok(version) => {
-                    *failed_for = before;
+                    *last_failed_reader = before;
                     return version.map(VersionCheck::Version);
                 }
                 Err(denial) if denial.is_final() => checked = Some(VersionCheck::Refused),

@@ -62,7 +62,7 @@ pub(super) enum WriterNotice {
     Gone,
 }
 
-pub(super) fn writer_gone() -> StreamEnd {
+pub(super) fn writer_gone_failure() -> StreamEnd {
     StreamEnd::Failed("the writer's node is gone".to_owned())
 }
 
@@ -78,7 +78,7 @@ impl StreamEntry {
 
     /// Parses a message of a text stream, but leaves its parts of text out, which saves reading them. Returns `None`
     /// for a message that something else has published to the topic.
-    pub(super) fn outline_of(message: &Message) -> Option<Self> {
+    pub(super) fn parse_without_parts(message: &Message) -> Option<Self> {
         let fields = message.as_text()?.strip_prefix(r#"{"run":"#);
         match fields.and_then(|fields| fields.split_once(',')) {
             Some((run, rest)) if rest.starts_with(r#""parts":"#) => {
@@ -122,18 +122,21 @@ impl StreamRun {
         Self::up_to(u64::MAX, topic)
     }
 
-    /// Finds the latest run of a text stream whose number is at most `highest`, by reading the topic's history
+    /// Finds the latest run of a text stream whose number is at most `max_run_number`, by reading the topic's history
     /// backwards to the run's start. A run is one writing of the stream, from a start to its end. `None` if no such run
     /// is kept.
-    pub(super) fn up_to(highest: u64, topic: &Topic) -> Option<Self> {
+    pub(super) fn up_to(max_run_number: u64, topic: &Topic) -> Option<Self> {
         let mut page = topic.history(None, PAGE_ENTRIES);
         let end = page.end.clone();
         let mut run = Self { end, ..Self::default() };
         loop {
-            for StreamEntry { run: number, step, ends_itself, .. } in
-                page.messages.iter().rev().filter_map(|kept| StreamEntry::outline_of(&kept.message))
+            for StreamEntry { run: number, step, ends_itself, .. } in page
+                .messages
+                .iter()
+                .rev()
+                .filter_map(|kept| StreamEntry::parse_without_parts(&kept.message))
             {
-                if number > highest || matches!(step, EntryKind::Notice(_)) {
+                if number > max_run_number || matches!(step, EntryKind::Notice(_)) {
                     continue;
                 }
                 if number > run.number {

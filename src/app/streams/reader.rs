@@ -9,7 +9,9 @@ use serde_json::Value;
 
 use super::{
     TextStream,
-    entry::{Backlog, EntryKind, StreamEnd, StreamEntry, StreamRun, WriterNotice, writer_gone},
+    entry::{
+        Backlog, EntryKind, StreamEnd, StreamEntry, StreamRun, WriterNotice, writer_gone_failure,
+    },
 };
 use crate::{
     app::{
@@ -63,14 +65,14 @@ pub struct StreamReader {
 #[derive(Debug, Default)]
 struct RunDecoder {
     run: u64,
-    /// How many parts the reader has, including those in `ready`.
+    /// How many parts the reader has, including those in `decoded_pieces`.
     parts: usize,
-    ready: VecDeque<Piece>,
+    decoded_pieces: VecDeque<Piece>,
     has_ended: bool,
     /// See [`StreamEntry::ends_itself`].
     ends_itself: bool,
     /// True if some reader has published [`WriterNotice::Gone`].
-    is_given_up: bool,
+    has_gone_notice: bool,
 }
 
 /// Watches the node of a stream's writer.
@@ -133,14 +135,14 @@ impl TextStream {
         }
         let _ =
             tokio::time::timeout(CATCH_UP_TIMEOUT, hub.until_reported(Core::is_caught_up)).await;
-        let mut news = self.topic.subscribe(StartAt::Now);
+        let mut new_entries = self.topic.subscribe(StartAt::Now);
         let now = clock::now();
         let until = hub.read(|core| core.view().stale_until(now)).unwrap_or(now) + NEWS_TIMEOUT;
         loop {
             if let Some(run) = StreamRun::latest(&self.topic).filter(&is_expected) {
                 return Some(run);
             }
-            tokio::time::timeout_at(until.into(), news.next()).await.ok()??;
+            tokio::time::timeout_at(until.into(), new_entries.next()).await.ok()??;
         }
     }
 
@@ -207,25 +209,25 @@ impl StreamReader {
                     }
                 }
                 () = self.writer.until_gone() => {
-                    self.decoder.end(writer_gone());
-                    if !self.decoder.is_given_up {
+                    self.decoder.end(writer_gone_failure());
+                    if !self.decoder.has_gone_notice {
                         let notice = StreamEntry::new(self.decoder.run, EntryKind::Notice(WriterNotice::Gone));
                         let _ = notice.publish(&self.topic); // This node may be shutting down.
                     }
                 }
             }
         }
-        self.decoder.ready.pop_front()
+        self.decoder.decoded_pieces.pop_front()
     }
 
     /// Takes the next piece of the text stream if it is a text and available without waiting. Otherwise leaves it
     /// queued.
     pub(super) fn take_text(&mut self) -> Option<String> {
         self.is_ready();
-        match self.decoder.ready.pop_front()? {
+        match self.decoder.decoded_pieces.pop_front()? {
             Piece::Event(StreamEvent::Part(text)) => Some(text),
             other => {
-                self.decoder.ready.push_front(other);
+                self.decoder.decoded_pieces.push_front(other);
                 None
             }
         }
@@ -234,17 +236,17 @@ impl StreamReader {
     /// Decodes entries from the history until a piece of the text stream is available, and returns whether one is. If
     /// the start of the stream is no longer kept, the stream fails at the end of the history.
     pub(super) fn is_ready(&mut self) -> bool {
-        while self.decoder.ready.is_empty()
+        while self.decoder.decoded_pieces.is_empty()
             && !self.decoder.has_ended
             && let Some(backlog) = &mut self.backlog
         {
             match backlog.next() {
                 Some(entry) => self.decoder.handle(entry),
-                None if self.writer.id.is_none() => self.decoder.end(not_kept()),
+                None if self.writer.id.is_none() => self.decoder.end(not_kept_failure()),
                 None => self.backlog = None,
             }
         }
-        !self.decoder.ready.is_empty()
+        !self.decoder.decoded_pieces.is_empty()
     }
 }
 
@@ -256,14 +258,16 @@ impl RunDecoder {
             _ if run > self.run && self.ends_itself => {}
             _ if run > self.run => self.end(StreamEnd::Stopped),
             EntryKind::Start(_) | EntryKind::Notice(WriterNotice::Stop) => {}
-            EntryKind::Notice(WriterNotice::Gone) => self.is_given_up = true,
-            EntryKind::Parts(first, _) if first > self.parts => self.end(not_kept()),
+            EntryKind::Notice(WriterNotice::Gone) => self.has_gone_notice = true,
+            EntryKind::Parts(first, _) if first > self.parts => self.end(not_kept_failure()),
             EntryKind::Parts(first, parts) => {
                 for (at, part) in parts.into_iter().enumerate().skip(self.parts - first) {
-                    self.ready.push_back(match json.iter_mut().find(|(place, _)| *place == at) {
-                        Some((_, value)) => Piece::Json(value.take()),
-                        None => Piece::Event(StreamEvent::Part(part)),
-                    });
+                    self.decoded_pieces.push_back(
+                        match json.iter_mut().find(|(place, _)| *place == at) {
+                            Some((_, value)) => Piece::Json(value.take()),
+                            None => Piece::Event(StreamEvent::Part(part)),
+                        },
+                    );
                     self.parts += 1;
                 }
             }
@@ -273,12 +277,12 @@ impl RunDecoder {
 
     fn end(&mut self, end: StreamEnd) {
         if !std::mem::replace(&mut self.has_ended, true) {
-            self.ready.push_back(Piece::Event(StreamEvent::End(end)));
+            self.decoded_pieces.push_back(Piece::Event(StreamEvent::End(end)));
         }
     }
 }
 
-fn not_kept() -> StreamEnd {
+fn not_kept_failure() -> StreamEnd {
     StreamEnd::Failed("a part of the stream is no longer kept".to_owned())
 }
 
@@ -316,7 +320,7 @@ mod tests {
             decoder.handle(StreamEntry::new(run, step));
         }
         let event = |piece| if let Piece::Event(event) = piece { Some(event) } else { None };
-        decoder.ready.into_iter().filter_map(event).collect()
+        decoder.decoded_pieces.into_iter().filter_map(event).collect()
     }
 
     fn parts(first: usize, letters: &str) -> EntryKind {
@@ -342,7 +346,7 @@ mod tests {
 
     #[test]
     fn a_missing_part_or_a_later_run_ends_the_reader() {
-        assert_eq!(events(0, vec![(5, parts(1, "b"))]), [StreamEvent::End(not_kept())]);
+        assert_eq!(events(0, vec![(5, parts(1, "b"))]), [StreamEvent::End(not_kept_failure())]);
         assert_eq!(events(0, vec![(6, parts(0, "a"))]), [StreamEvent::End(StreamEnd::Stopped)]);
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{
     STREAMS, StreamEnd,
-    entry::{EntryKind, StreamEntry, writer_gone},
+    entry::{EntryKind, StreamEntry, writer_gone_failure},
 };
 use crate::{app::reports::StreamReport, id::NodeId, proto};
 
@@ -27,7 +27,8 @@ impl KeptRun {
     pub(crate) fn latest(log: Vec<Arc<proto::Entry>>) -> Option<Self> {
         let mut latest = Self { number: 0, messages: Vec::new(), end: None };
         for kept in log {
-            let Some(StreamEntry { run, step, .. }) = StreamEntry::outline_of(kept.message())
+            let Some(StreamEntry { run, step, .. }) =
+                StreamEntry::parse_without_parts(kept.message())
             else {
                 continue;
             };
@@ -52,7 +53,7 @@ impl KeptRun {
     pub(crate) fn report(&self, is_alive: impl Fn(NodeId) -> bool) -> StreamReport {
         let first = &self.messages[0];
         let writer = first.id().origin;
-        let end = self.end.clone().or_else(|| (!is_alive(writer)).then(writer_gone));
+        let end = self.end.clone().or_else(|| (!is_alive(writer)).then(writer_gone_failure));
         let (state, reason) = match end {
             None => ("running", None),
             Some(StreamEnd::Finished) => ("finished", None),

@@ -63,7 +63,7 @@ impl TextStream {
             reader,
             ResponseTexts {
                 start: format!("retry: 500\nid: {run}.{parts}\n\n"),
-                alive: "event: alive\ndata: \"\"\n\n",
+                keep_alive: "event: alive\ndata: \"\"\n\n",
                 on_shutdown: String::new(),
             },
             move |piece, _| {
@@ -106,7 +106,7 @@ impl TextStream {
         // Behind a proxy that speaks HTTP/1.0, a body that breaks looks like one that ends.
         let on_shutdown = chunk(&json!({ "type": "error", "errorText": SHUTTING_DOWN }));
         let mut message = AiMessage::default();
-        let texts = ResponseTexts { start, alive: ":\n\n", on_shutdown };
+        let texts = ResponseTexts { start, keep_alive: ":\n\n", on_shutdown };
         let mut response =
             respond(reader, texts, move |piece, reader| message.encode(joined(piece, reader)));
         let version = HeaderName::from_static("x-vercel-ai-ui-message-stream");
@@ -130,19 +130,24 @@ fn joined(piece: Piece, reader: &mut StreamReader) -> Piece {
 #[derive(Default)]
 struct AiMessage {
     /// How many texts have ended. A part of JSON ends one.
-    texts: usize,
-    is_in_text: bool,
+    ended_text_blocks: usize,
+    is_text_block_open: bool,
 }
 
 impl AiMessage {
     /// Encodes one piece of a text stream as events of the AI SDK's protocol. Adds a `text-start` or `text-end` event
-    /// where a series of text parts begins or ends. `self.texts` counts those series, so that each has its own id.
+    /// where a series of text parts begins or ends. `self.ended_text_blocks` counts those series, so that each has its
+    /// own id.
     fn encode(&mut self, piece: Piece) -> String {
-        let id = if self.texts == 0 { "text".to_owned() } else { format!("text-{}", self.texts) };
+        let id = if self.ended_text_blocks == 0 {
+            "text".to_owned()
+        } else {
+            format!("text-{}", self.ended_text_blocks)
+        };
         let is_text = matches!(piece, Piece::Event(StreamEvent::Part(_)));
         let mut text = String::new();
-        if mem::replace(&mut self.is_in_text, is_text) != is_text {
-            self.texts += usize::from(!is_text);
+        if mem::replace(&mut self.is_text_block_open, is_text) != is_text {
+            self.ended_text_blocks += usize::from(!is_text);
             text = chunk(
                 &json!({ "type": if is_text { "text-start" } else { "text-end" }, "id": id }),
             );
@@ -176,7 +181,7 @@ fn chunk(json: &Value) -> String {
 struct ResponseTexts {
     start: String,
     /// Comes after each silence of [`KEEP_ALIVE`].
-    alive: &'static str,
+    keep_alive: &'static str,
     /// Comes if the node shuts down before the end. The body then fails.
     on_shutdown: String,
 }
@@ -184,7 +189,7 @@ struct ResponseTexts {
 /// Returns an event stream of each piece as `encode` writes it.
 fn respond(
     reader: StreamReader,
-    ResponseTexts { start, alive, on_shutdown }: ResponseTexts,
+    ResponseTexts { start, keep_alive: alive, on_shutdown }: ResponseTexts,
     encode: impl FnMut(Piece, &mut StreamReader) -> String + Send + 'static,
 ) -> Response<StreamBody> {
     let writes =

@@ -13,7 +13,7 @@ use tracing::Span;
 
 use super::{
     StreamEvent, TextStream,
-    entry::{EntryKind, StreamEnd, StreamEntry, StreamRun, WriterNotice, writer_gone},
+    entry::{EntryKind, StreamEnd, StreamEntry, StreamRun, WriterNotice, writer_gone_failure},
 };
 use crate::{
     app::{
@@ -108,26 +108,26 @@ impl TextStream {
         if self.is_about_to_stop() {
             return Err(PublishError::ShuttingDown);
         }
-        let last = StreamRun::latest(&self.topic).map_or(0, |run| run.number);
-        let today = clock::calendar().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let run = run_after(last, hub.id(), today);
+        let previous_run = StreamRun::latest(&self.topic).map_or(0, |run| run.number);
+        let since_epoch = clock::calendar().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let run = next_run_number(previous_run, hub.id(), since_epoch);
         let others = self.topic.subscribe(StartAt::Now);
         let (id, _) =
             StreamEntry::new(run, EntryKind::Start(hub.id().to_string())).publish(&self.topic)?;
-        let (commands, taken) = mpsc::channel(WAITING_PARTS);
+        let (commands, command_receiver) = mpsc::channel(WAITING_PARTS);
         let (end, ended) = watch::channel(None);
         let task = WriterTask {
             topic: self.topic.clone(),
             members: self.cluster.members(),
             run,
-            parts: 0,
-            messages: 0,
-            bytes: 0,
+            published_parts: 0,
+            published_messages: 0,
+            published_bytes: 0,
         };
-        let counted = hub.count_writer();
+        let writer_count_guard = hub.count_writer();
         hub.tasks().spawn(Span::current(), async move {
-            end.send_replace(Some(task.run(taken, others).await));
-            drop(counted);
+            end.send_replace(Some(task.run(command_receiver, others).await));
+            drop(writer_count_guard);
         });
         // Otherwise a reader on another node could take the run before for the latest.
         let receipt = Receipt::new(id, Arc::clone(hub));
@@ -214,7 +214,7 @@ impl TextStream {
 
 /// Returns the number for a run that `node` starts. Two runs with one number would be read as one text, so nodes
 /// whose clocks are behind the `last` run must not all pick the next number.
-fn run_after(last: u64, node: NodeId, since_1970: Duration) -> u64 {
+fn next_run_number(last: u64, node: NodeId, since_1970: Duration) -> u64 {
     let micros = since_1970.as_micros() as u64;
     let step = 1 + node.to_bits().wrapping_add(micros) % RUN_SPREAD;
     last.saturating_add(step).max(micros)
@@ -337,49 +337,49 @@ struct WriterTask {
     members: Members,
     run: u64,
     /// How much was published.
-    parts: usize,
-    messages: u32,
-    bytes: usize,
+    published_parts: usize,
+    published_messages: u32,
+    published_bytes: usize,
 }
 
 impl WriterTask {
     /// Publishes the writer's parts in batches until the text stream ends, then publishes that end and returns it.
-    /// Batches become rarer as the stream grows. `others` receives all entries of the stream, and so shows whether
-    /// somebody has stopped or restarted it.
+    /// Batches become rarer as the stream grows. `stream_entries` receives all entries of the stream, and so shows
+    /// whether somebody has stopped or restarted it.
     ///
     /// After a pause of the process, first waits for the peers, because the stream may have been ended meanwhile.
     async fn run(
         mut self,
         mut commands: mpsc::Receiver<WriterCommand>,
-        mut others: Subscription,
+        mut stream_entries: Subscription,
     ) -> StreamEnd {
-        let mut due = clock::now();
+        let mut next_batch_at = clock::now();
         let mut peers = 0;
         let end = loop {
             let awake_at = clock::now();
             let was_paused = || clock::now() > awake_at + PAUSED_FROM;
             peers = self.members.current().members().len().saturating_sub(1).max(peers);
             let next = async {
-                tokio::time::sleep_until(due.into()).await;
+                tokio::time::sleep_until(next_batch_at.into()).await;
                 commands.recv().await
             };
-            let first = tokio::select! {
+            let first_command = tokio::select! {
                 biased;
-                end = ended_elsewhere(self.run, &mut others, was_paused) => break end,
+                end = ended_elsewhere(self.run, &mut stream_entries, was_paused) => break end,
                 command = tokio::time::timeout(AWAKE_EVERY, next) => command,
             };
             if was_paused() && peers > 0 {
                 tokio::select! {
                     biased;
-                    end = ended_elsewhere(self.run, &mut others, || true) => break end,
+                    end = ended_elsewhere(self.run, &mut stream_entries, || true) => break end,
                     () = self.wait_for_peers(peers) => {}
                 }
             }
-            let Ok(first) = first else { continue };
-            if let Some(end) = self.publish(first, &mut commands) {
+            let Ok(first_command) = first_command else { continue };
+            if let Some(end) = self.publish(first_command, &mut commands) {
                 break end;
             }
-            due = clock::now() + BATCH_FOR + SLOWER_EACH * self.messages;
+            next_batch_at = clock::now() + BATCH_FOR + SLOWER_EACH * self.published_messages;
         };
         let entry = StreamEntry::new(self.run, EntryKind::End(end.clone()));
         let end = entry.publish(&self.topic).map_or_else(|_| shutting_down(), |_| end);
@@ -396,13 +396,13 @@ impl WriterTask {
     /// Publishes an empty entry as a probe. Waits until `peers` other nodes have stored it and this node has caught up
     /// with them, at most for `ANSWER_TIMEOUT`.
     async fn wait_for_peers(&self, peers: usize) {
-        let nothing = StreamEntry::new(self.run, EntryKind::Parts(self.parts, Vec::new()));
-        let Ok((id, _)) = nothing.publish(&self.topic) else { return };
-        let heard = self
+        let probe = StreamEntry::new(self.run, EntryKind::Parts(self.published_parts, Vec::new()));
+        let Ok((id, _)) = probe.publish(&self.topic) else { return };
+        let probe_stored = self
             .topic
             .hub
             .until_reported(|core| core.stored_on(id) >= peers && core.is_caught_up());
-        let _ = tokio::time::timeout(ANSWER_TIMEOUT, heard).await; // A peer may have died.
+        let _ = tokio::time::timeout(ANSWER_TIMEOUT, probe_stored).await; // A peer may have died.
     }
 
     /// Publishes the command `first` and those queued behind it as one message, up to about `PART_BYTES`. `first` is
@@ -438,15 +438,16 @@ impl WriterTask {
         if parts.is_empty() {
             return end;
         }
-        if self.messages >= MAX_MESSAGES || self.bytes >= MAX_BYTES {
+        if self.published_messages >= MAX_MESSAGES || self.published_bytes >= MAX_BYTES {
             return Some(StreamEnd::Failed("the stream is too long".to_owned()));
         }
-        let first = self.parts;
-        (self.parts, self.messages) = (first + parts.len(), self.messages + 1);
+        let first = self.published_parts;
+        (self.published_parts, self.published_messages) =
+            (first + parts.len(), self.published_messages + 1);
         match (StreamEntry { json, ..StreamEntry::new(self.run, EntryKind::Parts(first, parts)) })
             .publish(&self.topic)
         {
-            Ok((_, bytes)) => self.bytes += bytes,
+            Ok((_, bytes)) => self.published_bytes += bytes,
             Err(error) => return Some(StreamEnd::Failed(error.to_string())),
         }
         end
@@ -471,7 +472,7 @@ async fn ended_elsewhere(
         match entry.step {
             _ if entry.run > run => return StreamEnd::Stopped,
             EntryKind::End(_) | EntryKind::Notice(WriterNotice::Stop) => return StreamEnd::Stopped,
-            EntryKind::Notice(WriterNotice::Gone) if was_paused() => return writer_gone(),
+            EntryKind::Notice(WriterNotice::Gone) if was_paused() => return writer_gone_failure(),
             _ => {}
         }
     }

@@ -33,7 +33,7 @@ impl Builder {
     /// If two tabs come without a cookie at the same time, one cookie replaces the other. The tab whose
     /// cookie was replaced begins a new session when it comes back.
     pub fn browser_cookies(mut self, are_given: bool) -> Self {
-        self.cookies.are_given = are_given;
+        self.cookies.issues_cookies = are_given;
         self
     }
 
@@ -54,27 +54,27 @@ impl Builder {
 
 #[derive(Debug, Default)]
 pub(super) struct CookieSettings {
-    pub(super) are_given: bool,
+    pub(super) issues_cookies: bool,
     pub(super) domain: Option<CookieDomain>,
 }
 
 impl CookieSettings {
     /// Builds the part of the server that reads and sets the browser's cookie. Fails if this node must set cookies
-    /// (`are_given`), but has no key to protect them.
+    /// (`issues_cookies`), but has no key to protect them.
     pub(super) fn into_browser_cookies(
         self,
         mesh: &Mesh,
         connect_policy: &ConnectPolicy,
     ) -> Result<Arc<BrowserCookies>, StartError> {
-        let are_foreign = connect_policy.origins.iter().any(|origin| origin != "*");
+        let allows_cross_origin = connect_policy.origins.iter().any(|origin| origin != "*");
         // Cookies are read even if this node gives none, because another node may have given them.
-        let cookies = Cookies::new(mesh.cookie_keys(), are_foreign);
-        if self.are_given && cookies.is_none() {
+        let cookies = Cookies::new(mesh.cookie_keys(), allows_cross_origin);
+        if self.issues_cookies && cookies.is_none() {
             return Err(StartError::NothingToSeal { what: "browser cookies" });
         }
         Ok(Arc::new(BrowserCookies {
             cookies: cookies.map(|cookies| cookies.with_domain(self.domain)),
-            gives_cookies: self.are_given,
+            gives_cookies: self.issues_cookies,
             cluster_id: ClusterId::new(mesh.cluster(), mesh.cookie_keys()),
         }))
     }

@@ -138,9 +138,9 @@ impl Builder {
         shown.set("transport", connect_policy.transports().map(Transport::name));
         shown.set("allow_origin", &connect_policy.origins);
         shown.set("allow_host", connect_policy.hosts.allowed());
-        shown.set("browser_cookies", self.cookies.are_given.then_some("on"));
+        shown.set("browser_cookies", self.cookies.issues_cookies.then_some("on"));
         shown.set("cookie_domain", &self.cookies.domain);
-        let streams_for = self.retention.streams_for.unwrap_or(KEPT.kept_for);
+        let stream_retention = self.retention.stream_retention.unwrap_or(KEPT.kept_for);
         shown.add("streams_kept_for", format!("{streams_for:?}"));
         shown.set("store", self.store.iter().map(|path| path.display()));
         let FlightLimits { sessions, deliveries } = self.core.flight;

@@ -130,7 +130,7 @@ impl Builder {
     /// Sets how long each part of a [stream](crate::TextStream) is kept, at least a second. A stream that has lost its
     /// start cannot be read any more, so choose more than the longest stream takes. Defaults to an hour.
     pub fn streams_kept_for(mut self, kept_for: std::time::Duration) -> Self {
-        self.retention.streams_for = Some(kept_for.max(std::time::Duration::from_secs(1)));
+        self.retention.stream_retention = Some(kept_for.max(std::time::Duration::from_secs(1)));
         self
     }
 

@@ -67,13 +67,13 @@ impl Node {
         let mut unanswered = BTreeSet::new();
         while items.len() < limit && search.has_more() {
             let found = self.find_sessions(&mut search, limit).await;
-            let (found, silent) = self.with_connections(found).await;
+            let (found, silent) = self.add_connection_reports(found).await;
             unanswered.extend(silent);
             items.extend(found.into_iter().filter(|report| search.matches_connection(report)));
         }
         let next = match items.get(limit - 1).filter(|_| items.len() > limit) {
             Some(last) => Some(last.id.clone()),
-            None => search.after.filter(|_| !search.is_over).map(|id| id.to_string()),
+            None => search.after.filter(|_| !search.is_exhausted).map(|id| id.to_string()),
         };
         items.truncate(limit);
         let total = self.inner.hub.with(|core, _| core.replica().session_count());
@@ -105,10 +105,10 @@ impl Node {
                     search.after = Some(session.id);
                     if search.matches(core, session) {
                         found.push((session.claim.node, report(core, session)));
-                        compared += to_compare(core, session.id);
+                        compared += messages_to_compare(core, session.id);
                     }
                 }
-                search.is_over = core.view().sessions_after(search.after).next().is_none();
+                search.is_exhausted = core.view().sessions_after(search.after).next().is_none();
             };
             self.inspect(read).await;
         }
@@ -122,7 +122,7 @@ impl Node {
     /// Dropping the future changes nothing.
     pub async fn session_details(&self, id: SessionId) -> Option<SessionDetails> {
         let (node, mut details) = self.find_session(id).await?;
-        let (mut reports, _) = self.with_connections(vec![(node, details.session)]).await;
+        let (mut reports, _) = self.add_connection_reports(vec![(node, details.session)]).await;
         details.session = reports.pop()?;
         if details.session.connection.is_some() {
             let asked = OperatorRequest::Request(details.session.id.clone());
@@ -178,15 +178,15 @@ impl Node {
         let stay = self.inner.hub.presence(topic).read(read);
         let present = stay.is_some();
         let (count, sessions, leaves_at) = stay.unwrap_or_default();
-        let (counted, mut unanswered) = self.reports_on(&sessions).await;
+        let (counted, mut unanswered) = self.reports_for_sessions(&sessions).await;
         let limit = NonZeroUsize::new(MAX_SESSIONS).expect("it is not zero");
         let mut others = self.session_reports(&filter, None, limit).await.unwrap_or_default();
         others.items.retain(|other| counted.iter().all(|session| session.id != other.id));
         unanswered.append(&mut others.unanswered);
         unanswered.sort();
         unanswered.dedup();
-        let left = leaves_at.map(|at| at.saturating_duration_since(clock::now()));
-        let mut sentence = presence_sentence(count, left, &others.items, topic.is_some());
+        let grace_left = leaves_at.map(|at| at.saturating_duration_since(clock::now()));
+        let mut sentence = presence_sentence(count, grace_left, &others.items, topic.is_some());
         if !present && let Identity::Principal(principal) = &identity {
             let refusals = self.refusals_of(None, Some(principal.clone())).await;
             let is_here =
@@ -201,7 +201,7 @@ impl Node {
             person: filter.principal.or(filter.prefix).unwrap_or_default(),
             topic: topic.map(ToString::to_string),
             present,
-            until_ms: left.map(|left| at_ms + millis(left)),
+            until_ms: grace_left.map(|grace_left| at_ms + millis(grace_left)),
             sentence,
             counted,
             others: others.items,
@@ -231,7 +231,7 @@ impl Node {
 
     /// Returns reports on the given sessions, in their order, and the ids of the nodes that did not answer. A session that
     /// has ended is reported as `closed`.
-    pub(super) async fn reports_on(
+    pub(super) async fn reports_for_sessions(
         &self,
         sessions: &[SessionId],
     ) -> (Vec<SessionReport>, Vec<String>) {
@@ -242,11 +242,11 @@ impl Node {
             });
             reports.collect::<Vec<_>>()
         };
-        self.with_connections(self.inspect(read).await).await
+        self.add_connection_reports(self.inspect(read).await).await
     }
 
     /// Adds to each report how its client is connected. Also returns the nodes that did not answer.
-    async fn with_connections(
+    async fn add_connection_reports(
         &self,
         found: Vec<(NodeId, SessionReport)>,
     ) -> (Vec<SessionReport>, Vec<String>) {
@@ -343,7 +343,7 @@ fn ended(id: SessionId) -> SessionReport {
 }
 
 /// Returns how many messages must be checked to count a session's pending ones for its report.
-fn to_compare(core: &Core, session: SessionId) -> usize {
+fn messages_to_compare(core: &Core, session: SessionId) -> usize {
     let topics = core.replica().topics();
     let kept = core.replica().topics_of(session).iter().map(|&key| topics.get(key).log.len());
     kept.map(|kept| kept.min(PENDING_WITHIN)).sum()
@@ -402,7 +402,7 @@ struct Search<'a> {
     node: Option<NodeId>,
     after: Option<SessionId>,
     scanned: usize,
-    is_over: bool,
+    is_exhausted: bool,
 }
 
 impl<'a> Search<'a> {
@@ -426,13 +426,13 @@ impl<'a> Search<'a> {
         one_of("state", filter.state.as_deref(), &["attached", "detached"])?;
         let transports = Transport::ALL.map(Transport::name);
         one_of("transport", filter.transport.as_deref(), &transports)?;
-        Ok(Self { filter, topic, node, after, scanned: 0, is_over: false })
+        Ok(Self { filter, topic, node, after, scanned: 0, is_exhausted: false })
     }
 
     fn has_more(&self) -> bool {
         let most =
             if self.filter.transport.is_some() { MAX_SCANNED_WITH_TRANSPORT } else { MAX_SCANNED };
-        !self.is_over && self.scanned < most
+        !self.is_exhausted && self.scanned < most
     }
 
     /// Returns whether a session matches, without regard to its transport.
@@ -476,20 +476,20 @@ pub struct InvalidSessionFilter {
 }
 
 /// Returns a sentence for operators on why a person is present or not. `count` sessions count towards the presence, and
-/// `others` are the person's remaining ones. `left` is the grace period left after a disconnect. `is_in_topic` says
-/// whether the question is about a topic, rather than the whole cluster.
+/// `others` are the person's remaining ones. `grace_left` is the grace period left after a disconnect. `is_in_topic`
+/// says whether the question is about a topic, rather than the whole cluster.
 fn presence_sentence(
     count: usize,
-    left: Option<Duration>,
+    grace_left: Option<Duration>,
     others: &[SessionReport],
     is_in_topic: bool,
 ) -> String {
     let place = if is_in_topic { "in the topic" } else { "connected" };
-    if let Some(left) = left {
+    if let Some(grace_left) = grace_left {
         return format!(
             "no session of this person is {place} any more: the last one still counts for {:.1} s, in case that \
              the person comes back",
-            left.as_secs_f64()
+            grace_left.as_secs_f64()
         );
     }
     let is_elsewhere = others.iter().any(|other| other.detached.is_none());

@@ -28,17 +28,17 @@ impl InspectionThrottle {
         session: Option<SessionId>,
         read: impl FnOnce(&Core) -> T,
     ) -> T {
-        let mut next = self.0.lock().await;
-        if let Some(next) = *next
-            && next > clock::now() + MIN_PAUSE
+        let mut next_query_at = self.0.lock().await;
+        if let Some(next_query_at) = *next_query_at
+            && next_query_at > clock::now() + MIN_PAUSE
         {
-            tokio::time::sleep_until(next.into()).await;
+            tokio::time::sleep_until(next_query_at.into()).await;
         }
         hub.read_after_loan(session, |core| {
             let began = clock::now();
             let seen = read(core);
             let ended = clock::now();
-            *next = Some(next_start(*next, began, ended));
+            *next_query_at = Some(next_start(*next_query_at, began, ended));
             seen
         })
     }

@@ -49,16 +49,16 @@ impl Node {
             None => Bound::Included(prefix.to_owned()),
         };
         let mut items = Vec::new();
-        let mut is_over = false;
-        while items.len() < limit.get() && !is_over {
+        let mut is_exhausted = false;
+        while items.len() < limit.get() && !is_exhausted {
             let read = |core: &Core| {
                 let first = from.clone();
-                let mut seen = 0;
+                let mut scanned_topics = 0;
                 let mut steps = 0;
                 for (name, key) in
                     core.view().topics_from(first.as_ref().map(String::as_str)).take(SLICE)
                 {
-                    seen += 1;
+                    scanned_topics += 1;
                     from = Bound::Excluded(name.as_str().to_owned());
                     if name.private_session().is_some() {
                         from = Bound::Excluded(TopicName::LAST_PRIVATE.to_owned());
@@ -74,12 +74,12 @@ impl Node {
                         return;
                     }
                 }
-                is_over = seen < SLICE;
+                is_exhausted = scanned_topics < SLICE;
             };
             self.inspect(read).await;
         }
         let total = self.inner.hub.with(|core, _| core.replica().topics().named());
-        let next = items.last().filter(|_| !is_over).map(|last| last.name.clone());
+        let next = items.last().filter(|_| !is_exhausted).map(|last| last.name.clone());
         let total = prefix.is_empty().then_some(total);
         Page { items, next, total, unanswered: Vec::new() }
     }
@@ -158,14 +158,18 @@ impl Node {
             let topics = core.replica().topics();
             let key = topics.find(name)?;
             let TopicState { log, members, .. } = topics.get(key);
-            let behind = |entry: &&Arc<Entry>| before.is_some_and(|id| entry.id() != id);
+            let is_before_cursor = |entry: &&Arc<Entry>| before.is_some_and(|id| entry.id() != id);
             let skipped = usize::from(before.is_some());
-            let rest = log.iter().rev().skip_while(behind).skip(skipped);
+            let rest = log.iter().rev().skip_while(is_before_cursor).skip(skipped);
             let entries: Vec<_> = rest.take(limit.get() + 1).collect();
-            let counts = entries.len().saturating_mul(members.len()) <= MAX_COMPARED;
+            let can_count_waiting = entries.len().saturating_mul(members.len()) <= MAX_COMPARED;
             let entries = entries.into_iter().map(|entry| {
                 let stored = core.view().stored_at(entry.id());
-                (Arc::clone(entry), stored, counts.then(|| core.view().waiting(key, entry)))
+                (
+                    Arc::clone(entry),
+                    stored,
+                    can_count_waiting.then(|| core.view().waiting(key, entry)),
+                )
             });
             Some((entries.collect::<Vec<_>>(), log.len()))
         };

@@ -31,25 +31,25 @@ const RETRY_AFTER: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(in crate::node) struct LicenseStore {
     path: PathBuf,
-    wanted: watch::Receiver<SavedLicenses>,
+    current_licenses: watch::Receiver<SavedLicenses>,
     /// The data that was last written. Locked during each write.
-    written: Mutex<SavedLicenses>,
+    saved_licenses: Mutex<SavedLicenses>,
 }
 
 impl LicenseStore {
     /// Returns the licence store at `path`, if there is a store and the node has a limit.
     pub(in crate::node) fn of(path: Option<PathBuf>, mesh: &Mesh) -> Option<Arc<Self>> {
-        let wanted = mesh.enforcer()?.lock().saved();
-        Some(Arc::new(Self { path: path?, wanted, written: Mutex::default() }))
+        let current_licenses = mesh.enforcer()?.lock().saved();
+        Some(Arc::new(Self { path: path?, current_licenses, saved_licenses: Mutex::default() }))
     }
 
     /// Blocks until the node's current licence data is on the disk.
     pub(super) fn save(&self) -> io::Result<()> {
-        let mut written = self.written.lock();
-        let wanted = self.wanted.borrow().clone();
-        if *written != wanted {
-            store::licenses::write(&self.path, &wanted.to_string())?;
-            *written = wanted;
+        let mut saved_licenses = self.saved_licenses.lock();
+        let current_licenses = self.current_licenses.borrow().clone();
+        if *saved_licenses != current_licenses {
+            store::licenses::write(&self.path, &current_licenses.to_string())?;
+            *saved_licenses = current_licenses;
         }
         Ok(())
     }
@@ -64,12 +64,12 @@ impl Node {
     /// Starts the task that saves the cluster's licences in the store, if the node has one.
     pub(super) fn start_saving_licenses(&self, span: Span) {
         let Some(store) = self.inner.license_store.clone() else { return };
-        let mut wanted = store.wanted.clone();
+        let mut current_licenses = store.current_licenses.clone();
         let tasks = self.inner.hub.tasks().clone();
         self.inner.hub.tasks().spawn(span, async move {
             loop {
                 let is_last = tasks.is_cancelled();
-                wanted.mark_unchanged();
+                current_licenses.mark_unchanged();
                 let saved = Arc::clone(&store).save_in_background().await;
                 if let Err(error) = &saved {
                     warn!(%error, "cannot save the licence in the store; give it to the nodes when you start them");
@@ -78,9 +78,9 @@ impl Node {
                     return;
                 }
                 if saved.is_ok() {
-                    tasks.until_cancelled(wanted.changed()).await;
+                    tasks.until_cancelled(current_licenses.changed()).await;
                 } else {
-                    tasks.until_cancelled(timeout(RETRY_AFTER, wanted.changed())).await;
+                    tasks.until_cancelled(timeout(RETRY_AFTER, current_licenses.changed())).await;
                 }
             }
         });
