@@ -108,7 +108,7 @@ pub struct Control {
     hosts: Hosts,
     tls: Option<TlsFiles>,
     is_behind_proxy: bool,
-    mistake: Option<ControlError>,
+    first_error: Option<ControlError>,
 }
 
 impl Control {
@@ -160,7 +160,9 @@ impl Control {
         let token = token.as_ref();
         match Scope::parse(patterns).map(Publisher::new) {
             Ok(publisher) => self.add(Token::of_publisher(name.into(), publisher, token), token),
-            Err(invalid) => _ = self.mistake.get_or_insert(ControlError::InvalidPattern(invalid)),
+            Err(invalid) => {
+                _ = self.first_error.get_or_insert(ControlError::InvalidPattern(invalid))
+            }
         }
         self
     }
@@ -185,7 +187,9 @@ impl Control {
     ) -> Self {
         match Scope::parse(patterns) {
             Ok(scope) => self.removals.push((publisher.into(), Arc::new(scope))),
-            Err(invalid) => _ = self.mistake.get_or_insert(ControlError::InvalidPattern(invalid)),
+            Err(invalid) => {
+                _ = self.first_error.get_or_insert(ControlError::InvalidPattern(invalid))
+            }
         }
         self
     }
@@ -211,7 +215,7 @@ impl Control {
     /// this server.
     pub fn allow_host(mut self, host: impl Into<String>) -> Self {
         if let Err(host) = self.hosts.allow(host.into()) {
-            self.mistake.get_or_insert(ControlError::InvalidHost { host });
+            self.first_error.get_or_insert(ControlError::InvalidHost { host });
         }
         self
     }
@@ -240,19 +244,19 @@ impl Control {
     /// Adds a token, and records an error if it is too short, or shared with a token for publishing or metrics.
     fn add(&mut self, token: Token, secret: &str) {
         if secret.len() < MIN_TOKEN_BYTES {
-            self.mistake.get_or_insert(ControlError::WeakToken);
+            self.first_error.get_or_insert(ControlError::WeakToken);
         }
         let same = Token::find(&self.tokens, secret);
         if same.is_some_and(|same| same.role.is_none() || token.role.is_none()) {
-            self.mistake.get_or_insert(ControlError::SharedToken);
+            self.first_error.get_or_insert(ControlError::SharedToken);
         }
         self.tokens.push(token);
     }
 
     /// Returns the first mistake in the settings. Without one, gives the publishers their rights to remove users.
     fn check(&mut self) -> Result<(), ControlError> {
-        match self.mistake.take() {
-            Some(mistake) => Err(mistake),
+        match self.first_error.take() {
+            Some(first_error) => Err(first_error),
             None if self.tokens.is_empty() => Err(ControlError::NoToken),
             None => self.grant_removals(),
         }
@@ -261,7 +265,7 @@ impl Control {
     /// Gives each publisher's tokens the scope from `allow_removals`. Fails if no publisher has the name.
     fn grant_removals(&mut self) -> Result<(), ControlError> {
         for (name, scope) in self.removals.drain(..) {
-            let is_named = |token: &Token| token.name == name && token.is_of_backend();
+            let is_named = |token: &Token| token.name == name && token.is_backend_token();
             if !self.tokens.iter().any(is_named) {
                 return Err(ControlError::NoSuchPublisher { name });
             }

@@ -49,7 +49,7 @@ impl Address {
                 let reachable = reachable(bound.is_ipv4());
                 let ip = match *reachable {
                     [only] => only,
-                    _ => match towards_seeds(seeds::system, bound, seeds).await {
+                    _ => match source_ip_for_seeds(seeds::system, bound, seeds).await {
                         Some(ip) => ip,
                         None => source(bound, SocketAddr::new(GROUP.into(), 1))
                             .or_else(|| reachable.first().copied())?,
@@ -69,7 +69,7 @@ impl Address {
 
 /// Returns the address from which the machine would send to the first seed that resolves. All seeds are
 /// looked up at the same time.
-async fn towards_seeds(resolver: Resolver, bound: IpAddr, seeds: &[Seed]) -> Option<IpAddr> {
+async fn source_ip_for_seeds(resolver: Resolver, bound: IpAddr, seeds: &[Seed]) -> Option<IpAddr> {
     let mut lookups: Vec<_> = seeds.iter().map(|seed| resolver(seed.host().to_owned())).collect();
     let first = poll_fn(|cx| {
         let mut first = None;
@@ -149,14 +149,14 @@ impl Interfaces {
     /// Returns the IPv4 address of `interface`, or `None` if it has none or is not among the selected interfaces.
     fn addr_of(&self, interface: &Interface) -> Option<Ipv4Addr> {
         let IfAddr::V4(addr) = &interface.addr else { return None };
-        let is_meant = match self {
+        let is_selected = match self {
             Self::Loopback => addr.ip.is_loopback(),
             Self::All => !addr.ip.is_loopback(),
             Self::Named(names) => {
                 names.iter().any(|name| *name == interface.name || *name == addr.ip.to_string())
             }
         };
-        is_meant.then_some(addr.ip)
+        is_selected.then_some(addr.ip)
     }
 }
 
@@ -216,7 +216,7 @@ mod tests {
         }
         let took = async |hosts: &[&str]| {
             let (start, seeds) = (clock::now(), hosts.iter().map(|host| host.parse().unwrap()));
-            towards_seeds(names, ANY, &seeds.collect::<Vec<_>>()).await;
+            source_ip_for_seeds(names, ANY, &seeds.collect::<Vec<_>>()).await;
             (clock::now() - start).as_secs()
         };
         assert_eq!(took(&["1000", "no-number", "1001"]).await, LOOKUP_TIMEOUT.as_secs());

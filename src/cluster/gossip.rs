@@ -62,7 +62,7 @@ pub(crate) struct Gossip {
     incoming: mpsc::Sender<Incoming>,
     link_timeouts: mpsc::Sender<NodeId>,
     precheck: Precheck,
-    known: Arc<Mutex<KnownMembers>>,
+    known_members: Arc<Mutex<KnownMembers>>,
     activity: Arc<Activity>,
     members: watch::Receiver<BTreeMap<NodeId, SocketAddr>>,
     announcements: watch::Receiver<Announcements>,
@@ -93,13 +93,13 @@ impl Gossip {
         let chitchat = Arc::new(chitchat);
         let (shown, members) = watch::channel(BTreeMap::from([own]));
         let (announcements_sender, announcements) = watch::channel(Announcements::default());
-        let known = Arc::<Mutex<KnownMembers>>::default();
-        let (link_timeouts, timed_out) = mpsc::channel(MAX_WAITING);
+        let known_members = Arc::<Mutex<KnownMembers>>::default();
+        let (link_timeouts, timed_out_peers) = mpsc::channel(MAX_WAITING);
         let watcher = Watcher {
             own,
             chitchat: chitchat.clone(),
-            known: known.clone(),
-            timed_out,
+            known_members: known_members.clone(),
+            timed_out_peers,
             shown,
             announcements: announcements_sender,
         };
@@ -112,7 +112,7 @@ impl Gossip {
             incoming,
             link_timeouts,
             precheck,
-            known,
+            known_members,
             activity,
             members,
             announcements,
@@ -163,7 +163,7 @@ impl Gossip {
         let named = self.precheck.check((from, from_addr), &bytes)?;
         let message =
             ChitchatMessage::deserialize(&mut &bytes[..]).map_err(|_| Refusal::Malformed)?;
-        self.known.lock().admit(named)?;
+        self.known_members.lock().admit(named)?;
         self.incoming.try_send((from_addr, message)).map_err(|_| Refusal::Busy)
     }
 
@@ -205,15 +205,18 @@ impl Gossip {
         peers.remove(&self.own.1);
         let state = |chitchat: &mut chitchat::Chitchat| {
             chitchat.self_node_state().set(LEFT, "1");
-            self.activity.unnotified.send_replace(peers.clone());
+            self.activity.unnotified_peers.send_replace(peers.clone());
         };
         self.chitchat.with_chitchat(state).await;
         // Contact every peer: regular rounds would reach only some before the timeout.
         for addr in &peers {
             self.meet(*addr);
         }
-        let mut unnotified = self.activity.unnotified.subscribe();
-        if timeout(GOSSIP_INTERVAL * 2, unnotified.wait_for(BTreeSet::is_empty)).await.is_err() {
+        let mut unnotified_peers = self.activity.unnotified_peers.subscribe();
+        if timeout(GOSSIP_INTERVAL * 2, unnotified_peers.wait_for(BTreeSet::is_empty))
+            .await
+            .is_err()
+        {
             debug!("some members were not notified that this node leaves");
         } else if !peers.is_empty() {
             tokio::time::sleep(SENT_WITHIN).await;
@@ -249,9 +252,9 @@ pub(crate) struct Announcements {
 struct Watcher {
     own: Member,
     chitchat: Arc<ChitchatHandle>,
-    known: Arc<Mutex<KnownMembers>>,
+    known_members: Arc<Mutex<KnownMembers>>,
     /// The members whose last link has timed out.
-    timed_out: mpsc::Receiver<NodeId>,
+    timed_out_peers: mpsc::Receiver<NodeId>,
     shown: watch::Sender<BTreeMap<NodeId, SocketAddr>>,
     announcements: watch::Sender<Announcements>,
 }
@@ -282,11 +285,11 @@ impl Watcher {
                     roster.handle_alive(alive, announcements.left.clone(), clock::now());
                     send_if_changed(&self.announcements, &announcements);
                 }
-                Some(node) = self.timed_out.recv() => roster.handle_link_timeout(node),
+                Some(node) = self.timed_out_peers.recv() => roster.handle_link_timeout(node),
                 // A gossip round wakes the process anyway, so using it as the tick saves a timer wake-up.
-                () = activity.round.notified() => {}
+                () = activity.round_started.notified() => {}
                 // Rounds stop once chitchat has forgotten all other members. This timer then keeps the
-                // roster and `known` up to date.
+                // roster and `known_members` up to date.
                 () = tokio::time::sleep(pause) => {}
             }
             let heartbeats = read_heartbeats(&*self.chitchat.chitchat().lock().await);
@@ -296,7 +299,7 @@ impl Watcher {
                 refresh_at = clock::now() + REFRESH_INTERVAL;
                 let chitchat = self.chitchat.chitchat().lock_owned().await;
                 let members = chitchat.node_states().keys().filter_map(read_member).collect();
-                self.known.lock().refresh(members);
+                self.known_members.lock().refresh(members);
                 let vacated = read_vacated(chitchat.node_states());
                 let announcements =
                     Announcements { vacated, ..self.announcements.borrow().clone() };

@@ -77,55 +77,55 @@ pub(super) async fn open(connection: &Connection, lane: Lane) -> Result<SendStre
     Ok(stream)
 }
 
-/// Sends the frames that the core has queued for `peer` on `lane`, in batches, while `sending` holds this connection's
-/// id. Opens the lane's QUIC stream on first use, unless `stream` is given. Returns only with an error.
+/// Sends the frames that the core has queued for `peer` on `lane`, in batches, while `active_connection_id` holds this
+/// connection's id. Opens the lane's QUIC stream on first use, unless `stream` is given. Returns only with an error.
 ///
 /// Reports of read positions may go on a stream of their own. After a batch, the task sleeps until the core has more
-/// frames, or until the time `later` that the core has named. The journal lane ignores new frames until that time, so
-/// that they collect into a larger batch.
+/// frames, or until the time `next_poll_at` that the core has named. The journal lane ignores new frames until that
+/// time, so that they collect into a larger batch.
 pub(super) async fn send(
     hub: Arc<Hub>,
     peer: NodeId,
     connection: Connection,
     lane: Lane,
     mut stream: Option<SendStream>,
-    sending: watch::Receiver<usize>,
+    active_connection_id: watch::Receiver<usize>,
     protocol: ProtocolRange,
 ) -> Result<(), LinkError> {
     let lanes = hub.lanes(peer);
-    let mut reporting = JoinSet::<Result<(), LinkError>>::new();
+    let mut report_tasks = JoinSet::<Result<(), LinkError>>::new();
     let mut backlog = Backlog::default();
     loop {
-        if let Some(Ok(sent)) = reporting.try_join_next() {
+        if let Some(Ok(sent)) = report_tasks.try_join_next() {
             sent?;
         }
         let due = lanes.due(lane);
         let taking = hub.with_when_free(|core, now| {
             // The core resends from the start for a new connection. If the old connection took the first of
             // those frames, later frames would overtake them, and the peer would drop the later ones.
-            if *sending.borrow() != connection.stable_id() {
+            if *active_connection_id.borrow() != connection.stable_id() {
                 return (Vec::new(), None, false);
             }
             let mut may_compress = false;
             if lane == Lane::Progress
                 && let Some(reports) = ReportLane::to(core, peer)
             {
-                reports.is_busy = !reporting.is_empty();
+                reports.is_busy = !report_tasks.is_empty();
                 may_compress = reports.may_compress;
             }
             let frames = core.poll_transmit(peer, lane, BATCH_BYTES, now);
-            let later = match lane {
+            let next_poll_at = match lane {
                 Lane::Progress => core.poll_reports(peer),
                 Lane::Journal if !frames.is_empty() => ConfirmationBatching::of(core).pause(now),
                 _ => None,
             };
-            (frames, later, may_compress)
+            (frames, next_poll_at, may_compress)
         });
-        let (mut frames, later, may_compress) = taking.await;
+        let (mut frames, next_poll_at, may_compress) = taking.await;
         if lane == Lane::Progress && reports::need_own_stream(&frames, &connection) {
             let batch = frames.extract_if(.., |frame| frame.is_report()).collect();
             let batch = encode_for_protocol(batch, protocol);
-            reporting.spawn(reports::send(connection.clone(), batch, may_compress));
+            report_tasks.spawn(reports::send(connection.clone(), batch, may_compress));
         }
         if !frames.is_empty() {
             let bytes = frames.iter().map(Encoded::len).sum();
@@ -144,12 +144,12 @@ pub(super) async fn send(
         } else if let Some(mut stream) = stream.take_if(|_| lane == Lane::Snapshot) {
             let _ = stream.finish(); // It fails only if the stream is gone.
         }
-        let timer = async { sleep_until(later.unwrap_or_else(far_off).into()).await };
+        let timer = async { sleep_until(next_poll_at.unwrap_or_else(far_off).into()).await };
         tokio::select! {
             biased;
-            () = due, if lane != Lane::Journal || later.is_none() => {}
-            Some(Ok(sent)) = reporting.join_next(), if !reporting.is_empty() => sent?,
-            () = timer, if later.is_some() => {}
+            () = due, if lane != Lane::Journal || next_poll_at.is_none() => {}
+            Some(Ok(sent)) = report_tasks.join_next(), if !report_tasks.is_empty() => sent?,
+            () = timer, if next_poll_at.is_some() => {}
         }
     }
 }
@@ -228,22 +228,22 @@ pub(super) async fn receive(
     peer: NodeId,
     mut frames: Frames,
 ) -> Result<(), LinkError> {
-    let mut handled = 0;
+    let mut frames_since_yield = 0;
     let mut batch = Vec::new();
     loop {
         frames.read_batch(&mut batch).await?;
         if batch.is_empty() {
             return Ok(());
         }
-        handled += batch.len();
+        frames_since_yield += batch.len();
         let handling = hub.with_when_free(|core, now| {
             for frame in batch.drain(..) {
                 core.handle_frame(peer, frame, now);
             }
         });
         handling.await;
-        if handled >= BATCH_FRAMES {
-            handled = 0;
+        if frames_since_yield >= BATCH_FRAMES {
+            frames_since_yield = 0;
             tokio::task::yield_now().await; // Megabytes may have arrived, and reading them never waits.
         }
     }
@@ -254,18 +254,18 @@ pub(super) struct Frames {
     stream: RecvStream,
     buffer: BytesMut,
     /// What has arrived of the next blocks, if the stream is compressed.
-    blocks: Option<BytesMut>,
+    compressed_input: Option<BytesMut>,
 }
 
 impl Frames {
     /// Returns the frames of `stream`, whose first byte has been read.
     pub(super) fn new(stream: RecvStream) -> Self {
-        Self { stream, buffer: BytesMut::new(), blocks: None }
+        Self { stream, buffer: BytesMut::new(), compressed_input: None }
     }
 
     /// Returns the frames of a stream of [compressed reports](reports).
     pub(super) fn compressed(stream: RecvStream) -> Self {
-        Self { blocks: Some(BytesMut::new()), ..Self::new(stream) }
+        Self { compressed_input: Some(BytesMut::new()), ..Self::new(stream) }
     }
 
     /// Reads the greeting with which a control lane begins.
@@ -274,7 +274,7 @@ impl Frames {
             match self.split()? {
                 Some(Frame::Hello(hello)) => return Ok(hello),
                 Some(_) => return Err(LinkError::NoHello),
-                None if self.try_fill().await? => {}
+                None if self.try_fill_buffer().await? => {}
                 None => return Err(LinkError::NoHello),
             }
         }
@@ -288,7 +288,7 @@ impl Frames {
             {
                 batch.push(frame);
             }
-            if !batch.is_empty() || !self.try_fill().await? {
+            if !batch.is_empty() || !self.try_fill_buffer().await? {
                 return Ok(());
             }
         }
@@ -301,9 +301,9 @@ impl Frames {
 
     /// Adds bytes to the frame buffer from the QUIC stream. On a compressed stream, unpacks the next block if it is
     /// complete, and otherwise reads more of it. Returns false once the stream has ended.
-    async fn try_fill(&mut self) -> Result<bool, LinkError> {
-        if let Some(blocks) = &mut self.blocks
-            && let Some(block) = split_frame(blocks)?
+    async fn try_fill_buffer(&mut self) -> Result<bool, LinkError> {
+        if let Some(compressed_input) = &mut self.compressed_input
+            && let Some(block) = split_frame(compressed_input)?
         {
             self.buffer.extend_from_slice(&reports::unpack(&block)?);
             return Ok(true);
@@ -312,7 +312,7 @@ impl Frames {
         let Some(count) = self.stream.read_chunks(&mut chunks).await? else {
             return Ok(false);
         };
-        let buffer = self.blocks.as_mut().unwrap_or(&mut self.buffer);
+        let buffer = self.compressed_input.as_mut().unwrap_or(&mut self.buffer);
         buffer.reserve(chunks.iter().map(Bytes::len).sum());
         for chunk in &chunks[..count] {
             buffer.extend_from_slice(chunk);

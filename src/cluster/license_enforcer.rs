@@ -96,7 +96,7 @@ pub(crate) struct LicenseEnforcer {
     /// The id of this node.
     own: NodeId,
     /// The state machine that decides which nodes have seats.
-    rule: Licensing,
+    seat_allocator: Licensing,
     licenses: Licenses,
     if_full: IfFull,
     /// The highest number of seats since this node became active. Neither an expiry nor a smaller licence stops a
@@ -113,7 +113,7 @@ pub(crate) struct LicenseEnforcer {
     license: watch::Sender<Option<License>>,
     /// The licence data that the store keeps across a restart.
     saved: watch::Sender<SavedLicenses>,
-    logged: Logged,
+    log_state: Logged,
     is_searching: bool,
     /// When discovery first named a peer that did not answer.
     unanswered_since: Option<Instant>,
@@ -126,9 +126,9 @@ pub(crate) struct LicenseEnforcer {
     /// The last announcement of each other member, kept even if gossip briefly loses the member.
     last_announcements: BTreeMap<NodeId, LicenseAnnouncement>,
     /// The activity of each member in `last_announcements`.
-    activities: BTreeMap<NodeId, Activity>,
+    peer_activities: BTreeMap<NodeId, Activity>,
     /// The current or last addresses of the nodes that matter to the limit.
-    addrs: BTreeMap<NodeId, SocketAddr>,
+    node_addrs: BTreeMap<NodeId, SocketAddr>,
     /// The excess nodes that should have left by now, with their last addresses. They get no links.
     refused: BTreeMap<NodeId, Option<SocketAddr>>,
     /// The last announcement of this node.
@@ -149,7 +149,7 @@ impl LicenseEnforcer {
         let seat_limit = SeatLimit::new(seats, seats);
         Self {
             own,
-            rule: Licensing::new(own, seat_limit, waits, millis(wall), clock::now()),
+            seat_allocator: Licensing::new(own, seat_limit, waits, millis(wall), clock::now()),
             if_full,
             retained_seats: seats,
             usage: Usage::default(),
@@ -162,15 +162,15 @@ impl LicenseEnforcer {
             license: watch::Sender::new(licenses.in_force(wall).cloned()),
             saved,
             licenses,
-            logged: Logged::default(),
+            log_state: Logged::default(),
             is_searching: false,
             unanswered_since: None,
             refused_at: None,
             current_announcements: BTreeMap::new(),
             awaited_nodes: BTreeMap::new(),
             last_announcements: BTreeMap::new(),
-            activities: BTreeMap::new(),
-            addrs: BTreeMap::new(),
+            peer_activities: BTreeMap::new(),
+            node_addrs: BTreeMap::new(),
             refused: BTreeMap::new(),
             own_announcement: None,
         }
@@ -272,7 +272,7 @@ impl LicenseEnforcer {
         for (&node, announcement) in &announcements {
             let is_refused =
                 announcement.status.is_some_and(|status| status.activity == Activity::Refused);
-            if let Some(&addr) = self.addrs.get(&node).filter(|_| is_refused) {
+            if let Some(&addr) = self.node_addrs.get(&node).filter(|_| is_refused) {
                 self.refusals.note(node, addr, millis(clock::calendar()), clock::now());
             }
         }
@@ -304,22 +304,22 @@ impl LicenseEnforcer {
             .handle_announced(&announced_licenses(&self.last_announcements, self.activity()), wall);
         self.publish_licenses(Cause::Peer, wall);
         self.last_announcements.retain(|node, _| members.contains_key(node));
-        self.addrs.extend(members.iter().map(|(&node, &(addr, _))| (node, addr)));
+        self.node_addrs.extend(members.iter().map(|(&node, &(addr, _))| (node, addr)));
         let activity = |(&node, announcement)| (node, activity_of(announcement, members[&node].1));
-        self.activities = self.last_announcements.iter().map(activity).collect();
+        self.peer_activities = self.last_announcements.iter().map(activity).collect();
         self.update_seat_requests(facts, has_left, now);
         self.wait_for_cluster(facts, now);
         self.update_seat_limit(wall);
-        self.rule.handle_timeout(now);
+        self.seat_allocator.handle_timeout(now);
         self.count_used_seats(now, wall);
         self.note_spare_seat(now, wall);
         self.publish_licenses(Cause::Settings, wall); // The node may have got its seat.
-        let refused = self.rule.refused(now).into_iter();
-        let refused = refused.map(|node| (node, self.addrs.get(&node).copied())).collect();
+        let refused = self.seat_allocator.refused(now).into_iter();
+        let refused = refused.map(|node| (node, self.node_addrs.get(&node).copied())).collect();
         let before = std::mem::replace(&mut self.refused, refused);
-        self.addrs.retain(|&node, _| {
+        self.node_addrs.retain(|&node, _| {
             members.contains_key(&node)
-                || self.rule.knows(node)
+                || self.seat_allocator.knows(node)
                 || self.current_announcements.contains_key(&node)
         });
         self.refused.keys().filter(|node| !before.contains_key(node)).copied().collect()
@@ -335,7 +335,7 @@ impl LicenseEnforcer {
         later.truncate(LicenseAnnouncement::MAX_LATER);
         let spare = self.licenses.seats(wall).spare;
         let limit = self.retained_seats.get().saturating_add(spare);
-        let mut announcement = LicenseAnnouncement::new(self.rule.claim().clone(), token);
+        let mut announcement = LicenseAnnouncement::new(self.seat_allocator.claim().clone(), token);
         announcement.later = later;
         let mut status = Status::new(self.activity(), limit, self.usage.peak());
         status.spare_until_ms = self.spare_until_ms;
@@ -352,7 +352,8 @@ impl LicenseEnforcer {
         has_changed.then(|| self.own_announcement.insert(announcement).clone())
     }
 
-    /// Publishes the seat status, and logs its changes and the warnings. Call it after gossip has got the announcement.
+    /// Publishes the seat status, and logs its changes and the warnings. Call it after gossip has got the announcement,
+    /// because a denied node stops, and could then no longer announce its refusal.
     ///
     /// A refused node delays this for `REFUSAL_ANNOUNCED_FOR`, so that its peers learn of the refusal before it stops.
     pub(super) fn publish(&mut self) {
@@ -362,8 +363,9 @@ impl LicenseEnforcer {
         {
             return;
         }
-        let seat_status =
-            self.decide().filter(|seat_status| *seat_status != *self.seat_status.borrow());
+        let seat_status = self
+            .current_seat_status()
+            .filter(|seat_status| *seat_status != *self.seat_status.borrow());
         if let Some(seat_status) = seat_status {
             self.log_seat_status(&seat_status);
             self.seat_status.send_replace(seat_status);
@@ -371,8 +373,8 @@ impl LicenseEnforcer {
         self.log_warnings();
     }
 
-    /// Passes the other members' seat requests and node limits to `rule`, the state machine that assigns seats. A
-    /// draining node, including this one, gives up its seat whatever it requests.
+    /// Passes the other members' seat requests and node limits to `seat_allocator`, the state machine that assigns
+    /// seats. A draining node, including this one, gives up its seat whatever it requests.
     fn update_seat_requests(
         &mut self,
         facts: &ClusterFacts,
@@ -382,7 +384,7 @@ impl LicenseEnforcer {
         let drains =
             |node| matches!(facts.members.get(node), Some((_, Some(MemberState::Draining))));
         if drains(&self.own) {
-            self.rule.release();
+            self.seat_allocator.release();
         }
         let seat_requests = self.last_announcements.iter().map(|(node, announcement)| {
             let seat_request = if drains(node) {
@@ -394,46 +396,48 @@ impl LicenseEnforcer {
         });
         // A node is gone for good if another one has its address.
         let is_replaced = |node: NodeId| {
-            let at = self.addrs.get(&node);
+            let at = self.node_addrs.get(&node);
             facts.members.iter().any(|(&other, (addr, _))| other != node && Some(addr) == at)
         };
-        self.rule.handle_members(
+        self.seat_allocator.handle_members(
             &seat_requests.collect(),
             |node| has_left(node) || is_replaced(node),
             now,
         );
         for (&node, announcement) in &self.last_announcements {
-            self.rule.handle_limit(node, limit_of(announcement));
+            self.seat_allocator.handle_limit(node, limit_of(announcement));
         }
     }
 
-    /// Tells `rule`, the state machine that assigns seats, whether there are reasons to postpone this node's seat
-    /// decision: an expected node has not announced itself, discovery is still searching, or a starting peer has not
-    /// requested a seat yet. A silent discovered address is awaited for `AWAITED_FOR` at most.
+    /// Tells `seat_allocator`, the state machine that assigns seats, whether there are reasons to postpone this node's
+    /// seat decision: an expected node has not announced itself, discovery is still searching, or a starting peer has
+    /// not requested a seat yet. A silent discovered address is awaited for `AWAITED_FOR` at most.
     fn wait_for_cluster(&mut self, facts: &ClusterFacts, now: Instant) {
         // A node that serves knows the whole cluster, so a silent address is then probably that of a dead node.
         let is_forming = facts.lacks_discovered_peer && self.serving_peers().next().is_none();
-        let awaits_named =
+        let awaits_discovered =
             is_forming && now < *self.unanswered_since.get_or_insert(now) + AWAITED_FOR;
-        self.rule.set_expecting(awaits_named || !self.awaited_nodes.is_empty());
-        self.rule.set_searching(facts.is_searching);
+        self.seat_allocator.set_expecting(awaits_discovered || !self.awaited_nodes.is_empty());
+        self.seat_allocator.set_searching(facts.is_searching);
         let lacks_place = |node| !self.last_announcements[&node].claim.has_place();
         let has_rival = self.peers_with_activity(Activity::Deciding).any(lacks_place);
-        self.rule.set_rival(has_rival);
+        self.seat_allocator.set_rival(has_rival);
         self.is_searching = facts.is_searching;
     }
 
-    /// Passes the current numbers of regular and spare seats to `rule`, the state machine that assigns seats. An active
-    /// node retains the highest number that it has seen, so that a smaller or expired licence does not stop it.
+    /// Passes the current numbers of regular and spare seats to `seat_allocator`, the state machine that assigns seats.
+    /// An active node retains the highest number that it has seen, so that a smaller or expired licence does not stop
+    /// it.
     fn update_seat_limit(&mut self, wall: SystemTime) {
         let Seats { regular: seats, spare } = self.licenses.seats(wall);
-        let is_active = self.rule.standing() == SeatState::Active;
+        let is_active = self.seat_allocator.standing() == SeatState::Active;
         self.retained_seats = if is_active { self.retained_seats.max(seats) } else { seats };
         // Nodes of earlier versions know no spare seats, and would cut this one off.
         let peers_know_spare_seats =
             self.serving_peers().all(|node| self.last_announcements[&node].status.is_some());
         let spare = if peers_know_spare_seats { spare } else { 0 };
-        self.rule.set_allowance(SeatLimit::new(seats, self.retained_seats).with_spare(spare));
+        self.seat_allocator
+            .set_allowance(SeatLimit::new(seats, self.retained_seats).with_spare(spare));
     }
 
     /// Counts the seats in use, and updates the peak usage of each licence.
@@ -468,7 +472,7 @@ impl LicenseEnforcer {
 
     /// Notes and logs that this node has got a spare seat, or no longer has one.
     fn note_spare_seat(&mut self, now: Instant, wall: SystemTime) {
-        let Some(until) = self.rule.spare_until() else {
+        let Some(until) = self.seat_allocator.spare_until() else {
             self.spare_until_ms = None;
             return;
         };
@@ -500,7 +504,7 @@ impl LicenseEnforcer {
             }
             self.license.send_replace(in_force.cloned());
         }
-        self.logged.log_licenses(&self.licenses, wall);
+        self.log_state.log_licenses(&self.licenses, wall);
         let saved = SavedLicenses {
             tokens: self.licenses.tokens_to_save(),
             decisions: self.licenses.decisions().to_string(),
@@ -513,11 +517,11 @@ impl LicenseEnforcer {
 
     /// Converts this node's state in the seat assignment into the status that the rest of the node sees. Returns `None`
     /// if the node has released its seat: the last status then stays.
-    fn decide(&self) -> Option<SeatStatus> {
+    fn current_seat_status(&self) -> Option<SeatStatus> {
         let wall = clock::calendar();
         let max = self.licenses.seats(wall).regular.get();
         let denied = |active| SeatDenial { max, active, reason: self.licenses.not_in_force(wall) };
-        Some(match self.rule.standing() {
+        Some(match self.seat_allocator.standing() {
             SeatState::Active if self.exclusions.is_excluded(clock::now()) => SeatStatus::Excluded,
             SeatState::Active => SeatStatus::Granted,
             // `active` also counts nodes that are about to be refused, so cap it at the seats in use or allowed.
@@ -535,7 +539,7 @@ impl LicenseEnforcer {
 
     /// Returns the activity that this node announces for its seat state.
     fn activity(&self) -> Activity {
-        match self.rule.standing() {
+        match self.seat_allocator.standing() {
             SeatState::Active => Activity::Serving,
             SeatState::Standby { .. } => Activity::Waiting,
             SeatState::Refused { .. } | SeatState::Exceeded { .. } => Activity::Refused,
@@ -549,7 +553,10 @@ impl LicenseEnforcer {
     }
 
     fn peers_with_activity(&self, activity: Activity) -> impl Iterator<Item = NodeId> {
-        self.activities.iter().filter(move |(_, does)| **does == activity).map(|(&node, _)| node)
+        self.peer_activities
+            .iter()
+            .filter(move |(_, does)| **does == activity)
+            .map(|(&node, _)| node)
     }
 }
 

@@ -143,15 +143,16 @@ async fn exchange(
 }
 
 /// Serves a connection to a peer until it closes: reads the peer's streams, answers its requests, and sends this node's
-/// frames while `sending` holds this connection's id. Returns how the peer departed, if the close reason shows that.
+/// frames while `active_connection_id` holds this connection's id. Returns how the peer departed, if the close reason
+/// shows that.
 ///
-/// Signals `accept` when the peer opens its first stream after the greeting, which shows that it has accepted this
-/// node.
+/// Signals `accepted_signal` when the peer opens its first stream after the greeting, which shows that it has accepted
+/// this node.
 pub(super) async fn run(
     local: Arc<LocalNode>,
     greeted: GreetedConnection,
-    mut sending: watch::Receiver<usize>,
-    accept: oneshot::Sender<()>,
+    mut active_connection_id: watch::Receiver<usize>,
+    accepted_signal: oneshot::Sender<()>,
 ) -> Option<Departure> {
     let LocalNode { hub, protocol, .. } = &*local;
     let GreetedConnection { connection, hello, control_out, control_in, .. } = greeted;
@@ -162,15 +163,15 @@ pub(super) async fn run(
     // Each task that is spawned here logs to the subscriber of this one.
     readers.spawn(lanes::receive(Arc::clone(hub), peer, control_in).with_current_subscriber());
     let mut is_sending = false;
-    let mut accept = Some(accept);
+    let mut accepted_signal = Some(accepted_signal);
     loop {
-        let should_send = *sending.borrow_and_update() == connection.stable_id();
+        let should_send = *active_connection_id.borrow_and_update() == connection.stable_id();
         if should_send && !is_sending {
             for lane in Lane::ALL {
                 let stream = if lane == Lane::Control { control_out.take() } else { None };
                 let hub = hub.clone();
                 let connection = connection.clone();
-                let chosen = sending.clone();
+                let chosen = active_connection_id.clone();
                 let send = lanes::send(hub, peer, connection, lane, stream, chosen, *protocol);
                 writers.spawn(send.with_current_subscriber());
             }
@@ -188,7 +189,7 @@ pub(super) async fn run(
                 debug!(%reason, "connection closed");
                 return departure(&reason);
             }
-            changed = sending.changed() => if changed.is_err() {
+            changed = active_connection_id.changed() => if changed.is_err() {
                 // The mesh task, which manages all links, has died. The node has therefore failed.
                 connection.close(FAILED.into(), b"failed");
                 return None;
@@ -206,8 +207,8 @@ pub(super) async fn run(
                 readers.spawn_on(answering, &local.application);
             },
             accepted = connection.accept_uni() => if let Ok(stream) = accepted {
-                if let Some(accept) = accept.take() {
-                    let _ = accept.send(()); // The mesh may be gone.
+                if let Some(accepted_signal) = accepted_signal.take() {
+                    let _ = accepted_signal.send(()); // The mesh may be gone.
                 }
                 let reading = read(Arc::clone(&local), peer, hello.addr, stream);
                 readers.spawn(reading.with_current_subscriber());

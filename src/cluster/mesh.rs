@@ -197,7 +197,7 @@ impl MeshConfig {
     }
 
     /// Checks the `interfaces` on which beacons will announce `addr`, and returns them. Adds loopback for a local node
-    /// without configured discovery. `are_sealed` is true if the node has keys to encrypt beacons.
+    /// without configured discovery. `has_beacon_keys` is true if the node has keys to encrypt beacons.
     ///
     /// Fails if beacons would leave the machine without a shared secret, or would announce a loopback address on all
     /// interfaces.
@@ -205,11 +205,11 @@ impl MeshConfig {
         &self,
         mut interfaces: Vec<Interfaces>,
         addr: SocketAddr,
-        are_sealed: bool,
+        has_beacon_keys: bool,
     ) -> Result<Vec<Interfaces>, MeshError> {
         let leave_machine = interfaces.iter().any(|on| *on != Interfaces::Loopback);
         let is_local = addr.ip().is_loopback();
-        if leave_machine && !(are_sealed && self.security.is_shared()) {
+        if leave_machine && !(has_beacon_keys && self.security.is_shared()) {
             return Err(MeshError::NoSeal);
         }
         if is_local && interfaces.contains(&Interfaces::All) {
@@ -522,7 +522,7 @@ async fn probe_awaited_peers(local: Arc<LocalNode>) {
         time::sleep(ANSWERS_WITHIN).await;
         let asked = hub.read(Core::asked);
         for (peer, connection) in peer_requests.links() {
-            if asked.contains(&peer) && is_refused(connection.remote_address()).await {
+            if asked.contains(&peer) && is_peer_port_closed(connection.remote_address()).await {
                 debug!(peer = %peer.short(), "peer port closed; taking over its clients");
                 hub.with(|core, _| core.handle_unreachable(peer));
             }
@@ -531,7 +531,7 @@ async fn probe_awaited_peers(local: Arc<LocalNode>) {
 }
 
 /// Returns whether the system at `addr` refuses datagrams, because no process has that port.
-async fn is_refused(addr: SocketAddr) -> bool {
+async fn is_peer_port_closed(addr: SocketAddr) -> bool {
     let (addr, any) = match addr.ip().to_canonical() {
         IpAddr::V4(ip) => {
             (SocketAddr::from((ip, addr.port())), IpAddr::from(Ipv4Addr::UNSPECIFIED))
@@ -557,8 +557,8 @@ mod tests {
     async fn the_port_probe_reports_a_refusal_only_for_a_closed_port() {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let addr = socket.local_addr().unwrap();
-        assert!(!is_refused(addr).await);
+        assert!(!is_peer_port_closed(addr).await);
         drop(socket);
-        assert!(is_refused(addr).await);
+        assert!(is_peer_port_closed(addr).await);
     }
 }

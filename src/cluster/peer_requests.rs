@@ -32,7 +32,7 @@ const PRIORITY: i32 = -20;
 const QUESTION: u8 = 1;
 
 /// The code with which a node resets a stream if it cannot answer the request.
-const NOBODY: u32 = 0x40;
+const NO_HANDLER: u32 = 0x40;
 
 /// A function that returns the answer to a request of a peer, which may be any bytes.
 pub(crate) type PeerRequestHandler = Box<dyn Fn(Bytes) -> BoxFuture<'static, Bytes> + Send + Sync>;
@@ -41,13 +41,13 @@ pub(crate) type PeerRequestHandler = Box<dyn Fn(Bytes) -> BoxFuture<'static, Byt
 pub(crate) struct PeerRequests {
     handler: OnceLock<PeerRequestHandler>,
     links: Mutex<BTreeMap<NodeId, Connection>>,
-    answering: Semaphore,
+    answer_permits: Semaphore,
 }
 
 impl PeerRequests {
     pub(super) fn new() -> Self {
-        let answering = Semaphore::new(MAX_ANSWERING);
-        Self { handler: OnceLock::new(), links: Mutex::default(), answering }
+        let answer_permits = Semaphore::new(MAX_ANSWERING);
+        Self { handler: OnceLock::new(), links: Mutex::default(), answer_permits }
     }
 
     /// Sets the handler for requests from peers. Only the first call has an effect.
@@ -88,16 +88,16 @@ impl PeerRequests {
         (mut send, mut receive): (SendStream, RecvStream),
     ) -> Result<(), AskError> {
         let Some(handler) = self.handler.get() else {
-            let _ = send.reset(NOBODY.into()); // It fails only if the stream is gone.
+            let _ = send.reset(NO_HANDLER.into()); // It fails only if the stream is gone.
             return Ok(());
         };
         let read = timeout(TIMEOUT, read_to_end(&mut receive, 1 + MAX_QUESTION_BYTES)).await;
         let request = read.map_err(|_| AskError::Late)??.ok_or(AskError::TooLong)?;
         if request.first() != Some(&QUESTION) {
-            let _ = send.reset(NOBODY.into()); // A later version sent it.
+            let _ = send.reset(NO_HANDLER.into()); // A later version sent it.
             return Ok(());
         }
-        let permit = self.answering.acquire().await;
+        let permit = self.answer_permits.acquire().await;
         let answer = handler(request.slice(1..)).await;
         drop(permit);
         let _ = send.set_priority(PRIORITY); // It fails only if the stream is gone.

@@ -80,10 +80,12 @@ async fn run(number: usize, source: Source, resolver: Resolver, discovery: Disco
                 }
                 Err(_) => return,
             },
-            () = sleep_until(schedule.due.into()) => {
+            () = sleep_until(schedule.next_lookup_at.into()) => {
                 let found = tasks.until_cancelled(try_look_up(number, &source, resolver, &discovery)).await;
-                let has_all = found == Some(true) && nodes > 1 && !discovery.join_status.reachability().lacks_nodes();
-                schedule.handle_peers(has_all, clock::now());
+                let has_all_peers = found == Some(true)
+                    && nodes > 1
+                    && !discovery.join_status.reachability().lacks_nodes();
+                schedule.handle_peers(has_all_peers, clock::now());
                 schedule.handle_looked_up(clock::now());
             }
         }
@@ -117,7 +119,7 @@ async fn try_look_up(
     let addrs = peers.concat();
     discovery.join_status.handle_looked_up(now);
     for addr in &addrs {
-        if !is_own(*addr, discovery) {
+        if !is_own_address(*addr, discovery) {
             discovery.join_status.handle_named(now);
             continue;
         }
@@ -139,7 +141,7 @@ async fn try_look_up(
 }
 
 /// Returns whether an address is this node's. Its host may have several, such as one of IPv4 and one of IPv6.
-fn is_own(addr: SocketAddr, discovery: &DiscoveryHandle) -> bool {
+fn is_own_address(addr: SocketAddr, discovery: &DiscoveryHandle) -> bool {
     let is_of_this_host = || discovery.network.is_none() && UdpSocket::bind((addr.ip(), 0)).is_ok();
     addr == discovery.addr || addr.port() == discovery.addr.port() && is_of_this_host()
 }
@@ -195,34 +197,34 @@ impl fmt::Display for Source {
 /// Decides how often a source is looked up.
 #[derive(Debug)]
 struct LookupSchedule {
-    due: Instant,
+    next_lookup_at: Instant,
     /// Since when the node has been alone, or has missed a peer.
-    alone_since: Option<Instant>,
+    lacks_peers_since: Option<Instant>,
 }
 
 impl LookupSchedule {
     fn new(now: Instant) -> Self {
-        Self { due: now, alone_since: Some(now) }
+        Self { next_lookup_at: now, lacks_peers_since: Some(now) }
     }
 
     fn handle_looked_up(&mut self, now: Instant) {
-        self.due = now + self.pause(now);
+        self.next_lookup_at = now + self.pause(now);
     }
 
     /// Records whether the node has all its peers now. When it starts to lack some, brings the next lookup forward.
-    fn handle_peers(&mut self, has_all: bool, now: Instant) {
-        match (has_all, self.alone_since) {
-            (true, _) => self.alone_since = None,
+    fn handle_peers(&mut self, has_all_peers: bool, now: Instant) {
+        match (has_all_peers, self.lacks_peers_since) {
+            (true, _) => self.lacks_peers_since = None,
             (false, Some(_)) => {}
             (false, None) => {
-                self.alone_since = Some(now);
-                self.due = self.due.min(now + self.pause(now));
+                self.lacks_peers_since = Some(now);
+                self.next_lookup_at = self.next_lookup_at.min(now + self.pause(now));
             }
         }
     }
 
     fn pause(&self, now: Instant) -> Duration {
-        match self.alone_since {
+        match self.lacks_peers_since {
             None => WITH_PEERS,
             Some(since) if now.duration_since(since) < EAGER_FOR => EAGER,
             Some(_) => ALONE,
@@ -440,9 +442,9 @@ mod tests {
         let mut schedule = LookupSchedule::new(start);
         let mut at = Vec::new();
         for _ in 0..13 {
-            let due = schedule.due;
-            at.push((due - start).as_secs());
-            schedule.handle_looked_up(due);
+            let next_lookup_at = schedule.next_lookup_at;
+            at.push((next_lookup_at - start).as_secs());
+            schedule.handle_looked_up(next_lookup_at);
         }
         assert_eq!(at, [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 20, 30]);
     }
@@ -453,12 +455,12 @@ mod tests {
         let mut schedule = LookupSchedule::new(start);
         schedule.handle_peers(true, start);
         schedule.handle_looked_up(start);
-        assert_eq!(schedule.due, start + WITH_PEERS);
+        assert_eq!(schedule.next_lookup_at, start + WITH_PEERS);
         let lost = start + Duration::from_secs(30);
         schedule.handle_peers(false, lost);
-        assert_eq!(schedule.due, lost + EAGER);
+        assert_eq!(schedule.next_lookup_at, lost + EAGER);
         schedule.handle_peers(false, lost + EAGER);
-        assert_eq!(schedule.due, lost + EAGER);
+        assert_eq!(schedule.next_lookup_at, lost + EAGER);
     }
 
     fn parse(text: &str) -> Result<Seed, InvalidSeed> {

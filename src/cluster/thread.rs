@@ -87,20 +87,20 @@ fn run(hub: &Hub, stop: &CancellationToken, started: oneshot::Sender<io::Result<
 /// The runtime counts as stuck once the counter of its load probe has stood still for `STUCK_AFTER_SECONDS`. Blocking
 /// this thread stops the node's heartbeats.
 async fn pause_while_application_is_stuck(hub: &Hub, stop: &CancellationToken) {
-    let mut seen = None;
+    let mut last_probe_count = None;
     let mut seconds = 0;
     loop {
         // Ticks are counted, because the clock also advances while the whole process is stopped.
         tokio::time::sleep(Duration::from_secs(1)).await;
         let probes = hub.load().probe_count();
-        seconds = if probes.is_some() && probes == seen { seconds + 1 } else { 0 };
-        seen = probes;
+        seconds = if probes.is_some() && probes == last_probe_count { seconds + 1 } else { 0 };
+        last_probe_count = probes;
         if seconds == STUCK_AFTER_SECONDS {
             warn!(
                 seconds,
                 "the application's runtime runs no tasks, so other nodes take over until it does: look for a deadlock, or for blocking code in a handler"
             );
-            while hub.load().probe_count() == seen && !stop.is_cancelled() {
+            while hub.load().probe_count() == last_probe_count && !stop.is_cancelled() {
                 thread::sleep(Duration::from_millis(50));
             }
         }

@@ -38,7 +38,7 @@ pub(super) use self::{broadcasters::Broadcasters, feed::Feed};
 
 /// Lists for modules of Atmosphere that do not exist here. They are empty, as in Atmosphere without these
 /// modules.
-const ABSENT: [&str; 10] = [
+const UNSUPPORTED_FEATURES: [&str; 10] = [
     "agents",
     "coordinators",
     "journal",
@@ -51,8 +51,8 @@ const ABSENT: [&str; 10] = [
     "tasks",
 ];
 
-/// Returns the routes of the admin API that is compatible with the Atmosphere framework. The features in `ABSENT` do
-/// not exist here, and answer with an empty list.
+/// Returns the routes of the admin API that is compatible with the Atmosphere framework. The features in
+/// `UNSUPPORTED_FEATURES` do not exist here, and answer with an empty list.
 pub(super) fn routes() -> Router<SharedState> {
     let routes = Router::new()
         .route("/api/admin/overview", get(overview))
@@ -70,7 +70,7 @@ pub(super) fn routes() -> Router<SharedState> {
         .route("/api/admin/resources/{uuid}", delete(disconnect))
         .route("/api/admin/resources/{uuid}/resume", post(resume));
     let nothing = || get(async || Json(json!([])));
-    ABSENT
+    UNSUPPORTED_FEATURES
         .iter()
         .fold(routes, |routes, name| routes.route(&format!("/api/admin/{name}"), nothing()))
 }
@@ -326,12 +326,12 @@ fn session(node: &Node, uuid: &str) -> Result<Session, Problem> {
 /// The figures for Atmosphere's dashboard, summed over all nodes that answered.
 #[derive(Debug, Default)]
 struct DashboardMetrics {
-    active: u64,
+    active_connections: u64,
     total: u64,
     disconnects: u64,
     slow: u64,
     broadcasters: usize,
-    kept: usize,
+    kept_messages: usize,
     messages: AccountingReport,
     deliveries: u64,
     delivery_ms: f64,
@@ -342,7 +342,7 @@ impl DashboardMetrics {
     async fn gather(node: &Node) -> Self {
         let usage = node.report().usage;
         let mut metrics =
-            Self { broadcasters: usage.topics, kept: usage.messages, ..Self::default() };
+            Self { broadcasters: usage.topics, kept_messages: usage.messages, ..Self::default() };
         let (reports, _) = node.gather(&OperatorRequest::Node).await;
         reports.iter().for_each(|report| metrics.add(report));
         metrics
@@ -350,7 +350,7 @@ impl DashboardMetrics {
 
     /// Adds the counts of one node.
     fn add(&mut self, node: &NodeReport) {
-        self.active += node.member.sessions as u64;
+        self.active_connections += node.member.sessions as u64;
         self.messages.add(&node.published);
         let Some(statistics) = &node.statistics else { return };
         self.total += statistics.connections.iter().map(|of| of.total).sum::<u64>();
@@ -367,7 +367,7 @@ impl DashboardMetrics {
         let gauge = "GAUGE";
         let counter = "COUNTER";
         [
-            ("atmosphere.connections.active", gauge, "Connected clients", self.active),
+            ("atmosphere.connections.active", gauge, "Connected clients", self.active_connections),
             ("atmosphere.connections.total", counter, "Connections since the start", self.total),
             ("atmosphere.connections.disconnects", counter, "Ended connections", self.disconnects),
             ("atmosphere.broadcasters.active", gauge, "Topics", self.broadcasters as u64),
@@ -378,7 +378,12 @@ impl DashboardMetrics {
                 "Messages that all recipients have",
                 messages.acknowledged,
             ),
-            ("atmosphere.cache.size", gauge, "Messages kept on this node", self.kept as u64),
+            (
+                "atmosphere.cache.size",
+                gauge,
+                "Messages kept on this node",
+                self.kept_messages as u64,
+            ),
             (
                 "atmosphere.backpressure.drops",
                 counter,
@@ -405,14 +410,14 @@ async fn nested_metrics(State(node): State<Node>) -> Json<Value> {
     }
     let mut nested = json!({
         "connections": {
-            "active": metrics.active,
+            "active": metrics.active_connections,
             "total": metrics.total,
             "disconnects": metrics.disconnects,
         },
         "messages": { "broadcast": messages.accepted, "delivered": messages.acknowledged },
         "broadcastLatency": latency,
         "activeBroadcasters": metrics.broadcasters,
-        "cache": { "size": metrics.kept },
+        "cache": { "size": metrics.kept_messages },
         "backpressure": { "drops": messages.dropped.total(), "disconnects": metrics.slow },
     });
     for (name, _, _, value) in metrics.meters() {

@@ -46,7 +46,7 @@ pub(super) struct Events {
     topic: Topic,
     /// The topic that carries the events in Atmosphere's format. `feed` is its handler, and counts published
     /// messages.
-    tools: Topic,
+    atmosphere_topic: Topic,
     feed: Arc<Feed>,
     hub: Arc<Hub>,
 }
@@ -88,8 +88,8 @@ impl Events {
         let clients = tasks.clone();
         let members = node.members();
         let routes = Routes::new(table, Arc::clone(&hub), clients, members, span.clone());
-        let swept = Arc::clone(&hub);
-        tasks.spawn(span, async move { swept.sweep().await });
+        let hub_to_sweep = Arc::clone(&hub);
+        tasks.spawn(span, async move { hub_to_sweep.sweep().await });
         let connect_policy = ConnectPolicy {
             hosts,
             evicts_detached_sessions: true,
@@ -109,7 +109,7 @@ impl Events {
             Topic::new(name, Arc::clone(&hub))
         };
         let service = NodeService::http(Arc::new(server));
-        (Self { topic: topic(PATH), tools: topic(ATMOSPHERE_PATH), feed, hub }, service)
+        (Self { topic: topic(PATH), atmosphere_topic: topic(ATMOSPHERE_PATH), feed, hub }, service)
     }
 
     /// Publishes the events of both streams, until the node shuts down.
@@ -120,7 +120,7 @@ impl Events {
             self.forward_events(node),
             self.forward_licenses(node),
             state.tracker.run(node, &self.topic),
-            self.feed.run(&state.broadcasters, &self.tools),
+            self.feed.run(&state.broadcasters, &self.atmosphere_topic),
         );
         node.client_tasks().until_cancelled(sources).await;
         // An application's own server would wait for these streams for ever.
@@ -132,7 +132,7 @@ impl Events {
     async fn end_streams_after_removals(&self, state: &SharedState) {
         loop {
             state.tokens.removal().await;
-            for session in [self.topic.members(), self.tools.members()].concat() {
+            for session in [self.topic.members(), self.atmosphere_topic.members()].concat() {
                 self.hub.end(session, Close::new(CloseCode::GoingAway, "the tokens have changed"));
             }
         }

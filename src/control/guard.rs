@@ -31,10 +31,10 @@ const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; st
      frame-ancestors 'none'";
 
 /// Paths that need no token: the files of the console.
-const OPEN: &[&str] = &["/", "/console/index.html", "/console/{*file}"];
+const PUBLIC_PATHS: &[&str] = &["/", "/console/index.html", "/console/{*file}"];
 
 /// Paths where `Role::Operate` may make changes. All other changes need `Role::Admin`.
-const OPERATE: &[&str] = &[
+const OPERATE_ROLE_PATHS: &[&str] = &[
     publisher::PATH,
     removals::REMOVE,
     removals::SIGN_OUT,
@@ -65,17 +65,19 @@ pub(super) async fn admit(
     next: Next,
 ) -> Response {
     let mut response = match check(&state, &mut request) {
-        Ok(()) if streams::is_stream(request.uri().path()) => follow(&state, request, next).await,
+        Ok(()) if streams::is_stream(request.uri().path()) => {
+            open_event_stream(&state, request, next).await
+        }
         Ok(()) => next.run(request).await,
         Err(problem) => problem.into_response(),
     };
-    harden(response.headers_mut());
+    add_security_headers(response.headers_mut());
     response
 }
 
 /// Opens an event stream, and then checks its token again. Removing a token ends only the streams that are already
 /// open, so a stream whose token was removed while it opened is refused here.
-async fn follow(state: &SharedState, request: Request, next: Next) -> Response {
+async fn open_event_stream(state: &SharedState, request: Request, next: Next) -> Response {
     let presented = token_of(&request, is_mutating(&request)).unwrap_or_default();
     let response = next.run(request).await;
     match state.tokens.find(&presented) {
@@ -101,24 +103,24 @@ fn check(state: &SharedState, request: &mut Request) -> Result<(), Problem> {
     if Origin::read(request.uri(), request.headers()) == Origin::Foreign {
         return Err(forbidden("requests from pages of other origins are refused"));
     }
-    let matched = request.extensions().get::<MatchedPath>();
-    let matched = matched.map_or("", MatchedPath::as_str).to_owned();
+    let route_path = request.extensions().get::<MatchedPath>();
+    let route_path = route_path.map_or("", MatchedPath::as_str).to_owned();
     let is_mutating = is_mutating(request);
-    if OPEN.contains(&&*matched) && !is_mutating {
+    if PUBLIC_PATHS.contains(&&*route_path) && !is_mutating {
         return Ok(());
     }
     let unknown = |why: &str| Problem::new(StatusCode::UNAUTHORIZED, why);
     let presented = token_of(request, is_mutating)
         .ok_or_else(|| unknown("missing token: send `Authorization: Bearer TOKEN`"))?;
     let token = state.tokens.find(&presented).ok_or_else(|| {
-        state.node.warnings().note(Incident::Token, caller(), &matched);
+        state.node.warnings().note(Incident::Token, caller(), &route_path);
         unknown("the token is unknown: each node knows only the tokens that it was given")
     })?;
-    let publishes = matched == publisher::PATH && request.method() == Method::POST;
+    let publishes = route_path == publisher::PATH && request.method() == Method::POST;
     request.extensions_mut().insert(token.queue.clone());
     let Some(publisher) = &token.publisher else {
         let why = "this token may only GET /metrics";
-        return if matched == "/metrics" && !is_mutating { Ok(()) } else { Err(forbidden(why)) };
+        return if route_path == "/metrics" && !is_mutating { Ok(()) } else { Err(forbidden(why)) };
     };
     if publishes {
         request.extensions_mut().insert(publisher.clone());
@@ -126,7 +128,7 @@ fn check(state: &SharedState, request: &mut Request) -> Result<(), Problem> {
     let role = match token.role {
         Some(role) => role,
         None if publishes => return Ok(()),
-        None if is_mutating && [removals::REMOVE, removals::SIGN_OUT].contains(&&*matched) => {
+        None if is_mutating && [removals::REMOVE, removals::SIGN_OUT].contains(&&*route_path) => {
             let scope = token.removals.ok_or_else(|| forbidden(removals::NOT_ALLOWED))?;
             request.extensions_mut().insert(scope);
             return Ok(());
@@ -141,12 +143,12 @@ fn check(state: &SharedState, request: &mut Request) -> Result<(), Problem> {
     let operator = Operator { name: token.name.clone(), role, state: state.clone() };
     let needed = match is_mutating {
         false => Role::Read,
-        true if OPERATE.contains(&&*matched) => Role::Operate,
+        true if OPERATE_ROLE_PATHS.contains(&&*route_path) => Role::Operate,
         true => Role::Admin,
     };
     if operator.role < needed {
         let refused = forbidden(&format!("this requires the role {needed:?}"));
-        let what = format!("{} {matched}", request.method());
+        let what = format!("{} {route_path}", request.method());
         return operator.record(&what, request.uri().path(), None, Err(refused));
     }
     if publishes && publisher.take_due_audit(clock::now()) {
@@ -178,7 +180,7 @@ fn token_of(request: &Request, is_mutating: bool) -> Option<String> {
 }
 
 /// Adds the headers that restrict what browsers do with an answer.
-fn harden(headers: &mut HeaderMap) {
+fn add_security_headers(headers: &mut HeaderMap) {
     let fixed = [
         (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),

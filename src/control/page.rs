@@ -20,37 +20,37 @@ use crate::server::http::responses;
 /// A file of the console.
 pub(super) struct File {
     name: &'static str,
-    kind: HeaderValue,
+    content_type: HeaderValue,
     text: Cow<'static, str>,
     /// Its `ETag`, which is different for each version.
-    tag: HeaderValue,
+    etag: HeaderValue,
 }
 
 impl File {
     /// Prepares a file of the console for serving: computes its ETag, and picks its content type by the extension.
     fn new(name: &'static str, text: impl Into<Cow<'static, str>>) -> Self {
         let text = text.into();
-        let tag = responses::entity_tag(&text);
-        let kind = match name.rsplit('.').next() {
+        let etag = responses::entity_tag(&text);
+        let content_type = match name.rsplit('.').next() {
             Some("html") => "text/html; charset=utf-8",
             Some("css") => "text/css; charset=utf-8",
             _ => "text/javascript; charset=utf-8",
         };
-        Self { name, kind: HeaderValue::from_static(kind), text, tag }
+        Self { name, content_type: HeaderValue::from_static(content_type), text, etag }
     }
 
     /// Returns the file, or `304 Not Modified` if the client has this version. Browsers may cache the file,
     /// but must check it each time, because a restarted node may serve another version.
     fn answer(&self, headers: &HeaderMap) -> Response {
-        let mut response = if responses::is_known(headers, &self.tag) {
+        let mut response = if responses::is_known(headers, &self.etag) {
             StatusCode::NOT_MODIFIED.into_response()
         } else {
             Body::from(self.text.clone()).into_response()
         };
         let answer = response.headers_mut();
         answer.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
-        answer.insert(header::CONTENT_TYPE, self.kind.clone());
-        answer.insert(header::ETAG, self.tag.clone());
+        answer.insert(header::CONTENT_TYPE, self.content_type.clone());
+        answer.insert(header::ETAG, self.etag.clone());
         response
     }
 }
@@ -108,8 +108,8 @@ mod tests {
         assert_eq!(first.status(), StatusCode::OK);
         assert_eq!(first.headers()[header::CONTENT_TYPE], "text/javascript; charset=utf-8");
         assert_eq!(first.headers()[header::CACHE_CONTROL], "no-cache");
-        let tag = first.headers()[header::ETAG].clone();
-        let known = HeaderMap::from_iter([(header::IF_NONE_MATCH, tag)]);
+        let etag = first.headers()[header::ETAG].clone();
+        let known = HeaderMap::from_iter([(header::IF_NONE_MATCH, etag)]);
         assert_eq!(answer("console.js", &known).status(), StatusCode::NOT_MODIFIED);
         assert_eq!(answer("console.css", &known).status(), StatusCode::OK);
         let any = HeaderMap::from_iter([(header::IF_NONE_MATCH, HeaderValue::from_static("*"))]);

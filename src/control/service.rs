@@ -123,7 +123,7 @@ pub(super) fn router(node: &Node, control: Control, base: &Base, connections: us
         node: node.clone(),
         tokens: keyring,
         hosts,
-        backends: tokio::sync::Semaphore::new(connections / 2),
+        backend_call_permits: tokio::sync::Semaphore::new(connections / 2),
         tracker: Tracker::default(),
         broadcasters: Broadcasters::default(),
         page: page::below(base.as_str()),

@@ -13,7 +13,7 @@ pub(super) struct ControlState {
     pub(super) tokens: Keyring,
     pub(super) hosts: Hosts,
     /// A permit for each call of a backend that runs or waits. Operators keep the other connections.
-    pub(super) backends: tokio::sync::Semaphore,
+    pub(super) backend_call_permits: tokio::sync::Semaphore,
     pub(super) tracker: Tracker,
     pub(super) broadcasters: Broadcasters,
     /// The page of the console.

@@ -59,7 +59,7 @@ impl Token {
         }
     }
 
-    pub(super) fn is_of_backend(&self) -> bool {
+    pub(super) fn is_backend_token(&self) -> bool {
         self.role.is_none() && self.publisher.is_some()
     }
 

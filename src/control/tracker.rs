@@ -32,7 +32,7 @@ const CHECKED_AT_ONCE: usize = 4;
 #[derive(Default)]
 pub(super) struct Tracker {
     tracked: Mutex<Tracked>,
-    added: Notify,
+    session_added: Notify,
 }
 
 #[derive(Default)]
@@ -51,7 +51,7 @@ impl Tracker {
             return false;
         }
         sessions.entry(session).or_default();
-        self.added.notify_one();
+        self.session_added.notify_one();
         true
     }
 
@@ -82,7 +82,7 @@ impl Tracker {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             while self.tracked.lock().sessions.is_empty() {
-                self.added.notified().await;
+                self.session_added.notified().await;
             }
             ticks.tick().await;
             for event in self.check_next_batch(node).await {
@@ -119,8 +119,8 @@ impl Tracker {
     fn next_batch(&self) -> Vec<(SessionId, Option<SessionDetails>)> {
         let mut tracked = self.tracked.lock();
         let Tracked { sessions, last } = &mut *tracked;
-        let behind = sessions.range((last.map_or(Unbounded, Excluded), Unbounded));
-        let next = behind.chain(sessions.iter()).take(CHECKED_AT_ONCE.min(sessions.len()));
+        let after_cursor = sessions.range((last.map_or(Unbounded, Excluded), Unbounded));
+        let next = after_cursor.chain(sessions.iter()).take(CHECKED_AT_ONCE.min(sessions.len()));
         let next: Vec<_> = next.map(|(&session, before)| (session, before.clone())).collect();
         *last = next.last().map(|&(session, _)| session).or(*last);
         next
@@ -184,16 +184,22 @@ fn steps(before: Option<&SessionDetails>, now: Option<&SessionDetails>) -> Vec<S
             })
             .collect()
     };
-    let had = topics(before);
-    let has = topics(now);
+    let topics_before = topics(before);
+    let topics_now = topics(now);
     steps.extend(
-        has.keys().filter(|topic| !had.contains_key(*topic)).map(|topic| format!("joined {topic}")),
+        topics_now
+            .keys()
+            .filter(|topic| !topics_before.contains_key(*topic))
+            .map(|topic| format!("joined {topic}")),
     );
     steps.extend(
-        had.keys().filter(|topic| !has.contains_key(*topic)).map(|topic| format!("left {topic}")),
+        topics_before
+            .keys()
+            .filter(|topic| !topics_now.contains_key(*topic))
+            .map(|topic| format!("left {topic}")),
     );
-    for (topic, (position, pending)) in &has {
-        let Some((position_before, pending_before)) = had.get(topic) else { continue };
+    for (topic, (position, pending)) in &topics_now {
+        let Some((position_before, pending_before)) = topics_before.get(topic) else { continue };
         if position != position_before || pending != pending_before {
             steps.push(format!("is at {position} of {topic}, {pending} behind"));
         }

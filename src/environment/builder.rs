@@ -129,7 +129,7 @@ fn apply_to_mesh(variables: &Variables, mesh: &mut MeshConfig) -> Result<(), Sta
     if let Some(own) = secret(variables, "SECRET")? {
         if mesh.security.name() == "pki" {
             let why = "it would replace the certificates of `Security::pki`, and let in each node that has it: remove the variable";
-            return Err(invalid(variables.given("SECRET").unwrap_or("SECRET"), why));
+            return Err(invalid(variables.name_in_use("SECRET").unwrap_or("SECRET"), why));
         }
         mesh.security =
             secret(variables, "OTHER_SECRET")?.into_iter().fold(own, Security::accepting);
@@ -149,23 +149,23 @@ fn apply_to_mesh(variables: &Variables, mesh: &mut MeshConfig) -> Result<(), Sta
 /// Returns the secret in the variable `name`, or in the file that the variable `<name>_FILE` names. Returns `None` if
 /// neither is set.
 fn secret(variables: &Variables, name: &str) -> Result<Option<Security>, StartError> {
-    let Some(given) = variables.given(name) else { return Ok(None) };
-    let value = variables.text(given).unwrap_or_default();
-    // `given` is the variable that is set, so it differs from `name` if the secret is in a file.
+    let Some(name_in_use) = variables.name_in_use(name) else { return Ok(None) };
+    let value = variables.text(name_in_use).unwrap_or_default();
+    // `name_in_use` is the variable that is set, so it differs from `name` if the secret is in a file.
     // The node would create the file, and a mistyped path would give it a cluster of its own.
-    if given != name && !Path::new(value).exists() {
-        return Err(invalid(given, "there is no such file"));
+    if name_in_use != name && !Path::new(value).exists() {
+        return Err(invalid(name_in_use, "there is no such file"));
     }
     // A secret in a file may be binary. `Security` reports what else is wrong with the file.
-    let is_file = given != name && Path::new(value).is_file();
-    if is_file && read_text(given, value).is_ok_and(|text| keys::is_only_comments(&text)) {
-        return Err(invalid(given, mistakes::ONLY_COMMENTS));
+    let is_file = name_in_use != name && Path::new(value).is_file();
+    if is_file && read_text(name_in_use, value).is_ok_and(|text| keys::is_only_comments(&text)) {
+        return Err(invalid(name_in_use, mistakes::ONLY_COMMENTS));
     }
     let security =
-        if given == name { Security::secret(value) } else { Security::secret_file(value) };
+        if name_in_use == name { Security::secret(value) } else { Security::secret_file(value) };
     if name != "SECRET" {
         // Later, an error would not say which of the two secrets is wrong.
-        security.load("any").map_err(|error| invalid(given, with_causes(&error)))?;
+        security.load("any").map_err(|error| invalid(name_in_use, with_causes(&error)))?;
     }
     Ok(Some(security))
 }
@@ -218,7 +218,10 @@ async fn start(mut builder: Builder, variables: Variables) -> Result<Node, Start
     // First, so that most mistakes are found before the node joins its cluster.
     #[cfg(feature = "control")]
     let console = super::console::Console::prepare(&variables)?;
-    let node = builder.start().await.map_err(|error| blame(&error, &variables).unwrap_or(error))?;
+    let node = builder
+        .start()
+        .await
+        .map_err(|error| attribute_to_variable(&error, &variables).unwrap_or(error))?;
     #[cfg(feature = "control")]
     if let Some(console) = console
         && let Err(error) = console.serve(&node)
@@ -230,7 +233,7 @@ async fn start(mut builder: Builder, variables: Variables) -> Result<Node, Start
 }
 
 /// Restates an error of the start in terms of the variable that has caused it, if one has.
-fn blame(error: &StartError, variables: &Variables) -> Option<StartError> {
+fn attribute_to_variable(error: &StartError, variables: &Variables) -> Option<StartError> {
     const NO_SECRET: &str = "other machines can reach this address: give every node the same \
                              EXOSPHERE_SECRET or EXOSPHERE_SECRET_FILE";
     let causes = with_causes(error);
@@ -258,5 +261,5 @@ fn blame(error: &StartError, variables: &Variables) -> Option<StartError> {
         ),
         _ => return None,
     };
-    Some(invalid(suspects.iter().find_map(|name| variables.given(name))?, why))
+    Some(invalid(suspects.iter().find_map(|name| variables.name_in_use(name))?, why))
 }

@@ -79,7 +79,7 @@ impl Console {
             Box::pin(async move { served.serve_control_listener(listener, self.control).await });
         // The first poll returns any mistake in the settings.
         if let Some(served) = serving.as_mut().now_or_never() {
-            return served.map_err(|error| blame(&error));
+            return served.map_err(|error| attribute_to_variable(&error));
         }
         for file in self.files {
             file.watch(keyring.clone(), node);
@@ -93,14 +93,14 @@ impl Console {
 }
 
 fn listen(addr: SocketAddr) -> Result<TcpListener, StartError> {
-    addr.into_listener().map_err(|error| blame(&ControlError::Bind(error)))
+    addr.into_listener().map_err(|error| attribute_to_variable(&ControlError::Bind(error)))
 }
 
 /// Returns what each of the three token variables allows, with the patterns for publishing and removals.
 fn purposes(variables: &Variables) -> Result<[Purpose; 3], StartError> {
     let is_pattern = |pattern: &str| pattern.parse::<Pattern>().is_ok();
     let patterns = variables.list("PUBLISH_TOPICS", "a pattern such as /news/*", is_pattern)?;
-    if patterns.is_empty() && variables.given("PUBLISH_TOKEN").is_some() {
+    if patterns.is_empty() && variables.name_in_use("PUBLISH_TOKEN").is_some() {
         return Err(invalid("PUBLISH_TOPICS", "it has no pattern"));
     }
     let is_removable = |pattern: &str| {
@@ -132,7 +132,7 @@ fn with_tokens(variables: &Variables, purposes: &[Purpose]) -> Result<Control, S
 }
 
 /// Restates an error of Tower Control in terms of the variable that has caused it.
-fn blame(error: &ControlError) -> StartError {
+fn attribute_to_variable(error: &ControlError) -> StartError {
     let causes = with_causes(error);
     match error {
         ControlError::Tls(_) => {

@@ -21,7 +21,7 @@ pub(super) fn tokens(value: &str) -> Result<Vec<String>, &'static str> {
         text.len() >= MIN_KEY_BYTES && text.bytes().all(|byte| matches!(byte, b' '..=b'~'))
     };
     // A password may begin with `#` or `;`.
-    if is_token(value) && is_ambiguous(value) {
+    if is_token(value) && may_be_comment(value) {
         return Ok(vec![value.to_owned()]);
     }
     let (comments, lines): (Vec<_>, Vec<_>) = lines(value).partition(|line| is_comment(line));
@@ -52,7 +52,7 @@ pub(super) fn is_only_comments(text: &str) -> bool {
 
 /// Returns whether a value is one line that may be a comment as well as a password.
 #[cfg(feature = "control")]
-pub(super) fn is_ambiguous(value: &str) -> bool {
+pub(super) fn may_be_comment(value: &str) -> bool {
     is_comment(value) && is_password(value)
 }
 
@@ -119,7 +119,7 @@ fn is_random(word: &str) -> bool {
     is_key(word)
         && !key.contains('=')
         && has_variety
-        && (is_hexadecimal(key) || is_unreadable(key.as_bytes()))
+        && (is_hexadecimal(key) || looks_like_base64(key.as_bytes()))
 }
 
 /// Returns whether a key is hexadecimal or a UUID. Digits alone may be a date.
@@ -132,7 +132,7 @@ fn is_hexadecimal(key: &str) -> bool {
 /// Returns whether a key looks like random base64. Adds points for character patterns that are rare in names, and
 /// subtracts points for common ones. Random base64 gets about 1.7 for each character, and names about none. In doubt, a
 /// word is no key: refusing one is harmless.
-fn is_unreadable(key: &[u8]) -> bool {
+fn looks_like_base64(key: &[u8]) -> bool {
     const MIN_POINTS: usize = 30;
     let is_among = |byte: &u8, set: &[u8]| set.contains(&byte.to_ascii_lowercase());
     let count = |set: &[u8]| key.iter().filter(|byte| is_among(byte, set)).count();

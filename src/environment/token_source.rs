@@ -61,7 +61,7 @@ pub(super) struct TokenFile {
 impl TokenFile {
     /// Returns the file for `purpose`, if there is one that can be read again. A pipe cannot.
     pub(super) fn of(purpose: Purpose, variables: &Variables) -> Option<Self> {
-        let variable = variables.given(purpose.variable())?;
+        let variable = variables.name_in_use(purpose.variable())?;
         let path = variables.text(variable)?.to_owned();
         let is_file = variable.ends_with("_FILE") && Path::new(&path).is_file();
         is_file.then_some(Self { purpose, variable, path })
@@ -108,7 +108,7 @@ impl TokenFile {
     /// Puts the file's tokens in force, unless one of them may be a comment.
     fn apply(&self, tokens: &[String], keyring: &Keyring) -> Result<(), StartError> {
         // An operator who deletes the last key may leave its label behind, which must not become a token.
-        if tokens.iter().any(|token| keys::is_ambiguous(token)) {
+        if tokens.iter().any(|token| keys::may_be_comment(token)) {
             return Err(invalid(
                 self.variable,
                 "it seems to have only a comment: add a random key",

@@ -99,7 +99,7 @@ impl Variables {
         let mut variables = Self(BTreeMap::new());
         for (&name, value) in &prefixed {
             let value = value.to_str().map(|value| value.trim_matches(is_blank));
-            if value == Some("") || is_for_others(name, &services) {
+            if value == Some("") || is_for_other_programs(name, &services) {
                 continue;
             }
             let name = NAMES.iter().find(|known| **known == name).ok_or_else(|| unknown(name))?;
@@ -112,7 +112,7 @@ impl Variables {
         variables.check_pairs()?;
         let is_set = |name: &&str| prefixed.get(name).is_some_and(|value| !value.is_empty());
         if let (Some(name), Some(_)) =
-            (LIKE_OTHER_SECRET.into_iter().find(is_set), variables.given("SECRET"))
+            (LIKE_OTHER_SECRET.into_iter().find(is_set), variables.name_in_use("SECRET"))
         {
             return Err(invalid(name, "to accept a second secret, write EXOSPHERE_OTHER_SECRET"));
         }
@@ -125,8 +125,8 @@ impl Variables {
     }
 
     /// Returns `name` or its `_FILE` form, whichever is set.
-    pub(super) fn given(&self, name: &str) -> Option<&'static str> {
-        self.0.keys().copied().find(|given| given.trim_end_matches("_FILE") == name)
+    pub(super) fn name_in_use(&self, name: &str) -> Option<&'static str> {
+        self.0.keys().copied().find(|key| key.trim_end_matches("_FILE") == name)
     }
 
     pub(super) fn text(&self, name: &str) -> Option<&str> {
@@ -184,10 +184,14 @@ impl Variables {
         name: &str,
         parse: impl FnOnce(&str) -> Result<T, E>,
     ) -> Result<Option<T>, StartError> {
-        let Some(given) = self.given(name) else { return Ok(None) };
-        let value = &self.0[given];
-        let parsed = if given == name { parse(value) } else { parse(&read_token(given, value)?) };
-        parsed.map(Some).map_err(|error| invalid(given, error))
+        let Some(name_in_use) = self.name_in_use(name) else { return Ok(None) };
+        let value = &self.0[name_in_use];
+        let parsed = if name_in_use == name {
+            parse(value)
+        } else {
+            parse(&read_token(name_in_use, value)?)
+        };
+        parsed.map(Some).map_err(|error| invalid(name_in_use, error))
     }
 
     /// Fails if two variables exclude each other, or if one lacks another that it needs.
@@ -198,8 +202,9 @@ impl Variables {
             }
         }
         for (name, companion) in COMPANIONS {
-            if let (Some(given), None) = (self.given(name), self.given(companion)) {
-                return Err(invalid(given, format!("it needs {PREFIX}{companion} as well")));
+            if let (Some(name_in_use), None) = (self.name_in_use(name), self.name_in_use(companion))
+            {
+                return Err(invalid(name_in_use, format!("it needs {PREFIX}{companion} as well")));
             }
         }
         Ok(())
@@ -231,7 +236,7 @@ pub(super) fn invalid(name: &str, why: impl Display) -> StartError {
 /// Returns whether a variable has the prefix but is no setting.
 ///
 /// Kubernetes adds `NAME_SERVICE_HOST`, `NAME_PORT` and more for each service. `services` has each such `NAME_`.
-fn is_for_others(name: &str, services: &[&str]) -> bool {
+fn is_for_other_programs(name: &str, services: &[&str]) -> bool {
     let mut endings = services.iter().filter_map(|service| name.strip_prefix(service));
     let is_injected = endings.any(|end| end.starts_with("SERVICE_") || end.starts_with("PORT"));
     let is_for_terminal = matches!(name, "URL" | "TOKEN");

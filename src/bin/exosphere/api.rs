@@ -24,7 +24,7 @@ pub(crate) struct Api {
     /// `scheme://host:port`, and the path prefix at which Tower Control is mounted.
     base: String,
     /// The origin and the proxy, for error messages.
-    place: String,
+    endpoint_label: String,
     token: String,
 }
 
@@ -50,8 +50,9 @@ impl Api {
         let port = authority.port().map(|port| format!(":{port}")).unwrap_or_default();
         let origin = format!("{scheme}://{}{port}", authority.host());
         // The link may point to the console or to an API endpoint.
-        let below = ["/api/", "/console/"].iter().filter_map(|part| uri.path().find(part)).min();
-        let path = &uri.path()[..below.unwrap_or_else(|| uri.path().len())];
+        let route_start =
+            ["/api/", "/console/"].iter().filter_map(|part| uri.path().find(part)).min();
+        let path = &uri.path()[..route_start.unwrap_or_else(|| uri.path().len())];
         let base = format!("{origin}{}", path.trim_end_matches('/'));
         let proxy = EnvProxy::of(&uri, |name| env::var(name).ok())?;
         let through = proxy.as_ref().map(|proxy| format!(" through {proxy}"));
@@ -66,7 +67,7 @@ impl Api {
         }
         Ok(Self {
             agent: config.build().into(),
-            place: format!("{origin}{}", through.unwrap_or_default()),
+            endpoint_label: format!("{origin}{}", through.unwrap_or_default()),
             base,
             token: token.trim_matches(is_blank).to_owned(),
         })
@@ -118,32 +119,32 @@ impl Api {
         &self,
         answer: Result<ureq::http::Response<ureq::Body>, ureq::Error>,
     ) -> Result<Value, Box<dyn Error>> {
-        let place = &self.place;
-        let silent = |error: ureq::Error| -> Box<dyn Error> {
+        let endpoint_label = &self.endpoint_label;
+        let explain_failure = |error: ureq::Error| -> Box<dyn Error> {
             if matches!(error, ureq::Error::Timeout(_)) {
                 return format!(
-                    "{place} does not answer: it may hang or be cut off, so ask another node"
+                    "{endpoint_label} does not answer: it may hang or be cut off, so ask another node"
                 )
                 .into();
             }
             let hint = if error.to_string().contains("certificate") { TLS_HINT } else { URL_HINT };
-            Unreachable(format!("cannot reach {place}: {error}; {hint}")).into()
+            Unreachable(format!("cannot reach {endpoint_label}: {error}; {hint}")).into()
         };
-        let mut answer = answer.map_err(silent)?;
+        let mut answer = answer.map_err(explain_failure)?;
         let status = answer.status();
         let value: Option<Value> = answer.body_mut().read_json().ok();
         let detail = value.as_ref().and_then(|problem| problem["detail"].as_str());
         match (&value, detail) {
             (Some(_), _) if status.is_success() => Ok(value.unwrap_or_default()),
-            (_, None) => {
-                Err(format!("{place} answers {status}, but is not Tower Control: {URL_HINT}")
-                    .into())
-            }
+            (_, None) => Err(format!(
+                "{endpoint_label} answers {status}, but is not Tower Control: {URL_HINT}"
+            )
+            .into()),
             _ if status.as_u16() == 401 => {
-                Err(format!("{place} rejects this token: {TOKEN_HINT}").into())
+                Err(format!("{endpoint_label} rejects this token: {TOKEN_HINT}").into())
             }
             (_, Some(detail)) if status == StatusCode::GONE => {
-                Err(Unreachable(format!("{place}: {}", plain(detail))).into())
+                Err(Unreachable(format!("{endpoint_label}: {}", plain(detail))).into())
             }
             (_, Some(detail)) => Err(Refused { status, detail: plain(detail) }.into()),
         }
@@ -155,21 +156,21 @@ impl Api {
 /// If the file has none as it is, tries again with its PEM text repaired. Fails if there is still none.
 fn certificates(path: &Path) -> Result<Vec<Certificate<'static>>, Box<dyn Error>> {
     let pem = fs::read(path).map_err(|error| format!("{}: {error}", path.display()))?;
-    let all = |pem: &[u8]| -> Vec<_> {
+    let parse_certificates = |pem: &[u8]| -> Vec<_> {
         let certificate = |item| match item {
             Ok(PemItem::Certificate(certificate)) => Some(certificate),
             _ => None,
         };
         parse_pem(pem).filter_map(certificate).collect()
     };
-    let mut found = all(&decoded(&pem));
+    let mut found = parse_certificates(&decoded(&pem));
     if found.is_empty() {
-        found = all(repair_pem(&pem).as_bytes());
+        found = parse_certificates(repair_pem(&pem).as_bytes());
     }
     if found.is_empty() {
-        let is = Contents::of(&pem).map_or("not a certificate", Contents::name);
+        let file_kind = Contents::of(&pem).map_or("not a certificate", Contents::name);
         let path = path.display();
-        return Err(format!("{path}: this is {is}; --ca takes certificates as PEM").into());
+        return Err(format!("{path}: this is {file_kind}; --ca takes certificates as PEM").into());
     }
     Ok(found)
 }

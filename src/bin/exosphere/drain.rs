@@ -15,10 +15,10 @@ use crate::{
 };
 
 /// The interval between two checks of the drain's progress.
-const EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How many requests in a row may fail before the program gives up.
-const MAX_SILENT: usize = 4;
+const MAX_FAILED_POLLS: usize = 4;
 
 /// How much of an id must be given.
 const SHORTEST_ID: usize = 4;
@@ -30,7 +30,7 @@ const SEE_ITS_END: &str =
 /// Drains the node whose id starts with `node`, and polls the cluster until that node has stopped. `per_second` limits
 /// how fast its clients move. Prints the progress, or with `json` only the answer to the drain request.
 ///
-/// Tolerates `MAX_SILENT` failed polls in a row.
+/// Tolerates `MAX_FAILED_POLLS` failed polls in a row.
 pub(crate) fn drain(
     api: &Api,
     node: &str,
@@ -39,9 +39,9 @@ pub(crate) fn drain(
 ) -> Result<(), Box<dyn Error>> {
     let nodes = list(&api.get("cluster", &[])?, "nodes");
     // Logs and the console show only the beginning of an id.
-    let named: Vec<_> =
+    let matching_nodes: Vec<_> =
         nodes.iter().filter(|other| show::text(&other["id"]).starts_with(node)).collect();
-    let ([found], true) = (&named[..], node.len() >= SHORTEST_ID) else {
+    let ([found], true) = (&matching_nodes[..], node.len() >= SHORTEST_ID) else {
         let ids: Vec<_> = nodes.iter().map(|node| show::text(&node["id"])).collect();
         return Err(format!("there is no node {node:?}; there are: {}", ids.join(", ")).into());
     };
@@ -49,15 +49,15 @@ pub(crate) fn drain(
     let node = id.as_str();
     // If the node that we query is the one being drained, it becomes unreachable instead of reporting that it is
     // gone.
-    let is_asked = found["self"] == true;
+    let is_queried_node = found["self"] == true;
     let path = format!("nodes/{}/drain", encoded(node));
-    let begun = api.post(&path, &json!({ "per_second": per_second }))?;
+    let drain_response = api.post(&path, &json!({ "per_second": per_second }))?;
     let mut out = io::stdout();
     if json {
-        write!(out, "{}", crate::show::json(&begun))?;
+        write!(out, "{}", crate::show::json(&drain_response))?;
     }
-    let mut silent = 0;
-    let mut said = String::new();
+    let mut failed_polls = 0;
+    let mut last_progress = String::new();
     loop {
         match api.get("cluster", &[]) {
             Ok(cluster) if list(&cluster, "vanished").iter().any(|id| id == node) => {
@@ -67,14 +67,14 @@ pub(crate) fn drain(
             Ok(cluster) => {
                 let nodes = list(&cluster, "nodes");
                 let Some(found) = find(&nodes, node) else { break };
-                let says = progress(found);
-                if !json && says != said {
-                    writeln!(out, "{says}")?;
+                let progress_line = progress(found);
+                if !json && progress_line != last_progress {
+                    writeln!(out, "{progress_line}")?;
                 }
-                (silent, said) = (0, says);
+                (failed_polls, last_progress) = (0, progress_line);
             }
-            Err(_) if silent < MAX_SILENT => silent += 1,
-            Err(error) if is_asked && error.is::<Unreachable>() => {
+            Err(_) if failed_polls < MAX_FAILED_POLLS => failed_polls += 1,
+            Err(error) if is_queried_node && error.is::<Unreachable>() => {
                 if !json {
                     writeln!(out, "node {node} no longer answers: {SEE_ITS_END}")?;
                 }
@@ -85,7 +85,7 @@ pub(crate) fn drain(
                 return Err(unknown.into());
             }
         }
-        thread::sleep(EVERY);
+        thread::sleep(POLL_INTERVAL);
     }
     if !json {
         writeln!(out, "node {node} has stopped")?;
@@ -150,8 +150,8 @@ mod tests {
         const NODE: &str = r#"{"nodes":[{"id":"feed","answered":true}]}"#;
         let answers = &[(200, NODE), (202, "{}"), (200, r#"{"nodes":[],"vanished":["feed"]}"#)];
         let api = Api::new(&served(answers), None, None).unwrap();
-        let said = drain(&api, "feed", None, true).unwrap_err().to_string();
-        assert!(said.contains("has not finished its drain"), "{said}");
+        let error = drain(&api, "feed", None, true).unwrap_err().to_string();
+        assert!(error.contains("has not finished its drain"), "{error}");
     }
 
     #[test]
@@ -159,7 +159,7 @@ mod tests {
         const NODE: &str = r#"{"nodes":[{"id":"feed","self":true,"answered":true}]}"#;
         let answers = &[(200, NODE), (202, "{}"), (401, r#"{"detail":"show a token"}"#)];
         let api = Api::new(&served(answers), None, None).unwrap();
-        let said = drain(&api, "feed", None, true).unwrap_err().to_string();
-        assert!(said.contains("cannot tell whether node") && said.contains("token"), "{said}");
+        let error = drain(&api, "feed", None, true).unwrap_err().to_string();
+        assert!(error.contains("cannot tell whether node") && error.contains("token"), "{error}");
     }
 }

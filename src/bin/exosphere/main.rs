@@ -172,8 +172,8 @@ fn main() -> ExitCode {
 /// Prints what is wrong with the arguments, and exits. The error quotes the argument, which may be a link
 /// with a token, so the token is removed.
 fn refuse(error: &clap::Error) -> ! {
-    let said = error.to_string();
-    match said.split_once("token=") {
+    let error_text = error.to_string();
+    match error_text.split_once("token=") {
         Some((before, _)) if error.use_stderr() => {
             eprintln!("{before}token=***'\n\nFor more information, try '--help'.");
             exit(error.exit_code())
@@ -200,8 +200,8 @@ fn run(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
         }
         Command::Presence { person, topic } => {
             let topic = topic.as_deref().map(|topic| ("topic", topic));
-            let asked = [("person", &**person)].into_iter().chain(topic);
-            (api.get("explain/presence", &asked.collect::<Vec<_>>())?, show::presence)
+            let query = [("person", &**person)].into_iter().chain(topic);
+            (api.get("explain/presence", &query.collect::<Vec<_>>())?, show::presence)
         }
         Command::Members => (api.get("cluster", &[])?, show::members),
         Command::Topics { prefix } => (api.get("topics", &[("prefix", prefix)])?, show::topics),
@@ -211,17 +211,17 @@ fn run(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
         }
         Command::Sessions { topic, node, state, transport, principal, limit } => {
             let limit = limit.to_string();
-            let named = [
+            let filters = [
                 ("topic", topic),
                 ("node", node),
                 ("state", state),
                 ("transport", transport),
                 ("principal", principal),
             ];
-            let named =
-                named.into_iter().filter_map(|(name, option)| Some((name, option.as_deref()?)));
+            let filters =
+                filters.into_iter().filter_map(|(name, option)| Some((name, option.as_deref()?)));
             (
-                api.get("sessions", &named.chain([("limit", &*limit)]).collect::<Vec<_>>())?,
+                api.get("sessions", &filters.chain([("limit", &*limit)]).collect::<Vec<_>>())?,
                 show::sessions,
             )
         }

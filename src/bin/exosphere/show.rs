@@ -70,7 +70,7 @@ pub(crate) fn topics(page: &Value) -> String {
             text(&accounting["expired"]),
         ]);
     }
-    table.to_string() + &more(page, "give a prefix of their names")
+    table.to_string() + &truncation_hint(page, "give a prefix of their names")
 }
 
 /// How much of a message's content a list shows, in characters.
@@ -80,16 +80,17 @@ const MAX_SHOWN_CHARS: usize = 60;
 pub(crate) fn messages(page: &Value) -> String {
     let mut table = Table::new(&["message", "waiting", "for", "bytes", "says"]);
     for message in items(&page["items"]) {
-        let says = if message["text"].is_string() { &message["text"] } else { &message["base64"] };
+        let content =
+            if message["text"].is_string() { &message["text"] } else { &message["base64"] };
         table.row([
             text(&message["id"]),
             text(&message["waiting"]),
             text(&message["to"]),
             text(&message["bytes"]),
-            text(says).chars().take(MAX_SHOWN_CHARS).collect(),
+            text(content).chars().take(MAX_SHOWN_CHARS).collect(),
         ]);
     }
-    table.to_string() + &more(page, "--limit shows up to 1000")
+    table.to_string() + &truncation_hint(page, "--limit shows up to 1000")
 }
 
 /// Formats a list of sessions.
@@ -108,11 +109,11 @@ pub(crate) fn sessions(page: &Value) -> String {
         ]);
     }
     table.to_string()
-        + &more(page, "--limit shows up to 1000, and --help lists the filters")
+        + &truncation_hint(page, "--limit shows up to 1000, and --help lists the filters")
         + &unanswered(page)
 }
 
-fn more(page: &Value, helps: &str) -> String {
+fn truncation_hint(page: &Value, helps: &str) -> String {
     match page["next"].as_str() {
         Some(_) => format!("there are more: {helps}\n"),
         None => String::new(),

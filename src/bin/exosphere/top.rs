@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::{api::Api, license, show};
 
 /// The interval between two updates.
-const EVERY: Duration = Duration::from_secs(1);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Clears the screen and moves the cursor to its top.
 const CLEAR: &str = "\x1b[2J\x1b[H";
@@ -40,7 +40,7 @@ pub(crate) fn run(api: &Api, once: bool, json: bool) -> Result<(), Box<dyn Error
         if once {
             return Ok(());
         }
-        thread::sleep(EVERY.saturating_sub(requested_at.elapsed()));
+        thread::sleep(REFRESH_INTERVAL.saturating_sub(requested_at.elapsed()));
     }
 }
 

@@ -25,9 +25,9 @@ use crate::base::dial;
 /// The servers of one NATS cluster.
 pub(crate) struct Nats {
     /// The servers that the URL names.
-    named: Vec<ServerAddr>,
+    configured_servers: Vec<ServerAddr>,
     /// The servers that the connected servers have advertised, the latest last.
-    announced: Arc<Mutex<Vec<ServerAddr>>>,
+    advertised_servers: Arc<Mutex<Vec<ServerAddr>>>,
     /// True if the next attempt begins with the TLS handshake. Such a server is silent until then.
     is_tls_first: AtomicBool,
 }
@@ -47,7 +47,7 @@ pub(crate) struct DisconnectSignal {
     events: mpsc::Receiver<Event>,
     client: Client,
     scheme: String,
-    announced: Arc<Mutex<Vec<ServerAddr>>>,
+    advertised_servers: Arc<Mutex<Vec<ServerAddr>>>,
 }
 
 impl DisconnectSignal {
@@ -73,17 +73,17 @@ impl DisconnectSignal {
 }
 
 impl Drop for DisconnectSignal {
-    /// Saves the servers that NATS has advertised, for the next connection attempt. Keeps the `MAX_ANNOUNCED` latest.
+    /// Saves the servers that NATS has advertised, for the next connection attempt. Keeps the `MAX_ADVERTISED` latest.
     fn drop(&mut self) {
-        let mut announced = self.announced.lock();
+        let mut advertised_servers = self.advertised_servers.lock();
         for place in self.client.server_info().connect_urls {
             if let Ok(server) = format!("{}://{place}", self.scheme).parse() {
-                announced.retain(|known| *known != server);
-                announced.push(server);
+                advertised_servers.retain(|known| *known != server);
+                advertised_servers.push(server);
             }
         }
-        let surplus = announced.len().saturating_sub(MAX_ANNOUNCED);
-        announced.drain(..surplus);
+        let surplus = advertised_servers.len().saturating_sub(MAX_ADVERTISED);
+        advertised_servers.drain(..surplus);
     }
 }
 
@@ -99,8 +99,12 @@ impl Nats {
         });
         let invalid =
             |source| BackplaneError::Url { url: Backplane::url(urls).to_string(), source };
-        let named = servers.collect::<Result<_, _>>().map_err(invalid)?;
-        Ok(Self { named, announced: Arc::default(), is_tls_first: false.into() })
+        let configured_servers = servers.collect::<Result<_, _>>().map_err(invalid)?;
+        Ok(Self {
+            configured_servers,
+            advertised_servers: Arc::default(),
+            is_tls_first: false.into(),
+        })
     }
 
     /// Returns options with the credentials of the first URL that has some. The client ignores those in URLs.
@@ -108,8 +112,12 @@ impl Nats {
     fn credentials(&self) -> ConnectOptions {
         let options = ConnectOptions::new();
         let text = |part| percent_decode_str(part).decode_utf8_lossy().into_owned();
-        let mut named = self.named.iter().filter_map(|server| Some((server.username()?, server)));
-        match named.next().map(|(user, server)| (text(user), server.password().map(text))) {
+        let mut configured_servers =
+            self.configured_servers.iter().filter_map(|server| Some((server.username()?, server)));
+        match configured_servers
+            .next()
+            .map(|(user, server)| (text(user), server.password().map(text)))
+        {
             Some((user, Some(password))) => options.user_and_password(user, password),
             Some((token, None)) => options.token(token),
             None => options,
@@ -124,34 +132,40 @@ impl Nats {
         &self,
         limit: impl FnOnce(ConnectOptions) -> ConnectOptions,
     ) -> Result<Connection, Failure> {
-        let servers: Vec<_> =
-            self.named.iter().chain(self.announced.lock().iter().rev()).cloned().collect();
+        let servers: Vec<_> = self
+            .configured_servers
+            .iter()
+            .chain(self.advertised_servers.lock().iter().rev())
+            .cloned()
+            .collect();
         let count = servers.len();
         let (sender, events) = mpsc::channel(4);
         let dropped = Arc::<AtomicU64>::default();
         let forbidden = watch::Sender::<BTreeSet<String>>::default();
-        let (counted, refused) = (Arc::clone(&dropped), forbidden.clone());
+        let (dropped_counter, refused) = (Arc::clone(&dropped), forbidden.clone());
         let mut options = self
             .credentials()
             .name("exosphere")
             .connection_timeout(TIMEOUT)
             .ping_interval(PING_EVERY)
             // A disconnected NATS client cannot be stopped until it has reconnected, so slow down its retries.
-            .reconnect_delay_callback(
-                move |attempts| if attempts <= count { Duration::ZERO } else { ABANDONED },
-            )
+            .reconnect_delay_callback(move |attempts| {
+                if attempts <= count { Duration::ZERO } else { SLOW_RECONNECT_DELAY }
+            })
             .event_callback(move |event| {
                 match (forbidden_subject(&event), event) {
                     (Some(subject), _) => {
                         refused.send_modify(|subjects| _ = subjects.insert(subject))
                     }
                     (_, Event::Connected) => {}
-                    (_, Event::SlowConsumer(_)) => drop(counted.fetch_add(1, Ordering::Relaxed)),
-                    (_, event) => drop(sender.try_send(event)), // The first ones matter.
+                    (_, Event::SlowConsumer(_)) => {
+                        drop(dropped_counter.fetch_add(1, Ordering::Relaxed))
+                    }
+                    (_, event) => drop(sender.try_send(event)), // Only the first events matter.
                 }
                 async {}
             });
-        let has_tls = self.named.iter().any(ServerAddr::tls_required);
+        let has_tls = self.configured_servers.iter().any(ServerAddr::tls_required);
         if has_tls {
             options = options.tls_client_config(dial::trusting_the_system("SSL_CERT_FILE")?);
         }
@@ -160,8 +174,8 @@ impl Nats {
         }
         let client = limit(options).connect(&servers[..]).await.map_err(|error| {
             let was_tls_first = self.is_tls_first.load(Ordering::Relaxed);
-            let is_silent = error.kind() == ConnectErrorKind::TimedOut;
-            self.is_tls_first.store(has_tls && is_silent && !was_tls_first, Ordering::Relaxed);
+            let has_timed_out = error.kind() == ConnectErrorKind::TimedOut;
+            self.is_tls_first.store(has_tls && has_timed_out && !was_tls_first, Ordering::Relaxed);
             explained(error)
         })?;
         let scheme = if has_tls { "tls" } else { "nats" }.to_owned();
@@ -169,7 +183,7 @@ impl Nats {
             events,
             client: client.clone(),
             scheme,
-            announced: Arc::clone(&self.announced),
+            advertised_servers: Arc::clone(&self.advertised_servers),
         };
         Ok(Connection { client, ended, dropped, forbidden })
     }
@@ -219,13 +233,13 @@ impl Carrier for Nats {
 }
 
 /// How many servers are remembered besides those of the URL.
-const MAX_ANNOUNCED: usize = 8;
+const MAX_ADVERTISED: usize = 8;
 
 /// How long connecting may take.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The reconnect delay of an abandoned NATS client, which cannot be stopped while it is disconnected.
-const ABANDONED: Duration = Duration::from_secs(60);
+const SLOW_RECONNECT_DELAY: Duration = Duration::from_secs(60);
 
 /// How often the client checks a silent connection. It gives up after two pings without an answer.
 const PING_EVERY: Duration = Duration::from_secs(5);

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 /// The failures of the connection to one broker.
 #[derive(Debug, Default)]
 pub(crate) struct Outage {
-    began: Option<Instant>,
+    began_at: Option<Instant>,
     is_long: bool,
 }
 
@@ -32,7 +32,7 @@ impl Outage {
         if worked_for >= Self::WARN_AFTER {
             *self = Self::default();
         }
-        if now < *self.began.get_or_insert(now) + Self::WARN_AFTER {
+        if now < *self.began_at.get_or_insert(now) + Self::WARN_AFTER {
             OutageStage::Short
         } else if std::mem::replace(&mut self.is_long, true) {
             OutageStage::Long

@@ -122,19 +122,19 @@ impl Carrier for Redis {
                 warn!("Redis answers neither ROLE nor HELLO, so a failover can split the cluster: allow this user one of them");
             });
         }
-        in_time(async { Ok(subscriber.subscribe(&line.channels()[..]).await?) }).await?;
+        with_timeout(async { Ok(subscriber.subscribe(&line.channels()[..]).await?) }).await?;
         let mut received = subscriber.into_on_message();
-        let mut sent = FuturesUnordered::new();
+        let mut pending_batches = FuturesUnordered::new();
         let mut watching = pin!(watch_role(publisher.clone(), is_role_known));
         loop {
             tokio::select! {
                 message = received.next() => {
                     line.receive(Bytes::copy_from_slice(message.ok_or(CLOSED)?.get_payload_bytes()));
                 }
-                first = line.next(), if sent.len() < MAX_UNANSWERED => {
-                    sent.push(publish(publisher.clone(), first, line));
+                first = line.next(), if pending_batches.len() < MAX_UNANSWERED => {
+                    pending_batches.push(publish(publisher.clone(), first, line));
                 }
-                Some(answered) = sent.next() => answered?,
+                Some(answered) = pending_batches.next() => answered?,
                 Err(error) = &mut watching => return Err(error),
                 () = &mut driver => return Err(CLOSED.into()),
             }
@@ -208,7 +208,7 @@ async fn watch_role(
 }
 
 /// Awaits a Redis operation, and fails if it times out.
-pub(crate) async fn in_time<T>(
+pub(crate) async fn with_timeout<T>(
     answering: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
     timeout(TIMEOUT, answering).await.map_err(|_| SILENT)?

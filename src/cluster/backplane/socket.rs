@@ -90,7 +90,7 @@ impl Datagrams {
         }
         let node = NodeId::from_bits(payload.get_u64());
         if payload.has_remaining() {
-            let _ = self.incoming.try_send((address(node), payload)); // QUIC sends it again.
+            let _ = self.incoming.try_send((address(node), payload)); // QUIC resends what is lost.
         } else if node == self.node {
             self.discovery.join_status.handle_backplane_works(clock::now());
             self.health.handle_echo();
@@ -104,7 +104,7 @@ impl Datagrams {
 #[derive(Debug)]
 struct Health {
     broker: String,
-    heard: Mutex<Option<Echoes>>,
+    echo_times: Mutex<Option<Echoes>>,
     outage: Mutex<Outage>,
 }
 
@@ -117,28 +117,29 @@ struct Echoes {
 
 impl Health {
     fn new(broker: String) -> Self {
-        Self { broker, heard: Mutex::default(), outage: Mutex::default() }
+        Self { broker, echo_times: Mutex::default(), outage: Mutex::default() }
     }
 
     /// Records that this node has received its own announcement from the broker, which proves that the connection
     /// works. Logs the first such echo of each connection.
     fn handle_echo(&self) {
         let now = clock::now();
-        let mut heard = self.heard.lock();
-        let first = heard.map(|echoes| echoes.first);
-        *heard = Some(Echoes { first: first.unwrap_or(now), last: now });
-        drop(heard);
+        let mut echo_times = self.echo_times.lock();
+        let first = echo_times.map(|echoes| echoes.first);
+        *echo_times = Some(Echoes { first: first.unwrap_or(now), last: now });
+        drop(echo_times);
         if first.is_none() {
             info!(broker = self.broker, "backplane connected");
         }
     }
 
     /// Logs why a connection to the broker has ended or was never made, as a warning once the outage is long.
-    /// `is_first` is true for the node's first attempt. Returns whether the connection had worked before it ended.
-    fn handle_lost(&self, error: &Failure, is_first: bool) -> bool {
+    /// `is_first_attempt` is true for the node's first attempt. Returns whether the connection had worked before it
+    /// ended.
+    fn handle_lost(&self, error: &Failure, is_first_attempt: bool) -> bool {
         let (broker, error): (_, &(dyn Error + 'static)) = (&self.broker, &**error);
         let now = clock::now();
-        let worked_for = self.heard.lock().take().map(|echoes| now - echoes.first);
+        let worked_for = self.echo_times.lock().take().map(|echoes| now - echoes.first);
         let stage = self.outage.lock().handle_failure(worked_for.unwrap_or_default(), now);
         let has_worked = worked_for.is_some();
         if stage == OutageStage::BecomesLong {
@@ -150,7 +151,7 @@ impl Health {
             warn!(broker, error, "backplane lost again: check the broker");
         } else if has_worked {
             info!(broker, error, "backplane lost; this node is alone until it is back");
-        } else if is_first {
+        } else if is_first_attempt {
             info!(broker, error, "backplane unavailable; this node is alone until it answers");
         } else {
             debug!(broker, error, "backplane still unavailable");
@@ -190,8 +191,9 @@ impl BrokerSocket {
             // Wait for room in the queue, so that a busy node does not seem to be silent.
             let _ = timeout(ANNOUNCE_EVERY, self.outgoing.send(announcement)).await;
             sleep(pauses.next().unwrap_or(ANNOUNCE_EVERY)).await;
-            let heard = health.heard.lock().map_or(began + CONNECT_GRACE, |echoes| echoes.last);
-            if clock::now() > heard + ECHO_TIMEOUT {
+            let echo_times =
+                health.echo_times.lock().map_or(began + CONNECT_GRACE, |echoes| echoes.last);
+            if clock::now() > echo_times + ECHO_TIMEOUT {
                 return;
             }
         }
@@ -207,7 +209,7 @@ impl Socket for BrokerSocket {
     fn send_to(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()> {
         let node = node_at(to).ok_or(io::ErrorKind::AddrNotAvailable)?;
         let message = self.message(format!("{}.{node}", self.prefix), datagram);
-        let _ = self.outgoing.try_send(message); // QUIC sends it again.
+        let _ = self.outgoing.try_send(message); // QUIC resends what is lost.
         Ok(())
     }
 
@@ -247,7 +249,7 @@ pub(in crate::cluster) struct UnstartedBackplane {
     socket: Arc<BrokerSocket>,
     carrier: Arc<dyn DynCarrier>,
     /// True if the carrier is the application's code, which runs on the application's runtime.
-    is_own: bool,
+    is_custom_carrier: bool,
     broker: String,
     to_broker: mpsc::Receiver<Datagram>,
     from_broker: mpsc::Sender<(SocketAddr, Bytes)>,
@@ -271,8 +273,15 @@ impl UnstartedBackplane {
         let prefix = format!("exosphere.{}", encode(cluster));
         let socket = BrokerSocket { node, prefix, outgoing, incoming: Mutex::new(incoming) };
         let broker = backplane.to_string();
-        let is_own = matches!(backplane.0, Broker::Own(_));
-        Ok(Self { socket: Arc::new(socket), carrier, is_own, broker, to_broker, from_broker })
+        let is_custom_carrier = matches!(backplane.0, Broker::Own(_));
+        Ok(Self {
+            socket: Arc::new(socket),
+            carrier,
+            is_custom_carrier,
+            broker,
+            to_broker,
+            from_broker,
+        })
     }
 
     /// Returns the network on which the node opens its endpoint.
@@ -284,8 +293,14 @@ impl UnstartedBackplane {
     /// `discovery`. Dropping the returned guard stops the task. A built-in carrier runs on the runtime `peers`, and the
     /// application's own carrier on the caller's.
     pub(in crate::cluster) fn start(self, discovery: DiscoveryHandle, peers: &Handle) -> DropGuard {
-        let Self { socket, carrier, is_own, broker, to_broker: outgoing, from_broker: incoming } =
-            self;
+        let Self {
+            socket,
+            carrier,
+            is_custom_carrier,
+            broker,
+            to_broker: outgoing,
+            from_broker: incoming,
+        } = self;
         let BrokerSocket { node, ref prefix, .. } = *socket;
         let channels = [format!("{prefix}.{node}"), format!("{prefix}.all")];
         let health = Arc::new(Health::new(broker));
@@ -295,7 +310,7 @@ impl UnstartedBackplane {
         let span = info_span!(parent: Span::current(), "backplane");
         // Spawned outside the node's task set, because the node sends its last datagrams after those tasks
         // have ended.
-        let tasks = if is_own { Tasks::guarded() } else { Tasks::guarded().on(peers) };
+        let tasks = if is_custom_carrier { Tasks::guarded() } else { Tasks::guarded().on(peers) };
         tasks.spawn(span, async move {
             tokio::select! {
                 () = ending.cancelled() => {}
@@ -312,10 +327,10 @@ async fn run(carrier: Arc<dyn DynCarrier>, socket: Arc<BrokerSocket>, mut datagr
     let tasks = datagrams.discovery.tasks.clone();
     let health = Arc::clone(&datagrams.health);
     let mut failures: u32 = 0;
-    let mut is_first = true;
+    let mut is_first_attempt = true;
     datagrams.discovery.join_status.reachability().handle_backplane(false, clock::now());
     loop {
-        while datagrams.try_next().is_some() {} // Those of a lost connection are too old.
+        while datagrams.try_next().is_some() {} // A lost connection's datagrams are too old.
         let carried = AssertUnwindSafe(carrier.carry(&mut datagrams)).catch_unwind();
         let ended = tokio::select! {
             ended = carried => ended.unwrap_or_else(|panic| Err(message_of(&*panic).into())),
@@ -323,9 +338,9 @@ async fn run(carrier: Arc<dyn DynCarrier>, socket: Arc<BrokerSocket>, mut datagr
         };
         let error = ended.err().unwrap_or_else(|| Failure::from("the carrier has ended"));
         datagrams.discovery.join_status.reachability().handle_backplane(false, clock::now());
-        let has_worked = health.handle_lost(&error, is_first);
+        let has_worked = health.handle_lost(&error, is_first_attempt);
         failures = if has_worked { 0 } else { failures.saturating_add(1) };
-        is_first = false;
+        is_first_attempt = false;
         sleep(RECONNECT.pause(failures)).await;
     }
 }
@@ -425,7 +440,7 @@ mod tests {
         let (from, datagram) = received.try_recv().unwrap();
         assert_eq!((from, &datagram[..]), (address(NodeId::from_bits(2)), &b"datagram"[..]));
         assert!(received.try_recv().is_err());
-        assert!(datagrams.health.heard.lock().is_none());
+        assert!(datagrams.health.echo_times.lock().is_none());
         datagrams.receive([&[VERSION][..], &[0, 0, 0, 0, 0, 0, 0, 1]].concat());
         let lost = || datagrams.health.handle_lost(&"gone".into(), false);
         assert!(lost() && !lost());

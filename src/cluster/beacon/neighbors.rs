@@ -89,10 +89,10 @@ impl Neighbors {
             tokio::select! {
                 biased;
                 () = self.discovery.tasks.cancelled() => return,
-                () = sleep_until(schedule.poll_timeout().into()) => self.ask(&mut schedule),
+                () = sleep_until(schedule.poll_timeout().into()) => self.query_neighbors(&mut schedule),
                 received = tapped.recv() => match received {
                     Ok(datagram) => self.handle_datagram(&datagram),
-                    Err(broadcast::error::RecvError::Lagged(_)) => {} // Their senders ask again.
+                    Err(broadcast::error::RecvError::Lagged(_)) => {} // Neighbors repeat their queries.
                     Err(broadcast::error::RecvError::Closed) => return,
                 },
             }
@@ -101,15 +101,15 @@ impl Neighbors {
 
     /// Sends a query beacon to each neighboring port that no cluster member has, and schedules the next round with
     /// random jitter.
-    fn ask(&self, schedule: &mut BeaconSchedule) {
+    fn query_neighbors(&self, schedule: &mut BeaconSchedule) {
         let members = self.discovery.members.borrow().clone();
         for to in neighbors_of(self.discovery.addr) {
             if !members.values().any(|member| *member == to) {
                 self.send(Kind::Query, to);
             }
         }
-        let dice = u16::from_le_bytes(random_bytes()) % 1000;
-        schedule.handle_sent(dice.into(), clock::now());
+        let jitter = u16::from_le_bytes(random_bytes()) % 1000;
+        schedule.handle_sent(jitter.into(), clock::now());
     }
 
     /// Reports the sender of a valid beacon as a possible peer, and answers a query.

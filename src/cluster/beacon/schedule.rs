@@ -36,7 +36,7 @@ impl BeaconSchedule {
     }
 
     /// Returns whether the node has just started, and looks for a cluster to join.
-    pub(super) fn is_young(&self) -> bool {
+    pub(super) fn is_in_startup_phase(&self) -> bool {
         self.sent < EAGER.len() as u32 + SOON_BEACONS
     }
 
@@ -153,7 +153,7 @@ mod tests {
         let now = clock::now();
         let mut schedule = BeaconSchedule::new(now);
         let young = (0..100).take_while(|_| {
-            let young = schedule.is_young();
+            let young = schedule.is_in_startup_phase();
             schedule.handle_sent(0, now);
             young
         });

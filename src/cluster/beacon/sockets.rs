@@ -47,7 +47,7 @@ struct System {
     group: Arc<UdpSocket>,
     own: Arc<UdpSocket>,
     /// The addresses of the interfaces that both sockets use.
-    joined: BTreeSet<Ipv4Addr>,
+    joined_interfaces: BTreeSet<Ipv4Addr>,
 }
 
 impl Sockets {
@@ -57,7 +57,7 @@ impl Sockets {
     pub(super) fn open(interfaces: Interfaces, network: Option<&dyn Network>) -> io::Result<Self> {
         if let Some(network) = network {
             let any = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), 0);
-            let group = network.bind(to_group())?;
+            let group = network.bind(group_address())?;
             let own = network.bind(any)?;
             return Ok(Self { group, own, system: None });
         }
@@ -66,7 +66,7 @@ impl Sockets {
         let own = Arc::new(open_own(interfaces == Interfaces::Loopback)?);
         let group_socket = Arc::clone(&group);
         let own_socket = Arc::clone(&own);
-        let mut system = System { interfaces, group, own, joined: BTreeSet::new() };
+        let mut system = System { interfaces, group, own, joined_interfaces: BTreeSet::new() };
         system.rescan()?;
         Ok(Self { group: group_socket, own: own_socket, system: Some(system) })
     }
@@ -78,7 +78,7 @@ impl Sockets {
 
     /// Returns whether there is an interface to send on.
     pub(super) fn has_interface(&self) -> bool {
-        self.system.as_ref().is_none_or(|system| !system.joined.is_empty())
+        self.system.as_ref().is_none_or(|system| !system.joined_interfaces.is_empty())
     }
 
     /// Waits for a datagram, and returns it with its sender. A datagram longer than the buffer is cut off.
@@ -104,15 +104,15 @@ impl Sockets {
     /// Sends a datagram to all nodes, from each interface. What the system does not take at once is lost.
     pub(super) fn broadcast(&self, datagram: &[u8]) -> io::Result<()> {
         let Some(system) = &self.system else {
-            return self.send_to(datagram, to_group());
+            return self.send_to(datagram, group_address());
         };
-        if system.joined.is_empty() {
+        if system.joined_interfaces.is_empty() {
             return Err(io::Error::other("no chosen interface is up and has multicast over IPv4"));
         }
         let mut result = Ok(());
-        for addr in &system.joined {
+        for addr in &system.joined_interfaces {
             let from_there = SockRef::from(&*system.own).set_multicast_if_v4(addr);
-            if let Err(error) = from_there.and_then(|()| self.send_to(datagram, to_group())) {
+            if let Err(error) = from_there.and_then(|()| self.send_to(datagram, group_address())) {
                 result = Err(error);
             }
         }
@@ -129,7 +129,7 @@ impl System {
     /// Joins the multicast group on each selected interface that is up now, and forgets the interfaces that are gone.
     fn rescan(&mut self) -> io::Result<()> {
         let found = self.interfaces.addrs()?;
-        self.joined.retain(|addr| found.contains(addr));
+        self.joined_interfaces.retain(|addr| found.contains(addr));
         for addr in found {
             match self.group.join_multicast_v4(GROUP, addr) {
                 Ok(()) => debug!(%addr, "listening for beacons"),
@@ -140,7 +140,7 @@ impl System {
                     continue;
                 }
             }
-            self.joined.insert(addr);
+            self.joined_interfaces.insert(addr);
         }
         Ok(())
     }
@@ -166,7 +166,7 @@ impl network::Socket for UdpSocket {
     }
 }
 
-fn to_group() -> SocketAddr {
+fn group_address() -> SocketAddr {
     SocketAddr::new(GROUP.into(), GROUP_PORT)
 }
 

@@ -87,10 +87,10 @@ struct BeaconTask {
     sockets: Sockets,
     rescan_at: Instant,
     schedule: BeaconSchedule,
-    answers: PendingReplies,
+    pending_replies: PendingReplies,
     /// True once this node has warned that another node on this machine has a different cluster name or
     /// secret.
-    has_warned: bool,
+    has_warned_of_neighbor: bool,
 }
 
 impl BeaconTask {
@@ -103,7 +103,7 @@ impl BeaconTask {
         sockets: Sockets,
     ) -> Self {
         let now = clock::now();
-        let answers = PendingReplies::default();
+        let pending_replies = PendingReplies::default();
         let schedule = BeaconSchedule::new(now);
         let rescan_at = now + RESCAN_EVERY;
         Self {
@@ -114,8 +114,8 @@ impl BeaconTask {
             sockets,
             rescan_at,
             schedule,
-            answers,
-            has_warned: false,
+            pending_replies,
+            has_warned_of_neighbor: false,
         }
     }
 
@@ -148,7 +148,9 @@ impl BeaconTask {
     fn handle_datagram(&mut self, datagram: &[u8], from: SocketAddr, now: Instant) {
         let beacon = match self.open(datagram) {
             Ok(beacon) => beacon,
-            Err(reason @ BeaconError::OtherCluster) => return self.handle_neighbor(from, reason),
+            Err(reason @ BeaconError::OtherCluster) => {
+                return self.handle_other_cluster(from, reason);
+            }
             // A later version of exosphere sent this beacon.
             Err(reason @ (BeaconError::UnknownVersion(_) | BeaconError::UnknownKind(_))) => {
                 trace!(%from, %reason, "ignored a beacon of another cluster or version");
@@ -163,7 +165,7 @@ impl BeaconTask {
         if beacon.kind == Kind::Query && !self.discovery.members.borrow().contains_key(&beacon.node)
         {
             let pause = random_below(PendingReplies::LONGEST_PAUSE);
-            self.answers.handle_query(beacon.node, from, pause, now);
+            self.pending_replies.handle_query(beacon.node, from, pause, now);
         }
         if beacon.kind != Kind::Bye {
             self.discovery.report_announced(beacon.node, beacon.addr);
@@ -172,11 +174,11 @@ impl BeaconTask {
 
     /// Handles a beacon of another cluster name or secret, which is quite usual. But if this node has been
     /// alone for a while, and the other one is on the same machine, that is logged once as a likely mistake.
-    fn handle_neighbor(&mut self, from: SocketAddr, reason: BeaconError) {
+    fn handle_other_cluster(&mut self, from: SocketAddr, reason: BeaconError) {
         trace!(%from, %reason, "ignored a beacon of another cluster or version");
-        let is_lonely = !self.schedule.is_young() && self.is_alone();
-        if is_lonely && from.ip().is_loopback() && !self.has_warned {
-            self.has_warned = true;
+        let is_lonely = !self.schedule.is_in_startup_phase() && self.is_alone();
+        if is_lonely && from.ip().is_loopback() && !self.has_warned_of_neighbor {
+            self.has_warned_of_neighbor = true;
             self.discovery.warnings.note(Incident::Neighbor, from, reason);
         }
     }
@@ -202,7 +204,7 @@ impl BeaconTask {
                 self.discovery.warnings.note(Incident::Multicast, "interfaces", error);
             }
         }
-        while let Some(to) = self.answers.poll_transmit(now) {
+        while let Some(to) = self.pending_replies.poll_transmit(now) {
             let answer = self.sealed(Kind::Announce);
             if let Err(error) = self.sockets.send_to(&answer, to) {
                 debug!(%error, %to, "answer to a beacon not sent");
@@ -210,11 +212,11 @@ impl BeaconTask {
         }
         if self.schedule.poll_timeout() <= now {
             // A node that has just started or has no peer asks others to answer.
-            let is_looking = self.schedule.is_young() || self.is_alone();
+            let is_looking = self.schedule.is_in_startup_phase() || self.is_alone();
             self.broadcast(if is_looking { Kind::Query } else { Kind::Announce });
             // Random jitter for the pause before the next beacon.
-            let dice = u16::from_le_bytes(random_bytes()) % 1000;
-            self.schedule.handle_sent(dice.into(), now);
+            let jitter = u16::from_le_bytes(random_bytes()) % 1000;
+            self.schedule.handle_sent(jitter.into(), now);
         }
     }
 
@@ -235,7 +237,7 @@ impl BeaconTask {
 
     fn poll_timeout(&self) -> Instant {
         let scheduled = self.schedule.poll_timeout().min(self.rescan_at);
-        self.answers.poll_timeout().map_or(scheduled, |answer| answer.min(scheduled))
+        self.pending_replies.poll_timeout().map_or(scheduled, |answer| answer.min(scheduled))
     }
 }
 
@@ -397,10 +399,10 @@ mod tests {
         let now = clock::now();
         let warns = |node: &mut BeaconTask, from| {
             node.handle_datagram(&beacon.seal(&keys(&[2; 32])), from, now);
-            node.has_warned
+            node.has_warned_of_neighbor
         };
         assert!(!warns(&mut node, there), "it has just started");
-        while node.schedule.is_young() {
+        while node.schedule.is_in_startup_phase() {
             node.schedule.handle_sent(0, now);
         }
         members.send_replace(BTreeMap::from([(own, here), (other, there)]));

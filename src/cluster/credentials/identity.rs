@@ -70,11 +70,11 @@ impl TlsIdentity {
         let (issuer, _) = authority(first)?;
         let key = KeyPair::generate_for(&PKCS_ED25519)?;
         let mut chain = vec![leaf_params(first.cluster())?.signed_by(&key, &issuer)?.der().clone()];
-        for voucher in forms {
-            let (voucher, _) = authority(voucher)?;
-            let mut vouched = authority_params(first);
-            set_lifetime(&mut vouched);
-            chain.push(vouched.signed_by(issuer.key(), &voucher)?.der().clone());
+        for cross_signer in forms {
+            let (cross_signer, _) = authority(cross_signer)?;
+            let mut cross_signed = authority_params(first);
+            set_lifetime(&mut cross_signed);
+            chain.push(cross_signed.signed_by(issuer.key(), &cross_signer)?.der().clone());
         }
         let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
         Ok(Self { authorities, chain, key, clock: Arc::new(AnyTime) })
@@ -175,9 +175,9 @@ pub(crate) fn check_peer(
     connection: &quinn::Connection,
     cluster: &str,
 ) -> Result<(), PeerIdentityError> {
-    let shown = connection.peer_identity().ok_or(PeerIdentityError::Missing)?;
-    let shown = shown.downcast::<Vec<CertificateDer<'static>>>();
-    let chain = shown.map_err(|_| PeerIdentityError::Missing)?;
+    let presented = connection.peer_identity().ok_or(PeerIdentityError::Missing)?;
+    let presented = presented.downcast::<Vec<CertificateDer<'static>>>();
+    let chain = presented.map_err(|_| PeerIdentityError::Missing)?;
     check_role(chain.first().ok_or(PeerIdentityError::Missing)?, cluster)
 }
 
@@ -188,7 +188,7 @@ fn check_role(leaf: &[u8], cluster: &str) -> Result<(), PeerIdentityError> {
     let leaf = EndEntityCert::try_from(&leaf).map_err(|_| PeerIdentityError::Unreadable)?;
     let mut roles = leaf.valid_uri_names().filter(|uri| uri.starts_with(SCHEME));
     let wanted = role(cluster);
-    let first = roles.next().ok_or(PeerIdentityError::Nameless)?;
+    let first = roles.next().ok_or(PeerIdentityError::NoRoleUri)?;
     if first == wanted || roles.any(|role| role == wanted) {
         Ok(())
     } else {
@@ -310,7 +310,7 @@ pub(crate) enum PeerIdentityError {
     Unreadable,
     /// The certificate is not for a node.
     #[error("the certificate has no URI of the form exo://CLUSTER/node")]
-    Nameless,
+    NoRoleUri,
     /// The certificate is for another cluster, or for another role.
     #[error("the certificate's URI names another cluster, or another role than `node`")]
     OtherRole,
@@ -507,14 +507,14 @@ mod tests {
         for uri in ["exo://chat/admin", "exo://chat/node/", "exo://chat", "exo://chats/node"] {
             assert_eq!(role(&[uri]), other, "{uri}");
         }
-        assert_eq!(role(&["spiffe://x/y"]), Err(PeerIdentityError::Nameless));
+        assert_eq!(role(&["spiffe://x/y"]), Err(PeerIdentityError::NoRoleUri));
     }
 
     #[test]
     fn a_certificate_that_is_not_for_a_node_is_refused() {
         let authority = &identity(1, "chat").authorities[0];
         assert_eq!(check_role(b"junk", "chat"), Err(PeerIdentityError::Unreadable));
-        assert_eq!(check_role(authority, "chat"), Err(PeerIdentityError::Nameless));
+        assert_eq!(check_role(authority, "chat"), Err(PeerIdentityError::NoRoleUri));
     }
 
     #[test]

@@ -80,7 +80,7 @@ impl Secret {
     /// have become. It accepts nodes that have one of those, and they accept it (see
     /// [`Identity`](crate::cluster::credentials::identity::TlsIdentity)).
     pub(crate) fn forms(self) -> Vec<Self> {
-        let text = decode(&self.0).filter(|text| text.chars().all(is_written));
+        let text = decode(&self.0).filter(|text| text.chars().all(is_text_char));
         let text = text.map(|text| text.trim_matches(is_blank).replace("\r\n", "\n"));
         let mut forms = vec![self];
         let text = text.unwrap_or_default();
@@ -223,7 +223,7 @@ const SALT: &[u8] = b"exosphere/v1 passphrase\0";
 
 /// Returns whether the character can occur in typed text: any except control characters other than tab and line
 /// ends.
-fn is_written(c: char) -> bool {
+fn is_text_char(c: char) -> bool {
     !c.is_control() || matches!(c, '\n' | '\r' | '\t')
 }
 
@@ -236,13 +236,13 @@ impl Access {
             return Err(Exposure::Owner { owner, reader });
         }
         // A node can read a file of root through the file's group.
-        let is_handed_over = owner == ROOT && (reader != ROOT || self.is_read_only);
+        let is_provided_by_root = owner == ROOT && (reader != ROOT || self.is_read_only);
         // The forbidden permission bits: all of others, and the group's write bit or all of the group's bits.
-        let private = if is_handed_over { 0o027 } else { 0o077 };
+        let private = if is_provided_by_root { 0o027 } else { 0o077 };
         match mode & private {
             0 => Ok(()),
-            _ if is_handed_over => Err(Exposure::Mode { mode, better: 0o440 }),
-            _ => Err(Exposure::Mode { mode, better: 0o600 }),
+            _ if is_provided_by_root => Err(Exposure::Mode { mode, recommended_mode: 0o440 }),
+            _ => Err(Exposure::Mode { mode, recommended_mode: 0o600 }),
         }
     }
 
@@ -257,12 +257,12 @@ impl Access {
 #[derive(Clone, Copy, Debug, Eq, Error, PartialEq)]
 pub(crate) enum Exposure {
     /// Others can read or write the file.
-    #[error("other users can access it (mode {mode:o}): set its mode to {better:o}")]
+    #[error("other users can access it (mode {mode:o}): set its mode to {recommended_mode:o}")]
     Mode {
         /// Its permissions.
         mode: u32,
         /// The permissions that it should have.
-        better: u32,
+        recommended_mode: u32,
     },
     /// It belongs to another user.
     #[error("it belongs to user {owner}, who can read it: let it belong to user {reader}")]
@@ -395,7 +395,7 @@ mod tests {
         for open in [0o640, 0o604, 0o620, 0o601, 0o660] {
             set_mode(open);
             let error = Secret::load_or_create(&path).unwrap_err();
-            let exposed = Exposure::Mode { mode: open, better: 0o600 };
+            let exposed = Exposure::Mode { mode: open, recommended_mode: 0o600 };
             assert!(matches!(error, SecretError::Exposed { source, .. } if source == exposed));
         }
         for closed in [0o600, 0o400] {

@@ -55,7 +55,7 @@ enum Mode {
         files: PkiFiles,
         sealing: Vec<Source>,
     },
-    Mixed(ConflictingModes),
+    Conflicting(ConflictingModes),
 }
 
 /// Where a secret comes from.
@@ -72,7 +72,7 @@ impl Security {
         match &self.0 {
             Mode::Auto => "auto",
             Mode::Secrets(_) => "secret",
-            Mode::Pki { .. } | Mode::Mixed(_) => "pki",
+            Mode::Pki { .. } | Mode::Conflicting(_) => "pki",
         }
     }
 
@@ -84,7 +84,7 @@ impl Security {
             Source::Passphrase(_) => "a passphrase".to_owned(),
         };
         match &self.0 {
-            Mode::Auto | Mode::Mixed(_) => Vec::new(),
+            Mode::Auto | Mode::Conflicting(_) => Vec::new(),
             Mode::Secrets(sources) => sources.iter().map(describe).collect(),
             Mode::Pki { files, sealing } => {
                 let own = format!("the certificate in {}", files.certificate.display());
@@ -162,7 +162,7 @@ impl Security {
                 own.extend(others);
                 Self(Mode::Secrets(own))
             }
-            _ => Self(Mode::Mixed(ConflictingModes::Accepting)),
+            _ => Self(Mode::Conflicting(ConflictingModes::Accepting)),
         }
     }
 
@@ -173,7 +173,7 @@ impl Security {
     pub fn sealing(self, secret: Self) -> Self {
         match (self.0, secret.0) {
             (Mode::Pki { files, .. }, Mode::Secrets(sealing)) => Self(Mode::Pki { files, sealing }),
-            _ => Self(Mode::Mixed(ConflictingModes::Sealing)),
+            _ => Self(Mode::Conflicting(ConflictingModes::Sealing)),
         }
     }
 
@@ -196,7 +196,7 @@ impl Security {
             Mode::Pki { files, sealing } => {
                 Credentials::of_files(files, &load_all(sealing, cluster)?, cluster)
             }
-            Mode::Mixed(mixed) => Err((*mixed).into()),
+            Mode::Conflicting(mixed) => Err((*mixed).into()),
         }
     }
 }
@@ -207,7 +207,7 @@ impl fmt::Debug for Security {
             Mode::Auto => f.write_str("Security::auto()"),
             Mode::Secrets(secrets) => write!(f, "Security of {} secrets", secrets.len()),
             Mode::Pki { files, .. } => f.debug_tuple("Security").field(files).finish(),
-            Mode::Mixed(mixed) => f.debug_tuple("Security").field(mixed).finish(),
+            Mode::Conflicting(mixed) => f.debug_tuple("Security").field(mixed).finish(),
         }
     }
 }
@@ -256,7 +256,7 @@ pub(crate) enum SecurityError {
     Given(#[from] InvalidSecret),
     /// Incompatible kinds of security were combined. Trying again does not help.
     #[error(transparent)]
-    Mixed(#[from] ConflictingModes),
+    Conflicting(#[from] ConflictingModes),
     /// The certificates cannot be used. Trying again helps once the files have changed.
     #[error(transparent)]
     Pki(#[from] PkiError),
@@ -329,14 +329,14 @@ pub(crate) struct PkiFiles {
 impl PkiFiles {
     /// Reads the files, and checks that a node of `cluster` can use them today.
     pub(crate) fn load(&self, cluster: &str) -> Result<TlsIdentity, PkiError> {
-        let unread = |path: &Path| {
+        let read_error = |path: &Path| {
             let path = path.to_owned();
             move |source| PkiError::Pem { path, source }
         };
         let authorities =
-            pem::certificates(&self.authorities).map_err(unread(&self.authorities))?;
-        let chain = pem::certificates(&self.certificate).map_err(unread(&self.certificate))?;
-        let key = pem::private_key(&self.key).map_err(unread(&self.key))?;
+            pem::certificates(&self.authorities).map_err(read_error(&self.authorities))?;
+        let chain = pem::certificates(&self.certificate).map_err(read_error(&self.certificate))?;
+        let key = pem::private_key(&self.key).map_err(read_error(&self.key))?;
         let unfit = |source| PkiError::Unfit { path: self.certificate.clone(), source };
         let identity = TlsIdentity::check(authorities, chain, key, cluster).map_err(unfit)?;
         // This fails if the key does not belong to the certificate.

@@ -69,7 +69,7 @@ impl Socket for Channels {
     /// task that watches the members. A `SynAck` or `Ack` counts as notifying `to` that this node leaves, if it does.
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
         if matches!(message, ChitchatMessage::Syn { .. }) {
-            self.activity.round.notify_one();
+            self.activity.round_started.notify_one();
         }
         let bytes = message.serialize_to_vec();
         // Skip empty `Ack`s: they are a third of an idle cluster's messages, and chitchat does not wait for them.
@@ -78,7 +78,9 @@ impl Socket for Channels {
         if is_sent
             && matches!(message, ChitchatMessage::SynAck { .. } | ChitchatMessage::Ack { .. })
         {
-            self.activity.unnotified.send_if_modified(|unnotified| unnotified.remove(&to));
+            self.activity
+                .unnotified_peers
+                .send_if_modified(|unnotified_peers| unnotified_peers.remove(&to));
         }
         Ok(())
     }
@@ -97,9 +99,9 @@ impl Socket for Channels {
 pub(super) struct Activity {
     pub(super) traffic: Mutex<GossipTraffic>,
     /// The members that have yet to learn that this node leaves.
-    pub(super) unnotified: watch::Sender<BTreeSet<SocketAddr>>,
+    pub(super) unnotified_peers: watch::Sender<BTreeSet<SocketAddr>>,
     /// Notified in each round of gossip, as long as chitchat knows another member, alive or dead.
-    pub(super) round: Notify,
+    pub(super) round_started: Notify,
 }
 
 /// Gossip traffic since the node started, measured before compression.
@@ -137,10 +139,10 @@ mod tests {
         let (_sender, incoming) = mpsc::channel(1);
         let (outgoing, _sent) = mpsc::channel(8);
         let mut socket = Channels { incoming, outgoing, activity: Arc::default() };
-        socket.activity.unnotified.send_replace(BTreeSet::from([addr(1), addr(2)]));
+        socket.activity.unnotified_peers.send_replace(BTreeSet::from([addr(1), addr(2)]));
         for (to, left) in [(3, 2), (1, 1), (2, 0)] {
             socket.send(addr(to), empty_ack()).await.unwrap();
-            assert_eq!(socket.activity.unnotified.borrow().len(), left);
+            assert_eq!(socket.activity.unnotified_peers.borrow().len(), left);
         }
     }
 

@@ -68,22 +68,22 @@ impl Precheck {
         if reader.u16()? != MAGIC || reader.u8()? != VERSION {
             return Err(Refusal::Malformed);
         }
-        let mut named = BTreeSet::new();
+        let mut named_members = BTreeSet::new();
         match reader.u8()? {
             kind::SYN => {
-                self.check_digest(from, &mut reader, &mut named)?;
+                self.check_digest(from, &mut reader, &mut named_members)?;
                 if reader.text()? != self.cluster {
                     return Err(Refusal::OtherCluster);
                 }
             }
             kind::SYN_ACK => {
-                self.check_digest(from, &mut reader, &mut named)?;
-                self.check_delta(&mut reader, &mut named)?;
+                self.check_digest(from, &mut reader, &mut named_members)?;
+                self.check_delta(&mut reader, &mut named_members)?;
             }
-            kind::ACK => self.check_delta(&mut reader, &mut named)?,
+            kind::ACK => self.check_delta(&mut reader, &mut named_members)?,
             unknown => return Err(Refusal::UnknownKind(unknown)),
         }
-        if reader.0.is_empty() { Ok(named) } else { Err(Refusal::Malformed) }
+        if reader.0.is_empty() { Ok(named_members) } else { Err(Refusal::Malformed) }
     }
 
     /// Checks a digest. It lists how much the sender knows about each member, including itself.
@@ -91,7 +91,7 @@ impl Precheck {
         &self,
         from: Member,
         reader: &mut Unparsed<'_>,
-        named: &mut BTreeSet<Member>,
+        named_members: &mut BTreeSet<Member>,
     ) -> Result<(), Refusal> {
         for _ in 0..reader.u16()? {
             let member = read_member(reader)?;
@@ -102,22 +102,22 @@ impl Precheck {
             if has_other_address(self.own) || has_other_address(from) {
                 return Err(Refusal::Impostor);
             }
-            if !named.insert(member) {
+            if !named_members.insert(member) {
                 return Err(Refusal::Malformed);
             }
         }
-        if named.contains(&from) { Ok(()) } else { Err(Refusal::Anonymous) }
+        if named_members.contains(&from) { Ok(()) } else { Err(Refusal::Anonymous) }
     }
 
     /// Checks a delta, the part of a gossip message that carries changes to members' state. Adds those members to
-    /// `named`.
+    /// `named_members`.
     ///
     /// Each member may appear once, followed by entries with rising versions or by one bare version. A delta must not
     /// be about this node.
     fn check_delta(
         &self,
         reader: &mut Unparsed<'_>,
-        named: &mut BTreeSet<Member>,
+        named_members: &mut BTreeSet<Member>,
     ) -> Result<(), Refusal> {
         let operations = inflate(reader)?;
         let mut reader = Unparsed(&operations);
@@ -151,7 +151,7 @@ impl Precheck {
                 _ => return Err(Refusal::Malformed),
             };
         }
-        named.append(&mut seen);
+        named_members.append(&mut seen);
         Ok(())
     }
 }
@@ -172,8 +172,8 @@ fn read_member(reader: &mut Unparsed<'_>) -> Result<Member, Refusal> {
     let ip = read_ip(&mut reader.0).ok_or(Refusal::Malformed)?;
     let addr = SocketAddr::new(ip, reader.u16()?);
     // An id must be in canonical form, since chitchat compares the text.
-    let sound = name == node.to_string() && generation == GENERATION;
-    if sound && is_dialable(addr) { Ok((node, addr)) } else { Err(Refusal::Malformed) }
+    let is_canonical = name == node.to_string() && generation == GENERATION;
+    if is_canonical && is_dialable(addr) { Ok((node, addr)) } else { Err(Refusal::Malformed) }
 }
 
 /// Reads one key-value entry of a member's gossip state, and returns its version, which must be above `version`.
@@ -357,13 +357,13 @@ mod tests {
 
     #[test]
     fn messages_of_chitchat_are_accepted() {
-        let named = BTreeSet::from([member(PEER), member(3)]);
+        let named_members = BTreeSet::from([member(PEER), member(3)]);
         let digest = digest(&[(OWN, 9), (PEER, 9), (3, 9)]);
         let all = BTreeSet::from([member(OWN), member(PEER), member(3)]);
         assert_eq!(check(&message(kind::SYN, &[digest.clone(), text("chat")])), Ok(all.clone()));
         let operations =
             [about(PEER, 0), entry("st", "active", 1), entry("x", "", 7), about(3, 0), bare(5)];
-        assert_eq!(check(&ack(&operations)), Ok(named));
+        assert_eq!(check(&ack(&operations)), Ok(named_members));
         let delta = zstd_delta(&operations.concat());
         assert_eq!(check(&message(kind::SYN_ACK, &[digest, delta])), Ok(all));
         assert_eq!(check(&ack(&[])), Ok(BTreeSet::new()));

@@ -31,10 +31,10 @@ pub(super) struct MemberTable {
     alive: BTreeMap<NodeId, SocketAddr>,
     left: BTreeSet<NodeId>,
     shown: BTreeMap<NodeId, SocketAddr>,
-    latest: BTreeMap<NodeId, LastHeartbeat>,
+    last_heartbeats: BTreeMap<NodeId, LastHeartbeat>,
     /// When the roster was last updated. A long time since then means that the process was paused.
-    awake: Instant,
-    hold_until: Instant,
+    updated_at: Instant,
+    keep_members_until: Instant,
     longest_gap: Duration,
 }
 
@@ -56,8 +56,17 @@ impl MemberTable {
         let own = own.0;
         let left = BTreeSet::new();
         let shown = alive.clone();
-        let latest = BTreeMap::new();
-        Self { own, alive, left, shown, latest, awake: now, hold_until: now, longest_gap }
+        let last_heartbeats = BTreeMap::new();
+        Self {
+            own,
+            alive,
+            left,
+            shown,
+            last_heartbeats,
+            updated_at: now,
+            keep_members_until: now,
+            longest_gap,
+        }
     }
 
     /// Updates which members the failure detector believes to be alive, and which said that they leave.
@@ -75,12 +84,12 @@ impl MemberTable {
     /// Records the heartbeat counter of each member that the failure detector believes to be alive, and when that
     /// counter last changed. Then recomputes which members are shown as alive.
     pub(super) fn handle_heartbeats(&mut self, heartbeats: &BTreeMap<NodeId, u64>, now: Instant) {
-        self.latest.retain(|node, last| match heartbeats.get(node) {
+        self.last_heartbeats.retain(|node, last| match heartbeats.get(node) {
             Some(&heartbeat) => heartbeat == last.heartbeat,
             None => self.alive.contains_key(node), // Its death is about to be reported.
         });
         for (&node, &heartbeat) in heartbeats {
-            self.latest.entry(node).or_insert(LastHeartbeat {
+            self.last_heartbeats.entry(node).or_insert(LastHeartbeat {
                 heartbeat,
                 since: now,
                 has_timed_out: false,
@@ -91,7 +100,7 @@ impl MemberTable {
 
     /// Notes that the last link to `node` has timed out. The next update takes that into account.
     pub(super) fn handle_link_timeout(&mut self, node: NodeId) {
-        if let Some(last) = self.latest.get_mut(&node) {
+        if let Some(last) = self.last_heartbeats.get_mut(&node) {
             last.has_timed_out = true;
         }
     }
@@ -102,15 +111,15 @@ impl MemberTable {
     /// A long gap since the last call means that this process was paused, so all heartbeats look old. For `HOLD` after
     /// that, only members that have left are removed.
     pub(super) fn handle_timeout(&mut self, now: Instant) {
-        if !self.is_alone() && now.saturating_duration_since(self.awake) > self.longest_gap {
-            self.hold_until = now + HOLD;
+        if !self.is_alone() && now.saturating_duration_since(self.updated_at) > self.longest_gap {
+            self.keep_members_until = now + HOLD;
         }
-        self.awake = now;
-        if now >= self.hold_until {
+        self.updated_at = now;
+        if now >= self.keep_members_until {
             self.shown.clear();
         }
         for (&node, &addr) in &self.alive {
-            if !self.is_unheard(node) {
+            if !self.lacks_recent_heartbeat(node) {
                 self.shown.insert(node, addr);
             }
         }
@@ -119,9 +128,10 @@ impl MemberTable {
     }
 
     /// Returns whether the latest heartbeat of `node` is too old.
-    fn is_unheard(&self, node: NodeId) -> bool {
-        self.latest.get(&node).filter(|_| node != self.own).is_some_and(|last| {
-            self.awake >= last.since + if last.has_timed_out { UNHEARD_FOR } else { SILENT_FOR }
+    fn lacks_recent_heartbeat(&self, node: NodeId) -> bool {
+        self.last_heartbeats.get(&node).filter(|_| node != self.own).is_some_and(|last| {
+            self.updated_at
+                >= last.since + if last.has_timed_out { UNHEARD_FOR } else { SILENT_FOR }
         })
     }
 
@@ -136,15 +146,16 @@ impl MemberTable {
     }
 
     /// Asserts in debug builds that the members shown are exactly the live ones that have not left. Shortly after a
-    /// pause of this process, until `hold_until`, others may still be shown too.
+    /// pause of this process, until `keep_members_until`, others may still be shown too.
     fn check(&self) {
         let is_shown = |node: &NodeId| self.shown.contains_key(node);
         debug_assert!(!self.left.iter().any(is_shown));
-        let is_live = |node: &NodeId| self.alive.contains_key(node) && !self.is_unheard(*node);
+        let is_live =
+            |node: &NodeId| self.alive.contains_key(node) && !self.lacks_recent_heartbeat(*node);
         let mut live = self.alive.keys().filter(|node| is_live(node));
         debug_assert!(live.all(|node| self.left.contains(node) || is_shown(node)));
-        let held = self.awake < self.hold_until;
-        debug_assert!(held || self.shown.keys().all(is_live));
+        let is_after_pause = self.updated_at < self.keep_members_until;
+        debug_assert!(is_after_pause || self.shown.keys().all(is_live));
     }
 }
 
@@ -207,16 +218,16 @@ mod tests {
 
     /// Runs the roster for `time`, while the heartbeat of member 2 is what `heartbeat` returns.
     fn beat(roster: &mut MemberTable, time: Duration, mut heartbeat: impl FnMut() -> u64) {
-        let end = roster.awake + time;
-        while roster.awake < end {
+        let end = roster.updated_at + time;
+        while roster.updated_at < end {
             let heartbeats = BTreeMap::from([(member(2).0, heartbeat())]);
-            roster.handle_heartbeats(&heartbeats, roster.awake + TICK);
+            roster.handle_heartbeats(&heartbeats, roster.updated_at + TICK);
         }
     }
 
     fn with_a_peer() -> MemberTable {
         let mut roster = MemberTable::new(member(1), GAP, clock::now());
-        roster.handle_alive(members(&[1, 2]), left(&[]), roster.awake);
+        roster.handle_alive(members(&[1, 2]), left(&[]), roster.updated_at);
         roster
     }
 
@@ -257,7 +268,7 @@ mod tests {
         let mut roster = with_a_peer();
         beat(&mut roster, TICK, || 7);
         roster.handle_link_timeout(member(2).0);
-        roster.handle_timeout(roster.awake + UNHEARD_FOR * 4);
+        roster.handle_timeout(roster.updated_at + UNHEARD_FOR * 4);
         beat(&mut roster, HOLD - TICK, || 7);
         assert_eq!(*roster.shown(), members(&[1, 2]));
         beat(&mut roster, TICK, || 7);

@@ -66,12 +66,12 @@ impl LicenseAudit {
             return;
         }
         let action_on = |license: Option<&License>| licenses.decisions().about(license?);
-        let is_decided = action_on(before.as_ref()) == Some(OperatorAction::Removed)
+        let is_operator_decision = action_on(before.as_ref()) == Some(OperatorAction::Removed)
             || action_on(after) == Some(OperatorAction::Installed);
         let who = match cause {
             // The node that received the operator's request has audited it. But a new peer may bring an old decision.
             Cause::Operator => return,
-            Cause::Peer if is_decided && !has_new_peer => return,
+            Cause::Peer if is_operator_decision && !has_new_peer => return,
             Cause::Peer => sender(after, peers),
             Cause::Date => "the calendar".to_owned(),
             Cause::Settings => "this node's settings".to_owned(),

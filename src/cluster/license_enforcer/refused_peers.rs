@@ -23,9 +23,9 @@ const MAX_LISTED: usize = 10;
 pub(super) struct RefusedPeers {
     count: u64,
     /// How many refusals came before the seats were last increased.
-    resolved: u64,
+    resolved_count: u64,
     /// The remembered refusals, the latest first.
-    last: VecDeque<RefusedPeer>,
+    recent_refusals: VecDeque<RefusedPeer>,
 }
 
 #[derive(Debug)]
@@ -40,13 +40,18 @@ impl RefusedPeers {
     /// Counts and logs that `node` was refused a seat, unless it is among the remembered refusals. `at_ms` is the time
     /// `now` in milliseconds since 1970.
     pub(super) fn note(&mut self, node: NodeId, addr: SocketAddr, at_ms: u64, now: Instant) {
-        if self.last.iter().any(|refusal| refusal.node == node) {
+        if self.recent_refusals.iter().any(|refusal| refusal.node == node) {
             return;
         }
         warn!(peer = %node.short(), %addr, "a node has stopped, because no licensed seat is free");
         self.count += 1;
-        self.last.push_front(RefusedPeer { node, addr, at_ms, recent_until: now + RECENT_FOR });
-        self.last.truncate(MAX_REMEMBERED);
+        self.recent_refusals.push_front(RefusedPeer {
+            node,
+            addr,
+            at_ms,
+            recent_until: now + RECENT_FOR,
+        });
+        self.recent_refusals.truncate(MAX_REMEMBERED);
     }
 
     pub(super) fn count(&self) -> u64 {
@@ -55,18 +60,19 @@ impl RefusedPeers {
 
     /// Notes that there are more seats than before, which resolves all refusals so far.
     pub(super) fn handle_more_seats(&mut self) {
-        self.resolved = self.count;
+        self.resolved_count = self.count;
     }
 
     /// Returns whether a node was refused recently, and the seats have not been increased since.
     pub(super) fn has_unresolved(&self, now: Instant) -> bool {
-        let is_recent = self.last.front().is_some_and(|refusal| now < refusal.recent_until);
-        is_recent && self.count > self.resolved
+        let is_recent =
+            self.recent_refusals.front().is_some_and(|refusal| now < refusal.recent_until);
+        is_recent && self.count > self.resolved_count
     }
 
     /// Returns the address of each refused node and the end of its refusal, the latest last.
     pub(super) fn explained_silences(&self) -> impl Iterator<Item = (SocketAddr, Instant)> {
-        self.last.iter().rev().map(|refusal| (refusal.addr, refusal.recent_until))
+        self.recent_refusals.iter().rev().map(|refusal| (refusal.addr, refusal.recent_until))
     }
 
     /// Lists the latest refusals for operators.
@@ -76,6 +82,6 @@ impl RefusedPeers {
             address: refusal.addr.to_string(),
             at_ms: refusal.at_ms,
         };
-        self.last.iter().take(MAX_LISTED).map(report).collect()
+        self.recent_refusals.iter().take(MAX_LISTED).map(report).collect()
     }
 }

@@ -81,11 +81,11 @@ impl LicenseEnforcer {
         let seats = self.licenses.seats(wall).regular.get();
         let mut warnings = Vec::from_iter(self.licenses.date_warning(wall));
         let is_uncovered =
-            self.rule.uncovered_since().is_some_and(|at| now >= at + UNCOVERED_WARNING);
+            self.seat_allocator.uncovered_since().is_some_and(|at| now >= at + UNCOVERED_WARNING);
         if self.usage.is_excess(now) || is_uncovered {
             warnings.push((EXCESS, self.describe_excess(seats)));
         }
-        if self.rule.spare_until().is_some_and(|until| now + SPARE_WARNING >= until) {
+        if self.seat_allocator.spare_until().is_some_and(|until| now + SPARE_WARNING >= until) {
             let advice = "stop another node, or install a licence for more";
             warnings.extend(
                 self.describe_spare_seat().map(|text| (SPARE, format!("{text}: {advice}"))),
@@ -123,7 +123,7 @@ impl LicenseEnforcer {
         let used = self.usage.used();
         let excess = format!("{used} nodes serve clients, and only {seats} may");
         let advice = "stop a node, or install a licence for more";
-        if !self.rule.is_over() {
+        if !self.seat_allocator.is_over() {
             return format!("{excess}: {advice}");
         }
         let ends = self.describe_seat_loss();
@@ -193,7 +193,7 @@ impl LicenseEnforcer {
 
     pub(super) fn log_warnings(&mut self) {
         let warnings = self.warnings();
-        self.logged.warnings.update(warnings, clock::now());
+        self.log_state.warnings.update(warnings, clock::now());
     }
 }
 

@@ -29,7 +29,7 @@ const REMEMBERED_FOR: Duration = Duration::from_secs(60);
 struct Dial {
     under_way: bool,
     failures: u32,
-    last: Instant,
+    last_attempt_at: Instant,
 }
 
 /// The addresses that were dialed lately.
@@ -44,14 +44,16 @@ impl Dials {
             return false;
         }
         let failures = match self.0.get(&addr) {
-            Some(dial) if dial.under_way || now < dial.last + BACKOFF.pause(dial.failures) => {
+            Some(dial)
+                if dial.under_way || now < dial.last_attempt_at + BACKOFF.pause(dial.failures) =>
+            {
                 return false;
             }
             Some(dial) => dial.failures,
             None if self.0.len() >= MAX_ADDRESSES => return false,
             None => 0,
         };
-        self.0.insert(addr, Dial { under_way: true, failures, last: now });
+        self.0.insert(addr, Dial { under_way: true, failures, last_attempt_at: now });
         true
     }
 
@@ -60,7 +62,7 @@ impl Dials {
     pub(super) fn handle_announced(&mut self, addr: SocketAddr, now: Instant) {
         if let Some(dial) = self.0.get_mut(&addr) {
             dial.failures = 0;
-            dial.under_way &= now < dial.last + OVERDUE;
+            dial.under_way &= now < dial.last_attempt_at + OVERDUE;
         }
     }
 
@@ -69,14 +71,14 @@ impl Dials {
         if let Some(dial) = self.0.get_mut(&addr) {
             dial.under_way = false;
             dial.failures = if succeeded { 0 } else { dial.failures.saturating_add(1) };
-            dial.last = now;
+            dial.last_attempt_at = now;
         }
     }
 
     /// Forgets the addresses that were dialed long ago.
     pub(super) fn sweep(&mut self, now: Instant) {
         self.0.retain(|_, dial| {
-            dial.under_way || now.saturating_duration_since(dial.last) < REMEMBERED_FOR
+            dial.under_way || now.saturating_duration_since(dial.last_attempt_at) < REMEMBERED_FOR
         });
     }
 }

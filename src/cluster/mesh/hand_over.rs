@@ -29,10 +29,10 @@ impl Mesh {
             core.begin_leaving();
             core.replica().applied().clone()
         });
-        let is_silent = |core: &Core| is_cut_off(core, clock::now());
+        let is_isolated = |core: &Core| is_cut_off(core, clock::now());
         loop {
             let is_done = self.try_send_all(&view, step).await;
-            let is_in_doubt = |core: &Core| !is_done || is_silent(core);
+            let is_in_doubt = |core: &Core| !is_done || is_isolated(core);
             let messages =
                 hub.read(|core| if is_in_doubt(core) { unreplicated_count(core) } else { 0 });
             if messages == 0 {
@@ -43,8 +43,8 @@ impl Mesh {
                     messages,
                     "shutdown: no peer answers; waiting for one to take the messages that only this node has"
                 );
-                let is_heard = hub.until_reported(|core| !is_silent(core));
-                if timeout_at(end.into(), is_heard).await.is_ok() {
+                let peer_answers = hub.until_reported(|core| !is_isolated(core));
+                if timeout_at(end.into(), peer_answers).await.is_ok() {
                     continue;
                 }
             }
@@ -73,10 +73,10 @@ impl Mesh {
                 return true;
             }
             let has_progress = self.links().iter().any(|link| {
-                let then = before.iter().find(|then| then.to == link.to);
-                then.is_none_or(|then| {
-                    link.lag < then.lag
-                        || link.sent_bytes.abs_diff(then.sent_bytes) >= PROGRESS_BYTES
+                let earlier = before.iter().find(|earlier| earlier.to == link.to);
+                earlier.is_none_or(|earlier| {
+                    link.lag < earlier.lag
+                        || link.sent_bytes.abs_diff(earlier.sent_bytes) >= PROGRESS_BYTES
                 })
             });
             if has_progress && stalled_steps_left.is_none() {

@@ -42,7 +42,7 @@ pub(super) enum PeerAction {
     /// Send on this connection from now on.
     SendOn(usize),
     /// Keep sending on the same connection.
-    Same,
+    KeepConnection,
     /// There is no connection left.
     Unlinked,
 }
@@ -62,7 +62,7 @@ impl<C> Default for Peers<C> {
 impl<C> Peers<C> {
     /// Adds a connection to `node`, which can be reached at `addr`.
     ///
-    /// `own` is this node's id. Returns `SendOn` if the new connection becomes the one to send on, and `Same`
+    /// `own` is this node's id. Returns `SendOn` if the new connection becomes the one to send on, and `KeepConnection`
     /// otherwise.
     pub(super) fn add(
         &mut self,
@@ -92,12 +92,12 @@ impl<C> Peers<C> {
         if peer.connections[0].stable_id == new {
             PeerAction::SendOn(new)
         } else {
-            PeerAction::Same
+            PeerAction::KeepConnection
         }
     }
 
     /// Notes the remote address of a connection to `node`.
-    pub(super) fn note_answer(&mut self, node: NodeId, mut from: SocketAddr) {
+    pub(super) fn record_remote_address(&mut self, node: NodeId, mut from: SocketAddr) {
         from.set_ip(from.ip().to_canonical());
         if let Some(peer) = self.0.get_mut(&node).filter(|peer| !peer.answered.contains(&from)) {
             peer.answered.push_front(from);
@@ -113,7 +113,7 @@ impl<C> Peers<C> {
         self.0.get(&node).is_some_and(|peer| peer.has_accepted)
     }
 
-    pub(super) fn has_answer_from(&self, addr: SocketAddr) -> bool {
+    pub(super) fn has_remote_address(&self, addr: SocketAddr) -> bool {
         self.0.values().any(|peer| peer.answered.contains(&addr))
     }
 
@@ -126,7 +126,7 @@ impl<C> Peers<C> {
     /// another one, or to unlink the peer because it has none left.
     pub(super) fn remove(&mut self, node: NodeId, stable_id: usize) -> PeerAction {
         let Some(peer) = self.0.get_mut(&node) else {
-            return PeerAction::Same;
+            return PeerAction::KeepConnection;
         };
         let first = peer.connections.first().map(|first| first.stable_id);
         peer.connections.retain(|established| established.stable_id != stable_id);
@@ -135,7 +135,7 @@ impl<C> Peers<C> {
                 self.0.remove(&node);
                 PeerAction::Unlinked
             }
-            now if now == first => PeerAction::Same,
+            now if now == first => PeerAction::KeepConnection,
             Some(now) => PeerAction::SendOn(now),
         }
     }
@@ -192,7 +192,7 @@ mod tests {
                     peers.add(peer, addr, established(id, (id / 10) as u64), own);
                 }
                 assert_eq!(peers.active(peer).map(|active| active.stable_id), Some(10));
-                assert_eq!(peers.remove(peer, 20), PeerAction::Same);
+                assert_eq!(peers.remove(peer, 20), PeerAction::KeepConnection);
                 assert_eq!(peers.remove(peer, 10), PeerAction::Unlinked);
             }
         }
@@ -205,7 +205,7 @@ mod tests {
         let mut peers = Peers::default();
         assert_eq!(peers.add(peer, addr, established(20, 2), own), PeerAction::SendOn(20));
         assert_eq!(peers.add(peer, addr, established(10, 1), own), PeerAction::SendOn(10));
-        assert_eq!(peers.add(peer, addr, established(21, 2), own), PeerAction::Same);
+        assert_eq!(peers.add(peer, addr, established(21, 2), own), PeerAction::KeepConnection);
         assert_eq!(peers.add(peer, addr, established(11, 1), own), PeerAction::SendOn(11));
         assert_eq!(peers.remove(peer, 11), PeerAction::SendOn(10));
     }

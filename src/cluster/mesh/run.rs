@@ -93,7 +93,7 @@ pub(super) async fn run(
 ) {
     let tasks = local.hub.tasks().clone();
     let endpoint = local.endpoint.clone();
-    let mut live = local.gossip.members();
+    let mut live_members = local.gossip.members();
     let mut announcements = local.gossip.announcements();
     let (events, mut event_receiver) = mpsc::channel(MAX_WAITING);
     let mut mesh = MeshTask {
@@ -106,18 +106,18 @@ pub(super) async fn run(
         peers: Peers::default(),
         dials: Dials::default(),
         suspects: SuspectConnections::default(),
-        live: BTreeMap::new(),
-        departed: BTreeMap::new(),
+        live_members: BTreeMap::new(),
+        departed_nodes: BTreeMap::new(),
         vacated: BTreeMap::new(),
-        sending: BTreeMap::new(),
-        handshakes: 0,
+        active_connection_ids: BTreeMap::new(),
+        pending_handshakes: 0,
     };
-    let mut ticked = None;
+    let mut last_tick_at = None;
     loop {
         let is_idle = mesh.is_idle();
-        let has_work = !is_idle || !mesh.departed.is_empty();
+        let has_work = !is_idle || !mesh.departed_nodes.is_empty();
         let pause = if is_idle { TIDY_EVERY } else { REDIAL_EVERY };
-        let next_tick = ticked.map_or_else(clock::now, |ticked| ticked + pause);
+        let next_tick = last_tick_at.map_or_else(clock::now, |last_tick_at| last_tick_at + pause);
         tokio::select! {
             biased;
             // A connection that is still being greeted would otherwise end as if this node had died.
@@ -127,8 +127,8 @@ pub(super) async fn run(
                 let announcements = announcements.borrow_and_update().clone();
                 mesh.handle_announcements(announcements);
             }
-            Ok(()) = live.changed() => {
-                let members = live.borrow_and_update().clone();
+            Ok(()) = live_members.changed() => {
+                let members = live_members.borrow_and_update().clone();
                 mesh.handle_members(members).await;
             }
             Some((to, message)) = mesh.gossip_out.recv() => mesh.handle_gossip(to, message),
@@ -138,7 +138,7 @@ pub(super) async fn run(
             },
             Some(discovered) = discovered_addresses.recv() => mesh.handle_discovered(discovered),
             () = sleep_until(next_tick.into()), if has_work => {
-                ticked = Some(clock::now());
+                last_tick_at = Some(clock::now());
                 mesh.handle_tick();
                 mesh.handle_licenses().await;
             }
@@ -160,14 +160,14 @@ struct MeshTask {
     dials: Dials,
     suspects: SuspectConnections,
     /// The members that gossip believes to be alive.
-    live: BTreeMap<NodeId, SocketAddr>,
+    live_members: BTreeMap<NodeId, SocketAddr>,
     /// The nodes that are certainly gone, each with the time and the manner of its departure.
-    departed: BTreeMap<NodeId, (Instant, Departure)>,
+    departed_nodes: BTreeMap<NodeId, (Instant, Departure)>,
     /// The addresses whose nodes have left, as far as gossip remembers.
     vacated: BTreeMap<SocketAddr, NodeId>,
     /// The connection to send on, for each peer.
-    sending: BTreeMap<NodeId, watch::Sender<usize>>,
-    handshakes: usize,
+    active_connection_ids: BTreeMap<NodeId, watch::Sender<usize>>,
+    pending_handshakes: usize,
 }
 
 impl MeshTask {
@@ -176,7 +176,7 @@ impl MeshTask {
         match event {
             MeshEvent::Closed { peer, stable_id, gone, has_timed_out } => {
                 if let Some(departure) = gone {
-                    self.depart(peer, departure).await;
+                    self.handle_departure(peer, departure).await;
                 }
                 let next = self.peers.remove(peer, stable_id);
                 self.apply_peer_action(peer, next).await;
@@ -190,7 +190,7 @@ impl MeshTask {
                 self.peers.note_accepted(peer);
                 self.publish_roster();
             }
-            MeshEvent::HandshakeEnded => self.handshakes -= 1,
+            MeshEvent::HandshakeEnded => self.pending_handshakes -= 1,
             MeshEvent::Greeted(greeted) => self.handle_greeted(*greeted).await,
         }
     }
@@ -220,11 +220,12 @@ impl MeshTask {
             return;
         }
         let next = self.peers.add(peer, addr, established, own);
-        self.peers.note_answer(peer, connection.remote_address());
-        let sending = self.sending.entry(peer).or_insert_with(|| watch::channel(0).0);
+        self.peers.record_remote_address(peer, connection.remote_address());
+        let active_connection_ids =
+            self.active_connection_ids.entry(peer).or_insert_with(|| watch::channel(0).0);
         let local = Arc::clone(&self.local);
         let events = self.events.clone();
-        let is_sending = sending.subscribe();
+        let is_sending = active_connection_ids.subscribe();
         let span = info_span!(parent: Span::current(), "link", peer = %peer.short());
         let stable_id = connection.stable_id();
         self.apply_peer_action(peer, next).await; // Before anything is read: the core drops frames of a peer without a link.
@@ -257,12 +258,12 @@ impl MeshTask {
     /// tasks. If no connection is left and gossip has lost the peer too, reports the peer as dead.
     async fn apply_peer_action(&mut self, peer: NodeId, next: PeerAction) {
         match next {
-            PeerAction::Same => {}
+            PeerAction::KeepConnection => {}
             PeerAction::SendOn(stable_id) => {
                 let active = self.peers.active(peer).expect("a linked peer has a connection");
                 let have = active.have.clone();
-                if let Some(sending) = self.sending.get(&peer) {
-                    sending.send_replace(stable_id);
+                if let Some(active_connection_ids) = self.active_connection_ids.get(&peer) {
+                    active_connection_ids.send_replace(stable_id);
                 }
                 // Notify the core last, so that the old connection takes none of the frames that it resends.
                 let connection = active.connection.clone();
@@ -271,9 +272,9 @@ impl MeshTask {
                 debug!(peer = %peer.short(), stable_id, "link up");
             }
             PeerAction::Unlinked => {
-                self.sending.remove(&peer);
+                self.active_connection_ids.remove(&peer);
                 self.local.peer_requests.set_link(peer, None);
-                let is_dead = !self.live.contains_key(&peer);
+                let is_dead = !self.live_members.contains_key(&peer);
                 let updating = self.with_core(|core, now| {
                     core.handle_link_down(peer);
                     if is_dead {
@@ -292,13 +293,13 @@ impl MeshTask {
     fn handle_announcements(&mut self, announcements: Announcements) {
         let now = clock::now();
         for node in announcements.left {
-            self.departed.entry(node).or_insert((now, Departure::Left));
+            self.departed_nodes.entry(node).or_insert((now, Departure::Left));
         }
         self.vacated = announcements.vacated;
         // A member that gossip has lost for a moment may still be shown, so its announcement is kept.
         let previous = std::mem::replace(&mut self.announcements, announcements.by_member);
         for (node, announcement) in previous {
-            if self.live.contains_key(&node) || self.peers.has(node) {
+            if self.live_members.contains_key(&node) || self.peers.has(node) {
                 self.announcements.entry(node).or_insert(announcement);
             }
         }
@@ -315,17 +316,19 @@ impl MeshTask {
         // Any node that had this address before is gone, though the others may not have noticed.
         let former = members.iter().filter(|&(&node, &addr)| node != own && addr == own_addr);
         for node in former.map(|(&node, _)| node).collect::<Vec<_>>() {
-            self.depart(node, Departure::Replaced).await;
+            self.handle_departure(node, Departure::Replaced).await;
         }
-        members.retain(|node, _| !self.departed.contains_key(node));
-        let before = std::mem::replace(&mut self.live, members);
+        members.retain(|node, _| !self.departed_nodes.contains_key(node));
+        let before = std::mem::replace(&mut self.live_members, members);
         // A node that still has a link counts as alive, and keeps its sessions until the link is gone too.
         // Gossip can lag, and two nodes that take the same sessions from each other would make it lag more.
-        let is_gone = |node: &&NodeId| !self.live.contains_key(node) && !self.peers.has(**node);
+        let is_gone =
+            |node: &&NodeId| !self.live_members.contains_key(node) && !self.peers.has(**node);
         let gone: Vec<_> = before.keys().filter(is_gone).copied().collect();
-        let live: Vec<_> = self.live.keys().copied().filter(|&node| node != own).collect();
+        let live_members: Vec<_> =
+            self.live_members.keys().copied().filter(|&node| node != own).collect();
         let updating = self.with_core(|core, now| {
-            for node in live {
+            for node in live_members {
                 core.handle_live(node, now);
             }
             for node in gone {
@@ -342,10 +345,10 @@ impl MeshTask {
     /// Under the same lock, also records in the core each node that has departed.
     async fn with_core(&mut self, act: impl FnOnce(&mut Core, Instant)) {
         let hub = Arc::clone(&self.local.hub);
-        let departed: Vec<_> = self.departed.keys().copied().collect();
+        let departed_nodes: Vec<_> = self.departed_nodes.keys().copied().collect();
         let mut updating = std::pin::pin!(hub.with_when_free(|core, now| {
             act(core, now);
-            for node in departed {
+            for node in departed_nodes {
                 record_departure(core, node);
             }
         }));
@@ -359,9 +362,9 @@ impl MeshTask {
     }
 
     /// Removes a node that is certainly gone, without waiting for gossip to notice.
-    async fn depart(&mut self, node: NodeId, departure: Departure) {
-        self.departed.entry(node).or_insert_with(|| (clock::now(), departure));
-        self.live.remove(&node);
+    async fn handle_departure(&mut self, node: NodeId, departure: Departure) {
+        self.departed_nodes.entry(node).or_insert_with(|| (clock::now(), departure));
+        self.live_members.remove(&node);
         self.with_core(|core, now| core.handle_dead(node, now)).await;
     }
 
@@ -377,13 +380,13 @@ impl MeshTask {
         connection: &Connection,
     ) -> bool {
         let from = connection.remote_address();
-        let is_seen = from.port() == addr.port() && from.ip().to_canonical() == addr.ip();
-        let live = self.live.iter().map(|(&node, &addr)| (node, addr));
-        let others = live.chain(self.peers.iter()).filter(|&(other, _)| other != node);
+        let is_address_proven = from.port() == addr.port() && from.ip().to_canonical() == addr.ip();
+        let live_members = self.live_members.iter().map(|(&node, &addr)| (node, addr));
+        let others = live_members.chain(self.peers.iter()).filter(|&(other, _)| other != node);
         let before: Vec<_> = others.filter(|&(_, at)| at == addr).map(|(other, _)| other).collect();
-        if is_seen {
+        if is_address_proven {
             for other in before {
-                self.depart(other, Departure::Replaced).await;
+                self.handle_departure(other, Departure::Replaced).await;
             }
         } else if addr == self.local.addr || before.into_iter().any(|peer| self.peers.has(peer)) {
             self.local.hub.warnings().note(Incident::SameAddress, from, addr);
@@ -411,7 +414,7 @@ impl MeshTask {
 
     /// Accepts an incoming handshake in a new task. If too many are under way, ignores it or asks for a retry.
     fn handle_incoming(&mut self, incoming: Incoming) {
-        match HandshakeDecision::of(&incoming, self.handshakes) {
+        match HandshakeDecision::of(&incoming, self.pending_handshakes) {
             HandshakeDecision::Accept => {}
             HandshakeDecision::Ignore => {
                 self.local.hub.warnings().note(
@@ -426,7 +429,7 @@ impl MeshTask {
                 return;
             }
         }
-        self.handshakes += 1;
+        self.pending_handshakes += 1;
         let local = Arc::clone(&self.local);
         let events = self.events.clone();
         let accept = async move {
@@ -445,7 +448,7 @@ impl MeshTask {
     fn handle_discovered(&mut self, discovered: DiscoveredAddress) {
         let is_linked = discovered.node.is_some_and(|node| self.peers.has(node))
             || self.peers.at(discovered.addr).is_some()
-            || discovered.node.is_none() && self.peers.has_answer_from(discovered.addr);
+            || discovered.node.is_none() && self.peers.has_remote_address(discovered.addr);
         if !is_linked {
             self.dial(discovered);
         }
@@ -486,20 +489,20 @@ impl MeshTask {
         let own = self.local.hub.id();
         self.local.enforcer.is_none()
             && self.local.hub.join_status().reachability().to_dial().is_empty()
-            && self.live.keys().all(|&node| node == own || self.peers.has(node))
+            && self.live_members.keys().all(|&node| node == own || self.peers.has(node))
             && self.peers.iter().all(|(node, _)| !self.is_suspected(node))
     }
 
     /// Returns whether a peer's connections may be dead: gossip considers the peer dead, or the peer has dialed again.
     fn is_suspected(&self, node: NodeId) -> bool {
-        !self.live.contains_key(&node) || !self.peers.spare(node).is_empty()
+        !self.live_members.contains_key(&node) || !self.peers.spare(node).is_empty()
     }
 
     /// Closes the dead connections that QUIC has not ended.
-    fn close_silent(&mut self, now: Instant) {
+    fn close_dead_connections(&mut self, now: Instant) {
         let (mut connections, mut suspects) = (BTreeMap::new(), Vec::new());
         for (node, _) in self.peers.iter().filter(|&(node, _)| self.is_suspected(node)) {
-            let is_given_up = !self.live.contains_key(&node);
+            let is_given_up = !self.live_members.contains_key(&node);
             for connection in self.peers.connections(node) {
                 let (stable_id, datagrams) =
                     (connection.stable_id(), connection.stats().udp_rx.datagrams);
@@ -518,13 +521,13 @@ impl MeshTask {
     /// answered.
     fn handle_tick(&mut self) {
         let now = clock::now();
-        self.close_silent(now);
-        let mut departed = std::mem::take(&mut self.departed);
-        departed.retain(|&node, (since, _)| {
+        self.close_dead_connections(now);
+        let mut departed_nodes = std::mem::take(&mut self.departed_nodes);
+        departed_nodes.retain(|&node, (since, _)| {
             self.refuses(node) || now.saturating_duration_since(*since) < DEPARTED_FOR
         });
-        self.departed = departed;
-        for (node, addr) in self.live.clone() {
+        self.departed_nodes = departed_nodes;
+        for (node, addr) in self.live_members.clone() {
             self.handle_discovered(DiscoveredAddress {
                 node: Some(node),
                 addr,
@@ -533,7 +536,7 @@ impl MeshTask {
         }
         let silent = self.local.hub.join_status().reachability().to_dial();
         for addr in silent {
-            if !self.peers.has_answer_from(addr) {
+            if !self.peers.has_remote_address(addr) {
                 self.dial(DiscoveredAddress { node: None, addr, is_announced: false });
             }
         }

@@ -37,8 +37,8 @@ type Counts = BTreeMap<String, (u64, usize)>;
 pub(in crate::control) struct Feed {
     node: Node,
     /// The topics' counts at the last check. `None` while no client follows the events.
-    counted: Mutex<Option<Counts>>,
-    joined: Notify,
+    last_counts: Mutex<Option<Counts>>,
+    client_joined: Notify,
 }
 
 impl Handler for Feed {
@@ -46,10 +46,10 @@ impl Handler for Feed {
     /// current message count, so that only later messages are reported.
     async fn ready(&self, session: &Session) -> Result<(), Close> {
         session.join(streams::ATMOSPHERE_PATH).await?;
-        self.joined.notify_one();
-        let mut counted = self.counted.lock().await;
-        if counted.is_none() {
-            *counted = Some(self.count().await);
+        self.client_joined.notify_one();
+        let mut last_counts = self.last_counts.lock().await;
+        if last_counts.is_none() {
+            *last_counts = Some(self.count().await);
         }
         Ok(())
     }
@@ -61,7 +61,7 @@ impl Handler for Feed {
 
 impl Feed {
     pub(in crate::control) fn new(node: Node) -> Self {
-        Self { node, counted: Mutex::default(), joined: Notify::new() }
+        Self { node, last_counts: Mutex::default(), client_joined: Notify::new() }
     }
 
     /// Publishes the node's events and the operators' actions to `stream` in Atmosphere's format, until the node has
@@ -72,23 +72,23 @@ impl Feed {
         let mut audit = self.node.audit_log().follow();
         let mut ticks = tokio::time::interval(FLUSH_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut waiting = Vec::new();
+        let mut queued_events = Vec::new();
         let mut is_idle = true;
         loop {
             let new = tokio::select! {
-                event = events.next() => event.map(|event| of_node(broadcasters, &event)),
+                event = events.next() => event.map(|event| convert_node_event(broadcasters, &event)),
                 entry = audit.recv() => match entry {
                     Err(RecvError::Lagged(missed)) => {
                         self.node.warnings().note(Incident::Events, "actions", missed);
                         continue;
                     }
-                    entry => entry.ok().as_ref().map(of_operator),
+                    entry => entry.ok().as_ref().map(convert_audit_entry),
                 },
-                () = self.joined.notified() => Some(Vec::new()),
+                () = self.client_joined.notified() => Some(Vec::new()),
                 _ = ticks.tick(), if !is_idle => {
                     let destroyed = broadcasters.destroyed(&self.node); // Forgets those in use again.
-                    self.flush(stream, take(&mut waiting)).await;
-                    is_idle = destroyed.is_empty() && self.counted.lock().await.is_none();
+                    self.flush(stream, take(&mut queued_events)).await;
+                    is_idle = destroyed.is_empty() && self.last_counts.lock().await.is_none();
                     continue;
                 }
             };
@@ -96,10 +96,10 @@ impl Feed {
             if take(&mut is_idle) {
                 ticks.reset();
             }
-            waiting.extend(new);
-            if waiting.len() > MAX_WAITING {
-                waiting.truncate(MAX_WAITING);
-                if self.counted.lock().await.is_some() {
+            queued_events.extend(new);
+            if queued_events.len() > MAX_WAITING {
+                queued_events.truncate(MAX_WAITING);
+                if self.last_counts.lock().await.is_some() {
                     self.node.warnings().note(
                         Incident::Events,
                         "Atmosphere's feed",
@@ -111,10 +111,10 @@ impl Feed {
     }
 
     /// Publishes the waiting events and those about new messages, if any client follows.
-    async fn flush(&self, stream: &Topic, mut waiting: Vec<Value>) {
+    async fn flush(&self, stream: &Topic, mut queued_events: Vec<Value>) {
         let Some(published) = self.published(stream).await else { return };
-        name_transports(&self.node, &mut waiting).await;
-        for event in waiting.into_iter().chain(published) {
+        add_transports(&self.node, &mut queued_events).await;
+        for event in queued_events.into_iter().chain(published) {
             streams::publish(stream, &event);
         }
     }
@@ -130,19 +130,20 @@ impl Feed {
 
     /// Returns one event for each topic with new messages since the last call. `None` if no client follows.
     async fn published(&self, stream: &Topic) -> Option<Vec<Value>> {
-        let mut counted = self.counted.lock().await;
+        let mut last_counts = self.last_counts.lock().await;
         // No race: a new client joins the stream before it takes this lock to set the initial counts.
         if !stream.is_read() {
-            *counted = None;
+            *last_counts = None;
             return None;
         }
         let counts = self.count().await;
-        let before = counted.replace(counts.clone()).unwrap_or_else(|| counts.clone());
+        let before = last_counts.replace(counts.clone()).unwrap_or_else(|| counts.clone());
         let mut published = Vec::new();
         for (topic, (count, resources)) in counts {
             // A count that went down means that the topic was removed and created again, so count from 0.
-            let known = before.get(&topic).map(|counts| counts.0).filter(|before| *before <= count);
-            let messages = count - known.unwrap_or_default();
+            let previous_count =
+                before.get(&topic).map(|counts| counts.0).filter(|before| *before <= count);
+            let messages = count - previous_count.unwrap_or_default();
             if messages > 0 {
                 let details = json!({
                     "broadcasterId": topic,
@@ -157,7 +158,7 @@ impl Feed {
 }
 
 /// Adds the transport to each event about a new connection, as the client's node reports it.
-async fn name_transports(node: &Node, events: &mut [Value]) {
+async fn add_transports(node: &Node, events: &mut [Value]) {
     let session_of = |event: &Value| {
         Some((event["node"].as_str()?.parse().ok()?, event["uuid"].as_str()?.to_owned()))
     };
@@ -175,7 +176,7 @@ async fn name_transports(node: &Node, events: &mut [Value]) {
 const CONNECTED: &str = "ResourceConnected";
 
 /// Converts a node's event into Atmosphere's events, if Atmosphere has a counterpart.
-fn of_node(broadcasters: &Broadcasters, happened: &NodeEvent) -> Vec<Value> {
+fn convert_node_event(broadcasters: &Broadcasters, happened: &NodeEvent) -> Vec<Value> {
     let one = |kind, details| vec![event(kind, now_ms(), details)];
     match happened {
         NodeEvent::SessionAttached { session, node, path, .. } => one(
@@ -203,7 +204,7 @@ fn of_node(broadcasters: &Broadcasters, happened: &NodeEvent) -> Vec<Value> {
 }
 
 /// Converts an entry of the audit log into Atmosphere's events.
-fn of_operator(entry: &AuditEntry) -> Vec<Value> {
+fn convert_audit_entry(entry: &AuditEntry) -> Vec<Value> {
     let action = event(
         "ControlActionExecuted",
         entry.at_ms,

@@ -157,9 +157,9 @@ struct CountedNode {
     responses((status = 200, body = Counted)))]
 async fn statistics(
     State(node): State<Node>,
-    Query(at): Query<NodesQuery>,
+    Query(target_nodes): Query<NodesQuery>,
 ) -> Result<Json<Counted>, Problem> {
-    let answers = at.ask(&node, &OperatorRequest::Node).await?;
+    let answers = target_nodes.ask(&node, &OperatorRequest::Node).await?;
     let mut counted = Counted { nodes: Vec::new(), unanswered: Vec::new() };
     for (id, answer) in answers {
         let id = id.to_string();
@@ -184,11 +184,11 @@ struct Counting {
     responses((status = 200, body = Outcomes)))]
 async fn set_statistics(
     operator: Operator,
-    Query(at): Query<NodesQuery>,
+    Query(target_nodes): Query<NodesQuery>,
     Json(Counting { on }): Json<Counting>,
 ) -> Result<Json<Outcomes>, Problem> {
     let request = OperatorRequest::CountStatistics(on);
-    operator.apply("switch statistics", if on { "on" } else { "off" }, at, &request).await
+    operator.apply("switch statistics", if on { "on" } else { "off" }, target_nodes, &request).await
 }
 
 /// Position of an entry in the merged log of all nodes: its time, its node and its number.
@@ -260,15 +260,15 @@ async fn bridges(State(node): State<Node>) -> Json<Bridges> {
 /// Merges one node's report on a bridge into `all`, by the bridge's name. The counts are summed. The other fields come
 /// from the node that runs the bridge, or else from the first report.
 fn add_bridge(all: &mut BTreeMap<String, BridgeReport>, mut report: BridgeReport) {
-    let known = all.entry(report.name.clone()).or_default();
-    if report.node.is_some() || known.name.is_empty() {
-        std::mem::swap(known, &mut report);
+    let merged = all.entry(report.name.clone()).or_default();
+    if report.node.is_some() || merged.name.is_empty() {
+        std::mem::swap(merged, &mut report);
     }
-    known.messages += report.messages;
-    known.refused += report.refused;
-    known.gaps += report.gaps;
-    known.lost += report.lost;
-    known.last_error = known.last_error.take().or(report.last_error);
+    merged.messages += report.messages;
+    merged.refused += report.refused;
+    merged.gaps += report.gaps;
+    merged.lost += report.lost;
+    merged.last_error = merged.last_error.take().or(report.last_error);
 }
 
 #[cfg(test)]

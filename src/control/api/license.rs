@@ -62,8 +62,8 @@ async fn install_license(
     let losses = node.license_losses(&token).unwrap_or_default();
     let result = node.install_unsaved(&token).map_err(refusal);
     let license = operator.record("install a licence", &id, None, result)?;
-    let unsaved = why_unsaved(node).await;
-    Ok(Json(InstalledLicense::new(&license, node, losses, unsaved)))
+    let unsaved_reason = why_unsaved(node).await;
+    Ok(Json(InstalledLicense::new(&license, node, losses, unsaved_reason)))
 }
 
 /// Says what the customer would lose by installing a licence. Changes nothing.
@@ -96,19 +96,19 @@ async fn remove_license(
         other => Problem::conflict(other),
     });
     operator.record("remove a licence", &id, None, result)?;
-    let unsaved = why_unsaved(node).await;
+    let unsaved_reason = why_unsaved(node).await;
     let mut detail = match node.license() {
         Some(license) => {
             format!("licence {} of {} is in force", license.id(), license.grant().customer)
         }
         None => "no licence is in force".to_owned(),
     };
-    if let Some(why) = &unsaved {
+    if let Some(why) = &unsaved_reason {
         detail += &format!(
             ". The removal is not saved, because {why}: also take the licence out of the nodes' licence file"
         );
     }
-    Ok(Json(RemovedLicense { id, saved: unsaved.is_none(), detail }))
+    Ok(Json(RemovedLicense { id, saved: unsaved_reason.is_none(), detail }))
 }
 
 /// Waits for the node's store. Returns why it lacks the latest change of the licences, if it does.
@@ -183,7 +183,12 @@ struct InstalledLicense {
 
 impl InstalledLicense {
     /// Builds the response to an installation: when the licence applies, and whether it is saved.
-    fn new(license: &License, node: &Node, losses: Vec<String>, unsaved: Option<String>) -> Self {
+    fn new(
+        license: &License,
+        node: &Node,
+        losses: Vec<String>,
+        unsaved_reason: Option<String>,
+    ) -> Self {
         let grant = license.grant();
         let now = UNIX_EPOCH + Duration::from_millis(now_ms());
         let current = node.license();
@@ -200,7 +205,7 @@ impl InstalledLicense {
             )
         };
         let mut detail = format!("the licence of {} {state}", grant.customer);
-        if let Some(why) = &unsaved {
+        if let Some(why) = &unsaved_reason {
             detail += &format!(
                 ". It is not saved, because {why}: also add it to the nodes' licence file"
             );
@@ -209,7 +214,7 @@ impl InstalledLicense {
             id: grant.id.clone(),
             in_force,
             not_before: grant.not_before,
-            saved: unsaved.is_none(),
+            saved: unsaved_reason.is_none(),
             losses,
             detail,
         }

@@ -50,14 +50,14 @@ const MAX_FILTER_BYTES: usize = 1_024;
     responses((status = 200, body = Outcomes)))]
 async fn set_log_level(
     operator: Operator,
-    Query(at): Query<NodesQuery>,
+    Query(target_nodes): Query<NodesQuery>,
     Json(LogLevel { filter }): Json<LogLevel>,
 ) -> Result<Json<Outcomes>, Problem> {
     if filter.len() > MAX_FILTER_BYTES {
         return Err(Problem::invalid("the filter is too long"));
     }
     let request = OperatorRequest::LogFilter(filter.clone());
-    operator.apply("set log level", &filter, at, &request).await
+    operator.apply("set log level", &filter, target_nodes, &request).await
 }
 
 /// Reads the files of certificates and tokens again, and reloads the application's configuration, on one node or on all.
@@ -67,12 +67,12 @@ async fn set_log_level(
     responses((status = 200, body = Outcomes)))]
 async fn reload(
     operator: Operator,
-    Query(at): Query<NodesQuery>,
+    Query(target_nodes): Query<NodesQuery>,
 ) -> Result<Json<Outcomes>, Problem> {
     let node = operator.node();
     let (reloaded, files) = tokio::join!(
-        at.ask(node, &OperatorRequest::Reload),
-        at.ask(node, &OperatorRequest::ReloadFiles)
+        target_nodes.ask(node, &OperatorRequest::Reload),
+        target_nodes.ask(node, &OperatorRequest::ReloadFiles)
     );
     let result = reloaded.and_then(Outcomes::of).and_then(|all| Ok(all.with_files(files?)));
     operator.record_outcomes("reload", "configuration", result)
@@ -127,12 +127,12 @@ async fn filters(
     responses((status = 200, body = Outcomes)))]
 async fn order_filters(
     operator: Operator,
-    Query(at): Query<NodesQuery>,
+    Query(target_nodes): Query<NodesQuery>,
     Json(Order { order }): Json<Order>,
 ) -> Result<Json<Outcomes>, Problem> {
     let target = order.join(", ");
     let change = OperatorRequest::Change(NodeChange::OrderFilters(order));
-    operator.apply("order filters", &target, at, &change).await
+    operator.apply("order filters", &target, target_nodes, &change).await
 }
 
 /// Removes a filter, on one node or on all.
@@ -141,10 +141,10 @@ async fn order_filters(
 async fn remove_filter(
     operator: Operator,
     Path(name): Path<String>,
-    Query(at): Query<NodesQuery>,
+    Query(target_nodes): Query<NodesQuery>,
 ) -> Result<Json<Outcomes>, Problem> {
     let removal = OperatorRequest::Change(NodeChange::RemoveFilter(name.clone()));
-    operator.apply("remove a filter", &name, at, &removal).await
+    operator.apply("remove a filter", &name, target_nodes, &removal).await
 }
 
 /// Puts a removed filter back in its place, on one node or on all.
@@ -153,10 +153,10 @@ async fn remove_filter(
 async fn restore_filter(
     operator: Operator,
     Path(name): Path<String>,
-    Query(at): Query<NodesQuery>,
+    Query(target_nodes): Query<NodesQuery>,
 ) -> Result<Json<Outcomes>, Problem> {
     let change = OperatorRequest::Change(NodeChange::RestoreFilter(name.clone()));
-    operator.apply("put a filter back", &name, at, &change).await
+    operator.apply("put a filter back", &name, target_nodes, &change).await
 }
 
 /// Lists the settings of a node, except its routes, filters and limits. They contain no secret.
@@ -184,12 +184,12 @@ async fn limits(
     responses((status = 200, body = Outcomes)))]
 async fn change_limits(
     operator: Operator,
-    Query(at): Query<NodesQuery>,
+    Query(target_nodes): Query<NodesQuery>,
     Json(patch): Json<LimitsPatch>,
 ) -> Result<Json<Outcomes>, Problem> {
     let target = serde_json::to_string(&patch).unwrap_or_default();
     let change = OperatorRequest::Change(NodeChange::Limits(patch));
-    operator.apply("change limits", &target, at, &change).await
+    operator.apply("change limits", &target, target_nodes, &change).await
 }
 
 /// Changes the interval of heartbeats to clients that connect from now on.
@@ -197,12 +197,12 @@ async fn change_limits(
     responses((status = 200, body = Outcomes)))]
 async fn change_heartbeat(
     operator: Operator,
-    Query(at): Query<NodesQuery>,
+    Query(target_nodes): Query<NodesQuery>,
     Json(Beat { ms }): Json<Beat>,
 ) -> Result<Json<Outcomes>, Problem> {
     let target = format!("{ms} ms");
     let change = OperatorRequest::Change(NodeChange::Heartbeat(ms));
-    operator.apply("change heartbeats", &target, at, &change).await
+    operator.apply("change heartbeats", &target, target_nodes, &change).await
 }
 
 /// Lists the routes of a node with their handlers.
@@ -221,12 +221,12 @@ async fn all_routes(
 async fn swap(
     operator: Operator,
     Path(template): Path<String>,
-    Query(at): Query<NodesQuery>,
+    Query(target_nodes): Query<NodesQuery>,
     Json(Swap { handler }): Json<Swap>,
 ) -> Result<Json<Outcomes>, Problem> {
     let target = format!("{template} {handler}");
     let swap = OperatorRequest::Change(NodeChange::Swap { template, handler });
-    operator.apply("swap a handler", &target, at, &swap).await
+    operator.apply("swap a handler", &target, target_nodes, &swap).await
 }
 
 /// Lists the names of the handlers that routes can have.
@@ -336,8 +336,8 @@ impl Outcomes {
         for Outcome { id, error, .. } in self.nodes.iter().filter(|node| !node.ok) {
             nodes.entry(error.as_deref().unwrap_or_default()).or_default().push(id);
         }
-        let say = |(error, ids): (_, Vec<_>)| format!("{error} (on {})", ids.join(", "));
-        nodes.into_iter().map(say).collect::<Vec<_>>().join("; ")
+        let describe_error = |(error, ids): (_, Vec<_>)| format!("{error} (on {})", ids.join(", "));
+        nodes.into_iter().map(describe_error).collect::<Vec<_>>().join("; ")
     }
 }
 
@@ -347,10 +347,10 @@ impl Operator {
         &self,
         what: &str,
         target: &str,
-        at: NodesQuery,
+        target_nodes: NodesQuery,
         request: &OperatorRequest,
     ) -> Result<Json<Outcomes>, Problem> {
-        let result = at.ask(self.node(), request).await.and_then(Outcomes::of);
+        let result = target_nodes.ask(self.node(), request).await.and_then(Outcomes::of);
         self.record_outcomes(what, target, result)
     }
 

@@ -84,11 +84,14 @@ async fn publish(
         node.warnings().note(Incident::Publish, StatusCode::SERVICE_UNAVAILABLE, why);
         unavailable(why)
     };
-    let _place = state.backends.try_acquire().map_err(|_| give_up("too many calls are waiting"))?;
+    let _permit = state
+        .backend_call_permits
+        .try_acquire()
+        .map_err(|_| give_up("too many calls are waiting"))?;
     let call = timeout(QUEUE_TIMEOUT, publisher.begin_call()).await;
     let _call = call.map_err(|_| give_up("too many calls with this token are in progress"))?;
     let trace = trace_of(&request);
-    let batch = read_body(request).await.and_then(|body| check_all(&body, node, &publisher));
+    let batch = read_body(request).await.and_then(|body| parse_batch(&body, node, &publisher));
     let batch = batch.inspect_err(|problem| {
         node.warnings().note(Incident::PublishRefused, "a call", problem.detail().escape_debug())
     })?;
@@ -99,8 +102,8 @@ async fn publish(
     if let Some(until) = stale_until.filter(|_| batch.iter().any(|valid| valid.key.is_some())) {
         sleep_until(until.into()).await;
     }
-    let turn = timeout(OVERLOAD_TIMEOUT, hub.load().wait_for_capacity()).await;
-    turn.map_err(|_| give_up("this node is overloaded"))?;
+    let capacity = timeout(OVERLOAD_TIMEOUT, hub.load().wait_for_capacity()).await;
+    capacity.map_err(|_| give_up("this node is overloaded"))?;
     check_ready(node, &hub).map_err(|why| unavailable(&why))?;
 
     let mut ids = Vec::new();
@@ -307,7 +310,7 @@ pub(super) fn without_mark(body: &[u8]) -> &[u8] {
 }
 
 /// Returns the messages of a body, at least one, if all are valid and allowed.
-fn check_all(
+fn parse_batch(
     body: &[u8],
     node: &Node,
     publisher: &Publisher,
@@ -351,10 +354,10 @@ pub(super) async fn stored(node: &Node, hub: &Hub) -> Option<Level> {
         async { durability == Durability::Disk && receipt.durable().await.is_ok() },
         receipt.stored(peers),
     );
-    let is_short = stored.short || (durability == Durability::Disk && !on_disk);
+    let is_below_durability = stored.short || (durability == Durability::Disk && !on_disk);
     // A node that ends stops waiting, and takes its copy with it.
     let is_ending = hub.is_leaving(node.client_tasks()) || hub.tasks().is_cancelled();
-    if is_short && (is_ending || matches!(durability, Durability::Strict(_))) {
+    if is_below_durability && (is_ending || matches!(durability, Durability::Strict(_))) {
         return None;
     }
     Some(if on_disk { Level::Disk } else { stored.level })

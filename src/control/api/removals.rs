@@ -46,7 +46,7 @@ async fn remove(
     operator: Option<Extension<Operator>>,
     body: Bytes,
 ) -> Result<Json<RemovalReceipt>, Problem> {
-    let Removal { user, topic, reason } = read(&body)?;
+    let Removal { user, topic, reason } = parse_json_object(&body)?;
     let user: Principal = parse(&user)?;
     if topic.starts_with('@') {
         return Err(Problem::invalid(format!("`topic` is no channel: use {SIGN_OUT} for a user")));
@@ -60,7 +60,7 @@ async fn remove(
     }
     let topic = node.topic(&topic).map_err(Problem::invalid)?;
     let removing = topic.remove_person(&user, close(reason, "you were removed"));
-    let result = carry_out(&node, scope.as_deref(), &topic, removing).await;
+    let result = run_removal(&node, scope.as_deref(), &topic, removing).await;
     match operator {
         Some(operator) => {
             operator.record("remove a user", &format!("{user} {}", topic.name()), None, result)
@@ -83,12 +83,12 @@ async fn sign_out(
     operator: Option<Extension<Operator>>,
     body: Bytes,
 ) -> Result<Json<RemovalReceipt>, Problem> {
-    let SignOut { user, reason } = read(&body)?;
+    let SignOut { user, reason } = parse_json_object(&body)?;
     let user: Principal = parse(&user)?;
     let cluster = node.cluster();
     let inbox = cluster.user(user.as_str()).topic().clone();
     let closing = cluster.close_sessions(&user, close(reason, "you were signed out"));
-    let result = carry_out(&node, scope.as_deref(), &inbox, closing).await;
+    let result = run_removal(&node, scope.as_deref(), &inbox, closing).await;
     match operator {
         Some(operator) => operator.record("sign a user out", user.as_str(), None, result),
         None => result,
@@ -96,7 +96,7 @@ async fn sign_out(
 }
 
 /// Checks the token's `scope` for `topic`, runs the removal, and waits until it is stored. An operator has no `scope`.
-async fn carry_out(
+async fn run_removal(
     node: &Node,
     scope: Option<&Arc<Scope>>,
     topic: &Topic,
@@ -120,7 +120,7 @@ fn check_scope(scope: Option<&Arc<Scope>>, topic: &Topic) -> Result<(), Problem>
 }
 
 /// Parses a body as one JSON object, whatever its content type is, as the route for publishing does.
-fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
+fn parse_json_object<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
     let body = without_mark(body);
     // serde would also read the fields from an array.
     if !body.trim_ascii_start().starts_with(b"{") {

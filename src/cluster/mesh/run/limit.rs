@@ -19,15 +19,15 @@ impl MeshTask {
     /// peers that have excluded this node.
     pub(super) async fn handle_licenses(&mut self) {
         let Some(enforcer) = self.local.enforcer.clone() else { return };
-        let facts = self.facts();
+        let cluster_facts = self.cluster_facts();
         let (refused, changed_announcement) = {
             let mut enforcer = enforcer.lock();
             for (node, _) in self.peers.iter() {
                 enforcer.await_node(node);
             }
-            let has_left = |node| self.departed.contains_key(&node);
+            let has_left = |node| self.departed_nodes.contains_key(&node);
             enforcer.stop_awaiting(|node| self.announcements.contains_key(&node) || has_left(node));
-            (enforcer.handle_members(&facts, has_left), enforcer.poll_announcement())
+            (enforcer.handle_members(&cluster_facts, has_left), enforcer.poll_announcement())
         };
         for node in refused {
             self.refuse(node).await;
@@ -75,12 +75,12 @@ impl MeshTask {
 
     /// Collects the members and the progress of discovery for the licence enforcer. Members are the nodes that gossip
     /// believes to be alive, and linked peers that have not excluded this node, without those that have departed.
-    fn facts(&self) -> ClusterFacts {
+    fn cluster_facts(&self) -> ClusterFacts {
         let excluding_peers = self.excluding_peers();
         let mut members: BTreeMap<_, _> = self.peers.iter().collect();
         members.retain(|_, addr| !excluding_peers.contains(addr));
-        members.extend(&self.live);
-        members.retain(|node, _| !self.departed.contains_key(node));
+        members.extend(&self.live_members);
+        members.retain(|node, _| !self.departed_nodes.contains_key(node));
         let state = |node| self.announcements.get(&node).map(|announcement| announcement.state);
         let join_status = self.local.hub.join_status();
         let is_searching = join_status.is_searching(clock::now());
@@ -97,6 +97,6 @@ impl MeshTask {
         for connection in self.peers.connections(node) {
             connection.close(ONE_TOO_MANY.into(), b"one node too many");
         }
-        self.depart(node, Departure::Died).await;
+        self.handle_departure(node, Departure::Died).await;
     }
 }

@@ -18,14 +18,14 @@ impl MeshTask {
     ///
     /// If the list has changed, also logs and broadcasts an event for each change.
     pub(super) fn publish_roster(&mut self) {
-        let live = self.live.iter().map(|(&node, &addr)| (node, addr));
+        let live_members = self.live_members.iter().map(|(&node, &addr)| (node, addr));
         // A busy node's gossip may be late. As long as its link lasts, it is a member all the same.
         let excluding_peers = self.excluding_peers();
         let is_member = |(node, addr): &(NodeId, SocketAddr)| {
-            !self.departed.contains_key(node) && !excluding_peers.contains(addr)
+            !self.departed_nodes.contains_key(node) && !excluding_peers.contains(addr)
         };
         let linked = self.peers.iter().filter(is_member);
-        let nodes: BTreeMap<_, _> = linked.chain(live).collect();
+        let nodes: BTreeMap<_, _> = linked.chain(live_members).collect();
         self.report_links(nodes.clone());
         let members = nodes.into_iter().map(|(node, addr)| self.describe(node, addr));
         let this = self.describe(self.local.hub.id(), self.local.addr);
@@ -34,7 +34,7 @@ impl MeshTask {
             return;
         }
         let events = MemberEvent::between(&self.roster_sender.borrow(), &roster, |member| {
-            self.departed.get(&member.id).map_or(Departure::Died, |&(_, departure)| departure)
+            self.departed_nodes.get(&member.id).map_or(Departure::Died, |&(_, departure)| departure)
         });
         for event in &events {
             self.log_event(event, roster.members().len());
@@ -58,7 +58,7 @@ impl MeshTask {
         let explained =
             self.local.enforcer.as_ref().map(|enforcer| enforcer.lock().explained_silences());
         let explained = explained.unwrap_or_default();
-        let left = self.departed.iter().filter(|(_, (_, how))| *how == Departure::Left);
+        let left = self.departed_nodes.iter().filter(|(_, (_, how))| *how == Departure::Left);
         let left = left.map(|(&node, _)| node).collect();
         let vacated = self.vacated.clone();
         let links = Links { count, without_seat, members, answered, explained, left, vacated };
