@@ -60,27 +60,27 @@ impl Feed {
         permit: &AccessPermit,
     ) -> Self {
         let arrived = clock::now();
-        let asked = negotiation.asked.session();
-        if let Some(asked) = asked {
-            catch_up(hub, tasks, asked).await;
+        let requested = negotiation.tracking_id.session();
+        if let Some(requested) = requested {
+            catch_up(hub, tasks, requested).await;
         }
         let position = negotiation.position.as_ref().map(Bookmark::path_part);
         if let Some(position) = &position {
             catch_up_with(hub, tasks, position).await;
         }
         let path = permit.topic();
-        let fresh = negotiation.fresh.unwrap_or_else(SessionId::random);
+        let new_id = negotiation.new_session_id.unwrap_or_else(SessionId::random);
         let request = Some(permit.requester().redacted());
         let waited = clock::now() - arrived;
         let connection = negotiation.connection();
-        let attached = hub.attach_after(waited, asked, fresh, permit, connection, request);
+        let attached = hub.attach_after(waited, requested, new_id, permit, connection, request);
         permit.show(hub, attached.session);
         let series = negotiation.has_series().then(|| Uuid::new_v4().as_u64_pair().0);
         if let Some(series) = series {
             hub.with(|core, _| core.set_series(attached.key, series));
         }
         expire(hub, attached.key, permit.holder());
-        let bookmark = negotiation.has_tokens().then(|| bookmark(hub, negotiation, path));
+        let bookmark = negotiation.uses_position_tokens().then(|| bookmark(hub, negotiation, path));
         if let Some(position) = &position {
             hub.with(|core, _| resume(core, attached.session, negotiation, path, position));
         }
@@ -101,21 +101,21 @@ impl Feed {
         if feed.should_post_resumed(negotiation) {
             feed.mailbox().post(Call::Resumed);
         }
-        let view = presence::View::of(&feed, application, negotiation, permit).await;
+        let presence_view = presence::View::of(&feed, application, negotiation, permit).await;
         if !attached.ready_due {
-            view.show();
+            presence_view.show();
             return feed;
         }
         // `ready` may refuse the client, which must not see who is present then.
         match tokio::time::timeout(READY_TIMEOUT, feed.mailbox().ask(Call::Ready)).await {
-            Ok(Ok(())) => view.show(),
+            Ok(Ok(())) => presence_view.show(),
             Ok(Err(_)) => {}
             Err(_) => {
                 debug!("the handler's `ready` timed out, answering the client anyway");
                 let mailbox = feed.mailbox().clone();
                 tasks.spawn(Span::current(), async move {
                     if mailbox.ask(Call::Ready).await.is_ok() {
-                        view.show();
+                        presence_view.show();
                     }
                 });
             }
@@ -205,8 +205,8 @@ pub(super) async fn catch_up(hub: &Hub, tasks: &Tasks, asked: SessionId) {
 
 /// Waits until this node knows a session, or is sure that its peers do not know it. Returns false if the node's
 /// replication lag is too large to decide that.
-pub(super) async fn try_catch_up_for(hub: &Hub, tasks: &Tasks, asked: SessionId) -> bool {
-    let is_known = |core: &Core| core.replica().session_or_closed(asked).is_some();
+pub(super) async fn try_catch_up_for(hub: &Hub, tasks: &Tasks, session: SessionId) -> bool {
+    let is_known = |core: &Core| core.replica().session_or_closed(session).is_some();
     // The gate holds the clients of a node that is starting.
     if !hub.has_caught_up() || hub.read(is_known) {
         return true;
@@ -238,13 +238,15 @@ pub(super) async fn catch_up_with_peers(hub: &Hub, tasks: &Tasks) {
     wait(tasks, NEWS_TIMEOUT, applied).await;
 }
 
-/// Waits until the record of the session `asked` has replicated to this node, or the node has caught up without it.
-async fn until_session_replicated(hub: &Hub, tasks: &Tasks, asked: SessionId) {
-    let is_known = |core: &Core| core.replica().session(asked).is_some();
-    let is_here = |core: &Core| {
-        core.replica().session(asked).is_some_and(|session| session.claim.node == core.id())
+/// Waits until the record of `requested_session` has replicated to this node, or the node has caught up without it.
+async fn until_session_replicated(hub: &Hub, tasks: &Tasks, requested_session: SessionId) {
+    let is_known = |core: &Core| core.replica().session(requested_session).is_some();
+    let is_claimed_here = |core: &Core| {
+        core.replica()
+            .session(requested_session)
+            .is_some_and(|session| session.claim.node == core.id())
     };
-    if hub.with(|core, _| core.is_alone() || is_here(core)) {
+    if hub.with(|core, _| core.is_alone() || is_claimed_here(core)) {
         return;
     }
     if hub.read(is_known) {

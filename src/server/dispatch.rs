@@ -71,10 +71,10 @@ impl Server {
         span: Span,
     ) -> Self {
         let polls = Arc::<Polls>::default();
-        let swept = Arc::clone(&polls);
-        let ending = tasks.clone();
+        let polls_to_sweep = Arc::clone(&polls);
+        let sweep_tasks = tasks.clone();
         let essential = hub.tasks().essential("polls");
-        essential.spawn(span.clone(), async move { swept.sweep(&ending).await });
+        essential.spawn(span.clone(), async move { polls_to_sweep.sweep(&sweep_tasks).await });
         #[cfg(feature = "socketio")]
         {
             let upgrades = connect_policy.offers(Transport::SocketIoWebSocket);
@@ -120,8 +120,8 @@ impl Server {
         PageOfPeer::mark(&mut parts, &self.hub);
         self.connect_policy.withhold_cookies(&mut parts);
         let parts = Arc::new(parts);
-        let mut added = HeaderMap::new();
-        let mut response = match self.try_answer(&parts, upgrade, body, &mut added).await {
+        let mut app_headers = HeaderMap::new();
+        let mut response = match self.try_answer(&parts, upgrade, body, &mut app_headers).await {
             Ok(response) | Err(response) => response,
         };
         let request = Request::from_parts(Arc::unwrap_or_clone(parts), ());
@@ -129,9 +129,9 @@ impl Server {
             stock::adapt_refusal(&mut response, &request, &self.hub);
         }
         if is_temporary(response.status()) && responses::is_event_source(&request) {
-            response = responses::events_later(&response);
+            response = responses::event_stream_retry(&response);
         }
-        responses::add(&mut response, &added);
+        responses::add(&mut response, &app_headers);
         responses::allow_origin(&mut response, &request, &self.connect_policy.origins);
         if request.version() < Version::HTTP_2 && self.hub.turned_away().is_some() {
             responses::end_connection(&mut response);
@@ -144,13 +144,13 @@ impl Server {
 
     /// Checks a request's host and origin, and routes it: to a health check, Socket.IO, the script, a CORS preflight, a
     /// client's probe of this node, a bare WebSocket (one without a session) or a route with sessions. Puts the
-    /// application's headers for the response into `added`.
+    /// application's headers for the response into `app_headers`.
     async fn try_answer<B>(
         self: &Arc<Self>,
         parts: &Arc<Parts>,
         upgrade: Option<OnUpgrade>,
         body: B,
-        added: &mut HeaderMap,
+        app_headers: &mut HeaderMap,
     ) -> Answer
     where
         B: HttpBody<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>> + Send,
@@ -171,10 +171,10 @@ impl Server {
         }
         #[cfg(feature = "socketio")]
         if let Some(endpoint) = self.connect_policy.socket_io.serving(parts) {
-            return self.answer_socket_io(endpoint, parts, upgrade, body, added).await;
+            return self.answer_socket_io(endpoint, parts, upgrade, body, app_headers).await;
         }
         #[cfg(feature = "socketio")]
-        if let Some(settings) = self.connect_policy.socket_io.of_script(parts.uri.path())
+        if let Some(settings) = self.connect_policy.socket_io.settings_for_script(parts.uri.path())
             && !self.application.has_route(parts.uri.path())
         {
             return Ok(socketio::client_script(settings));
@@ -199,13 +199,13 @@ impl Server {
             return Ok(self.answer_probe(parts));
         }
         if is_bare {
-            let requester = self.identify(parts, Some(&path), added).await?;
+            let requester = self.identify(parts, Some(&path), app_headers).await?;
             return self.upgrade_bare_socket(&requester, &path, upgrade).await;
         }
         if is_probe && is_upgrade(&parts.headers) {
             return self.answer_socket_probe(parts, upgrade);
         }
-        self.answer_route(parts, &path, upgrade, body, added).await
+        self.answer_route(parts, &path, upgrade, body, app_headers).await
     }
 
     /// Answers a request for a path whose handler has sessions. Authenticates the client, and waits until this node can
@@ -217,7 +217,7 @@ impl Server {
         path: &TopicName,
         upgrade: Option<OnUpgrade>,
         body: B,
-        added: &mut HeaderMap,
+        app_headers: &mut HeaderMap,
     ) -> Answer
     where
         B: HttpBody<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>> + Send,
@@ -225,16 +225,16 @@ impl Server {
         let mut negotiation = Negotiation::read(&parts.uri, &parts.headers)?;
         let is_connecting = parts.method == Method::GET && negotiation.is_connecting();
         let pending_connect = is_connecting.then(|| self.pending_connects.enter(clock::now()));
-        let requester = self.identify(parts, Some(path), added).await?;
+        let requester = self.identify(parts, Some(path), app_headers).await?;
         negotiation.holder = requester.holder().clone();
-        if let Some(asked) = negotiation.asked.session()
-            && !attaching::try_catch_up_for(&self.hub, &self.tasks, asked).await
+        if let Some(session) = negotiation.tracking_id.session()
+            && !attaching::try_catch_up_for(&self.hub, &self.tasks, session).await
         {
             return Err(responses::elsewhere("this node is catching up; try another node"));
         }
-        if let Some(kept) = replacement_session::kept_id(&negotiation) {
+        if let Some(stale_id) = replacement_session::kept_id(&negotiation) {
             self.hub.read(|core| {
-                replacement_session::follow(&mut negotiation, kept, path, core.replica())
+                replacement_session::follow(&mut negotiation, stale_id, path, core.replica())
             });
         }
         negotiation.location = location_of(parts, &self.hub);
@@ -257,20 +257,20 @@ impl Server {
         }
     }
 
-    /// Authenticates a request, and puts the application's headers for the response into `added`.
+    /// Authenticates a request, and puts the application's headers for the response into `app_headers`.
     async fn identify(
         &self,
         parts: &Arc<Parts>,
         path: Option<&TopicName>,
-        added: &mut HeaderMap,
+        app_headers: &mut HeaderMap,
     ) -> Result<Requester, Denial> {
-        self.application.identify(self.browser_cookies.receive(parts), path, added).await
+        self.application.identify(self.browser_cookies.receive(parts), path, app_headers).await
     }
 
     /// Returns the [session](Self::session_of) that a request names. Waits briefly for replication,
     /// because the session may just have begun on another node.
     async fn find_session(&self, negotiation: &Negotiation, path: &TopicName) -> Option<SessionId> {
-        let asked = negotiation.asked.session()?;
+        let asked = negotiation.tracking_id.session()?;
         if self.hub.read(|core| core.replica().session(asked).is_none()) {
             attaching::catch_up(&self.hub, &self.tasks, asked).await;
         }
@@ -281,7 +281,7 @@ impl Server {
     fn session_of(&self, negotiation: &Negotiation, path: &TopicName) -> Option<SessionId> {
         let path = path.as_str();
         let holder = &negotiation.holder;
-        negotiation.asked.session().filter(|&session| {
+        negotiation.tracking_id.session().filter(|&session| {
             self.hub.read(|core| core.replica().session_of(session, path, holder).is_some())
         })
     }
@@ -307,7 +307,7 @@ impl Server {
             return Err(responses::elsewhere(&close.reason));
         }
         let evicts = self.connect_policy.evicts_detached_sessions;
-        Ok(self.hub.check_session(permit, negotiation.asked.session(), evicts)?)
+        Ok(self.hub.check_session(permit, negotiation.tracking_id.session(), evicts)?)
     }
 
     /// Answers a client that receives messages without a WebSocket: by a streamed response or by a poll.
@@ -361,7 +361,7 @@ impl Server {
         };
         let body = Body::from(Stream::new(feed, negotiation, path));
         let mut response = responses::long_running(kind, body);
-        responses::name_session(&mut response, session);
+        responses::set_session_header(&mut response, session);
         self.browser_cookies.offer_cookie(&mut response, parts, &negotiation.holder);
         Ok(response)
     }
@@ -387,7 +387,7 @@ impl Server {
         let connection_permit = parts.extensions.get().cloned();
         let feed =
             Feed::open(&self.hub, &*self.application, &self.tasks, &negotiation, permit).await;
-        responses::name_session(&mut response, feed.session());
+        responses::set_session_header(&mut response, feed.session());
         let span =
             debug_span!(parent: &self.span, "session", id = &feed.session().to_string()[..8]);
         let memory = self.connect_policy.partial.reservation();

@@ -52,12 +52,11 @@ pub(crate) struct Feed {
     loan: LastLoan,
     is_detached: AtomicBool,
     /// The memory of the pages in the last batch. A transport asks for the next batch once it has written that one.
-    pages: OnceLock<Box<Mutex<Vec<HeldPage>>>>,
+    history_pages: OnceLock<Box<Mutex<Vec<HeldPage>>>>,
 }
 
 impl Feed {
     pub(crate) fn new(hub: Arc<Hub>, mailbox: GatedMailbox, attached: Attached) -> Self {
-        let (loan, is_detached, pages) = Default::default();
         Self {
             hub,
             mailbox,
@@ -65,9 +64,9 @@ impl Feed {
             series: None,
             bookmark: None,
             is_stock: false,
-            loan,
-            is_detached,
-            pages,
+            loan: Default::default(),
+            is_detached: Default::default(),
+            history_pages: OnceLock::new(),
         }
     }
 
@@ -101,8 +100,8 @@ impl Feed {
         cx: &Context<'_>,
     ) -> Poll<Result<(PooledBatch, Instant), Close>> {
         let mut batch = PooledBatch(Some(SPARE_BATCH.take().unwrap_or_default()));
-        if let Some(pages) = self.pages.get() {
-            pages.lock().clear();
+        if let Some(history_pages) = self.history_pages.get() {
+            history_pages.lock().clear();
         }
         let reader = (self.key(), &self.loan);
         let step = ready!(self.hub.poll_step(reader, budget, mark, &mut batch, cx));
@@ -110,8 +109,8 @@ impl Feed {
             bookmark.lock().send(&mut batch.entries, self.attached.resumed, *now);
         }
         for entry in batch.entries.iter_mut().filter(|entry| entry.has_pages()) {
-            let held = &mut self.pages.get_or_init(Box::default).lock();
-            if let Some(filled) = fill_pages(&self.hub, self.session(), entry, held) {
+            let page_memory = &mut self.history_pages.get_or_init(Box::default).lock();
+            if let Some(filled) = fill_pages(&self.hub, self.session(), entry, page_memory) {
                 *entry = filled;
             }
         }
@@ -200,13 +199,13 @@ impl Feed {
     /// Returns the position from which the client can resume `topic` once it has received all that was passed to its
     /// transport. Returns `None` if there is none, or if this connection no longer has the session.
     fn position(&self, topic: &TopicName) -> Option<Position> {
-        let given = self.hub.read(|core| {
+        let sent_position = self.hub.read(|core| {
             core.session_of(self.key())?;
             Some(core.given(self.key(), topic).cloned())
         })?;
         match &self.bookmark {
-            Some(bookmark) => bookmark.lock().token(given.as_ref()),
-            None => given,
+            Some(bookmark) => bookmark.lock().token(sent_position.as_ref()),
+            None => sent_position,
         }
     }
 

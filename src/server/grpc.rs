@@ -88,12 +88,12 @@ impl Grpc {
         let health = HealthReporter::new();
         let set = health.set_service_status(SERVICE, ServingStatus::Serving).now_or_never();
         set.expect("nothing else holds the reporter yet, so this does not wait");
-        let asked = HealthServer::new(HealthService::from_health_reporter(health.clone()));
-        let described = "the descriptors are complete";
+        let health_server = HealthServer::new(HealthService::from_health_reporter(health.clone()));
+        let why_valid = "the descriptors are complete";
         let others = vec![
-            (HEALTH, route(asked)),
-            (REFLECTION, route(descriptors().build_v1().expect(described))),
-            (OLD_REFLECTION, route(descriptors().build_v1alpha().expect(described))),
+            (HEALTH, route(health_server)),
+            (REFLECTION, route(descriptors().build_v1().expect(why_valid))),
+            (OLD_REFLECTION, route(descriptors().build_v1alpha().expect(why_valid))),
         ];
         Self {
             dispatcher: Arc::new(Dispatcher { hub, application, tasks }),
@@ -147,8 +147,8 @@ impl Grpc {
     /// The application's authentication refuses the client.
     async fn route(&self, request: Request<GrpcBody>) -> Result<Response<GrpcBody>, Denial> {
         let path = request.uri().path().to_owned();
-        let called = path.strip_prefix('/').and_then(|path| path.split_once('/'));
-        let (service, method) = called.unwrap_or_default();
+        let service_and_method = path.strip_prefix('/').and_then(|path| path.split_once('/'));
+        let (service, method) = service_and_method.unwrap_or_default();
         if service != SERVICE {
             let other = self.others.iter().find(|(name, _)| *name == service);
             return Ok(match other {
@@ -157,12 +157,12 @@ impl Grpc {
             });
         }
         let (parts, body) = request.into_parts();
-        let mut added = HeaderMap::new();
+        let mut app_headers = HeaderMap::new();
         let address = parts.extensions.get::<ConnectionPermit>().map(|permit| permit.remote);
         let application = &self.dispatcher.application;
         let caller = Requester::new(Arc::new(parts.clone()), address, None);
         let caller = lasting(
-            &application.identify(caller, None, &mut added).await?,
+            &application.identify(caller, None, &mut app_headers).await?,
             application.has_guards(),
         );
         let request = Request::from_parts(parts, body);
@@ -174,7 +174,7 @@ impl Grpc {
             "Send" => grpc.unary(calls, request).await,
             _ => unknown(),
         };
-        responses::add(&mut response, &added);
+        responses::add(&mut response, &app_headers);
         Ok(response)
     }
 }

@@ -39,7 +39,7 @@ pub(super) fn asked(parts: &Parts) -> Result<Option<usize>, Response<Body>> {
 }
 
 /// Returns the channel of which a request asks for a page, if it names one.
-pub(super) fn asked_channel(parts: &Parts) -> Option<String> {
+pub(super) fn requested_channel(parts: &Parts) -> Option<String> {
     let parameters = Parameters::new(&parts.uri, &parts.headers);
     let name = || parameters.get(HEADER, 3 * TopicName::MAX_BYTES).unwrap_or_default();
     parameters.has(HEADER).then(|| percent_decode_str(&name()).decode_utf8_lossy().into_owned())
@@ -59,10 +59,10 @@ pub(super) async fn answer(
 ) -> Response<Body> {
     let page = async {
         let session = session?;
-        let has = hub.with(|core, _| acknowledged_by(core, session, topic).cloned())?;
+        let acknowledged = hub.with(|core, _| acknowledged_by(core, session, topic).cloned())?;
         // Catch up with the client's position first, or messages between the page and that position
         // could be missing.
-        attaching::catch_up_with(hub, tasks, &has).await;
+        attaching::catch_up_with(hub, tasks, &acknowledged).await;
         if let Some(before) = before {
             attaching::catch_up_with(hub, tasks, before).await;
         }

@@ -121,19 +121,19 @@ pub(crate) async fn serve(
     tcp::configure_listener(&SockRef::from(&listener));
     // The closure owns the service, which need not be `Sync`.
     let admit = move |accepted| admit(accepted, &service, tls, connection_limit, tasks, limits);
-    let mut refused = 0;
+    let mut failures_in_a_row = 0;
     while let Some(accepted) = tasks.until_cancelled(listener.accept()).await {
         match accepted {
             Ok(accepted) => {
-                refused = 0;
+                failures_in_a_row = 0;
                 admit(accepted);
             }
             Err(error) if is_of_one_client(&error) => {
                 debug!(%error, "a client's connection failed before it was accepted");
             }
             Err(error) => {
-                refused += 1;
-                let pause = ACCEPT_PAUSE.saturating_mul(refused).min(MAX_ACCEPT_PAUSE);
+                failures_in_a_row += 1;
+                let pause = ACCEPT_PAUSE.saturating_mul(failures_in_a_row).min(MAX_ACCEPT_PAUSE);
                 connection_limit.warnings.note(Incident::Accept, "the system", error);
                 tasks.until_cancelled(tokio::time::sleep(pause)).await;
             }
@@ -160,7 +160,7 @@ pub(crate) fn serve_in_memory(stream: tokio::io::DuplexStream, service: Responde
         limits,
         idle: connection_limit::IDLE_CONNECTION,
         leaving,
-        kept: None,
+        keep_alive_limit: None,
         warnings: Warnings::default(),
     };
     tasks
@@ -211,7 +211,7 @@ fn admit(
         limits,
         idle,
         leaving,
-        kept: connection_limit.kept.clone(),
+        keep_alive_limit: connection_limit.keep_alive_limit.clone(),
         warnings: connection_limit.warnings.clone(),
     };
     if let Some(connection_permit) = connection_limit.take(&stream, peer, tls.is_some()) {
@@ -246,7 +246,7 @@ struct Context {
     idle: Duration,
     /// Cancelled when the node leaves: each connection then closes after its next response.
     leaving: CancellationToken,
-    kept: Option<Arc<connection_limit::KeepAliveLimit>>,
+    keep_alive_limit: Option<Arc<connection_limit::KeepAliveLimit>>,
     warnings: Warnings,
 }
 
@@ -259,7 +259,7 @@ impl Context {
     async fn wait<F: Future>(&self, timeout: Duration, action: F) -> Option<F::Output> {
         let mut action = pin!(action);
         let evicted = async {
-            match &self.kept {
+            match &self.keep_alive_limit {
                 Some(kept) => Box::pin(kept.until_evicted()).await, // Boxed, because each client has this future.
                 None => std::future::pending().await,
             }
@@ -339,36 +339,36 @@ async fn serve_http2(
     service: Responder,
     context: &Context,
 ) -> Option<ConnectionEnd> {
-    let asked = CancellationToken::new();
-    let noted = asked.clone();
-    let noting = service_fn(move |request| {
-        noted.cancel();
+    let first_request = CancellationToken::new();
+    let first_request_signal = first_request.clone();
+    let signalling_service = service_fn(move |request| {
+        first_request_signal.cancel();
         service.call(request)
     });
-    let connection = http2(context).serve_connection(TokioIo::new(stream), noting);
+    let connection = http2(context).serve_connection(TokioIo::new(stream), signalling_service);
     let mut connection = pin!(connection);
-    let left = async {
-        asked.cancelled().await;
+    let node_leaving = async {
+        first_request.cancelled().await;
         context.leaving.cancelled().await;
     };
     // After the first request, HTTP/2 pings check that the client is alive.
-    let silent = async {
+    let idle_timeout = async {
         tokio::time::sleep(context.idle).await;
-        if asked.is_cancelled() {
+        if first_request.is_cancelled() {
             std::future::pending().await
         }
     };
-    let is_silent = tokio::select! {
+    let sent_no_request = tokio::select! {
         biased;
         served = connection.as_mut() => return Some(served.map_err(Into::into)),
         () = context.tasks.cancelled() => false,
-        () = left => false,
-        () = silent => true,
+        () = node_leaving => false,
+        () = idle_timeout => true,
     };
     connection.as_mut().graceful_shutdown();
-    if is_silent {
-        let last = tokio::time::timeout(context.limits.head_timeout, connection).await;
-        return last.ok().map(|served| served.map_err(Into::into));
+    if sent_no_request {
+        let result = tokio::time::timeout(context.limits.head_timeout, connection).await;
+        return result.ok().map(|served| served.map_err(Into::into));
     }
     let served = drive(connection, |_| {}, context).await;
     served.map(|served| served.map_err(Into::into))
@@ -413,22 +413,22 @@ fn http2(Context { tasks, limits, .. }: &Context) -> http2::Builder<Spawn> {
 async fn speaks_http2(stream: &TcpStream, context: &Context) -> io::Result<bool> {
     let mut first = [0; HTTP2_START.len()];
     let result = context.wait(context.idle, stream.peek(&mut first)).await;
-    let mut seen = result.ok_or(io::ErrorKind::TimedOut)??;
-    let begins = async {
+    let mut peeked_bytes = result.ok_or(io::ErrorKind::TimedOut)??;
+    let matches_preface = async {
         loop {
-            if seen == 0 || first[..seen] != HTTP2_START[..seen] {
+            if peeked_bytes == 0 || first[..peeked_bytes] != HTTP2_START[..peeked_bytes] {
                 return Ok(false);
             }
-            if seen == HTTP2_START.len() {
+            if peeked_bytes == HTTP2_START.len() {
                 return Ok(true);
             }
             // Peeked bytes stay in the socket, so it is always readable and cannot signal that more
             // have come.
             tokio::time::sleep(PEEK_PAUSE).await;
-            seen = stream.peek(&mut first).await?;
+            peeked_bytes = stream.peek(&mut first).await?;
         }
     };
-    tokio::time::timeout(context.limits.head_timeout, begins).await?
+    tokio::time::timeout(context.limits.head_timeout, matches_preface).await?
 }
 
 /// Raises the TCP timeout for unacknowledged data to the value for proxies. Does nothing if `io` is neither TCP nor TLS

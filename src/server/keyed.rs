@@ -115,8 +115,8 @@ impl<T: PartialEq> AwaitedPushes<T> {
         true
     }
 
-    /// Records what [`look_up`](Self::look_up) has returned. Call it once the feed has no more messages, so that an
-    /// outcome follows what its handler has sent before.
+    /// Records what [`settled_outcomes`](Self::settled_outcomes) has returned. Call it once the feed has no more
+    /// messages, so that an outcome follows what its handler has sent before.
     pub(super) fn conclude(&mut self, known: Vec<(PushKey, PushOutcome)>) {
         for (key, outcome) in known {
             self.decide(&key, &outcome);
@@ -130,10 +130,12 @@ impl<T: PartialEq> AwaitedPushes<T> {
         Some((push.tag, push.outcome))
     }
 
-    /// Returns the outcomes that this node has for the awaited pushes. Call it before the feed is polled. Returns
-    /// nothing while this node asks the previous one for the client's position, because no message can be read until
-    /// then.
-    pub(super) fn look_up(&self, feed: &Feed) -> Vec<(PushKey, PushOutcome)> {
+    /// Returns the outcomes that this node has for the awaited pushes. Call it before the feed is polled, so that
+    /// the batch has the messages that precede these outcomes.
+    ///
+    /// Returns nothing while this node asks the previous one for the client's position, because no message can be
+    /// read until then.
+    pub(super) fn settled_outcomes(&self, feed: &Feed) -> Vec<(PushKey, PushOutcome)> {
         if self.0.is_empty() {
             return Vec::new();
         }
@@ -143,8 +145,8 @@ impl<T: PartialEq> AwaitedPushes<T> {
                 return Vec::new();
             }
             let outcome = |key: &PushKey| (key.clone(), core.replica().outcome(session, key, now));
-            let known = self.0.iter().map(|push| outcome(&push.key));
-            known.filter(|(_, outcome)| *outcome != PushOutcome::Pending).collect()
+            let outcomes = self.0.iter().map(|push| outcome(&push.key));
+            outcomes.filter(|(_, outcome)| *outcome != PushOutcome::Pending).collect()
         })
     }
 

@@ -25,7 +25,7 @@ pub(super) struct MarkTimer {
     /// The maximum delay between a message and the mark that covers it.
     within: Duration,
     /// When messages were last written.
-    last: Instant,
+    last_write_at: Instant,
     /// The deadline of the oldest message that no mark covers yet.
     due: Option<Instant>,
     is_hurried: bool,
@@ -34,7 +34,12 @@ pub(super) struct MarkTimer {
 impl MarkTimer {
     /// Creates the schedule for a client that connects `now`. Its first messages carry a mark.
     pub(super) fn new(within: Duration, now: Instant) -> Self {
-        Self { within, last: now.checked_sub(within).unwrap_or(now), due: None, is_hurried: false }
+        Self {
+            within,
+            last_write_at: now.checked_sub(within).unwrap_or(now),
+            due: None,
+            is_hurried: false,
+        }
     }
 
     /// Returns the earliest time at which written messages should carry a mark, which asks the client to confirm them.
@@ -42,14 +47,16 @@ impl MarkTimer {
     ///
     /// If all earlier messages have a mark, this is after a pause of almost `within`. Otherwise it is halfway from the
     /// last write to the deadline: messages at that pace would next come too late to carry the mark.
-    pub(super) fn with_messages_from(&self) -> Instant {
+    pub(super) fn earliest_piggyback_at(&self) -> Instant {
         // Messages may come a little later than expected.
         let margin = if self.is_hurried { HURRIED_MARGIN } else { self.within / 8 };
         let pause = match self.due {
             None => self.within - margin,
-            Some(due) => due.saturating_duration_since(self.last).saturating_sub(margin) / 2,
+            Some(due) => {
+                due.saturating_duration_since(self.last_write_at).saturating_sub(margin) / 2
+            }
         };
-        self.last + pause
+        self.last_write_at + pause
     }
 
     /// Returns the deadline for a standalone mark, or `None` if marks cover all written messages.
@@ -59,7 +66,7 @@ impl MarkTimer {
 
     /// Records that messages were written, which no mark covers yet.
     pub(super) fn handle_messages(&mut self, now: Instant) {
-        self.last = now;
+        self.last_write_at = now;
         self.due.get_or_insert_with(|| now + self.within);
     }
 
@@ -141,7 +148,7 @@ mod tests {
                 mark_timer.handle_mark();
                 alone += 1;
             }
-            let is_due = now >= mark_timer.with_messages_from();
+            let is_due = now >= mark_timer.earliest_piggyback_at();
             mark_timer.handle_messages(now);
             if is_due {
                 mark_timer.handle_mark();

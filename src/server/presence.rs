@@ -56,14 +56,15 @@ impl View {
     pub(super) async fn of(
         feed: &Feed,
         application: &dyn Application,
-        asked: &Negotiation,
+        negotiation: &Negotiation,
         permit: &AccessPermit,
     ) -> Self {
-        let can_read = match asked.purpose {
+        let can_read = match negotiation.purpose {
             Purpose::Connect(Transport::EventStream | Transport::Grpc) => true,
-            _ => asked.postman,
+            _ => negotiation.postman,
         };
-        let selection = if can_read { asked.presence.clone() } else { PresenceSelection::Nobody };
+        let selection =
+            if can_read { negotiation.presence.clone() } else { PresenceSelection::Nobody };
         // The guard is also asked about a client that requests no presence, because the guard decides what others see
         // of that client.
         let sharing = match application.admit_to_presence(permit, feed.session()).await {
@@ -133,7 +134,7 @@ async fn show_to_one(
     mut online: OnlineFeed,
 ) {
     let mut gone = hub.until_gone(key);
-    let mut last = None;
+    let mut last_sent = None;
     loop {
         let people = tokio::select! {
             biased;
@@ -145,9 +146,9 @@ async fn show_to_one(
             people.iter().map(|person| shown(person, &sharing.attributes)).collect();
         let text = encode(&topic, Ok(Present { count: people.len(), people: Some(people) }));
         // The text is unchanged if somebody joined and left again, or if an unshared attribute changed.
-        if last.as_ref() != Some(&text) {
+        if last_sent.as_ref() != Some(&text) {
             hub.queue_presence_frame(key, Arc::clone(&text));
-            last = Some(text);
+            last_sent = Some(text);
         }
     }
 }

@@ -145,7 +145,7 @@ impl Mount {
     }
 
     /// Returns the settings if `path` is where pages look for the stock client's script.
-    pub(in crate::server) fn of_script(&self, path: &str) -> Option<&Settings> {
+    pub(in crate::server) fn settings_for_script(&self, path: &str) -> Option<&Settings> {
         self.settings.as_ref().filter(|settings| {
             matches!(
                 path.strip_prefix(&*settings.path),
@@ -219,9 +219,9 @@ pub(crate) struct Endpoint {
     pending_requests: Mutex<HashMap<u64, oneshot::Sender<Option<PeerPacket>>>>,
     parts: Mutex<parts::Joiner>,
     /// Wakes the idle sweep task when a connection is added.
-    begun: Notify,
+    connection_added: Notify,
     /// The last operation that some peer has not replicated in time.
-    overdue: Mutex<Option<MessageId>>,
+    overdue_operation: Mutex<Option<MessageId>>,
     next_ack_id: AtomicU64,
 }
 
@@ -263,8 +263,8 @@ impl Endpoint {
             by_session: Mutex::default(),
             pending_requests: Mutex::default(),
             parts: Mutex::default(),
-            begun: Notify::new(),
-            overdue: Mutex::default(),
+            connection_added: Notify::new(),
+            overdue_operation: Mutex::default(),
         });
         let _ = endpoint.settings.started.set(Arc::downgrade(&endpoint)); // This is its only start.
         let swept = Arc::clone(&endpoint);
@@ -414,7 +414,7 @@ impl Endpoint {
 
     fn insert(&self, connection: &Arc<EngineConnection>) {
         self.connections.lock().insert(connection.sid.clone(), Arc::clone(connection));
-        self.begun.notify_one();
+        self.connection_added.notify_one();
     }
 
     fn remove(&self, connection: &EngineConnection) {
@@ -452,15 +452,15 @@ impl Endpoint {
     ///
     /// If a peer has missed this timeout, later calls do not wait for it until it has caught up with that operation.
     pub(crate) async fn until_replicated(&self) {
-        let last = Seq::new(self.next_operation().get().saturating_sub(1));
-        let last = MessageId::new(self.hub.id(), last);
-        let overdue = *self.overdue.lock();
+        let last_operation = Seq::new(self.next_operation().get().saturating_sub(1));
+        let last_operation = MessageId::new(self.hub.id(), last_operation);
+        let overdue = *self.overdue_operation.lock();
         let stored = self.hub.watch(|core| {
             let nodes = overdue.map_or(usize::MAX, |overdue| core.stored_on(overdue));
-            core.watch_stored(last, nodes)
+            core.watch_stored(last_operation, nodes)
         });
         if tokio::time::timeout(REPLICATION_TIMEOUT, stored).await.is_err() {
-            *self.overdue.lock() = Some(last);
+            *self.overdue_operation.lock() = Some(last_operation);
         }
     }
 
@@ -476,7 +476,7 @@ impl Endpoint {
             let is_idle = self.connections.lock().is_empty();
             let due = async {
                 if is_idle {
-                    self.begun.notified().await
+                    self.connection_added.notified().await
                 } else {
                     tokio::time::sleep(SWEEP_EVERY).await
                 }
@@ -487,8 +487,8 @@ impl Endpoint {
                 () = due => self.expire(),
             }
         }
-        let left = std::mem::take(&mut *self.connections.lock());
-        left.into_values().for_each(|connection| connection.end(End::SentAway, None));
+        let remaining = std::mem::take(&mut *self.connections.lock());
+        remaining.into_values().for_each(|connection| connection.end(End::SentAway, None));
     }
 
     /// Ends polled connections that have timed out, and forgets those that ended or moved a while ago.

@@ -59,11 +59,11 @@ pub(super) struct Stream {
     /// True if each event has the client's position as its id.
     has_ids: bool,
     /// The pieces to send next: the greeting at first, later what did not fit into the last piece.
-    next: VecDeque<Bytes>,
+    queued_pieces: VecDeque<Bytes>,
     /// The heartbeat, if this client gets any.
     heartbeat: Option<Bytes>,
-    every: Duration,
-    beat_at: Instant,
+    heartbeat_interval: Duration,
+    heartbeat_at: Instant,
     mark: TimedMark,
     reminder: Reminder,
     /// True if a piece was returned that may not be written yet.
@@ -83,7 +83,7 @@ impl Stream {
         let hello = dialect.hello(&feed, negotiation);
         // wAsync takes each line for a message. Unlike an `EventSource`, it does not ask for events by `Accept`.
         let has_fields = is_events && (negotiation.accepts_events || !negotiation.is_stock());
-        let mut first = match (is_events, has_fields) {
+        let mut first_bytes = match (is_events, has_fields) {
             (true, true) => BytesMut::from(RETRY),
             (true, false) => BytesMut::new(),
             (false, _) => padding(negotiation),
@@ -95,10 +95,10 @@ impl Stream {
             && negotiation.position.is_none()
             && let Some(token) = feed.token(path)
         {
-            first.extend_from_slice(format!("id:{token}\r\n\r\n").as_bytes());
+            first_bytes.extend_from_slice(format!("id:{token}\r\n\r\n").as_bytes());
         }
         for frame in greeting.into_iter().chain(hello) {
-            first.extend_from_slice(&frame);
+            first_bytes.extend_from_slice(&frame);
         }
         let has_heartbeats =
             dialect.has_heartbeats() && negotiation.heartbeat != AskedHeartbeat::Off;
@@ -107,11 +107,11 @@ impl Stream {
             (false, true) => Some(Bytes::from_static(COMMENT)),
             (false, false) => None,
         };
-        let every = match heartbeat {
+        let heartbeat_interval = match heartbeat {
             Some(_) => negotiation.heartbeat.interval(feed.hub().heartbeat(), negotiation.postman),
             None => QUIET_FOR,
         };
-        let beat_at = clock::now() + every;
+        let heartbeat_at = clock::now() + heartbeat_interval;
         debug!(
             resumed = feed.attached().resumed,
             ?dialect,
@@ -122,14 +122,17 @@ impl Stream {
             has_ids: has_fields && !dialect.is_postman(),
             dialect,
             path: path.clone(),
-            next: Some(first.freeze()).filter(|first| !first.is_empty()).into_iter().collect(),
+            queued_pieces: Some(first_bytes.freeze())
+                .filter(|first_bytes| !first_bytes.is_empty())
+                .into_iter()
+                .collect(),
             heartbeat,
-            every,
-            beat_at,
+            heartbeat_interval,
+            heartbeat_at,
             mark: TimedMark::new(TimedMark::LOSS_TIMEOUT),
             reminder: Reminder::default(),
             has_unwritten_piece: false,
-            timer: ResettableTimer::new(beat_at),
+            timer: ResettableTimer::new(heartbeat_at),
             is_over: false,
         }
     }
@@ -140,14 +143,14 @@ impl Stream {
     /// The call therefore proves that write, and starts the timeout after which the written messages count as received.
     /// A postman client (one that speaks exosphere's own protocol) is asked to confirm them instead.
     pub(super) fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
-        if self.next.is_empty()
+        if self.queued_pieces.is_empty()
             && std::mem::take(&mut self.has_unwritten_piece)
             && !self.dialect.is_postman()
         {
             self.mark.start(&self.feed);
         }
         loop {
-            if let Some(next) = self.next.pop_front() {
+            if let Some(next) = self.queued_pieces.pop_front() {
                 return Poll::Ready(Some(next));
             }
             if self.is_over {
@@ -173,7 +176,8 @@ impl Stream {
 
     /// Encodes a batch as one piece of the response body, followed by a request to confirm it if one is due. If
     /// `has_ids`, each event has the client's position after it as its id. The last message is not copied if it is
-    /// large, or all that there is to send: it is queued in `next`, and its bytes stay shared with other readers.
+    /// large, or all that there is to send: it is queued in `queued_pieces`, and its bytes stay shared with other
+    /// readers.
     fn encode(&mut self, batch: &mut Batch, now: Instant) -> Bytes {
         let has_ids = self.has_ids;
         let mut ids =
@@ -192,7 +196,7 @@ impl Stream {
             piece.extend_from_slice(self.dialect.message(&entry));
         }
         write_id(last_id, &mut piece);
-        self.beat_at = now + self.every;
+        self.heartbeat_at = now + self.heartbeat_interval;
         self.has_unwritten_piece = true;
         let confirmation_request = self.confirmation_request();
         match last {
@@ -200,8 +204,8 @@ impl Stream {
                 if piece.is_empty() && confirmation_request.is_none()
                     || last.message().len() > MAX_COPIED_BYTES =>
             {
-                self.next.push_back(self.dialect.message(&last).clone());
-                self.next.extend(confirmation_request);
+                self.queued_pieces.push_back(self.dialect.message(&last).clone());
+                self.queued_pieces.extend(confirmation_request);
             }
             last => {
                 last.iter().for_each(|last| piece.extend_from_slice(self.dialect.message(last)));
@@ -226,7 +230,7 @@ impl Stream {
     fn poll_timer(&mut self, cx: &mut Context<'_>) -> Poll<Bytes> {
         loop {
             let marks = self.mark.due().into_iter().chain(self.reminder.due());
-            let due = marks.fold(self.beat_at, Instant::min);
+            let due = marks.fold(self.heartbeat_at, Instant::min);
             if self.timer.due() > due || self.timer.due() <= clock::now() {
                 self.timer.set(due);
             }
@@ -234,8 +238,8 @@ impl Stream {
             if self.mark.due().is_some_and(|due| due <= now) {
                 self.mark.acknowledge(&self.feed);
             }
-            if self.beat_at <= now {
-                self.beat_at = now + self.every;
+            if self.heartbeat_at <= now {
+                self.heartbeat_at = now + self.heartbeat_interval;
                 self.is_over = self.heartbeat.is_none();
                 return Poll::Ready(self.heartbeat.clone().unwrap_or_default());
             }

@@ -37,16 +37,16 @@ impl Server {
     ) -> Answer {
         let path = permit.topic();
         let parts = permit.requester().head();
-        let found = self.poller_of(negotiation, path);
-        if let Some(poller) = &found {
+        let existing_poller = self.poller_of(negotiation, path);
+        if let Some(poller) = &existing_poller {
             poller.feed().renew(&*self.application, permit);
         }
-        let accepted = found
+        let accepted = existing_poller
             .as_ref()
             .map(|poller| poller.begin(negotiation.position.as_ref(), negotiation.series));
-        let waits = negotiation.protocol && negotiation.client == ClientVersion::Modern;
-        let mut is_certain = !waits || matches!(accepted, Some(Ok(_)));
-        let (poller, AcceptedPoll { number, is_back }) = match (found, accepted) {
+        let may_greet = negotiation.protocol && negotiation.client == ClientVersion::Modern;
+        let mut may_batch = !may_greet || matches!(accepted, Some(Ok(_)));
+        let (poller, AcceptedPoll { number, is_reconnect }) = match (existing_poller, accepted) {
             (Some(poller), Some(Ok(accepted))) => (poller, accepted),
             (_, missed) => {
                 let missed = missed.and_then(Result::err);
@@ -61,8 +61,9 @@ impl Server {
                 if negotiation.series.is_some() || !negotiation.postman {
                     feed.finish_move().await;
                 }
-                let parting = if waits && missed.is_none() { feed.parting().await } else { None };
-                is_certain |= parting == Some(Parting::Whole);
+                let parting =
+                    if may_greet && missed.is_none() { feed.parting().await } else { None };
+                may_batch |= parting == Some(Parting::Whole);
                 let session = feed.session();
                 let watches_connection =
                     !matches!(missed, Some(MissedAnswer::Attachment { watches_connection: false }));
@@ -72,15 +73,15 @@ impl Server {
                 self.polls.insert(session, Arc::clone(&poller));
                 let accepted = poller.start();
                 let was_gone = poller.feed().attached().was_gone || parting == Some(Parting::Lost);
-                let is_back = missed.is_some() || was_gone;
-                (poller, AcceptedPoll { is_back, ..accepted })
+                let is_reconnect = missed.is_some() || was_gone;
+                (poller, AcceptedPoll { is_reconnect, ..accepted })
             }
         };
         drop(pending_connect); // From here on, the poll waits only for messages.
-        let greeting = Greeting::of_poll(negotiation, is_back);
+        let greeting = Greeting::of_poll(negotiation, is_reconnect);
         let connection = connection_of(negotiation, parts);
         let session = poller.feed().session();
-        let poll = LongPoll::new(poller, number, connection, negotiation, greeting, is_certain);
+        let poll = LongPoll::new(poller, number, connection, negotiation, greeting, may_batch);
         let mut response = match negotiation.purpose {
             Purpose::Connect(Transport::Jsonp) => {
                 responses::long_running(responses::SCRIPT, Body::from(poll))
@@ -89,9 +90,9 @@ impl Server {
                 responses::long_running(responses::TEXT_PLAIN, Body::from(poll))
             }
             _ if negotiation.postman => answer_series(poll).await?,
-            _ => self.answer_whole(poll, negotiation).await?,
+            _ => self.answer_plain_poll(poll, negotiation).await?,
         };
-        responses::name_session(&mut response, session);
+        responses::set_session_header(&mut response, session);
         if negotiation.series.is_none() {
             self.browser_cookies.offer_cookie(&mut response, parts, &negotiation.holder);
         }
@@ -106,7 +107,7 @@ impl Server {
         negotiation: &Negotiation,
         path: &TopicName,
     ) -> Option<Response<Body>> {
-        let session = negotiation.asked.session().filter(|_| negotiation.series.is_some())?;
+        let session = negotiation.tracking_id.session().filter(|_| negotiation.series.is_some())?;
         attaching::catch_up_with_peers(&self.hub, &self.tasks).await;
         let end = self.hub.missed_end(session, &negotiation.holder)?;
         let dialect = Dialect::new(negotiation, path);
@@ -119,20 +120,20 @@ impl Server {
     /// Returns the `Poller` that served the earlier polls of the client's session.
     fn poller_of(&self, negotiation: &Negotiation, path: &TopicName) -> Option<Arc<Poller>> {
         // The session may have ended, with messages that its client is yet to fetch.
-        let asked = negotiation.asked.session().filter(|&session| {
+        let session_id = negotiation.tracking_id.session().filter(|&session| {
             self.hub.read(|core| {
-                let known = core.replica().session_or_closed(session);
-                known.is_some_and(|known| known.holder.admits(&negotiation.holder))
+                let record = core.replica().session_or_closed(session);
+                record.is_some_and(|record| record.holder.admits(&negotiation.holder))
             })
         });
-        self.polls.find(asked?, path)
+        self.polls.find(session_id?, path)
     }
 
     /// Waits for messages, and answers a plain HTTP poll with one complete response. The response names the position
     /// that the client has reached with it. If too many polls wait on this node already, this one is answered at once.
-    async fn answer_whole(&self, mut poll: LongPoll, negotiation: &Negotiation) -> Answer {
-        let place = self.connect_policy.parking.take(1);
-        if place.is_none() {
+    async fn answer_plain_poll(&self, mut poll: LongPoll, negotiation: &Negotiation) -> Answer {
+        let parking_permit = self.connect_policy.parking.take(1);
+        if parking_permit.is_none() {
             self.hub.warnings().note(Incident::Polls, "a plain poll", "answered at once");
             poll.hurry();
         }
@@ -147,12 +148,12 @@ impl Server {
             (answer, _) => answer.map_err(responses::ended)?,
         };
         let mut response = match answer.is_empty() {
-            true if place.is_none() => responses::nothing_yet(),
+            true if parking_permit.is_none() => responses::nothing_yet(),
             true => responses::nothing_new(),
             false => responses::text(responses::TEXT_PLAIN, Body::from(answer)),
         };
         if let Some(token) = token {
-            responses::name_position(&mut response, &token);
+            responses::set_position_header(&mut response, &token);
         }
         Ok(response)
     }

@@ -33,7 +33,7 @@ impl Server {
     /// node is ready for clients.
     pub(super) fn health(&self, parts: &Parts) -> Option<Response<Body>> {
         let path = parts.uri.path();
-        let is_asked = match (&parts.method, path) {
+        let is_health_check = match (&parts.method, path) {
             (&Method::OPTIONS, "/" | "*") => true,
             (&Method::GET | &Method::HEAD | &Method::OPTIONS, HEALTH | LIVENESS) => {
                 !self.application.has_route(path) && !self.application.is_bare(path)
@@ -41,7 +41,7 @@ impl Server {
             _ => false,
         };
         let ok = || responses::text(responses::TEXT_PLAIN, Body::from(Bytes::from_static(b"ok\n")));
-        is_asked.then(|| {
+        is_health_check.then(|| {
             let tasks = self.hub.tasks();
             if path == LIVENESS && tasks.failure().is_none() && !tasks.is_cancelled() {
                 ok()

@@ -21,37 +21,38 @@ pub(super) fn kept_id(negotiation: &Negotiation) -> Option<SessionId> {
     let may_be_stock = negotiation.is_stock() || negotiation.purpose == Purpose::Close;
     let reads_new_id =
         !may_be_stock || negotiation.postman || Greeting::of(negotiation) == Greeting::Handshake;
-    negotiation.asked.session().filter(|_| !reads_new_id)
+    negotiation.tracking_id.session().filter(|_| !reads_new_id)
 }
 
-/// Handles a client that keeps sending the session id `kept`, because it cannot learn a new one. If that session is
-/// gone, makes the request resume an open replacement session, whose id is derived from `kept`. If none is open,
+/// Handles a client that keeps sending the session id `stale_id`, because it cannot learn a new one. If that session is
+/// gone, makes the request resume an open replacement session, whose id is derived from `stale_id`. If none is open,
 /// chooses the first unused derived id for a new session.
 pub(super) fn follow(
     negotiation: &mut Negotiation,
-    kept: SessionId,
+    stale_id: SessionId,
     path: &TopicName,
     replica: &Replica,
 ) {
     let holder = &negotiation.holder;
     let is_usable = |&id: &SessionId| replica.session_of(id, path, holder).is_some();
-    if is_usable(&kept) {
+    if is_usable(&stale_id) {
         return;
     }
-    let mut replacements = (0..MAX_REPLACEMENTS).map(|number| derive(kept, number, path, holder));
+    let mut replacements =
+        (0..MAX_REPLACEMENTS).map(|number| derive(stale_id, number, path, holder));
     if let Some(open) = replacements.clone().find(is_usable) {
-        negotiation.asked = TrackingId::Resume(open);
+        negotiation.tracking_id = TrackingId::Resume(open);
     } else {
         let is_free =
             |&id: &SessionId| replica.session(id).is_none() && replica.closed(id).is_none();
-        negotiation.fresh = replacements.find(is_free);
+        negotiation.new_session_id = replacements.find(is_free);
     }
 }
 
 /// Derives the id of the replacement session `number` from the client's old id, its path and its user.
-fn derive(kept: SessionId, number: u8, path: &TopicName, holder: &Holder) -> SessionId {
+fn derive(stale_id: SessionId, number: u8, path: &TopicName, holder: &Holder) -> SessionId {
     let mut hash = Context::new(&SHA256);
-    hash.update(&kept.to_bits().to_be_bytes());
+    hash.update(&stale_id.to_bits().to_be_bytes());
     hash.update(&[number]);
     hash.update(path.as_str().as_bytes());
     if let Some(user) = &holder.principal {

@@ -103,7 +103,7 @@ impl Server {
         parts: &Arc<Parts>,
         upgrade: Option<OnUpgrade>,
         body: B,
-        added: &mut HeaderMap,
+        app_headers: &mut HeaderMap,
     ) -> Result<Response<Body>, Response<Body>>
     where
         B: HttpBody<Data: Send, Error: Into<Box<dyn StdError + Send + Sync>>> + Send,
@@ -127,24 +127,24 @@ impl Server {
         if endpoint.settings.auth_token {
             requester.allow_later_sign_in();
         }
-        let requester = self.application.identify(requester, None, added).await?;
+        let requester = self.application.identify(requester, None, app_headers).await?;
         let holder = requester.holder();
         let is_new = sid.is_none();
-        let named = sid.map(|sid| ConnectionRequest {
+        let request = sid.map(|sid| ConnectionRequest {
             sid,
             principal: holder.principal.clone(),
             turn: request_id,
         });
         let client = || lasting(&requester, self.application.has_guards());
-        let mut response = match (&parts.method, named) {
-            (&Method::GET, named) if is_socket => {
+        let mut response = match (&parts.method, request) {
+            (&Method::GET, request) if is_socket => {
                 let mut response = websocket::accept(parts)?;
                 self.connect_policy.subprotocols.answer(&mut response, &parts.headers);
                 let upgrade = upgrade.ok_or(EngineErrorCode::BadRequest)?;
                 let connection_permit = parts.extensions.get().cloned();
                 let memory = self.connect_policy.partial.reservation();
                 let engine_upgrade = endpoint
-                    .open(named, client(), connection_permit, memory)
+                    .open(request, client(), connection_permit, memory)
                     .ok_or(EngineErrorCode::UnknownSession)?;
                 let span = debug_span!(parent: &self.span, "socket.io");
                 upgraded::upgrade(upgrade, engine_upgrade, &self.tasks, self.span.clone(), span);
@@ -152,11 +152,11 @@ impl Server {
             }
             (&Method::GET, None) => text(endpoint.begin(client()).ok_or_else(responses::no_room)?),
             (_, None) => return Err(EngineErrorCode::HandshakeMethod.into()),
-            (&Method::GET, Some(named)) => {
-                text(endpoint.poll(named).await.map_err(|_| EngineErrorCode::UnknownSession)?)
+            (&Method::GET, Some(request)) => {
+                text(endpoint.poll(request).await.map_err(|_| EngineErrorCode::UnknownSession)?)
             }
-            (&Method::POST, Some(named)) if !is_socket => {
-                self.handle_packet_post(endpoint, named, &requester, body).await?
+            (&Method::POST, Some(request)) if !is_socket => {
+                self.handle_packet_post(endpoint, request, &requester, body).await?
             }
             _ => return Err(EngineErrorCode::BadRequest.into()),
         };
@@ -183,7 +183,7 @@ impl Server {
     async fn handle_packet_post<B>(
         &self,
         endpoint: &Arc<Endpoint>,
-        named: ConnectionRequest,
+        request: ConnectionRequest,
         requester: &Requester,
         body: B,
     ) -> Result<Response<Body>, Response<Body>>
@@ -195,7 +195,7 @@ impl Server {
         let Posted { body, held } =
             posted.map_err(|error| error.answer(&*self.application, requester, None))?;
         let body = String::from_utf8(body.into()).map_err(|_| EngineErrorCode::BadRequest)?;
-        let handled = endpoint.post(named, body).await;
+        let handled = endpoint.post(request, body).await;
         drop(held); // The packets are handled, so the memory is free.
         handled.map_err(|error| match error {
             PostError::Unknown => EngineErrorCode::UnknownSession,

@@ -41,7 +41,7 @@ impl Server {
         {
             let permit = self.application.admit(requester, path, Intent::Read).await?;
             let session = self.find_session(negotiation, path).await;
-            let topic = match history::asked_channel(parts) {
+            let topic = match history::requested_channel(parts) {
                 Some(name) => self.application.admit_reader(&permit, &name).await?.topic().clone(),
                 None => path.clone(),
             };
@@ -52,7 +52,7 @@ impl Server {
         }
         if parts.method == Method::GET
             && let Some((load_request, name)) =
-                history::state::asked(parts).zip(history::asked_channel(parts))
+                history::state::asked(parts).zip(history::requested_channel(parts))
         {
             return Box::pin(self.answer_state(negotiation, requester, path, &name, load_request?))
                 .await;
@@ -99,7 +99,7 @@ impl Server {
     ) -> Answer {
         let permit = self.application.admit(requester, path, Intent::Read).await?;
         let removals = || permit.principal().map(|user| self.hub.removals_of(user));
-        let before = removals();
+        let removals_before = removals();
         // Without its session, the client may be another user than it believes.
         let session =
             self.find_session(negotiation, path).await.ok_or_else(history::state::no_session)?;
@@ -107,7 +107,7 @@ impl Server {
         let response =
             history::state::answer(&self.hub, session, path, &reader, load_request).await?;
         // The state may contain what was written after the user's removal.
-        if removals() != before {
+        if removals() != removals_before {
             self.find_session(negotiation, path).await.ok_or_else(history::state::no_session)?;
             self.application.admit_reader(&permit, name).await?;
         }
@@ -156,13 +156,13 @@ impl Server {
         let session = self.find_session(negotiation, path).await;
         // An old Atmosphere client omits the `protocol` parameter when it posts. If it names a session, it has
         // had a handshake, and so speaks the protocol.
-        let is_greeted = session.is_some() && negotiation.client == ClientVersion::Legacy;
-        let protocol = negotiation.protocol || is_greeted;
-        let is_signal =
+        let had_legacy_handshake = session.is_some() && negotiation.client == ClientVersion::Legacy;
+        let protocol = negotiation.protocol || had_legacy_handshake;
+        let is_heartbeat_or_ack =
             protocol && [LEGACY_ACK, Framing::PADDING].iter().any(|signal| body == signal);
         let intent = match session {
             _ if parts.method.is_safe() => Intent::Read,
-            Some(_) if is_signal && parts.method == Method::POST => Intent::Read,
+            Some(_) if is_heartbeat_or_ack && parts.method == Method::POST => Intent::Read,
             Some(_) => Intent::Write,
             None if parts.method == Method::POST => Intent::Post,
             None => Intent::Request,
@@ -207,7 +207,7 @@ impl Server {
             None => responses::done(),
         };
         if let Some(session) = session {
-            responses::name_session(&mut response, session);
+            responses::set_session_header(&mut response, session);
         }
         Ok(response)
     }

@@ -52,7 +52,7 @@ pub(in crate::server) struct Dialect {
     /// True if long frames are sent in parts, because a browser shows no progress within a message.
     wants_parts: bool,
     /// True if the client asked for delayed confirmation, and so is asked to confirm less often.
-    pub(in crate::server) is_patient: bool,
+    pub(in crate::server) allows_delayed_marks: bool,
 }
 
 /// A decoded message from a client.
@@ -67,7 +67,7 @@ pub(in crate::server) enum Decoded {
     /// The client's application has received everything before this mark.
     Confirmed(Mark),
     /// The client's application has received everything up to this message.
-    Had(MessageId),
+    LastReceived(MessageId),
     /// A heartbeat of the client.
     Heartbeat,
 }
@@ -90,7 +90,9 @@ impl Dialect {
             protocol: negotiation.protocol,
             postman: negotiation.postman.then(|| path.clone()),
             announces_close: negotiation.postman && is_socket && negotiation.closes,
-            is_patient: negotiation.postman && is_socket && negotiation.patient,
+            allows_delayed_marks: negotiation.postman
+                && is_socket
+                && negotiation.allows_delayed_marks,
             wants_parts: negotiation.postman
                 && is_socket
                 && negotiation.parts
@@ -116,7 +118,7 @@ impl Dialect {
     /// Returns the maximum delay between a message and the mark that asks the client to confirm it.
     pub(in crate::server) fn marks_within(&self) -> Duration {
         match self.postman {
-            Some(_) if self.is_patient => DELAYED_MARK_WITHIN,
+            Some(_) if self.allows_delayed_marks => DELAYED_MARK_WITHIN,
             Some(_) => POSTMAN_MARK_WITHIN,
             None => MARK_WITHIN,
         }
@@ -129,9 +131,10 @@ impl Dialect {
         self.postman.as_ref()?;
         let Attached { session, resumed, .. } = *feed.attached();
         let series = feed.series.map(|series| format!("{series:016x}"));
-        let left =
+        let time_left =
             holder.principal.as_ref().and_then(|principal| principal.time_left(clock::calendar()));
-        let expires = left.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX));
+        let expires =
+            time_left.map(|time_left| u64::try_from(time_left.as_millis()).unwrap_or(u64::MAX));
         let node = feed.hub().id();
         let hello = FromNode::Hello {
             session,
@@ -229,8 +232,8 @@ impl Dialect {
     /// by itself unless its last event forbids it.
     pub(in crate::server) fn closed(&self, close: &Close) -> Option<Bytes> {
         if self.postman.is_none() {
-            let stops = self.envelope == Envelope::Event && is_final(close.code);
-            return stops.then(|| Bytes::from(format!("id:{FINAL_ID}\r\n\r\n")));
+            let forbids_reconnect = self.envelope == Envelope::Event && is_final(close.code);
+            return forbids_reconnect.then(|| Bytes::from(format!("id:{FINAL_ID}\r\n\r\n")));
         }
         let code = close.code.get();
         let reason = close.reason.to_string();
@@ -280,7 +283,7 @@ impl Dialect {
                 Ok(FromClient::Push { key, message, was }) => Ok(Decoded::Push(key, message, was)),
                 Ok(FromClient::Fleeting { message, .. }) => Ok(Decoded::Fleeting(message)),
                 Ok(FromClient::Confirm(number)) => Ok(Decoded::Confirmed(Mark::new(number))),
-                Ok(FromClient::Had(id)) => Ok(Decoded::Had(id)),
+                Ok(FromClient::Had(id)) => Ok(Decoded::LastReceived(id)),
                 Err(error) => Err(Close::new(CloseCode::Protocol, error.to_string())),
             },
             None if self.postman.is_some() => Err(Close::new(

@@ -41,7 +41,7 @@ impl Greeting {
     pub(crate) fn of(negotiation: &Negotiation) -> Self {
         use crate::hub::connection::Transport::{EventStream, Streaming, WebSocket};
         let modern = negotiation.client == ClientVersion::Modern;
-        match (negotiation.asked, negotiation.purpose) {
+        match (negotiation.tracking_id, negotiation.purpose) {
             _ if !negotiation.protocol => Self::Nothing,
             (_, Purpose::Close) => Self::Nothing,
             (TrackingId::New, _) => Self::Handshake,
@@ -51,10 +51,10 @@ impl Greeting {
         }
     }
 
-    /// Returns the greeting that a polling client expects. `is_back` is true after a lost connection.
-    pub(crate) fn of_poll(negotiation: &Negotiation, is_back: bool) -> Self {
+    /// Returns the greeting that a polling client expects. `is_reconnect` is true after a lost connection.
+    pub(crate) fn of_poll(negotiation: &Negotiation, is_reconnect: bool) -> Self {
         let modern = negotiation.client == ClientVersion::Modern;
-        if negotiation.protocol && modern && is_back {
+        if negotiation.protocol && modern && is_reconnect {
             Self::Handshake
         } else {
             Self::of(negotiation)

@@ -57,11 +57,11 @@ impl Dispatcher {
         }
         let position = message.read_position()?;
         let grpc = Transport::Grpc;
-        let asked = &message.tracking_id;
-        let mut negotiation = Negotiation::of_stream(grpc, asked, position);
+        let tracking_id = &message.tracking_id;
+        let mut negotiation = Negotiation::for_multiplexed_session(grpc, tracking_id, position);
         negotiation.presence = message.selection();
         let permit = self.admit(caller, &message.topic, intent).await?;
-        self.hub.check_session(&permit, negotiation.asked.session(), false)?;
+        self.hub.check_session(&permit, negotiation.tracking_id.session(), false)?;
         let feed =
             Feed::open(&self.hub, &*self.application, &self.tasks, &negotiation, &permit).await;
         match feed.ended() {
@@ -120,22 +120,23 @@ impl Dispatcher {
             "" => session.path.to_string(),
             named => named.to_owned(),
         };
-        let is_own = topic == *session.path || topic == OWN_USER && session.path.starts_with(USERS);
-        let is_write = is_own && kind == MessageType::Message;
+        let is_session_topic =
+            topic == *session.path || topic == OWN_USER && session.path.starts_with(USERS);
+        let is_write = is_session_topic && kind == MessageType::Message;
         let permit = self
             .permit_for(&session, caller, if is_write { Intent::Write } else { Intent::Read })
             .await?;
         let call = match kind {
             MessageType::Message => match message.into_sent()? {
                 Sent::Plain(message) => Call::Message(message),
-                Sent::Keyed(keyed) if is_own => {
+                Sent::Keyed(keyed) if is_session_topic => {
                     let outcome = outcomes::send(&self.hub, &permit, session.id, &keyed).await?;
                     return Ok(AtmosphereMessage::outcome(&topic, session.id, keyed.key, outcome));
                 }
                 Sent::Keyed(_) => return Err(key_without_session()),
             },
             MessageType::Heartbeat => Call::Heartbeat,
-            MessageType::Unsubscribe if is_own => {
+            MessageType::Unsubscribe if is_session_topic => {
                 self.hub.with(|core, now| SessionEnd::of(core, session.id).close_for_client(now));
                 return Ok(AtmosphereMessage::ack(&topic, session.id));
             }
@@ -145,7 +146,7 @@ impl Dispatcher {
                 return Err(Status::invalid_argument(why));
             }
         };
-        let answer = if is_own {
+        let answer = if is_session_topic {
             self.call_handler(&permit, Some(session.id), call).await?
         } else {
             self.post(&topic, caller, call).await?

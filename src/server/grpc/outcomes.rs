@@ -59,12 +59,12 @@ pub(super) struct Keyed {
 pub(super) struct Outcomes {
     /// The keyed messages, each with a number of its own and the client's key.
     keyed: AwaitedPushes<(u64, String)>,
-    pushed: u64,
+    push_count: u64,
     /// The outcomes that the node had before the last batch was read.
     known: Vec<(PushKey, PushOutcome)>,
     timer: Option<ResettableTimer>,
     /// The handler's results for messages without a key, in their order. The mailbox limits their number.
-    plain: VecDeque<oneshot::Receiver<Result<(), Close>>>,
+    unkeyed_results: VecDeque<oneshot::Receiver<Result<(), Close>>>,
 }
 
 impl Outcomes {
@@ -79,8 +79,8 @@ impl Outcomes {
         Poll::Ready(match feed.push_with(&key, &keyed.message, facts) {
             Ok(Push::Later) => return Poll::Pending,
             Ok(Push::Accepted) => {
-                self.pushed += 1;
-                self.keyed.expect(&key, (self.pushed, keyed.key.clone()), false);
+                self.push_count += 1;
+                self.keyed.expect(&key, (self.push_count, keyed.key.clone()), false);
                 Ok(())
             }
             Ok(Push::Refused(refused)) => Err(Status::unavailable(refused.to_string())),
@@ -102,13 +102,13 @@ impl Outcomes {
         let mailbox = feed.mailbox();
         std::task::ready!(mailbox.poll_room(cx));
         mailbox.check_write().map_err(|close| dispatcher::status_of(&close))?;
-        self.plain.extend(mailbox.post_and_listen(Call::Message(message.clone())));
+        self.unkeyed_results.extend(mailbox.post_and_listen(Call::Message(message.clone())));
         Poll::Ready(Ok(()))
     }
 
     /// Saves the outcomes that this node already knows. Call it before the feed is polled.
-    pub(super) fn look_up(&mut self, feed: &Feed) {
-        self.known = self.keyed.look_up(feed);
+    pub(super) fn load_settled(&mut self, feed: &Feed) {
+        self.known = self.keyed.settled_outcomes(feed);
     }
 
     /// Records which pushes a batch reports as stored.
@@ -123,13 +123,14 @@ impl Outcomes {
         self.keyed.take_answer(entry)
     }
 
-    /// Applies the outcomes that [`look_up`](Self::look_up) has saved. Call it once the feed has no more messages.
+    /// Applies the outcomes that [`load_settled`](Self::load_settled) has saved. Call it once the feed has no more
+    /// messages.
     pub(super) fn conclude(&mut self) {
         self.keyed.conclude(std::mem::take(&mut self.known));
     }
 
     /// Returns the next reply for the client of `session`, which has subscribed to `topic`: the outcome of a message
-    /// with an idempotency key, or else the handler's refusal of a message without one (those in `plain`).
+    /// with an idempotency key, or else the handler's refusal of a message without one (those in `unkeyed_results`).
     pub(super) fn poll_next(
         &mut self,
         topic: &str,
@@ -139,10 +140,10 @@ impl Outcomes {
         if let Some(((_, key), outcome)) = self.keyed.take_due() {
             return Poll::Ready(AtmosphereMessage::outcome(topic, session, key, outcome));
         }
-        while let Some(first) = self.plain.front_mut()
+        while let Some(first) = self.unkeyed_results.front_mut()
             && let Poll::Ready(result) = Pin::new(first).poll(cx)
         {
-            self.plain.pop_front();
+            self.unkeyed_results.pop_front();
             // Any other error ends the session, and the client receives that close.
             if let Ok(Err(close)) = result
                 && close.failure.is_some()

@@ -47,9 +47,9 @@ pub(super) struct StreamCall {
     incoming: Streaming<AtmosphereMessage>,
     subscriptions: BTreeMap<String, GrpcSubscription>,
     /// The client's request that is in progress. Reading from the client pauses meanwhile.
-    work: Option<Work>,
+    running_request: Option<Work>,
     /// A message for which the session of this topic has no room yet. Reading pauses for it, too.
-    blocked: Option<(String, Sent)>,
+    blocked_message: Option<(String, Sent)>,
     out: VecDeque<Bytes>,
     phase: Phase,
     written_at: Instant,
@@ -87,8 +87,8 @@ impl StreamCall {
             caller,
             incoming,
             subscriptions: BTreeMap::new(),
-            work: None,
-            blocked: None,
+            running_request: None,
+            blocked_message: None,
             out: VecDeque::new(),
             phase: Phase::Open,
             written_at: clock::now(),
@@ -109,13 +109,13 @@ impl StreamCall {
 
     /// Queues the new messages of all subscriptions, and removes the subscriptions whose sessions have ended.
     fn poll_subscriptions(&mut self, cx: &mut Context<'_>) {
-        let mut over = Vec::new();
+        let mut ended = Vec::new();
         for (topic, subscription) in &mut self.subscriptions {
             if let Poll::Ready(close) = subscription.poll(&mut self.out, cx) {
-                over.push((topic.clone(), close));
+                ended.push((topic.clone(), close));
             }
         }
-        for (topic, close) in over {
+        for (topic, close) in ended {
             self.subscriptions.remove(&topic);
             self.end(&topic, &dispatcher::status_of(&close));
         }
@@ -125,11 +125,11 @@ impl StreamCall {
     /// more.
     fn poll_incoming(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
         loop {
-            if let Some(work) = &mut self.work {
+            if let Some(work) = &mut self.running_request {
                 let done = ready!(work.as_mut().poll(cx));
-                self.work = None;
+                self.running_request = None;
                 self.finish(done);
-            } else if self.blocked.is_some() {
+            } else if self.blocked_message.is_some() {
                 ready!(self.poll_blocked(cx));
             } else {
                 match ready!(Pin::new(&mut self.incoming).poll_next(cx)) {
@@ -171,15 +171,15 @@ impl StreamCall {
         }
     }
 
-    /// Passes the client's waiting message (`blocked`), if any, to the session of its topic. Ready once the session has
-    /// accepted or refused it. A refusal is queued for the client.
+    /// Passes the client's waiting message (`blocked_message`), if any, to the session of its topic. Ready once the
+    /// session has accepted or refused it. A refusal is queued for the client.
     fn poll_blocked(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let Some((topic, sent)) = &self.blocked else { return Poll::Ready(()) };
+        let Some((topic, sent)) = &self.blocked_message else { return Poll::Ready(()) };
         let taken = match self.subscriptions.get_mut(topic) {
             Some(subscription) => ready!(subscription.poll_send(sent, &mut self.out, cx)),
             None => Err(Status::unavailable("the subscription has ended before this message")),
         };
-        if let (Some((topic, _)), Err(status)) = (self.blocked.take(), taken) {
+        if let (Some((topic, _)), Err(status)) = (self.blocked_message.take(), taken) {
             self.refuse(&topic, &status);
         }
         Poll::Ready(())
@@ -187,8 +187,8 @@ impl StreamCall {
 
     /// Starts subscribing to the message's topic. For an existing subscription, only repeats the `ACK`.
     fn subscribe(&mut self, message: AtmosphereMessage) -> Result<(), Status> {
-        if let Some(known) = self.subscriptions.get_mut(&message.topic) {
-            self.out.extend(known.ack(message.read_history()?));
+        if let Some(existing) = self.subscriptions.get_mut(&message.topic) {
+            self.out.extend(existing.ack(message.read_history()?));
             return Ok(());
         }
         if self.subscriptions.len() >= MAX_SUBSCRIPTIONS {
@@ -198,7 +198,7 @@ impl StreamCall {
         let history = message.read_history()?;
         let dispatcher = Arc::clone(&self.dispatcher);
         let caller = self.caller.clone();
-        self.work = Some(Box::pin(async move {
+        self.running_request = Some(Box::pin(async move {
             match dispatcher.subscribe(&message, &caller, Intent::Connect).await {
                 Ok(subscription) => Done::Subscribed(Box::new(subscription), history),
                 Err(status) => Done::NotSubscribed(message.topic, status),
@@ -221,13 +221,13 @@ impl StreamCall {
         let topic = message.topic.clone();
         let sent = message.into_sent()?;
         if self.subscriptions.contains_key(&topic) {
-            self.blocked = Some((topic, sent));
+            self.blocked_message = Some((topic, sent));
             return Ok(());
         }
         let Sent::Plain(message) = sent else { return Err(dispatcher::key_without_session()) };
         let dispatcher = Arc::clone(&self.dispatcher);
         let caller = self.caller.clone();
-        self.work = Some(Box::pin(async move {
+        self.running_request = Some(Box::pin(async move {
             match dispatcher.post(&topic, &caller, Call::Message(message)).await {
                 Ok(_) => Done::Delivered,
                 Err(status) => Done::Refused(topic, status),

@@ -46,7 +46,7 @@ pub(super) struct GrpcSubscription {
     /// The client's name for that topic, which may be `@me`.
     pub(super) name: String,
     /// The position with which the client has subscribed, until the first `ACK` has repeated it.
-    asked: Option<Position>,
+    resume_position: Option<Position>,
     mark: TimedMark,
     acks: AckTracker,
     timer: ResettableTimer,
@@ -70,15 +70,20 @@ struct AckTracker {
 pub(super) type AskedHistory = Option<(usize, Option<Position>)>;
 
 impl GrpcSubscription {
-    /// Creates a subscription to `topic`, which the client calls `name`. `asked` is the position from which the client
-    /// wants to resume, if it has sent one.
-    pub(super) fn new(feed: Feed, topic: TopicName, name: String, asked: Option<Position>) -> Self {
+    /// Creates a subscription to `topic`, which the client calls `name`. `resume_position` is the position from which
+    /// the client wants to resume, if it has sent one.
+    pub(super) fn new(
+        feed: Feed,
+        topic: TopicName,
+        name: String,
+        resume_position: Option<Position>,
+    ) -> Self {
         debug!(resumed = feed.attached().resumed, "gRPC client subscribed");
         Self {
             feed,
             topic,
             name,
-            asked,
+            resume_position,
             mark: TimedMark::new(LOSS_TIMEOUT),
             acks: AckTracker::default(),
             timer: ResettableTimer::new(clock::now() + LOSS_TIMEOUT),
@@ -90,7 +95,7 @@ impl GrpcSubscription {
     /// outcome waits until no batch is left, so that it follows what its handler has sent. Ready once the session is
     /// over.
     pub(super) fn poll(&mut self, out: &mut VecDeque<Bytes>, cx: &mut Context<'_>) -> Poll<Close> {
-        self.outcomes.look_up(&self.feed);
+        self.outcomes.load_settled(&self.feed);
         let mut end = Poll::Pending;
         let mut has_more = false;
         match self.feed.poll(BUDGET, None, cx) {
@@ -148,15 +153,15 @@ impl GrpcSubscription {
     /// Returns the ACK of the subscription, followed by the requested history. Without a position,
     /// the history ends where live delivery begins, so that the client gets each message once. A
     /// session that is not in the topic gets only the ACK.
-    pub(super) fn ack(&mut self, asked: AskedHistory) -> Vec<Bytes> {
+    pub(super) fn ack(&mut self, history_request: AskedHistory) -> Vec<Bytes> {
         // A client that brings a position may have a gap coming. Its position must not move past the gap before it
         // receives the notice.
-        let brought = self.asked.take().as_ref().and_then(token_of);
-        let token = brought.or_else(|| self.feed.token(&self.topic));
+        let client_token = self.resume_position.take().as_ref().and_then(token_of);
+        let token = client_token.or_else(|| self.feed.token(&self.topic));
         let ack = AtmosphereMessage::ack(&self.name, self.feed.session()).at(token.clone());
-        let page = asked.and_then(|(at_most, before)| {
-            let given = |core: &Core| core.given(self.feed.key(), &self.topic).cloned();
-            let before = |core: &Core| before.or_else(|| given(core));
+        let page = history_request.and_then(|(at_most, before)| {
+            let sent_position = |core: &Core| core.given(self.feed.key(), &self.topic).cloned();
+            let before = |core: &Core| before.or_else(|| sent_position(core));
             history::page_for(self.feed.hub(), self.feed.session(), &self.topic, before, at_most)
         });
         let Some(page) = page else { return vec![ack.encode_to_vec().into()] };
@@ -222,11 +227,11 @@ impl GrpcSubscription {
     fn delivery(&self, entry: &Entry, token: Option<String>) -> Bytes {
         let name = self.name_of(entry.topic());
         let encode = |entry: &Entry| AtmosphereMessage::delivery(entry, name);
-        let own = AtmosphereMessage::default().of(self.feed.session()).at(token);
+        let per_client_fields = AtmosphereMessage::default().of(self.feed.session()).at(token);
         if name == entry.topic().as_str() {
-            own.append_to(entry.form(form::GRPC, encode))
+            per_client_fields.append_to(entry.form(form::GRPC, encode))
         } else {
-            own.append_to(&encode(entry))
+            per_client_fields.append_to(&encode(entry))
         }
     }
 
@@ -283,8 +288,8 @@ pub(super) struct SubscribeCall {
 }
 
 impl SubscribeCall {
-    pub(super) fn new(mut subscription: GrpcSubscription, asked: AskedHistory) -> Self {
-        let out = VecDeque::from(subscription.ack(asked));
+    pub(super) fn new(mut subscription: GrpcSubscription, history_request: AskedHistory) -> Self {
+        let out = VecDeque::from(subscription.ack(history_request));
         Self { subscription: Some(subscription), out }
     }
 }

@@ -21,29 +21,30 @@ const PAGES_BYTES: usize = 512 << 10;
 
 /// Completes the answer to a client's request about channels, if it [has planned pages](Entry::has_pages): replaces
 /// each plan with the page of history that it describes. All pages share `PAGES_BYTES`, and their memory is added to
-/// `held`. A page that cannot be read now tells the client to ask again. Returns `None` if the answer is not valid
-/// JSON.
+/// `page_memory`. A page that cannot be read now tells the client to ask again. Returns `None` if the answer is not
+/// valid JSON.
 pub(in crate::server) fn fill_pages(
     hub: &Hub,
     session: SessionId,
     answer: &Entry,
-    held: &mut Vec<HeldPage>,
+    page_memory: &mut Vec<HeldPage>,
 ) -> Option<Arc<Entry>> {
     let mut outcomes: Vec<Outcome> = answer.message().parse_json().ok()?;
-    let mut left = PAGES_BYTES;
+    let mut bytes_left = PAGES_BYTES;
     for outcome in &mut outcomes {
         let Some(planned) = outcome.page.take() else { continue };
-        let again = |error| Outcome { error, again: true, ..Outcome::default() };
-        let filled = fill(hub, session, *planned, &mut left, held).unwrap_or_else(again);
+        let retry_outcome = |error| Outcome { error, again: true, ..Outcome::default() };
+        let filled = fill(hub, session, *planned, &mut bytes_left, page_memory)
+            .unwrap_or_else(retry_outcome);
         *outcome =
             Outcome { topic: std::mem::take(&mut outcome.topic), joined: outcome.joined, ..filled };
     }
     Some(Arc::new(answer.with_pages(Message::json(&outcomes).ok()?)))
 }
 
-/// Reads the page of history that `planned` describes, and returns the planned outcome with that page in it. `left` is
-/// the number of bytes that the answer still has room for, and is reduced by the page's size. A page that is too large
-/// for an empty answer is cut to its latest messages.
+/// Reads the page of history that `planned` describes, and returns the planned outcome with that page in it.
+/// `bytes_left` is the number of bytes that the answer still has room for, and is reduced by the page's size. A page
+/// that is too large for an empty answer is cut to its latest messages.
 ///
 /// After an error the client asks again: at once for `None`, which means that earlier pages have used up the room, and
 /// after a pause if the error has a text.
@@ -51,14 +52,14 @@ fn fill(
     hub: &Hub,
     session: SessionId,
     planned: PlannedPage,
-    left: &mut usize,
-    held: &mut Vec<HeldPage>,
+    bytes_left: &mut usize,
+    page_memory: &mut Vec<HeldPage>,
 ) -> Result<Outcome, Option<String>> {
     let PlannedPage { topic, at_most, before, mut outcome } = planned;
     let [before, joined] =
         [&before, &outcome.position].map(|token| Position::parse_token(token.as_ref()?).ok());
     let not_subscribed = || Some("the client has not subscribed to this topic".to_owned());
-    let known = hub.read(|core| {
+    let record = hub.read(|core| {
         // Otherwise messages between the page and the later ones could be missing.
         if before.iter().chain(&joined).any(|position| !has_reached(core, position)) {
             return Err(Some("this node is catching up".to_owned()));
@@ -66,26 +67,26 @@ fn fill(
         let is_admitted = Memberships::is_admitted(core, session, &topic);
         core.replica().session(session).filter(|_| is_admitted).cloned().ok_or_else(not_subscribed)
     })?;
-    let user = known.holder.principal.as_ref();
-    let reader = Reader { session, path: &known.path, topic: &topic, user };
+    let user = record.holder.principal.as_ref();
+    let reader = Reader { session, path: &record.path, topic: &topic, user };
     reader.check(hub).map_err(|denial| Some(denial.reason().to_string()))?;
     let mut at_most = at_most.min(MAX_MESSAGES);
     let (page, frames) = loop {
         let page = page_for(hub, session, &topic, |_| before.clone(), at_most);
         let page = page.ok_or_else(not_subscribed)?;
-        let frames = latest_frames(&page, *left);
+        let frames = latest_frames(&page, *bytes_left);
         if frames.len() == page.entries.len() {
             break (page, frames);
         }
-        if *left < PAGES_BYTES {
-            *left = 0; // Further pages wait for the next request, too.
+        if *bytes_left < PAGES_BYTES {
+            *bytes_left = 0; // Further pages wait for the next request, too.
             return Err(None);
         }
         at_most = frames.len();
     };
     let bytes = frames.iter().flatten().map(String::len).sum();
-    *left -= bytes;
-    held.push(reader.charge(hub, bytes));
+    *bytes_left -= bytes;
+    page_memory.push(reader.charge(hub, bytes));
     if frames.contains(&None) {
         outcome.refused = Some("the history leaves out a message of more than 512 KiB".to_owned());
     }

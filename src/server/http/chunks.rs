@@ -35,7 +35,7 @@ pub(super) struct Chunks<IO, B> {
     body: B,
     queue: WriteQueue,
     /// The bytes that the client has sent since the response began.
-    ahead: BytesMut,
+    pipelined: BytesMut,
     is_over: bool,
 }
 
@@ -44,13 +44,13 @@ where
     IO: AsyncRead + AsyncWrite + Unpin,
     B: Body<Error: Into<Box<dyn StdError + Send + Sync>>> + Unpin,
 {
-    pub(super) fn new(io: IO, ahead: Bytes, body: B) -> Self {
-        Self { io, body, queue: WriteQueue::default(), ahead: ahead.into(), is_over: false }
+    pub(super) fn new(io: IO, pipelined: Bytes, body: B) -> Self {
+        Self { io, body, queue: WriteQueue::default(), pipelined: pipelined.into(), is_over: false }
     }
 
     /// Returns the connection, and what the client has sent since the response began.
     pub(super) fn into_parts(self) -> (IO, Bytes) {
-        (self.io, self.ahead.freeze())
+        (self.io, self.pipelined.freeze())
     }
 
     /// Writes the body as it comes. Ready once the body has ended and is written.
@@ -123,10 +123,10 @@ where
                 Poll::Ready(()) if read.filled().is_empty() => {
                     return Err(io::ErrorKind::UnexpectedEof.into());
                 }
-                Poll::Ready(()) if self.ahead.len() >= MAX_AHEAD_BYTES => {
+                Poll::Ready(()) if self.pipelined.len() >= MAX_AHEAD_BYTES => {
                     return Err(io::Error::other("the client pipelined too many requests"));
                 }
-                Poll::Ready(()) => self.ahead.extend_from_slice(read.filled()),
+                Poll::Ready(()) => self.pipelined.extend_from_slice(read.filled()),
                 Poll::Pending => return Ok(()),
             }
         }
@@ -173,9 +173,9 @@ mod tests {
             far.write_all(&vec![b'x'; sent]).await.unwrap();
             let mut chunks = Chunks::new(near, Bytes::from_static(b"GET"), body(vec![]));
             assert_eq!(poll_fn(|cx| chunks.poll_write(cx)).await.is_ok(), is_kept, "{sent}");
-            let (_, ahead) = chunks.into_parts();
-            assert!(ahead.starts_with(b"GETx"));
-            assert!(!is_kept || ahead.len() == 3 + sent);
+            let (_, pipelined) = chunks.into_parts();
+            assert!(pipelined.starts_with(b"GETx"));
+            assert!(!is_kept || pipelined.len() == 3 + sent);
         }
     }
 

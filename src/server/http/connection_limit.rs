@@ -41,7 +41,7 @@ pub(crate) struct ConnectionLimit {
     idle_millis: Arc<AtomicU64>,
     leaving: CancellationToken,
     pub(super) warnings: Warnings,
-    pub(super) kept: Option<Arc<KeepAliveLimit>>,
+    pub(super) keep_alive_limit: Option<Arc<KeepAliveLimit>>,
 }
 
 /// Limits how many connections stay open between requests, so that pools of connections leave room for others.
@@ -92,7 +92,7 @@ impl ConnectionLimit {
     pub(crate) fn new(connections: usize, warnings: Warnings) -> Self {
         let connection_limit = Self {
             warnings,
-            kept: None,
+            keep_alive_limit: None,
             connections: AdjustableLimit::new(connections),
             refusals: Arc::new(Semaphore::new(MAX_REFUSALS)),
             idle_millis: Arc::default(),
@@ -113,7 +113,7 @@ impl ConnectionLimit {
             most: connections / 2,
             crowded: Notify::new(),
         };
-        Self { idle_millis, leaving, kept: Some(Arc::new(kept)), ..own }
+        Self { idle_millis, leaving, keep_alive_limit: Some(Arc::new(kept)), ..own }
     }
 
     /// Changes the limit. Connections beyond a lower limit stay open.
@@ -149,8 +149,8 @@ impl ConnectionLimit {
 
     /// Takes a permit for this connection, if one is free. Warns if the limit is reached.
     ///
-    /// Only Tower Control's limit has `kept`, which bounds the connections that stay open between requests. Beyond that
-    /// bound, this also tells an idle connection to close.
+    /// Only Tower Control's limit has `keep_alive_limit`, which bounds the connections that stay open between requests.
+    /// Beyond that bound, this also tells an idle connection to close.
     pub(crate) fn take(
         &self,
         stream: &TcpStream,
@@ -158,7 +158,7 @@ impl ConnectionLimit {
         is_secure: bool,
     ) -> Option<ConnectionPermit> {
         let permit = self.connections.take(1);
-        match &self.kept {
+        match &self.keep_alive_limit {
             Some(kept) if kept.is_exceeded() => {
                 kept.crowded.notify_one();
                 let what = if permit.is_some() { "an idle one gives way" } else { "refused" };

@@ -46,7 +46,7 @@ impl Handover {
     pub(super) fn is_closing(&self) -> bool {
         self.context.leaving.is_cancelled()
             || self.context.tasks.is_cancelled()
-            || self.context.kept.as_ref().is_some_and(|kept| kept.is_exceeded())
+            || self.context.keep_alive_limit.as_ref().is_some_and(|kept| kept.is_exceeded())
     }
 
     /// Takes the body that was handed over, once hyper has written everything before it.

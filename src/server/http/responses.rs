@@ -92,7 +92,7 @@ fn mark_as_own(mut response: Response<Body>) -> Response<Body> {
 
 /// Returns the error for a request that is refused, or whose session has ended. A refusal with a code is JSON.
 pub(in crate::server) fn ended(close: Close) -> Response<Body> {
-    let mut response = ended_plainly(close.code, &close.reason);
+    let mut response = plain_close_error(close.code, &close.reason);
     if let Some(refusal) = close.coded() {
         *response.body_mut() = Body::from(Bytes::from(refusal.to_json().to_string()));
         response.headers_mut().insert(header::CONTENT_TYPE, JSON);
@@ -101,7 +101,7 @@ pub(in crate::server) fn ended(close: Close) -> Response<Body> {
 }
 
 /// Returns a plain-text error with the HTTP status that corresponds to a close code.
-fn ended_plainly(code: CloseCode, reason: &str) -> Response<Body> {
+fn plain_close_error(code: CloseCode, reason: &str) -> Response<Body> {
     let status = match code {
         CloseCode::TryAgainLater => return unavailable(reason, RETRY_AFTER_SECONDS),
         CloseCode::Forbidden => StatusCode::FORBIDDEN,
@@ -188,7 +188,7 @@ pub(crate) fn no_room() -> Response<Body> {
 /// Returns an event stream that ends at once, in place of a temporary error. An `EventSource` gives
 /// up for good when it gets any status other than 200. After this response it reconnects to the
 /// same URL.
-pub(crate) fn events_later<B>(refused: &Response<B>) -> Response<Body> {
+pub(crate) fn event_stream_retry<B>(refused: &Response<B>) -> Response<Body> {
     let text = |name| refused.headers().get(name).and_then(|value| value.to_str().ok());
     let seconds = text(header::RETRY_AFTER).and_then(|text| text.parse().ok()).unwrap_or(1_u32);
     let why = text(ERROR).unwrap_or_default();
@@ -202,7 +202,7 @@ pub(crate) fn too_many_connections<B>(request: &Request<B>) -> Response<Body> {
         "this node has reached its limit of connections; try another node, or try again later";
     let mut response = unavailable(sentence, RETRY_AFTER_SECONDS);
     if is_event_source(request) {
-        response = events_later(&response);
+        response = event_stream_retry(&response);
         // Without these CORS headers, a browser never retries a cross-origin event stream. They
         // reveal nothing.
         if let Some(origin) = request.headers().get(header::ORIGIN) {
@@ -299,14 +299,14 @@ fn is_named(origin: &[u8], allowed: &str) -> bool {
 }
 
 /// Adds the id of the client's session.
-pub(crate) fn name_session<B>(response: &mut Response<B>, session: SessionId) {
+pub(crate) fn set_session_header<B>(response: &mut Response<B>, session: SessionId) {
     let id = HeaderValue::from_str(&session.to_string()).expect("an id is ASCII");
     response.headers_mut().insert(TRACKING_ID, id);
 }
 
 /// Adds the position that the client has reached with this response, which it can send with its
 /// next request.
-pub(crate) fn name_position<B>(response: &mut Response<B>, token: &str) {
+pub(crate) fn set_position_header<B>(response: &mut Response<B>, token: &str) {
     let tag = HeaderValue::from_str(&format!("\"{token}\"")).expect("a token is ASCII");
     response.headers_mut().insert(header::ETAG, tag);
 }
@@ -336,11 +336,12 @@ pub(crate) fn entity_tag(text: &str) -> HeaderValue {
 /// Apache does, `--gzip`, `-br`. Such a tag still names this version.
 pub(crate) fn is_known(headers: &HeaderMap, tag: &HeaderValue) -> bool {
     let tag = tag.to_str().unwrap_or_default().trim_end_matches('"');
-    let is_this = |known: &str| {
-        let appended = known.strip_prefix("W/").unwrap_or(known).strip_prefix(tag);
+    let matches_tag = |client_tag: &str| {
+        let appended = client_tag.strip_prefix("W/").unwrap_or(client_tag).strip_prefix(tag);
         appended.is_some_and(|rest| !rest.starts_with(|first: char| first.is_ascii_alphanumeric()))
     };
-    list(headers, header::IF_NONE_MATCH).any(|known| known == "*" || is_this(known))
+    list(headers, header::IF_NONE_MATCH)
+        .any(|client_tag| client_tag == "*" || matches_tag(client_tag))
 }
 
 /// Returns the response to `HEAD`, given the response to `GET`.
@@ -362,11 +363,11 @@ pub(crate) fn end_connection<B>(response: &mut Response<B>) {
 
 /// Adds the application's headers to a response, except those that the node sets itself. Only
 /// `Set-Cookie` is appended to the node's own values.
-pub(crate) fn add<B>(response: &mut Response<B>, added: &HeaderMap) {
+pub(crate) fn add<B>(response: &mut Response<B>, app_headers: &HeaderMap) {
     let headers = response.headers_mut();
-    for name in added.keys().filter(|name| !FRAMING.contains(name)) {
+    for name in app_headers.keys().filter(|name| !FRAMING.contains(name)) {
         if *name == header::SET_COOKIE || !headers.contains_key(name) {
-            for value in added.get_all(name) {
+            for value in app_headers.get_all(name) {
                 headers.append(name, value.clone());
             }
         }
@@ -568,7 +569,7 @@ mod tests {
                 ":Internal Server Error\r\nretry:1000",
             ),
         ] {
-            let later = events_later(&refused);
+            let later = event_stream_retry(&refused);
             assert_eq!(
                 (later.status(), &later.headers()[header::CONTENT_TYPE]),
                 (StatusCode::OK, &EVENTS)

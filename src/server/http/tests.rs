@@ -285,7 +285,7 @@ fn context() -> Context {
         limits: HttpLimits::default(),
         idle: IDLE_CONNECTION,
         leaving,
-        kept: None,
+        keep_alive_limit: None,
         warnings: Warnings::default(),
     }
 }
@@ -476,7 +476,7 @@ async fn a_request_through_a_proxy_gives_its_connection_more_time() {
             limits: HttpLimits::default(),
             idle: SOON,
             leaving: CancellationToken::new(),
-            kept: None,
+            keep_alive_limit: None,
             warnings: Warnings::default(),
         };
         let service = Responder::new(async |_: Request<Incoming>| Ok(responses::done()));

@@ -89,12 +89,12 @@ pub(super) async fn serve(
         let Some(Parts { io, read_buf, service: served, .. }) = parts else {
             return Some(Ok(())); // The connection is a WebSocket now.
         };
-        let (io, ahead) = io.into_inner().into_parts(read_buf);
+        let (io, pipelined) = io.into_inner().into_parts(read_buf);
         service = served;
         let long_body = match pause {
             Ok(Pause::HandedOver(long_body)) => long_body,
             Ok(Pause::Idle) => {
-                (stream, unread) = (io, ahead);
+                (stream, unread) = (io, pipelined);
                 continue;
             }
             over => {
@@ -102,7 +102,7 @@ pub(super) async fn serve(
                 return Some(over.map(drop));
             }
         };
-        let mut chunks = Chunks::new(io, ahead, long_body.body);
+        let mut chunks = Chunks::new(io, pipelined, long_body.body);
         let writing = poll_fn(|cx| chunks.poll_write(cx).map_err(Into::into));
         if let Err(error) = drive(Pin::new(&mut { writing }), |_| {}, context).await? {
             return Some(Err(error));
@@ -221,14 +221,14 @@ impl<C> HyperDriver<'_, C> {
         loop {
             let answered = activity.answered();
             let due = || clock::now() + RELEASE_BUFFERS_AFTER;
-            let (timer, before) =
+            let (timer, answered_before) =
                 self.idle_check.get_or_insert_with(|| (ResettableTimer::new(due()), answered));
             ready!(timer.poll(cx));
-            if *before == answered {
+            if *answered_before == answered {
                 return Poll::Ready(());
             }
             timer.set(due());
-            *before = answered;
+            *answered_before = answered;
         }
     }
 }

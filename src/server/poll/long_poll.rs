@@ -45,15 +45,15 @@ pub(in crate::server) struct LongPoll {
     /// The postman greeting, with which the first answer of a series begins.
     hello: Option<Bytes>,
     /// True if the client waits for `hello`, which is then sent at once, even without messages.
-    is_waited_for: bool,
+    sends_hello_at_once: bool,
     /// The answer if there is nothing to send until the timeout.
-    idle: Bytes,
+    idle_answer: Bytes,
     /// The answer, which is held back until the runtime has checked that the connection is still open.
-    held: Option<(Bytes, RuntimeRound)>,
+    held_answer: Option<(Bytes, RuntimeRound)>,
     callback: Option<Callback>,
     /// True if the next poll acknowledges this answer: the client polls again only after it has the
     /// answer, and reports no position.
-    is_implicit: bool,
+    next_poll_implies_ack: bool,
     /// True if the response has an ETag, so that `token` is kept up to date.
     has_etag: bool,
     /// The client's position after the answer.
@@ -91,15 +91,15 @@ enum Progress {
 
 impl LongPoll {
     /// Creates a poll that waits for messages. Chooses from the client's options how many messages the answer may have,
-    /// how long the poll waits, and what is sent if nothing comes. `is_certain` is false if an Atmosphere client may be
-    /// waiting for a handshake. `postman` is exosphere's own client protocol.
+    /// how long the poll waits, and what is sent if nothing comes. `may_batch_messages` is false if an Atmosphere
+    /// client may be waiting for a handshake. `postman` is exosphere's own client protocol.
     pub(in crate::server) fn new(
         poller: Arc<Poller>,
         number: PollNumber,
         connection: Option<Connection>,
         negotiation: &Negotiation,
         greeting: Greeting,
-        is_certain: bool,
+        may_batch_messages: bool,
     ) -> Self {
         let dialect = Dialect::new(negotiation, poller.path());
         let feed = poller.feed();
@@ -108,11 +108,11 @@ impl LongPoll {
         // Two messages without framing would be read as one. And a client from 5.0 on that may be
         // waiting for a handshake would mistake two messages in one answer for the handshake.
         let messages = match negotiation.framing {
-            Framing::Length if is_certain => BUDGET.messages,
+            Framing::Length if may_batch_messages => BUDGET.messages,
             _ if negotiation.postman => BUDGET.messages,
             _ => 1,
         };
-        let idle = if negotiation.is_stock() { dialect.heartbeat() } else { Bytes::new() };
+        let idle_answer = if negotiation.is_stock() { dialect.heartbeat() } else { Bytes::new() };
         let padding = crate::server::stream::padding(negotiation);
         let heartbeat = negotiation.heartbeat.or(feed.hub().heartbeat());
         let timeout = match negotiation.heartbeat {
@@ -125,7 +125,7 @@ impl LongPoll {
         debug!(?dialect, greeted = greeting.is_some(), "poll received");
         feed.hub().counters().park();
         // A client whose session was replaced gets nothing until it has subscribed again.
-        let is_waited_for = negotiation.series.is_none() || !feed.attached().resumed;
+        let sends_hello_at_once = negotiation.series.is_none() || !feed.attached().resumed;
         Self {
             poller,
             number,
@@ -135,12 +135,12 @@ impl LongPoll {
             padding: (!padding.is_empty()).then(|| padding.freeze()),
             greeting,
             hello,
-            is_waited_for,
-            idle,
-            held: None,
+            sends_hello_at_once,
+            idle_answer,
+            held_answer: None,
             callback: negotiation.callback.clone(),
-            is_implicit: negotiation.position.is_none()
-                && (negotiation.is_stock() || negotiation.asked.session().is_some())
+            next_poll_implies_ack: negotiation.position.is_none()
+                && (negotiation.is_stock() || negotiation.tracking_id.session().is_some())
                 && !negotiation.postman,
             has_etag: false,
             token: None,
@@ -188,7 +188,7 @@ impl LongPoll {
         has_etag: bool,
     ) -> Result<(Bytes, Option<String>), Close> {
         self.has_etag = has_etag;
-        self.note_position()?;
+        self.save_etag_position()?;
         let answer = poll_fn(|cx| self.poll_answer(cx)).await?;
         self.finish();
         Ok((answer, self.token.take()))
@@ -196,7 +196,7 @@ impl LongPoll {
 
     /// Saves the position for the ETag. The position is unavailable once another connection takes
     /// the session over, which may happen while the answer is held.
-    fn note_position(&mut self) -> Result<(), Close> {
+    fn save_etag_position(&mut self) -> Result<(), Close> {
         if self.has_etag {
             let feed = self.poller.feed();
             self.token = feed.token(self.poller.path());
@@ -224,17 +224,17 @@ impl LongPoll {
     /// The answer is held back for one round of the runtime's event loop. In that round the runtime detects a closed
     /// connection, so that an answer to a client that is gone does not count as received.
     fn poll_answer(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, Close>> {
-        if self.held.is_none() {
+        if self.held_answer.is_none() {
             // An error also marks the poll as answered. Otherwise a JSONP answer would be repeated for
             // ever.
             let answer = ready!(self.poll_content(cx))
                 .inspect_err(|_| self.progress = Progress::Answered)?;
-            self.held = Some((answer, round()));
+            self.held_answer = Some((answer, round()));
         }
-        let (_, round) = self.held.as_mut().expect("an answer is held");
+        let (_, round) = self.held_answer.as_mut().expect("an answer is held");
         let _over = ready!(Pin::new(round).poll(cx));
         self.progress = Progress::Answered;
-        let (answer, _) = self.held.take().expect("an answer is held");
+        let (answer, _) = self.held_answer.take().expect("an answer is held");
         self.poller.allow_download_time(self.number, answer.len());
         Poll::Ready(Ok(answer))
     }
@@ -248,8 +248,8 @@ impl LongPoll {
         if let Some(greeting) = self.greeting.take() {
             return Poll::Ready(Ok(greeting));
         }
-        if self.is_waited_for && self.hello.is_some() {
-            return Poll::Ready(Ok(self.hello_alone()));
+        if self.sends_hello_at_once && self.hello.is_some() {
+            return Poll::Ready(Ok(self.hello_or_idle_answer()));
         }
         loop {
             let connection = self.connection.as_ref();
@@ -268,18 +268,22 @@ impl LongPoll {
                             self.poller.skip();
                             continue;
                         }
-                        answer if is_blank(&answer) && !self.idle.is_empty() => self.idle.clone(),
+                        answer if is_blank(&answer) && !self.idle_answer.is_empty() => {
+                            self.idle_answer.clone()
+                        }
                         answer => answer,
                     }
                 }
-                Poll::Ready(Polled::Superseded) => return Poll::Ready(Ok(self.idle.clone())),
+                Poll::Ready(Polled::Superseded) => {
+                    return Poll::Ready(Ok(self.idle_answer.clone()));
+                }
                 Poll::Ready(Polled::Ended(close)) => self.dialect.closed(&close).ok_or(close)?,
                 Poll::Pending => {
                     ready!(self.timer.poll(cx));
-                    self.hello_alone()
+                    self.hello_or_idle_answer()
                 }
             };
-            self.note_position()?;
+            self.save_etag_position()?;
             return Poll::Ready(Ok(answer));
         }
     }
@@ -289,14 +293,14 @@ impl LongPoll {
     fn finish(&mut self) {
         if self.progress != Progress::Done {
             self.progress = Progress::Done;
-            self.poller.leave(self.number, true, self.is_implicit);
+            self.poller.leave(self.number, true, self.next_poll_implies_ack);
         }
     }
 
     /// Returns the postman greeting if it is still due, and otherwise the idle answer.
-    fn hello_alone(&mut self) -> Bytes {
+    fn hello_or_idle_answer(&mut self) -> Bytes {
         let hello = self.hello.take().filter(|_| self.poller.try_count_answer(self.number));
-        hello.unwrap_or_else(|| self.idle.clone())
+        hello.unwrap_or_else(|| self.idle_answer.clone())
     }
 
     /// Encodes one answer: the postman greeting if it is still due, the batch, and the request to confirm.
@@ -329,7 +333,7 @@ impl Drop for LongPoll {
     fn drop(&mut self) {
         self.poller.feed().hub().counters().unpark();
         if self.progress != Progress::Done {
-            self.poller.leave(self.number, false, self.is_implicit);
+            self.poller.leave(self.number, false, self.next_poll_implies_ack);
         }
     }
 }

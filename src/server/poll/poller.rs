@@ -57,17 +57,17 @@ pub(in crate::server) struct Poller {
 #[derive(Debug)]
 struct PollerState {
     /// The number of polls so far. Only the newest is answered.
-    newest: u64,
+    newest_poll: u64,
     /// The number of answers so far. The client of a series counts them too.
-    answers: u64,
+    answers_sent: u64,
     /// The task of the newest poll, while it waits.
-    parked: Option<Waker>,
+    parked_waker: Option<Waker>,
     /// When the client's last poll ended, if none is open.
     away_since: Option<Instant>,
     /// How long the last answer may be on its way. Proxies and the kernel hide its progress.
-    transit: Duration,
+    download_time: Duration,
     /// The answer to the last poll.
-    given: LastAnswer,
+    last_answer: LastAnswer,
     /// The mark that the client of a series must confirm. The next poll repeats it, if that is due.
     reminder: Reminder,
     /// True if the client has dropped a poll, so that the session is detached, or if a poll has returned the session's
@@ -129,7 +129,7 @@ pub(in crate::server) struct AcceptedPoll {
     pub(in crate::server) number: PollNumber,
     /// True if the previous poll was still open. A client sends one poll at a time, so it has lost
     /// that poll's connection.
-    pub(in crate::server) is_back: bool,
+    pub(in crate::server) is_reconnect: bool,
 }
 
 impl Poller {
@@ -142,12 +142,12 @@ impl Poller {
         attached_at: Option<Position>,
     ) -> Self {
         let state = PollerState {
-            newest: 0,
-            answers: 0,
-            parked: None,
+            newest_poll: 0,
+            answers_sent: 0,
+            parked_waker: None,
             away_since: Some(clock::now()),
-            transit: Duration::ZERO,
-            given: LastAnswer::default(),
+            download_time: Duration::ZERO,
+            last_answer: LastAnswer::default(),
             reminder: Reminder::default(),
             is_dropped: false,
         };
@@ -176,27 +176,27 @@ impl Poller {
     /// Returns true if the client has stayed away for too long, or the session is over and has no
     /// open poll.
     pub(in crate::server) fn is_gone(&self, now: Instant) -> bool {
-        let PollerState { away_since, transit, .. } = *self.state.lock();
+        let PollerState { away_since, download_time: transit, .. } = *self.state.lock();
         away_since.is_some_and(|since| now >= since + transit + AWAY_TIMEOUT || self.is_over())
     }
 
     /// Extends the deadline for the client's next poll by the time to download an answer of `bytes`.
     pub(in crate::server) fn allow_download_time(&self, number: PollNumber, bytes: usize) {
         let mut state = self.state.lock();
-        if state.newest == number.0 {
-            state.transit = TIME_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX);
+        if state.newest_poll == number.0 {
+            state.download_time = TIME_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX);
         }
     }
 
     /// Begins a poll, and ends the previous one if it still waits. Checks that the client has the last answer: by its
-    /// count of answers if it numbers its polls (`series`), and otherwise by its position `at` or its connection.
+    /// count of answers if it numbers its polls (`series`), and otherwise by its `position` or its connection.
     ///
     /// # Errors
     ///
     /// [`MissedAnswer`] if the session cannot continue here.
     pub(in crate::server) fn begin(
         &self,
-        at: Option<&Position>,
+        position: Option<&Position>,
         series: Option<Series>,
     ) -> Result<AcceptedPoll, MissedAnswer> {
         let mut state = self.state.lock();
@@ -204,11 +204,13 @@ impl Poller {
             return Err(MissedAnswer::Attachment { watches_connection: self.watches_connection });
         }
         match series {
-            Some(series) if series.had != state.answers => return Err(MissedAnswer::Series),
+            Some(series) if series.answers_received != state.answers_sent => {
+                return Err(MissedAnswer::Series);
+            }
             Some(_) => {}
             None => {
                 self.feed.hub().with(|core, _| core.set_implied(self.feed.key(), false));
-                self.settle(mem::take(&mut state.given), at)?;
+                self.settle(mem::take(&mut state.last_answer), position)?;
             }
         }
         Ok(self.enter(state))
@@ -221,38 +223,38 @@ impl Poller {
 
     /// Numbers a new poll, and wakes the parked one so that it ends as superseded.
     fn enter(&self, mut state: MutexGuard<'_, PollerState>) -> AcceptedPoll {
-        state.newest += 1;
+        state.newest_poll += 1;
         state.away_since = None;
         self.feed.hub().with(|core, _| core.set_away(self.feed.key(), false));
-        let number = PollNumber(state.newest);
-        let older = state.parked.take();
+        let number = PollNumber(state.newest_poll);
+        let parked_waker = state.parked_waker.take();
         drop(state);
-        let is_back = older.is_some();
-        if let Some(waker) = older {
+        let is_reconnect = parked_waker.is_some();
+        if let Some(waker) = parked_waker {
             waker.wake();
         }
-        AcceptedPoll { number, is_back }
+        AcceptedPoll { number, is_reconnect }
     }
 
     /// Counts an answer that contains no messages. Returns false if the poll is not the newest, and
     /// so must not give this answer.
     pub(in crate::server) fn try_count_answer(&self, number: PollNumber) -> bool {
         let mut state = self.state.lock();
-        let is_newest = state.newest == number.0;
-        state.answers += u64::from(is_newest);
+        let is_newest = state.newest_poll == number.0;
+        state.answers_sent += u64::from(is_newest);
         is_newest
     }
 
-    /// Acknowledges the messages of the last answer, `given`, if the client has received it. The client's position `at`
+    /// Acknowledges the messages of the last `answer`, if the client has received it. The client's `position`
     /// shows that. Without one, the answer must have been fetched whole, on a connection that is still open. Fails if
     /// the client may lack the answer, or is ahead of this node: the session must then be attached again.
-    fn settle(&self, given: LastAnswer, at: Option<&Position>) -> Result<(), MissedAnswer> {
-        if let Some(mark) = given.mark {
+    fn settle(&self, answer: LastAnswer, position: Option<&Position>) -> Result<(), MissedAnswer> {
+        if let Some(mark) = answer.mark {
             let is_dropped =
-                given.connection.is_some_and(|connection| connection.strong_count() == 0);
-            let has_arrived = match at {
-                Some(at) => self.feed.has_reached_mark(&self.path, at),
-                None => !given.is_incomplete && !is_dropped,
+                answer.connection.is_some_and(|connection| connection.strong_count() == 0);
+            let has_arrived = match position {
+                Some(position) => self.feed.has_reached_mark(&self.path, position),
+                None => !answer.is_incomplete && !is_dropped,
             };
             if !has_arrived {
                 return Err(MissedAnswer::Attachment {
@@ -261,21 +263,23 @@ impl Poller {
             }
             self.feed.acknowledge(mark);
         }
-        let Some(token) = at else { return Ok(()) };
-        let at = &Bookmark::path_part(token);
+        let Some(token) = position else { return Ok(()) };
+        let position = &Bookmark::path_part(token);
         let is_ahead_in_other_topics = self.feed.is_behind(token);
         self.feed.hub().with(|core, _| {
             // A client that is ahead of what this node sent has polled another node. Attaching it
             // again waits until this node has those messages, which avoids duplicates.
             let is_ahead = is_ahead_in_other_topics
-                || core.given(self.feed.key(), &self.path).is_some_and(|given| !given.includes(at));
+                || core
+                    .given(self.feed.key(), &self.path)
+                    .is_some_and(|sent| !sent.includes(position));
             if is_ahead && self.attached_at.as_ref() != Some(token) {
                 return Err(MissedAnswer::Attachment {
                     watches_connection: self.watches_connection,
                 });
             }
-            if given.mark.is_none() {
-                core.resume_at(self.feed.session(), &self.path, at);
+            if answer.mark.is_none() {
+                core.resume_at(self.feed.session(), &self.path, position);
             }
             Ok(())
         })
@@ -292,10 +296,10 @@ impl Poller {
         cx: &Context<'_>,
     ) -> Poll<Polled> {
         let mut state = self.state.lock();
-        if state.newest != number.0 {
+        if state.newest_poll != number.0 {
             return Poll::Ready(Polled::Superseded);
         }
-        state.parked = None;
+        state.parked_waker = None;
         let batch = match self.feed.poll(budget, None, cx) {
             Poll::Ready(Ok((batch, _))) => Some(batch),
             Poll::Ready(Err(close)) => {
@@ -307,15 +311,15 @@ impl Poller {
         let confirmation_request =
             self.feed.series.and_then(|_| state.reminder.ask(&self.feed, &self.path));
         if batch.is_none() && confirmation_request.is_none() {
-            state.parked = Some(cx.waker().clone());
+            state.parked_waker = Some(cx.waker().clone());
             return Poll::Pending;
         }
         if self.feed.series.is_some() {
-            state.answers += 1;
+            state.answers_sent += 1;
         } else {
             let connection = connection.filter(|_| self.watches_connection).cloned();
             let mark = self.feed.mark(None).map(|(mark, _)| mark);
-            state.given = LastAnswer { mark, is_incomplete: true, connection };
+            state.last_answer = LastAnswer { mark, is_incomplete: true, connection };
         }
         Poll::Ready(Polled::Some(batch, confirmation_request))
     }
@@ -323,25 +327,25 @@ impl Poller {
     /// Undoes the counting of an answer whose content is held back for a later answer.
     pub(in crate::server) fn uncount_answer(&self) {
         let mut state = self.state.lock();
-        state.answers = state.answers.saturating_sub(1);
+        state.answers_sent = state.answers_sent.saturating_sub(1);
     }
 
     /// Acknowledges a batch that produced no output for the client, so that it does not stay pending.
     pub(in crate::server) fn skip(&self) {
-        if let Some(mark) = mem::take(&mut self.state.lock().given).mark {
+        if let Some(mark) = mem::take(&mut self.state.lock().last_answer).mark {
             self.feed.acknowledge(mark);
         }
     }
 
     /// Ends a poll. `is_whole` is true if the client has fetched the whole answer. Otherwise the
-    /// client counts as gone. `implied` is true if the client polls again only after it has
+    /// client counts as gone. `implies_ack` is true if the client polls again only after it has
     /// received the answer.
-    pub(in crate::server) fn leave(&self, number: PollNumber, is_whole: bool, implied: bool) {
+    pub(in crate::server) fn leave(&self, number: PollNumber, is_whole: bool, implies_ack: bool) {
         let mut state = self.state.lock();
-        if state.newest == number.0 {
-            state.parked = None;
+        if state.newest_poll == number.0 {
+            state.parked_waker = None;
             state.away_since = Some(clock::now());
-            state.given.is_incomplete &= !is_whole;
+            state.last_answer.is_incomplete &= !is_whole;
             if !is_whole {
                 state.is_dropped = true;
                 self.feed.detach(Detachment::Lost);
@@ -349,7 +353,7 @@ impl Poller {
                 // Otherwise this node would claim the session back, and so end the client's next poll on another node.
                 self.feed.hub().with(|core, _| {
                     core.set_away(self.feed.key(), true);
-                    core.set_implied(self.feed.key(), implied);
+                    core.set_implied(self.feed.key(), implies_ack);
                 });
             }
         }
@@ -370,7 +374,7 @@ const SWEEP_SLICE: usize = 16;
 pub(in crate::server) struct Polls {
     by_session: Mutex<HashMap<SessionId, Arc<Poller>>>,
     /// Wakes the sweep task when a session begins to poll, in case there was none before.
-    begun: Notify,
+    poller_added: Notify,
 }
 
 impl Polls {
@@ -383,7 +387,7 @@ impl Polls {
         let replaced = by_session.insert(session, poller);
         drop(by_session);
         drop(replaced); // Detaches the session after the lock was released.
-        self.begun.notify_one();
+        self.poller_added.notify_one();
     }
 
     /// Returns the session of a client that has polled here before, unless the session is over.
@@ -403,7 +407,7 @@ impl Polls {
             tokio::select! {
                 biased;
                 () = tasks.cancelled() => {}
-                () = self.begun.notified(), if is_idle => {}
+                () = self.poller_added.notified(), if is_idle => {}
                 () = tokio::time::sleep(SWEEP_EVERY), if !is_idle => self.remove_gone().await,
             }
         }
@@ -439,7 +443,7 @@ pub(crate) struct Series {
     /// 64 random bits, written as 16 hexadecimal digits.
     pub(crate) name: u64,
     /// How many answers to polls the client has received.
-    pub(crate) had: u64,
+    pub(crate) answers_received: u64,
 }
 
 impl Series {
@@ -449,7 +453,7 @@ impl Series {
         let is_name = name.len() == 16 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
         let name = u64::from_str_radix(name, 16).ok().filter(|_| is_name);
         let had = had.parse().ok().filter(|_| had.bytes().all(|byte| byte.is_ascii_digit()));
-        Some(Self { name: name?, had: had? })
+        Some(Self { name: name?, answers_received: had? })
     }
 }
 
@@ -527,15 +531,15 @@ mod tests {
     async fn a_poll_that_replaces_an_open_poll_counts_as_a_reconnect() {
         let poller = poller();
         let first = poller.start();
-        assert!(!first.is_back);
+        assert!(!first.is_reconnect);
         park(&poller, first.number);
         let second = poller.begin(None, None).unwrap();
-        assert!(second.is_back);
+        assert!(second.is_reconnect);
         poller.leave(first.number, false, true);
         assert!(!poller.is_over(), "the client has a newer poll");
         park(&poller, second.number);
         poller.leave(second.number, true, true);
-        assert!(!poller.begin(None, None).unwrap().is_back);
+        assert!(!poller.begin(None, None).unwrap().is_reconnect);
     }
 
     #[tokio::test]
@@ -585,7 +589,7 @@ mod tests {
     #[test]
     fn a_series_of_polls_is_parsed_as_an_id_and_a_count() {
         let read = Series::read;
-        assert_eq!(read("00000000000000aB.7"), Some(Series { name: 0xab, had: 7 }));
+        assert_eq!(read("00000000000000aB.7"), Some(Series { name: 0xab, answers_received: 7 }));
         for text in ["", "ab.7", "00000000000000ab", "00000000000000ab.", "+0000000000000ab.7"] {
             assert_eq!(read(text), None, "{text}");
         }

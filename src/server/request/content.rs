@@ -126,14 +126,15 @@ fn from_windows_1252(byte: u8) -> char {
 /// Decodes UTF-16. The byte order is that of the byte order mark, otherwise that of the label,
 /// otherwise little-endian, as in browsers.
 fn read_utf_16(label: &str, body: &[u8]) -> Result<String, ContentError> {
-    let (is_big, units) = match body {
+    let (is_big_endian, units) = match body {
         [0xfe, 0xff, rest @ ..] => (true, rest),
         [0xff, 0xfe, rest @ ..] => (false, rest),
         _ => (label == "utf-16be", body),
     };
     let (units, rest) = units.as_chunks::<2>();
-    let unit =
-        |pair: &[u8; 2]| if is_big { u16::from_be_bytes(*pair) } else { u16::from_le_bytes(*pair) };
+    let unit = |pair: &[u8; 2]| {
+        if is_big_endian { u16::from_be_bytes(*pair) } else { u16::from_le_bytes(*pair) }
+    };
     let text = char::decode_utf16(units.iter().map(unit)).collect::<Result<String, _>>();
     text.ok().filter(|_| rest.is_empty()).ok_or(ContentError::Damaged("UTF-16"))
 }

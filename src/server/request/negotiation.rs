@@ -22,7 +22,7 @@ use crate::{
 /// An invalid value counts as missing if that is harmless. Otherwise it is an error.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Negotiation {
-    pub(crate) asked: TrackingId,
+    pub(crate) tracking_id: TrackingId,
     pub(crate) client: ClientVersion,
     pub(crate) purpose: Purpose,
     /// True if the request accepts an event stream by name, as an `EventSource` does.
@@ -40,7 +40,7 @@ pub(crate) struct Negotiation {
     /// True if a postman client wants long frames of its WebSocket in parts.
     pub(crate) parts: bool,
     /// True if a postman client wants delayed confirmation, and so fewer marks on its WebSocket.
-    pub(crate) patient: bool,
+    pub(crate) allows_delayed_marks: bool,
     /// Where a postman client is, if it wants to know the nodes. The caller sets this.
     pub(crate) location: Option<ClientLocation>,
     /// The people for whom the client requests presence updates, in the topic of its path.
@@ -50,7 +50,7 @@ pub(crate) struct Negotiation {
     /// The name of the function that a JSONP client wants to be called.
     pub(crate) callback: Option<Callback>,
     /// The id for a new session, if it is a replacement session or the simulator chooses it. Otherwise it is random.
-    pub(crate) fresh: Option<SessionId>,
+    pub(crate) new_session_id: Option<SessionId>,
     /// The identity of the client. The caller sets this after authentication.
     pub(crate) holder: Holder,
 }
@@ -68,7 +68,7 @@ impl Negotiation {
         let parameters = Parameters::new(uri, headers);
         let value = |name| parameters.get(name, Self::MAX_VALUE_BYTES);
         let mut negotiation = Self {
-            asked: TrackingId::read(&parameters),
+            tracking_id: TrackingId::read(&parameters),
             client: value(name::FRAMEWORK)
                 .map_or(ClientVersion::Unknown, |text| ClientVersion::read(&text)),
             purpose: if is_upgrade(headers) {
@@ -104,7 +104,7 @@ impl Negotiation {
             },
             closes: parameters.has(name::CLOSES),
             parts: parameters.has(name::PARTS),
-            patient: parameters.has(name::PATIENT),
+            allows_delayed_marks: parameters.has(name::PATIENT),
             location: None,
             presence: match parameters.get(name::PRESENCE, PresenceSelection::MAX_BYTES) {
                 None if parameters.has(name::PRESENCE) => PresenceSelection::Invalid,
@@ -117,7 +117,7 @@ impl Negotiation {
                 series => series,
             },
             callback: value(name::CALLBACK).and_then(|text| Callback::read(&text)),
-            fresh: None,
+            new_session_id: None,
             holder: Holder::default(),
         };
         if negotiation.position.is_none() {
@@ -134,13 +134,13 @@ impl Negotiation {
     /// Creates the options for one session on a gRPC or Socket.IO connection. Such a connection carries several
     /// sessions, which have no HTTP request of their own.
     #[cfg(any(feature = "grpc", feature = "socketio"))]
-    pub(in crate::server) fn of_stream(
+    pub(in crate::server) fn for_multiplexed_session(
         transport: Transport,
         tracking_id: &str,
         position: Option<Position>,
     ) -> Self {
         Self {
-            asked: TrackingId::parse(tracking_id),
+            tracking_id: TrackingId::parse(tracking_id),
             purpose: Purpose::Connect(transport),
             position,
             ..Self::default()
@@ -159,7 +159,7 @@ impl Negotiation {
 
     /// Returns true if the client waits for its first handshake, which carries its id.
     pub(crate) fn wants_first_handshake(&self) -> bool {
-        self.protocol && self.asked == TrackingId::New && self.purpose != Purpose::Close
+        self.protocol && self.tracking_id == TrackingId::New && self.purpose != Purpose::Close
     }
 
     /// Returns true if this is a stock Atmosphere client, whose quirks the node must handle.
@@ -169,15 +169,15 @@ impl Negotiation {
 
     /// Returns true if the client gets position tokens with its messages, or has sent one. Postman and Socket.IO have
     /// their own ways to report what a client has.
-    pub(crate) fn has_tokens(&self) -> bool {
-        let gets_them = match self.purpose {
+    pub(crate) fn uses_position_tokens(&self) -> bool {
+        let gets_tokens = match self.purpose {
             Purpose::Connect(Transport::EventStream | Transport::Grpc) => true,
             Purpose::Connect(Transport::SocketIoPolling | Transport::SocketIoWebSocket) => {
                 return false;
             }
             purpose => purpose.is_polled(),
         };
-        !self.postman && (gets_them || self.position.is_some())
+        !self.postman && (gets_tokens || self.position.is_some())
     }
 
     /// Returns true if this client speaks postman, and its connection is a series of requests.
@@ -430,9 +430,9 @@ mod tests {
         let expected = Negotiation {
             accepts_events: false,
             parts: false,
-            patient: false,
+            allows_delayed_marks: false,
             location: None,
-            asked: TrackingId::New,
+            tracking_id: TrackingId::New,
             client: ClientVersion::Legacy,
             purpose: Purpose::Connect(Transport::LongPolling),
             framing: Framing::Length,
@@ -444,7 +444,7 @@ mod tests {
             presence: PresenceSelection::Nobody,
             series: None,
             callback: None,
-            fresh: None,
+            new_session_id: None,
             holder: Holder::default(),
         };
         assert_eq!(read, Ok(expected));
@@ -453,7 +453,7 @@ mod tests {
     #[test]
     fn a_request_without_parameters_gets_the_defaults() {
         let plain = read("/chat").unwrap();
-        assert_eq!((plain.asked, plain.purpose), (TrackingId::New, Purpose::Undefined));
+        assert_eq!((plain.tracking_id, plain.purpose), (TrackingId::New, Purpose::Undefined));
         assert_eq!((plain.framing, plain.protocol), (Framing::Bare, false));
     }
 
@@ -468,7 +468,8 @@ mod tests {
 
     #[test]
     fn only_a_tracking_id_that_is_a_uuid_resumes_a_session() {
-        let asked = |id: &str| read(&format!("/?X-Atmosphere-tracking-id={id}")).unwrap().asked;
+        let asked =
+            |id: &str| read(&format!("/?X-Atmosphere-tracking-id={id}")).unwrap().tracking_id;
         assert_eq!(asked(ID), TrackingId::Resume(ID.parse().unwrap()));
         assert_eq!(asked("0"), TrackingId::New);
         assert_eq!(asked(""), TrackingId::New);

@@ -12,10 +12,10 @@ use crate::server::http::responses;
 /// asks for. Tracing adds headers such as `traceparent` to every request, and an application has
 /// headers and methods of its own. A page that may not connect is refused by its origin, with the
 /// preflight and with the request itself.
-pub(in crate::server) fn answer_preflight(asked: &HeaderMap) -> Response<Body> {
+pub(in crate::server) fn answer_preflight(request_headers: &HeaderMap) -> Response<Body> {
     let mut response = responses::options();
     let allowed = response.headers_mut();
-    let Some(method) = asked.get(header::ACCESS_CONTROL_REQUEST_METHOD) else {
+    let Some(method) = request_headers.get(header::ACCESS_CONTROL_REQUEST_METHOD) else {
         return response;
     };
     for name in ASKED_BY {
@@ -29,14 +29,14 @@ pub(in crate::server) fn answer_preflight(asked: &HeaderMap) -> Response<Body> {
     if !is_usual && Method::from_bytes(method.as_bytes()).is_ok() {
         allowed.append(header::ACCESS_CONTROL_ALLOW_METHODS, method.clone());
     }
-    for names in asked.get_all(header::ACCESS_CONTROL_REQUEST_HEADERS) {
+    for names in request_headers.get_all(header::ACCESS_CONTROL_REQUEST_HEADERS) {
         if are_names(names) {
             allowed.append(header::ACCESS_CONTROL_ALLOW_HEADERS, names.clone());
         }
     }
     // Chromium sends this for a page of the internet that wants to talk to a node on a local
     // network.
-    if asked.get(ASKS_PRIVATE_NETWORK).is_some_and(|asks| asks == "true") {
+    if request_headers.get(ASKS_PRIVATE_NETWORK).is_some_and(|asks| asks == "true") {
         allowed.insert(ALLOWS_PRIVATE_NETWORK, HeaderValue::from_static("true"));
     }
     response

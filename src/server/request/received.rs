@@ -62,30 +62,30 @@ where
     if body.size_hint().lower() > limit_bytes as u64 {
         return Err(ReceiveError::TooBig(limit_bytes));
     }
-    let mut held = bodies.reservation();
+    let mut reservation = bodies.reservation();
     // Even a single piece is copied, because it may be a small part of a large buffer.
-    let mut whole = Vec::new();
-    let mut late = pin!(tokio::time::sleep(timeout));
+    let mut buffer = Vec::new();
+    let mut timer = pin!(tokio::time::sleep(timeout));
     let receiving = poll_fn(|cx| {
         while let Poll::Ready(frame) = body.as_mut().poll_frame(cx) {
             let Some(frame) = frame else {
-                return Poll::Ready(Ok(held.set_complete(whole.len())?));
+                return Poll::Ready(Ok(reservation.set_complete(buffer.len())?));
             };
             let frame = frame.map_err(|error| ReceiveError::Broken(error.into()))?;
             let Ok(data) = frame.into_data() else { continue };
-            if whole.len() + data.remaining() > limit_bytes {
+            if buffer.len() + data.remaining() > limit_bytes {
                 return Poll::Ready(Err(ReceiveError::TooBig(limit_bytes)));
             }
-            let later = late.deadline() + TIME_PER_BYTE * data.remaining() as u32;
-            late.as_mut().reset(later);
-            whole.put(data);
+            let extended_deadline = timer.deadline() + TIME_PER_BYTE * data.remaining() as u32;
+            timer.as_mut().reset(extended_deadline);
+            buffer.put(data);
         }
-        held.set_incomplete(whole.len(), cx.waker())?;
-        late.as_mut().poll(cx).map(|()| Err(ReceiveError::TooSlow(timeout)))
+        reservation.set_incomplete(buffer.len(), cx.waker())?;
+        timer.as_mut().poll(cx).map(|()| Err(ReceiveError::TooSlow(timeout)))
     });
     receiving.await?;
-    whole.shrink_to_fit();
-    Ok(Posted { body: Bytes::from(whole), held })
+    buffer.shrink_to_fit();
+    Ok(Posted { body: Bytes::from(buffer), held: reservation })
 }
 
 /// The body of a request did not arrive completely. Nothing was done with it.
@@ -154,7 +154,7 @@ const ROOM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Handles an HTTP post of a client that speaks postman, exosphere's own protocol. Checks the client's rights, passes
 /// its ephemeral messages to the handler, and has the cluster store its pushes and its confirmation. A push that an
-/// earlier session of the client has accepted (`had`) is only acknowledged.
+/// earlier session of the client has accepted (`duplicates`) is only acknowledged.
 ///
 /// The answer has one line for each push that is stored. These are always the first ones of the
 /// post. The client must post the others again, to any node.
@@ -173,41 +173,41 @@ pub(in crate::server) async fn answer_posts(
 ) -> Result<Response<Body>, Response<Body>> {
     let session = session.ok_or_else(responses::no_session)?;
     // The body is read only now, so that a post without a valid session costs little.
-    let had = |earlier, key: &PushKey| {
+    let was_accepted_by = |earlier, key: &PushKey| {
         let now = clock::now();
         hub.read(|core| core.replica().had_push(session, earlier, key, now))
     };
     let frames = match negotiation.purpose {
         Purpose::Close => {
-            Ok(Frames { post: Post::done(session), fleeting: Vec::new(), had: Vec::new() })
+            Ok(Frames { post: Post::done(session), fleeting: Vec::new(), duplicates: Vec::new() })
         }
-        _ => read(session, negotiation.series, body, had),
+        _ => read(session, negotiation.series, body, was_accepted_by),
     };
-    let Frames { mut post, fleeting, had } =
+    let Frames { mut post, fleeting, duplicates } =
         frames.map_err(|error| responses::error(StatusCode::BAD_REQUEST, &error.to_string()))?;
     let has_writes = post.pushes.iter().any(|(key, message)| is_write(key, message));
-    let is_written = has_writes || !fleeting.is_empty();
-    let intent = if is_written { Intent::Connect } else { Intent::Read };
+    let needs_write = has_writes || !fleeting.is_empty();
+    let intent = if needs_write { Intent::Connect } else { Intent::Read };
     let permit = if fleeting.is_empty() || has_writes {
         application.admit(requester, path, intent).await?
     } else {
         application.admit_again(requester, (session, path, intent)).await?
     };
-    let (is_own, has_same_claims) = hub.read(|core| {
-        let known = core.replica().session(session);
-        let user = known.and_then(|known| known.holder.principal.as_ref());
+    let (is_owner, has_same_claims) = hub.read(|core| {
+        let record = core.replica().session(session);
+        let user = record.and_then(|record| record.holder.principal.as_ref());
         (
             core.replica().owner(session) == Some(core.id()),
             Principal::are_alike(user, permit.principal()),
         )
     });
     let mut refused = Vec::new();
-    if !is_own && !has_same_claims {
+    if !is_owner && !has_same_claims {
         refused = refuse_channel_writes(application, requester, &mut post).await;
     }
     // On the owner, this request now stands for the client when guards decide about its pushes.
-    let is_latest = is_written || is_own && !post.pushes.is_empty();
-    if is_latest && let Some(mailbox) = application.mailbox(&permit, Some(session)) {
+    let represents_client = needs_write || is_owner && !post.pushes.is_empty();
+    if represents_client && let Some(mailbox) = application.mailbox(&permit, Some(session)) {
         if has_writes
             && refused.is_empty()
             && let Err(close) = mailbox.check_write()
@@ -218,15 +218,15 @@ pub(in crate::server) async fn answer_posts(
             let _ = mailbox.try_post(Call::Message(message)); // Dropped if it is refused, or the handler is busy.
         }
     }
-    let is_empty = (is_written || !had.is_empty() || !refused.is_empty())
+    let skips_store = (needs_write || !duplicates.is_empty() || !refused.is_empty())
         && post.pushes.is_empty()
         && post.confirmed.is_none();
     let mut lines =
-        if is_empty { Vec::new() } else { store(hub, &permit, post, body.len()).await? };
+        if skips_store { Vec::new() } else { store(hub, &permit, post, body.len()).await? };
     lines.extend(refused);
-    for (place, key) in had {
-        if place <= lines.len() {
-            lines.insert(place, FromNode::had(key));
+    for (index, key) in duplicates {
+        if index <= lines.len() {
+            lines.insert(index, FromNode::had(key));
         }
     }
     let lines: String = lines.into_iter().map(|line| line.encode() + "\n").collect();
@@ -290,9 +290,9 @@ async fn store(
     bytes: usize,
 ) -> Result<Vec<FromNode>, Response<Body>> {
     let (session, has_pushes) = (post.session, !post.pushes.is_empty());
-    let is_own = hub.read(|core| core.replica().owner(session) == Some(core.id()));
+    let is_owner = hub.read(|core| core.replica().owner(session) == Some(core.id()));
     let if_forwarded = STORED_TIMEOUT.min(FORWARDED_TIMEOUT + TIME_PER_BYTE * bytes as u32);
-    let timeout = if is_own { STORED_TIMEOUT } else { if_forwarded };
+    let timeout = if is_owner { STORED_TIMEOUT } else { if_forwarded };
     match tokio::time::timeout(timeout, hub.post(permit, post)).await {
         Ok(proto::Posted::Stored(stored)) => Ok(stored.into_iter().map(FromNode::stored).collect()),
         Ok(_) if has_pushes && is_full(hub, session) => {
@@ -313,29 +313,31 @@ struct Frames {
     post: Post,
     fleeting: Vec<Message>,
     /// The pushes that an earlier session has accepted, with their places among all pushes of the post.
-    had: Vec<(usize, PushKey)>,
+    duplicates: Vec<(usize, PushKey)>,
 }
 
 /// Parses the body of a post, one frame a line, into pushes, ephemeral messages and a confirmation. Pushes beyond
-/// `Post::MAX_PUSHES` are ignored. A push may name earlier sessions to which it was sent (`was`). If `is_had` says that
-/// one of them has accepted it, it goes into `had`, with its index among the post's pushes. A confirmation needs
-/// `series`, which names the client's current event stream or sequence of polls.
+/// `Post::MAX_PUSHES` are ignored. A push may name earlier sessions to which it was sent (`earlier_sessions`). If
+/// `was_accepted_by` says that one of them has accepted it, it goes into `duplicates`, with its index among the
+/// post's pushes. A confirmation needs `series`, which names the client's current event stream or sequence of polls.
 fn read(
     session: SessionId,
     series: Option<Series>,
     body: &Bytes,
-    is_had: impl Fn(SessionId, &PushKey) -> bool,
+    was_accepted_by: impl Fn(SessionId, &PushKey) -> bool,
 ) -> Result<Frames, InvalidFrame> {
     let text = str::from_utf8(body).map_err(|_| InvalidFrame::Incomplete)?;
     let mut confirmed = None;
     let mut pushes = Vec::new();
     let mut fleeting = Vec::new();
-    let mut had = Vec::new();
+    let mut duplicates = Vec::new();
     for line in text.lines().filter(|line| !line.is_empty()) {
         match FromClient::decode(line)? {
-            FromClient::Push { .. } if pushes.len() + had.len() == Post::MAX_PUSHES => {}
-            FromClient::Push { key, was, .. } if was.iter().any(|&id| is_had(id, &key)) => {
-                had.push((pushes.len() + had.len(), key));
+            FromClient::Push { .. } if pushes.len() + duplicates.len() == Post::MAX_PUSHES => {}
+            FromClient::Push { key, was: earlier_sessions, .. }
+                if earlier_sessions.iter().any(|&id| was_accepted_by(id, &key)) =>
+            {
+                duplicates.push((pushes.len() + duplicates.len(), key));
             }
             FromClient::Push { key, message, .. } => pushes.push((key, message)),
             FromClient::Fleeting { message, .. } => fleeting.push(message),
@@ -346,7 +348,7 @@ fn read(
             }
         }
     }
-    Ok(Frames { post: Post::new(session, confirmed, pushes), fleeting, had })
+    Ok(Frames { post: Post::new(session, confirmed, pushes), fleeting, duplicates })
 }
 
 impl From<&ReceiveError> for Response<Body> {

@@ -31,7 +31,7 @@ struct PoolState {
     bytes: usize,
     /// The messages that may be evicted, in the order of eviction.
     incomplete: BTreeMap<EvictionOrder, Incomplete>,
-    begun: u64,
+    messages_begun: u64,
 }
 
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -69,13 +69,13 @@ impl UploadPool {
 }
 
 impl PoolState {
-    /// Evicts incomplete messages until `more` bytes of the message with this `order` fit. A message is evicted only if
-    /// it has been incomplete for `PROTECTED_FOR`, or if it is large and the new one is small. Returns the wakers of
+    /// Evicts incomplete messages until `extra_bytes` of the message with this `order` fit. A message is evicted only
+    /// if it has been incomplete for `PROTECTED_FOR`, or if it is large and the new one is small. Returns the wakers of
     /// the evicted messages.
-    fn make_room(&mut self, more: usize, order: EvictionOrder, now: Instant) -> Vec<Waker> {
+    fn make_room(&mut self, extra_bytes: usize, order: EvictionOrder, now: Instant) -> Vec<Waker> {
         let mut evicted = Vec::new();
-        while self.bytes + more > self.limit_bytes
-            && more <= self.limit_bytes
+        while self.bytes + extra_bytes > self.limit_bytes
+            && extra_bytes <= self.limit_bytes
             && let Some(first) = self.incomplete.first_entry()
         {
             let is_stalled = now.saturating_duration_since(first.get().since) >= PROTECTED_FOR;
@@ -83,9 +83,9 @@ impl PoolState {
             if !is_stalled && !is_larger {
                 break;
             }
-            let lost = first.remove();
-            self.bytes -= lost.bytes;
-            evicted.push(lost.waker);
+            let victim = first.remove();
+            self.bytes -= victim.bytes;
+            evicted.push(victim.waker);
         }
         evicted
     }
@@ -140,8 +140,8 @@ impl Reservation {
         let now = clock::now();
         let mut state = self.pool.0.lock();
         let (number, since) = take(&mut self.allocation, &mut state)?.unwrap_or_else(|| {
-            state.begun += 1;
-            (state.begun, now)
+            state.messages_begun += 1;
+            (state.messages_begun, now)
         });
         let order = EvictionOrder { is_small: bytes < LARGE_BYTES, number };
         let evicted = state.make_room(bytes, order, now);

@@ -56,7 +56,7 @@ pub(super) struct Channel {
     /// The memory that these packets take, in bytes.
     direct_bytes: usize,
     /// The events that the client may send again, with the ids of their acknowledgements.
-    pub(super) retried: AwaitedPushes<i64>,
+    pub(super) keyed_events: AwaitedPushes<i64>,
     /// The client's `auth`, while the connection may still move to a node that must ask the guards again.
     pub(super) auth: Option<Box<str>>,
 }
@@ -101,7 +101,7 @@ impl Channel {
             greeting,
             direct: VecDeque::new(),
             direct_bytes: 0,
-            retried: AwaitedPushes::default(),
+            keyed_events: AwaitedPushes::default(),
             auth: None,
         }
     }
@@ -130,8 +130,8 @@ impl Channel {
 
     /// Writes pending packets and at most one batch of messages. Returns whether there may be more.
     ///
-    /// Once no messages are left, also writes the acknowledgements of events with an idempotency key (`retried`), and
-    /// the packets for this client alone (`direct`). So these follow what their handlers have emitted.
+    /// Once no messages are left, also writes the acknowledgements of events with an idempotency key (`keyed_events`),
+    /// and the packets for this client alone (`direct`). So these follow what their handlers have emitted.
     ///
     /// # Errors
     ///
@@ -147,7 +147,7 @@ impl Channel {
         if let Some(greeting) = self.greeting.take() {
             sink.packet(packet::connect(&self.namespace, greeting));
         }
-        let known = self.retried.look_up(&self.feed);
+        let outcomes = self.keyed_events.settled_outcomes(&self.feed);
         let written = match self.feed.poll(BUDGET, None, cx) {
             Poll::Ready(Ok((mut batch, _))) => {
                 self.write_batch(&mut batch, sink).map(|()| Backlog::of(batch.more))
@@ -156,7 +156,7 @@ impl Channel {
             Poll::Pending => Ok(Backlog::Empty),
         };
         if written != Ok(Backlog::More) {
-            self.retried.conclude(known);
+            self.keyed_events.conclude(outcomes);
             self.write_answers(sink);
             self.write_direct(None, sink);
         }
@@ -191,7 +191,7 @@ impl Channel {
     /// events is written as an acknowledgement.
     fn write_batch(&mut self, batch: &mut Batch, sink: &mut dyn Sink) -> Result<(), Close> {
         for stored in batch.acknowledged.drain(..) {
-            self.retried.set_stored(&stored.key);
+            self.keyed_events.set_stored(&stored.key);
         }
         if let Some(gap) = batch.gaps.first() {
             return Err(self.close_at(gap));
@@ -208,7 +208,7 @@ impl Channel {
         let mut offsets = self.offsets.take();
         let mut write = |entry: Arc<Entry>, offset: Option<&Position>| {
             self.write_direct(Some(entry.id()), sink);
-            if self.retried.take_answer(&entry) {
+            if self.keyed_events.take_answer(&entry) {
                 self.write_answers(sink)
             } else {
                 self.write_entry(&entry, offset, sink)

@@ -316,10 +316,10 @@ impl EngineConnection {
             _ => Transport::SocketIoPolling,
         };
         let asked = session.map(|session| session.to_string()).unwrap_or_default();
-        let mut negotiation = Negotiation::of_stream(transport, &asked, offset);
+        let mut negotiation = Negotiation::for_multiplexed_session(transport, &asked, offset);
         let seeded = endpoint.peers.get().and_then(|peers| peers.seeded_session());
         let fresh = seeded.unwrap_or_else(SessionId::random);
-        negotiation.fresh =
+        negotiation.new_session_id =
             Some(if endpoint.settings.recovery { fresh } else { fresh.for_one_connection() });
         Feed::open(&endpoint.hub, &*endpoint.application, &endpoint.tasks, &negotiation, permit)
             .await

@@ -71,7 +71,7 @@ pub(super) struct ConnectionState {
     /// When the connection ends unless the client has connected to a namespace.
     connect_by: Option<Instant>,
     /// True while a packet is handled. Meanwhile the client's pong cannot be read.
-    pub(super) is_busy: bool,
+    pub(super) is_handling_packets: bool,
     /// The size of the posts that were answered or are waiting, and are not handled yet.
     pub(super) posted_bytes: usize,
     /// True while a poll waits for its answer.
@@ -79,16 +79,16 @@ pub(super) struct ConnectionState {
     /// The task that writes to the client.
     pub(super) writer: Option<Waker>,
     /// The task that has stopped reading from the client, because a handler is behind.
-    reader: Option<Waker>,
+    reader_waker: Option<Waker>,
     /// The WebSocket, for the hub's fan-out loop.
     writable: Option<Weak<dyn FanOutTarget>>,
     /// The callers that wait for an acknowledgement from the client, by acknowledgement id.
-    asked: BTreeMap<i64, oneshot::Sender<Payload>>,
+    awaited_acks: BTreeMap<i64, oneshot::Sender<Payload>>,
 
     /// The marks for the last poll response. The client's next poll confirms them.
     pub(super) marks: Vec<(AttachmentKey, Mark)>,
     /// The last poll response, kept until the next poll in case a proxy retries.
-    pub(super) answered: Option<LastAnswer>,
+    pub(super) last_poll_answer: Option<LastAnswer>,
 }
 
 /// How a connection reaches its client.
@@ -112,9 +112,9 @@ pub(super) enum EngineTransport {
 pub(super) struct Heartbeat {
     /// When the next ping is sent, or the client counts as gone.
     pub(super) due: Instant,
-    is_waiting: bool,
+    awaits_pong: bool,
     /// True if the client has sent anything since the last ping. Its pong may wait behind more of that.
-    has_heard: bool,
+    has_received_packet: bool,
 }
 
 /// Why the node ends a connection.
@@ -167,18 +167,22 @@ impl EngineConnection {
             transport,
             channels: Vec::new(),
             out: VecDeque::new(),
-            heartbeat: Heartbeat { due: now + ping_interval, is_waiting: false, has_heard: false },
+            heartbeat: Heartbeat {
+                due: now + ping_interval,
+                awaits_pong: false,
+                has_received_packet: false,
+            },
             connect_by: (!endpoint.settings.is_echo).then(|| now + connect_timeout),
-            is_busy: false,
+            is_handling_packets: false,
             posted_bytes: 0,
             is_parked: false,
             writer: None,
-            reader: None,
+            reader_waker: None,
             writable: None,
-            asked: BTreeMap::new(),
+            awaited_acks: BTreeMap::new(),
 
             marks: Vec::new(),
-            answered: None,
+            last_poll_answer: None,
         };
         let parser = tokio::sync::Mutex::default();
         Arc::new(Self { sid, client, endpoint, parser, state: Mutex::new(state) })
@@ -208,7 +212,7 @@ impl EngineConnection {
                 self.send(incoming)
             }
             _ => {
-                self.state.lock().heartbeat.has_heard = true;
+                self.state.lock().heartbeat.has_received_packet = true;
                 if let Some(packet) = parser.push(incoming, settings.max_bytes())? {
                     return self.handle(packet);
                 }
@@ -245,7 +249,7 @@ impl EngineConnection {
 
     /// Passes an acknowledgement to the caller of [`ask`](Self::ask). Returns `answer` if `id` is unknown.
     pub(super) fn resolve(&self, id: i64, answer: Payload) -> Option<Payload> {
-        let Some(asked) = self.state.lock().asked.remove(&id) else { return Some(answer) };
+        let Some(asked) = self.state.lock().awaited_acks.remove(&id) else { return Some(answer) };
         let _ = asked.send(answer); // The caller may have stopped waiting.
         None
     }
@@ -297,10 +301,10 @@ impl EngineConnection {
         if state.awaits_acknowledgement() && mailbox.has_reserve() {
             return Poll::Ready(());
         }
-        state.reader = Some(cx.waker().clone());
+        state.reader_waker = Some(cx.waker().clone());
         drop(state);
         ready!(mailbox.poll_room(cx));
-        self.state.lock().reader = None;
+        self.state.lock().reader_waker = None;
         Poll::Ready(())
     }
 
@@ -338,9 +342,10 @@ impl EngineConnection {
                 .notify_peer(to, PeerRequest::Push { sid, namespace, packet: direct.into() });
             return true;
         }
-        let is_there = state.channel_in(namespace).map(|channel| channel.push(direct)).is_some();
+        let is_connected =
+            state.channel_in(namespace).map(|channel| channel.push(direct)).is_some();
         state.wake();
-        is_there
+        is_connected
     }
 
     /// Sends an event that the client must acknowledge, and returns the receiver of that acknowledgement. Returns
@@ -351,16 +356,16 @@ impl EngineConnection {
         payload: Payload,
     ) -> Option<oneshot::Receiver<Payload>> {
         let mut state = self.state.lock();
-        state.asked.retain(|_, asked| !asked.is_closed());
-        if state.asked.len() >= Self::MAX_ASKED {
+        state.awaited_acks.retain(|_, asked| !asked.is_closed());
+        if state.awaited_acks.len() >= Self::MAX_ASKED {
             return None;
         }
         let id = self.endpoint.fresh_ack_id();
         let channel = state.channel_of(session).filter(|channel| channel.feed.ended().is_none())?;
         let namespace = channel.namespace.clone();
         let (sender, answer) = oneshot::channel();
-        state.asked.insert(id, sender);
-        if let Some(reader) = state.reader.take() {
+        state.awaited_acks.insert(id, sender);
+        if let Some(reader) = state.reader_waker.take() {
             reader.wake();
         }
         drop(state);
@@ -429,18 +434,18 @@ impl EngineConnection {
         Ok(Backlog::of(has_more))
     }
 
-    /// Ends the connection. `last` is the response to the parked poll, or else to the next poll.
-    pub(super) fn end(&self, why: End, last: Option<&'static str>) {
+    /// Ends the connection. `final_packet` is the response to the parked poll, or else to the next poll.
+    pub(super) fn end(&self, why: End, final_packet: Option<&'static str>) {
         let mut state = self.state.lock();
         if matches!(state.transport, EngineTransport::Ended { .. } | EngineTransport::Moved { .. })
         {
             return;
         }
         debug!(?why, "Socket.IO connection ended");
-        state.transport = EngineTransport::Ended { why, last, since: clock::now() };
+        state.transport = EngineTransport::Ended { why, last: final_packet, since: clock::now() };
         let channels = std::mem::take(&mut state.channels);
         state.is_parked = false;
-        state.asked.clear();
+        state.awaited_acks.clear();
         state.wake();
         drop(state);
         for channel in channels {
@@ -477,12 +482,12 @@ impl ConnectionState {
 
     /// Returns whether reading from the client waits for a handler.
     pub(super) fn is_behind(&self) -> bool {
-        self.is_busy && self.reader.is_some()
+        self.is_handling_packets && self.reader_waker.is_some()
     }
 
     /// Returns whether a caller still waits for an acknowledgement of the client.
     pub(super) fn awaits_acknowledgement(&self) -> bool {
-        self.asked.values().any(|asked| !asked.is_closed())
+        self.awaited_acks.values().any(|asked| !asked.is_closed())
     }
 
     pub(super) fn channel_in(&mut self, namespace: &str) -> Option<&mut Channel> {
@@ -519,9 +524,9 @@ impl ConnectionState {
             self.transport = EngineTransport::Polled;
         }
         while self.heartbeat.due <= now {
-            let has_heard = std::mem::take(&mut self.heartbeat.has_heard);
-            if self.heartbeat.is_waiting {
-                if !self.is_busy && !has_heard {
+            let has_received_packet = std::mem::take(&mut self.heartbeat.has_received_packet);
+            if self.heartbeat.awaits_pong {
+                if !self.is_handling_packets && !has_received_packet {
                     return false;
                 }
                 self.heartbeat.due = now; // The client gives up, too, unless it gets a further ping.
@@ -529,7 +534,7 @@ impl ConnectionState {
             if self.out.len() < EngineConnection::MAX_OUT {
                 self.out.push_back(EnginePacket::Ping);
             }
-            self.heartbeat.is_waiting = true;
+            self.heartbeat.awaits_pong = true;
             self.heartbeat.due += settings.ping_timeout;
         }
         true
@@ -553,7 +558,7 @@ impl ConnectionState {
 impl Heartbeat {
     /// Records a pong. The next ping is sent at `next`.
     fn answer(&mut self, next: Instant) {
-        if std::mem::take(&mut self.is_waiting) {
+        if std::mem::take(&mut self.awaits_pong) {
             self.due = next;
         }
     }

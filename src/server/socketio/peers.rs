@@ -298,13 +298,13 @@ impl Endpoint {
     /// Answers a request of another node. A request in parts is executed when its last part arrives.
     pub(crate) async fn answer_peer(self: &Arc<Self>, peer_request: PeerRequest) -> PeerResponse {
         let PeerRequest::Part(part) = peer_request else {
-            return self.answer_whole(peer_request).await;
+            return self.execute_peer_request(peer_request).await;
         };
         let Some(json) = self.parts.lock().push(part, clock::now()) else {
             return PeerResponse::Done;
         };
         match serde_json::from_str(&json) {
-            Ok(peer_request) => self.answer_whole(peer_request).await,
+            Ok(peer_request) => self.execute_peer_request(peer_request).await,
             Err(_) => PeerResponse::Refused,
         }
     }
@@ -313,7 +313,7 @@ impl Endpoint {
     ///
     /// `Busy` tells that node to try again. The result of a `Poll` or an `Ask` takes time, so a task sends it later, as
     /// an `Answered` request with the same `ticket`.
-    async fn answer_whole(self: &Arc<Self>, peer_request: PeerRequest) -> PeerResponse {
+    async fn execute_peer_request(self: &Arc<Self>, peer_request: PeerRequest) -> PeerResponse {
         let answered = match peer_request {
             PeerRequest::Part(_) => Err(Refused),
             PeerRequest::Poll { request, from, ticket } => self.find(&request).map(|connection| {
@@ -325,7 +325,9 @@ impl Endpoint {
             PeerRequest::Dropped { request } => {
                 self.find(&request).map(|connection| connection.handle_lost_poll())
             }
-            PeerRequest::Post { request, body } => return self.post_of_peer(&request, body).await,
+            PeerRequest::Post { request, body } => {
+                return self.handle_forwarded_post(&request, body).await;
+            }
             PeerRequest::Probe { request } => {
                 self.find(&request).and_then(|connection| connection.probe())
             }
@@ -383,7 +385,11 @@ impl Endpoint {
     }
 
     /// Handles a post that another node has received.
-    async fn post_of_peer(&self, request: &ConnectionRequest, body: String) -> PeerResponse {
+    async fn handle_forwarded_post(
+        &self,
+        request: &ConnectionRequest,
+        body: String,
+    ) -> PeerResponse {
         let Ok(connection) = self.find(request) else { return PeerResponse::Refused };
         if !connection.has_room_for_posts() {
             return PeerResponse::Busy;
@@ -436,10 +442,10 @@ impl EngineConnection {
     pub(super) fn forward_acknowledgement(&self, id: i64, answer: Payload) -> Option<Work> {
         let principal = self.client.holder().principal.clone();
         let request = ConnectionRequest { sid: self.sid.clone(), principal, turn: None };
-        let first = self.endpoint.remote_owner(&request)?;
+        let original_node = self.endpoint.remote_owner(&request)?;
         let peer_request = PeerRequest::Acknowledged { request, id, answer: answer.into() };
         let endpoint = Arc::clone(&self.endpoint);
-        Some(Box::pin(async move { drop(endpoint.ask_peer(first, peer_request).await) }))
+        Some(Box::pin(async move { drop(endpoint.ask_peer(original_node, peer_request).await) }))
     }
 
     /// Takes the state that another node needs to continue this connection.
@@ -454,7 +460,7 @@ impl EngineConnection {
         for channel in state.channels.extract_if(.., |channel| channel.is_dismissed()) {
             out.extend(channel.into_last_packets().split(packet::SEPARATOR).map(str::to_owned));
         }
-        let (mut room, mut later) = (MAX_PART_BYTES, Vec::new());
+        let (mut room, mut forwarded_later) = (MAX_PART_BYTES, Vec::new());
         let mut channels = Vec::new();
         for channel in &mut state.channels {
             let mut asides = Vec::new();
@@ -463,7 +469,7 @@ impl EngineConnection {
                 if room > 0 {
                     asides.push(direct.into());
                 } else {
-                    later.push((channel.namespace.clone(), direct));
+                    forwarded_later.push((channel.namespace.clone(), direct));
                 }
             }
             channels.push(MovedChannel {
@@ -472,12 +478,12 @@ impl EngineConnection {
                 offset: channel.offset().map(Position::token),
                 greeting: channel.greeting.take(),
                 asides,
-                retried: channel.retried.iter().map(|(key, id)| (key.clone(), *id)).collect(),
+                retried: channel.keyed_events.iter().map(|(key, id)| (key.clone(), *id)).collect(),
                 auth: channel.auth.take().map(String::from),
             });
         }
         drop(state);
-        for (namespace, direct) in later {
+        for (namespace, direct) in forwarded_later {
             self.try_push(&namespace, direct); // It would make the answer too long.
         }
         let unfinished = parser.into_unfinished();

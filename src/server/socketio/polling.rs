@@ -70,17 +70,19 @@ pub(super) struct LastAnswer {
 impl LastAnswer {
     /// Returns the stored response if `poll` is a retry of the last poll: it has the same name, and either it came
     /// through another node or the response was lost. The response is replayed at most once. A poll with another name
-    /// clears `last`.
-    fn repeat(last: &mut Option<Self>, poll: Option<&PollId>) -> Option<String> {
-        let Some(same) =
-            last.as_mut().filter(|answer| poll.is_some_and(|poll| poll.name == answer.poll.name))
+    /// clears `last_answer`.
+    fn repeat(last_answer: &mut Option<Self>, poll: Option<&PollId>) -> Option<String> {
+        let Some(matching) = last_answer
+            .as_mut()
+            .filter(|answer| poll.is_some_and(|poll| poll.name == answer.poll.name))
         else {
-            *last = None;
+            *last_answer = None;
             return None;
         };
-        same.answer
+        matching
+            .answer
             .take()
-            .filter(|_| same.is_lost || poll.is_some_and(|poll| poll.via != same.poll.via))
+            .filter(|_| matching.is_lost || poll.is_some_and(|poll| poll.via != matching.poll.via))
     }
 
     /// Records the answer to a poll.
@@ -123,7 +125,7 @@ impl EngineConnection {
         .await;
         abort.disarm();
         if let (Some(poll), Ok(answer)) = (poll, &answer) {
-            LastAnswer::set(&mut self.state.lock().answered, poll, answer);
+            LastAnswer::set(&mut self.state.lock().last_poll_answer, poll, answer);
         }
         answer
     }
@@ -133,7 +135,7 @@ impl EngineConnection {
     /// Fails if the connection does not poll any more. A second poll while one waits fails too, and ends the
     /// connection.
     fn begin_poll(&self, poll: Option<&PollId>) -> Result<Option<String>, Refused> {
-        if let Some(answer) = LastAnswer::repeat(&mut self.state.lock().answered, poll) {
+        if let Some(answer) = LastAnswer::repeat(&mut self.state.lock().last_poll_answer, poll) {
             return Ok(Some(answer));
         }
         let now = clock::now();
@@ -195,9 +197,9 @@ impl EngineConnection {
             return Err(PostError::Unknown);
         }
         self.check_alive(clock::now())?;
-        self.state.lock().is_busy = true;
+        self.state.lock().is_handling_packets = true;
         let handled = self.receive_all(&mut parser, body).await;
-        self.state.lock().is_busy = false;
+        self.state.lock().is_handling_packets = false;
         match handled {
             Ok(()) => Ok(()),
             Err(End::Left) => {
@@ -229,12 +231,12 @@ impl EngineConnection {
 
     /// Returns whether the last answer is kept for a proxy that repeats its poll.
     pub(super) fn can_repeat_answer(&self) -> bool {
-        self.state.lock().answered.as_ref().is_some_and(|last| last.answer.is_some())
+        self.state.lock().last_poll_answer.as_ref().is_some_and(|last| last.answer.is_some())
     }
 
     /// Records that the last answer did not reach the node that forwarded its poll.
     pub(super) fn handle_lost_answer(&self) {
-        self.state.lock().answered.iter_mut().for_each(|last| last.is_lost = true);
+        self.state.lock().last_poll_answer.iter_mut().for_each(|last| last.is_lost = true);
     }
 
     /// Ends the connection because a forwarded poll or its response was lost, possibly seconds ago.
@@ -295,7 +297,7 @@ impl EngineConnection {
         }
         state.transport = transport;
         state.is_parked = false;
-        state.answered = None;
+        state.last_poll_answer = None;
         let marks = std::mem::take(&mut state.marks);
         for channel in &state.channels {
             match transport {

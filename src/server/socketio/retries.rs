@@ -59,14 +59,14 @@ impl Channel {
         };
         let (key, facts) = keyed::push_key(&self.feed, key, rerun);
         if let Some(id) = id {
-            self.retried.expect(&key, id, false);
+            self.keyed_events.expect(&key, id, false);
         }
         self.feed.push_with(&key, event, facts).unwrap_or(Push::Refused(Refused::NoSession))
     }
 
     /// Writes the acknowledgements of events that are stored and handled.
     pub(super) fn write_answers(&mut self, sink: &mut dyn Sink) {
-        while let Some((id, outcome)) = self.retried.take_due() {
+        while let Some((id, outcome)) = self.keyed_events.take_due() {
             let is_call = self.form == EventForm::Calls;
             let payload = match outcome {
                 PushOutcome::Answered(answer) if is_call => Payload::of_call_answer(&answer),

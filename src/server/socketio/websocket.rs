@@ -201,7 +201,7 @@ impl Endpoint {
             let offsets = offset.map(|_| offsets);
             let mut channel = Channel::new(namespace, feed, &permit, form, offsets, greeting);
             // Mark these events as stored: this node has replicated all operations of the previous node.
-            retried.iter().for_each(|(key, id)| channel.retried.expect(key, *id, true));
+            retried.iter().for_each(|(key, id)| channel.keyed_events.expect(key, *id, true));
             for direct in asides {
                 channel.push(direct.into());
             }
@@ -265,12 +265,12 @@ struct EngineProtocol {
     /// Pending work that must finish before the task reads the next packet.
     work: Option<Work>,
     /// The number of WebSocket pings sent.
-    pings: u64,
+    pings_sent: u64,
     /// The marks that the client confirms with its pong to the last ping.
     marks: Vec<(AttachmentKey, Mark)>,
     mark_timer: MarkTimer,
     /// When the heartbeat is due. It is a copy, so that a delivery can read it without a lock.
-    beat_at: Instant,
+    heartbeat_at: Instant,
 }
 
 impl SocketProtocol for EngineProtocol {
@@ -296,7 +296,7 @@ impl SocketProtocol for EngineProtocol {
                 None => EnginePacket::Binary(message.as_bytes().clone()),
             },
             Incoming::Pong(payload) => {
-                if frame::pong_number(&payload) == Some(self.pings) {
+                if frame::pong_number(&payload) == Some(self.pings_sent) {
                     self.connection.acknowledge_all(std::mem::take(&mut self.marks));
                 }
                 return Ok(());
@@ -307,7 +307,7 @@ impl SocketProtocol for EngineProtocol {
             Incoming::Failed(_) => return Err(Self::LOST),
         };
         self.work = self.connection.receive(&mut self.parser, packet)?;
-        self.beat_at = self.connection.state.lock().due();
+        self.heartbeat_at = self.connection.state.lock().due();
         Ok(())
     }
 
@@ -325,7 +325,8 @@ impl SocketProtocol for EngineProtocol {
         }
         if socket.queue().waiting_bytes() != before {
             let now = clock::now();
-            let is_mark_due = self.marks.is_empty() && now >= self.mark_timer.with_messages_from();
+            let is_mark_due =
+                self.marks.is_empty() && now >= self.mark_timer.earliest_piggyback_at();
             self.mark_timer.handle_messages(now);
             if is_mark_due {
                 self.mark(socket, now);
@@ -335,19 +336,19 @@ impl SocketProtocol for EngineProtocol {
     }
 
     fn timeout(&self) -> Instant {
-        self.mark_due().map_or(self.beat_at, |due| due.min(self.beat_at))
+        self.mark_due().map_or(self.heartbeat_at, |due| due.min(self.heartbeat_at))
     }
 
     /// Sends the heartbeat and the request to confirm written packets (`mark`), each if it is due. Fails if the client
     /// has timed out.
     fn handle_timeout(&mut self, socket: &mut Socket<impl Io>, now: Instant) -> Result<(), End> {
-        if now >= self.beat_at {
+        if now >= self.heartbeat_at {
             let mut state = self.connection.state.lock();
-            state.is_busy = self.work.is_some();
+            state.is_handling_packets = self.work.is_some();
             if !state.try_keep_alive(now, &self.connection.endpoint.settings) {
                 return Err(End::Silent);
             }
-            self.beat_at = state.due();
+            self.heartbeat_at = state.due();
         }
         if self.mark_due().is_some_and(|due| due <= now) {
             self.mark(socket, now);
@@ -380,10 +381,10 @@ impl EngineProtocol {
             connection,
             parser,
             work: None,
-            pings: 0,
+            pings_sent: 0,
             marks: Vec::new(),
             mark_timer,
-            beat_at: now,
+            heartbeat_at: now,
         }
     }
 
@@ -392,8 +393,8 @@ impl EngineProtocol {
         self.mark_timer.handle_mark();
         self.marks = self.connection.state.lock().mark(now);
         if !self.marks.is_empty() {
-            self.pings += 1;
-            socket.push(frame::ping(self.pings));
+            self.pings_sent += 1;
+            socket.push(frame::ping(self.pings_sent));
         }
     }
 

@@ -45,12 +45,12 @@ struct BareProtocol {
     /// meanwhile.
     blocked: Option<SocketCall>,
     /// The close code and reason to send once all queued frames are written.
-    closing: Option<(u16, Cow<'static, str>)>,
+    requested_close: Option<(u16, Cow<'static, str>)>,
     heartbeat: Heartbeat,
     /// When the client's credential expires.
-    expires: Option<Instant>,
+    credential_expires_at: Option<Instant>,
     /// When the next heartbeat is due.
-    beat_at: Instant,
+    heartbeat_at: Instant,
 }
 
 /// The state of the client's liveness check.
@@ -60,13 +60,13 @@ struct Heartbeat {
     /// The payload of the handler's last ping, until it is answered. This ping also checks that the
     /// client is there, so the node sends none of its own meanwhile. A client may answer only the
     /// latest of several pings.
-    asked: Option<Bytes>,
+    unanswered_app_ping: Option<Bytes>,
     /// True if a heartbeat ping is unanswered.
-    is_asked: bool,
+    awaits_pong: bool,
     /// For how many heartbeats in a row the client has sent nothing.
-    silent: u32,
+    silent_beats: u32,
     /// For how many heartbeats in a row the client has read nothing, though something was queued.
-    stuck: u32,
+    stuck_beats: u32,
     /// The total number of bytes written at the time of the last heartbeat.
     written_bytes: u64,
 }
@@ -86,10 +86,10 @@ pub(in crate::server) fn serve<IO: Io>(
         queue,
         mailbox,
         blocked: None,
-        closing: None,
+        requested_close: None,
         heartbeat: Heartbeat { every, ..Heartbeat::default() },
-        expires: time_left.and_then(|left| now.checked_add(left)),
-        beat_at: now + every,
+        credential_expires_at: time_left.and_then(|left| now.checked_add(left)),
+        heartbeat_at: now + every,
     };
     SocketTask::new(socket, protocol).run(async move {
         tasks.cancelled().await;
@@ -119,7 +119,7 @@ impl SocketProtocol for BareProtocol {
     /// Turns a frame of the client into a call for the handler, which waits in `blocked` until the mailbox has room.
     /// Any frame resets the count of silent heartbeats. Fails if the connection has ended.
     fn receive(&mut self, _: &mut Socket<impl Io>, incoming: Incoming) -> Result<(), WebSocketEnd> {
-        self.heartbeat.silent = 0;
+        self.heartbeat.silent_beats = 0;
         self.blocked = match incoming {
             Incoming::Message(message) => Some(SocketCall::Message(message)),
             Incoming::Piece { piece, is_last } => Some(SocketCall::Piece { piece, is_last }),
@@ -149,21 +149,21 @@ impl SocketProtocol for BareProtocol {
             SocketWrite::Message(message) => socket.push(frame::message(&message)),
             SocketWrite::Ping(payload) => {
                 socket.push(frame::ping_of(&payload));
-                self.heartbeat.asked = Some(payload);
+                self.heartbeat.unanswered_app_ping = Some(payload);
             }
-            SocketWrite::Close { code, reason } => self.closing = Some((code, reason)),
+            SocketWrite::Close { code, reason } => self.requested_close = Some((code, reason)),
         }
         Ok(Backlog::More)
     }
 
     fn handle_flushed(&mut self, _: &mut Socket<impl Io>) -> Result<(), WebSocketEnd> {
-        self.closing
+        self.requested_close
             .take()
             .map_or(Ok(()), |(code, reason)| Err(WebSocketEnd::Ours { code, reason }))
     }
 
     fn timeout(&self) -> Instant {
-        self.expires.map_or(self.beat_at, |end| end.min(self.beat_at))
+        self.credential_expires_at.map_or(self.heartbeat_at, |end| end.min(self.heartbeat_at))
     }
 
     /// Ends the connection if the client's credential has expired, or if it has timed out. Otherwise runs the
@@ -173,10 +173,10 @@ impl SocketProtocol for BareProtocol {
         socket: &mut Socket<impl Io>,
         now: Instant,
     ) -> Result<(), WebSocketEnd> {
-        if self.expires.is_some_and(|end| end <= now) {
+        if self.credential_expires_at.is_some_and(|end| end <= now) {
             return Err(going_away(EXPIRED));
         }
-        self.beat_at = now + self.heartbeat.every;
+        self.heartbeat_at = now + self.heartbeat.every;
         self.beat(socket).map_or(Ok(()), Err)
     }
 
@@ -193,32 +193,32 @@ impl SocketProtocol for BareProtocol {
 
 impl BareProtocol {
     fn handle_pong(&mut self, payload: Bytes) -> Option<SocketCall> {
-        self.heartbeat.asked.take_if(|asked| *asked == payload);
-        let is_heartbeat = payload == HEARTBEAT_PING && mem::take(&mut self.heartbeat.is_asked);
+        self.heartbeat.unanswered_app_ping.take_if(|asked| *asked == payload);
+        let is_heartbeat = payload == HEARTBEAT_PING && mem::take(&mut self.heartbeat.awaits_pong);
         (!is_heartbeat).then_some(SocketCall::Pong(payload))
     }
 
-    /// Handles a heartbeat that is due. Returns `Some` if the client has sent nothing (`silent`), or read nothing
-    /// (`stuck`), for more than `MAX_MISSED` heartbeats. Otherwise pings it, unless a ping of the application (`asked`)
-    /// is unanswered.
+    /// Handles a heartbeat that is due. Returns `Some` if the client has sent nothing (`silent_beats`), or read nothing
+    /// (`stuck_beats`), for more than `MAX_MISSED` heartbeats. Otherwise pings it, unless a ping of the application
+    /// (`unanswered_app_ping`) is unanswered.
     fn beat(&mut self, socket: &mut Socket<impl Io>) -> Option<WebSocketEnd> {
         let heartbeat = &mut self.heartbeat;
         if socket.take_progress() {
-            heartbeat.silent = 0;
+            heartbeat.silent_beats = 0;
         }
         let queue = socket.queue();
         let is_stuck = !queue.is_empty() && queue.written_bytes() == heartbeat.written_bytes;
         heartbeat.written_bytes = queue.written_bytes();
-        heartbeat.stuck = if is_stuck { heartbeat.stuck + 1 } else { 0 };
+        heartbeat.stuck_beats = if is_stuck { heartbeat.stuck_beats + 1 } else { 0 };
         // Reading pauses while the handler's mailbox is full, so missing pongs do not count then.
-        heartbeat.silent += u32::from(self.blocked.is_none());
-        if heartbeat.silent.max(heartbeat.stuck) > MAX_MISSED {
+        heartbeat.silent_beats += u32::from(self.blocked.is_none());
+        if heartbeat.silent_beats.max(heartbeat.stuck_beats) > MAX_MISSED {
             let reason = "the client sent or read nothing for too long";
             socket.start_close(CloseCode::GoingAway.get(), reason);
             return Some(WebSocketEnd::Lost);
         }
-        if heartbeat.asked.is_none() {
-            heartbeat.is_asked = true;
+        if heartbeat.unanswered_app_ping.is_none() {
+            heartbeat.awaits_pong = true;
             socket.push(frame::ping_of(HEARTBEAT_PING));
         }
         None

@@ -183,8 +183,8 @@ impl Fragments {
             return is_last.then(|| self.take(true).map(Incoming::Message)).transpose();
         }
         let piece = self.take(is_last)?;
-        let is_worth_it = is_last || !piece.is_empty();
-        Ok(is_worth_it.then_some(Incoming::Piece { piece, is_last }))
+        let should_emit = is_last || !piece.is_empty();
+        Ok(should_emit.then_some(Incoming::Piece { piece, is_last }))
     }
 
     /// Takes all bytes, except an incomplete UTF-8 sequence at the end whose rest may still come.

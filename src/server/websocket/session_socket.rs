@@ -82,15 +82,15 @@ struct SessionProtocol {
     /// Why reading from the client is paused, if it is.
     blocked: Option<Blocked>,
     /// The mark that the client was asked to confirm, and the number of the last ping at that time.
-    marked: Option<(Mark, u64)>,
+    pending_mark: Option<(Mark, u64)>,
     /// The last message that was written, unless a gap has followed.
-    last: Option<MessageId>,
+    last_written_id: Option<MessageId>,
     unmarked_bytes: usize,
-    prompt_until: Instant,
+    prompt_marks_until: Instant,
     /// The number of the heartbeat ping that is unanswered.
     heartbeat_ping: Option<u64>,
     /// The number of the last ping.
-    pings: u64,
+    pings_sent: u64,
     heartbeat: Heartbeat,
     graceful_close: Option<Box<GracefulClose>>,
 }
@@ -123,9 +123,9 @@ struct Heartbeat {
     /// When the client last got a keepalive in place of an answer to its pings.
     keepalive_at: Instant,
     /// True if anything was written since the last heartbeat.
-    written: bool,
+    wrote_messages: bool,
     /// True if the client wants no heartbeat messages.
-    is_silent: bool,
+    is_disabled: bool,
 }
 
 /// Serves the client of a session until it is gone.
@@ -157,26 +157,26 @@ pub(in crate::server) fn serve<IO: Io>(
         missed: 0,
         max_missed: MAX_MISSED * beats,
         keepalive_at: now,
-        written: false,
-        is_silent: negotiation.heartbeat == AskedHeartbeat::Off,
+        wrote_messages: false,
+        is_disabled: negotiation.heartbeat == AskedHeartbeat::Off,
     };
     debug!(resumed = feed.attached().resumed, ?dialect, "WebSocket attached to its session");
     let (hub, key) = (Arc::clone(feed.hub()), feed.key());
-    if dialect.is_patient {
+    if dialect.allows_delayed_marks {
         hub.with(|core, _| DelayedConfirmation::allow(core, key));
     }
     let protocol = SessionProtocol {
-        prompt_until: if feed.attached().resumed { now + PROMPT_AFTER_RESUME } else { now },
+        prompt_marks_until: if feed.attached().resumed { now + PROMPT_AFTER_RESUME } else { now },
         feed,
         mark_timer: MarkTimer::new(dialect.marks_within(), now),
         cork: PushCork::default(),
         dialect,
         blocked: Some(Blocked::Takeover),
-        marked: None,
-        last: None,
+        pending_mark: None,
+        last_written_id: None,
         unmarked_bytes: 0,
         heartbeat_ping: None,
-        pings: 0,
+        pings_sent: 0,
         heartbeat,
         graceful_close: None,
     };
@@ -244,15 +244,15 @@ impl SocketProtocol for SessionProtocol {
     }
 
     /// Queues the session's next batch on the socket, and returns whether more may wait. Adds a mark, which asks the
-    /// client to confirm the messages, if one is due and no earlier one is unconfirmed (`marked`). `batch.hurry` makes
-    /// the mark due sooner. Writes nothing while the connection is closing.
+    /// client to confirm the messages, if one is due and no earlier one is unconfirmed (`pending_mark`). `batch.hurry`
+    /// makes the mark due sooner. Writes nothing while the connection is closing.
     fn write(&mut self, socket: &mut Socket<impl Io>, cx: &Context<'_>) -> Result<Backlog, End> {
         if self.graceful_close.is_some() {
             return Ok(Backlog::Empty);
         }
         let topic = self.dialect.mark_topic();
-        let mut from = self.mark_timer.with_messages_from();
-        let mark = self.marked.is_none().then_some(WantedMark { from, topic });
+        let mut mark_from = self.mark_timer.earliest_piggyback_at();
+        let mark = self.pending_mark.is_none().then_some(WantedMark { from: mark_from, topic });
         let (mut batch, now) = match self.feed.poll(BUDGET, mark, cx) {
             Poll::Ready(Ok(polled)) => polled,
             Poll::Ready(Err(close)) => return self.end(socket, close).map(|()| Backlog::Empty),
@@ -263,9 +263,9 @@ impl SocketProtocol for SessionProtocol {
             let within =
                 if batch.entries.is_empty() { Duration::ZERO } else { POSTMAN_MARK_WITHIN };
             self.mark_timer.hurry(within, now);
-            from = self.mark_timer.with_messages_from();
+            mark_from = self.mark_timer.earliest_piggyback_at();
         }
-        let is_mark_due = self.marked.is_none() && now >= from;
+        let is_mark_due = self.pending_mark.is_none() && now >= mark_from;
         self.write_batch(socket, &mut batch, is_mark_due, now);
         Ok(Backlog::of(batch.more))
     }
@@ -284,8 +284,9 @@ impl SocketProtocol for SessionProtocol {
         match self.blocked.take() {
             Some(Blocked::Push(key, message)) => self.push(socket, *key, *message),
             Some(Blocked::Takeover) => {
-                let is_due = self.feed.hub().read(|core| core.is_taking_over(self.feed.session()));
-                self.blocked = is_due.then_some(Blocked::Takeover);
+                let is_taking_over =
+                    self.feed.hub().read(|core| core.is_taking_over(self.feed.session()));
+                self.blocked = is_taking_over.then_some(Blocked::Takeover);
             }
             blocked => self.blocked = blocked,
         }
@@ -382,7 +383,7 @@ impl SessionProtocol {
     /// Depending on what those pings were sent for, this completes a graceful close, reports a heartbeat to the
     /// handler, or acknowledges the messages that were written before the ping.
     fn handle_pong(&mut self, socket: &mut Socket<impl Io>, number: u64) {
-        if number > self.pings {
+        if number > self.pings_sent {
             return;
         }
         if let Some(graceful_close) =
@@ -396,7 +397,7 @@ impl SessionProtocol {
             let _ = self.feed.mailbox().try_call(Call::Heartbeat);
         }
         if !self.dialect.is_postman()
-            && let Some((mark, ping)) = self.marked
+            && let Some((mark, ping)) = self.pending_mark
             && ping <= number
         {
             self.acknowledge(mark);
@@ -410,7 +411,7 @@ impl SessionProtocol {
         }
         self.heartbeat.keepalive_at = now;
         if socket.has_room() {
-            let has_heartbeats = self.dialect.has_heartbeats() && !self.heartbeat.is_silent;
+            let has_heartbeats = self.dialect.has_heartbeats() && !self.heartbeat.is_disabled;
             socket.push(if has_heartbeats { self.dialect.heartbeat() } else { frame::pong(&[]) });
         }
     }
@@ -424,15 +425,15 @@ impl SessionProtocol {
 
     /// Sends a ping, and returns its number.
     fn ping(&mut self, socket: &mut Socket<impl Io>) -> u64 {
-        self.pings += 1;
-        socket.push(frame::ping(self.pings));
-        self.pings
+        self.pings_sent += 1;
+        socket.push(frame::ping(self.pings_sent));
+        self.pings_sent
     }
 
     /// Decodes a message of the client, and handles it as a handler call, a confirmation or a push.
     ///
-    /// `Had` names the last message that the client has received. A push that one of the client's earlier sessions
-    /// (`was`) has accepted is only acknowledged. Fails if the message is invalid in the client's protocol.
+    /// `LastReceived` names the last message that the client has received. A push that one of the client's earlier
+    /// sessions has accepted is only acknowledged. Fails if the message is invalid in the client's protocol.
     fn handle_message(
         &mut self,
         socket: &mut Socket<impl Io>,
@@ -445,8 +446,8 @@ impl SessionProtocol {
             }
             Decoded::Heartbeat => self.call_handler(Call::Heartbeat),
             Decoded::Confirmed(mark) => self.acknowledge(mark),
-            Decoded::Had(id) if self.last == Some(id) => self.acknowledge_all(),
-            Decoded::Had(_) => {}
+            Decoded::LastReceived(id) if self.last_written_id == Some(id) => self.acknowledge_all(),
+            Decoded::LastReceived(_) => {}
             Decoded::Push(key, _, was) if was.iter().any(|&id| self.feed.had_push(id, &key)) => {
                 socket.push(self.dialect.had(key));
             }
@@ -478,15 +479,16 @@ impl SessionProtocol {
 
     /// Acknowledges what the client was asked to confirm. Any other mark has no effect.
     fn acknowledge(&mut self, confirmed: Mark) {
-        if let Some((mark, _)) = self.marked.take_if(|(mark, _)| *mark == confirmed) {
+        if let Some((mark, _)) = self.pending_mark.take_if(|(mark, _)| *mark == confirmed) {
             trace!(number = mark.get(), "client acknowledged the messages up to a mark");
             self.feed.acknowledge(mark);
         }
     }
 
-    /// Acknowledges everything that was written: up to the pending request to confirm (`marked`), and all after it.
+    /// Acknowledges everything that was written: up to the pending request to confirm (`pending_mark`), and all after
+    /// it.
     fn acknowledge_all(&mut self) {
-        if let Some((mark, _)) = self.marked.take() {
+        if let Some((mark, _)) = self.pending_mark.take() {
             self.feed.acknowledge(mark);
         }
         if let Some((mark, _)) = self.feed.mark(None) {
@@ -496,7 +498,8 @@ impl SessionProtocol {
     }
 
     /// Queues the acknowledgements and messages of a batch, and a mark (a request to confirm them) if one is due. A
-    /// client that allows delayed marks (`is_patient`) gets one soon after many bytes, or shortly after it has resumed.
+    /// client that allows delayed marks (`allows_delayed_marks`) gets one soon after many bytes, or shortly after it
+    /// has resumed.
     fn write_batch(
         &mut self,
         socket: &mut Socket<impl Io>,
@@ -514,11 +517,12 @@ impl SessionProtocol {
         let mut mark = batch.mark.take();
         if !batch.entries.is_empty() || !batch.gaps.is_empty() {
             trace!(messages = batch.entries.len(), "writing a batch of messages to the WebSocket");
-            self.heartbeat.written = true;
-            self.last = batch.entries.last().map(|entry| entry.id());
+            self.heartbeat.wrote_messages = true;
+            self.last_written_id = batch.entries.last().map(|entry| entry.id());
             self.mark_timer.handle_messages(now);
-            let is_prompt = self.unmarked_bytes > MAX_UNMARKED_BYTES || now < self.prompt_until;
-            if self.dialect.is_patient && is_prompt {
+            let is_prompt =
+                self.unmarked_bytes > MAX_UNMARKED_BYTES || now < self.prompt_marks_until;
+            if self.dialect.allows_delayed_marks && is_prompt {
                 self.mark_timer.hurry(POSTMAN_MARK_WITHIN, now);
             }
             // With delivery filters, a batch has no mark, because messages are withheld after it is read. So
@@ -544,12 +548,12 @@ impl SessionProtocol {
         } else {
             socket.push(self.dialect.mark(mark, position.as_ref()));
         }
-        self.marked = Some((mark, self.pings));
+        self.pending_mark = Some((mark, self.pings_sent));
     }
 
     /// Returns the deadline for a standalone mark. Only one mark may be unacknowledged at a time.
     fn mark_due(&self) -> Option<Instant> {
-        self.mark_timer.due().filter(|_| self.marked.is_none())
+        self.mark_timer.due().filter(|_| self.pending_mark.is_none())
     }
 
     /// Sends a heartbeat, or returns the close reason if the client has missed too many.
@@ -565,8 +569,8 @@ impl SessionProtocol {
             return Some(Close::new(CloseCode::GoingAway, "the client sent nothing for too long"));
         }
         // A page sees no pings. Its silence must not last longer than one interval, also after a message.
-        let is_due = !std::mem::take(&mut heartbeat.written) || self.dialect.is_postman();
-        if self.dialect.has_heartbeats() && is_due && !heartbeat.is_silent {
+        let is_due = !std::mem::take(&mut heartbeat.wrote_messages) || self.dialect.is_postman();
+        if self.dialect.has_heartbeats() && is_due && !heartbeat.is_disabled {
             socket.push(self.dialect.heartbeat());
         }
         self.heartbeat_ping = Some(self.ping(socket));
