@@ -213,11 +213,12 @@ impl Core {
         self.check_not_leaving()?;
         check_message(&message, &to)?;
         self.make_room_for(topic, now)?;
-        let effect = cause.as_ref().and_then(|cause| self.replica.effect(topic, cause, now));
+        let earlier_message_id =
+            cause.as_ref().and_then(|cause| self.replica.effect(topic, cause, now));
         // During a restore, an earlier message that only the snapshot contains does not count as a duplicate
         // yet.
         let is_known = |id: &MessageId| self.replica.known().covers(*id);
-        if let Some(id) = effect.filter(|id| self.restoring.is_none() || is_known(id)) {
+        if let Some(id) = earlier_message_id.filter(|id| self.restoring.is_none() || is_known(id)) {
             // Every node must apply the handler's next operations, and `Handled`, after this message.
             if !self.replica.is_retired(id.origin) {
                 self.follow_journal(id.origin, id.seq.next(), now);
@@ -423,11 +424,11 @@ impl Core {
         }
         let encoded = Encoded::op(id, &op);
         self.flight_recorder.set_now(now);
-        self.note_op(self.id, &op, now);
+        self.record_session_effects(self.id, &op, now);
         self.disk.record_time(PRECISION, &self.calendar, now);
         self.disk.record(&encoded);
-        let copies = self.limits.durability.peers();
-        self.peers.announce(id, &op, encoded.len(), copies, &self.replica, now);
+        let required_copies = self.limits.durability.peers();
+        self.peers.announce(id, &op, encoded.len(), required_copies, &self.replica, now);
         self.peers.tails.push(id, encoded, &self.limits, now);
         let applied = self.replica.apply(id, op, now);
         debug_assert!(applied, "a node's own operation is always the next one");
@@ -452,7 +453,7 @@ impl Core {
                         self.index_session(session, topic);
                     }
                     if lost == Some(self.id) {
-                        self.note_claimed(session);
+                        self.record_claim_lost(session);
                         Takeover::of(self, session).handle_lost_claim(now);
                     }
                 }
@@ -460,7 +461,7 @@ impl Core {
                     let (id, claim) = (session.id, session.claim);
                     self.handle_closed(session, owner, reason, topics);
                     if claim.node == self.id {
-                        SessionEnd::of(self, id).confirm_close(now);
+                        SessionEnd::of(self, id).repeat_foreign_close(now);
                     }
                 }
                 Change::AttributesChanged(session) => SessionEnd::of(self, session).check(now),
@@ -481,8 +482,8 @@ impl Core {
                 Change::RunEnded(session) => PushScheduler::of(self, session).advance(now),
                 Change::RecordSet(name) => self.handle_record(&name, now),
                 Change::Resumed(topic) => self.handle_resumed(&topic, now),
-                Change::RetiredElsewhere => self.retire_dead(now),
-                Change::TopicClosed => self.leave_closed(now),
+                Change::RetiredElsewhere => self.retire_dead_nodes(now),
+                Change::TopicClosed => self.leave_closed_topics(now),
                 Change::Withdrawn { topic, id } => {
                     self.watches.handle_withdrawn(id, &mut self.replica);
                     self.attachments.recall_all(topic); // A live topic still has the old recipients.
@@ -494,7 +495,7 @@ impl Core {
                         self.queues.push(CoreEvent::Held { session, topic });
                     }
                     self.watches.handle_session(session, &mut self.replica);
-                    self.report_session(session, topic);
+                    self.schedule_session_report(session, topic);
                 }
             }
         }
@@ -515,7 +516,7 @@ impl Core {
         for topic in topics {
             self.index_session(session.id, topic);
         }
-        self.note_closed(&session, reason);
+        self.record_session_closed(&session, reason);
         management::report_dismissal(self, &session, reason);
         self.end_attachment(session.id, Ended::Closed(reason));
         self.deadlines.clear(&session.id);
@@ -549,8 +550,9 @@ impl Core {
         } else if name.starts_with(SUBSCRIPTION) {
             self.handle_reader_record(name, now);
         } else if name.starts_with(DISMISSAL) {
-            let missed = Dismissal::of_record(name).zip(self.replica.records().since(name));
-            if let Some((dismissal, at)) = missed {
+            let recorded_dismissal =
+                Dismissal::of_record(name).zip(self.replica.records().since(name));
+            if let Some((dismissal, at)) = recorded_dismissal {
                 self.queues.push(CoreEvent::DismissedBefore { dismissal, at, attachment: None });
             }
         }

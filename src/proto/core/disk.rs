@@ -64,7 +64,7 @@ impl Core {
         self.replica.keys.finish_loading(self.disk.uptime.downtime());
         let replay = self.disk.uptime.finish_loading(now);
         ages::add(self, now, |id| replay.age_of(id), now);
-        self.retire_dead(now); // A node in a crash loop does not live until its first sweep.
+        self.retire_dead_nodes(now); // A node in a crash loop does not live until its first sweep.
         if *self.replica.known() != Position::new() {
             self.sync.wait_for(Awaited::Peers, now);
         }
@@ -168,16 +168,16 @@ impl Core {
         let members = self.replica.topics().get(key).members.keys();
         let members: Vec<_> = members.copied().collect();
         for session in members {
-            let named = report.behind.iter().find(|(behind, _)| *behind == session);
-            let position = named.map_or(&report.common, |(_, position)| position);
+            let lagging_entry = report.behind.iter().find(|(behind, _)| *behind == session);
+            let position = lagging_entry.map_or(&report.common, |(_, position)| position);
             self.replica.acknowledge(session, key, position);
         }
         // Replay does not repeat the earlier node's trimming. So trim the messages that all sessions have,
         // before a limit drops those that some session may still lack.
         if self.replica.topics().get(key).log.is_crowded() {
             let settled = self.subscriptions.had_by_all(key, &self.replica);
-            let all = self.replica.applied().clone();
-            self.replica.topics_mut().trim(key, settled.as_ref(), &all, now);
+            let applied = self.replica.applied().clone();
+            self.replica.topics_mut().trim(key, settled.as_ref(), &applied, now);
         }
         true
     }

@@ -44,7 +44,7 @@ impl Core {
         let (key, position) = self.subscribe(topics, start);
         self.subscriptions.make_exclusive(key);
         self.exclusives.insert(key, &name);
-        self.hand_over_ended(now);
+        self.release_ended_leases(now);
         self.check_exclusive(&name, now);
         self.sweeps.soon(now);
         (key, position)
@@ -68,13 +68,13 @@ impl Core {
         now: Instant,
     ) -> Result<bool, Refused> {
         self.check_not_leaving()?;
-        self.hand_over_ended(now);
+        self.release_ended_leases(now);
         let name = DurableReaders::record_in(self.replica.records(), topics, name);
-        let is_there = self.replica.records().get(&name).is_some();
-        if is_there {
+        let record_exists = self.replica.records().get(&name).is_some();
+        if record_exists {
             self.set_record(&name, None, now);
         }
-        Ok(is_there)
+        Ok(record_exists)
     }
 
     /// Notes that this new node expects peers. Its exclusive subscriptions wait a moment for those.
@@ -108,7 +108,7 @@ impl Core {
 
     /// Decides which of this node's exclusive subscriptions read, and reports their positions to peers.
     pub(super) fn check_exclusives(&mut self, now: Instant) {
-        self.hand_over_ended(now);
+        self.release_ended_leases(now);
         for name in self.exclusives.names() {
             self.check_exclusive(&name, now);
         }
@@ -139,13 +139,13 @@ impl Core {
     /// Writes the final positions of ended exclusive subscriptions to their replicated records, and releases their
     /// leases, so that another reader can continue there. Leaves a record alone if another node wrote it last. Does
     /// nothing during a restore.
-    fn hand_over_ended(&mut self, now: Instant) {
+    fn release_ended_leases(&mut self, now: Instant) {
         if self.restoring.is_none() {
             for (name, handled) in self.exclusives.take_ended() {
                 if ReaderRecord::read(&name, &self.replica)
                     .is_some_and(|(record, _)| record.by.origin == self.id)
                 {
-                    self.set_handled(&name, handled, false, now);
+                    self.write_reader_position(&name, handled, false, now);
                 }
             }
         }
@@ -153,19 +153,19 @@ impl Core {
 
     /// Decides whether the subscription `key` waits, requests the lease `name`, begins to read or keeps reading.
     ///
-    /// The lease is the right to be the only reader. `known` is its replicated record, if there is one.
+    /// The lease is the right to be the only reader. `lease_record` is its replicated record, if there is one.
     fn choose_reader(&mut self, key: SubscriptionKey, name: &Arc<str>, now: Instant) {
-        let known = ReaderRecord::read(name, &self.replica);
+        let lease_record = ReaderRecord::read(name, &self.replica);
         let (holder, node_rank) = (
-            self.exclusives.holder(known.as_ref(), &self.replica, &self.peers, now),
+            self.exclusives.holder(lease_record.as_ref(), &self.replica, &self.peers, now),
             self.peers.liveness.rank(name),
         );
         let Some(lease) = self.exclusives.lease(key) else { return };
         let is_answered = lease
-            .requested_by()
+            .pending_request_id()
             .is_some_and(|id| self.peers.have_answered(id, self.replica.applied()));
         let action = lease.decide(holder, node_rank, is_answered, now);
-        if lease.requested_by().is_some() {
+        if lease.pending_request_id().is_some() {
             self.exclusives.unanswered.insert(Arc::clone(name));
         }
         let may_request = !self.leaving && may_use_lease(self, now);
@@ -175,14 +175,16 @@ impl Core {
         {
             self.subscriptions.wait(key);
         }
-        match (action, known) {
-            (LeaseAction::Request, known) if may_request => {
-                self.request_lease(key, name, known.map(|(_, value)| value), now)
+        match (action, lease_record) {
+            (LeaseAction::Request, lease_record) if may_request => {
+                self.request_lease(key, name, lease_record.map(|(_, value)| value), now)
             }
             (LeaseAction::Begin, Some((_, value))) => {
                 self.subscriptions.resume(key, value.furthest(), &self.replica)
             }
-            (LeaseAction::Continue, Some(known)) => self.renew_lease(key, name, known, now),
+            (LeaseAction::Continue, Some(lease_record)) => {
+                self.renew_lease(key, name, lease_record, now)
+            }
             (LeaseAction::Wait, None)
                 if holder == LeaseHolder::Nobody
                     && may_request
@@ -191,14 +193,14 @@ impl Core {
                 // Record this subscription's start position, so that the first reader, on any node, does not begin
                 // after it.
                 if let Some(start) = self.subscriptions.handled(key).cloned() {
-                    self.set_handled(name, start, false, now);
+                    self.write_reader_position(name, start, false, now);
                 }
             }
             _ => {}
         }
     }
 
-    /// Requests the lease by setting its record. Reading will continue at the position in the `known` record, or else
+    /// Requests the lease by setting its record. Reading will continue at the position in `current_record`, or else
     /// at the subscription's own position.
     ///
     /// The record `name` is replicated. If several nodes set it, the one with the highest `number` wins, so a request
@@ -207,18 +209,21 @@ impl Core {
         &mut self,
         key: SubscriptionKey,
         name: &Arc<str>,
-        known: Option<ReaderRecord>,
+        current_record: Option<ReaderRecord>,
         now: Instant,
     ) {
-        if known.is_none() && !self.try_make_room_for_reader(now) {
+        if current_record.is_none() && !self.try_make_room_for_reader(now) {
             return;
         }
-        let highest = known.as_ref().map_or(0, |known| known.epoch);
-        let handled = known.as_ref().map(ReaderRecord::furthest);
+        let previous_epoch = current_record.as_ref().map_or(0, |record| record.epoch);
+        let handled = current_record.as_ref().map(ReaderRecord::furthest);
         let handled =
             handled.or_else(|| self.subscriptions.handled(key).cloned()).unwrap_or_default();
-        let rank =
-            LeaseRank::new(self.replica.records().next_number(), highest, self.calendar.at(now));
+        let rank = LeaseRank::new(
+            self.replica.records().next_number(),
+            previous_epoch,
+            self.calendar.at(now),
+        );
         let id = MessageId::new(self.id, self.replica.applied().get(self.id));
         if let Some(lease) = self.exclusives.lease(key) {
             lease.handle_request(id, rank, now);
@@ -240,9 +245,9 @@ impl Core {
         if self.subscriptions.durable.records().len() < DurableReaders::MAX {
             return true;
         }
-        let unread =
+        let without_reader =
             Exclusives::list(&self.replica, &self.peers, "").filter(|reader| reader.node.is_none());
-        let oldest = unread
+        let oldest = without_reader
             .min_by_key(|reader| reader.since)
             .map(|reader| format!("{SUBSCRIPTION}{}", reader.key));
         oldest.map(|name| self.set_record(&name.into(), None, now)).is_some()
@@ -265,7 +270,7 @@ impl Core {
         if self.leaving && self.subscriptions.is_waiting(key) {
             *lease = Lease::default();
             self.subscriptions.wait(key);
-            return self.set_handled(name, handled, false, now);
+            return self.write_reader_position(name, handled, false, now);
         }
         let Some(rank) = lease.held() else { return };
         let may_be_outranked = lease.is_outdated() || recorded.epoch > rank.epoch(self.id);
@@ -277,7 +282,7 @@ impl Core {
         let may_request = !self.leaving && may_use_lease(self, now);
         if handled.merge(&recorded.ahead) {
             self.subscriptions.skip_to(key, handled.clone(), &self.replica);
-            self.set_handled(name, handled, true, now);
+            self.write_reader_position(name, handled, true, now);
         } else if may_be_outranked && has_won && may_request {
             self.request_lease(key, name, Some(ReaderRecord { handled, ..recorded }), now);
         } else if is_requested_alone && has_won {
@@ -285,12 +290,18 @@ impl Core {
             let value = Some(ReaderRecord { handled, ..recorded }.encode());
             self.commit(Op::RecordSet { name: Arc::clone(name), number, value }, now);
         } else if is_final_report || now.saturating_duration_since(record.since) >= interval {
-            self.set_handled(name, handled, true, now);
+            self.write_reader_position(name, handled, true, now);
         }
     }
 
     /// Updates the replicated record with the handled position, and whether this node keeps reading.
-    fn set_handled(&mut self, name: &Arc<str>, handled: Position, is_taken: bool, now: Instant) {
+    fn write_reader_position(
+        &mut self,
+        name: &Arc<str>,
+        handled: Position,
+        is_taken: bool,
+        now: Instant,
+    ) {
         let value = ReaderRecord { handled, is_taken, ..ReaderRecord::default() };
         self.update_record(name, Some(value.encode()), now);
     }

@@ -52,9 +52,9 @@ impl Core {
         path: &str,
         holder: &Holder,
     ) -> bool {
-        let is_there = |session| self.replica.session_of(session, path, holder).is_some();
+        let is_resumable = |session| self.replica.session_of(session, path, holder).is_some();
         !Threshold::Sessions.is_crossed_if(self.replica.session_count() >= self.limits.sessions)
-            || asked.is_some_and(is_there)
+            || asked.is_some_and(is_resumable)
     }
 
     /// Closes the session whose client has been away for the longest, if any client is away.

@@ -93,9 +93,9 @@ impl Core {
         }
         self.queues.note_news();
         // A node that this one has never met has stored nothing for it, so nothing waits for its return.
-        let is_missed = may_return && self.peers.liveness.is_live(node);
+        let is_return_awaited = may_return && self.peers.liveness.is_live(node);
         self.replica.set_alive(node, node == self.id);
-        if is_missed {
+        if is_return_awaited {
             self.peers.liveness.silent.insert(node);
             self.sync.minority.handle_lost(node, &self.limits, now);
             self.orphans.doubt(node, self.limits.at_once.get(), now);
@@ -109,7 +109,7 @@ impl Core {
             self.peers.confirm_now();
             self.peers.pull_missing(&self.replica, now);
             self.watches.handle_nodes(&self.peers);
-            self.handle_live_peers_changed(is_missed, now);
+            self.handle_live_peers_changed(is_return_awaited, now);
             PushScheduler::advance_due(self, now);
             self.check_exclusives(now);
             self.sweeps.soon(now);
@@ -250,7 +250,8 @@ impl Core {
         match lane {
             Lane::Control => peer_state.control.drain(..).collect(),
             Lane::Progress => {
-                if self.pushes.confirmations.take_overdue(now) && self.pushes.has_unstored() {
+                if self.pushes.confirmations.take_overdue(now) && self.pushes.has_unstored_pushes()
+                {
                     self.peers.await_copies(self.limits.durability.peers(), self.replica.applied());
                 }
                 self.peers.send_due_batch(peer, now);
@@ -316,7 +317,7 @@ impl Core {
         if self.try_apply(id, op, encoded, now) {
             self.apply_deferred_ops(now);
             self.peers.schedule_confirmation(id.origin, may_wait);
-            self.handle_progress_made(origin, now);
+            self.handle_operations_applied(origin, now);
         } else if id.seq > self.replica.applied().get(id.origin) {
             self.sweeps.soon(now); // Something before it is missing; the sweep asks for it.
         }
@@ -327,7 +328,7 @@ impl Core {
         let before = self.replica.applied().clone();
         self.apply_deferred_ops(now);
         if *self.replica.applied() != before {
-            self.handle_progress_made(None, now);
+            self.handle_operations_applied(None, now);
         }
     }
 
@@ -339,11 +340,11 @@ impl Core {
         let mut has_progressed = self.dependencies.has_any_deferred();
         while std::mem::take(&mut has_progressed) {
             for origin in self.dependencies.origins() {
-                let mut waiting = self.dependencies.take(origin);
-                while let Some((id, mut op, mut encoded, since)) =
-                    waiting.pop_front_if(|(id, op, ..)| !self.must_wait(*id, op, now))
+                let mut deferred_ops = self.dependencies.take(origin);
+                while let Some((id, mut op, mut encoded, deferred_at)) =
+                    deferred_ops.pop_front_if(|(id, op, ..)| !self.must_wait(*id, op, now))
                 {
-                    let waited = now.saturating_duration_since(since);
+                    let waited = now.saturating_duration_since(deferred_at);
                     if let Op::Published { message, .. } = &mut op
                         && waited > PRECISION
                     {
@@ -352,7 +353,7 @@ impl Core {
                     }
                     has_progressed |= self.try_apply(id, op, encoded, now);
                 }
-                self.dependencies.put_back(origin, waiting);
+                self.dependencies.put_back(origin, deferred_ops);
             }
         }
     }
@@ -381,7 +382,7 @@ impl Core {
         if is_next {
             self.flight_recorder.set_now(now);
             self.take_final_messages(&op);
-            self.note_op(id.origin, &op, now);
+            self.record_session_effects(id.origin, &op, now);
             if let Op::SessionClaimed(claimed) = &op
                 && let Some(attachment) = self.attachments.of_mut(claimed.session.id)
             {
@@ -413,11 +414,11 @@ impl Core {
     /// suspended operations, held reports and waiting pushes. `origin` is the node that made all of the operations, and
     /// peers then get one cumulative confirmation soon. `None` means that the operations had been held up, so they are
     /// confirmed at once.
-    pub(super) fn handle_progress_made(&mut self, origin: Option<NodeId>, now: Instant) {
+    pub(super) fn handle_operations_applied(&mut self, origin: Option<NodeId>, now: Instant) {
         self.peers.confirm(origin.is_none(), now);
         self.dependencies.check_doubts(&mut self.replica, now);
         self.handle_changes(now);
-        self.release_reports(origin, now);
+        self.apply_unblocked_reports(origin, now);
         self.waits.handle_applied(&self.replica, now);
         PushScheduler::advance_due(self, now);
     }

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use super::{
     AttachmentKey, Core, CoreEvent, Ended, Memberships, Refused, SessionEnd,
-    reading::final_messages::unconfirmed_news,
+    reading::final_messages::unconfirmed_notices,
 };
 use crate::{
     id::{MessageId, NodeId, SessionId, TopicName},
@@ -56,11 +56,11 @@ impl Core {
         if closures.are_closed(topic) == is_closed {
             return Ok(());
         }
-        let before = closures.get(topic);
-        if before.is_none() && !closures.have_room() {
+        let previous_closure = closures.get(topic);
+        if previous_closure.is_none() && !closures.have_room() {
             return Err(Refused::TooManyClosed);
         }
-        let turn = before.map_or(0, |closure| closure.turn.saturating_add(1));
+        let turn = previous_closure.map_or(0, |closure| closure.turn.saturating_add(1));
         self.commit(Op::TopicClosure { topic: topic.clone(), turn, is_closed }, now);
         Ok(())
     }
@@ -114,10 +114,10 @@ impl Core {
             self.follow_journal(by, self.replica.applied().get(by), now);
         }
         let mut attachments = Vec::new();
-        let mut ending = Vec::new();
+        let mut sessions_to_end = Vec::new();
         for (session, consequence) in dismissal.consequences(&self.replica) {
             if matches!(consequence, Consequence::Ends) {
-                let (close, news) = (dismissal.close.clone(), unconfirmed_news(self, session));
+                let (close, news) = (dismissal.close.clone(), unconfirmed_notices(self, session));
                 self.queues.push(CoreEvent::Dismissing { session, close, news });
             }
             if by != self.id && self.replica.owner(session) != Some(self.id) {
@@ -126,7 +126,7 @@ impl Core {
             match consequence {
                 Consequence::Ends => {
                     attachments.extend(self.attachment_of(session));
-                    ending.push(session);
+                    sessions_to_end.push(session);
                 }
                 // This fails only if the node is leaving. The deciding node has then done it.
                 Consequence::Leaves(topic) => {
@@ -136,7 +136,7 @@ impl Core {
         }
         // Before the closes, which would end the attachments with a general reason.
         self.queues.push(CoreEvent::Dismissed { dismissal, attachments });
-        for session in ending {
+        for session in sessions_to_end {
             SessionEnd::of(self, session).begin(now);
         }
     }
@@ -145,10 +145,12 @@ impl Core {
     /// is the client of its session. If a transport disconnects gracefully, it is only notified, and ends the
     /// connection itself.
     pub(super) fn handle_resumed(&mut self, topic: &TopicName, now: Instant) {
-        let open = self.replica.topics().by_name(topic);
+        let open_topic = self.replica.topics().by_name(topic);
         let sessions: Vec<_> = match topic.private_session() {
             Some(session) => vec![session],
-            None => open.into_iter().flat_map(|topic| topic.members.keys().copied()).collect(),
+            None => {
+                open_topic.into_iter().flat_map(|topic| topic.members.keys().copied()).collect()
+            }
         };
         for session in sessions {
             let Some(key) = self.attachment_of(session) else { continue };
@@ -170,7 +172,7 @@ impl Core {
     }
 
     /// Makes the sessions of this node leave all closed topics.
-    pub(super) fn leave_closed(&mut self, now: Instant) {
+    pub(super) fn leave_closed_topics(&mut self, now: Instant) {
         let topics = self.replica.topics();
         let closed = self.replica.closures().closed().filter_map(|name| topics.find(name));
         let closed: Vec<_> = closed.collect();
@@ -182,13 +184,13 @@ impl Core {
     /// Makes the sessions of this node leave a topic.
     fn remove_own_members(&mut self, topic: TopicKey, now: Instant) {
         let topic = self.replica.topics().get(topic);
-        let staying = topic.members.iter().filter(|(_, member)| member.until.is_none());
+        let current_members = topic.members.iter().filter(|(_, member)| member.until.is_none());
         let is_own = |id: &SessionId| {
             self.replica.session(*id).is_some_and(|session| session.claim.node == self.id)
         };
-        let own: Vec<_> = staying.map(|(&id, _)| id).filter(is_own).collect();
+        let own_sessions: Vec<_> = current_members.map(|(&id, _)| id).filter(is_own).collect();
         let name = topic.name.clone();
-        for session in own {
+        for session in own_sessions {
             let until = self.replica.applied().clone();
             let mut memberships = Memberships::of(self, session);
             // A session that has ended meanwhile has nothing to leave.
@@ -217,7 +219,8 @@ pub(super) fn reconnect_all(core: &mut Core, now: Instant) {
 pub(super) fn report_dismissal(core: &mut Core, session: &SessionRecord, reason: CloseReason) {
     let attachment = core.attachment_of(session.id);
     if attachment.is_some()
-        && let Some((dismissal, at)) = Dismissal::latest_of(session, reason, core.replica.records())
+        && let Some((dismissal, at)) =
+            Dismissal::latest_that_ended(session, reason, core.replica.records())
     {
         core.queues.push(CoreEvent::DismissedBefore { dismissal, at, attachment });
     }

@@ -22,13 +22,13 @@ impl Core {
         }
         update_ledger_freshness(self, now);
         let Some(awaited) = self.sync.awaited() else { return };
-        let is_over = match awaited {
-            Awaited::Answers(asked) => have_answered(self, asked),
+        let is_wait_over = match awaited {
+            Awaited::Answers(probe_id) => have_answered(self, probe_id),
             Awaited::Peers => !self.peers.liveness.is_alone() && self.is_caught_up(),
         };
-        if self.sync.poll_caught_up(is_over && self.restoring.is_none(), now) {
-            let has_asked = matches!(awaited, Awaited::Answers(_));
-            if has_asked && self.peers.iter().all(|(_, peer)| !peer.linked) {
+        if self.sync.poll_caught_up(is_wait_over && self.restoring.is_none(), now) {
+            let was_paused = matches!(awaited, Awaited::Answers(_));
+            if was_paused && self.peers.iter().all(|(_, peer)| !peer.linked) {
                 self.exclusives.mark_outdated();
             }
             recheck_subscriptions(self, now);
@@ -72,8 +72,8 @@ fn handle_pause(core: &mut Core, pause: Duration, now: Instant) {
     core.deadlines.postpone_all(pause);
     core.waits.handle_pause(pause, now);
     core.replica.note_pause();
-    let asked = ask_peers(core, now);
-    core.sync.wait_for(Awaited::Answers(asked), now);
+    let probe_id = ask_peers(core, now);
+    core.sync.wait_for(Awaited::Answers(probe_id), now);
     recheck_subscriptions(core, now);
 }
 
@@ -85,7 +85,7 @@ fn recheck_subscriptions(core: &mut Core, now: Instant) {
 /// Advances the startup of this node, and returns its stage. The driver calls this until the startup is done.
 #[cfg(feature = "node")]
 pub(crate) fn advance_startup(core: &mut Core, search: Search, now: Instant) -> Stage {
-    let known = StartupFacts {
+    let facts = StartupFacts {
         applied: core.replica.known().clone(),
         peers: linked_peers(core),
         heard_of: core.heard_of(),
@@ -93,7 +93,7 @@ pub(crate) fn advance_startup(core: &mut Core, search: Search, now: Instant) -> 
         search,
     };
     let was_waiting = core.sync.is_waiting();
-    let stage = core.sync.startup.advance(&known, now);
+    let stage = core.sync.startup.advance(&facts, now);
     if core.sync.is_waiting() != was_waiting {
         recheck_subscriptions(core, now);
     }
@@ -152,10 +152,10 @@ pub(crate) fn record_departure(core: &mut Core, node: crate::id::NodeId) {
 /// still count as having their copies. Messages of retired nodes (`is_past`) are left out.
 #[cfg(feature = "node")]
 pub(crate) fn unreplicated_count(core: &Core) -> usize {
-    let is_unshared = |id| !core.peers.iter().any(|(_, peer)| peer.have.covers(id));
+    let is_unreplicated = |id| !core.peers.iter().any(|(_, peer)| peer.have.covers(id));
     let entries = core.replica.topics().iter().flat_map(|(_, topic)| topic.log.iter());
     let messages = entries.filter(|entry| !entry.is_past).map(|entry| entry.id);
-    let inboxes = core.replica.shared().values().map(|known| &known.inbox);
+    let inboxes = core.replica.shared().values().map(|session| &session.inbox);
     let pushes = inboxes.flat_map(|inbox| inbox.open()).map(|push| push.id);
-    messages.chain(pushes).filter(|&id| is_unshared(id)).count()
+    messages.chain(pushes).filter(|&id| is_unreplicated(id)).count()
 }

@@ -68,14 +68,14 @@ impl Core {
     ) -> Result<(), Refused> {
         self.check_not_leaving()?;
         let record = self.replica.session(session).ok_or(Refused::NoSession)?;
-        let known = self.replica.attributes(session).ok_or(Refused::NoSession)?;
+        let current = self.replica.attributes(session).ok_or(Refused::NoSession)?;
         // The same value is news if another session of the user has set a different one since.
         let user = record.holder.principal.iter();
-        let is_changed = known.get(name).map(|known| &**known) != value
+        let is_changed = current.get(name).map(|json| &**json) != value
             || user
                 .flat_map(|user| self.replica.people().sessions_of(user))
                 .filter_map(|other| self.replica.attributes(other))
-                .any(|other| known.is_overridden(name, other));
+                .any(|other| current.is_overridden(name, other));
         if is_changed {
             let name = name.into();
             let value = value.map(Into::into);

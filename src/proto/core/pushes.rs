@@ -80,8 +80,8 @@ impl Core {
             self.ask_to_reconnect(attachment, now);
             return Push::Later;
         }
-        let is_known = inbox.has(key, now);
-        if !is_known {
+        let is_duplicate = inbox.has(key, now);
+        if !is_duplicate {
             // While peers lag behind, each client has one open push. Its handler may wait for an answer.
             let is_throttled = !inbox.is_idle() && key.answered().is_none() && self.is_ahead(now);
             // The client sends this push again in its next session.
@@ -103,14 +103,14 @@ impl Core {
             self.follow_acceptance(session, key, now);
         }
         let next = self.replica.applied().get(self.id);
-        let recorded = is_known.then(|| self.disk.recorded());
+        let recorded = is_duplicate.then(|| self.disk.recorded());
         let key = key.clone();
         self.pushes.add(UnacknowledgedPush { next, recorded, attachment, post, key });
         let mut previous_push_at = None;
         if let Some(attached) = self.attachments.get_mut(attachment) {
             attached.unstored += 1;
             previous_push_at =
-                attached.pushed_at.replace(now).filter(|_| post.is_none() && !is_known);
+                attached.pushed_at.replace(now).filter(|_| post.is_none() && !is_duplicate);
         }
         if self.pushes.confirmations.must_request(previous_push_at, now) {
             self.peers.await_copies(self.limits.durability.peers(), self.replica.applied());
@@ -204,10 +204,10 @@ impl Core {
 
     /// Wakes the clients that were throttled because peers lagged, once the peers have caught up. A handler may wait
     /// for such a client.
-    pub(super) fn wake_throttled(&mut self, now: Instant) {
+    pub(super) fn wake_throttled_clients(&mut self, now: Instant) {
         if !self.is_ahead(now) {
             let has_room = |session| self.replica.inbox(session).is_none_or(Inbox::has_room);
-            self.pushes.wake_with_room(has_room, &mut self.attachments);
+            self.pushes.wake_clients_with_room(has_room, &mut self.attachments);
         }
     }
 
@@ -235,7 +235,7 @@ impl Core {
     /// If strict durability needs more peers than there are, no waiting push is acknowledged. Their clients are asked
     /// to reconnect instead.
     pub(super) fn acknowledge_pushes(&mut self, now: Instant) {
-        if !self.pushes.has_unstored() {
+        if !self.pushes.has_unstored_pushes() {
             return;
         }
         if self.lacks_peers() {
@@ -246,9 +246,11 @@ impl Core {
                 self.ask_to_reconnect(attachment, now);
             }
         }
-        let (own, durability) = (self.replica.applied().get(self.id), self.limits.durability);
-        let stored = self.pushes.durable_until(own, durability, &self.peers, &self.disk, now);
-        while let Some(push) = self.pushes.pop_stored(stored, durability, &self.disk) {
+        let (journal_end, durability) =
+            (self.replica.applied().get(self.id), self.limits.durability);
+        let durable_until =
+            self.pushes.durable_until(journal_end, durability, &self.peers, &self.disk, now);
+        while let Some(push) = self.pushes.pop_stored(durable_until, durability, &self.disk) {
             self.acknowledge_push(push);
         }
     }

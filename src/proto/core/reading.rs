@@ -48,7 +48,7 @@ impl Core {
             }
             let topic = |topic| self.replica.topics().get(topic);
             let awaits_position = !attachment.has_offset
-                && self.waits.fence(attachment.session).is_some_and(|fence| fence.holds_reading);
+                && self.waits.fence(attachment.session).is_some_and(|fence| fence.blocks_delivery);
             if is_slow || awaits_position && !attachment.has_told() {
                 attachment.waiting = true;
                 return;
@@ -58,9 +58,9 @@ impl Core {
             attachment.waiting = !batch.more;
             let session = attachment.session;
             let skipped = attachment.skip();
-            let given = batch.entries.iter().map(|entry| entry.id());
+            let delivered_ids = batch.entries.iter().map(|entry| entry.id());
             let mark = (key.number(), attachment.last_mark().get());
-            self.flight_recorder.give(session, mark, given);
+            self.flight_recorder.give(session, mark, delivered_ids);
             if batch.is_late {
                 self.flight_recorder.overtake();
             }
@@ -69,7 +69,7 @@ impl Core {
                 let event = || NodeEvent::Gap { session, topic: gap.topic.clone() };
                 self.replica.topics_mut().ledger.events.tell(event);
             }
-            batch.hurry = DelayedConfirmation::take_hurry(self, key, batch);
+            batch.hurry = DelayedConfirmation::take_confirmation_request(self, key, batch);
             if !skipped.is_empty() {
                 self.handle_acknowledged(session, skipped);
             }
@@ -172,7 +172,7 @@ impl Core {
     }
 
     /// Applies the confirmation that a client's return to another node implies: see `set_implied`.
-    pub(super) fn confirm_implied(&mut self, session: SessionId) {
+    pub(super) fn apply_implied_confirmation(&mut self, session: SessionId) {
         let Some(key) = self.attachment_of(session) else { return };
         if let Some(attachment) = self.attachments.get(key).filter(|attachment| attachment.implied)
         {
@@ -200,7 +200,7 @@ impl Core {
 
     /// Closes the connections of clients that read a topic more slowly than messages are published, if that is the
     /// policy.
-    pub(super) fn close_slow(&mut self, topic: TopicKey, now: Instant) {
+    pub(super) fn close_slow_consumers(&mut self, topic: TopicKey, now: Instant) {
         let has_lost = *self.replica.topics().get(topic).log.lost() != Position::new();
         if self.limits.slow_consumers == SlowConsumers::Gap || !has_lost {
             return;
@@ -231,7 +231,7 @@ impl Core {
         for (topic, position) in positions {
             if self.replica.acknowledge(session, topic, &position) {
                 self.watches.handle_session(session, &mut self.replica);
-                self.report_session(session, topic);
+                self.schedule_session_report(session, topic);
             }
         }
     }
@@ -253,31 +253,31 @@ impl Core {
         self.attach_after(Duration::ZERO, asked, fresh, path, holder, now)
     }
 
-    /// Connects a client to the session `asked`, if `path` and its identity `holder` match, or else to a session with
-    /// the id `fresh`. This node claims the session, and ends any older connection of it.
+    /// Connects a client to the session `requested_id`, if `path` and its identity `holder` match, or else to a session
+    /// with the id `fresh_id`. This node claims the session, and ends any older connection of it.
     ///
     /// `waited` is how long the request has waited for this node to catch up. An old request does not prove that the
     /// client is still here, so its claim is marked as weak: a connection that it displaces may resume the session.
     pub(crate) fn attach_after(
         &mut self,
         waited: Duration,
-        asked: Option<SessionId>,
-        fresh: SessionId,
+        requested_id: Option<SessionId>,
+        fresh_id: SessionId,
         path: &str,
         holder: &Holder,
         now: Instant,
     ) -> Attached {
-        if let Some(session) = asked {
+        if let Some(session) = requested_id {
             self.apply_deferred_reports_to(session);
         }
         // Two requests that name one lost session may have been given the same fresh id.
         let find = |id| self.replica.session_of(id, path, holder);
-        let usable = asked.and_then(|id| find(id).or_else(|| find(fresh)));
-        let known = usable.and_then(|session| self.replica.state_of(session.id));
-        let resumed = known.is_some();
-        let mut session_state = known.unwrap_or_else(|| SessionState {
+        let usable = requested_id.and_then(|id| find(id).or_else(|| find(fresh_id)));
+        let existing = usable.and_then(|session| self.replica.state_of(session.id));
+        let resumed = existing.is_some();
+        let mut session_state = existing.unwrap_or_else(|| SessionState {
             session: SessionRecord {
-                id: fresh,
+                id: fresh_id,
                 claim: Stamp::new(Epoch::default(), self.id, Seq::FIRST),
                 presence: Presence::Attached,
                 ready: false,
@@ -288,22 +288,24 @@ impl Core {
             departed: Vec::new(),
             attributes: Attributes::default(),
         });
-        if let (Some(known), Some(presented)) =
+        if let (Some(existing), Some(presented)) =
             (&mut session_state.session.holder.principal, &holder.principal)
         {
-            known.renew(presented);
+            existing.renew(presented);
         }
         let session = session_state.session.id;
         let ready_due = !session_state.session.ready;
         let last_owner = session_state.session.claim.node;
-        let is_dead = self.peers.liveness.is_lost(last_owner);
-        let was_gone = resumed && (is_dead || session_state.session.presence != Presence::Attached);
+        let is_last_owner_lost = self.peers.liveness.is_lost(last_owner);
+        let was_gone =
+            resumed && (is_last_owner_lost || session_state.session.presence != Presence::Attached);
         // The client may have given an old request up, and connected elsewhere.
-        let is_old = waited >= ConnectionClaim::OLD_AFTER || self.sync.stale_until(now).is_some();
-        let is_weak = resumed && is_old;
+        let is_request_stale =
+            waited >= ConnectionClaim::OLD_AFTER || self.sync.stale_until(now).is_some();
+        let is_weak = resumed && is_request_stale;
         if self.attachments.of(session).is_some_and(|attachment| attachment.disconnects_gracefully)
         {
-            self.confirm_implied(session);
+            self.apply_implied_confirmation(session);
         }
         self.end_attachment(session, if is_weak { Ended::Resumed } else { Ended::Superseded });
         super::SessionEnd::of(self, session).handle_return(now);
@@ -373,7 +375,7 @@ impl Core {
         }
         if self.replica.acknowledge(session, key, &position) {
             self.watches.handle_session(session, &mut self.replica);
-            self.report_session(session, key);
+            self.schedule_session_report(session, key);
             self.attachments.follow(session, key, self.replica.topics());
         }
     }

@@ -12,7 +12,7 @@ impl Core {
     /// Schedules a report of read positions to the peers and the disk, after a session acknowledged messages of
     /// `topic`, or its membership changed. A large topic has an index of its members' positions, in which only this
     /// session is updated.
-    pub(super) fn report_session(&mut self, session: SessionId, topic: TopicKey) {
+    pub(super) fn schedule_session_report(&mut self, session: SessionId, topic: TopicKey) {
         if self.large.is_indexed(topic) {
             self.disk.note_progress(topic);
             self.index_session(session, topic);
@@ -46,7 +46,7 @@ impl Core {
 
     /// Applies the peers' reports of read positions that were held back for missing operations, if those have all
     /// arrived. `origin` is the only node whose journal has grown. With `None`, any journal may have grown.
-    pub(super) fn release_reports(&mut self, origin: Option<NodeId>, now: Instant) {
+    pub(super) fn apply_unblocked_reports(&mut self, origin: Option<NodeId>, now: Instant) {
         let mut ready = Vec::new();
         for (node, peer) in self.peers.iter_mut() {
             while let Some(report) = peer.held_reports.pop(origin, &self.replica) {
@@ -85,17 +85,17 @@ impl Core {
     /// Applies the peers' reports of read positions in a large topic that were deferred to save work. Returns how many
     /// members were visited, which the sweep counts against its budget.
     pub(super) fn apply_deferred_reports(&mut self, topic: TopicKey) -> usize {
-        let mut members = 0;
+        let mut visited_members = 0;
         for (peer, report) in self.large.take_all(topic) {
             // The key may belong to another topic by now.
             if self.replica.topics().find(&report.topic) == Some(topic) {
                 self.apply_report(peer, topic, &report, ..);
                 self.large.begin_deferring(topic, peer); // More will probably follow.
                 self.replica.topics_mut().schedule_check(topic);
-                members += self.replica.topics().get(topic).members.len();
+                visited_members += self.replica.topics().get(topic).members.len();
             }
         }
-        members
+        visited_members
     }
 
     /// Updates one session's read positions from the deferred reports of its owner, before this node claims the

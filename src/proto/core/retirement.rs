@@ -20,43 +20,44 @@ impl Core {
     /// A retired node no longer appears in positions. Beyond `MAX_DEAD` inactive nodes, the oldest are retired early if
     /// they are known to be dead. Beyond twice that number, they are retired even if they are not. The ends of the
     /// journals that this node is the first to retire are announced to the peers.
-    pub(super) fn retire_dead(&mut self, now: Instant) {
+    pub(super) fn retire_dead_nodes(&mut self, now: Instant) {
         if self.restoring.is_some() {
             return;
         }
-        let mut due = self.replica.inactive();
+        let mut candidates = self.replica.inactive();
         // A node that has just started may not have met all live nodes yet.
-        let overdue_count = due.len().saturating_sub(2 * MAX_DEAD);
-        due.truncate(due.len().saturating_sub(MAX_DEAD));
-        Threshold::DeadNodes.is_crossed_if(!due.is_empty());
+        let overdue_count = candidates.len().saturating_sub(2 * MAX_DEAD);
+        candidates.truncate(candidates.len().saturating_sub(MAX_DEAD));
+        Threshold::DeadNodes.is_crossed_if(!candidates.is_empty());
         let is_dead =
             |&(at, node): &(usize, NodeId)| at < overdue_count || self.peers.liveness.is_dead(node);
-        let mut due: Vec<_> =
-            due.into_iter().enumerate().filter(is_dead).map(|(_, node)| node).collect();
+        let mut candidates: Vec<_> =
+            candidates.into_iter().enumerate().filter(is_dead).map(|(_, node)| node).collect();
         // Until a peer has the last operations of a node, its journal must stay.
         let all_have = |node| self.peers.all_have(node, self.replica.applied());
-        due.retain(|&node| all_have(node));
+        candidates.retain(|&node| all_have(node));
         let liveness = &self.peers.liveness;
         // A peer may itself postpone these operations for `dead_kept`.
-        let kept = |node| self.limits.dead_kept.saturating_mul(if all_have(node) { 1 } else { 2 });
-        due.extend(liveness.dead().filter(|&node| {
-            Threshold::DeadNodeAge.is_crossed_if(liveness.is_dead_for(node, kept(node), now))
+        let retention =
+            |node| self.limits.dead_kept.saturating_mul(if all_have(node) { 1 } else { 2 });
+        candidates.extend(liveness.dead().filter(|&node| {
+            Threshold::DeadNodeAge.is_crossed_if(liveness.is_dead_for(node, retention(node), now))
         }));
-        let elsewhere: Vec<_> = self.replica.retired_elsewhere().collect();
-        due.extend(&elsewhere);
+        let retired_by_peers: Vec<_> = self.replica.retired_elsewhere().collect();
+        candidates.extend(&retired_by_peers);
         // Postponed operations may concern sessions that this node must adopt.
-        due.retain(|&node| {
+        candidates.retain(|&node| {
             !self.dependencies.has_deferred(node)
                 && self.replica.owners().all(|owner| owner != node)
         });
-        if due.is_empty() {
+        if candidates.is_empty() {
             return;
         }
-        due.sort_unstable();
-        due.dedup();
+        candidates.sort_unstable();
+        candidates.dedup();
         let is_urgent = overdue_count > 0; // Positions must stay short.
         let at_most = self.limits.steps_at_once().saturating_mul(MESSAGES_PER_STEP);
-        if !is_urgent && !self.replica.topics_mut().summarize(&due, at_most) {
+        if !is_urgent && !self.replica.topics_mut().summarize(&candidates, at_most) {
             return; // The next call continues the summary.
         }
         // A node of an earlier version does not know a topic's past, and would count those messages as unread.
@@ -65,17 +66,18 @@ impl Core {
             self.replica.topics().preload_positions(batch);
             for &key in batch {
                 if !is_urgent {
-                    self.postpone_hiding(key, &mut due);
+                    self.exclude_if_hiding_messages(key, &mut candidates);
                 }
-                self.postpone_needed(key, &mut due, &elsewhere, has_old_peer);
+                self.exclude_if_still_needed(key, &mut candidates, &retired_by_peers, has_old_peer);
             }
-            if due.is_empty() {
+            if candidates.is_empty() {
                 return;
             }
         }
-        let first = due.iter().filter(|node| !elsewhere.contains(node));
-        let ends: Position = first.map(|&node| (node, self.replica.applied().get(node))).collect();
-        self.retire(&due, now);
+        let first_retired_here = candidates.iter().filter(|node| !retired_by_peers.contains(node));
+        let ends: Position =
+            first_retired_here.map(|&node| (node, self.replica.applied().get(node))).collect();
+        self.retire(&candidates, now);
         // Without any journal, this node would seem empty to the next one.
         let seems_empty = *self.replica.applied() == Position::new();
         if ends != Position::new() && (seems_empty || !self.peers.liveness.is_alone()) {
@@ -116,68 +118,75 @@ impl Core {
         self.peers.is_ignored_by_peers()
     }
 
-    /// Keeps dead nodes from being retired, by removing them from `due`, if that would hide a message or a gap in the
-    /// topic `key` from one of its sessions.
-    fn postpone_hiding(&self, key: TopicKey, due: &mut Vec<NodeId>) {
+    /// Keeps dead nodes from being retired, by removing them from `candidates`, if that would hide a message or a gap
+    /// in the topic `key` from one of its sessions.
+    fn exclude_if_hiding_messages(&self, key: TopicKey, candidates: &mut Vec<NodeId>) {
         let reads_elsewhere = |session| {
-            let known = self.replica.session(session);
-            known.is_some_and(|known| {
-                known.presence == Presence::Attached && known.claim.node != self.id
+            let record = self.replica.session(session);
+            record.is_some_and(|record| {
+                record.presence == Presence::Attached && record.claim.node != self.id
             })
         };
         let topic = self.replica.topics().get(key);
-        if topic.retirement_may_hide(due) {
-            due.retain(|&node| !topic.retirement_would_hide(node, reads_elsewhere));
+        if topic.retirement_may_hide(candidates) {
+            candidates.retain(|&node| !topic.retirement_would_hide(node, reads_elsewhere));
         }
     }
 
-    /// Keeps dead nodes from being retired, by removing them from `due`, while a reader of the topic `key` still needs
-    /// their messages. `elsewhere` lists the nodes that a peer has retired already. `has_old_peer` is true if a peer
-    /// runs an earlier version, and then no message counts as read. A quick check comes first, so that the log is
-    /// scanned only if necessary.
-    fn postpone_needed(
+    /// Keeps dead nodes from being retired, by removing them from `candidates`, while a reader of the topic `key` still
+    /// needs their messages. `retired_by_peers` lists the nodes that a peer has retired already. `has_old_peer` is true
+    /// if a peer runs an earlier version, and then no message counts as read. A quick check comes first, so that the
+    /// log is scanned only if necessary.
+    fn exclude_if_still_needed(
         &mut self,
         key: TopicKey,
-        due: &mut Vec<NodeId>,
-        elsewhere: &[NodeId],
+        candidates: &mut Vec<NodeId>,
+        retired_by_peers: &[NodeId],
         has_old_peer: bool,
     ) {
         let log = &self.replica.topics().get(key).log;
         let has_history = log.history.messages > 0;
-        let read = || match (has_old_peer, has_history) {
+        let read_position = || match (has_old_peer, has_history) {
             (true, _) => Some(Position::new()),
             (false, true) => self.subscriptions.read_by_all(key, &self.replica),
             (false, false) => self.subscriptions.had_by_all(key, &self.replica),
         };
-        if !log.is_surely_read(due, read) && log.has_any_of(due) {
-            let needed = self.needed_origins(key, elsewhere, has_old_peer);
-            due.retain(|node| !needed.contains(node));
+        if !log.is_surely_read(candidates, read_position) && log.has_any_of(candidates) {
+            let needed = self.needed_origins(key, retired_by_peers, has_old_peer);
+            candidates.retain(|node| !needed.contains(node));
         }
     }
 
     /// Returns the nodes that cannot be retired yet, because a reader still needs their messages in the topic `key`. In
     /// a topic without a history, the exclusive subscriptions of all nodes count as readers, except for the nodes in
-    /// `elsewhere`, which a peer has retired already. If a peer runs an earlier version (`has_old_peer`), no message
-    /// counts as read.
+    /// `retired_by_peers`, which a peer has retired already. If a peer runs an earlier version (`has_old_peer`), no
+    /// message counts as read.
     fn needed_origins(
         &mut self,
         key: TopicKey,
-        elsewhere: &[NodeId],
+        retired_by_peers: &[NodeId],
         has_old_peer: bool,
     ) -> Vec<NodeId> {
         let mut needed = Vec::new();
         if self.replica.topics().get(key).log.history.messages == 0 {
             // The node that retires an origin first knows the latest positions of exclusive subscriptions.
-            let had = self.subscriptions.had_by_all(key, &self.replica);
-            let origins = self.replica.topics_mut().get_mut(key).log.needed_origins(had.as_ref());
-            needed.extend(origins.into_iter().filter(|origin| !elsewhere.contains(origin)));
+            let received_position = self.subscriptions.had_by_all(key, &self.replica);
+            let origins = self
+                .replica
+                .topics_mut()
+                .get_mut(key)
+                .log
+                .needed_origins(received_position.as_ref());
+            needed.extend(origins.into_iter().filter(|origin| !retired_by_peers.contains(origin)));
         }
-        let read = if has_old_peer {
+        let read_position = if has_old_peer {
             Some(Position::new())
         } else {
             self.subscriptions.read_by_all(key, &self.replica)
         };
-        needed.extend(self.replica.topics_mut().get_mut(key).log.needed_origins(read.as_ref()));
+        needed.extend(
+            self.replica.topics_mut().get_mut(key).log.needed_origins(read_position.as_ref()),
+        );
         needed
     }
 
@@ -196,7 +205,7 @@ impl Core {
             self.peers.forget(node);
             self.dependencies.forget(node);
         }
-        self.release_reports(None, now); // Reports no longer wait for their operations.
+        self.apply_unblocked_reports(None, now); // Reports no longer wait for their operations.
         self.dependencies.check_doubts(&mut self.replica, now);
     }
 }

@@ -61,11 +61,11 @@ impl Core {
     ) -> Result<bool, Refused> {
         self.check_not_leaving()?;
         let record = record_of(topic, name);
-        let is_there = self.replica.records().get(&record).is_some();
-        if is_there {
+        let record_exists = self.replica.records().get(&record).is_some();
+        if record_exists {
             self.set_record(&record, None, now);
         }
-        Ok(is_there)
+        Ok(record_exists)
     }
 
     /// Returns how many messages of all nodes wait to be published later.
@@ -79,7 +79,7 @@ impl Core {
     }
 
     /// Returns when [`publish_due`](Self::publish_due) has something to do.
-    pub(super) fn next_schedule(&self) -> Option<Instant> {
+    pub(super) fn next_scheduled_message_at(&self) -> Option<Instant> {
         let is_held = self.restoring.is_some() || self.leaving || self.sync.is_waiting();
         self.schedules.next_due().filter(|_| !is_held)
     }
@@ -91,14 +91,14 @@ impl Core {
     /// Otherwise its record is set to the next repetition, or removed if it is not periodic.
     pub fn publish_due(&mut self, now: Instant) {
         self.check_pause(now);
-        let mut left = self.limits.at_once.get();
-        while self.next_schedule().is_some_and(|due| due <= now)
+        let mut remaining_budget = self.limits.at_once.get();
+        while self.next_scheduled_message_at().is_some_and(|due| due <= now)
             && let Some(name) = self.schedules.expired(now)
         {
-            if left == 0 {
+            if remaining_budget == 0 {
                 return self.schedules.pause(now);
             }
-            left -= 1;
+            remaining_budget -= 1;
             let Some(due) =
                 self.schedules.check(&name, self.replica.records(), &self.peers.liveness, now)
             else {

@@ -38,7 +38,7 @@ impl Core {
     /// others soon, as there may be very many.
     pub(super) fn adopt_orphans(&mut self, now: Instant) {
         if self.replica.owners().any(|owner| self.peers.is_gone(owner, &self.replica)) {
-            self.adopt_after(None, now);
+            self.adopt_orphans_after(None, now);
         }
     }
 
@@ -51,21 +51,21 @@ impl Core {
     /// Takes over sessions whose owner is gone and that are assigned to this node. It checks a limited number of
     /// sessions, beginning behind `after` or with the first, and schedules the rest for later. While an owner's death
     /// is in doubt, only some of its sessions are adopted, but always those with unhandled pushes.
-    pub(super) fn adopt_after(&mut self, after: Option<SessionId>, now: Instant) {
+    pub(super) fn adopt_orphans_after(&mut self, after: Option<SessionId>, now: Instant) {
         let mut orphans = Vec::new();
-        let mut last = after;
+        let mut last_checked = after;
         for (steps, session) in self.replica.sessions_after(after).enumerate() {
             if steps == self.limits.steps_at_once() || orphans.len() == self.limits.at_once.get() {
                 // Adoptions are operations, so they wait for peers as clients do.
                 let pause = if self.is_ahead(now) { SWEEP_SOON } else { PAUSE };
-                self.orphans.search(last, now + pause);
+                self.orphans.search(last_checked, now + pause);
                 break;
             }
-            last = Some(session.id);
+            last_checked = Some(session.id);
             let has_pushes =
                 || self.replica.inbox(session.id).is_some_and(|inbox| !inbox.is_idle());
             if self.is_orphan(session)
-                && (has_pushes() || self.orphans.try_admit(session.claim.node, now))
+                && (has_pushes() || self.orphans.try_count_adoption(session.claim.node, now))
             {
                 orphans.push(session.id);
             }
@@ -73,10 +73,10 @@ impl Core {
         for session in orphans {
             self.apply_deferred_reports_to(session);
             // The session may have a new owner by now, or have ended.
-            let known = self.replica.session(session).filter(|session| self.is_orphan(session));
-            let Some(known) = known else { continue };
-            if known.presence == Presence::Attached {
-                self.queues.push(CoreEvent::NodeDied { session: known.clone() });
+            let record = self.replica.session(session).filter(|session| self.is_orphan(session));
+            let Some(record) = record else { continue };
+            if record.presence == Presence::Attached {
+                self.queues.push(CoreEvent::NodeDied { session: record.clone() });
             }
             Takeover::of(self, session).adopt(Detachment::NodeDied, now);
         }
@@ -87,11 +87,11 @@ impl Core {
     pub(super) fn report_closes_missed_by(&mut self, node: NodeId, now: Instant) {
         let Some(peer) = self.peers.get(node) else { return };
         let closed = self.replica.closed_for(node, now.checked_sub(MISSED_CLOSE_WINDOW));
-        let due = closed.filter(|(session, closed)| {
+        let missed_closes = closed.filter(|(session, closed)| {
             let has_received = closed.by.origin == node || peer.have.covers(closed.by);
             !has_received && self.peers.liveness.is_assigned_here(session.id)
         });
-        let events = due.map(|(session, Closed { reason, .. })| {
+        let events = missed_closes.map(|(session, Closed { reason, .. })| {
             let session = session.clone();
             CoreEvent::SessionEnded { session, reason }
         });
@@ -107,9 +107,9 @@ impl Core {
     pub(super) fn close_abandoned(&mut self, session: SessionId, now: Instant) {
         if self.replica.is_ended(session) {
             SessionEnd::of(self, session).handle_timeout(now);
-        } else if let Some(known) = self.replica.session(session)
-            && known.claim.node == self.id
-            && let Presence::Detached(why) = known.presence
+        } else if let Some(record) = self.replica.session(session)
+            && record.claim.node == self.id
+            && let Presence::Detached(why) = record.presence
         {
             Threshold::SessionAbsence.record_crossed();
             PushScheduler::of(self, session).ask_if_in_doubt(now); // A peer may have the client.
@@ -123,24 +123,24 @@ impl Core {
     pub(super) fn sweep(&mut self, now: Instant) {
         let stable = self.peers.stable(self.replica.applied());
         self.peers.tails.trim(&stable);
-        let kept = self.replica.topics().messages();
-        let is_done = self.try_finish_trimming(&stable, now);
-        if self.replica.topics().messages() < kept {
+        let messages_before = self.replica.topics().messages();
+        let is_trimming_done = self.try_finish_trimming(&stable, now);
+        if self.replica.topics().messages() < messages_before {
             self.disk.record_time(Duration::ZERO, &self.calendar, now); // What has expired must not come back.
-        } else if kept > 0 {
+        } else if messages_before > 0 {
             self.disk.record_time(self.disk.uptime.idle_pause(now), &self.calendar, now);
         }
-        if !is_done {
+        if !is_trimming_done {
             self.sweeps.set(Some(now));
             return self.handle_changes(now);
         }
-        self.leave_closed(now); // Sessions may have moved here, or joined before the close was known.
+        self.leave_closed_topics(now); // Sessions may have moved here, or joined before the close was known.
         self.replica.topics_mut().recount(self.limits.steps_at_once());
         self.enforce_limits(&stable, now);
         self.check_exclusives(now);
         self.replica.sweep_tombstones(now);
         self.replica.keys.forget(self.limits.steps_at_once(), now);
-        let is_missing = self.peers.pull_missing(&self.replica, now);
+        let lacks_operations = self.peers.pull_missing(&self.replica, now);
         if self.sweeps.take_repeat(now) {
             self.retransmit_and_clean_up(now);
         }
@@ -153,7 +153,7 @@ impl Core {
         self.disk.record_progress(&self.replica, is_quiet, self.limits.steps_at_once(), now);
         if is_quiet {
             self.sweeps.set(None);
-        } else if is_missing {
+        } else if lacks_operations {
             self.sweeps.soon(now);
         } else {
             self.schedule_trim(now);
@@ -169,7 +169,7 @@ impl Core {
             steps += self.apply_deferred_reports(key);
             self.end_departed(key, now);
             steps += 1 + self.trim_log(key, stable, now);
-            self.finish_check(key, now);
+            self.finish_topic_check(key, now);
         }
         false
     }
@@ -178,12 +178,12 @@ impl Core {
     /// position up to which all live nodes have stored everything. Returns how many members and messages were visited,
     /// which the sweep counts against its budget.
     pub(super) fn trim_log(&mut self, key: TopicKey, stable: &Position, now: Instant) -> usize {
-        let before = self.replica.topics().get(key).log.len();
+        let length_before = self.replica.topics().get(key).log.len();
         let mut steps = 0;
         if self.replica.topics().get(key).log.is_sort_due() {
-            let read = self.subscriptions.read_by_all(key, &self.replica);
-            steps = before + self.replica.topics().get(key).members.len();
-            self.replica.topics_mut().get_mut(key).log.sort(read.as_ref());
+            let read_position = self.subscriptions.read_by_all(key, &self.replica);
+            steps = length_before + self.replica.topics().get(key).members.len();
+            self.replica.topics_mut().get_mut(key).log.sort(read_position.as_ref());
         }
         if !self.replica.topics().get(key).log.is_trim_due(now) {
             return steps;
@@ -195,7 +195,7 @@ impl Core {
         self.replica.topics_mut().trim(key, settled.as_ref(), stable, self.sync.time_for_ages(now));
         self.attachments.note_log_changed(key);
         let topic = self.replica.topics().get(key);
-        steps + topic.members.len() + before - topic.log.len()
+        steps + topic.members.len() + length_before - topic.log.len()
     }
 
     /// Trims a log that has just become nearly full, so that its limit need not drop what everybody has. Also drops a
@@ -210,8 +210,8 @@ impl Core {
     }
 
     /// Ends the check of a topic, which may have lost messages. Closes the topic if it is idle.
-    fn finish_check(&mut self, key: TopicKey, now: Instant) {
-        self.close_slow(key, now);
+    fn finish_topic_check(&mut self, key: TopicKey, now: Instant) {
+        self.close_slow_consumers(key, now);
         self.subscriptions.close_if_idle(key, self.replica.topics());
         self.replica.topics_mut().settle(key, now);
     }
@@ -219,11 +219,11 @@ impl Core {
     /// Ends the memberships of this node's sessions that have left `topic` and have received all they were to
     /// get.
     fn end_departed(&mut self, topic: TopicKey, now: Instant) {
-        let open = self.replica.topics().get(topic);
-        let mut departed = open.departed(self.replica.applied());
+        let open_topic = self.replica.topics().get(topic);
+        let mut departed = open_topic.departed(self.replica.applied());
         let is_own = |id| self.replica.session(id).is_some_and(|s| s.claim.node == self.id);
         departed.retain(|&(session, _)| is_own(session));
-        let name = open.name.clone();
+        let name = open_topic.name.clone();
         for (session, left) in departed {
             self.commit(Op::Departed { session, topic: name.clone(), left }, now);
         }
@@ -240,7 +240,7 @@ impl Core {
         for key in self.replica.with_readers(&self.subscriptions, stable, fit) {
             self.wake_readers(key);
             // An emptied topic must free its place now: nothing else may be left that could be evicted.
-            self.finish_check(key, now);
+            self.finish_topic_check(key, now);
         }
     }
 
@@ -273,8 +273,8 @@ impl Core {
         self.peers.begin_detours(&unsettled, &self.replica);
         self.watch_strangers(now);
         self.announce_needs();
-        DelayedConfirmation::announce_unawaited(self);
-        self.wake_throttled(now);
+        DelayedConfirmation::announce_unawaited_topics(self);
+        self.wake_throttled_clients(now);
         if self.orphans.due().is_none() {
             self.adopt_orphans(now);
         }
@@ -287,7 +287,7 @@ impl Core {
         }
         self.close_idle(now);
         self.peers.drop_stale_parts(now);
-        self.retire_dead(now);
+        self.retire_dead_nodes(now);
     }
 
     /// Declares nodes dead that the failure detector has reported neither as alive nor as dead for too long. It checks
@@ -297,9 +297,10 @@ impl Core {
         let origins = self.replica.known().iter().map(|(origin, _)| origin);
         let owners = self.replica.owners();
         let followed = self.dependencies.waited_for();
-        let named = origins.chain(owners).chain(followed);
-        let named = named.filter(|&node| !self.replica.is_retired(node)).collect();
-        for node in self.peers.liveness.watch_strangers(named, now) {
+        let referenced_nodes = origins.chain(owners).chain(followed);
+        let referenced_nodes =
+            referenced_nodes.filter(|&node| !self.replica.is_retired(node)).collect();
+        for node in self.peers.liveness.watch_strangers(referenced_nodes, now) {
             Threshold::StrangerTime.record_crossed();
             self.handle_dead(node, now);
         }
@@ -308,11 +309,11 @@ impl Core {
     /// Returns whether periodic sweeps can pause. They can if there are no kept messages, unreported drops, topics due
     /// for a check or other known nodes, and if neither an exclusive subscription nor this node itself is waiting.
     fn is_quiet(&self) -> bool {
-        let is_settled = self.replica.topics().messages() == 0;
+        let are_logs_empty = self.replica.topics().messages() == 0;
         let are_drops_reported = !self.replica.topics().ledger.events.has_drops();
         let is_alone = self.peers.is_empty();
         let has_duties = self.exclusives.has_waiting() || self.sync.is_waiting();
-        is_settled
+        are_logs_empty
             && is_alone
             && are_drops_reported
             && !has_duties

@@ -28,7 +28,7 @@ impl Core {
 
     /// Returns whether the last owner of a session is still to report how far the client has read.
     pub fn is_asking(&self, session: SessionId) -> bool {
-        self.waits.fence(session).is_some_and(|fence| fence.holds_reading)
+        self.waits.fence(session).is_some_and(|fence| fence.blocks_delivery)
     }
 
     /// Returns how a client left the last owner of its session. This is known once that node has reported all
@@ -49,9 +49,10 @@ impl Core {
         if let Some(peer) = self.peers.get_mut(node) {
             peer.unreachable = true;
         }
-        let held: Vec<_> = self.waits.holding().filter(|&(_, owner)| owner == node).collect();
-        for (session, _) in held {
-            self.waits.fence_mut(session).expect("a fence holds it").holds_reading = false;
+        let blocked_sessions: Vec<_> =
+            self.waits.holding().filter(|&(_, owner)| owner == node).collect();
+        for (session, _) in blocked_sessions {
+            self.waits.fence_mut(session).expect("a fence holds it").blocks_delivery = false;
             self.attachments.wake_session(session);
         }
         self.queues.note_news();
@@ -122,7 +123,7 @@ impl<'a> Takeover<'a> {
             let can_answer = core.peers.liveness.is_live(last_owner) && peer.is_some();
             let fence = core.waits.raise_fence(*session, &core.peers, now);
             fence.last_owner = Some(last_owner);
-            fence.holds_reading = can_answer;
+            fence.blocks_delivery = can_answer;
             if can_answer && !has_promised {
                 fence.expect_handover(claim.epoch);
             }
@@ -149,7 +150,7 @@ impl<'a> Takeover<'a> {
         self.core.pushes.cancel_abandonment(session);
         let attachment = self.core.attachments.of(session);
         match attachment.map(|attachment| {
-            attachment.evidence.action_after_loss(&session_state, attachment.away)
+            attachment.evidence.action_after_lost_claim(&session_state, attachment.away)
         }) {
             Some(LostClaimAction::Reclaim) => {
                 if session_state.session.presence != Presence::Attached {
@@ -245,14 +246,14 @@ impl<'a> Takeover<'a> {
         let Self { core, session } = self;
         // Only a polling client moves between requests. Any other client has lost its connection, even if
         // this node has not noticed yet.
-        if let Some(attachment) = core.attachments.of(*session).filter(|known| !known.away) {
+        if let Some(attachment) = core.attachments.of(*session).filter(|attached| !attached.away) {
             let epoch = attachment.evidence.epoch;
             core.commit(
                 Op::SessionDetached { session: *session, epoch, why: Detachment::Lost },
                 now,
             );
         }
-        core.confirm_implied(*session);
+        core.apply_implied_confirmation(*session);
         core.end_attachment(*session, why);
         self.release(now);
     }

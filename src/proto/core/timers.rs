@@ -60,7 +60,7 @@ impl Timer {
     #[inline] // The driver asks after each input.
     fn deadline(self, core: &Core) -> Option<Instant> {
         match self {
-            Self::ScheduledMessages => core.next_schedule(),
+            Self::ScheduledMessages => core.next_scheduled_message_at(),
             Self::SessionExpiry => core.deadlines.next(),
             Self::Fences => core.waits.next_due(),
             Self::Presence => core.audiences.next_due(),
@@ -85,7 +85,7 @@ impl Timer {
             Self::Restoration => core.continue_restoration(now),
             Self::Adoption => {
                 if let Some(after) = core.orphans.take_due(now) {
-                    core.adopt_after(after, now);
+                    core.adopt_orphans_after(after, now);
                 }
             }
             Self::Sweep => {

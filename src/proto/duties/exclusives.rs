@@ -56,7 +56,7 @@ pub struct ExclusiveReader<'a> {
 /// The exclusive subscriptions of a node.
 #[derive(Debug, Default)]
 pub(in crate::proto) struct Exclusives {
-    all: BTreeMap<SubscriptionKey, Exclusive>,
+    by_key: BTreeMap<SubscriptionKey, Exclusive>,
     /// The subscriptions by record name. If two have the same name, the older one reads.
     named: BTreeMap<Arc<str>, BTreeSet<SubscriptionKey>>,
     /// The subscriptions that ended while they were reading, each with its last position.
@@ -66,7 +66,7 @@ pub(in crate::proto) struct Exclusives {
     /// Until when a new node waits for the peers that it expects.
     expects_peers_until: Option<Instant>,
     /// How many subscriptions are jobs, and read no messages.
-    jobs: usize,
+    job_count: usize,
 }
 
 #[derive(Debug)]
@@ -80,20 +80,20 @@ impl Exclusives {
     /// Adds a subscription whose record is `name`.
     pub(in crate::proto) fn insert(&mut self, key: SubscriptionKey, name: &Arc<str>) {
         self.named.entry(Arc::clone(name)).or_default().insert(key);
-        self.all.insert(key, Exclusive { name: Arc::clone(name), lease: Lease::default() });
+        self.by_key.insert(key, Exclusive { name: Arc::clone(name), lease: Lease::default() });
     }
 
     /// Counts a subscription that is about to be added, if it is a job.
     pub(in crate::proto) fn count_job(&mut self, name: &str) {
-        self.jobs += usize::from(DurableReaders::is_job(name));
+        self.job_count += usize::from(DurableReaders::is_job(name));
     }
 
     pub(in crate::proto) fn jobs(&self) -> usize {
-        self.jobs
+        self.job_count
     }
 
     pub(in crate::proto) fn is_empty(&self) -> bool {
-        self.all.is_empty()
+        self.by_key.is_empty()
     }
 
     pub(in crate::proto) fn names(&self) -> Vec<Arc<str>> {
@@ -106,16 +106,16 @@ impl Exclusives {
     }
 
     pub(in crate::proto) fn mark_outdated(&mut self) {
-        self.all.values_mut().for_each(|exclusive| exclusive.lease.mark_outdated());
+        self.by_key.values_mut().for_each(|exclusive| exclusive.lease.mark_outdated());
     }
 
     pub(in crate::proto) fn lease(&mut self, key: SubscriptionKey) -> Option<&mut Lease> {
-        self.all.get_mut(&key).map(|exclusive| &mut exclusive.lease)
+        self.by_key.get_mut(&key).map(|exclusive| &mut exclusive.lease)
     }
 
     /// Returns the rank with which a subscription holds its lease, if it does.
     pub(in crate::proto) fn held(&self, key: SubscriptionKey) -> Option<LeaseRank> {
-        self.all.get(&key)?.lease.held()
+        self.by_key.get(&key)?.lease.held()
     }
 
     /// Takes the names and last positions of the subscriptions that ended while they were reading.
@@ -130,14 +130,16 @@ impl Exclusives {
 
     /// Returns whether any exclusive subscription of this node does not read yet.
     pub(in crate::proto) fn has_waiting(&self) -> bool {
-        self.named.values().any(|keys| keys.iter().all(|key| self.all[key].lease.held().is_none()))
+        self.named
+            .values()
+            .any(|keys| keys.iter().all(|key| self.by_key[key].lease.held().is_none()))
     }
 
     /// Removes an exclusive subscription that ends. If it was the reader, queues its last position, so that
     /// another subscription with the same name can continue there.
     pub(in crate::proto) fn remove(&mut self, key: SubscriptionKey, subscriptions: &Subscriptions) {
-        let Some(Exclusive { name, .. }) = self.all.remove(&key) else { return };
-        self.jobs -= usize::from(DurableReaders::is_job(&name));
+        let Some(Exclusive { name, .. }) = self.by_key.remove(&key) else { return };
+        self.job_count -= usize::from(DurableReaders::is_job(&name));
         if let Some(named) = self.named.get_mut(&name) {
             named.remove(&key);
             if named.is_empty() {
@@ -150,23 +152,25 @@ impl Exclusives {
         }
     }
 
-    /// Returns which node holds the lease of an exclusive subscription, according to its replicated record `known`. The
+    /// Returns which node holds the lease of an exclusive subscription, according to its replicated `lease_record`. The
     /// holder is `Unknown` if the record names a node that is neither alive nor known to be gone. It is also unknown
     /// while this node still expects its first peers, or has no record and has not caught up.
     pub(in crate::proto) fn holder(
         &self,
-        known: Option<&(Record, ReaderRecord)>,
+        lease_record: Option<&(Record, ReaderRecord)>,
         replica: &Replica,
         peers: &Peers,
         now: Instant,
     ) -> LeaseHolder {
-        let is_early =
+        let expects_first_peers =
             peers.liveness.is_alone() && self.expects_peers_until.is_some_and(|until| now < until);
-        match known.filter(|(_, value)| value.is_taken).map(|(record, _)| record.by.origin) {
+        match lease_record.filter(|(_, value)| value.is_taken).map(|(record, _)| record.by.origin) {
             Some(node) if node == replica.origins().own() => LeaseHolder::This,
             Some(node) if peers.liveness.is_live(node) => LeaseHolder::Other,
             Some(node) if !has_gone(node, replica, peers) => LeaseHolder::Unknown,
-            _ if is_early || known.is_none() && !peers.is_caught_up(replica.applied()) => {
+            _ if expects_first_peers
+                || lease_record.is_none() && !peers.is_caught_up(replica.applied()) =>
+            {
                 LeaseHolder::Unknown
             }
             _ => LeaseHolder::Nobody,

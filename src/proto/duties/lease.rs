@@ -142,7 +142,7 @@ impl Lease {
     }
 
     /// Returns the operation whose answers this node waits for.
-    pub(crate) fn requested_by(&self) -> Option<MessageId> {
+    pub(crate) fn pending_request_id(&self) -> Option<MessageId> {
         if let LeasePhase::Requested { by, .. } = self.0 { Some(by) } else { None }
     }
 

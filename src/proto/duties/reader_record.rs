@@ -48,16 +48,16 @@ impl ReaderRecord {
         replica: &Replica,
     ) -> Option<Bytes> {
         name.strip_prefix(SUBSCRIPTION)?;
-        let (known, _) = replica.records().get(name)?;
+        let (local, _) = replica.records().get(name)?;
         let (winner, loser) =
-            if arriving.rank() > known.rank() { (arriving, known) } else { (known, arriving) };
+            if arriving.rank() > local.rank() { (arriving, local) } else { (local, arriving) };
         let mut value = Self::decode(winner.value.as_ref()?)?;
-        let lost = Self::decode(loser.value.as_ref()?)?;
-        value.epoch = value.epoch.max(lost.epoch);
-        value.ahead.merge(&lost.ahead);
+        let losing_value = Self::decode(loser.value.as_ref()?)?;
+        value.epoch = value.epoch.max(losing_value.epoch);
+        value.ahead.merge(&losing_value.ahead);
         // A node that knew no record has begun where it liked, and may have skipped messages.
         if loser.by.origin != winner.by.origin && loser.number >= LeaseRank::LOWEST_NUMBER {
-            value.ahead.merge(&lost.handled);
+            value.ahead.merge(&losing_value.handled);
         }
         replica.strip(&mut value.ahead);
         let ahead = value.ahead.iter().filter(|&(origin, next)| next > value.handled.get(origin));

@@ -153,7 +153,7 @@ impl Schedules {
         now: Instant,
     ) {
         let records = replica.records().iter().filter(|(name, _)| name.starts_with(SCHEDULE));
-        let dated = records.filter_map(|(name, record)| {
+        let backdated_records = records.filter_map(|(name, record)| {
             let (plan, _) = ScheduleRecord::decode(record.value.as_ref()?)?;
             let since = match stored_for(record.by) {
                 Some(time) => record.since.checked_sub(time)?,
@@ -161,7 +161,7 @@ impl Schedules {
             };
             Some((Arc::clone(name), Record { since, ..record.clone() }))
         });
-        for (name, record) in dated.collect::<Vec<_>>() {
+        for (name, record) in backdated_records.collect::<Vec<_>>() {
             replica.apply_record(&name, record);
         }
     }

@@ -20,9 +20,9 @@ const GATHER_FOR: Duration = Duration::from_secs(1);
 /// The events that wait to be reported. Events are queued only while an application subscribes.
 #[derive(Debug, Default)]
 pub(in crate::proto) struct EventQueue {
-    is_followed: bool,
-    waiting: Vec<NodeEvent>,
-    missed: u64,
+    has_subscribers: bool,
+    queued: Vec<NodeEvent>,
+    missed_count: u64,
     drops: Vec<(TopicName, Ending, u64)>,
     /// When drops were last reported.
     drops_reported_at: Option<Instant>,
@@ -30,19 +30,23 @@ pub(in crate::proto) struct EventQueue {
 
 impl EventQueue {
     /// Sets whether any application subscribes to the events. If none does, the queue is cleared.
-    pub(in crate::proto) fn set_followed(&mut self, is_followed: bool) {
-        if !is_followed {
+    pub(in crate::proto) fn set_followed(&mut self, has_subscribers: bool) {
+        if !has_subscribers {
             *self = Self::default();
         }
-        self.is_followed = is_followed;
+        self.has_subscribers = has_subscribers;
     }
 
     /// Adds an event. `event` is called only if the event is to be reported.
     pub(in crate::proto) fn tell(&mut self, event: impl FnOnce() -> NodeEvent) {
-        if !self.is_followed {
+        if !self.has_subscribers {
             return;
         }
-        if self.waiting.len() < MAX_WAITING { self.waiting.push(event()) } else { self.missed += 1 }
+        if self.queued.len() < MAX_WAITING {
+            self.queued.push(event())
+        } else {
+            self.missed_count += 1
+        }
     }
 
     /// Counts a message that was dropped before all sessions had it.
@@ -50,7 +54,7 @@ impl EventQueue {
     /// Drops are counted by topic and cause (`ending`), and only while the application subscribes to events. Once there
     /// are `MAX_KINDS` such counts, a drop of a new kind is added to the last count.
     pub(in crate::proto) fn count_drop(&mut self, topic: &TopicName, ending: Ending) {
-        if !self.is_followed {
+        if !self.has_subscribers {
             return;
         }
         let is_same_kind =
@@ -75,7 +79,7 @@ impl EventQueue {
     /// Takes the queued events. Adds the counts of dropped messages, at most once in each `GATHER_FOR`, and the number
     /// of events that were missed, if any.
     pub(in crate::proto) fn poll(&mut self, now: Instant) -> Vec<NodeEvent> {
-        let mut events = std::mem::take(&mut self.waiting);
+        let mut events = std::mem::take(&mut self.queued);
         let is_due = |last| now.saturating_duration_since(last) >= GATHER_FOR;
         if self.has_drops() && self.drops_reported_at.is_none_or(is_due) {
             self.drops_reported_at = Some(now);
@@ -86,15 +90,15 @@ impl EventQueue {
                 messages,
             }));
         }
-        if self.missed > 0 {
-            events.push(NodeEvent::Missed(std::mem::take(&mut self.missed)));
+        if self.missed_count > 0 {
+            events.push(NodeEvent::Missed(std::mem::take(&mut self.missed_count)));
         }
         events
     }
 
     #[inline]
     pub(in crate::proto) fn is_empty(&self) -> bool {
-        self.waiting.is_empty() && !self.has_drops() && self.missed == 0
+        self.queued.is_empty() && !self.has_drops() && self.missed_count == 0
     }
 }
 

@@ -52,18 +52,18 @@ impl Liveness {
         is_news
     }
 
-    /// Tracks the strangers: the nodes in `named`, which the replica refers to, that are known neither as alive nor as
-    /// dead. Returns those that have been strangers for `STRANGER_FOR`.
+    /// Tracks the strangers: the nodes in `referenced`, which the replica refers to, that are known neither as alive
+    /// nor as dead. Returns those that have been strangers for `STRANGER_FOR`.
     pub(crate) fn watch_strangers(
         &mut self,
-        mut named: BTreeSet<NodeId>,
+        mut referenced: BTreeSet<NodeId>,
         now: Instant,
     ) -> Vec<NodeId> {
-        named.retain(|&node| node != self.own && !self.is_live(node) && !self.is_dead(node));
-        self.strangers.retain(|node, _| named.contains(node));
+        referenced.retain(|&node| node != self.own && !self.is_live(node) && !self.is_dead(node));
+        self.strangers.retain(|node, _| referenced.contains(node));
         let is_overdue =
             |&node: &NodeId| now >= *self.strangers.entry(node).or_insert(now) + STRANGER_FOR;
-        named.into_iter().filter(is_overdue).collect()
+        referenced.into_iter().filter(is_overdue).collect()
     }
 
     /// Forgets that a node is dead or a stranger.

@@ -17,7 +17,7 @@ const MAX_PAGE_PORTS: usize = 128;
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct PublicUrls {
     /// The number of nodes, or 0 before the first roster.
-    size: usize,
+    cluster_size: usize,
     cluster_id: Option<String>,
     /// True if all nodes are on this machine, whatever their addresses say: they share a broker on the loopback.
     is_one_machine: bool,
@@ -53,21 +53,24 @@ impl PublicUrls {
     /// member's local URL and page ports count only if it runs on the same machine.
     pub(crate) fn handle_roster(&mut self, roster: &Roster) {
         let members = roster.members();
-        let Some(at) = members.iter().position(|member| member.this) else { return };
-        self.size = members.len();
+        let Some(own_index) = members.iter().position(|member| member.this) else { return };
+        self.cluster_size = members.len();
         self.urls.clear();
-        for member in members[at + 1..].iter().chain(&members[..=at]) {
+        for member in members[own_index + 1..].iter().chain(&members[..=own_index]) {
             let announced = member.announcement();
-            let is_here = self.is_one_machine || share_a_machine(member, &members[at]);
-            let local = announced.local_url.as_ref().filter(|_| is_here);
+            let is_same_machine =
+                self.is_one_machine || share_a_machine(member, &members[own_index]);
+            let local_url = announced.local_url.as_ref().filter(|_| is_same_machine);
             if member.state() == MemberState::Active {
-                self.urls.extend(announced.url.as_ref().or(local).cloned());
+                self.urls.extend(announced.url.as_ref().or(local_url).cloned());
             }
-            let ports = announced.url.iter().chain(local).filter_map(|url| loopback_port(url));
+            let ports = announced.url.iter().chain(local_url).filter_map(|url| loopback_port(url));
             if member.this {
                 self.own_ports.extend(ports.clone());
             }
-            for port in ports.chain(announced.page_ports.iter().copied().filter(|_| is_here)) {
+            for port in
+                ports.chain(announced.page_ports.iter().copied().filter(|_| is_same_machine))
+            {
                 if self.page_ports.len() < MAX_PAGE_PORTS {
                     self.page_ports.insert(port);
                 }
@@ -106,8 +109,8 @@ impl PublicUrls {
                 Some(url.replace("/127.0.0.1:", "/localhost:").replace("[::1]", "localhost"))
             }
         });
-        (self.size > 0).then(|| ClusterView {
-            size: self.size,
+        (self.cluster_size > 0).then(|| ClusterView {
+            size: self.cluster_size,
             urls: urls.take(MAX_URLS).collect(),
             id: self.cluster_id.clone(),
         })
@@ -132,7 +135,7 @@ impl PublicUrls {
         let has_url =
             |member: &Member| member.url().is_some() || member.announcement().local_url.is_some();
         let members = roster.members();
-        members.len() > self.size
+        members.len() > self.cluster_size
             && members.iter().any(|member| member.this && has_url(member))
             && !members.iter().all(has_url)
     }
@@ -151,9 +154,9 @@ fn share_a_machine(one: &Member, other: &Member) -> bool {
 /// Returns the port of a URL without a path, or of a host with a port, if the host is the loopback.
 fn loopback_port(url: &str) -> Option<u16> {
     let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
-    let usual = if scheme == "https" { "443" } else { "80" };
+    let default_port = if scheme == "https" { "443" } else { "80" };
     let (host, port) =
-        rest.rsplit_once(':').filter(|_| !rest.ends_with(']')).unwrap_or((rest, usual));
+        rest.rsplit_once(':').filter(|_| !rest.ends_with(']')).unwrap_or((rest, default_port));
     let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
     let is_loopback =
         host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified());

@@ -190,14 +190,15 @@ impl MemberEvent {
             };
             event(member.clone())
         });
-        let there = after.members().iter().flat_map(|member| {
-            let known = before.get(member.id);
-            let joined = known.is_none().then(|| Self::Joined(member.clone()));
-            let was_draining = known.is_some_and(|member| member.state() == MemberState::Draining);
-            let drains = member.state() == MemberState::Draining && !was_draining;
-            joined.into_iter().chain(drains.then(|| Self::Draining(member.clone())))
+        let arrivals_and_drains = after.members().iter().flat_map(|member| {
+            let previous = before.get(member.id);
+            let joined = previous.is_none().then(|| Self::Joined(member.clone()));
+            let was_draining =
+                previous.is_some_and(|member| member.state() == MemberState::Draining);
+            let began_draining = member.state() == MemberState::Draining && !was_draining;
+            joined.into_iter().chain(began_draining.then(|| Self::Draining(member.clone())))
         });
-        gone.chain(there).collect()
+        gone.chain(arrivals_and_drains).collect()
     }
 }
 

@@ -51,7 +51,7 @@ impl ConfirmationBatching {
             || previous_push_at.is_none_or(|at| now < at + EAGER_WITHIN)
             || now >= *self.batch_started_at.get_or_insert(now) + MAX_BATCH_DELAY;
         if must_request {
-            self.handle_requested(now);
+            self.end_batch(now);
         }
         self.batch_size += 1;
         must_request
@@ -62,7 +62,7 @@ impl ConfirmationBatching {
     pub(crate) fn take_overdue(&mut self, now: Instant) -> bool {
         let is_overdue = self.batch_started_at.is_some_and(|start| now >= start + MAX_BATCH_DELAY);
         if is_overdue {
-            self.handle_requested(now);
+            self.end_batch(now);
         }
         is_overdue
     }
@@ -74,7 +74,7 @@ impl ConfirmationBatching {
     }
 
     /// Ends the current batch, because a confirmation is requested. A large batch makes the journal lane pause.
-    fn handle_requested(&mut self, now: Instant) {
+    fn end_batch(&mut self, now: Instant) {
         self.batch_started_at = None;
         self.pauses_until =
             (std::mem::take(&mut self.batch_size) >= PAUSE_FROM).then(|| now + MAX_BATCH_DELAY * 2);

@@ -42,7 +42,7 @@ pub(crate) struct Fence {
     /// The node from which the session was claimed, if a claim is the reason for this fence.
     pub(crate) last_owner: Option<NodeId>,
     /// True while the client is not written to, because the last owner may still report how far it has read.
-    pub(crate) holds_reading: bool,
+    pub(crate) blocks_delivery: bool,
     /// The number of the current query. Answers to earlier ones do not count.
     pub(super) query: u64,
     handover: Handover,
@@ -79,7 +79,7 @@ impl Fence {
         Self {
             since: now,
             last_owner: None,
-            holds_reading: false,
+            blocks_delivery: false,
             query: 0,
             handover: Handover::None,
             unanswered: Vec::new(),
@@ -196,9 +196,9 @@ impl Fence {
     /// is first.
     pub(super) fn poll_timeout(&mut self, now: Instant) -> Instant {
         let held_until = self.since + MAX_READ_HOLD;
-        self.holds_reading =
-            self.holds_reading && !Threshold::HeldReading.is_crossed_if(now >= held_until);
-        if self.holds_reading { self.next_query_at.min(held_until) } else { self.next_query_at }
+        self.blocks_delivery =
+            self.blocks_delivery && !Threshold::HeldReading.is_crossed_if(now >= held_until);
+        if self.blocks_delivery { self.next_query_at.min(held_until) } else { self.next_query_at }
     }
 
     /// Returns what is still missing, or `None` once the fence is passed. `rival` is a live node whose higher claim this

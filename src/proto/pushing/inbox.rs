@@ -211,13 +211,13 @@ impl Inbox {
     /// Returns the position just after all operations that concern this session's pushes: those that marked a push as
     /// handled, those that accepted an unhandled push, and the messages that handlers have published for one.
     pub(in crate::proto) fn last_operations(&self) -> Position {
-        let mut last = self.handled.clone();
+        let mut end = self.handled.clone();
         for push in &self.open {
             for id in push.effects.values().chain([&push.id]) {
-                last.advance(id.origin, id.seq.next());
+                end.advance(id.origin, id.seq.next());
             }
         }
-        last
+        end
     }
 
     /// Returns the `runner` field of a push, if the push is open.
@@ -315,7 +315,7 @@ impl Inbox {
                 None => self.runs.insert(run_id, run),
             }
         }
-        self.forget_runs();
+        self.evict_excess_runs();
         let ages = memory.ages.into_iter().chain(std::iter::repeat(0));
         let named = memory.named.into_iter().zip(ages);
         // Each new name may displace a known one, which must not return as a new one.
@@ -359,11 +359,11 @@ impl Inbox {
         let mut run = ClientRun::new(number);
         run.insert(number);
         self.runs.insert(run_id, run);
-        self.forget_runs();
+        self.evict_excess_runs();
     }
 
     /// Forgets the client runs with the lowest next numbers until at most [`MAX_RUNS`] are left.
-    fn forget_runs(&mut self) {
+    fn evict_excess_runs(&mut self) {
         while Threshold::ClientRuns.is_crossed_if(self.runs.len() > MAX_RUNS) {
             let least = self.runs.iter().min_by_key(|(_, run)| run.next).map(|(&run_id, _)| run_id);
             self.runs.remove(&least.expect("there are more runs than the limit"));

@@ -49,7 +49,7 @@ pub(crate) struct Pushes {
     /// The deadline for lost peers to return, while too few are left for the configured durability.
     lost_peer_deadline: Option<Instant>,
     /// The attachments that are at the limit of open pushes, and wait for the handler to finish one.
-    waiting: BTreeMap<SessionId, AttachmentKey>,
+    awaiting_room: BTreeMap<SessionId, AttachmentKey>,
     /// Answers of clients to questions of the application, which may have been asked on this node.
     answers: Vec<Answer>,
     /// The sessions whose clients will answer no more questions.
@@ -99,7 +99,7 @@ impl Pushes {
         self.unstored.push_back(push);
     }
 
-    pub(crate) fn has_unstored(&self) -> bool {
+    pub(crate) fn has_unstored_pushes(&self) -> bool {
         !self.unstored.is_empty()
     }
 
@@ -128,11 +128,11 @@ impl Pushes {
         taken
     }
 
-    /// Returns up to where this node's journal has reached `durability`, or the best level that is available. `own` is
-    /// the end of the journal. While this node waits for a lost peer, nothing counts as stored.
+    /// Returns up to where this node's journal has reached `durability`, or the best level that is available.
+    /// `journal_end` is the end of the journal. While this node waits for a lost peer, nothing counts as stored.
     pub(crate) fn durable_until(
         &mut self,
-        own: Seq,
+        journal_end: Seq,
         durability: Durability,
         peers: &Peers,
         disk: &Disk,
@@ -142,28 +142,29 @@ impl Pushes {
             .take_if(|until| Threshold::LostPeerTime.is_crossed_if(*until <= now));
         let stored = match durability.peers().min(peers.liveness.live().len()) {
             _ if self.lost_peer_deadline.is_some() => Seq::FIRST,
-            0 => own,
+            0 => journal_end,
             reachable => peers.stored_on(reachable),
         };
         match durability {
             // After a disk failure, the acknowledgement says that the push is not on the disk.
-            Durability::Disk => stored.min(disk.durable().unwrap_or(own)),
+            Durability::Disk => stored.min(disk.durable().unwrap_or(journal_end)),
             Durability::Local | Durability::Replicated(_) | Durability::Strict(_) => stored,
         }
     }
 
     /// Takes the oldest unacknowledged push if it has reached `durability`. This node's journal has reached that level
-    /// up to `stored`. If a working disk is required, a repeated push also waits until the disk has the operation that
-    /// first accepted it, which may be another node's.
+    /// up to `durable_until`. If a working disk is required, a repeated push also waits until the disk has the
+    /// operation that first accepted it, which may be another node's.
     pub(crate) fn pop_stored(
         &mut self,
-        stored: Seq,
+        durable_until: Seq,
         durability: Durability,
         disk: &Disk,
     ) -> Option<UnacknowledgedPush> {
         let waits_for_disk = durability == Durability::Disk && disk.durable().is_some();
-        self.unstored
-            .pop_front_if(|push| push.next <= stored && (!waits_for_disk || push.is_recorded(disk)))
+        self.unstored.pop_front_if(|push| {
+            push.next <= durable_until && (!waits_for_disk || push.is_recorded(disk))
+        })
     }
 
     /// Starts or ends the wait for lost peers. `are_enough` is true if the live peers suffice for the durability.
@@ -178,28 +179,32 @@ impl Pushes {
 
     /// Returns when to stop waiting for peers that should store pushes.
     pub(crate) fn next_due(&self) -> Option<Instant> {
-        self.lost_peer_deadline.filter(|_| self.has_unstored())
+        self.lost_peer_deadline.filter(|_| self.has_unstored_pushes())
     }
 
     /// Notes that a client may push again only when its handler has finished a push.
     pub(crate) fn wait_for_room(&mut self, session: SessionId, attachment: AttachmentKey) {
-        self.waiting.insert(session, attachment);
+        self.awaiting_room.insert(session, attachment);
     }
 
     /// Wakes the client of a session, if it waits for room.
-    pub(crate) fn handle_room(&mut self, session: SessionId, attachments: &mut Attachments) {
-        if let Some(key) = self.waiting.remove(&session) {
+    pub(crate) fn wake_client_awaiting_room(
+        &mut self,
+        session: SessionId,
+        attachments: &mut Attachments,
+    ) {
+        if let Some(key) = self.awaiting_room.remove(&session) {
             attachments.wake_pusher(key);
         }
     }
 
     /// Wakes all clients that wait for room and have it.
-    pub(crate) fn wake_with_room(
+    pub(crate) fn wake_clients_with_room(
         &mut self,
         has_room: impl Fn(SessionId) -> bool,
         attachments: &mut Attachments,
     ) {
-        for (_, key) in self.waiting.extract_if(.., |&session, _| has_room(session)) {
+        for (_, key) in self.awaiting_room.extract_if(.., |&session, _| has_room(session)) {
             attachments.wake_pusher(key);
         }
     }

@@ -32,9 +32,9 @@ pub(crate) struct Waits {
     /// When each session is checked next.
     timers: Deadlines<SessionId>,
     /// The sessions to check at once.
-    urgent: Vec<SessionId>,
-    /// Since when `urgent` is not empty.
-    urgent_since: Option<Instant>,
+    due_now: Vec<SessionId>,
+    /// Since when `due_now` is not empty.
+    due_now_since: Option<Instant>,
     /// The sessions whose fences wait for an operation, ordered by that operation.
     by_missing_operation: BTreeSet<(MessageId, SessionId)>,
     /// The number of the latest query, of any session.
@@ -44,7 +44,7 @@ pub(crate) struct Waits {
     /// The sessions for which all peers have answered since that change, while this node was in doubt.
     pub(crate) confirmed: BTreeSet<SessionId>,
     /// The highest claim that this node has answered for each session, until that claim has arrived.
-    promised: BTreeMap<SessionId, Stamp>,
+    promised_claims: BTreeMap<SessionId, Stamp>,
     /// True if a takeover has begun to wait for its last owner since the driver last cleared this flag.
     pub(crate) has_asked: bool,
     /// What an overdue fence was last seen to wait for.
@@ -100,8 +100,8 @@ impl Waits {
     pub(crate) fn handle_peers_changed(&mut self, now: Instant) {
         self.last_outdated_query = self.last_query;
         self.confirmed.clear();
-        self.urgent = self.sessions.keys().copied().collect();
-        self.urgent_since = (!self.urgent.is_empty()).then_some(now);
+        self.due_now = self.sessions.keys().copied().collect();
+        self.due_now_since = (!self.due_now.is_empty()).then_some(now);
     }
 
     /// Extends the fences' timeouts by the time for which this node was paused, and invalidates all answers so far.
@@ -114,13 +114,13 @@ impl Waits {
 
     /// Records that this node has answered the query about a claim that has not arrived yet.
     pub(crate) fn promise(&mut self, session: SessionId, claim: Stamp) {
-        let promised = self.promised.entry(session).or_insert(claim);
-        *promised = claim.max(*promised);
+        let highest = self.promised_claims.entry(session).or_insert(claim);
+        *highest = claim.max(*highest);
     }
 
     /// Forgets each promise whose claim has taken effect here, or whose node is no longer live.
     pub(crate) fn forget_promises(&mut self, peers: &Peers, replica: &Replica) {
-        self.promised.retain(|&session, claim| {
+        self.promised_claims.retain(|&session, claim| {
             replica.lacks_claim(session, *claim) && peers.liveness.is_live(claim.node)
         });
     }
@@ -136,19 +136,19 @@ impl Waits {
             let [first, end] = [Seq::FIRST, next]
                 .map(|seq| (MessageId::new(origin, seq), SessionId::from_bits(0)));
             for (_, session) in self.by_missing_operation.extract_if(first..end, |_| true) {
-                self.urgent.push(session);
-                self.urgent_since = Some(now);
+                self.due_now.push(session);
+                self.due_now_since = Some(now);
             }
         }
     }
 
     /// Takes the next session that is due for a check.
     pub(crate) fn pop_due(&mut self, now: Instant) -> Option<SessionId> {
-        let urgent = self.urgent.pop();
-        if self.urgent.is_empty() {
-            self.urgent_since = None;
+        let due_now = self.due_now.pop();
+        if self.due_now.is_empty() {
+            self.due_now_since = None;
         }
-        urgent.or_else(|| self.timers.pop_due(now))
+        due_now.or_else(|| self.timers.pop_due(now))
     }
 
     /// Advances the wait of a session that this node owns by `claim`. Sends the fence's due queries, and records what
@@ -175,8 +175,11 @@ impl Waits {
                 peers.route(to, Encoded::claim_query(&query));
             }
             next_check = fence.poll_timeout(now);
-            missing =
-                fence.missing(self.skipped_rival(session, claim, peers, replica), replica, now);
+            missing = fence.missing(
+                self.rival_with_skipped_claim(session, claim, peers, replica),
+                replica,
+                now,
+            );
             // Nobody waits for a session that has neither a push nor a client, such as one that was only adopted.
             let has_client =
                 replica.session(session).is_some_and(|known| known.presence == Presence::Attached);
@@ -204,14 +207,14 @@ impl Waits {
     /// Returns a live node that has a higher claim on the session than this node's `own`, if that claim will never be
     /// applied here. That happens if this node has answered the query about the claim, and a snapshot has then moved
     /// its position past the claim. The fence must wait for that node, or both nodes would run the pushes.
-    fn skipped_rival(
+    fn rival_with_skipped_claim(
         &self,
         session: SessionId,
         own: Stamp,
         peers: &Peers,
         replica: &Replica,
     ) -> Option<NodeId> {
-        let claim = *self.promised.get(&session)?;
+        let claim = *self.promised_claims.get(&session)?;
         let is_skipped = own < claim && claim.is_known_at(replica.known());
         (is_skipped && peers.liveness.is_live(claim.node)).then_some(claim.node)
     }
@@ -235,13 +238,13 @@ impl Waits {
 
     /// Returns whether this node has answered a higher claim than its own. It must take no handover then.
     pub(crate) fn has_promised(&self, session: SessionId, own: Stamp) -> bool {
-        self.promised.get(&session).is_some_and(|promised| own < *promised)
+        self.promised_claims.get(&session).is_some_and(|promised| own < *promised)
     }
 
     /// Returns the sessions whose clients are not written to, each with the last owner that may still report.
     pub(crate) fn holding(&self) -> impl Iterator<Item = (SessionId, NodeId)> {
         self.sessions.iter().filter_map(|(&session, wait)| {
-            let fence = wait.fence.as_ref().filter(|fence| fence.holds_reading)?;
+            let fence = wait.fence.as_ref().filter(|fence| fence.blocks_delivery)?;
             Some((session, fence.last_owner?))
         })
     }
@@ -252,6 +255,6 @@ impl Waits {
 
     /// Returns when the next check is due.
     pub(crate) fn next_due(&self) -> Option<Instant> {
-        earlier(self.urgent_since, self.timers.next())
+        earlier(self.due_now_since, self.timers.next())
     }
 }

@@ -63,7 +63,7 @@ pub(in crate::proto) struct Watches {
     /// How many receipts wait in each topic. A topic stays for a moment after its last one, as the next often follows.
     pub(in crate::proto) awaited: BTreeMap<TopicName, usize>,
     /// The number of nodes that must have stored each message.
-    storing: BTreeMap<WatchKey, usize>,
+    required_copies: BTreeMap<WatchKey, usize>,
     /// The messages of this node that are on their way to its disk.
     awaiting_disk: BTreeSet<WatchKey>,
     verdicts: Vec<(WatchKey, Verdict)>,
@@ -87,23 +87,23 @@ impl Watches {
     /// withdrawn. Returns the watch's key. If the message is settled already, or unknown, the verdict is queued at
     /// once.
     ///
-    /// `ended` is `None` for a message that is not remembered, and `Some(None)` for one that is not settled yet.
+    /// `ending` is `None` for a message that is not remembered, and `Some(None)` for one that is not settled yet.
     pub(in crate::proto) fn watch_settled(
         &mut self,
         id: MessageId,
         replica: &mut Replica,
     ) -> WatchKey {
         let key = self.new_key(id);
-        let ended = replica.topics().ledger.line(id).map(|line| line.ending);
-        let ended = if replica.is_withdrawn(id) { Some(Some(WITHDRAWN)) } else { ended };
-        match (ended, replica.find_message(id)) {
+        let ending = replica.topics().ledger.line(id).map(|line| line.ending);
+        let ending = if replica.is_withdrawn(id) { Some(Some(WITHDRAWN)) } else { ending };
+        match (ending, replica.find_message(id)) {
             (Some(None), Some((topic, to))) => {
                 replica.topics_mut().ledger.watched.insert(id);
                 let settling = Settling { topic, to, laggard: FIRST_SESSION, awaited: None };
                 self.settling.insert(key, settling);
                 self.find_laggard(key, replica);
             }
-            (ended, _) => self.verdicts.push((key, Verdict::Settled(ended.flatten()))),
+            (ending, _) => self.verdicts.push((key, Verdict::Settled(ending.flatten()))),
         }
         key
     }
@@ -138,14 +138,14 @@ impl Watches {
         peers: &Peers,
     ) -> WatchKey {
         let key = self.new_key(id);
-        self.storing.insert(key, nodes);
+        self.required_copies.insert(key, nodes);
         self.check_stored(key, peers);
         key
     }
 
     /// Returns whether a watch still waits for peers.
     pub(in crate::proto) fn awaits_nodes(&self, key: WatchKey) -> bool {
-        self.storing.contains_key(&key)
+        self.required_copies.contains_key(&key)
     }
 
     /// Watches a message until it is on the disk. `disk` is `None` for a message of another node.
@@ -171,21 +171,22 @@ impl Watches {
     }
 
     pub(in crate::proto) fn unwatch(&mut self, key: WatchKey, replica: &mut Replica) {
-        self.storing.remove(&key);
+        self.required_copies.remove(&key);
         self.awaiting_disk.remove(&key);
-        self.end_settling(key, replica);
+        self.cancel_settlement_watch(key, replica);
         self.verdicts.retain(|(watch, _)| *watch != key);
     }
 
     /// Rechecks the watches that wait for `session` to acknowledge a message, after its position or its topics have
-    /// changed. Each such watch is indexed under one session that lacks its message, its laggard. `from` is the lowest
-    /// possible key.
+    /// changed. Each such watch is indexed under one session that lacks its message, its laggard. `lowest_key` is the
+    /// lowest possible key.
     pub(in crate::proto) fn handle_session(&mut self, session: SessionId, replica: &mut Replica) {
         if self.laggards.is_empty() {
             return;
         }
-        let from = WatchKey { id: MessageId::new(NodeId::from_bits(0), Seq::FIRST), number: 0 };
-        let waiting = self.laggards.range((session, from)..);
+        let lowest_key =
+            WatchKey { id: MessageId::new(NodeId::from_bits(0), Seq::FIRST), number: 0 };
+        let waiting = self.laggards.range((session, lowest_key)..);
         let waiting = waiting.take_while(|(laggard, _)| *laggard == session);
         let keys: Vec<_> = waiting.map(|&(_, key)| key).collect();
         for key in keys {
@@ -200,12 +201,12 @@ impl Watches {
         have: &Position,
         peers: &Peers,
     ) {
-        if self.storing.is_empty() {
+        if self.required_copies.is_empty() {
             return;
         }
         for (origin, next) in have.iter().filter(|&(origin, next)| next > before.get(origin)) {
             let at = |seq| WatchKey { id: MessageId::new(origin, seq), number: 0 };
-            let newly_stored = self.storing.range(at(before.get(origin))..at(next));
+            let newly_stored = self.required_copies.range(at(before.get(origin))..at(next));
             let keys: Vec<_> = newly_stored.map(|(&key, _)| key).collect();
             for key in keys {
                 self.check_stored(key, peers);
@@ -215,7 +216,7 @@ impl Watches {
 
     /// Checks the watches that wait for nodes, after a node has become reachable or unreachable.
     pub(in crate::proto) fn handle_nodes(&mut self, peers: &Peers) {
-        let keys: Vec<_> = self.storing.keys().copied().collect();
+        let keys: Vec<_> = self.required_copies.keys().copied().collect();
         for key in keys {
             self.check_stored(key, peers);
         }
@@ -237,7 +238,7 @@ impl Watches {
     /// Finishes the watches of messages that have ended.
     pub(in crate::proto) fn handle_ended(&mut self, replica: &mut Replica) {
         for (id, how) in replica.topics_mut().ledger.take_watched_ends() {
-            for key in self.settling_of(id).collect::<Vec<_>>() {
+            for key in self.settlement_watches_of(id).collect::<Vec<_>>() {
                 self.settle_watch(key, how, replica);
             }
         }
@@ -249,7 +250,7 @@ impl Watches {
     /// recipients.
     pub(in crate::proto) fn handle_withdrawn(&mut self, id: MessageId, replica: &mut Replica) {
         let Some((_, to)) = replica.find_message(id) else { return };
-        for key in self.settling_of(id).collect::<Vec<_>>() {
+        for key in self.settlement_watches_of(id).collect::<Vec<_>>() {
             if replica.is_withdrawn(id) {
                 self.settle_watch(key, WITHDRAWN, replica);
             } else if let Some(settling) = self.settling.get_mut(&key) {
@@ -269,13 +270,13 @@ impl Watches {
         let before = *laggard;
         // The search wraps around, as sessions with lower ids may have joined since the last search.
         let first_from = |from| replica.lacking(topic, to, key.id, from).next();
-        let next = first_from(before).or_else(|| first_from(FIRST_SESSION));
+        let next_laggard = first_from(before).or_else(|| first_from(FIRST_SESSION));
         #[cfg(test)]
         {
             self.laggard_searches += 1;
         }
         self.laggards.remove(&(before, key));
-        match (next, self.settling.get_mut(&key)) {
+        match (next_laggard, self.settling.get_mut(&key)) {
             (Some(session), Some(settling)) => {
                 settling.laggard = session;
                 self.laggards.insert((session, key));
@@ -286,30 +287,30 @@ impl Watches {
 
     /// Finishes a watch if enough peers have stored its message, or all live ones.
     fn check_stored(&mut self, key: WatchKey, peers: &Peers) {
-        let Some(&wanted) = self.storing.get(&key) else {
+        let Some(&wanted) = self.required_copies.get(&key) else {
             return;
         };
         let nodes = peers.storing(key.id).count();
         if nodes >= wanted || nodes == peers.liveness.live().len() {
-            self.storing.remove(&key);
+            self.required_copies.remove(&key);
             self.verdicts.push((key, Verdict::Stored { nodes, short: nodes < wanted }));
         }
     }
 
     fn settle_watch(&mut self, key: WatchKey, how: Ending, replica: &mut Replica) {
-        self.end_settling(key, replica);
+        self.cancel_settlement_watch(key, replica);
         self.verdicts.push((key, Verdict::Settled(Some(how))));
     }
 
     /// Cancels a watch that waits for a message to be acknowledged: removes it from all indexes and counts, without
     /// reporting a result.
-    fn end_settling(&mut self, key: WatchKey, replica: &mut Replica) {
+    fn cancel_settlement_watch(&mut self, key: WatchKey, replica: &mut Replica) {
         if let Some(settling) = self.settling.remove(&key) {
             self.laggards.remove(&(settling.laggard, key));
             if let Some(count) = settling.awaited.and_then(|name| self.awaited.get_mut(&name)) {
                 *count -= 1;
             }
-            if self.settling_of(key.id).next().is_none() {
+            if self.settlement_watches_of(key.id).next().is_none() {
                 replica.topics_mut().ledger.watched.remove(&key.id);
             }
         }
@@ -323,7 +324,7 @@ impl Watches {
     }
 
     /// Returns the watches that wait until a message is settled.
-    fn settling_of(&self, id: MessageId) -> impl Iterator<Item = WatchKey> {
+    fn settlement_watches_of(&self, id: MessageId) -> impl Iterator<Item = WatchKey> {
         let keys = WatchKey { id, number: 0 }..=WatchKey { id, number: u64::MAX };
         self.settling.range(keys).map(|(&key, _)| key)
     }

@@ -98,7 +98,7 @@ pub struct Audience {
     topic: Option<TopicName>,
     people: BTreeMap<Identity, PersonSessions>,
     /// How many callers use this audience.
-    users: usize,
+    use_count: usize,
     /// When the audience is dropped. Set only while it has no users.
     forgotten_at: Option<Instant>,
 }
@@ -110,8 +110,8 @@ struct PersonSessions {
     /// When the person leaves, if no session is attached.
     leaves_at: Option<Instant>,
     /// The sessions with attributes that have gone lately, each with the end of its grace time.
-    gone: Vec<(SessionId, Instant)>,
-    /// The merged attributes of `sessions`, and of those in `gone` that may return.
+    departed_sessions: Vec<(SessionId, Instant)>,
+    /// The merged attributes of `sessions`, and of those in `departed_sessions` that may return.
     attributes: Attributes,
 }
 
@@ -164,9 +164,9 @@ impl PersonSessions {
         if seen.attributes.is_empty() {
             return;
         }
-        self.gone.retain(|&(other, until)| other != seen.session && until > now);
-        if self.gone.len() < MAX_GONE {
-            self.gone.push((seen.session, seen.leaves_at));
+        self.departed_sessions.retain(|&(other, until)| other != seen.session && until > now);
+        if self.departed_sessions.len() < MAX_GONE {
+            self.departed_sessions.push((seen.session, seen.leaves_at));
         }
     }
 
@@ -230,16 +230,16 @@ impl Audiences {
     /// Registers one more use of the audience, the list of who is present, of a topic or (with `None`) of the whole
     /// cluster. It is kept until it is [left](Self::leave). If the result says that it is new, the caller must fill it.
     pub(in crate::proto) fn enter(&mut self, topic: Option<&TopicName>) -> EnteredAudience {
-        let known = self.find(topic);
-        let key = known.unwrap_or_else(|| self.fresh_key());
+        let existing_key = self.find(topic);
+        let key = existing_key.unwrap_or_else(|| self.fresh_key());
         self.topics.insert(topic.cloned(), key);
         let audience = self.audiences.entry(key).or_default();
         audience.topic = topic.cloned();
-        audience.users += 1;
+        audience.use_count += 1;
         if let Some(at) = audience.forgotten_at.take() {
             self.deadlines.remove(&(at, key, None));
         }
-        EnteredAudience { key, is_new: known.is_none() }
+        EnteredAudience { key, is_new: existing_key.is_none() }
     }
 
     /// Ends one use of an audience, or a watch. Returns whether nobody uses it any more.
@@ -255,13 +255,13 @@ impl Audiences {
             return true;
         }
         let Some(audience) = self.audiences.get_mut(&key) else { return true };
-        audience.users = audience.users.saturating_sub(1);
-        if audience.users == 0 {
+        audience.use_count = audience.use_count.saturating_sub(1);
+        if audience.use_count == 0 {
             let at = now + UNUSED_FOR;
             audience.forgotten_at = Some(at);
             self.deadlines.insert((at, key, None));
         }
-        audience.users == 0
+        audience.use_count == 0
     }
 
     /// Watches some principals in an audience, which the caller must have [entered](Self::enter).
@@ -324,38 +324,44 @@ impl Audiences {
         let Some(audience) = self.audiences.get_mut(&key) else { return };
         let SeenSession { session, identity, .. } = seen;
         match (audience.people.entry(identity.clone()), is_member && seen.is_attached) {
-            (Entry::Vacant(none), true) => {
+            (Entry::Vacant(vacant), true) => {
                 let sessions = vec![*session];
                 let attributes = seen.attributes.clone();
-                let gone = Vec::new();
-                none.insert(PersonSessions { sessions, leaves_at: None, gone, attributes });
+                let departed_sessions = Vec::new();
+                vacant.insert(PersonSessions {
+                    sessions,
+                    leaves_at: None,
+                    departed_sessions,
+                    attributes,
+                });
                 self.report(key, identity);
             }
-            (Entry::Occupied(mut here), true) => {
-                let here = here.get_mut();
-                if let Some(at) = here.leaves_at.take() {
+            (Entry::Occupied(mut person), true) => {
+                let person = person.get_mut();
+                if let Some(at) = person.leaves_at.take() {
                     self.deadlines.remove(&(at, key, Some(identity.clone())));
-                    here.sessions.clear();
+                    person.sessions.clear();
                     self.attribute_merges.insert((now, key, identity.clone()));
                 }
-                if let Err(at) = here.sessions.binary_search(session) {
-                    here.sessions.insert(at, *session);
+                if let Err(at) = person.sessions.binary_search(session) {
+                    person.sessions.insert(at, *session);
                 }
-                if here.attributes.merge(&seen.attributes) {
+                if person.attributes.merge(&seen.attributes) {
                     self.report(key, identity);
                 }
             }
-            (Entry::Occupied(mut here), false) => {
-                let here = here.get_mut();
-                let Ok(at) = here.sessions.binary_search(session) else { return };
-                here.record_departure(seen, now);
-                if here.sessions.len() > 1 {
-                    here.sessions.remove(at);
+            (Entry::Occupied(mut person), false) => {
+                let person = person.get_mut();
+                let Ok(at) = person.sessions.binary_search(session) else { return };
+                person.record_departure(seen, now);
+                if person.sessions.len() > 1 {
+                    person.sessions.remove(at);
                     return;
                 }
-                let leaves_at = here.leaves_at.map_or(seen.leaves_at, |at| at.min(seen.leaves_at));
-                if let Some(before) = here.leaves_at.replace(leaves_at) {
-                    self.deadlines.remove(&(before, key, Some(identity.clone())));
+                let leaves_at =
+                    person.leaves_at.map_or(seen.leaves_at, |at| at.min(seen.leaves_at));
+                if let Some(old_deadline) = person.leaves_at.replace(leaves_at) {
+                    self.deadlines.remove(&(old_deadline, key, Some(identity.clone())));
                 }
                 self.deadlines.insert((leaves_at, key, Some(identity.clone())));
                 self.expire(now);
@@ -366,11 +372,11 @@ impl Audiences {
 
     /// Schedules a rebuild of a person's attributes if the session `seen` no longer counts among their sessions, but
     /// some of the attributes that they show came from it.
-    fn drop_attributes(&mut self, key: AudienceKey, seen: &SeenSession, now: Instant) {
+    fn schedule_attribute_rebuild(&mut self, key: AudienceKey, seen: &SeenSession, now: Instant) {
         let Some(audience) = self.audiences.get(&key) else { return };
-        let Some(here) = audience.people.get(&seen.identity) else { return };
-        if here.sessions.binary_search(&seen.session).is_err()
-            && here.attributes.overlaps(&seen.attributes)
+        let Some(person) = audience.people.get(&seen.identity) else { return };
+        if person.sessions.binary_search(&seen.session).is_err()
+            && person.attributes.overlaps(&seen.attributes)
         {
             self.attribute_merges.insert((now, key, seen.identity.clone()));
         }
@@ -396,22 +402,23 @@ impl Audiences {
         now: Instant,
     ) {
         let Some(audience) = self.audiences.get_mut(&key) else { return };
-        let Some(here) = audience.people.get_mut(person) else { return };
-        let before = here.attributes.clone();
-        if here.leaves_at.is_none() {
-            here.attributes = Attributes::default();
+        let Some(present) = audience.people.get_mut(person) else { return };
+        let old_attributes = present.attributes.clone();
+        if present.leaves_at.is_none() {
+            present.attributes = Attributes::default();
         }
         let is_detached =
-            |id| replica.session(id).is_some_and(|known| known.presence != Presence::Attached);
-        here.gone.retain(|&(id, until)| until > now && is_detached(id));
-        let counting = here.sessions.iter().chain(here.gone.iter().map(|(id, _)| id));
-        for attributes in counting.filter_map(|&id| replica.attributes(id)) {
-            here.attributes.merge(attributes);
+            |id| replica.session(id).is_some_and(|record| record.presence != Presence::Attached);
+        present.departed_sessions.retain(|&(id, until)| until > now && is_detached(id));
+        let contributors =
+            present.sessions.iter().chain(present.departed_sessions.iter().map(|(id, _)| id));
+        for attributes in contributors.filter_map(|&id| replica.attributes(id)) {
+            present.attributes.merge(attributes);
         }
-        if let Some(until) = here.gone.iter().map(|&(_, until)| until).min() {
+        if let Some(until) = present.departed_sessions.iter().map(|&(_, until)| until).min() {
             self.attribute_merges.insert((until, key, person.clone()));
         }
-        if !before.iter().eq(here.attributes.iter()) {
+        if !old_attributes.iter().eq(present.attributes.iter()) {
             self.report(key, person);
         }
     }

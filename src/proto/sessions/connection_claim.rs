@@ -58,21 +58,27 @@ impl ConnectionClaim {
         self.has_rival = true;
     }
 
-    /// Compares another node's claim of the session, in `claimed`, with the claim of this connection. `own` is this
-    /// node. The other claim is the successor if it has the next epoch and no rival is known. A rival is another node's
-    /// claim with the same epoch as this one.
+    /// Compares another node's claim of the session, in `claimed`, with the claim of this connection. `own_node` is
+    /// this node. The other claim is the successor if it has the next epoch and no rival is known. A rival is another
+    /// node's claim with the same epoch as this one.
     ///
     /// The claim that came before `claimed` may be a rival too. The memberships name it: they were carried by that
     /// claim, or began under it. A join that this node has applied, as `known` shows, is ignored. Any node may have
     /// made it, and the claim of a rival would have arrived before it.
-    pub(crate) fn note_claim(&mut self, claimed: &SessionState, own: NodeId, known: &Position) {
+    pub(crate) fn note_claim(
+        &mut self,
+        claimed: &SessionState,
+        own_node: NodeId,
+        known: &Position,
+    ) {
         let claim = claimed.session.claim;
-        let named = |member: &Membership| {
+        let claim_named_by = |member: &Membership| {
             member.carried.or_else(|| Some(member.stamp).filter(|join| !join.is_known_at(known)))
         };
-        let before = claimed.memberships.iter().filter_map(|(_, member)| named(member)).max();
-        let is_rival = |stamp: Stamp| stamp.node != own && stamp.epoch == self.epoch;
-        self.has_rival |= is_rival(claim) || before.is_some_and(is_rival);
+        let preceding_claim =
+            claimed.memberships.iter().filter_map(|(_, member)| claim_named_by(member)).max();
+        let is_rival = |stamp: Stamp| stamp.node != own_node && stamp.epoch == self.epoch;
+        self.has_rival |= is_rival(claim) || preceding_claim.is_some_and(is_rival);
         if claim.epoch == self.epoch.next() && !self.has_rival {
             self.successor = Some(claim);
         }
@@ -85,7 +91,11 @@ impl ConnectionClaim {
     /// its client is away, or if a strong claim has knowingly replaced it. This node claims the session back if the
     /// winner has no client, or if its own claim is strong and the winner's is weak or at most one epoch later.
     /// Otherwise the client must reconnect, which shows where it is.
-    pub(crate) fn action_after_loss(self, winner: &SessionState, is_away: bool) -> LostClaimAction {
+    pub(crate) fn action_after_lost_claim(
+        self,
+        winner: &SessionState,
+        is_away: bool,
+    ) -> LostClaimAction {
         let epoch = winner.session.claim.epoch;
         let is_weak = winner.attributes.get(WEAK).is_some_and(|weak| **weak == epoch.to_string());
         if winner.session.presence != Presence::Attached {

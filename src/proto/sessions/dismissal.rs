@@ -75,7 +75,7 @@ impl Dismissal {
     ///
     /// A dismissal takes a user's access away. It can have ended only a user's session that the application has closed,
     /// and only if it concerns all topics or the session's own path.
-    pub(in crate::proto) fn latest_of(
+    pub(in crate::proto) fn latest_that_ended(
         session: &SessionRecord,
         reason: CloseReason,
         records: &Records,
@@ -97,10 +97,10 @@ impl Dismissal {
         person: &Principal,
         records: &Records,
     ) -> impl Iterator<Item = (Self, Instant)> {
-        let named =
+        let candidates =
             records.times(DISMISSAL).filter(move |(name, _)| name.ends_with(person.as_str()));
-        let read = named.filter_map(|(name, at)| Some((Self::of_record(name)?, at)));
-        read.filter(move |(dismissal, _)| {
+        let parsed = candidates.filter_map(|(name, at)| Some((Self::of_record(name)?, at)));
+        parsed.filter(move |(dismissal, _)| {
             matches!(&dismissal.whom, Dismissed::Person { principal, .. } if principal == person)
         })
     }

@@ -77,11 +77,11 @@ fn take(
 #[derive(Debug)]
 pub(crate) struct Offsets {
     /// What the client has received in the current period or the one before.
-    whole: Position,
-    /// The value of `whole` when the current period began.
-    earlier: Position,
+    client_offset: Position,
+    /// The value of `client_offset` when the current period began.
+    offset_at_period_start: Position,
     /// What the client has received while other messages, perhaps earlier ones, were still unread.
-    ahead: Position,
+    received_out_of_order: Position,
     period_started_at: Option<Instant>,
     /// This node's applied position and the client's position when it connected, if the client was ahead.
     head_start: Option<Box<(Position, Position)>>,
@@ -95,9 +95,15 @@ impl Offsets {
     /// Creates the offsets of a client that has everything before `had`.
     pub(crate) fn new(had: Position) -> Self {
         let nothing = Position::new();
-        let earlier = nothing.clone();
-        let ahead = nothing;
-        Self { whole: had, earlier, ahead, period_started_at: None, head_start: None }
+        let offset_at_period_start = nothing.clone();
+        let received_out_of_order = nothing;
+        Self {
+            client_offset: had,
+            offset_at_period_start,
+            received_out_of_order,
+            period_started_at: None,
+            head_start: None,
+        }
     }
 
     /// Creates the offsets of a resuming client, whose position `had` may be ahead of this node's
@@ -110,7 +116,7 @@ impl Offsets {
 
     /// Returns the client's offset after everything that was written.
     pub(crate) fn whole(&self) -> &Position {
-        &self.whole
+        &self.client_offset
     }
 
     /// Drains `entries` in the order in which the client gets them, and passes each to `write` with the offset after
@@ -141,31 +147,34 @@ impl Offsets {
     /// Returns the client's offset after message `id`. `is_next` is true if the client has all earlier messages
     /// of the same origin. `is_last` is true if no message of any origin is left unread.
     ///
-    /// If neither is true, the offset cannot cover the message yet, so the message is remembered in `ahead` until
-    /// nothing is unread.
+    /// If neither is true, the offset cannot cover the message yet, so the message is remembered in
+    /// `received_out_of_order` until nothing is unread.
     fn after(&mut self, id: MessageId, is_next: bool, is_last: bool) -> &Position {
         if is_next || is_last {
-            self.whole.advance(id.origin, id.seq.next());
+            self.client_offset.advance(id.origin, id.seq.next());
         } else {
-            self.ahead.advance(id.origin, id.seq.next());
+            self.received_out_of_order.advance(id.origin, id.seq.next());
         }
         if is_last {
-            self.whole.merge(&std::mem::take(&mut self.ahead));
+            self.client_offset.merge(&std::mem::take(&mut self.received_out_of_order));
         }
-        &self.whole
+        &self.client_offset
     }
 
-    /// Keeps the client's offset, `whole`, short. Once in each period of `KEPT`, removes the nodes from it of which the
-    /// client has received no message during that period. `earlier` is the offset at the start of the period.
+    /// Keeps the client's offset short. Once in each period of `KEPT`, removes the nodes from it of which the
+    /// client has received no message during that period. `offset_at_period_start` is the offset at the start of the
+    /// period.
     pub(crate) fn fade(&mut self, now: Instant) {
         if self
             .period_started_at
             .is_none_or(|period_started_at| now >= period_started_at + Self::KEPT)
         {
-            let recent =
-                self.whole.iter().filter(|&(origin, next)| next > self.earlier.get(origin));
-            self.earlier = recent.collect();
-            self.whole = self.earlier.clone();
+            let recent = self
+                .client_offset
+                .iter()
+                .filter(|&(origin, next)| next > self.offset_at_period_start.get(origin));
+            self.offset_at_period_start = recent.collect();
+            self.client_offset = self.offset_at_period_start.clone();
             self.period_started_at = Some(now);
         }
     }
@@ -237,10 +246,10 @@ mod tests {
         offsets.after(id(1, 1), true, true);
         offsets.fade(now);
         offsets.fade(now + Offsets::KEPT / 2);
-        assert!(offsets.whole.covers(id(1, 1)));
+        assert!(offsets.client_offset.covers(id(1, 1)));
         offsets.after(id(2, 1), true, true);
         offsets.fade(now + Offsets::KEPT);
-        assert!(offsets.whole.covers(id(2, 1)));
-        assert!(!offsets.whole.covers(id(1, 1)));
+        assert!(offsets.client_offset.covers(id(2, 1)));
+        assert!(!offsets.client_offset.covers(id(1, 1)));
     }
 }

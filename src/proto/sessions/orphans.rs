@@ -23,21 +23,21 @@ pub(crate) struct Orphans {
     /// When the next slice is due, and the session after which it begins.
     search: Option<(Instant, Option<SessionId>)>,
     /// For each death in doubt: until when, and how many more sessions may be adopted before that.
-    doubts: BTreeMap<NodeId, (Instant, usize)>,
+    doubted_deaths: BTreeMap<NodeId, (Instant, usize)>,
 }
 
 impl Orphans {
     /// Notes a death that may be false. Only `at_most` sessions of that node are adopted for now.
     pub(crate) fn doubt(&mut self, node: NodeId, at_most: usize, now: Instant) {
-        self.doubts.retain(|_, (until, _)| now < *until);
-        self.doubts.insert(node, (now + DOUBT_FOR, at_most));
+        self.doubted_deaths.retain(|_, (until, _)| now < *until);
+        self.doubted_deaths.insert(node, (now + DOUBT_FOR, at_most));
     }
 
     /// Returns whether a session of the dead `owner` may be adopted now, and counts it if so.
     ///
     /// While the owner's death is in doubt, only a limited number of its sessions may be adopted. Afterwards all may.
-    pub(crate) fn try_admit(&mut self, owner: NodeId, now: Instant) -> bool {
-        match self.doubts.get_mut(&owner).filter(|(until, _)| now < *until) {
+    pub(crate) fn try_count_adoption(&mut self, owner: NodeId, now: Instant) -> bool {
+        match self.doubted_deaths.get_mut(&owner).filter(|(until, _)| now < *until) {
             Some((_, 0)) => {
                 Threshold::Adoptions.record_crossed();
                 return false;
@@ -74,8 +74,8 @@ mod tests {
         let (mut orphans, now) = (Orphans::default(), Instant::now());
         let [doubted, left] = [1, 2].map(NodeId::from_bits);
         orphans.doubt(doubted, 2, now);
-        assert_eq!([(); 3].map(|()| orphans.try_admit(doubted, now)), [true, true, false]);
-        assert!(orphans.try_admit(left, now));
-        assert!(orphans.try_admit(doubted, now + DOUBT_FOR));
+        assert_eq!([(); 3].map(|()| orphans.try_count_adoption(doubted, now)), [true, true, false]);
+        assert!(orphans.try_count_adoption(left, now));
+        assert!(orphans.try_count_adoption(doubted, now + DOUBT_FOR));
     }
 }

@@ -202,15 +202,16 @@ impl SessionState {
 
     /// Returns how much memory the contents take, in bytes.
     pub(in crate::proto) fn cost(&self) -> usize {
-        let joined = self.memberships.iter().map(|(topic, member)| {
+        let membership_bytes = self.memberships.iter().map(|(topic, member)| {
             let until = member.until.as_ref().map_or(0, Position::cost);
             topic.as_str().len() + size_of_val(member) + member.acknowledged.cost() + until
         });
-        let left =
+        let departure_bytes =
             self.departed.iter().map(|departed| departed.0.as_str().len() + size_of_val(departed));
         let claims = self.session.holder.principal.as_ref().and_then(Principal::claims_json);
-        let own = self.session.path.len() + self.attributes.cost() + claims.map_or(0, str::len);
-        own + joined.chain(left).sum::<usize>()
+        let session_bytes =
+            self.session.path.len() + self.attributes.cost() + claims.map_or(0, str::len);
+        session_bytes + membership_bytes.chain(departure_bytes).sum::<usize>()
     }
 }
 

@@ -13,8 +13,8 @@ pub(in crate::proto::core) fn add(
     age_of: impl Fn(MessageId) -> Duration,
     now: Instant,
 ) {
-    let own = core.id;
-    let age_of = |id: MessageId| if id.origin == own { Duration::ZERO } else { age_of(id) };
+    let own_node = core.id;
+    let age_of = |id: MessageId| if id.origin == own_node { Duration::ZERO } else { age_of(id) };
     core.peers.tails.add_ages(loaded_at, age_of);
     if core.replica.topics().messages() == 0 {
         return;

@@ -14,7 +14,12 @@ impl Core {
     /// Records what an operation of `node` does to a session, before it is applied: departures for presence, joins and
     /// leaves for the flight recorder (the sessions' diagnostic history), and connects and disconnects for the
     /// application.
-    pub(in crate::proto::core) fn note_op(&mut self, node: NodeId, op: &Op, now: Instant) {
+    pub(in crate::proto::core) fn record_session_effects(
+        &mut self,
+        node: NodeId,
+        op: &Op,
+        now: Instant,
+    ) {
         self.audiences.departures.handle_op(
             node,
             op,
@@ -73,7 +78,7 @@ impl Core {
     }
 
     /// Records the end of a session.
-    pub(in crate::proto::core) fn note_closed(
+    pub(in crate::proto::core) fn record_session_closed(
         &mut self,
         session: &SessionRecord,
         reason: CloseReason,
@@ -89,7 +94,7 @@ impl Core {
     }
 
     /// Records that another node claimed a session of this node.
-    pub(in crate::proto::core) fn note_claimed(&mut self, session: SessionId) {
+    pub(in crate::proto::core) fn record_claim_lost(&mut self, session: SessionId) {
         let by = self.replica.owner(session);
         if let Some(by) = by.filter(|by| *by != self.id) {
             self.flight_recorder.record(session, SessionEvent::Step(What::Claimed { by }));

@@ -39,9 +39,9 @@ pub(in crate::proto::core) struct Restoration {
     /// When to restore the next part.
     due: Instant,
     /// The operations that arrived from other nodes during the restore. They are applied after it.
-    held: Vec<(MessageId, Op, Encoded)>,
+    buffered_ops: Vec<(MessageId, Op, Encoded)>,
     /// How many more bytes of operations may be held.
-    room_bytes: usize,
+    buffer_room_bytes: usize,
     /// The memory that the snapshot took when it was complete, in bytes.
     bytes: usize,
 }
@@ -54,10 +54,11 @@ impl Restoration {
 
     /// Holds back an operation of another node until the snapshot is restored.
     pub(in crate::proto::core) fn hold(&mut self, id: MessageId, op: Op, encoded: Encoded) {
-        let is_full = self.held.len() >= MAX_HELD || encoded.cost() > self.room_bytes;
+        let is_full =
+            self.buffered_ops.len() >= MAX_HELD || encoded.cost() > self.buffer_room_bytes;
         if !Threshold::HeldOperations.is_crossed_if(is_full) {
-            self.room_bytes -= encoded.cost();
-            self.held.push((id, op, encoded));
+            self.buffer_room_bytes -= encoded.cost();
+            self.buffered_ops.push((id, op, encoded));
         }
     }
 }
@@ -134,8 +135,8 @@ impl Core {
                 self.restoring = Some(Restoration {
                     restoring,
                     due: now,
-                    held: Vec::new(),
-                    room_bytes: self.limits.held_bytes(),
+                    buffered_ops: Vec::new(),
+                    buffer_room_bytes: self.limits.held_bytes(),
                     bytes,
                 });
                 self.continue_restoration(now);
@@ -144,29 +145,35 @@ impl Core {
     }
 
     /// Finishes the restore of a snapshot: forgets the nodes that are now retired, catches up on the work that was
-    /// suspended, and applies the operations that arrived meanwhile. `before` is what this node had applied before the
-    /// snapshot was merged.
-    fn end_restoration(&mut self, before: &Position, restoration: Restoration, now: Instant) {
-        let Restoration { held, .. } = restoration;
+    /// suspended, and applies the operations that arrived meanwhile. `applied_before` is what this node had applied
+    /// before the snapshot was merged.
+    fn end_restoration(
+        &mut self,
+        applied_before: &Position,
+        restoration: Restoration,
+        now: Instant,
+    ) {
+        let Restoration { buffered_ops, .. } = restoration;
         self.flight_recorder.set_now(now);
         self.flight_recorder.handle_missed();
         self.disk.request_checkpoint();
-        self.peers.tails.skip(before, self.replica.applied());
-        let named =
+        self.peers.tails.skip(applied_before, self.replica.applied());
+        let referenced_nodes =
             self.peers.iter().flat_map(|(_, peer)| peer.have.iter()).map(|(origin, _)| origin);
-        let named = named.chain(self.peers.liveness.dead());
-        let retired: BTreeSet<_> = named.filter(|&node| self.replica.is_retired(node)).collect();
+        let referenced_nodes = referenced_nodes.chain(self.peers.liveness.dead());
+        let retired: BTreeSet<_> =
+            referenced_nodes.filter(|&node| self.replica.is_retired(node)).collect();
         self.forget_nodes(&Vec::from_iter(retired), now);
         self.apply_deferred_ops(now);
-        self.handle_progress_made(None, now);
-        self.subscriptions.handle_restored(before, &self.replica);
+        self.handle_operations_applied(None, now);
+        self.subscriptions.handle_restored(applied_before, &self.replica);
         super::ages::drop_expired(self, now);
-        self.retire_dead(now);
+        self.retire_dead_nodes(now);
         // Peers may be waiting for this node's snapshot and progress reports, which were not sent during the
         // restore.
         self.peers.wake(Lane::Progress, None);
         self.peers.wake(Lane::Journal, None);
-        for (id, op, encoded) in held {
+        for (id, op, encoded) in buffered_ops {
             self.handle_op(id, op, encoded, now);
         }
         self.check_exclusives(now);

@@ -72,10 +72,10 @@ impl Core {
             return self.posts.answer(poster, Posted::Later, &mut self.peers);
         };
         if let Some((series, mark)) = post.confirmed {
-            self.confirm_posted(attachment, series, mark);
+            self.apply_post_confirmation(attachment, series, mark);
         }
         let key = self.posts.open(poster);
-        let mut is_accepted = post.pushes.is_empty();
+        let mut is_any_accepted = post.pushes.is_empty();
         for (push_key, message) in &post.pushes {
             self.posts.add_pending(key);
             let mut facts = PushFacts::of_key(push_key);
@@ -85,16 +85,19 @@ impl Core {
                 self.posts.finish_pending(key, None, &mut self.peers);
                 break; // Later pushes must not overtake it.
             }
-            is_accepted = true;
+            is_any_accepted = true;
         }
         // The client tests its connection with a push, which waits behind the others.
-        if self.replica.inbox(post.session).is_some_and(|inbox| !is_accepted && !inbox.has_room())
+        if self
+            .replica
+            .inbox(post.session)
+            .is_some_and(|inbox| !is_any_accepted && !inbox.has_room())
             && let Some(attached) = self.attachments.get_mut(attachment)
         {
             attached.shows_life = true;
             self.attachments.wake(attachment);
         }
-        if is_accepted {
+        if is_any_accepted {
             self.posts.finish_pending(key, None, &mut self.peers)
         } else {
             self.posts.refuse(key, &mut self.peers)
@@ -102,7 +105,7 @@ impl Core {
     }
 
     /// Applies the confirmation in a post, if `series` shows that it is meant for this attachment.
-    fn confirm_posted(&mut self, key: AttachmentKey, series: u64, mark: Mark) {
+    fn apply_post_confirmation(&mut self, key: AttachmentKey, series: u64, mark: Mark) {
         if self.attachments.get(key).is_some_and(|attachment| attachment.series == Some(series)) {
             self.acknowledge(key, mark);
             self.attachments.wake(key); // It may have another mark to be confirmed.

@@ -69,23 +69,23 @@ impl<'a> PushScheduler<'a> {
         if core.sync.has_unnoticed_pause(now) {
             core.check_pause(now); // A pause must not count as a wait for an answer.
         }
-        let claim = core.replica.session(*session).map(|known| known.claim);
+        let claim = core.replica.session(*session).map(|record| record.claim);
         let Some(claim) = claim.filter(|claim| claim.node == core.id) else { return };
         let Some(wait) = core.waits.get(*session) else { return };
         if wait.fence.is_none() && wait.running.has_lost_runner(&core.peers.liveness) {
             return self.raise_fence(now);
         }
         let was_holding_reads = core.is_asking(*session);
-        let passed = core.waits.advance(*session, claim, &mut core.peers, &core.replica, now);
-        if passed.is_some() || was_holding_reads && !core.is_asking(*session) {
+        let passed_fence = core.waits.advance(*session, claim, &mut core.peers, &core.replica, now);
+        if passed_fence.is_some() || was_holding_reads && !core.is_asking(*session) {
             core.attachments.wake_session(*session);
             core.queues.note_news();
         }
         let has_wait_ended = core.waits.get(*session).is_none();
-        if let Some(fence) = &passed {
+        if let Some(fence) = &passed_fence {
             self.handle_fence_passed(fence, now);
         }
-        if passed.is_some() || has_wait_ended {
+        if passed_fence.is_some() || has_wait_ended {
             self.report_open_pushes();
             self.handle_progress(now);
         }
@@ -94,7 +94,7 @@ impl<'a> PushScheduler<'a> {
     /// Lets the client push again, or ends the session, if either has waited for a push to be handled.
     pub(in crate::proto::core) fn handle_progress(&mut self, now: Instant) {
         let Self { core, session } = self;
-        core.pushes.handle_room(*session, &mut core.attachments);
+        core.pushes.wake_client_awaiting_room(*session, &mut core.attachments);
         if let Some(reason) = core.pushes.close_reason(*session) {
             core.close_when_idle(*session, reason, now);
         }
@@ -232,12 +232,12 @@ impl<'a> PushScheduler<'a> {
         if fence.handed_over_by().is_some() {
             core.attachments.note_parting(*session, Parting::Whole);
         }
-        let mut followed = fence.awaited.clone();
-        followed.meet(core.replica.applied());
+        let mut dependencies = fence.awaited.clone();
+        dependencies.meet(core.replica.applied());
         if let Some(last_owner) = fence.last_owner {
-            followed.advance(last_owner, core.replica.applied().get(last_owner));
+            dependencies.advance(last_owner, core.replica.applied().get(last_owner));
         }
-        for (origin, next) in followed.iter() {
+        for (origin, next) in dependencies.iter() {
             core.follow_journal(origin, next, now);
         }
         SessionEnd::of(core, *session).check(now);

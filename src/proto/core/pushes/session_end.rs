@@ -48,7 +48,7 @@ impl<'a> SessionEnd<'a> {
     /// attribute `ENDED` asks its owner to close it. If another owner has not done so after `OWNER_TIMEOUT`, this node
     /// does.
     pub(crate) fn begin(&mut self, now: Instant) {
-        self.acknowledge_begun();
+        self.acknowledge_begun_pushes();
         let Self { core, session } = self;
         let Some(owner) = core.replica.owner(*session) else { return };
         let is_elsewhere = owner != core.id && core.peers.liveness.is_live(owner);
@@ -67,7 +67,7 @@ impl<'a> SessionEnd<'a> {
     /// server, are left out.
     #[cfg(feature = "node")]
     pub(crate) fn acknowledged_pushes(&mut self) -> Vec<crate::proto::OpenPush> {
-        self.acknowledge_begun();
+        self.acknowledge_begun_pushes();
         let Self { core, session } = self;
         let attachment = core.attachment_of(*session);
         let unstored = attachment.map(|key| core.pushes.unstored_keys(key)).unwrap_or_default();
@@ -78,7 +78,7 @@ impl<'a> SessionEnd<'a> {
 
     /// Acknowledges the pushes that a handler has got, without waiting for their copies. The client would otherwise send
     /// them again in its next session, and a push that ends its session would run for ever.
-    fn acknowledge_begun(&mut self) {
+    fn acknowledge_begun_pushes(&mut self) {
         let Self { core, session } = self;
         let Some(attachment) = core.attachment_of(*session) else { return };
         // The search below goes through the waiting pushes of all clients.
@@ -95,13 +95,13 @@ impl<'a> SessionEnd<'a> {
 
     /// Repeats another node's close of a session that this node has owned. After a long partition, that node has forgotten
     /// its close, and a claim that this node made meanwhile revives the session there.
-    pub(in crate::proto::core) fn confirm_close(&mut self, now: Instant) {
+    pub(in crate::proto::core) fn repeat_foreign_close(&mut self, now: Instant) {
         let Self { core, session } = self;
         let Some(closed) = core.replica.closed(*session) else { return };
         if closed.by.origin != core.id && core.restoring.is_none() {
             let Closed { owner, reason, .. } = closed;
-            let knew = core.replica.known_at_close(*session);
-            core.commit(Op::closing(*session, owner, reason, knew), now);
+            let known_at_close = core.replica.known_at_close(*session);
+            core.commit(Op::closing(*session, owner, reason, known_at_close), now);
         }
     }
 
@@ -142,8 +142,9 @@ impl<'a> SessionEnd<'a> {
         let owner_will_run =
             open.any(|push| push.id.origin == owner) && !core.peers.is_gone(owner, &core.replica);
         drop(open);
-        let is_due = close.claimed_at.is_none_or(|then| now >= then + OWNER_TIMEOUT);
-        if owner != core.id && !owner_will_run && is_due && !core.leaving {
+        let may_claim_again =
+            close.claimed_at.is_none_or(|claimed_at| now >= claimed_at + OWNER_TIMEOUT);
+        if owner != core.id && !owner_will_run && may_claim_again && !core.leaving {
             core.replica.note_closing_claim(*session, now);
             Takeover::of(core, *session).adopt(Detachment::Other, now);
         }
@@ -185,17 +186,18 @@ impl<'a> SessionEnd<'a> {
         {
             core.close_when_idle(*session, close.reason, now);
         }
-        let known = core.replica.session(*session).filter(|_| core.replica.is_ended(*session));
-        let Some(known) = known.cloned() else { return };
+        let ended_session =
+            core.replica.session(*session).filter(|_| core.replica.is_ended(*session));
+        let Some(ended_session) = ended_session.cloned() else { return };
         core.read_final_messages(*session);
-        management::report_dismissal(core, &known, CloseReason::Application);
+        management::report_dismissal(core, &ended_session, CloseReason::Application);
         core.end_attachment(*session, Ended::Closed(CloseReason::Application));
         core.pushes.note_ended(*session);
-        if known.claim.node != core.id {
+        if ended_session.claim.node != core.id {
             return;
         }
-        if known.presence == Presence::Attached && !core.is_idle(*session) {
-            let epoch = known.claim.epoch;
+        if ended_session.presence == Presence::Attached && !core.is_idle(*session) {
+            let epoch = ended_session.claim.epoch;
             core.commit(
                 Op::SessionDetached { session: *session, epoch, why: Detachment::Other },
                 now,

@@ -42,16 +42,16 @@ impl DelayedConfirmation {
     pub(crate) fn await_settled(core: &mut Core, id: MessageId) -> WatchKey {
         let key = core.watch_settled(id);
         if let Some(topic) = core.watches.count_as_receipt(key, core.replica.topics()) {
-            Self::send_awaits(core, &topic, true);
+            Self::announce_awaited_topic(core, &topic, true);
             Self::wake(core, &topic);
         }
         key
     }
 
     /// Reports to the peers for which topics no receipt waits any more.
-    pub(in crate::proto::core) fn announce_unawaited(core: &mut Core) {
+    pub(in crate::proto::core) fn announce_unawaited_topics(core: &mut Core) {
         for topic in core.watches.take_unawaited() {
-            Self::send_awaits(core, &topic, false);
+            Self::announce_awaited_topic(core, &topic, false);
         }
     }
 
@@ -89,7 +89,7 @@ impl DelayedConfirmation {
     ///
     /// Only a client that may delay its confirmations is asked. The reason is a gap or a private message in the batch,
     /// a topic that the session is leaving, or a topic whose confirmations are urgent.
-    pub(in crate::proto::core) fn take_hurry(
+    pub(in crate::proto::core) fn take_confirmation_request(
         core: &mut Core,
         key: AttachmentKey,
         batch: &Batch,
@@ -99,7 +99,7 @@ impl DelayedConfirmation {
                 && (!batch.gaps.is_empty()
                     || batch.entries.iter().any(|entry| entry.topic().private_session().is_some())
                     || attachment.is_leaving_any()
-                    || Self::is_any_urgent(core, attachment.topics()))
+                    || Self::needs_prompt_confirmation(core, attachment.topics()))
         });
         is_due && core.attachments.get_mut(key).is_some_and(|attachment| attachment.hurry())
     }
@@ -108,7 +108,7 @@ impl DelayedConfirmation {
     ///
     /// They must if the logs use more than half of their memory, or if unread messages may expire before an absent
     /// session does. They also must if a topic's log is filling up, or if a receipt on any node waits for its messages.
-    pub(in crate::proto::core) fn is_any_urgent(
+    pub(in crate::proto::core) fn needs_prompt_confirmation(
         core: &Core,
         mut keys: impl Iterator<Item = TopicKey>,
     ) -> bool {
@@ -128,7 +128,7 @@ impl DelayedConfirmation {
             })
     }
 
-    fn send_awaits(core: &mut Core, topic: &TopicName, is_awaited: bool) {
+    fn announce_awaited_topic(core: &mut Core, topic: &TopicName, is_awaited: bool) {
         for peer in core.peers.linked() {
             core.peers.push_control(peer, Encoded::awaits(Some(topic), is_awaited));
         }

@@ -37,7 +37,7 @@ impl Core {
     pub(in crate::proto::core) fn read_final_messages(&mut self, session: SessionId) {
         let Some(key) = self.attachment_of(session) else { return };
         let mut batch = Box::<Batch>::default();
-        if self.replica.session(session).is_some_and(|known| known.ready) {
+        if self.replica.session(session).is_some_and(|record| record.ready) {
             for topic in self.replica.topics_of(session).to_vec() {
                 self.attachments.follow(session, topic, self.replica.topics());
             }
@@ -48,12 +48,16 @@ impl Core {
         } else if let Some(attachment) = self.attachments.get_mut(key) {
             // A client that `ready` has refused must not read the topics that it has joined meanwhile. It only learns what
             // has become of its pushes.
-            let own = self.replica.topics().by_name(&TopicName::private(session));
+            let private_topic = self.replica.topics().by_name(&TopicName::private(session));
             let is_answer =
                 |entry: &&Arc<Entry>| entry.cause().and_then(Cause::as_answer).is_some();
-            batch
-                .entries
-                .extend(own.into_iter().flat_map(|own| own.log.iter()).filter(is_answer).cloned());
+            batch.entries.extend(
+                private_topic
+                    .into_iter()
+                    .flat_map(|topic| topic.log.iter())
+                    .filter(is_answer)
+                    .cloned(),
+            );
             batch.acknowledged.extend(attachment.acknowledged.drain(..));
         }
         if !batch.is_empty() {
@@ -63,13 +67,16 @@ impl Core {
 }
 
 /// Returns the notices about a session's pushes and channels that its client has not confirmed.
-pub(in crate::proto::core) fn unconfirmed_news(core: &Core, session: SessionId) -> Vec<Arc<Entry>> {
-    let Some(own) = core.replica.topics().by_name(&TopicName::private(session)) else {
+pub(in crate::proto::core) fn unconfirmed_notices(
+    core: &Core,
+    session: SessionId,
+) -> Vec<Arc<Entry>> {
+    let Some(private_topic) = core.replica.topics().by_name(&TopicName::private(session)) else {
         return Vec::new();
     };
-    let confirmed = own.settled().unwrap_or_default();
-    let is_due = |entry: &&Arc<Entry>| {
+    let confirmed = private_topic.settled().unwrap_or_default();
+    let is_unconfirmed_notice = |entry: &&Arc<Entry>| {
         !confirmed.covers(entry.id) && entry.cause().is_some_and(|cause| cause.key.is_news())
     };
-    own.log.iter().filter(is_due).cloned().collect()
+    private_topic.log.iter().filter(is_unconfirmed_notice).cloned().collect()
 }

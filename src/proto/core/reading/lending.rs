@@ -47,11 +47,11 @@ impl Core {
     /// Ends a loan, and records what the reader has read. Does nothing if the loan has ended.
     pub fn take_back<W: Clone>(&mut self, loan: Loan, live: &mut LiveTopic<W>) {
         let Some((reader, read)) = live.progress(loan) else { return };
-        let given = read.clone().map(|recent| (recent.entry.id(), recent.micros));
+        let delivered = read.clone().map(|recent| (recent.entry.id(), recent.micros));
         self.flight_recorder.give_at(
             reader.session,
             (reader.key.number(), reader.mark.get()),
-            given,
+            delivered,
         );
         if let Some(attachment) = self.attachments.get_mut(reader.key) {
             attachment.take_back(&reader, read.map(|recent| recent.entry.id()));
@@ -66,7 +66,7 @@ impl Core {
     pub fn supply<W: Clone>(&mut self, live: &mut LiveTopic<W>, now: Instant) -> Vec<W> {
         let log = self.replica.topics().try_get(live.topic).map(|topic| &topic.log);
         let must_hurry = live.has_delaying_reader
-            && DelayedConfirmation::is_any_urgent(self, [live.topic].into_iter());
+            && DelayedConfirmation::needs_prompt_confirmation(self, [live.topic].into_iter());
         if let Some(log) = log.filter(|log| !must_hurry && live.can_append(log)) {
             self.flight_recorder.set_now(now);
             let has_grown = live.append(log, now, self.flight_recorder.micros());

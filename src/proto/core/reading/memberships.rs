@@ -39,12 +39,12 @@ impl<'a> Memberships<'a> {
     /// The join records that the application made it only if the topic could also be a channel that the client
     /// subscribes to: its name starts with `/` or `@`, and it is not the session's own path.
     pub(crate) fn add(&mut self, topic: &TopicName, now: Instant) -> Result<(), Refused> {
-        let known = self.core.replica.session(self.session);
-        let is_own = known.is_some_and(|known| *known.path == *topic.as_str());
-        let can_be_chosen = !is_own && topic.starts_with(['/', '@']);
+        let record = self.core.replica.session(self.session);
+        let is_session_path = record.is_some_and(|record| *record.path == *topic.as_str());
+        let may_be_channel = !is_session_path && topic.starts_with(['/', '@']);
         self.add_as(
             topic,
-            if can_be_chosen { Choice::APPLICATION } else { Choice::UNRECORDED },
+            if may_be_channel { Choice::APPLICATION } else { Choice::UNRECORDED },
             now,
         )
     }
@@ -80,23 +80,26 @@ impl<'a> Memberships<'a> {
         let Self { core, session } = self;
         core.check_not_leaving()?;
         let claim = core.replica.session(*session).ok_or(Refused::NoSession)?.claim;
-        if let Some(before) = core.replica.choice(*session, topic) {
+        if let Some(previous_choice) = core.replica.choice(*session, topic) {
             // An earlier owner may have a leave that has not arrived here. The subscription must outrank it.
             let is_older = |member: &Membership| member.stamp.epoch < claim.epoch;
             let is_outdated = choice.has(Choice::CHANNEL)
                 && core.replica.membership(*session, topic).is_some_and(is_older);
-            let choice = before.joined_again(choice);
-            let is_changed = choice != before || is_outdated;
+            let choice = previous_choice.joined_again(choice);
+            let is_changed = choice != previous_choice || is_outdated;
             return if is_changed { self.commit_join(topic, choice, None, now) } else { Ok(()) };
         }
-        let left = core.replica.membership(*session, topic);
-        let unread = left.filter(|_| !choice.has(Choice::CHANNEL));
+        let ending_membership = core.replica.membership(*session, topic);
+        let unread = ending_membership.filter(|_| !choice.has(Choice::CHANNEL));
         let unread = unread.map(|member| member.acknowledged.clone());
-        if left.is_none() && core.replica.topics_of(*session).len() >= SessionState::MAX_TOPICS {
+        if ending_membership.is_none()
+            && core.replica.topics_of(*session).len() >= SessionState::MAX_TOPICS
+        {
             return Err(Refused::TooManyTopics);
         }
         // The membership that is ending covers messages that the client may have dropped since.
-        let rewind_to = from.clone().filter(|_| left.is_some() && choice.has(Choice::CHANNEL));
+        let rewind_to =
+            from.clone().filter(|_| ending_membership.is_some() && choice.has(Choice::CHANNEL));
         core.make_room_for(topic, now)?;
         let start = || core.replica.topics().start_of(topic, core.replica.applied());
         let from = unread.or(from).unwrap_or_else(start);
@@ -231,11 +234,11 @@ impl<'a> Memberships<'a> {
         by: NodeId,
     ) {
         let Self { core, session } = self;
-        let Some(known) = core.replica.session(*session) else { return };
-        let owner = known.claim.node;
-        let is_live = owner == core.id || core.peers.liveness.is_live(owner);
-        if core.id == if is_live { owner } else { by } {
-            core.queues.push(CoreEvent::ChannelChanged { session: known.clone(), topic, is_open });
+        let Some(record) = core.replica.session(*session) else { return };
+        let owner = record.claim.node;
+        let is_owner_live = owner == core.id || core.peers.liveness.is_live(owner);
+        if core.id == if is_owner_live { owner } else { by } {
+            core.queues.push(CoreEvent::ChannelChanged { session: record.clone(), topic, is_open });
         }
     }
 
@@ -302,7 +305,7 @@ impl<'a> Memberships<'a> {
     pub(in crate::proto::core) fn report_channel_end(&mut self, topic: &TopicName, reason: &str) {
         let replica = &self.core.replica;
         let is_other_topic =
-            replica.session(self.session).is_some_and(|known| *known.path != **topic);
+            replica.session(self.session).is_some_and(|record| *record.path != **topic);
         let may_be_channel = replica.membership(self.session, topic).is_some_and(|member| {
             let is_unrecorded = member.choice == Choice::UNRECORDED;
             member.choice.has(Choice::CHANNEL)

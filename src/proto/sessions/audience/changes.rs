@@ -72,7 +72,7 @@ impl Audiences {
                 self.note_presence(*session, &[*topic], replica, grace, now);
             }
             Change::Closed { session, topics, .. } => {
-                self.note_absence(session, topics, replica, grace, now)
+                self.remove_closed_session(session, topics, replica, grace, now)
             }
             _ => return,
         }
@@ -92,18 +92,18 @@ impl Audiences {
         let seen = seen_session(replica, session, grace, now);
         if let Some(cluster) = self.find(None) {
             self.update(cluster, &seen, true, now);
-            self.drop_attributes(cluster, &seen, now);
+            self.schedule_attribute_rebuild(cluster, &seen, now);
         }
         for topic in topics.iter().filter_map(|&key| replica.topics().try_get(key)) {
             if let Some(key) = self.find(Some(&topic.name)) {
                 self.update(key, &seen, is_in(topic, id), now);
-                self.drop_attributes(key, &seen, now);
+                self.schedule_attribute_rebuild(key, &seen, now);
             }
         }
     }
 
     /// Removes a closed session from the audiences of the cluster and of `topics`.
-    fn note_absence(
+    fn remove_closed_session(
         &mut self,
         session: &SessionRecord,
         topics: &[TopicKey],
@@ -119,7 +119,7 @@ impl Audiences {
         for topic in names.map(|topic| Some(&topic.name)).chain([None]) {
             if let Some(key) = self.find(topic) {
                 self.update(key, &seen, false, now);
-                self.drop_attributes(key, &seen, now);
+                self.schedule_attribute_rebuild(key, &seen, now);
             }
         }
     }

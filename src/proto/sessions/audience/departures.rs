@@ -26,8 +26,8 @@ type Key = (Option<TopicName>, u64);
 #[derive(Debug, Default)]
 pub(in crate::proto) struct RecentDepartures {
     sessions: BTreeMap<Key, Arc<SeenSession>>,
-    order: VecDeque<(Instant, Key)>,
-    count: u64,
+    expiry_queue: VecDeque<(Instant, Key)>,
+    last_number: u64,
     /// What peers had when their links began. These operations may be of any age.
     backlog: Position,
 }
@@ -43,7 +43,7 @@ impl RecentDepartures {
     /// called before the operation is applied.
     ///
     /// An audience that is created within the `grace` period then still shows that person. The session is remembered
-    /// for each of its topics and for the whole cluster (`None`), or `only` for the topic that it leaves. Operations
+    /// for each of its topics and for the whole cluster (`None`), or only for the topic that it leaves. Operations
     /// from the `backlog` of a new link are old, and are ignored.
     pub(in crate::proto) fn handle_op(
         &mut self,
@@ -53,7 +53,7 @@ impl RecentDepartures {
         grace: Duration,
         now: Instant,
     ) {
-        let (id, only) = match op {
+        let (id, left_topic) = match op {
             Op::SessionDetached { session, .. }
             | Op::SessionClosed { session, .. }
             | Op::ClosedKnowing { session, .. } => (*session, None),
@@ -71,10 +71,10 @@ impl RecentDepartures {
         let topics =
             topics.filter(|topic| is_in(topic, id) && topic.name.private_session().is_none());
         let places = topics.map(|topic| Some(&topic.name)).chain([None]);
-        for place in places.filter(|&place| only.is_none() || place == only) {
-            self.count += 1;
-            self.sessions.insert((place.cloned(), self.count), Arc::clone(&seen));
-            self.order.push_back((seen.leaves_at, (place.cloned(), self.count)));
+        for place in places.filter(|&place| left_topic.is_none() || place == left_topic) {
+            self.last_number += 1;
+            self.sessions.insert((place.cloned(), self.last_number), Arc::clone(&seen));
+            self.expiry_queue.push_back((seen.leaves_at, (place.cloned(), self.last_number)));
         }
         self.expire(now);
     }
@@ -86,7 +86,7 @@ impl RecentDepartures {
     /// Forgets the departed sessions whose grace time is over, and the oldest ones beyond `MAX_DEPARTURES`.
     pub(super) fn expire(&mut self, now: Instant) {
         while let Some((_, key)) = self
-            .order
+            .expiry_queue
             .pop_front_if(|(until, _)| *until <= now || self.sessions.len() > MAX_DEPARTURES)
         {
             self.sessions.remove(&key);
