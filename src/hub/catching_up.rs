@@ -192,8 +192,8 @@ impl Hub {
             Stage::Meeting => Phase::Searching,
             Stage::Stranded | Stage::TimedOut(_) | Stage::Done => Phase::Stranded,
         };
-        let last = std::mem::replace(&mut *self.catching_up.phase.lock(), phase);
-        if last != phase {
+        let previous_phase = std::mem::replace(&mut *self.catching_up.phase.lock(), phase);
+        if previous_phase != phase {
             self.catching_up.changed.notify_waiters();
         }
         phase

@@ -72,12 +72,12 @@ impl Payload {
     /// message is an encoded list of arguments, returns that list. Otherwise the whole message is the only argument.
     pub(crate) fn of_answer(message: &Message, is_event: bool) -> Self {
         let arguments = || {
-            let (json, attachments) = lines(message.as_text()?)?;
+            let (json, attachments) = split_attachments(message.as_text()?)?;
             serde_json::from_str::<Vec<&RawValue>>(json).ok()?;
             Some(Self { json: json.to_owned(), attachments })
         };
-        let only = || Some(DecodedEvent::read(message, false).into_event()?.payload);
-        is_event.then(arguments).flatten().or_else(only).unwrap_or_default()
+        let as_single_argument = || Some(DecodedEvent::read(message, false).into_event()?.payload);
+        is_event.then(arguments).flatten().or_else(as_single_argument).unwrap_or_default()
     }
 
     /// Returns the acknowledgement of a call whose handler has answered with this JSON.
@@ -156,7 +156,7 @@ impl<'a> DecodedEvent<'a> {
         if !text.starts_with("[\"") {
             return None;
         }
-        let (json, attachments) = lines(text)?;
+        let (json, attachments) = split_attachments(text)?;
         let parts: Vec<&RawValue> = serde_json::from_str(json).ok()?;
         let name: Cow<'_, str> = serde_json::from_str(parts.first()?.get()).ok()?;
         let json = json.trim_end().strip_suffix(']')?.into();
@@ -172,7 +172,7 @@ impl<'a> DecodedEvent<'a> {
 }
 
 /// Splits a text into its first line and the base64-decoded attachments on the other lines.
-fn lines(text: &str) -> Option<(&str, Vec<Bytes>)> {
+fn split_attachments(text: &str) -> Option<(&str, Vec<Bytes>)> {
     let mut lines = text.split('\n');
     let first = lines.next()?;
     let attachments = lines.map(|line| STANDARD.decode(line).map(Bytes::from));
@@ -188,8 +188,8 @@ pub(crate) fn split(json: &str) -> Option<(String, String)> {
         serde_json::Value::Number(number) => number.to_string(),
         _ => return None,
     };
-    let behind = json.split_once(first)?.1.trim_start();
-    let rest = behind.strip_prefix(',').unwrap_or("]");
+    let after_name = json.split_once(first)?.1.trim_start();
+    let rest = after_name.strip_prefix(',').unwrap_or("]");
     Some((name, format!("[{rest}")))
 }
 

@@ -25,10 +25,10 @@ const CLIENTS_PER_LOOP: usize = 128;
 const CLIENTS_PER_GROUP: usize = 32;
 
 /// The cluster thread spends at most one part in this many of its time on writes to clients.
-const DIRECT_SHARE: u32 = 4;
+const PACING_FACTOR: u32 = 4;
 
 /// For how long the cluster thread may exceed that share in a burst.
-const DIRECT_AHEAD: Duration = Duration::from_millis(20);
+const MAX_PACING_LEAD: Duration = Duration::from_millis(20);
 
 /// A connection that other tasks can write to.
 pub(crate) trait FanOutTarget: Send + Sync {
@@ -72,7 +72,7 @@ pub(super) fn write_to(
 /// machine.
 #[derive(Debug, Default)]
 pub(super) struct DirectWrites {
-    /// When the writes so far would have ended at the pace of [`DIRECT_SHARE`].
+    /// When the writes so far would have ended at the pace of [`PACING_FACTOR`].
     paced_until: Mutex<Option<Instant>>,
 }
 
@@ -80,19 +80,20 @@ impl DirectWrites {
     /// Writes new messages to `clients` on the calling thread, and empties the list. Leaves the list unchanged if it is
     /// too long, or if this thread has used up its share of time for such writes.
     ///
-    /// Each write moves `paced_until` ahead by `DIRECT_SHARE` times its duration. The share is used up while
-    /// `paced_until` is `DIRECT_AHEAD` or more in the future.
+    /// Each write moves `paced_until` ahead by `PACING_FACTOR` times its duration. The share is used up while
+    /// `paced_until` is `MAX_PACING_LEAD` or more in the future.
     pub(super) fn try_write(&self, clients: &mut Vec<Weak<dyn FanOutTarget>>) {
         if !(1..=CLIENTS_PER_GROUP).contains(&clients.len()) {
             return;
         }
         let began = clock::now();
         let paced_until = self.paced_until.lock().map_or(began, |until| until.max(began));
-        if paced_until < began + DIRECT_AHEAD {
+        if paced_until < began + MAX_PACING_LEAD {
             PendingClients(clients.split_off(0)).write();
-            let taken = clock::now().saturating_duration_since(began);
+            let write_time = clock::now().saturating_duration_since(began);
             // A thread that was stopped during a write has not worked for all that time.
-            *self.paced_until.lock() = Some(paced_until + taken.min(DIRECT_AHEAD) * DIRECT_SHARE);
+            *self.paced_until.lock() =
+                Some(paced_until + write_time.min(MAX_PACING_LEAD) * PACING_FACTOR);
         }
     }
 }

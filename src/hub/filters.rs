@@ -24,9 +24,9 @@ use crate::{
 /// The filters of a node, in their order.
 #[derive(Default)]
 pub(crate) struct Filters {
-    inner: RwLock<Arc<[Named]>>,
-    /// All filters. A removed one keeps its place here. Changes take this lock before that of `inner`.
-    all: Mutex<Vec<RegisteredFilter>>,
+    active_filters: RwLock<Arc<[Named]>>,
+    /// All filters. A removed one keeps its place here. Changes take this lock before that of `active_filters`.
+    all_filters: Mutex<Vec<RegisteredFilter>>,
     /// Whether any filter exists, and whether any filters deliveries. A node without filters pays nothing.
     has_filters: AtomicBool,
     filters_deliveries: AtomicBool,
@@ -49,23 +49,23 @@ struct RegisteredFilter {
 impl Filters {
     /// Replaces all filters with these, in this order.
     pub(crate) fn set(&self, filters: impl IntoIterator<Item = Named>) {
-        let mut all = self.all.lock();
-        *all = filters
+        let mut all_filters = self.all_filters.lock();
+        *all_filters = filters
             .into_iter()
             .map(|named| RegisteredFilter { named, is_removed: false })
             .collect();
-        self.activate(&all);
+        self.rebuild_active_list(&all_filters);
     }
 
     /// Makes the filters that are not removed the active list, which messages pass through.
-    fn activate(&self, all: &[RegisteredFilter]) {
-        let active = all.iter().filter(|registered| !registered.is_removed);
+    fn rebuild_active_list(&self, all_filters: &[RegisteredFilter]) {
+        let active = all_filters.iter().filter(|registered| !registered.is_removed);
         let filters: Arc<[Named]> = active.map(|registered| registered.named.clone()).collect();
-        let mut inner = self.inner.write();
+        let mut active_filters = self.active_filters.write();
         self.has_filters.store(!filters.is_empty(), Ordering::Relaxed);
         let filters_deliveries = filters.iter().any(|named| named.info.deliveries);
         self.filters_deliveries.store(filters_deliveries, Ordering::Relaxed);
-        *inner = filters;
+        *active_filters = filters;
     }
 
     /// Passes a message through all filters of its topic, in their order. Returns the message to
@@ -80,7 +80,7 @@ impl Filters {
         if !self.has_filters.load(Ordering::Relaxed) {
             return Ok(message);
         }
-        let filters = self.current();
+        let filters = self.active_list();
         filters.iter().try_fold(message, |message, named| {
             let Some(topic) = names.iter().find(|name| named.pattern.matches(name)) else {
                 return Ok(message);
@@ -104,10 +104,10 @@ impl Filters {
     /// Returns true if every delivery filter of the message's topic lets this session receive it.
     pub(crate) fn deliver(&self, session: SessionId, entry: &Entry) -> bool {
         let topic = entry.topic();
-        let filters = self.current();
-        let mut asked =
+        let filters = self.active_list();
+        let mut matching =
             filters.iter().filter(|named| named.info.deliveries && named.pattern.matches(topic));
-        asked.all(|named| {
+        matching.all(|named| {
             let deliver = || named.filter.deliver(topic, session, entry.message());
             catch_unwind(AssertUnwindSafe(deliver)).unwrap_or_else(|_| {
                 error!(filter = named.info.name, "filter panicked, message delivered");
@@ -118,13 +118,14 @@ impl Filters {
 
     /// Returns descriptions of the filters, in their order.
     pub(crate) fn list(&self) -> Vec<FilterInfo> {
-        self.current().iter().map(|named| named.info.clone()).collect()
+        self.active_list().iter().map(|named| named.info.clone()).collect()
     }
 
     /// Returns descriptions of the filters that were removed.
     pub(crate) fn removed(&self) -> Vec<FilterInfo> {
-        let all = self.all.lock();
-        all.iter()
+        let all_filters = self.all_filters.lock();
+        all_filters
+            .iter()
             .filter(|registered| registered.is_removed)
             .map(|registered| registered.named.info.clone())
             .collect()
@@ -132,28 +133,29 @@ impl Filters {
 
     /// Removes the filter with this name.
     pub(crate) fn remove(&self, name: &str) -> Result<(), FilterError> {
-        let mut all = self.all.lock();
-        let registered = all
+        let mut all_filters = self.all_filters.lock();
+        let registered = all_filters
             .iter_mut()
             .find(|registered| registered.named.info.name == name && !registered.is_removed);
         registered.ok_or(FilterError::NoFilter)?.is_removed = true;
-        self.activate(&all);
+        self.rebuild_active_list(&all_filters);
         Ok(())
     }
 
     /// Puts a filter back in its place, if it was removed.
     pub(crate) fn restore(&self, name: &str) -> Result<(), FilterError> {
-        let mut all = self.all.lock();
-        let registered = all.iter_mut().find(|registered| registered.named.info.name == name);
+        let mut all_filters = self.all_filters.lock();
+        let registered =
+            all_filters.iter_mut().find(|registered| registered.named.info.name == name);
         registered.ok_or(FilterError::NoFilter)?.is_removed = false;
-        self.activate(&all);
+        self.rebuild_active_list(&all_filters);
         Ok(())
     }
 
     /// Puts the filters in this order. `names` must name each filter exactly once.
     pub(crate) fn reorder(&self, names: &[&str]) -> Result<(), FilterError> {
-        let mut all = self.all.lock();
-        let filters = self.current();
+        let mut all_filters = self.all_filters.lock();
+        let filters = self.active_list();
         let named: BTreeSet<_> = names.iter().collect();
         if named.len() != names.len() || names.len() != filters.len() {
             return Err(FilterError::NotAll);
@@ -161,16 +163,16 @@ impl Filters {
         let ordered =
             names.iter().map(|name| filters.iter().find(|named| named.info.name == *name));
         let ordered: Option<Vec<_>> = ordered.collect();
-        let slots = all.iter_mut().filter(|registered| !registered.is_removed);
+        let slots = all_filters.iter_mut().filter(|registered| !registered.is_removed);
         for (registered, named) in slots.zip(ordered.ok_or(FilterError::NoFilter)?) {
             registered.named = named.clone();
         }
-        self.activate(&all);
+        self.rebuild_active_list(&all_filters);
         Ok(())
     }
 
-    fn current(&self) -> Arc<[Named]> {
-        Arc::clone(&self.inner.read())
+    fn active_list(&self) -> Arc<[Named]> {
+        Arc::clone(&self.active_filters.read())
     }
 }
 

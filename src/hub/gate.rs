@@ -69,7 +69,7 @@ pub(crate) use self::{
     mailbox::GatedMailbox,
     page_memory::{HeldPage, PageMemory},
     permit::AccessPermit,
-    rates::{BucketOwner, counting_topics, note_opened},
+    rates::{BucketOwner, counting_topics, note_opened_topics},
     refusals::{Refusals, RefusedClient},
     requester::Requester,
     user_keys::UserKeys,
@@ -106,7 +106,7 @@ const OTHER_USER: &str = "the client is no longer signed in as this user: connec
 pub(crate) struct Gate {
     pub(crate) authenticate: Option<Authenticate>,
     /// True if `authenticate` is the sign-in of an `App`, whose answer holds for all topics of a request.
-    pub(crate) signs_in_once: bool,
+    pub(crate) authenticates_once: bool,
     guards: Vec<(Template, Guard)>,
     pub(crate) channels: ChannelGuards,
     pub(crate) limiter: RateLimiter,
@@ -269,7 +269,7 @@ impl Gate {
     }
 
     /// Finds out who makes a request. `topic` is the topic of its path, if it has one. Puts the application's headers
-    /// for the response into `added`.
+    /// for the response into `response_headers`.
     ///
     /// If the client's credential may still follow its request, as with Socket.IO, a final refusal is ignored here. The
     /// client is then returned unidentified, and `admit` authenticates it again.
@@ -282,15 +282,16 @@ impl Gate {
         routes: &dyn RouteGuards,
         mut requester: Requester,
         topic: Option<&TopicName>,
-        added: &mut HeaderMap,
+        response_headers: &mut HeaderMap,
     ) -> Result<Requester, Denial> {
         match self.authenticate(&requester, topic).await {
             Ok((principal, headers)) => {
-                *added = headers;
-                let asked = topic.cloned().or_else(|| path::read(requester.head().uri.path()).ok());
-                let asked = asked.filter(|_| !requester.signs_in_later());
-                requester.set_identity(principal, asked);
-                requester.is_signed_in = self.signs_in_once && !requester.signs_in_later();
+                *response_headers = headers;
+                let identified_for =
+                    topic.cloned().or_else(|| path::read(requester.head().uri.path()).ok());
+                let identified_for = identified_for.filter(|_| !requester.signs_in_later());
+                requester.set_identity(principal, identified_for);
+                requester.is_signed_in = self.authenticates_once && !requester.signs_in_later();
                 Ok(requester)
             }
             Err(denial)
@@ -336,8 +337,8 @@ impl Gate {
         let mut permit = AccessPermit::new(requester, topic, route);
         let is_guarded = has_guard || self.has_guards();
         let (mut denial, mut was_signed_out) = (None, false);
-        for asked in 0..MAX_ATTEMPTS {
-            if asked > 0 {
+        for attempt in 0..MAX_ATTEMPTS {
+            if attempt > 0 {
                 permit.requester = requester.clone();
             }
             if was_signed_out {
@@ -412,7 +413,9 @@ impl Gate {
     ) -> Result<(), Denial> {
         let principal = requester.holder().principal.clone();
         let denial = match self.authenticate(requester, Some(path)).await {
-            Ok((latest, _)) if latest == principal || self.authenticate.is_none() => return Ok(()),
+            Ok((current_user, _)) if current_user == principal || self.authenticate.is_none() => {
+                return Ok(());
+            }
             Ok(_) => Denial::new(Cause::Authentication, OTHER_USER),
             Err(denial) => denial,
         };
@@ -422,7 +425,7 @@ impl Gate {
     }
 
     /// Returns whether a guard has this route's own pattern.
-    fn guards_route(&self, route: &str) -> bool {
+    fn has_guard_for_route(&self, route: &str) -> bool {
         self.templates().any(|template| template.is_like(route))
     }
 
@@ -449,12 +452,15 @@ impl Gate {
             return Err(Denial::new(Cause::Guard, "this topic belongs to a room: join the room"));
         }
         // The credential for a route's own guard comes later than the request, where `authenticate` may not see it.
-        let is_asked = !has_guard || permit.requester.signs_in_later();
-        if self.authenticate.is_some() && is_asked && !permit.requester.is_identified_for(&topic) {
+        let needs_authentication = !has_guard || permit.requester.signs_in_later();
+        if self.authenticate.is_some()
+            && needs_authentication
+            && !permit.requester.is_identified_for(&topic)
+        {
             let (principal, _) = self.authenticate(&permit.requester, Some(&topic)).await?;
             permit.set_identity(hub, principal, intent)?;
         }
-        if has_guard && intent.asks_route() {
+        if has_guard && intent.needs_route_guard() {
             permit.granted = run_guard(|| routes.ask_guard(&permit.requester, &topic)).await??;
         }
         if intent.reads() {
@@ -474,11 +480,12 @@ impl Gate {
         }
         permit.allowed = self.channels.ask(hub, &permit.requester, &topic).await?.map(Arc::new);
         if matches!(intent, Intent::Post | Intent::Further { .. } | Intent::Subscribe)
-            && permit.route.as_ref().is_some_and(|route| !self.guards_route(route))
+            && permit.route.as_ref().is_some_and(|route| !self.has_guard_for_route(route))
         {
             let session = SessionId::random();
-            let tried = run_guard(|| routes.try_ready(&permit.requester, &topic, session)).await?;
-            permit.visitor = tried.map_err(Denial::of_dry_run)?.map(|visit| (session, visit));
+            let dry_run =
+                run_guard(|| routes.try_ready(&permit.requester, &topic, session)).await?;
+            permit.visitor = dry_run.map_err(Denial::of_dry_run)?.map(|visit| (session, visit));
         }
         Ok(())
     }
@@ -510,8 +517,9 @@ impl Gate {
             // The server that the node is mounted in may have authenticated the request.
             None => (requester.head().extensions.get::<Principal>().cloned(), HeaderMap::new()),
         };
-        let left = principal.as_ref().and_then(|principal| principal.time_left(clock::calendar()));
-        if left.is_some_and(|left| left.is_zero()) {
+        let validity_left =
+            principal.as_ref().and_then(|principal| principal.time_left(clock::calendar()));
+        if validity_left.is_some_and(|validity_left| validity_left.is_zero()) {
             return Err(Denial::new(Cause::Expired, EXPIRED));
         }
         Ok((principal, headers))
@@ -579,7 +587,7 @@ impl Intent {
     }
 
     /// Returns whether the route's own guard must be asked.
-    fn asks_route(self) -> bool {
+    fn needs_route_guard(self) -> bool {
         #[cfg(feature = "socketio")]
         if self == Self::Move {
             return false;

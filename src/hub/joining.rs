@@ -17,7 +17,7 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
 const FAILURE_COUNTS_FOR: Duration = Duration::from_secs(15);
 
 /// How long a node waits for nodes that discovery names. An address may be that of a program that cannot start.
-const NAMED_WITHIN: Duration = Duration::from_secs(60);
+const DISCOVERED_PEER_WAIT: Duration = Duration::from_secs(60);
 
 /// The progress of a node's search for its cluster. Once the node has joined, the search never begins again.
 #[derive(Debug, Default)]
@@ -33,12 +33,12 @@ pub(crate) struct JoinStatus {
 #[derive(Debug)]
 struct Search {
     /// Since when other nodes can answer. `None` while the backplane, or else discovery, has never worked.
-    since: Option<Instant>,
+    reachable_since: Option<Instant>,
     has_backplane: bool,
     /// When a peer last refused this node, and why.
-    refused: Option<(Instant, &'static str)>,
+    last_refusal: Option<(Instant, &'static str)>,
     /// When discovery last named another node.
-    named: Option<Instant>,
+    peer_discovered_at: Option<Instant>,
     /// True if this node is among its own seeds, so that it may begin a cluster while the others are down.
     is_seed: bool,
 }
@@ -46,8 +46,13 @@ struct Search {
 impl JoinStatus {
     /// Begins the search, for a node that is configured to find other nodes.
     pub(crate) fn begin(&self, has_backplane: bool) {
-        *self.search.lock() =
-            Some(Search { since: None, has_backplane, refused: None, named: None, is_seed: false });
+        *self.search.lock() = Some(Search {
+            reachable_since: None,
+            has_backplane,
+            last_refusal: None,
+            peer_discovered_at: None,
+            is_seed: false,
+        });
     }
 
     pub(crate) fn set_min_nodes(&self, nodes: usize, now: Instant) {
@@ -59,32 +64,32 @@ impl JoinStatus {
     pub(crate) fn handle_looked_up(&self, now: Instant) {
         self.update(now, |search| {
             if !search.has_backplane {
-                search.since.get_or_insert(now);
+                search.reachable_since.get_or_insert(now);
             }
         });
     }
 
     pub(crate) fn handle_backplane_works(&self, now: Instant) {
-        self.update(now, |search| _ = search.since.get_or_insert(now));
+        self.update(now, |search| _ = search.reachable_since.get_or_insert(now));
         self.reachability().handle_backplane(true, now);
     }
 
     /// Notes that a handshake has failed.
     pub(crate) fn handle_refused(&self, now: Instant) {
         const WHY: &str = "the other nodes have another secret, cluster name or authority, or a certificate has expired";
-        self.update(now, |search| search.refused = Some((now, WHY)));
+        self.update(now, |search| search.last_refusal = Some((now, WHY)));
     }
 
     /// Notes that a peer knows another node at this node's address.
     pub(crate) fn handle_address_taken(&self, now: Instant) {
         const WHY: &str =
             "another node has this node's address: give each its own `EXOSPHERE_ADVERTISE`";
-        self.update(now, |search| search.refused = Some((now, WHY)));
+        self.update(now, |search| search.last_refusal = Some((now, WHY)));
     }
 
     /// Notes that discovery names another node.
     pub(crate) fn handle_named(&self, now: Instant) {
-        self.update(now, |search| search.named = Some(now));
+        self.update(now, |search| search.peer_discovered_at = Some(now));
     }
 
     /// Notes that this node is among its own seeds.
@@ -153,21 +158,27 @@ impl JoinStatus {
 impl Search {
     /// Returns why this node must keep searching for its cluster, or `None` if it may start alone.
     ///
-    /// `since` is when other nodes could first answer. `refused` and `named` are when a peer last refused this node,
-    /// and when discovery last named another node. Each of these two counts only while it is recent. A node that is one
-    /// of its own seeds does not wait for named nodes.
+    /// `reachable_since` is when other nodes could first answer. `last_refusal` and `peer_discovered_at` are when a
+    /// peer last refused this node, and when discovery last named another node. Each of these two counts only while it
+    /// is recent. A node that is one of its own seeds does not wait for named nodes.
     fn obstacle(&self, now: Instant) -> Option<&'static str> {
-        let counts = |at: Option<Instant>| at.is_some_and(|at| now < at + FAILURE_COUNTS_FOR);
-        match self.since {
+        let is_recent = |at: Option<Instant>| at.is_some_and(|at| now < at + FAILURE_COUNTS_FOR);
+        match self.reachable_since {
             None if self.has_backplane => {
                 Some("this node has never reached its backplane: see its log")
             }
             None => Some("no lookup of the other nodes has succeeded yet: see this node's log"),
-            Some(_) if counts(self.refused.map(|(at, _)| at)) => self.refused.map(|(_, why)| why),
+            Some(_) if is_recent(self.last_refusal.map(|(at, _)| at)) => {
+                self.last_refusal.map(|(_, why)| why)
+            }
             Some(since) if now < since + ANSWERS_WITHIN => {
                 Some("this node is looking for the other nodes")
             }
-            Some(since) if counts(self.named) && !self.is_seed && now < since + NAMED_WITHIN => {
+            Some(since)
+                if is_recent(self.peer_discovered_at)
+                    && !self.is_seed
+                    && now < since + DISCOVERED_PEER_WAIT =>
+            {
                 Some("discovery names other nodes, and none has answered")
             }
             Some(_) => None,
@@ -208,14 +219,14 @@ mod tests {
     fn a_node_waits_without_limit_for_its_first_lookup_but_not_for_a_dead_address() {
         let (join_status, start) = (JoinStatus::default(), clock::now());
         join_status.begin(false);
-        let late = start + 10 * NAMED_WITHIN;
+        let late = start + 10 * DISCOVERED_PEER_WAIT;
         assert!(join_status.obstacle(late).is_some());
         join_status.handle_looked_up(late);
         for seconds in 0..60 {
             join_status.handle_named(late + Duration::from_secs(seconds));
             assert!(join_status.obstacle(late + Duration::from_secs(seconds)).is_some());
         }
-        assert_eq!(join_status.obstacle(late + NAMED_WITHIN), None);
+        assert_eq!(join_status.obstacle(late + DISCOVERED_PEER_WAIT), None);
     }
 
     #[test]

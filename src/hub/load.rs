@@ -28,13 +28,13 @@ const IDLE_AFTER_PROBES: u32 = 16;
 const PROBE_IDLE_EVERY: Duration = Duration::from_secs(1);
 
 /// The delay of the runtime from which the node is behind.
-const LATE_FROM: Duration = Duration::from_millis(100);
+const LATE_THRESHOLD: Duration = Duration::from_millis(100);
 
 /// How many clients get a turn each time that the runtime goes through its tasks.
 const TURNS: usize = 128;
 
 /// A node is overloaded if clients have waited before so many of the last 16 probes.
-const OVERLOADED_FROM: u32 = 8;
+const OVERLOAD_MIN_PROBES: u32 = 8;
 
 /// The longest times are those of the current period and of the one before.
 const PERIOD: Duration = Duration::from_secs(30);
@@ -44,9 +44,9 @@ const PERIOD: Duration = Duration::from_secs(30);
 pub(crate) struct Load {
     started: Instant,
     /// From when the node is behind unless the probe has run, in nanoseconds since `started`.
-    late_at: AtomicU64,
+    late_from_nanos: AtomicU64,
     /// True while a peer lags far behind: see [`Core::is_ahead`](crate::proto::Core::is_ahead).
-    is_ahead: AtomicBool,
+    has_lagging_peer: AtomicBool,
     peers_caught_up: Notify,
     /// True if a client has had work for the node since the last probe.
     has_work: AtomicBool,
@@ -65,20 +65,21 @@ impl Hub {
     /// Starts to measure the delay of the caller's runtime.
     pub(crate) fn start_probes(self: &Arc<Self>, span: Span) {
         // Set before the task runs, so that a runtime that is stuck from the start counts as stuck.
-        let late_at = self.load().nanos(clock::now() + PROBE_EVERY + LATE_FROM);
-        self.load().late_at.store(late_at, Relaxed);
+        let late_from_nanos = self.load().nanos(clock::now() + PROBE_EVERY + LATE_THRESHOLD);
+        self.load().late_from_nanos.store(late_from_nanos, Relaxed);
         let hub = Arc::clone(self);
         self.tasks().spawn(span, async move { hub.load().probe(hub.tasks()).await });
     }
 }
 
 impl Load {
-    /// Creates the load of an idle node. `late_at` starts at the maximum, so the runtime does not count as late yet.
+    /// Creates the load of an idle node. `late_from_nanos` starts at the maximum, so the runtime does not count as late
+    /// yet.
     pub(super) fn new() -> Self {
         Self {
             started: clock::now(),
-            late_at: u64::MAX.into(),
-            is_ahead: false.into(),
+            late_from_nanos: u64::MAX.into(),
+            has_lagging_peer: false.into(),
             peers_caught_up: Notify::new(),
             has_work: false.into(),
             work_arrived: Notify::new(),
@@ -98,7 +99,7 @@ impl Load {
     pub(crate) async fn wait_for_capacity(&self) {
         if self.is_behind(clock::now()) {
             // Boxed, or every caller would reserve space for the wait.
-            Box::pin(self.queue()).await;
+            Box::pin(self.wait_for_turn()).await;
         }
     }
 
@@ -108,31 +109,32 @@ impl Load {
             self.has_work.store(true, Relaxed);
             self.work_arrived.notify_one();
         }
-        self.is_ahead.load(Relaxed) || self.nanos(now) >= self.late_at.load(Relaxed)
+        self.has_lagging_peer.load(Relaxed) || self.nanos(now) >= self.late_from_nanos.load(Relaxed)
     }
 
     /// Measures how late the caller's runtime wakes a sleeping task, again and again until the node ends. Measures less
     /// often while no client has work for the node.
     ///
-    /// `late_at` tells other tasks from when the node counts as overloaded unless this task has run again. It is 0 (at
-    /// once) after a late wake-up, and `u64::MAX` (never) once the node has ended.
+    /// `late_from_nanos` tells other tasks from when the node counts as overloaded unless this task has run again. It
+    /// is 0 (at once) after a late wake-up, and `u64::MAX` (never) once the node has ended.
     async fn probe(&self, tasks: &Tasks) {
         let mut delay = Duration::ZERO;
         let mut idle_probes: u32 = 0;
         loop {
             let is_idle = idle_probes >= IDLE_AFTER_PROBES;
             let due = clock::now() + if is_idle { PROBE_IDLE_EVERY } else { PROBE_EVERY };
-            let late_at = if delay < LATE_FROM { self.nanos(due + LATE_FROM) } else { 0 };
-            self.late_at.store(late_at, Relaxed);
+            let late_from_nanos =
+                if delay < LATE_THRESHOLD { self.nanos(due + LATE_THRESHOLD) } else { 0 };
+            self.late_from_nanos.store(late_from_nanos, Relaxed);
             tokio::select! {
                 biased;
-                () = tasks.cancelled() => return self.late_at.store(u64::MAX, Relaxed),
+                () = tasks.cancelled() => return self.late_from_nanos.store(u64::MAX, Relaxed),
                 () = self.work_arrived.notified(), if is_idle => {}
                 () = tokio::time::sleep_until(due.into()) => {}
             }
             let now = clock::now();
             delay = now.saturating_duration_since(due);
-            let is_busy = self.has_work.swap(false, Relaxed) || delay >= LATE_FROM;
+            let is_busy = self.has_work.swap(false, Relaxed) || delay >= LATE_THRESHOLD;
             idle_probes = if is_busy { 0 } else { idle_probes.saturating_add(1) };
             let hold = Duration::from_nanos(self.longest_hold_nanos.swap(0, Relaxed));
             self.probes.lock().add(Longest { delay, hold }, self.waits.load(Relaxed), now);
@@ -141,18 +143,18 @@ impl Load {
 
     /// Returns how many probes have run, unless the runtime is not probed.
     pub(crate) fn probe_count(&self) -> Option<u64> {
-        (self.late_at.load(Relaxed) != u64::MAX).then(|| self.probes.lock().count)
+        (self.late_from_nanos.load(Relaxed) != u64::MAX).then(|| self.probes.lock().count)
     }
 
     /// Returns the load figures for operators.
     ///
-    /// `slowed` and `late` have one bit for each of the last 16 probes. The longest times cover two periods.
+    /// `slowed_bits` and `late_bits` have one bit for each of the last 16 probes. The longest times cover two periods.
     pub(crate) fn figures(&self) -> LoadFigures {
         let probes = self.probes.lock();
         let [before, current] = probes.longest;
         LoadFigures {
-            is_overloaded: probes.slowed.count_ones() >= OVERLOADED_FROM,
-            is_late: probes.late != 0,
+            is_overloaded: probes.slowed_bits.count_ones() >= OVERLOAD_MIN_PROBES,
+            is_late: probes.late_bits != 0,
             longest_delay: before.delay.max(current.delay),
             longest_hold: before.hold.max(current.hold),
             held: Duration::from_nanos(self.held_nanos.load(Relaxed)),
@@ -170,9 +172,9 @@ impl Load {
     }
 
     /// Sets whether a peer lags far behind. Call it under the core's lock.
-    pub(super) fn set_ahead(&self, is_ahead: bool) -> PeerLag {
-        let has_ended =
-            self.is_ahead.load(Relaxed) != is_ahead && self.is_ahead.swap(is_ahead, Relaxed);
+    pub(super) fn set_peer_lag(&self, has_lagging_peer: bool) -> PeerLag {
+        let has_ended = self.has_lagging_peer.load(Relaxed) != has_lagging_peer
+            && self.has_lagging_peer.swap(has_lagging_peer, Relaxed);
         if has_ended { PeerLag::JustEnded } else { PeerLag::NotJustEnded }
     }
 
@@ -182,12 +184,12 @@ impl Load {
     }
 
     /// Waits for one of the [`TURNS`] permits, and then until no peer lags far behind.
-    async fn queue(&self) {
+    async fn wait_for_turn(&self) {
         self.waits.fetch_add(1, Relaxed);
         let _turn = self.turns.acquire().await;
         loop {
             let caught_up = pin!(self.peers_caught_up.notified());
-            if !self.is_ahead.load(Relaxed) {
+            if !self.has_lagging_peer.load(Relaxed) {
                 break;
             }
             caught_up.await;
@@ -201,7 +203,7 @@ impl Load {
     }
 }
 
-/// Whether the lag of peers has ended with a call of [`Load::set_ahead`].
+/// Whether the lag of peers has ended with a call of [`Load::set_peer_lag`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum PeerLag {
     /// The caller must [resume](Load::resume) the clients once it has released the lock.
@@ -232,8 +234,8 @@ pub(crate) struct LoadFigures {
 struct Probes {
     count: u64,
     /// One bit for each of the last probes: whether clients had waited before it, and whether it was late.
-    slowed: u16,
-    late: u16,
+    slowed_bits: u16,
+    late_bits: u16,
     /// How often clients had waited at the last probe.
     waits: u64,
     /// The longest times of the period before, and of the current one.
@@ -250,20 +252,20 @@ struct Longest {
 impl Probes {
     /// Records the result of one probe, and begins a new period if the current one is over.
     ///
-    /// `waits` is how often clients have waited for a turn in total. `slowed` and `late` keep one bit for each recent
-    /// probe: whether a client has waited since the probe before, and whether the runtime was late.
-    fn add(&mut self, found: Longest, waits: u64, now: Instant) {
+    /// `waits` is how often clients have waited for a turn in total. `slowed_bits` and `late_bits` keep one bit for
+    /// each recent probe: whether a client has waited since the probe before, and whether the runtime was late.
+    fn add(&mut self, measured: Longest, waits: u64, now: Instant) {
         self.count += 1;
-        self.slowed = self.slowed << 1 | u16::from(waits != self.waits);
-        self.late = self.late << 1 | u16::from(found.delay >= LATE_FROM);
+        self.slowed_bits = self.slowed_bits << 1 | u16::from(waits != self.waits);
+        self.late_bits = self.late_bits << 1 | u16::from(measured.delay >= LATE_THRESHOLD);
         self.waits = waits;
         if self.period_ends.is_none_or(|end| end <= now) {
             self.period_ends = Some(now + PERIOD);
             self.longest = [self.longest[1], Longest::default()];
         }
         let current = &mut self.longest[1];
-        current.delay = current.delay.max(found.delay);
-        current.hold = current.hold.max(found.hold);
+        current.delay = current.delay.max(measured.delay);
+        current.hold = current.hold.max(measured.hold);
     }
 }
 
@@ -286,7 +288,7 @@ mod tests {
     async fn clients_wait_while_the_runtime_is_late_and_not_afterwards() {
         let load = probed().await;
         assert_eq!(load.wait_for_capacity().now_or_never(), Some(()));
-        for _ in 0..OVERLOADED_FROM + 1 {
+        for _ in 0..OVERLOAD_MIN_PROBES + 1 {
             advance(Duration::from_secs(1)).await;
             assert_eq!(load.wait_for_capacity().now_or_never(), None);
             load.wait_for_capacity().await;
@@ -298,7 +300,7 @@ mod tests {
         sleep(PROBE_EVERY * 2).await;
         assert_eq!(load.wait_for_capacity().now_or_never(), Some(()));
         sleep(PERIOD * 2).await;
-        assert!(!load.figures().is_overloaded && load.figures().longest_delay < LATE_FROM);
+        assert!(!load.figures().is_overloaded && load.figures().longest_delay < LATE_THRESHOLD);
     }
 
     #[tokio::test(start_paused = true)]
@@ -318,13 +320,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn clients_wait_until_peers_have_caught_up() {
         let load = probed().await;
-        assert_eq!(load.set_ahead(true), PeerLag::NotJustEnded);
+        assert_eq!(load.set_peer_lag(true), PeerLag::NotJustEnded);
         let mut turn = pin!(load.wait_for_capacity());
         for _ in 0..3 {
             assert!(poll!(&mut turn).is_pending());
             sleep(PERIOD).await;
         }
-        assert_eq!(load.set_ahead(false), PeerLag::JustEnded);
+        assert_eq!(load.set_peer_lag(false), PeerLag::JustEnded);
         load.resume();
         turn.await;
     }

@@ -51,7 +51,7 @@ use super::{
     catching_up::StartupWaiters,
     connection::{ClientRequest, Connection},
     fan_out::DirectWrites,
-    gate::note_opened,
+    gate::note_opened_topics,
     statistics::Counters,
 };
 use crate::{
@@ -81,7 +81,7 @@ pub use presence::{OnlineChange, PresenceChange};
 const MAX_FOLLOWED: usize = 4_096;
 
 /// How long the thread that talks to peers waits for the lock before it turns to its other tasks.
-const BLOCK_FOR: Duration = Duration::from_millis(1);
+const LOCK_WAIT: Duration = Duration::from_millis(1);
 
 /// How often a client receives a heartbeat by default. It is below the 30 s after which proxies time out.
 pub(crate) const HEARTBEAT: Duration = Duration::from_secs(25);
@@ -106,15 +106,15 @@ pub(crate) struct Hub {
     counters: Counters,
     load: Load,
     /// Broadcasts node events to the receivers from `follow`.
-    followers: broadcast::Sender<NodeEvent>,
+    event_sender: broadcast::Sender<NodeEvent>,
     state: Mutex<LockedState>,
     lanes: deferred_work::AllLanes,
     direct_writes: DirectWrites,
     changes: conditions::ChangeSignal,
-    timeout: Notify,
-    news: Notify,
+    sweeper_wakeup: Notify,
+    core_news: Notify,
     /// Notified when takeovers start waiting for the previous owners of their sessions.
-    asked: Notify,
+    takeover_wakeup: Notify,
     handlers: Handlers,
     heartbeat_millis: AtomicU64,
     filters: Filters,
@@ -129,7 +129,7 @@ pub(crate) struct Hub {
     /// The writers of text streams on this node.
     writers: TaskTracker,
     /// The pushes whose handlers run on this node.
-    runs: TaskTracker,
+    running_pushes: TaskTracker,
     #[cfg(feature = "control")]
     awaited: awaited::LastCount,
     /// The thread that writes the store, if there is one.
@@ -146,22 +146,22 @@ struct LockedState {
     /// index in the meantime, so this cannot be a `Vec` with that index.
     /// The hasher needs no defence against chosen keys, because this node assigns them by counting.
     slots: FxHashMap<AttachmentKey, AttachmentSlot>,
-    live: LiveTopics,
+    live_topics: LiveTopics,
     /// The tasks that wait for messages, at most one for each subscription.
-    subscribers: BTreeMap<SubscriptionKey, Waker>,
+    subscriber_wakers: BTreeMap<SubscriptionKey, Waker>,
     /// Callers that wait for the outcome of a message.
-    watchers: BTreeMap<WatchKey, oneshot::Sender<Verdict>>,
+    verdict_waiters: BTreeMap<WatchKey, oneshot::Sender<Verdict>>,
     /// Callers that wait for the outcome of a post.
-    posters: BTreeMap<PostKey, oneshot::Sender<Posted>>,
+    post_waiters: BTreeMap<PostKey, oneshot::Sender<Posted>>,
     questions: questions::OpenQuestions,
     /// For each audience in use, notified when a person joins or leaves.
     audiences: BTreeMap<AudienceKey, Arc<Notify>>,
     /// The latest presence frame and its viewers, by topic.
-    boards: BTreeMap<TopicName, PresenceBoard>,
+    presence_boards: BTreeMap<TopicName, PresenceBoard>,
     removals: Arc<super::gate::Removals>,
     missed_ends: missed_ends::MissedEnds,
     /// The close that new attachments receive, once the node turns clients away.
-    closing: Option<Close>,
+    shutdown_close: Option<Close>,
     /// Calls that are buffered until the [handlers](Hub::set_handlers) are set. `None` after that.
     buffered_calls: Option<Vec<(SessionRecord, Call)>>,
     /// The attachments whose credentials expire, ordered by expiry time.
@@ -189,9 +189,9 @@ struct AttachmentSlot {
     connection: Connection,
     request: Option<ClientRequest>,
     /// When the client attached.
-    since: Instant,
+    attached_at: Instant,
     /// When the client's credential expires.
-    expires: Option<Instant>,
+    expires_at: Option<Instant>,
     /// The client's presence updates, if it has requested them.
     view: Option<Box<PresenceView>>,
     /// The client's network location, if it has asked for the list of nodes.
@@ -209,20 +209,20 @@ impl Hub {
             tasks,
             counters: Counters::default(),
             load: Load::new(),
-            followers: broadcast::Sender::new(MAX_FOLLOWED),
+            event_sender: broadcast::Sender::new(MAX_FOLLOWED),
             state: Mutex::new(LockedState {
                 core,
                 slots: HashMap::default(),
-                live: LiveTopics::default(),
-                subscribers: Default::default(),
-                watchers: BTreeMap::new(),
-                posters: BTreeMap::new(),
+                live_topics: LiveTopics::default(),
+                subscriber_wakers: Default::default(),
+                verdict_waiters: BTreeMap::new(),
+                post_waiters: BTreeMap::new(),
                 questions: Default::default(),
                 audiences: BTreeMap::new(),
-                boards: BTreeMap::new(),
+                presence_boards: BTreeMap::new(),
                 removals: Arc::clone(&removals),
                 missed_ends: Default::default(),
-                closing: None,
+                shutdown_close: None,
                 buffered_calls: Some(Vec::new()),
                 expiries: BTreeSet::new(),
                 sweep_at: None,
@@ -232,9 +232,9 @@ impl Hub {
             lanes: Default::default(),
             direct_writes: DirectWrites::default(),
             changes: Default::default(),
-            timeout: Notify::new(),
-            news: Notify::new(),
-            asked: Notify::new(),
+            sweeper_wakeup: Notify::new(),
+            core_news: Notify::new(),
+            takeover_wakeup: Notify::new(),
             handlers: Handlers::default(),
             watched_files: super::WatchedFiles::default(),
             heartbeat_millis: AtomicU64::new(HEARTBEAT.as_millis() as u64),
@@ -246,7 +246,7 @@ impl Hub {
             warnings: Default::default(),
             public_urls: RwLock::default(),
             writers: TaskTracker::new(),
-            runs: TaskTracker::new(),
+            running_pushes: TaskTracker::new(),
             #[cfg(feature = "control")]
             awaited: awaited::LastCount::default(),
             store_writer: OnceLock::new(),
@@ -281,11 +281,11 @@ impl Hub {
     /// Panics if `act` does. The node then [fails](failing).
     pub(crate) fn with<T>(&self, act: impl FnOnce(&mut Core, Instant) -> T) -> T {
         self.change(|state, now| {
-            let opened = state.core.replica().topics().opened();
+            let opened_before = state.core.replica().topics().opened();
             let value = act(&mut state.core, now);
-            match state.core.replica().topics().opened() - opened {
+            match state.core.replica().topics().opened() - opened_before {
                 0 => {}
-                topics => note_opened(topics),
+                topics => note_opened_topics(topics),
             }
             if self.counters.is_on() {
                 state.samples.sample_published(&mut state.core, now);
@@ -303,12 +303,13 @@ impl Hub {
     /// Dropping the future before it is ready means that `act` has not run.
     pub(crate) async fn with_when_free<T>(&self, act: impl FnOnce(&mut Core, Instant) -> T) -> T {
         loop {
-            if let Some(state) = self.state.try_lock_for(BLOCK_FOR) {
-                let done =
-                    self.change_held(state, Writer::Caller, |state, now| act(&mut state.core, now));
+            if let Some(state) = self.state.try_lock_for(LOCK_WAIT) {
+                let done = self.change_under_lock(state, Writer::Caller, |state, now| {
+                    act(&mut state.core, now)
+                });
                 return done.unwrap_or_else(|panic| resume_unwind(panic));
             }
-            tokio::time::sleep(BLOCK_FOR).await;
+            tokio::time::sleep(LOCK_WAIT).await;
         }
     }
 
@@ -320,7 +321,7 @@ impl Hub {
     /// Does the same as [`change`](Self::change) for a `drop`, which must not panic. It may ignore the error,
     /// because the node has already failed then.
     fn try_change<T>(&self, act: impl FnOnce(&mut LockedState, Instant) -> T) -> thread::Result<T> {
-        self.change_held(self.state.lock(), Writer::Tasks, act)
+        self.change_under_lock(self.state.lock(), Writer::Tasks, act)
     }
 
     /// Changes the slot of an attachment, if there is one, and wakes its task.
@@ -349,41 +350,41 @@ impl Hub {
     #[cfg(test)]
     pub(crate) fn attach(
         &self,
-        asked: Option<SessionId>,
-        fresh: SessionId,
+        resume_id: Option<SessionId>,
+        new_id: SessionId,
         permit: &AccessPermit,
         connection: Connection,
         request: Option<ClientRequest>,
     ) -> Attached {
-        self.attach_after(Duration::ZERO, asked, fresh, permit, connection, request)
+        self.attach_after(Duration::ZERO, resume_id, new_id, permit, connection, request)
     }
 
     /// Attaches a client that has passed the gate, and has `waited` for this node to catch up: see [`Core::attach`].
     ///
-    /// `asked` is the session that the client wants to resume, and `fresh` is the id for a new one if it cannot.
+    /// `resume_id` is the session that the client wants to resume, and `new_id` is the id for a new one if it cannot.
     pub(crate) fn attach_after(
         &self,
         waited: Duration,
-        asked: Option<SessionId>,
-        fresh: SessionId,
+        resume_id: Option<SessionId>,
+        new_id: SessionId,
         permit: &AccessPermit,
         connection: Connection,
         request: Option<ClientRequest>,
     ) -> Attached {
         self.change(|state, now| {
             let (path, holder) = (permit.topic(), permit.holder());
-            let attached = state.core.attach_after(waited, asked, fresh, path, holder, now);
+            let attached = state.core.attach_after(waited, resume_id, new_id, path, holder, now);
             let slot = AttachmentSlot {
                 session: attached.session,
                 waker: None,
                 writable: None,
                 loan: None,
-                ended: state.closing.clone(),
+                ended: state.shutdown_close.clone(),
                 final_messages: None,
                 connection,
                 request,
-                since: now,
-                expires: None,
+                attached_at: now,
+                expires_at: None,
                 view: None,
                 location: None,
             };
@@ -416,13 +417,13 @@ impl Hub {
         why: Detachment,
         at_most: Option<Duration>,
     ) {
-        let disconnects::RemovedSlot { session, sent_away } = self.remove_slot(key);
-        let why = sent_away.unwrap_or(why);
+        let disconnects::RemovedSlot { session, sent_away_reason } = self.remove_slot(key);
+        let why = sent_away_reason.unwrap_or(why);
         let has_left = why == Detachment::Lost && session.is_some_and(|id| self.has_left(id));
         self.counters.detached(if has_left { Detachment::Left } else { why });
         let call = self.try_change(|state, now| {
-            let kept = state.core.limits().session_kept.min(at_most.unwrap_or(Duration::MAX));
-            state.core.detach(key, why, kept, now);
+            let keep_for = state.core.limits().session_kept.min(at_most.unwrap_or(Duration::MAX));
+            state.core.detach(key, why, keep_for, now);
             let (session, why) = state.detached_session(session?)?;
             Some((session.clone(), Call::Detached(why)))
         });
@@ -457,25 +458,25 @@ impl Hub {
 
     /// Waits until a takeover needs an answer from a session's previous owner: see [`Core::asked`].
     pub(crate) async fn asked(&self) {
-        self.asked.notified().await;
+        self.takeover_wakeup.notified().await;
     }
 
-    /// Waits until `is_so` returns true for the core. `is_so` is called again only after peers or the disk
+    /// Waits until `condition` returns true for the core. `condition` is called again only after peers or the disk
     /// have reported something, so its result must not depend on anything else.
     ///
     /// # Cancel safety
     ///
     /// Dropping the future changes nothing.
-    pub(crate) async fn until_reported(&self, is_so: impl Fn(&Core) -> bool) {
-        self.until_state(&self.news, move |state| is_so(&state.core)).await;
+    pub(crate) async fn until_reported(&self, condition: impl Fn(&Core) -> bool) {
+        self.until_state(&self.core_news, move |state| condition(&state.core)).await;
     }
 
-    /// Waits until `is_so` returns true. `is_so` is called again each time that `changed` is notified.
-    async fn until_state(&self, changed: &Notify, is_so: impl Fn(&LockedState) -> bool) {
+    /// Waits until `condition` returns true. `condition` is called again each time that `changed` is notified.
+    async fn until_state(&self, changed: &Notify, condition: impl Fn(&LockedState) -> bool) {
         loop {
             let mut changed = std::pin::pin!(changed.notified());
             changed.as_mut().enable();
-            if self.locked(|state| is_so(state)) {
+            if self.locked(|state| condition(state)) {
                 return;
             }
             changed.await;
@@ -492,12 +493,12 @@ impl Hub {
         let (sender, verdict) = oneshot::channel();
         let key = self.change(|state, _| {
             let key = watch(&mut state.core);
-            state.watchers.insert(key, sender);
+            state.verdict_waiters.insert(key, sender);
             key
         });
         let _unwatch = OnDrop(self, |state: &mut LockedState| {
             state.core.unwatch(key);
-            state.watchers.remove(&key);
+            state.verdict_waiters.remove(&key);
         });
         self.receive(verdict).await
     }
@@ -514,12 +515,12 @@ impl Hub {
         let (sender, posted) = oneshot::channel();
         let key = self.change(|state, now| {
             let key = state.core.post(post, now);
-            state.posters.insert(key, sender);
+            state.post_waiters.insert(key, sender);
             key
         });
         let _forget = OnDrop(self, |state: &mut LockedState| {
             state.core.forget_post(key);
-            state.posters.remove(&key);
+            state.post_waiters.remove(&key);
         });
         self.receive(posted).await.unwrap_or(Posted::Later)
     }
@@ -565,11 +566,11 @@ impl Hub {
         self.store_writer.get()
     }
 
-    /// Flushes and closes the store. Waits for `timeout` at most.
-    pub(crate) async fn close_store(&self, timeout: Duration) {
+    /// Flushes and closes the store. Waits for `at_most` at most.
+    pub(crate) async fn close_store(&self, at_most: Duration) {
         if let Some(store_writer) = self.store_writer.get() {
             self.with(|core, now| core.flush_progress(now));
-            store_writer.close(timeout).await;
+            store_writer.close(at_most).await;
         }
     }
 }

@@ -85,8 +85,8 @@ pub(crate) trait HandlerCall: Send + 'static {
     }
 
     /// Merges this call into a queued one, if they can be coalesced. Returns whether it did.
-    fn try_merge<'a>(&self, waiting: impl DoubleEndedIterator<Item = &'a mut Self>) -> bool {
-        let _ = waiting;
+    fn try_merge<'a>(&self, queued_calls: impl DoubleEndedIterator<Item = &'a mut Self>) -> bool {
+        let _ = queued_calls;
         false
     }
 }
@@ -134,14 +134,17 @@ impl HandlerCall for Call {
     /// however slow the handler is.
     ///
     /// Returns true if this call was merged, and so must not be queued.
-    fn try_merge<'a>(&self, mut waiting: impl DoubleEndedIterator<Item = &'a mut Self>) -> bool {
+    fn try_merge<'a>(
+        &self,
+        mut queued_calls: impl DoubleEndedIterator<Item = &'a mut Self>,
+    ) -> bool {
         let gap = match self {
             Self::Gap(gap) => gap,
-            Self::Detached(_) => return waiting.any(|call| matches!(call, Self::Detached(_))),
-            Self::Resumed => return waiting.any(|call| matches!(call, Self::Resumed)),
+            Self::Detached(_) => return queued_calls.any(|call| matches!(call, Self::Detached(_))),
+            Self::Resumed => return queued_calls.any(|call| matches!(call, Self::Resumed)),
             _ => return false,
         };
-        let earlier = waiting.rev().find_map(|call| match call {
+        let earlier = queued_calls.rev().find_map(|call| match call {
             Self::Gap(earlier) if earlier.topic == gap.topic => Some(earlier),
             _ => None,
         });
@@ -196,11 +199,11 @@ pub(crate) struct Mailbox<C = Call> {
 struct Queue<C> {
     calls: VecDeque<QueuedCall<C>>,
     bytes: usize,
-    running: bool,
+    is_running: bool,
     /// Why the session ends, if the handler has ended it. The handler then receives only the last call.
     ended: Option<Box<Close>>,
     /// Tasks that wait for room: that of the session's attachment, and those of requests.
-    waiting: Vec<Waker>,
+    room_waiters: Vec<Waker>,
 }
 
 struct QueuedCall<C> {
@@ -250,13 +253,13 @@ impl<C: HandlerCall> Mailbox<C> {
         poll_fn(|cx| self.poll_room(cx)).await;
         let (answer, answered) = oneshot::channel();
         let queued = QueuedCall { call, answer: Some(answer) };
-        if self.try_start() {
+        if self.try_mark_running() {
             self.run_call_inline(queued);
         } else {
             self.enqueue(queued, &Span::current());
         }
-        let going = || Err(Close::new(CloseCode::GoingAway, "the node is shutting down"));
-        answered.await.unwrap_or_else(|_| going())
+        let shutting_down = || Err(Close::new(CloseCode::GoingAway, "the node is shutting down"));
+        answered.await.unwrap_or_else(|_| shutting_down())
     }
 
     /// Waits until there is room.
@@ -265,8 +268,8 @@ impl<C: HandlerCall> Mailbox<C> {
         if queue.has_room() {
             return Poll::Ready(());
         }
-        if queue.waiting.iter().all(|waiting| !waiting.will_wake(cx.waker())) {
-            queue.waiting.push(cx.waker().clone());
+        if queue.room_waiters.iter().all(|waiting| !waiting.will_wake(cx.waker())) {
+            queue.room_waiters.push(cx.waker().clone());
         }
         Poll::Pending
     }
@@ -287,7 +290,7 @@ impl<C: HandlerCall> Mailbox<C> {
         }
         queue.bytes += queued.call.bytes();
         queue.calls.push_back(queued);
-        if !std::mem::replace(&mut queue.running, true) {
+        if !std::mem::replace(&mut queue.is_running, true) {
             drop(queue);
             let mailbox = Arc::clone(self);
             self.tasks.spawn(span.clone(), async move { mailbox.run().await });
@@ -339,8 +342,8 @@ impl<C: HandlerCall> Mailbox<C> {
             quietly(|| self.handler.log(HandlerFault::Panic(&message_of(&*panic))));
             Err(Close::new(CloseCode::Internal, "the handler failed"))
         });
-        let over = || Close::new(CloseCode::Normal, "the session is over");
-        if let Some(close) = result.as_ref().err().cloned().or_else(|| is_last.then(over)) {
+        let session_over = || Close::new(CloseCode::Normal, "the session is over");
+        if let Some(close) = result.as_ref().err().cloned().or_else(|| is_last.then(session_over)) {
             self.queue.lock().ended.get_or_insert_with(|| Box::new(close));
         }
         if let Err(close) = &result {
@@ -356,12 +359,12 @@ impl<C: HandlerCall> Mailbox<C> {
         match &queued {
             Some(queued) => queue.bytes -= queued.call.bytes(),
             None => {
-                queue.running = false;
+                queue.is_running = false;
                 queue.calls = VecDeque::new();
             }
         }
         let waiting =
-            if queue.has_room() { std::mem::take(&mut queue.waiting) } else { Vec::new() };
+            if queue.has_room() { std::mem::take(&mut queue.room_waiters) } else { Vec::new() };
         drop(queue);
         for waker in waiting {
             waker.wake();
@@ -372,7 +375,13 @@ impl<C: HandlerCall> Mailbox<C> {
 
 impl<C> Default for Queue<C> {
     fn default() -> Self {
-        Self { calls: VecDeque::new(), bytes: 0, running: false, ended: None, waiting: Vec::new() }
+        Self {
+            calls: VecDeque::new(),
+            bytes: 0,
+            is_running: false,
+            ended: None,
+            room_waiters: Vec::new(),
+        }
     }
 }
 

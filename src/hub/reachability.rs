@@ -33,9 +33,9 @@ const MAX_LISTED: usize = 5;
 #[derive(Debug, Default)]
 pub(crate) struct Reachability {
     /// The last answer of each source of discovery. A peer is a list of addresses, any of which will do.
-    named: BTreeMap<usize, Vec<Vec<SocketAddr>>>,
+    discovered: BTreeMap<usize, Vec<Vec<SocketAddr>>>,
     /// The named addresses that lead to this node itself.
-    own: BTreeSet<SocketAddr>,
+    own_addresses: BTreeSet<SocketAddr>,
     links: Links,
     min_nodes: usize,
     /// The missing nodes and addresses, each with the time from which this node warns about it.
@@ -44,10 +44,10 @@ pub(crate) struct Reachability {
     /// When the node lost its last link. `None` while it has one, and before its first.
     alone_since: Option<Instant>,
     /// Since when the lookups of each source have failed.
-    failing: BTreeMap<usize, Instant>,
+    lookup_failing_since: BTreeMap<usize, Instant>,
     backplane: Backplane,
     /// The members that were lost together with the backplane, and have not returned yet.
-    awaited: BTreeSet<NodeId>,
+    lost_with_backplane: BTreeSet<NodeId>,
 }
 
 /// A snapshot of the mesh's links and members.
@@ -168,8 +168,8 @@ impl Reachability {
         peers: Vec<Vec<SocketAddr>>,
         now: Instant,
     ) {
-        self.named.insert(source, peers);
-        self.failing.remove(&source);
+        self.discovered.insert(source, peers);
+        self.lookup_failing_since.remove(&source);
         self.update(WARN_AFTER_START, now);
     }
 
@@ -178,12 +178,12 @@ impl Reachability {
     /// A repeated failure is `Expected` for `WARN_AFTER_START`, because the nodes may still be starting. It also is if
     /// each peer that the source last named has a known reason not to answer. Otherwise it is `Lasting`.
     pub(crate) fn handle_lookup_failed(&mut self, source: usize, now: Instant) -> FailedLookup {
-        let Some(&since) = self.failing.get(&source) else {
-            self.failing.insert(source, now);
+        let Some(&since) = self.lookup_failing_since.get(&source) else {
+            self.lookup_failing_since.insert(source, now);
             return FailedLookup::First;
         };
-        let peers = self.named.get(&source).filter(|peers| !peers.is_empty());
-        let is_gone = |peer: &Vec<_>| self.causes.of_any(peer).is_some();
+        let peers = self.discovered.get(&source).filter(|peers| !peers.is_empty());
+        let is_gone = |peer: &Vec<_>| self.causes.of_any_address(peer).is_some();
         if now < since + WARN_AFTER_START || peers.is_some_and(|peers| peers.iter().all(is_gone)) {
             FailedLookup::Expected
         } else {
@@ -194,7 +194,7 @@ impl Reachability {
     /// Notes that the handshake with the node at `addr` has failed.
     pub(crate) fn handle_rejected(&mut self, addr: SocketAddr, now: Instant) {
         // Anybody can fail a handshake, and must not displace the causes that matter.
-        if self.named.values().flatten().any(|peer| peer.contains(&addr)) {
+        if self.discovered.values().flatten().any(|peer| peer.contains(&addr)) {
             self.causes.note(addr, Cause::Rejected, now);
         }
     }
@@ -213,7 +213,7 @@ impl Reachability {
     pub(crate) fn awaits_after_backplane(&mut self, node: NodeId, now: Instant) -> bool {
         let may_return = self.backplane.explains_losses(now);
         if may_return {
-            self.awaited.insert(node);
+            self.lost_with_backplane.insert(node);
         }
         may_return
     }
@@ -223,20 +223,21 @@ impl Reachability {
         if self.backplane.explains_losses(now) {
             BTreeSet::new()
         } else {
-            std::mem::take(&mut self.awaited)
+            std::mem::take(&mut self.lost_with_backplane)
         }
     }
 
     /// Notes that this node has dialed itself at `addr`.
     pub(crate) fn handle_own(&mut self, addr: SocketAddr, now: Instant) {
-        self.own.insert(addr);
+        self.own_addresses.insert(addr);
         self.update(WARN_AFTER_START, now);
     }
 
     /// Replaces the snapshot of the links, and updates which nodes are missing and why.
     pub(crate) fn handle_links(&mut self, links: Links, now: Instant) {
         self.causes.handle_links(&self.links, &links, now);
-        self.awaited.retain(|node| !links.members.contains_key(node) && !links.left.contains(node));
+        self.lost_with_backplane
+            .retain(|node| !links.members.contains_key(node) && !links.left.contains(node));
         if links.count > 0 {
             self.alone_since = None;
         } else if self.links.count > 0 {
@@ -251,7 +252,7 @@ impl Reachability {
     pub(crate) fn to_dial(&self) -> Vec<SocketAddr> {
         let addrs = self.missing.keys().flat_map(|missing| match missing {
             Missing::Named(addrs) => addrs.as_slice(),
-            Missing::Advertised(node, addr) if self.seen_at(*node).is_some() => {
+            Missing::Advertised(node, addr) if self.observed_address(*node).is_some() => {
                 std::slice::from_ref(addr)
             }
             _ => &[],
@@ -288,7 +289,7 @@ impl Reachability {
             _ if self.backplane.explains_losses(now) => return Vec::new(),
             _ => {
                 if is_cut_off {
-                    alone.extend(self.last_losses(now));
+                    alone.extend(self.silent_peer_findings(now));
                 }
                 for (missing, _) in self.missing.iter().filter(|(_, from)| **from <= now) {
                     let findings = match missing {
@@ -302,11 +303,11 @@ impl Reachability {
         }
         let current = Self::KINDS.into_iter().zip([alone, peers, address]);
         let current = current.filter(|(_, findings)| !findings.is_empty());
-        current.map(|(kind, findings)| (kind, self.sentence(kind, findings))).collect()
+        current.map(|(kind, findings)| (kind, self.warning_text(kind, findings))).collect()
     }
 
     /// Joins the first findings and their advice into the text of one warning.
-    fn sentence(&self, kind: &str, findings: Vec<(String, Advice)>) -> String {
+    fn warning_text(&self, kind: &str, findings: Vec<(String, Advice)>) -> String {
         let (mut facts, advice): (Vec<_>, BTreeSet<_>) =
             findings.into_iter().take(MAX_LISTED).unzip();
         if kind == "alone" && self.links.count == 0 {
@@ -321,7 +322,7 @@ impl Reachability {
     ///
     /// Returns nothing for `GOODBYE_WITHIN` after that loss, because a peer's goodbye may still arrive and show that it
     /// left on purpose. Also returns nothing if the licence explains the loss.
-    fn last_losses(&self, now: Instant) -> Vec<(String, Advice)> {
+    fn silent_peer_findings(&self, now: Instant) -> Vec<(String, Advice)> {
         let Some(alone_since) = self.alone_since.filter(|since| now >= *since + GOODBYE_WITHIN)
         else {
             return Vec::new();
@@ -330,11 +331,11 @@ impl Reachability {
             return Vec::new();
         }
         let silent = self.causes.silent().into_iter();
-        let last = silent.filter(|(_, (_, since))| *since + WARN_AFTER >= alone_since);
+        let recent = silent.filter(|(_, (_, since))| *since + WARN_AFTER >= alone_since);
         let finding = |(node, (addr, _)): (NodeId, _)| {
             (format!("node {} at {addr} has gone silent", node.short()), Advice::Silent)
         };
-        last.map(finding).collect()
+        recent.map(finding).collect()
     }
 
     /// Returns the finding and the advice for something missing. `None` if it needs no warning, or has one of its own.
@@ -349,7 +350,7 @@ impl Reachability {
             }
             Missing::Named(addrs) if addrs.iter().any(is_explained) => None,
             Missing::Named(addrs) => {
-                let advice = match self.causes.of_any(addrs) {
+                let advice = match self.causes.of_any_address(addrs) {
                     Some(Cause::Left) => return None,
                     Some(Cause::Silent(_)) => Advice::Silent,
                     Some(Cause::Rejected) => Advice::Secret,
@@ -366,7 +367,7 @@ impl Reachability {
                 } else {
                     Advice::Address
                 };
-                let seen = self.seen_at(*node).map(|at| format!(" (it sends from {at})"));
+                let seen = self.observed_address(*node).map(|at| format!(" (it sends from {at})"));
                 let (node, seen) = (node.short(), seen.unwrap_or_default());
                 Some((
                     format!("node {node} advertises {addr}, and does not answer there{seen}"),
@@ -379,8 +380,9 @@ impl Reachability {
     /// Chooses the advice for a cluster that has fewer nodes than `min_nodes`.
     fn advice_on_size(&self, now: Instant) -> Advice {
         // Beacons are encrypted, so only a node that depends on them cannot see a node with another secret.
-        let has_only_beacons =
-            self.named.is_empty() && self.failing.is_empty() && self.backplane == Backplane::None;
+        let has_only_beacons = self.discovered.is_empty()
+            && self.lookup_failing_since.is_empty()
+            && self.backplane == Backplane::None;
         if self.has_license_cause(now) {
             Advice::License
         } else if has_only_beacons && self.links.count == 0 && self.alone_since.is_none() {
@@ -394,15 +396,15 @@ impl Reachability {
         self.links.explained.values().any(|until| now < *until)
     }
 
-    fn seen_at(&self, node: NodeId) -> Option<SocketAddr> {
+    fn observed_address(&self, node: NodeId) -> Option<SocketAddr> {
         self.links.answered.iter().find(|(_, peer)| **peer == node).map(|(addr, _)| *addr)
     }
 
     /// Recomputes what is missing. A newly missing node causes a warning after `warn_after`, and an advertised address
     /// after [`WARN_AFTER`].
     fn update(&mut self, warn_after: Duration, now: Instant) {
-        let Self { named, own, links, min_nodes, missing, .. } = self;
-        own.retain(|addr| named.values().flatten().any(|peer| peer.contains(addr)));
+        let Self { discovered, own_addresses, links, min_nodes, missing, .. } = self;
+        own_addresses.retain(|addr| discovered.values().flatten().any(|peer| peer.contains(addr)));
         let before = std::mem::take(missing);
         let mut add = |what, warn_after| {
             let from = before.get(&what).copied().unwrap_or(now + warn_after);
@@ -411,8 +413,8 @@ impl Reachability {
         if links.count + 1 < *min_nodes {
             add(Missing::Nodes, warn_after);
         }
-        let answers = |addr| own.contains(addr) || links.answered.contains_key(addr);
-        for peer in named.values().flatten().filter(|peer| !peer.iter().any(answers)) {
+        let answers = |addr| own_addresses.contains(addr) || links.answered.contains_key(addr);
+        for peer in discovered.values().flatten().filter(|peer| !peer.iter().any(answers)) {
             add(Missing::Named(peer.clone()), warn_after);
         }
         for (&node, &addr) in links.members.iter().filter(|(_, addr)| !answers(addr)) {

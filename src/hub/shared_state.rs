@@ -35,7 +35,7 @@ use crate::{
 const LOADS: usize = 16;
 
 /// The least time between two loads that answer several clients.
-const SPACING: Duration = Duration::from_millis(200);
+const LOAD_SPACING: Duration = Duration::from_millis(200);
 
 /// After so long, some clients load for themselves. The load before them may be slow only for its own user.
 const OVERTAKE_AFTER: Duration = Duration::from_secs(2);
@@ -59,9 +59,9 @@ pub(crate) struct SharedStateLoader {
     loaders: Vec<(Template, Loader)>,
     versions: Vec<(Template, Loader, Duration)>,
     waiting_by_topic: Mutex<HashMap<TopicName, Arc<WaitingClients>>>,
-    loads: usize,
+    max_loads: usize,
     permits: Arc<Semaphore>,
-    checks: Arc<Semaphore>,
+    check_permits: Arc<Semaphore>,
     /// The topics whose versions are checked.
     pub(crate) watched: Mutex<HashMap<TopicName, TopicActivity>>,
 }
@@ -99,17 +99,17 @@ pub(crate) struct LoadRequest {
 /// The clients that ask for one topic.
 struct WaitingClients {
     /// How many have asked.
-    asked: Mutex<u64>,
-    last: tokio::sync::Mutex<LastLoad>,
+    request_count: Mutex<u64>,
+    last_load: tokio::sync::Mutex<LastLoad>,
     quota: Arc<Semaphore>,
 }
 
 #[derive(Default)]
 struct LastLoad {
     /// How many clients had asked when the load began. The load may answer these.
-    answers: u64,
+    covered_requests: u64,
     loaded: Option<Loaded>,
-    next_at: Option<Instant>,
+    next_load_at: Option<Instant>,
 }
 
 type Permits = [OwnedSemaphorePermit; 2];
@@ -121,9 +121,9 @@ impl Default for SharedStateLoader {
             loaders: Vec::new(),
             versions: Vec::new(),
             waiting_by_topic: Mutex::default(),
-            loads: LOADS,
+            max_loads: LOADS,
             permits: Arc::new(Semaphore::new(LOADS)),
-            checks: Arc::new(Semaphore::new(LOADS / 2)),
+            check_permits: Arc::new(Semaphore::new(LOADS / 2)),
             watched: Mutex::default(),
         }
     }
@@ -143,7 +143,7 @@ impl SharedStateLoader {
         every: Duration,
         load: Loader,
     ) -> Result<(), String> {
-        if !(SPACING..=Duration::from_hours(24)).contains(&every) {
+        if !(LOAD_SPACING..=Duration::from_hours(24)).contains(&every) {
             return Err("the interval must be between 200 ms and 1 day".to_owned());
         }
         self.versions.push((Template::parse(pattern)?, load, every));
@@ -171,13 +171,13 @@ impl SharedStateLoader {
     /// Sets how many loads run at once. The error says what is invalid.
     ///
     /// Periodic version checks may use only half of these, so that they leave room for clients.
-    pub(crate) fn set_loads(&mut self, loads: usize) -> Result<(), String> {
-        if !(1..=10_000).contains(&loads) {
+    pub(crate) fn set_loads(&mut self, max_loads: usize) -> Result<(), String> {
+        if !(1..=10_000).contains(&max_loads) {
             return Err("`state_loads` must be from 1 to 10,000".to_owned());
         }
-        self.loads = loads;
-        self.permits = Arc::new(Semaphore::new(loads));
-        self.checks = Arc::new(Semaphore::new((loads / 2).max(1)));
+        self.max_loads = max_loads;
+        self.permits = Arc::new(Semaphore::new(max_loads));
+        self.check_permits = Arc::new(Semaphore::new((max_loads / 2).max(1)));
         Ok(())
     }
 
@@ -222,8 +222,12 @@ impl ClientLoader<'_> {
         let Self { hub, topic, .. } = *self;
         let states = &hub.gate().states;
         let new = || {
-            let quota = Arc::new(Semaphore::new((states.loads * 3 / 4).max(1)));
-            Arc::new(WaitingClients { asked: Mutex::new(0), last: Default::default(), quota })
+            let quota = Arc::new(Semaphore::new((states.max_loads * 3 / 4).max(1)));
+            Arc::new(WaitingClients {
+                request_count: Mutex::new(0),
+                last_load: Default::default(),
+                quota,
+            })
         };
         let waiting =
             Arc::clone(states.waiting_by_topic.lock().entry(topic.clone()).or_insert_with(new));
@@ -231,7 +235,7 @@ impl ClientLoader<'_> {
         let _leaving = OnDrop::new(|| {
             let (hub, topic, waiting) = (Arc::clone(hub), topic.clone(), Arc::clone(&waiting));
             self.hub.tasks().spawn(Span::current(), async move {
-                sleep(SPACING).await;
+                sleep(LOAD_SPACING).await;
                 drop(waiting);
                 let mut waiting_by_topic = hub.gate().states.waiting_by_topic.lock();
                 if waiting_by_topic
@@ -259,7 +263,7 @@ impl ClientLoader<'_> {
     /// The application refuses the client, or has failed.
     pub(crate) async fn version(&self, every: Duration) -> Result<Option<u64>, Denial> {
         let states = &self.hub.gate().states;
-        let mut acquiring = pin!(states.acquire_permits(&states.checks));
+        let mut acquiring = pin!(states.acquire_permits(&states.check_permits));
         let permits = match timeout(every.max(CHECK_EVERY), acquiring.as_mut()).await {
             Ok(permits) => permits,
             Err(_) => {
@@ -283,8 +287,9 @@ impl ClientLoader<'_> {
     /// Answers a request from the last load if that began after the client asked, and otherwise runs a load. Returns
     /// `None` if no permit became free in time.
     ///
-    /// Requests are numbered, and `last.answers` is the highest number that the last load may answer. Shared loads run
-    /// one at a time, `SPACING` apart. If the client has a version, only the version is loaded at first.
+    /// Requests are numbered, and `last_load.covered_requests` is the highest number that the last load may answer.
+    /// Shared loads run one at a time, `LOAD_SPACING` apart. If the client has a version, only the version is loaded at
+    /// first.
     ///
     /// A client loads alone if it wants older rows of a list, if it needs the data of a private state, if the shared
     /// load has other rows, or if it has waited `OVERTAKE_AFTER` for its turn.
@@ -294,9 +299,9 @@ impl ClientLoader<'_> {
         request: LoadRequest,
     ) -> Option<Result<Loaded, Denial>> {
         let states = &self.hub.gate().states;
-        let end = clock::now() + WAIT_TIMEOUT;
+        let deadline = clock::now() + WAIT_TIMEOUT;
         let wait_for_permits =
-            || timeout_at(end.into(), states.acquire_permits(&waiting.quota)).map(Result::ok);
+            || timeout_at(deadline.into(), states.acquire_permits(&waiting.quota)).map(Result::ok);
         let load_alone = |permits| {
             self.run_loader(permits, request.rows, true).map(|loaded| {
                 Some(loaded.map(|loaded| request.answer_from(&loaded).unwrap_or(loaded)))
@@ -306,39 +311,41 @@ impl ClientLoader<'_> {
             return load_alone(wait_for_permits().await?).await;
         }
         let number = {
-            let mut asked = waiting.asked.lock();
+            let mut asked = waiting.request_count.lock();
             *asked += 1;
             *asked
         };
-        let mut last = tokio::select! {
+        let mut last_load = tokio::select! {
             biased;
-            last = waiting.last.lock() => last,
+            last_load = waiting.last_load.lock() => last_load,
             permits = sleep(OVERTAKE_AFTER).then(|()| wait_for_permits()) => return load_alone(permits?).await,
         };
         loop {
-            let known = last.loaded.as_ref().filter(|_| last.answers >= number);
-            if let Some(answer) = known.and_then(|known| request.answer_from(known)) {
+            let reusable =
+                last_load.loaded.as_ref().filter(|_| last_load.covered_requests >= number);
+            if let Some(answer) = reusable.and_then(|reusable| request.answer_from(reusable)) {
                 return Some(Ok(answer));
             }
-            let is_whole = known.is_some() || request.known.is_none();
-            let is_private = last.loaded.as_ref().is_some_and(|loaded| loaded.is_private);
-            if is_whole && is_private || known.is_some_and(|known| known.rows.is_some()) {
-                drop(last);
+            let needs_data = reusable.is_some() || request.known.is_none();
+            let is_private = last_load.loaded.as_ref().is_some_and(|loaded| loaded.is_private);
+            if needs_data && is_private || reusable.is_some_and(|reusable| reusable.rows.is_some())
+            {
+                drop(last_load);
                 return load_alone(wait_for_permits().await?).await;
             }
-            if let Some(next_at) = last.next_at.filter(|_| known.is_none()) {
+            if let Some(next_at) = last_load.next_load_at.filter(|_| reusable.is_none()) {
                 sleep_until(next_at.into()).await;
             }
             let permits = wait_for_permits().await?;
-            let answers = *waiting.asked.lock();
-            let next_at = clock::now() + SPACING;
-            let loaded = self.run_loader(permits, request.rows, is_whole).await;
+            let covered_requests = *waiting.request_count.lock();
+            let next_at = clock::now() + LOAD_SPACING;
+            let loaded = self.run_loader(permits, request.rows, needs_data).await;
             if !loaded.as_ref().is_err_and(Denial::is_final) {
-                last.next_at = Some(next_at);
+                last_load.next_load_at = Some(next_at);
             }
             let Ok(loaded) = loaded else { return Some(loaded) };
-            last.answers = answers;
-            last.loaded =
+            last_load.covered_requests = covered_requests;
+            last_load.loaded =
                 Some(Loaded { json: loaded.json.clone().filter(|_| !loaded.is_private), ..loaded });
             if let Some(answer) = request.answer_from(&loaded) {
                 return Some(Ok(answer));
@@ -346,7 +353,7 @@ impl ClientLoader<'_> {
         }
     }
 
-    /// Runs the application's load function in a task, and waits for its result. If `is_whole` is false, only the
+    /// Runs the application's load function in a task, and waits for its result. If `needs_data` is false, only the
     /// version is needed, so the cheaper version function runs instead, if the topic has one.
     ///
     /// A refusal is passed on. A failure, a panic or a timeout is logged, and becomes a temporary refusal. After a
@@ -355,15 +362,18 @@ impl ClientLoader<'_> {
         &self,
         permits: Permits,
         rows: Rows,
-        is_whole: bool,
+        needs_data: bool,
     ) -> Result<Loaded, Denial> {
         let Self { hub, requester, topic, allowed } = *self;
         let states = &hub.gate().states;
-        let cheap =
-            states.versions.iter().filter(|_| !is_whole).map(|(pattern, load, _)| (pattern, load));
-        let whole = states.loaders.iter().map(|(pattern, load)| (pattern, load));
-        let found = cheap
-            .chain(whole)
+        let version_loaders = states
+            .versions
+            .iter()
+            .filter(|_| !needs_data)
+            .map(|(pattern, load, _)| (pattern, load));
+        let data_loaders = states.loaders.iter().map(|(pattern, load)| (pattern, load));
+        let found = version_loaders
+            .chain(data_loaders)
             .find_map(|(pattern, load)| Some((pattern.params(topic)?, Arc::clone(load))));
         let (params, load) = found.ok_or_else(|| Denial::new(RefusalCause::Guard, NO_STATE))?;
         let access = Access::new(requester.clone(), topic.clone(), params, false);

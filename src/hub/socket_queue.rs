@@ -52,7 +52,7 @@ pub(crate) struct QueueClosed;
 #[derive(Debug)]
 pub(crate) struct SocketQueue {
     /// One permit for each byte of free capacity. Closed once the queue has ended.
-    room: Semaphore,
+    free_space: Semaphore,
     queue: Mutex<Queue>,
 }
 
@@ -60,9 +60,9 @@ pub(crate) struct SocketQueue {
 struct Queue {
     writes: VecDeque<SocketWrite>,
     /// True once the queue was closed or the connection is gone. Nothing more is queued then.
-    is_over: bool,
+    is_closed: bool,
     /// The task that writes.
-    writer: Option<Waker>,
+    writer_waker: Option<Waker>,
 }
 
 impl SocketQueue {
@@ -70,7 +70,7 @@ impl SocketQueue {
     pub(crate) const LIMIT_BYTES: usize = 64 * 1024;
 
     pub(crate) fn new() -> Self {
-        Self { room: Semaphore::new(Self::LIMIT_BYTES), queue: Mutex::default() }
+        Self { free_space: Semaphore::new(Self::LIMIT_BYTES), queue: Mutex::default() }
     }
 
     /// Queues something once there is room. The items of one task are written in the order in which
@@ -84,15 +84,15 @@ impl SocketQueue {
     ///
     /// If the future is dropped before it is ready, nothing was queued.
     pub(crate) async fn push(&self, write: SocketWrite) -> Result<(), QueueClosed> {
-        let room = self.room.acquire_many(write.cost()).await.map_err(|_| QueueClosed)?;
+        let room = self.free_space.acquire_many(write.cost()).await.map_err(|_| QueueClosed)?;
         let writer = {
             let mut queue = self.queue.lock();
-            if queue.is_over {
+            if queue.is_closed {
                 return Err(QueueClosed);
             }
             room.forget();
             queue.writes.push_back(write);
-            queue.writer.take()
+            queue.writer_waker.take()
         };
         if let Some(waker) = writer {
             waker.wake();
@@ -104,13 +104,13 @@ impl SocketQueue {
     /// already ended.
     pub(crate) fn close(&self, code: u16, reason: Cow<'static, str>) {
         let mut queue = self.queue.lock();
-        if mem::replace(&mut queue.is_over, true) {
+        if mem::replace(&mut queue.is_closed, true) {
             return;
         }
         queue.writes.push_back(SocketWrite::Close { code, reason });
-        let writer = queue.writer.take();
+        let writer = queue.writer_waker.take();
         drop(queue);
-        self.room.close();
+        self.free_space.close();
         if let Some(waker) = writer {
             waker.wake();
         }
@@ -120,26 +120,26 @@ impl SocketQueue {
     pub(crate) fn poll_next(&self, cx: &Context<'_>) -> Poll<SocketWrite> {
         let mut queue = self.queue.lock();
         let Some(write) = queue.writes.pop_front() else {
-            queue.writer = Some(cx.waker().clone());
+            queue.writer_waker = Some(cx.waker().clone());
             return Poll::Pending;
         };
         if queue.writes.is_empty() {
             queue.writes = VecDeque::new(); // An idle connection keeps no buffer.
         }
         drop(queue);
-        self.room.add_permits(write.cost() as usize);
+        self.free_space.add_permits(write.cost() as usize);
         Poll::Ready(write)
     }
 
     /// Ends the queue because the connection is gone, and drops all that was not written.
     pub(crate) fn end(&self) {
-        self.room.close();
-        *self.queue.lock() = Queue { is_over: true, ..Queue::default() };
+        self.free_space.close();
+        *self.queue.lock() = Queue { is_closed: true, ..Queue::default() };
     }
 
     /// Returns whether something can still be queued.
     pub(crate) fn is_open(&self) -> bool {
-        !self.queue.lock().is_over
+        !self.queue.lock().is_closed
     }
 }
 

@@ -176,23 +176,22 @@ impl Counters {
 
     /// Returns all figures except those that the core counts.
     pub(super) fn read(&self) -> Statistics {
-        let of = |counter: &AtomicU64| counter.load(Relaxed);
-        let connections = self
-            .open()
-            .zip(&self.opened)
-            .map(|((transport, open), total)| Connections { transport, open, total: of(total) });
+        let value_of = |counter: &AtomicU64| counter.load(Relaxed);
+        let connections = self.open().zip(&self.opened).map(|((transport, open), total)| {
+            Connections { transport, open, total: value_of(total) }
+        });
         Statistics {
             connections: connections.collect(),
-            detached: DETACHMENTS.into_iter().zip(self.detached.iter().map(of)).collect(),
-            browsers: Browser::ALL.into_iter().zip(self.browsers.iter().map(of)).collect(),
-            requests: of(&self.requests),
-            received: of(&self.received),
-            refused: of(&self.refused),
-            answers: of(&self.answers),
-            questions: of(&self.questions),
-            questions_timed_out: of(&self.questions_timed_out),
-            sessions_begun: of(&self.begun),
-            sessions_closed: REASONS.into_iter().zip(self.closed.iter().map(of)).collect(),
+            detached: DETACHMENTS.into_iter().zip(self.detached.iter().map(value_of)).collect(),
+            browsers: Browser::ALL.into_iter().zip(self.browsers.iter().map(value_of)).collect(),
+            requests: value_of(&self.requests),
+            received: value_of(&self.received),
+            refused: value_of(&self.refused),
+            answers: value_of(&self.answers),
+            questions: value_of(&self.questions),
+            questions_timed_out: value_of(&self.questions_timed_out),
+            sessions_begun: value_of(&self.begun),
+            sessions_closed: REASONS.into_iter().zip(self.closed.iter().map(value_of)).collect(),
             parked_polls: self.parked.load(Relaxed).max(0) as u64,
             delivery: self.delivery.times(),
             settled: self.settled.times(),

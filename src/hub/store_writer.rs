@@ -54,7 +54,7 @@ pub(crate) struct StoreWriter {
 struct StoreStatus {
     state: watch::Sender<StoreState>,
     /// Rises before and after each batch, so it is odd while the thread writes.
-    steps: AtomicU64,
+    write_steps: AtomicU64,
     /// Wakes the task that watches for stalls.
     write_began: Notify,
     is_stalled: AtomicBool,
@@ -79,7 +79,7 @@ impl StoreWriter {
     ) -> io::Result<Self> {
         let status = Arc::new(StoreStatus {
             state: watch::Sender::new(StoreState::Working),
-            steps: AtomicU64::new(0),
+            write_steps: AtomicU64::new(0),
             write_began: Notify::new(),
             is_stalled: AtomicBool::new(false),
             is_closing: AtomicBool::new(false),
@@ -138,22 +138,22 @@ impl StoreWriter {
 
 /// Reports a write that does not return, so that nothing waits for it and operators see it.
 ///
-/// `steps` rises before and after each write, so it is odd during one. The disk counts as stalled once
+/// `write_steps` rises before and after each write, so it is odd during one. The disk counts as stalled once
 /// `STALLED_FROM_CHECKS` checks in a row find the same odd value.
 async fn watch_for_stalls(hub: Weak<Hub>, status: Arc<StoreStatus>) {
     let mut last_step: u64 = 0;
-    let mut checks: u32 = 0;
+    let mut stalled_checks: u32 = 0;
     loop {
         if last_step.is_multiple_of(2) {
             status.write_began.notified().await;
         }
         tokio::time::sleep(CHECK_EVERY).await;
         let Some(hub) = hub.upgrade() else { return };
-        let step = status.steps.load(Ordering::Acquire);
+        let step = status.write_steps.load(Ordering::Acquire);
         let is_same_write = step % 2 == 1 && step == last_step;
         last_step = step;
-        checks = if is_same_write { checks.saturating_add(1) } else { 0 };
-        let is_stalled = checks >= STALLED_FROM_CHECKS;
+        stalled_checks = if is_same_write { stalled_checks.saturating_add(1) } else { 0 };
+        let is_stalled = stalled_checks >= STALLED_FROM_CHECKS;
         if status.is_stalled.swap(is_stalled, Ordering::AcqRel) == is_stalled {
             continue;
         }
@@ -238,8 +238,8 @@ fn try_back_off(hub: &Weak<Hub>, status: &StoreStatus, pause: Duration) -> bool 
 
 /// Writes until the node ends or the store is closed. Returns an error if the disk fails.
 ///
-/// First restarts a store that has failed. Sleeps while there is nothing to write. `steps` rises before and after each
-/// batch, so that `watch_for_stalls` can detect a write that hangs.
+/// First restarts a store that has failed. Sleeps while there is nothing to write. `write_steps` rises before and after
+/// each batch, so that `watch_for_stalls` can detect a write that hangs.
 fn write_all(
     hub: &Weak<Hub>,
     status: &StoreStatus,
@@ -257,10 +257,10 @@ fn write_all(
         #[cfg(feature = "sim")]
         hub.tasks().expose_thread(TASK);
         let is_closing = status.is_closing.load(Ordering::Acquire);
-        status.steps.fetch_add(1, Ordering::AcqRel);
+        status.write_steps.fetch_add(1, Ordering::AcqRel);
         status.write_began.notify_one();
         let written = write_batch(&hub, status, store, &mut is_checkpointing);
-        status.steps.fetch_add(1, Ordering::AcqRel);
+        status.write_steps.fetch_add(1, Ordering::AcqRel);
         let is_busy = written? == BatchOutcome::Wrote;
         if !is_busy && is_closing {
             return Ok(());

@@ -30,7 +30,7 @@ pub(crate) use active::ActiveWarnings;
 const WARN_EVERY: Duration = Duration::from_secs(60);
 
 /// The target in the log of the incidents that concern peers. Those come first in [`Incident`].
-const OF_PEERS: &str = "exosphere::cluster::warnings";
+const PEER_LOG_TARGET: &str = "exosphere::cluster::warnings";
 
 /// How much of an incident's subject and cause is kept.
 const MAX_DETAIL_CHARS: usize = 256;
@@ -65,7 +65,7 @@ impl CountKey {
 struct Count {
     throttle: LogThrottle,
     /// The time and the details of the last incident, until its cause is fixed.
-    last: Option<(Instant, String)>,
+    last_incident: Option<(Instant, String)>,
 }
 
 impl Warnings {
@@ -78,10 +78,10 @@ impl Warnings {
         let detail = format!("{who}: {why}").chars().take(MAX_DETAIL_CHARS).collect();
         match self.count(CountKey::new(incident, &who), detail, clock::now()) {
             Some(times) if incident <= Incident::Gossip => {
-                warn!(target: OF_PEERS, kind, %who, %why, times, "{sentence}")
+                warn!(target: PEER_LOG_TARGET, kind, %who, %why, times, "{sentence}")
             }
             None if incident <= Incident::Gossip => {
-                debug!(target: OF_PEERS, kind, %who, %why, "{sentence}")
+                debug!(target: PEER_LOG_TARGET, kind, %who, %why, "{sentence}")
             }
             Some(times) => warn!(kind, %who, %why, times, "{sentence}"),
             None => debug!(kind, %who, %why, "{sentence}"),
@@ -94,7 +94,7 @@ impl Warnings {
             self.note(incident, path.display(), why);
         } else if let Some(count) = self.0.lock().get_mut(&CountKey::new(incident, path.display()))
         {
-            count.last = None;
+            count.last_incident = None;
         }
     }
 
@@ -103,7 +103,7 @@ impl Warnings {
         let counts = self.0.lock();
         let current = counts.iter().filter_map(|(CountKey { incident, .. }, count)| {
             let (kind, sentence) = incident.texts();
-            let (at, detail) = count.last.as_ref()?;
+            let (at, detail) = count.last_incident.as_ref()?;
             // Other clusters may share a machine or a network, and an application may want such a topic.
             let is_harmless =
                 matches!(incident, Incident::Beacon | Incident::Neighbor | Incident::TopicName);
@@ -128,7 +128,7 @@ impl Warnings {
     fn count(&self, key: CountKey, detail: String, now: Instant) -> Option<u64> {
         let mut counts = self.0.lock();
         let count = counts.entry(key).or_default();
-        count.last = Some((now, detail));
+        count.last_incident = Some((now, detail));
         count.throttle.count(WARN_EVERY, now)
     }
 }

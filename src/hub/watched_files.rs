@@ -22,13 +22,13 @@ impl WatchedFiles {
         let mut all = self.0.lock();
         all.retain(|other| !other.is_closed());
         all.push(sender);
-        FileWatch { kind, path: path.display().to_string(), requests, waiting: None }
+        FileWatch { kind, path: path.display().to_string(), requests, pending_reload: None }
     }
 
     /// Triggers a check of all files now, and returns the results.
     pub(crate) async fn reload(&self) -> Vec<FileReport> {
-        let all = self.0.lock().clone();
-        let checks = all.into_iter().map(async |watch| {
+        let watchers = self.0.lock().clone();
+        let checks = watchers.into_iter().map(async |watch| {
             let (sender, report) = oneshot::channel();
             watch.send(sender).await.ok()?;
             report.await.ok()
@@ -44,7 +44,7 @@ pub(crate) struct FileWatch {
     path: String,
     requests: mpsc::Receiver<oneshot::Sender<FileReport>>,
     /// The reload that waits for the result of the current check.
-    waiting: Option<oneshot::Sender<FileReport>>,
+    pending_reload: Option<oneshot::Sender<FileReport>>,
 }
 
 impl FileWatch {
@@ -56,14 +56,14 @@ impl FileWatch {
     pub(crate) async fn due(&mut self) {
         tokio::select! {
             biased;
-            Some(reload) = self.requests.recv() => self.waiting = Some(reload),
+            Some(reload) = self.requests.recv() => self.pending_reload = Some(reload),
             () = tokio::time::sleep(CHECK_EVERY) => {}
         }
     }
 
     /// Reports that the file's contents are in use, or why they are not.
     pub(crate) fn report(&mut self, result: Result<(), String>) {
-        if let Some(reload) = self.waiting.take() {
+        if let Some(reload) = self.pending_reload.take() {
             let (kind, path) = (self.kind, self.path.clone());
             // The operator's request may have timed out.
             let _ =

@@ -185,9 +185,9 @@ impl Caller {
             return Ok(());
         }
         let attribute = ShownBy::Handler.attribute(topic);
-        let known = core.replica().attributes(id).and_then(|all| all.get(&attribute));
+        let current_json = core.replica().attributes(id).and_then(|all| all.get(&attribute));
         let mut object: Map<_, _> =
-            known.and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default();
+            current_json.and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default();
         object.insert(name.to_owned(), value);
         let object = Value::Object(object).to_string();
         show(core, id, (topic, ShownBy::Handler), Some(&object), now).map_err(|error| match error {

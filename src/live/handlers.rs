@@ -47,7 +47,7 @@ const TIME_LIMIT: Duration = Duration::from_secs(25);
 /// The handlers of one kind of channel, on one node.
 pub(super) struct Handlers {
     pattern: Arc<str>,
-    all: Vec<NamedHandler>,
+    handlers: Vec<NamedHandler>,
     max_message_bytes: Option<usize>,
 }
 
@@ -79,7 +79,7 @@ struct Run<'a> {
 impl Handlers {
     /// Creates the handlers of a channel, each with its own counters and its own throttle for warnings.
     pub(super) fn new(channel: &BoundChannel) -> Self {
-        let all = channel.handlers.iter().map(|(info, function)| NamedHandler {
+        let handlers = channel.handlers.iter().map(|(info, function)| NamedHandler {
             info: *info,
             function: function.clone(),
             counts: Counts::default(),
@@ -87,7 +87,7 @@ impl Handlers {
         });
         Self {
             pattern: channel.pattern.as_str().into(),
-            all: all.collect(),
+            handlers: handlers.collect(),
             max_message_bytes: channel.settings.max_message_bytes,
         }
     }
@@ -100,7 +100,7 @@ impl Handlers {
         slot: Option<AnswerSlot>,
     ) -> Result<(), Close> {
         let (handler, data) = self.find(&message).map_err(HandlerError::into_failed_call)?;
-        Run { pattern: &self.pattern, handler, session, data, slot }.finish().await
+        Run { pattern: &self.pattern, handler, session, data, slot }.run_and_count().await
     }
 
     /// Returns the handler of a call, and the call's data.
@@ -113,7 +113,7 @@ impl Handlers {
         let Some(Named { name, data }) = Named::parse(message) else {
             return refuse(code::INVALID_DATA, r#"a call is the JSON text ["name", data]"#);
         };
-        match self.all.iter().find(|handler| handler.info.name == name) {
+        match self.handlers.iter().find(|handler| handler.info.name == name) {
             Some(handler) => Ok((handler, data)),
             None => {
                 refuse(code::UNKNOWN_EVENT, format!("this channel has no handler \"{name:.64}\""))
@@ -127,19 +127,19 @@ impl Run<'_> {
     ///
     /// Warns if the handler takes `SLOW_AFTER` or longer, and cancels it at `TIME_LIMIT`. A cancellation or a panic
     /// fails the call.
-    async fn finish(&self) -> Result<(), Close> {
+    async fn run_and_count(&self) -> Result<(), Close> {
         let NamedHandler { info, counts, .. } = self.handler;
         let began = clock::now();
         let span = || info_span!("call", channel = self.pattern, event = info.name);
         let running = AssertUnwindSafe(async { self.answer().instrument(span()).await });
         let mut running = pin!(running.catch_unwind());
-        let in_time = timeout(SLOW_AFTER, running.as_mut()).await;
+        let early_result = timeout(SLOW_AFTER, running.as_mut()).await;
         // A handler that blocks its thread is late without a timeout.
         if clock::now() >= began + SLOW_AFTER {
             counts.slow.fetch_add(1, Relaxed);
             self.warn_of_delay("it has run for a second: spawn a task for long work");
         }
-        let result = match in_time {
+        let result = match early_result {
             Ok(result) => result,
             Err(_) => {
                 timeout(TIME_LIMIT.saturating_sub(SLOW_AFTER), running).await.unwrap_or_else(|_| {
@@ -156,7 +156,7 @@ impl Run<'_> {
             counts.ok.fetch_add(1, Relaxed);
             return Ok(());
         };
-        Err(self.report(error.into_failed_call()))
+        Err(self.record_error(error.into_failed_call()))
     }
 
     /// Checks the caller's right to write, runs the handler, publishes its change, and delivers its answer.
@@ -187,7 +187,7 @@ impl Run<'_> {
     }
 
     /// Counts an error, and adds the event's name to its cause, which the session logs.
-    fn report(&self, mut close: Close) -> Close {
+    fn record_error(&self, mut close: Close) -> Close {
         let NamedHandler { info, counts, .. } = self.handler;
         let count =
             if close.code == CloseCode::Internal { &counts.failed } else { &counts.refused };
@@ -221,7 +221,7 @@ impl AnyHandler for Handlers {
 
     /// Returns for each handler how many calls have succeeded, were refused, have failed, and were slow.
     fn call_counts(&self) -> Vec<CallCount> {
-        let counts = self.all.iter().map(|NamedHandler { info, counts, .. }| CallCount {
+        let counts = self.handlers.iter().map(|NamedHandler { info, counts, .. }| CallCount {
             pattern: Arc::clone(&self.pattern),
             event: info.name,
             ok: counts.ok.load(Relaxed),
@@ -256,7 +256,7 @@ impl AnyHandler for Handlers {
             Call::Asked(message, slot) => Box::pin(self.handle(session, message, Some(slot))),
             Call::Ready => Box::pin(async { Ok(session.join(session.path()).await?) }),
             Call::Unsubscribed(_) => Box::pin(async {
-                hide(session);
+                remove_presence_attributes(session);
                 Ok(())
             }),
             _ => Box::pin(async { Ok(()) }),
@@ -266,7 +266,7 @@ impl AnyHandler for Handlers {
 
 /// Removes the presence attributes that a channel's guard and handlers have set for a client, unless the client is
 /// still a member of the channel.
-fn hide(session: &Session) {
+fn remove_presence_attributes(session: &Session) {
     let (id, topic) = (session.id(), session.path());
     session.hub().with(|core, now| {
         if !core.replica().is_member(id, topic) {

@@ -129,7 +129,7 @@ impl MountedApps {
                         .to_owned(),
                 );
             }
-            target.gate.signs_in_once = true;
+            target.gate.authenticates_once = true;
             target.gate.authenticate = Some(Box::new(move |request| {
                 Box::pin(sign_in(request).map_ok(|user| (user, HeaderMap::new())))
             }));
@@ -169,8 +169,8 @@ impl BoundChannel {
         if self.settings.presence.is_some_and(|listed| listed > MAX_LISTED) {
             return Err(format!("`Channel::presence_limit` is {MAX_LISTED} at most"));
         }
-        let is_possible = |bytes| (1..=MAX_MESSAGE_BYTES).contains(&bytes);
-        if !self.settings.max_message_bytes.is_none_or(is_possible) {
+        let is_valid_size = |bytes| (1..=MAX_MESSAGE_BYTES).contains(&bytes);
+        if !self.settings.max_message_bytes.is_none_or(is_valid_size) {
             return Err(format!(
                 "`Channel::max_message_bytes` must be from 1 to {MAX_MESSAGE_BYTES}: send larger files by HTTP"
             ));

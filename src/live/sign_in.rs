@@ -45,7 +45,9 @@ where
             let extracted = A::from_request_parts(&mut request, state).await;
             let arguments = match extracted.map_err(IntoResponse::into_response) {
                 Ok(arguments) => arguments,
-                Err(rejection) => return Err(refused_sign_in(of_rejection(rejection).await)),
+                Err(rejection) => {
+                    return Err(refused_sign_in(refusal_of_rejection(rejection).await));
+                }
             };
             let user = sign_in.call(arguments).await;
             user.map(Into::into).map_err(|error| refused_sign_in(of_error(error)))
@@ -60,7 +62,7 @@ fn of_error(error: HandlerError) -> Refusal {
     }
     let denial = Denial::of_error(error.into_close());
     match denial.fault() {
-        Some(cause) => failed(cause),
+        Some(cause) => log_failed_sign_in(cause),
         None if denial.is_final() => denial.to_refusal().or_code(code::UNAUTHORIZED),
         None => denial.to_refusal().or_code(code::UNAVAILABLE),
     }
@@ -68,7 +70,7 @@ fn of_error(error: HandlerError) -> Refusal {
 
 /// Returns the refusal for the response of an extractor. A client of a WebSocket can follow no redirect to a login
 /// page.
-async fn of_rejection(response: axum::response::Response) -> Refusal {
+async fn refusal_of_rejection(response: axum::response::Response) -> Refusal {
     let status = response.status();
     let kind = response.headers().get(header::CONTENT_TYPE);
     let is_text = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/plain"));
@@ -76,14 +78,14 @@ async fn of_rejection(response: axum::response::Response) -> Refusal {
         axum::body::to_bytes(response.into_body(), MAX_REASON_BYTES).await.unwrap_or_default();
     let text = String::from_utf8_lossy(&body);
     if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
-        return failed(&format!("an extractor has answered {status}: {text}"));
+        return log_failed_sign_in(&format!("an extractor has answered {status}: {text}"));
     }
     let reason = if is_text && !text.is_empty() { &text } else { "sign in first" };
     Refusal::new(reason).with_code(code::UNAUTHORIZED)
 }
 
 /// Logs why a sign-in has failed, and returns what its client learns.
-fn failed(cause: &str) -> Refusal {
+fn log_failed_sign_in(cause: &str) -> Refusal {
     static WARNINGS: LazyLock<WarningLimiter> = LazyLock::new(WarningLimiter::default);
     if let Some(times) = WARNINGS.count(clock::now()) {
         warn!(

@@ -22,9 +22,9 @@ impl Arguments {
     ///
     /// [`JsonError::Write`]: the value cannot be written as JSON.
     pub fn new<T: Serialize + ?Sized>(value: &T) -> Result<Self, JsonError> {
-        let outer = ATTACHMENTS.replace(Some(Vec::new()));
+        let outer_attachments = ATTACHMENTS.replace(Some(Vec::new()));
         let json = serde_json::to_string(value);
-        let attachments = ATTACHMENTS.replace(outer).unwrap_or_default();
+        let attachments = ATTACHMENTS.replace(outer_attachments).unwrap_or_default();
         let json = json.map_err(|error| JsonError::Write { reason: error.to_string() })?;
         if json.matches(r#""_placeholder":true"#).count() > attachments.len() {
             let reason = "it has a placeholder without its bytes: parse bytes as `Binary`, or pass `arguments()` on";
@@ -48,7 +48,7 @@ impl Arguments {
     /// [`JsonError::Read`]: the arguments are not of this type.
     pub fn parse<T: DeserializeOwned>(&self) -> Result<T, JsonError> {
         let Payload { json, attachments } = &self.0;
-        let outer = ATTACHMENTS.replace(Some(attachments.clone()));
+        let outer_attachments = ATTACHMENTS.replace(Some(attachments.clone()));
         let parts: Vec<&serde_json::value::RawValue> =
             serde_json::from_str(json).unwrap_or_default();
         let only = match parts[..] {
@@ -57,11 +57,11 @@ impl Arguments {
             _ => serde_json::from_str(json),
         };
         let read = only.or_else(|error| serde_json::from_str(json).map_err(|_| error));
-        let read = read.or_else(|error| match fitted::<T>(&parts) {
+        let read = read.or_else(|error| match fit_to_arity::<T>(&parts) {
             Some(json) => serde_json::from_str(&json),
             None => Err(error),
         });
-        ATTACHMENTS.replace(outer);
+        ATTACHMENTS.replace(outer_attachments);
         read.map_err(|error| JsonError::Read { reason: error.to_string() })
     }
 
@@ -79,12 +79,12 @@ impl Arguments {
 /// Adapts an event's arguments to the number that `T` takes, and returns them as JSON. A tuple gets an array that is
 /// cut or padded with `null`, `()` gets `null`, and any other type gets the first argument. Returns `None` if there is
 /// nothing to adapt.
-fn fitted<T: DeserializeOwned>(arguments: &[&serde_json::value::RawValue]) -> Option<String> {
-    let mut wanted = None;
-    let _ = T::deserialize(TupleLength(&mut wanted)); // Fails, but sets `wanted`.
+fn fit_to_arity<T: DeserializeOwned>(arguments: &[&serde_json::value::RawValue]) -> Option<String> {
+    let mut wanted_length = None;
+    let _ = T::deserialize(TupleLength(&mut wanted_length)); // Fails, but sets `wanted_length`.
     let mut padded =
         arguments.iter().map(|argument| argument.get()).chain(std::iter::repeat("null"));
-    match wanted {
+    match wanted_length {
         Some(0) => Some("null".to_owned()),
         Some(length) if length != arguments.len() => {
             Some(format!("[{}]", padded.take(length).collect::<Vec<_>>().join(",")))

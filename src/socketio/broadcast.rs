@@ -7,7 +7,7 @@ use tracing::Span;
 
 use super::{
     arguments::{Arguments, IntoArguments},
-    room::{shared, topic_of},
+    room::{shared_topic, topic_of},
     socket::{AcknowledgeError, EmitError, RoomError, Socket, check, message, until_replicated},
 };
 use crate::{
@@ -164,7 +164,7 @@ impl Broadcast {
     /// Returns the chosen rooms that are topics, and whose names may come from a client.
     fn guarded_topics(&self) -> impl Iterator<Item = TopicName> {
         self.rooms.iter().filter_map(|room| match room {
-            Room::Named(name) => shared(name),
+            Room::Named(name) => shared_topic(name),
             Room::Topic(_) => None,
         })
     }
@@ -192,25 +192,29 @@ impl Broadcast {
     /// with lists of recipients.
     ///
     /// `MAX_NAMED` is the most sessions that one message can list as recipients or as excluded. A room that is a
-    /// socket's id (`find`) is reached through such a list too.
+    /// socket's id (`find_socket`) is reached through such a list too.
     fn publish(
         &self,
         message: Message,
         publish: impl Fn(&Topic, Recipients, Message) -> Result<(), PublishError>,
     ) -> Result<(), EmitError> {
-        let excluded = self.excluded()?;
+        let excluded = self.excluded_sessions()?;
         let is_simple = self.rooms.len() <= 1 && excluded.len() <= Self::MAX_NAMED;
         let topic = match self.rooms.first() {
-            Some(room) if is_simple && self.find(room).is_none() => self.topic(room)?,
+            Some(room) if is_simple && self.find_socket(room).is_none() => self.topic(room)?,
             None if is_simple => Some(self.namespace.clone()),
             _ => None,
         };
         if let Some(topic) = topic {
             return Ok(publish(&topic, Recipients::except(excluded), message)?);
         }
-        let chosen: Vec<_> = self.chosen()?.into_iter().collect();
-        for some in chosen.chunks(Self::MAX_NAMED) {
-            publish(&self.namespace, Recipients::only(some.iter().copied()), message.clone())?;
+        let chosen: Vec<_> = self.chosen_sessions()?.into_iter().collect();
+        for recipients in chosen.chunks(Self::MAX_NAMED) {
+            publish(
+                &self.namespace,
+                Recipients::only(recipients.iter().copied()),
+                message.clone(),
+            )?;
         }
         Ok(())
     }
@@ -228,7 +232,8 @@ impl Broadcast {
 
     /// Returns the chosen clients, including those that are away and may recover.
     pub(crate) fn sockets(&self) -> Result<Vec<Socket>, InvalidTopicName> {
-        let sessions = self.chosen()?.into_iter().filter_map(|id| self.cluster.session(id));
+        let sessions =
+            self.chosen_sessions()?.into_iter().filter_map(|id| self.cluster.session(id));
         Ok(sessions.map(|session| Socket::new(session, Started::clone(&self.started))).collect())
     }
 
@@ -250,10 +255,10 @@ impl Broadcast {
         let topic = self
             .topic(&Room::Named(room.to_owned()))?
             .ok_or(RoomError::TooLong { bytes: room.len() })?;
-        if let Some(sender) = self.sender.as_ref().filter(|_| shared(room).is_some()) {
+        if let Some(sender) = self.sender.as_ref().filter(|_| shared_topic(room).is_some()) {
             sender.check_access(topic.name(), false).await.map_err(|_| RoomError::Refused)?;
         }
-        for session in self.chosen()? {
+        for session in self.chosen_sessions()? {
             topic.add(session).await?;
         }
         Ok(())
@@ -274,7 +279,7 @@ impl Broadcast {
     pub(crate) async fn leave_here(&self, room: &str) -> Result<(), RoomError> {
         self.catch_up().await;
         let Some(topic) = self.topic(&Room::Named(room.to_owned()))? else { return Ok(()) };
-        for session in self.chosen()? {
+        for session in self.chosen_sessions()? {
             topic.remove(session).await?;
         }
         Ok(())
@@ -301,20 +306,20 @@ impl Broadcast {
     }
 
     /// Returns the session whose socket id is `room`, on any node.
-    fn find(&self, room: &Room) -> Option<SessionId> {
+    fn find_socket(&self, room: &Room) -> Option<SessionId> {
         let Room::Named(room) = room else { return None };
         let clients = self.namespace.readers(sessions_like(room)?);
         clients.into_iter().find(|client| public_id(*client) == *room)
     }
 
     fn members(&self, room: &Room) -> Result<Vec<SessionId>, InvalidTopicName> {
-        match self.find(room) {
+        match self.find_socket(room) {
             Some(client) => Ok(vec![client]),
             None => Ok(self.topic(room)?.map(|topic| topic.readers(..)).unwrap_or_default()),
         }
     }
 
-    fn excluded(&self) -> Result<BTreeSet<SessionId>, InvalidTopicName> {
+    fn excluded_sessions(&self) -> Result<BTreeSet<SessionId>, InvalidTopicName> {
         let mut excluded = BTreeSet::from_iter(self.without);
         for room in &self.except {
             excluded.extend(self.members(room)?);
@@ -324,7 +329,7 @@ impl Broadcast {
 
     /// Returns the sessions in the chosen rooms, or in the whole namespace if no room is chosen, without the excluded
     /// ones.
-    fn chosen(&self) -> Result<BTreeSet<SessionId>, InvalidTopicName> {
+    fn chosen_sessions(&self) -> Result<BTreeSet<SessionId>, InvalidTopicName> {
         let mut chosen = BTreeSet::new();
         for room in &self.rooms {
             chosen.extend(self.members(room)?);
@@ -332,7 +337,7 @@ impl Broadcast {
         if self.rooms.is_empty() {
             chosen.extend(self.namespace.readers(..));
         }
-        let excluded = self.excluded()?;
+        let excluded = self.excluded_sessions()?;
         chosen.retain(|client| !excluded.contains(client));
         Ok(chosen)
     }

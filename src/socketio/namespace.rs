@@ -45,14 +45,14 @@ use crate::{
 #[must_use = "pass it to `SocketIo::ns`"]
 pub struct Namespace {
     authorize: Option<Function<Visitor, Result<(), Refusal>>>,
-    connected: Option<Function<(Socket, Connected), Handled>>,
-    disconnected: Option<Function<(Socket, CloseReason), ()>>,
-    lost: Option<Function<(Socket, Detachment), ()>>,
-    events: BTreeMap<String, Function<(Socket, Event), Handled>>,
-    any: Option<Function<(Socket, Event), Handled>>,
+    on_connect: Option<Function<(Socket, Connected), Handled>>,
+    on_disconnect: Option<Function<(Socket, CloseReason), ()>>,
+    on_connection_lost: Option<Function<(Socket, Detachment), ()>>,
+    event_handlers: BTreeMap<String, Function<(Socket, Event), Handled>>,
+    fallback_handler: Option<Function<(Socket, Event), Handled>>,
     /// The events whose last argument is an idempotency key.
-    keyed: BTreeSet<String>,
-    dropped: WarningLimiter,
+    keyed_events: BTreeSet<String>,
+    refusal_warnings: WarningLimiter,
     pub(super) started: Started,
 }
 
@@ -88,7 +88,7 @@ impl Namespace {
         F: Fn(Socket, Connected) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<(), HandlerError>> + Send + 'static,
     {
-        self.connected = Some(Box::new(move |(socket, how)| Box::pin(greet(socket, how))));
+        self.on_connect = Some(Box::new(move |(socket, how)| Box::pin(greet(socket, how))));
         self
     }
 
@@ -100,7 +100,7 @@ impl Namespace {
     {
         let handle: Function<(Socket, Event), Handled> =
             Box::new(move |(socket, event)| Box::pin(handle(socket, event)));
-        self.events.insert(event.to_owned(), handle);
+        self.event_handlers.insert(event.to_owned(), handle);
         self
     }
 
@@ -125,7 +125,7 @@ impl Namespace {
         F: Fn(Socket, Event) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<(), HandlerError>> + Send + 'static,
     {
-        self.keyed.insert(event.to_owned());
+        self.keyed_events.insert(event.to_owned());
         self.on(event, handle)
     }
 
@@ -135,7 +135,8 @@ impl Namespace {
         F: Fn(Socket, Event) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<(), HandlerError>> + Send + 'static,
     {
-        self.any = Some(Box::new(move |(socket, event)| Box::pin(handle(socket, event))));
+        self.fallback_handler =
+            Some(Box::new(move |(socket, event)| Box::pin(handle(socket, event))));
         self
     }
 
@@ -146,7 +147,7 @@ impl Namespace {
         F: Fn(Socket, CloseReason) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = ()> + Send + 'static,
     {
-        self.disconnected = Some(Box::new(move |(socket, reason)| Box::pin(part(socket, reason))));
+        self.on_disconnect = Some(Box::new(move |(socket, reason)| Box::pin(part(socket, reason))));
         self
     }
 
@@ -157,22 +158,24 @@ impl Namespace {
         F: Fn(Socket, Detachment) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = ()> + Send + 'static,
     {
-        self.lost = Some(Box::new(move |(socket, why)| Box::pin(handle(socket, why))));
+        self.on_connection_lost =
+            Some(Box::new(move |(socket, why)| Box::pin(handle(socket, why))));
         self
     }
 
     /// Calls the application's function for an event, and logs a refusal.
     async fn handle(&self, socket: Socket, event: Emitted) -> Result<(), Close> {
-        let (name, handle) = match (self.events.get_key_value(&event.name), &self.any) {
-            (Some((name, handle)), _) => (name.as_str(), handle),
-            (None, Some(any)) => ("any other", any),
-            (None, None) => return Ok(()),
-        };
+        let (name, handle) =
+            match (self.event_handlers.get_key_value(&event.name), &self.fallback_handler) {
+                (Some((name, handle)), _) => (name.as_str(), handle),
+                (None, Some(any)) => ("any other", any),
+                (None, None) => return Ok(()),
+            };
         let handled = handle((socket, Event::new(event))).await.map_err(Close::from);
         // Clients of other transports receive such a refusal, so it is not logged elsewhere. Socket.IO has no packet
         // for it.
         if let Err(Close { code: CloseCode::Policy, failure: Some(cause), .. }) = &handled
-            && let Some(events) = self.dropped.count(clock::now())
+            && let Some(events) = self.refusal_warnings.count(clock::now())
         {
             warn!(event = name, %cause, events, "a Socket.IO event was refused, and is not acknowledged");
         }
@@ -182,7 +185,9 @@ impl Namespace {
 
 impl fmt::Debug for Namespace {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Namespace").field("events", &self.events.keys()).finish_non_exhaustive()
+        f.debug_struct("Namespace")
+            .field("events", &self.event_handlers.keys())
+            .finish_non_exhaustive()
     }
 }
 
@@ -192,7 +197,7 @@ impl AnyHandler for Namespace {
     }
 
     fn to_push(&self, event: &Emitted) -> Option<(String, Message)> {
-        let key = self.keyed.contains(&event.name).then(|| event.key())?;
+        let key = self.keyed_events.contains(&event.name).then(|| event.key())?;
         Some((key?, event.payload.to_message(&event.name)))
     }
 
@@ -253,7 +258,7 @@ impl AnyHandler for Namespace {
             match call {
                 Call::Ready => session.join(session.path().as_str()).await?,
                 Call::Connected { auth, recovered } => {
-                    if let Some(greet) = &self.connected {
+                    if let Some(greet) = &self.on_connect {
                         greet((socket, Connected { auth, recovered })).await?;
                     }
                 }
@@ -265,12 +270,12 @@ impl AnyHandler for Namespace {
                     }
                 }
                 Call::Disconnect(reason) => {
-                    if let Some(disconnected) = &self.disconnected {
+                    if let Some(disconnected) = &self.on_disconnect {
                         disconnected((socket, reason)).await;
                     }
                 }
                 Call::Detached(why) => {
-                    if let Some(lost) = &self.lost
+                    if let Some(lost) = &self.on_connection_lost
                         && !session.id().is_for_one_connection()
                     {
                         lost((socket, why)).await;

@@ -8,7 +8,7 @@ use crate::id::TopicName;
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'/').add(b'%');
 
 /// Returns the topic with a room's name, if the name begins with a slash. Such a room lies outside of its namespace.
-pub(super) fn shared(room: &str) -> Option<TopicName> {
+pub(super) fn shared_topic(room: &str) -> Option<TopicName> {
     TopicName::parse(room).ok().filter(|_| room.starts_with('/'))
 }
 
@@ -17,16 +17,16 @@ pub(super) fn shared(room: &str) -> Option<TopicName> {
 /// A name that begins with a slash is itself the topic. Any other room is `socket.io{path}#{room}`, where `path` is the
 /// namespace and the room's name is escaped.
 pub(super) fn topic_of(path: &TopicName, room: &str) -> Option<TopicName> {
-    let within = |room: &str| TopicName::parse(&format!("socket.io{path}#{room}")).ok();
+    let namespaced = |room: &str| TopicName::parse(&format!("socket.io{path}#{room}")).ok();
     // All versions agree on the escaped name. So letters beyond ASCII stay as they are only if it is too long.
     let keeping_letters = || {
         let letters = room.split_inclusive(|_| true).map(|letter| {
             let is_kept = letter.chars().all(|letter| !letter.is_ascii() && !letter.is_control());
             if is_kept { letter.to_owned() } else { escape(letter) }
         });
-        within(&letters.collect::<String>())
+        namespaced(&letters.collect::<String>())
     };
-    shared(room).or_else(|| within(&escape(room))).or_else(keeping_letters)
+    shared_topic(room).or_else(|| namespaced(&escape(room))).or_else(keeping_letters)
 }
 
 fn escape(text: &str) -> String {

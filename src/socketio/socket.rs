@@ -10,7 +10,7 @@ use thiserror::Error;
 use super::{
     arguments::{Arguments, IntoArguments},
     broadcast::Broadcast,
-    room::{room_of, shared, topic_of},
+    room::{room_of, shared_topic, topic_of},
 };
 use crate::{
     app::{
@@ -123,7 +123,7 @@ impl Socket {
     pub async fn join(&self, room: &str) -> Result<(), RoomError> {
         let topic =
             topic_of(self.session.path(), room).ok_or(RoomError::TooLong { bytes: room.len() })?;
-        if shared(room).is_some() {
+        if shared_topic(room).is_some() {
             self.session.join_through_gate(&topic).await.ok_or(RoomError::Refused)??;
         } else {
             self.session.join(topic.as_str()).await?;

@@ -43,14 +43,14 @@ const CREDENTIALS: [&str; 36] = [
 ];
 
 /// Words that may be joined to a credential word without a separator, as in `accesstoken` and `JSESSIONID`.
-const COMPANIONS: [&str; 16] = [
+const COMPANION_WORDS: [&str; 16] = [
     "access", "admin", "api", "app", "client", "code", "hash", "id", "j", "login", "php",
     "private", "refresh", "secure", "user", "web",
 ];
 
 /// Words that make `code` a credential if they are in the same name. `code` alone is a credential, too: that
 /// of OAuth.
-const OF_CODES: [&str; 19] = [
+const SECRET_CODE_WORDS: [&str; 19] = [
     "access",
     "activation",
     "backup",
@@ -73,10 +73,10 @@ const OF_CODES: [&str; 19] = [
 ];
 
 /// Words that make `key` a plain key, and no credential, if they are in the same name.
-const OF_PLAIN_KEYS: [&str; 6] = ["cache", "foreign", "idempotency", "partition", "row", "sort"];
+const PLAIN_KEY_WORDS: [&str; 6] = ["cache", "foreign", "idempotency", "partition", "row", "sort"];
 
 /// Words that mean a credential at the end of any word, as in `wstoken`.
-const ENDINGS: [&str; 8] =
+const CREDENTIAL_SUFFIXES: [&str; 8] =
     ["auth", "credential", "jwt", "passphrase", "passwd", "password", "secret", "token"];
 
 /// Headers and parameters that most clients send, and that hold no credentials. Checking their words would
@@ -113,14 +113,14 @@ const MAX_WORD_BYTES: usize = 64;
 /// Returns whether a name says that its value is a credential. It does if one of its words means a
 /// credential. Words are separated by other characters, as in `access_token` and `X-Auth-Token`, or by
 /// capital letters, as in `apiKey`.
-pub(super) fn names_credential(name: &str) -> bool {
+pub(super) fn is_credential_name(name: &str) -> bool {
     !USUAL_NAMES.contains(&name) && (USUAL_CREDENTIALS.contains(&name) || has_credential_word(name))
 }
 
 /// Splits a name into words, and returns whether any of them means a credential.
 ///
 /// A name that cannot be fully decoded counts as a credential. `key` does not count next to a word such as `cache`.
-/// `code` counts only alone, or next to a word of `OF_CODES`. The pair `tracking id` counts too.
+/// `code` counts only alone, or next to a word of `SECRET_CODE_WORDS`. The pair `tracking id` counts too.
 fn has_credential_word(name: &str) -> bool {
     // Percent-encoding may hide a word.
     let Ok(name) = percent_decode_str(name).decode_utf8() else { return true };
@@ -129,19 +129,19 @@ fn has_credential_word(name: &str) -> bool {
     }
     let segments = name.split(|c: char| !c.is_alphabetic()).filter(|word| !word.is_empty());
     let mut words = Vec::new();
-    let mut wholes = Vec::new();
+    let mut whole_segments = Vec::new();
     for segment in segments {
         words.extend(split_at_capitals(segment));
-        wholes.push(segment.to_lowercase());
+        whole_segments.push(segment.to_lowercase());
     }
-    let has = |these: &[&str]| words.iter().any(|word| these.contains(&&**word));
-    let is_plain_key = has(&OF_PLAIN_KEYS);
+    let has_any_word = |wanted: &[&str]| words.iter().any(|word| wanted.contains(&&**word));
+    let is_plain_key = has_any_word(&PLAIN_KEY_WORDS);
     let is_credential = |word: &String| match &**word {
         "key" | "keys" => !is_plain_key,
         word => is_credential(word) || word.strip_suffix('s').is_some_and(is_credential),
     };
-    words.iter().chain(&wholes).any(is_credential)
-        || has(&["code"]) && (words.len() == 1 || has(&OF_CODES))
+    words.iter().chain(&whole_segments).any(is_credential)
+        || has_any_word(&["code"]) && (words.len() == 1 || has_any_word(&SECRET_CODE_WORDS))
         || words.windows(2).any(|two| two == ["tracking", "id"])
 }
 
@@ -149,18 +149,22 @@ fn has_credential_word(name: &str) -> bool {
 fn is_credential(word: &str) -> bool {
     /// Returns whether `rest` is a concatenation of known words, at least one of which means a credential.
     /// `has_credential` is true if an earlier word already did.
-    fn consists(rest: &str, has_credential: bool) -> bool {
-        let goes_on = |words: &[&str], has_credential| {
+    fn is_compound(rest: &str, has_credential: bool) -> bool {
+        let continues_with = |words: &[&str], has_credential| {
             let mut rests = words.iter().filter_map(|word| rest.strip_prefix(word));
-            rests.any(|rest| consists(rest, has_credential))
+            rests.any(|rest| is_compound(rest, has_credential))
         };
         match rest {
             "" => has_credential,
-            _ => goes_on(&CREDENTIALS, true) || goes_on(&COMPANIONS, has_credential),
+            _ => {
+                continues_with(&CREDENTIALS, true)
+                    || continues_with(&COMPANION_WORDS, has_credential)
+            }
         }
     }
     word.len() <= MAX_WORD_BYTES
-        && (consists(word, false) || ENDINGS.iter().any(|ending| word.ends_with(ending)))
+        && (is_compound(word, false)
+            || CREDENTIAL_SUFFIXES.iter().any(|ending| word.ends_with(ending)))
 }
 
 /// Splits letters into words, in lower case. Each word begins with a capital, or consists of capitals.
@@ -169,10 +173,10 @@ fn split_at_capitals(text: &str) -> Vec<String> {
     let mut words = vec![String::new()];
     for (at, letter) in letters.iter().enumerate() {
         let is_first = at == 0;
-        let is_after_small = !is_first && letters[at - 1].is_lowercase();
+        let follows_lowercase = !is_first && letters[at - 1].is_lowercase();
         // A capital before a lower-case letter begins a word, such as the K of `APIKey`.
-        let is_before_small = letters.get(at + 1).is_some_and(|next| next.is_lowercase());
-        if letter.is_uppercase() && !is_first && (is_after_small || is_before_small) {
+        let precedes_lowercase = letters.get(at + 1).is_some_and(|next| next.is_lowercase());
+        if letter.is_uppercase() && !is_first && (follows_lowercase || precedes_lowercase) {
             words.push(String::new());
         }
         words.last_mut().expect("`words` is never empty").extend(letter.to_lowercase());
@@ -228,7 +232,7 @@ mod tests {
     #[test]
     fn names_that_skip_the_check_of_their_words_get_the_same_result() {
         for name in USUAL_NAMES.into_iter().chain(USUAL_CREDENTIALS) {
-            assert_eq!(names_credential(name), has_credential_word(name), "{name}");
+            assert_eq!(is_credential_name(name), has_credential_word(name), "{name}");
         }
     }
 
@@ -240,12 +244,12 @@ mod tests {
             let mut words: Vec<_> =
                 (0..=dice.below(3)).map(|_| PLAIN[dice.below(PLAIN.len())]).collect();
             for name in styles(&words) {
-                assert!(!names_credential(&name), "{name} is hidden, seed {seed}");
+                assert!(!is_credential_name(&name), "{name} is hidden, seed {seed}");
             }
             let credential = CREDENTIALS[dice.below(CREDENTIALS.len())];
             words.insert(dice.below(words.len() + 1), credential);
             for name in styles(&words) {
-                assert!(names_credential(&name), "{name} is shown, seed {seed}");
+                assert!(is_credential_name(&name), "{name} is shown, seed {seed}");
             }
         }
     }
@@ -275,7 +279,7 @@ mod tests {
             "sec-websocket-protocol",
         ];
         for name in credentials {
-            assert!(names_credential(name), "{name}");
+            assert!(is_credential_name(name), "{name}");
         }
         let plain = [
             "",
@@ -292,7 +296,7 @@ mod tests {
             &"id".repeat(50_000),
         ];
         for name in plain {
-            assert!(!names_credential(name), "{name:.80}");
+            assert!(!is_credential_name(name), "{name:.80}");
         }
     }
 }

@@ -4,7 +4,7 @@ use std::{net::SocketAddr, sync::Arc, time::SystemTime};
 
 use http::{HeaderMap, Uri, header};
 
-use super::credentials::names_credential;
+use super::credentials::is_credential_name;
 
 /// The request by which a client is connected now. Cheap to clone.
 ///
@@ -67,7 +67,7 @@ impl ClientRequest {
         let agent = headers.get(header::USER_AGENT).map(|agent| (&header::USER_AGENT, agent));
         let others = headers.iter().filter(|(name, _)| *name != header::USER_AGENT);
         let kept =
-            agent.into_iter().chain(others).filter(|(name, _)| !names_credential(name.as_str()));
+            agent.into_iter().chain(others).filter(|(name, _)| !is_credential_name(name.as_str()));
         for (name, value) in kept.take(MAX_HEADERS) {
             let value = String::from_utf8_lossy(value.as_bytes());
             let (name, value) =
@@ -117,7 +117,7 @@ impl ClientRequest {
 /// Replaces the secret values of a query.
 fn redact_query(query: &str) -> String {
     let pairs = query.split('&').map(|pair| match pair.split_once('=') {
-        Some((name, _)) if names_credential(name) => format!("{name}={HIDDEN}"),
+        Some((name, _)) if is_credential_name(name) => format!("{name}={HIDDEN}"),
         Some(_) => pair.to_owned(),
         // A parameter without a name may be a secret.
         None if pair.is_empty() => String::new(),

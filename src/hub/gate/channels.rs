@@ -1,7 +1,7 @@
 //! The guards of an `App`. Unlike a raw guard, one answers for reading and writing at once, and its answer reaches
 //! the channel's handlers.
 //!
-//! A client's channels share its queues, so no client waits for a guard longer than [`PATIENCE`]. A slower guard
+//! A client's channels share its queues, so no client waits for a guard longer than [`CHECK_TIMEOUT`]. A slower guard
 //! continues in a task. Until it answers, each check for the same user and topic fails at once. The first check after
 //! that gets the guard's answer.
 #![cfg_attr(not(feature = "live"), allow(dead_code, reason = "only an `App` has such guards"))]
@@ -27,10 +27,10 @@ use crate::{
 };
 
 /// How long a client waits for a guard.
-const PATIENCE: Duration = Duration::from_secs(3);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long a late answer waits to be used. Clients ask again within 5 s.
-const KEPT_FOR: Duration = Duration::from_secs(6);
+const LATE_ANSWER_TTL: Duration = Duration::from_secs(6);
 
 /// How many slow guards may be running, or may have left an answer. Beyond that, a slow guard is cancelled.
 const MAX_LATE: usize = 4_096;
@@ -56,7 +56,7 @@ pub(crate) struct ChannelGuards {
     guards: Vec<(Template, ChannelGuard)>,
     /// The path at which pages connect, and the guard of its presence.
     pub(crate) online: Option<(TopicName, ChannelGuard)>,
-    late: Arc<Mutex<HashMap<GuardCall, LateGuard>>>,
+    slow_guards: Arc<Mutex<HashMap<GuardCall, LateGuard>>>,
 }
 
 type GuardCall = (Option<Principal>, TopicName);
@@ -66,7 +66,7 @@ struct LateGuard {
     cache_key: CacheKey,
     /// `None` while the guard runs.
     answer: Option<Result<Allowed, Denial>>,
-    until: Instant,
+    expires_at: Instant,
 }
 
 impl ChannelGuards {
@@ -119,8 +119,8 @@ impl ChannelGuards {
         Some(self.decide(hub, guard, access))
     }
 
-    /// Returns a channel guard's decision. If the guard takes longer than [`PATIENCE`], this check fails, but the guard
-    /// continues in a task. Its late answer is kept, and the next check for the same user and topic uses it.
+    /// Returns a channel guard's decision. If the guard takes longer than [`CHECK_TIMEOUT`], this check fails, but the
+    /// guard continues in a task. Its late answer is kept, and the next check for the same user and topic uses it.
     async fn decide(
         &self,
         hub: &Hub,
@@ -129,54 +129,59 @@ impl ChannelGuards {
     ) -> Result<Allowed, Denial> {
         let cache_key = CacheKey::now(hub, access.principal());
         let call = (cache_key.principal.clone(), access.topic().clone());
-        if let Some(answer) = self.take_late(&call, &cache_key) {
+        if let Some(answer) = self.take_slow_guard_answer(&call, &cache_key) {
             return answer;
         }
         let guard = Arc::clone(guard);
         let mut deciding =
             Box::pin(async move { run_guard(|| guard(access)).await?.map_err(Denial::of_error) });
-        if let Ok(answer) = timeout(PATIENCE, &mut deciding).await {
+        if let Ok(answer) = timeout(CHECK_TIMEOUT, &mut deciding).await {
             return answer;
         }
-        if self.try_track_late(&call, cache_key) {
-            let (all, tasks) = (Arc::clone(&self.late), hub.tasks().clone());
+        if self.try_track_slow_guard(&call, cache_key) {
+            let (slow_guards, tasks) = (Arc::clone(&self.slow_guards), hub.tasks().clone());
             hub.tasks().spawn(Span::current(), async move {
                 let answer = tasks.until_cancelled(deciding).await;
-                let mut all = all.lock();
-                match (answer.filter(is_decision), all.get_mut(&call)) {
+                let mut slow_guards = slow_guards.lock();
+                match (answer.filter(is_decision), slow_guards.get_mut(&call)) {
                     (Some(answer), Some(late)) => {
                         late.answer = Some(answer);
-                        late.until = clock::now() + KEPT_FOR;
+                        late.expires_at = clock::now() + LATE_ANSWER_TTL;
                     }
-                    _ => drop(all.remove(&call)),
+                    _ => drop(slow_guards.remove(&call)),
                 }
             });
         }
-        Err(slow())
+        Err(slow_guard_denial())
     }
 
     /// Takes the answer of a slow guard's earlier run, or returns an error while that run continues. Returns `None` if
     /// the guard must be asked again.
-    fn take_late(&self, call: &GuardCall, cache_key: &CacheKey) -> Option<Result<Allowed, Denial>> {
-        let mut all = self.late.lock();
-        let late = all.get(call)?;
+    fn take_slow_guard_answer(
+        &self,
+        call: &GuardCall,
+        cache_key: &CacheKey,
+    ) -> Option<Result<Allowed, Denial>> {
+        let mut slow_guards = self.slow_guards.lock();
+        let late = slow_guards.get(call)?;
         if late.answer.is_none() {
-            return late.cache_key.is_like(cache_key).then(|| Err(slow()));
+            return late.cache_key.has_same_access(cache_key).then(|| Err(slow_guard_denial()));
         }
-        let late = all.remove(call)?;
-        late.answer.filter(|_| late.cache_key.is_like(cache_key) && clock::now() < late.until)
+        let late = slow_guards.remove(call)?;
+        late.answer
+            .filter(|_| late.cache_key.has_same_access(cache_key) && clock::now() < late.expires_at)
     }
 
     /// Records that a slow guard continues in the background. Returns false, and records nothing, if there are already
     /// `MAX_LATE` such records, or one for the same user and topic.
-    fn try_track_late(&self, call: &GuardCall, cache_key: CacheKey) -> bool {
-        let (mut all, now) = (self.late.lock(), clock::now());
-        all.retain(|_, late| late.answer.is_none() || now < late.until);
-        let has_room = all.len() < MAX_LATE && !all.contains_key(call);
+    fn try_track_slow_guard(&self, call: &GuardCall, cache_key: CacheKey) -> bool {
+        let (mut slow_guards, now) = (self.slow_guards.lock(), clock::now());
+        slow_guards.retain(|_, late| late.answer.is_none() || now < late.expires_at);
+        let has_room = slow_guards.len() < MAX_LATE && !slow_guards.contains_key(call);
         if has_room {
-            all.insert(
+            slow_guards.insert(
                 call.clone(),
-                LateGuard { cache_key, answer: None, until: now + GUARD_TIMEOUT },
+                LateGuard { cache_key, answer: None, expires_at: now + GUARD_TIMEOUT },
             );
         }
         has_room
@@ -187,6 +192,6 @@ fn is_decision(answer: &Result<Allowed, Denial>) -> bool {
     answer.as_ref().err().is_none_or(Denial::is_final)
 }
 
-fn slow() -> Denial {
-    Denial::failed(format!("it did not answer within {PATIENCE:?}"))
+fn slow_guard_denial() -> Denial {
+    Denial::failed(format!("it did not answer within {CHECK_TIMEOUT:?}"))
 }

@@ -49,7 +49,7 @@ impl CacheKey {
     }
 
     /// Returns whether a decision that was cached under this key is valid for `other`.
-    pub(super) fn is_like(&self, other: &Self) -> bool {
+    pub(super) fn has_same_access(&self, other: &Self) -> bool {
         self.removals == other.removals
             && Principal::are_alike(self.principal.as_ref(), other.principal.as_ref())
     }
@@ -75,8 +75,8 @@ impl DecisionCache {
         now: Instant,
     ) -> Option<CachedDecision> {
         let entries = self.0.lock();
-        let (until, known, answer) = entries.answers.get(key)?;
-        (now < *until && known.is_like(cache_key)).then(|| answer.clone())
+        let (expires_at, cached_key, answer) = entries.answers.get(key)?;
+        (now < *expires_at && cached_key.has_same_access(cache_key)).then(|| answer.clone())
     }
 
     /// Caches a decision, unless the cache is full. Removes expired decisions from time to time.
@@ -89,7 +89,7 @@ impl DecisionCache {
     ) {
         let mut entries = self.0.lock();
         if entries.sweep_at.is_none_or(|due| due <= now) {
-            entries.answers.retain(|_, (until, ..)| now < *until);
+            entries.answers.retain(|_, (expires_at, ..)| now < *expires_at);
             entries.answers.shrink_to_fit();
             entries.sweep_at = Some(now + REUSED_FOR);
         }

@@ -121,7 +121,7 @@ impl Denial {
     }
 
     pub(super) fn of_rate(cause: Cause, wait: Duration) -> Self {
-        let mut denial = Self::for_now(cause, cause.excess());
+        let mut denial = Self::for_now(cause, cause.rate_limit_text());
         denial.0.retry_after = Some(wait);
         denial
     }
@@ -273,7 +273,7 @@ impl Cause {
     }
 
     /// Returns the text that says which rate limit the client has exceeded.
-    pub(super) fn excess(self) -> &'static str {
+    pub(super) fn rate_limit_text(self) -> &'static str {
         match self {
             Self::ByteRate => "too many bytes in a short time",
             Self::SessionRate => "too many new sessions in a short time",

@@ -73,9 +73,9 @@ impl<C: HandlerCall> GatedMailbox<C> {
             Permission::ReadByTransport => {
                 Denial::new(Cause::ReadOnly, "this request may only read")
             }
-            Permission::ReadOnly(only) => {
-                let denial = Denial::new(Cause::ReadOnly, only.reason.to_string());
-                only.hub.gate().refusals().refuse(&only.subject, denial)
+            Permission::ReadOnly(read_only) => {
+                let denial = Denial::new(Cause::ReadOnly, read_only.reason.to_string());
+                read_only.hub.gate().refusals().refuse(&read_only.subject, denial)
             }
         };
         Err(denial.close().clone())

@@ -39,10 +39,10 @@ impl PageMemory {
     pub(crate) fn has_room(&self, user: Option<&Principal>) -> bool {
         let usage = self.0.lock();
         let user_limit = if user.is_some() { USER_BYTES } else { ANONYMOUS_BYTES };
-        let held = usage.by_user.get(&user.cloned()).copied().unwrap_or(0);
+        let user_bytes = usage.by_user.get(&user.cloned()).copied().unwrap_or(0);
         // The last quarter is reserved for users who have no page in memory.
-        let total = if held == 0 { TOTAL_BYTES } else { TOTAL_BYTES / 4 * 3 };
-        usage.bytes < total && held < user_limit
+        let total_limit = if user_bytes == 0 { TOTAL_BYTES } else { TOTAL_BYTES / 4 * 3 };
+        usage.bytes < total_limit && user_bytes < user_limit
     }
 
     /// Counts a page of a user.

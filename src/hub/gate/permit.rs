@@ -82,15 +82,18 @@ impl AccessPermit {
     pub(super) fn set_identity(
         &mut self,
         hub: &Hub,
-        latest: Option<Principal>,
+        authenticated: Option<Principal>,
         intent: Intent,
     ) -> Result<(), Denial> {
-        let known = self.principal();
+        let previous = self.principal();
         // Without a request, `authenticate` cannot know the client.
-        let principal =
-            if self.requester.has_request() { latest } else { known.cloned().or(latest) };
-        if principal.is_some() && principal.as_ref() != known {
-            if intent.has_session() && known.is_some() {
+        let principal = if self.requester.has_request() {
+            authenticated
+        } else {
+            previous.cloned().or(authenticated)
+        };
+        if principal.is_some() && principal.as_ref() != previous {
+            if intent.has_session() && previous.is_some() {
                 return Err(Denial::new(Cause::Authentication, OTHER_USER));
             }
             self.removals = principal.as_ref().map(|user| hub.removals_of(user));

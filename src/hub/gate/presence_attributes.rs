@@ -34,14 +34,14 @@ pub(crate) fn show(
     now: Instant,
 ) -> Result<(), ShowError> {
     let name = by.attribute(topic);
-    if let Some(known) = core.replica().attributes(session) {
-        let is_new = known.get(&name).is_none();
+    if let Some(attributes) = core.replica().attributes(session) {
+        let is_new = attributes.get(&name).is_none();
         if is_new && object.is_none() {
             return Ok(());
         }
-        let bytes = known.bytes_with(&name, object);
-        let is_crowded = is_new && known.iter().count() >= MAX_ATTRIBUTES;
-        if object.is_some() && (is_crowded || bytes > Attributes::MAX_BYTES) {
+        let bytes = attributes.bytes_with(&name, object);
+        let has_too_many = is_new && attributes.iter().count() >= MAX_ATTRIBUTES;
+        if object.is_some() && (has_too_many || bytes > Attributes::MAX_BYTES) {
             return Err(ShowError::NoRoom { bytes });
         }
     }

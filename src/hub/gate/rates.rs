@@ -95,12 +95,12 @@ impl From<Rate> for Rates {
 impl Default for Rates {
     /// Returns the default limits for each 10 s: 100,000 messages, 640 MiB, 10,000 new sessions and 10,000 new topics.
     fn default() -> Self {
-        let of = |count| Rate::new(count, Duration::from_secs(10));
+        let per_10_s = |count| Rate::new(count, Duration::from_secs(10));
         Self {
-            messages: of(100_000),
-            bytes: of(640 << 20),
-            sessions: of(10_000),
-            topics: of(10_000),
+            messages: per_10_s(100_000),
+            bytes: per_10_s(640 << 20),
+            sessions: per_10_s(10_000),
+            topics: per_10_s(10_000),
         }
     }
 }
@@ -216,7 +216,7 @@ impl RateLimiter {
         principal: Option<&Principal>,
     ) -> BucketOwner {
         let session = ClientIdentity::Session(session);
-        self.owner_for(path, session, principal.map_or(session, ClientIdentity::Principal))
+        self.bucket_owner_for(path, session, principal.map_or(session, ClientIdentity::Principal))
     }
 
     /// Returns the buckets of a client without a session: those of its principal, of the application's key for it, or
@@ -232,7 +232,7 @@ impl RateLimiter {
             (None, None, Some(address)) => ClientIdentity::Connection(address),
             (None, None, None) => ClientIdentity::Session(SessionId::random()),
         };
-        self.owner_for(permit.topic(), client, client)
+        self.bucket_owner_for(permit.topic(), client, client)
     }
 
     /// Returns the buckets for a session at `path` that reads a topic: by the topic's limits, or else by the path's.
@@ -244,7 +244,7 @@ impl RateLimiter {
     ) -> BucketOwner {
         let has_rule = self.rules.iter().any(|(template, _)| template.matches(topic));
         let client = ClientIdentity::Reader(session);
-        self.owner_for(if has_rule { topic } else { path }, client, client)
+        self.bucket_owner_for(if has_rule { topic } else { path }, client, client)
     }
 
     /// Refuses a client that would have to [wait](Self::wait).
@@ -343,7 +343,7 @@ impl RateLimiter {
     ///
     /// `sender` is charged for messages and bytes, and `owner` for new sessions and topics. If no rule matches, the
     /// index after the last rule stands for the default limits.
-    fn owner_for(
+    fn bucket_owner_for(
         &self,
         path: &str,
         sender: ClientIdentity<'_>,
@@ -418,7 +418,7 @@ pub(crate) async fn counting_topics<T>(handler: impl Future<Output = T>) -> (T, 
 }
 
 /// Counts topics for the handler in this task, if there is one.
-pub(crate) fn note_opened(topics: u64) {
+pub(crate) fn note_opened_topics(topics: u64) {
     let _ = OPENED.try_with(|opened| opened.set(opened.get() + topics));
 }
 
@@ -434,7 +434,7 @@ mod tests {
         limiter
     }
 
-    fn owner_for(limiter: &RateLimiter, path: &str, session: u128) -> BucketOwner {
+    fn bucket_owner_for(limiter: &RateLimiter, path: &str, session: u128) -> BucketOwner {
         let ana = Principal::new("ana").unwrap();
         limiter.buckets_of(path, SessionId::from_bits(session), Some(&ana))
     }
@@ -442,7 +442,7 @@ mod tests {
     #[test]
     fn a_burst_passes_and_then_the_average_rate() {
         let limiter = limiter(Rates::default().messages(Rate::per_second(4)));
-        let tight = owner_for(&limiter, "/tight", 1);
+        let tight = bucket_owner_for(&limiter, "/tight", 1);
         let now = clock::now();
         for _ in 0..4 {
             assert_eq!(limiter.wait(tight, now), None);
@@ -450,7 +450,9 @@ mod tests {
         }
         assert_eq!(limiter.wait(tight, now), Some((SECOND / 4, Cause::MessageRate)));
         assert_eq!(limiter.wait(tight, now + SECOND / 4), None);
-        for other in [owner_for(&limiter, "/tight", 2), owner_for(&limiter, "/other", 1)] {
+        for other in
+            [bucket_owner_for(&limiter, "/tight", 2), bucket_owner_for(&limiter, "/other", 1)]
+        {
             assert_eq!(limiter.wait(other, now), None);
         }
     }
@@ -458,7 +460,7 @@ mod tests {
     #[test]
     fn a_message_beyond_the_limit_of_bytes_passes_and_delays_the_next() {
         let limiter = limiter(Rates::default().bytes(Rate::per_second(1_000)));
-        let tight = owner_for(&limiter, "/tight", 1);
+        let tight = bucket_owner_for(&limiter, "/tight", 1);
         let now = clock::now();
         limiter.charge_message(tight, 3_000, now);
         let wait = 2 * SECOND + SECOND / 1_000;
@@ -469,8 +471,8 @@ mod tests {
     fn the_sessions_of_a_principal_share_their_limit_of_topics() {
         let limiter = limiter(Rates::default().topics(Rate::per_second(2)));
         let now = clock::now();
-        limiter.charge_topics(owner_for(&limiter, "/tight", 1), 2, now);
-        let wait = limiter.wait(owner_for(&limiter, "/tight", 2), now);
+        limiter.charge_topics(bucket_owner_for(&limiter, "/tight", 1), 2, now);
+        let wait = limiter.wait(bucket_owner_for(&limiter, "/tight", 2), now);
         assert_eq!(wait, Some((SECOND / 2, Cause::TopicRate)));
     }
 
@@ -481,7 +483,7 @@ mod tests {
         for session in 0..10_000 {
             let path = ["/tight", "/other"][session as usize % 2];
             limiter.charge_message(
-                owner_for(&limiter, path, session.into()),
+                bucket_owner_for(&limiter, path, session.into()),
                 1 << 20,
                 start + SECOND * session,
             );

@@ -72,7 +72,7 @@ enum Action {
 struct Count {
     throttle: LogThrottle,
     /// The topics of dropped pushes that were logged in the throttle's current interval.
-    topics: Vec<TopicName>,
+    logged_topics: Vec<TopicName>,
 }
 
 #[derive(Debug)]
@@ -94,7 +94,7 @@ impl Refusals {
 
     /// Records that a rate limit delays a message.
     pub(crate) fn slow(&self, subject: &RefusedClient, cause: Cause) {
-        self.record(subject, Action::Slowed, cause, cause.excess());
+        self.record(subject, Action::Slowed, cause, cause.rate_limit_text());
     }
 
     /// Records that an acknowledged push will not reach its handler. `is_client_notified` is false if its client is
@@ -195,14 +195,14 @@ impl Record {
         if self.recent.len() == MAX_RECENT {
             self.recent.pop_front();
         }
-        let since = clock::calendar().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let since_epoch = clock::calendar().duration_since(UNIX_EPOCH).unwrap_or_default();
         self.recent.push_back(RecentRefusal {
             subject: subject.clone(),
             action,
             cause,
             reason: reason.to_owned(),
             times: earlier.map_or(0, |earlier| earlier.times) + 1,
-            last_ms: u64::try_from(since.as_millis()).unwrap_or(u64::MAX),
+            last_ms: u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX),
         });
     }
 }
@@ -213,17 +213,17 @@ impl Count {
     /// `dropped_in` is the topic, if the refusal has dropped a push. Up to `MAX_LOGGED_TOPICS` different topics get a
     /// line each, even while the log is throttled.
     fn add(&mut self, dropped_in: Option<&TopicName>, now: Instant) -> Option<u64> {
-        let is_further_topic = self.topics.len() < MAX_LOGGED_TOPICS
-            && dropped_in.is_some_and(|topic| !self.topics.contains(topic));
+        let is_unlogged_topic = self.logged_topics.len() < MAX_LOGGED_TOPICS
+            && dropped_in.is_some_and(|topic| !self.logged_topics.contains(topic));
         let times = match self.throttle.count(LOG_EVERY, now) {
             Some(times) => {
-                self.topics.clear();
+                self.logged_topics.clear();
                 times
             }
-            None if is_further_topic => self.throttle.take_unlogged(),
+            None if is_unlogged_topic => self.throttle.take_unlogged(),
             None => return None,
         };
-        self.topics.extend(dropped_in.cloned());
+        self.logged_topics.extend(dropped_in.cloned());
         Some(times)
     }
 }

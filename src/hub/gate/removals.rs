@@ -19,52 +19,57 @@ const COUNTERS: usize = 256;
 /// Counts the removals of people that this node has heard of.
 #[derive(Debug)]
 pub(in crate::hub) struct Removals {
-    counts: [AtomicU32; COUNTERS],
+    removal_counts: [AtomicU32; COUNTERS],
     /// How many people were signed out in all.
-    sign_outs: AtomicU32,
-    /// For each counter, the value of `sign_outs` after the latest sign-out of one of its users.
-    signed_out_at: [AtomicU32; COUNTERS],
+    sign_out_count: AtomicU32,
+    /// For each counter, the value of `sign_out_count` after the latest sign-out of one of its users.
+    last_sign_out_number: [AtomicU32; COUNTERS],
 }
 
 impl Default for Removals {
     fn default() -> Self {
         let zeros = || [const { AtomicU32::new(0) }; COUNTERS];
-        Self { counts: zeros(), sign_outs: AtomicU32::new(0), signed_out_at: zeros() }
+        Self {
+            removal_counts: zeros(),
+            sign_out_count: AtomicU32::new(0),
+            last_sign_out_number: zeros(),
+        }
     }
 }
 
 impl Removals {
     /// Counts that a user was removed from a topic, or signed out if the dismissal names no topic. Ignores other
-    /// dismissals. Users share a fixed number of counters, and `index` picks the user's.
+    /// dismissals. Users share a fixed number of counters, and `counter_index` picks the user's.
     pub(in crate::hub) fn note(&self, dismissal: &Dismissal) {
         let Dismissed::Person { principal, topic } = &dismissal.whom else { return };
         if topic.is_none() {
-            let number = self.sign_outs.fetch_add(1, SeqCst).wrapping_add(1);
-            self.signed_out_at[index(principal)].store(number, SeqCst);
+            let number = self.sign_out_count.fetch_add(1, SeqCst).wrapping_add(1);
+            self.last_sign_out_number[counter_index(principal)].store(number, SeqCst);
         }
-        self.counts[index(principal)].fetch_add(1, SeqCst);
+        self.removal_counts[counter_index(principal)].fetch_add(1, SeqCst);
     }
 
     /// Returns how many people were signed out so far.
-    pub(in crate::hub) fn sign_outs(&self) -> u32 {
-        self.sign_outs.load(SeqCst)
+    pub(in crate::hub) fn sign_out_count(&self) -> u32 {
+        self.sign_out_count.load(SeqCst)
     }
 
-    /// Returns whether this person may have been signed out since there were so many [`sign_outs`](Self::sign_outs).
+    /// Returns whether this person may have been signed out since there were so many
+    /// [`sign_out_count`](Self::sign_out_count).
     pub(in crate::hub) fn is_signed_out_since(
         &self,
         principal: &Principal,
-        sign_outs: u32,
+        sign_out_count: u32,
     ) -> bool {
-        self.signed_out_at[index(principal)].load(SeqCst) > sign_outs
+        self.last_sign_out_number[counter_index(principal)].load(SeqCst) > sign_out_count
     }
 
     /// Returns a number that changes with each removal of this person.
     pub(in crate::hub) fn of(&self, principal: &Principal) -> u32 {
-        self.counts[index(principal)].load(SeqCst)
+        self.removal_counts[counter_index(principal)].load(SeqCst)
     }
 }
 
-fn index(principal: &Principal) -> usize {
+fn counter_index(principal: &Principal) -> usize {
     FxBuildHasher.hash_one(principal) as usize % COUNTERS
 }

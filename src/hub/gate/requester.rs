@@ -38,7 +38,7 @@ pub(crate) struct Requester {
     /// True if the sign-in of an `App` has answered for this request, and is not asked again.
     pub(super) is_signed_in: bool,
     /// How many sign-outs the node knew when `authenticate` was asked. The highest number if no sign-out matters.
-    sign_outs: u32,
+    known_sign_outs: u32,
 }
 
 /// How much of the request a [lasting](Requester::lasting) copy keeps. `No` if the requester is no such copy.
@@ -54,7 +54,7 @@ enum KeptRequest {
 impl Requester {
     /// Creates a requester who is yet to be identified.
     ///
-    /// `sign_outs` starts at the highest number, which means that no sign-out affects this client yet.
+    /// `known_sign_outs` starts at the highest number, which means that no sign-out affects this client yet.
     pub(crate) fn new(
         head: Arc<Parts>,
         address: Option<SocketAddr>,
@@ -70,7 +70,7 @@ impl Requester {
             signs_in_later: false,
             identified_for: None,
             is_signed_in: false,
-            sign_outs: u32::MAX,
+            known_sign_outs: u32::MAX,
         }
     }
 
@@ -88,11 +88,12 @@ impl Requester {
     }
 
     /// Returns a copy to keep for as long as a connection lasts. If `is_guarded`, the copy keeps the request with its
-    /// credentials, and `keep` removes the extensions that are not needed. Otherwise it keeps only a redacted request.
+    /// credentials, and `prune_extensions` removes the extensions that are not needed. Otherwise it keeps only a
+    /// redacted request.
     pub(crate) fn lasting(
         &self,
         is_guarded: bool,
-        keep: impl FnOnce(&mut http::Extensions),
+        prune_extensions: impl FnOnce(&mut http::Extensions),
     ) -> Self {
         if !matches!(self.kept, KeptRequest::No) {
             return self.clone(); // It is such a copy already.
@@ -102,7 +103,7 @@ impl Requester {
             return Self { head: Arc::clone(&NO_REQUEST), kept, ..self.clone() };
         }
         let mut copy = Parts::clone(&self.head);
-        keep(&mut copy.extensions);
+        prune_extensions(&mut copy.extensions);
         if copy.extensions.is_empty() {
             copy.extensions = http::Extensions::new(); // An emptied map still takes memory.
         }
@@ -147,20 +148,20 @@ impl Requester {
     /// Records that `authenticate` has accepted this client for a topic before.
     pub(crate) fn mark_authenticated_for(&mut self, topic: &TopicName) {
         self.identified_for = Some(topic.clone());
-        self.sign_outs = u32::MAX;
+        self.known_sign_outs = u32::MAX;
     }
 
     /// Discards the result of `authenticate`, so that the gate calls it again.
     pub(crate) fn begin_sign_in(&mut self, hub: &Hub) {
         self.identified_for = None;
         self.is_signed_in = false;
-        self.sign_outs = hub.removals().sign_outs();
+        self.known_sign_outs = hub.removals().sign_out_count();
     }
 
     /// Returns whether the user may have been signed out since `authenticate` was asked.
     pub(crate) fn is_signed_out(&self, hub: &Hub) -> bool {
         let user = self.holder.principal.as_ref();
-        user.is_some_and(|user| hub.removals().is_signed_out_since(user, self.sign_outs))
+        user.is_some_and(|user| hub.removals().is_signed_out_since(user, self.known_sign_outs))
     }
 
     /// Returns false if guards see an empty request in place of the client's.

@@ -24,9 +24,9 @@ impl Hub {
         &self.gate
     }
 
-    /// Checks that a client may have a session. A client that resumes its existing session `asked` always may. A new
-    /// session must fit the user's rate limit and the cluster's limit of sessions. If that limit is reached and
-    /// `evicts` is true, the session whose client has been away longest is closed to make room.
+    /// Checks that a client may have a session. A client that resumes its existing session `resume_id` always may. A
+    /// new session must fit the user's rate limit and the cluster's limit of sessions. If that limit is reached and
+    /// `may_evict` is true, the session whose client has been away longest is closed to make room.
     ///
     /// # Errors
     ///
@@ -34,8 +34,8 @@ impl Hub {
     pub(crate) fn check_session(
         &self,
         permit: &AccessPermit,
-        asked: Option<SessionId>,
-        evicts: bool,
+        resume_id: Option<SessionId>,
+        may_evict: bool,
     ) -> Result<(), Denial> {
         let refuse = |denial| self.gate.refusals().refuse(&permit.subject(None), denial);
         let is_known = |core: &Core, id| {
@@ -43,13 +43,13 @@ impl Hub {
         };
         let has_room =
             |core: &Core| core.has_room_for_session(None, permit.topic(), permit.holder());
-        let (is_back, mut fits) =
-            self.read(|core| (asked.is_some_and(|id| is_known(core, id)), has_room(core)));
-        if is_back {
+        let (is_resuming, mut fits) =
+            self.read(|core| (resume_id.is_some_and(|id| is_known(core, id)), has_room(core)));
+        if is_resuming {
             return Ok(());
         }
         self.gate.limiter().take_session(permit, clock::now()).map_err(refuse)?;
-        if !fits && evicts {
+        if !fits && may_evict {
             self.with(|core, now| core.give_up_longest_gone(now));
             fits = self.read(has_room);
         }
@@ -76,18 +76,18 @@ impl Hub {
     /// Ends a session at once, because its handler takes no more messages. Drops the pushes that were acknowledged but
     /// not handled, and reports them to the client. Returns them, and whether the client was connected.
     ///
-    /// `last` is the push for which the handler has returned `close`. It does not count as dropped.
+    /// `closing_push` is the push for which the handler has returned `close`. It does not count as dropped.
     pub(crate) fn abort(
         &self,
         session: SessionId,
         close: Close,
-        last: Option<&PushKey>,
+        closing_push: Option<&PushKey>,
     ) -> Aborted {
         self.change(|state, now| {
-            let known = state.core.replica().session(session);
-            let is_connected = known.is_some_and(|known| known.presence == Presence::Attached);
+            let record = state.core.replica().session(session);
+            let is_connected = record.is_some_and(|record| record.presence == Presence::Attached);
             let mut dropped = SessionEnd::of(&mut state.core, session).acknowledged_pushes();
-            dropped.retain(|push| Some(&push.key) != last);
+            dropped.retain(|push| Some(&push.key) != closing_push);
             let refusal = close.to_refusal();
             // A question fails with its session.
             for push in dropped.iter().filter(|push| !push.key.is_question()) {
@@ -104,7 +104,7 @@ impl Hub {
             // the next session.
             let notified = dropped.iter().filter(|push| is_connected && !push.key.is_question());
             // The running push is finished last, because a new owner of the session begins the next one then.
-            for key in notified.rev().map(|push| &push.key).chain(last) {
+            for key in notified.rev().map(|push| &push.key).chain(closing_push) {
                 state.core.finish_push(session, key, now);
             }
             state.core.close(session, CloseReason::Application, now);

@@ -41,7 +41,7 @@ impl Hub {
         batch.mark = None;
         let step = loop {
             if self.filters.withholds_nothing() {
-                let lent = self.poll_lent(loan, budget, mark, batch, cx);
+                let lent = self.poll_lent_reader(loan, budget, mark, batch, cx);
                 break lent
                     .unwrap_or_else(|| self.poll_core((key, Some(loan)), budget, mark, batch, cx));
             }
@@ -76,11 +76,11 @@ impl Hub {
         batch: &mut Batch,
         cx: &Context<'_>,
     ) -> Poll<AttachmentStep> {
-        self.locked(|LockedState { core, slots, live, now, samples, .. }| {
+        self.locked(|LockedState { core, slots, live_topics, now, samples, .. }| {
             let Some(slot) = slots.get_mut(&key) else {
                 return Poll::Ready(AttachmentStep::End(failing::close()));
             };
-            live.take_back(core, slot);
+            live_topics.take_back(core, slot);
             if let Some(close) = &slot.ended {
                 if let Some(last) = slot.final_messages.take().filter(|last| !last.is_empty()) {
                     *batch = *last;
@@ -91,7 +91,7 @@ impl Hub {
                 return Poll::Ready(AttachmentStep::End(close.clone()));
             }
             core.read_into(key, budget, batch);
-            batch.presence = slot.view.as_mut().and_then(|view| view.take_news());
+            batch.presence = slot.view.as_mut().and_then(|view| view.take_next_frame());
             let has_news = slot.view.as_ref().is_some_and(|view| view.has_news());
             batch.more |= has_news;
             // Register the waker even if more messages are ready: the attachment may end while its task
@@ -103,12 +103,12 @@ impl Hub {
             if batch.is_empty() {
                 return Poll::Pending;
             }
-            samples.sample_delivery(core, slot.since, batch, &self.counters);
+            samples.sample_delivery(core, slot.attached_at, batch, &self.counters);
             if let Some(wanted) = mark.filter(|wanted| *now >= wanted.from) {
                 batch.mark = mark_in(core, key, wanted.topic);
             }
             if let Some(last) = loan.filter(|_| !has_news)
-                && let Some(loan) = live.lend(core, key, slot, cx)
+                && let Some(loan) = live_topics.lend(core, key, slot, cx)
             {
                 last.set(loan);
             }

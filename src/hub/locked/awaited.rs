@@ -22,7 +22,7 @@ const SLICE_STEPS: usize = 5_000;
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// The pause after a count that has taken several slices.
-const REST: Duration = Duration::from_secs(1);
+const PAUSE_BETWEEN_COUNTS: Duration = Duration::from_secs(1);
 
 /// The result of the last complete count.
 #[derive(Debug, Default)]
@@ -59,7 +59,7 @@ impl Hub {
                 break;
             }
         }
-        tokio::time::sleep(REST).await;
+        tokio::time::sleep(PAUSE_BETWEEN_COUNTS).await;
         self.awaited.is_counting.store(false, Relaxed);
     }
 
@@ -76,21 +76,23 @@ impl Hub {
 /// A count that is under way.
 #[derive(Default)]
 struct Count {
-    last: Option<TopicName>,
+    last_topic: Option<TopicName>,
     messages: u64,
 }
 
 impl Count {
-    /// Adds the undelivered messages of the topics after `self.last` to the count. Returns true once all topics are
-    /// counted. After `SLICE_STEPS` steps of work, remembers the topic that it has reached, and returns false.
+    /// Adds the undelivered messages of the topics after `self.last_topic` to the count. Returns true once all topics
+    /// are counted. After `SLICE_STEPS` steps of work, remembers the topic that it has reached, and returns false.
     fn try_add_remaining(&mut self, core: &Core) -> bool {
-        let last = self.last.take();
-        let from = last.as_ref().map_or(Bound::Unbounded, |last| Bound::Excluded(last.as_str()));
+        let last_topic = self.last_topic.take();
+        let from = last_topic
+            .as_ref()
+            .map_or(Bound::Unbounded, |last_topic| Bound::Excluded(last_topic.as_str()));
         let mut steps = 0;
         for (name, key) in core.view().topics_from(from) {
             self.messages += core.view().awaited(key, &mut steps);
             if steps >= SLICE_STEPS {
-                self.last = Some(name.clone());
+                self.last_topic = Some(name.clone());
                 return false;
             }
         }

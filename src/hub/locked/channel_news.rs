@@ -47,13 +47,13 @@ pub(crate) fn send_push_failure(
     refusal: &Refusal,
     now: Instant,
 ) {
-    let Some(known) = core.replica().session(session) else { return };
+    let Some(record) = core.replica().session(session) else { return };
     let (topic, message, refused) = match Envelope::push_of(message) {
         Some((topic, message)) => {
             let topic = topic.chars().take(TopicName::MAX_BYTES + 1).collect();
             (topic, message, Some(refusal.reason().to_owned()))
         }
-        None => (known.path.to_string(), message.clone(), None),
+        None => (record.path.to_string(), message.clone(), None),
     };
     let failed = Some(FailedPush::new(key, &message, refusal));
     send_outcome(core, session, Outcome { topic, refused, failed, ..Outcome::default() }, now);

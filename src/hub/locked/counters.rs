@@ -25,11 +25,11 @@ use crate::{hub::connection::Connection, proto::AttachmentKey};
 #[derive(Debug, Default)]
 pub(super) struct Samples {
     /// How many times connections were woken.
-    wakes: u32,
+    batch_count: u32,
     /// The messages that are watched until they settle, and when each was published.
     settling: BTreeMap<WatchKey, Instant>,
     /// The earliest time for the next sample.
-    next: Option<Instant>,
+    next_sample_at: Option<Instant>,
 }
 
 impl Samples {
@@ -38,16 +38,16 @@ impl Samples {
     pub(super) fn sample_delivery(
         &mut self,
         core: &Core,
-        since: Instant,
+        attached_at: Instant,
         batch: &Batch,
         counters: &Counters,
     ) {
-        self.wakes = self.wakes.wrapping_add(1);
-        if self.wakes.is_multiple_of(SAMPLE_EVERY)
+        self.batch_count = self.batch_count.wrapping_add(1);
+        if self.batch_count.is_multiple_of(SAMPLE_EVERY)
             && counters.is_on()
             && let Some(first) = batch.entries.first()
             && let Some(stored) = core.view().stored_at(first.id())
-            && since <= stored
+            && attached_at <= stored
         {
             counters.delivery.record(clock::now().saturating_duration_since(stored));
         }
@@ -58,9 +58,9 @@ impl Samples {
     /// A message is settled once every recipient has it or is gone.
     pub(super) fn sample_published(&mut self, core: &mut Core, now: Instant) {
         let Some(id) = core.outputs().published.take() else { return };
-        let is_due = self.next.is_none_or(|next| next <= now);
+        let is_due = self.next_sample_at.is_none_or(|next| next <= now);
         if is_due && self.settling.len() < MAX_SETTLING {
-            self.next = Some(now + SETTLED_EVERY);
+            self.next_sample_at = Some(now + SETTLED_EVERY);
             self.settling.insert(core.watch_settled(id), now);
         }
     }
@@ -98,18 +98,18 @@ impl Hub {
 
     /// Counts a run of a push, until the result is dropped.
     pub(crate) fn begin_run(&self) -> TaskTrackerToken {
-        self.runs.token()
+        self.running_pushes.token()
     }
 
     /// Returns how many pushes are running on this node.
     pub(crate) fn runs(&self) -> usize {
-        self.runs.len()
+        self.running_pushes.len()
     }
 
     /// Waits until no push is running on this node.
     pub(crate) async fn until_no_runs(&self) {
-        self.runs.close();
-        self.runs.wait().await;
+        self.running_pushes.close();
+        self.running_pushes.wait().await;
     }
 
     /// Returns the counters.
@@ -125,7 +125,9 @@ impl Hub {
     /// Returns what was counted. `None` while counting is off.
     pub(crate) fn statistics(&self) -> Option<Statistics> {
         let (deliveries, unrecorded) = self.locked(|state| {
-            self.counters.is_on().then(|| (state.core.view().deliveries(), state.live.unrecorded()))
+            self.counters
+                .is_on()
+                .then(|| (state.core.view().deliveries(), state.live_topics.unrecorded()))
         })?;
         Some(Statistics {
             given: deliveries.given + unrecorded,
@@ -141,8 +143,8 @@ impl Hub {
 
     /// Switches counting on or off.
     pub(crate) fn count_statistics(&self, on: bool) {
-        self.locked(|LockedState { core, slots, live, .. }| {
-            slots.values_mut().for_each(|slot| live.take_back(core, slot));
+        self.locked(|LockedState { core, slots, live_topics, .. }| {
+            slots.values_mut().for_each(|slot| live_topics.take_back(core, slot));
             core.count_deliveries(on);
             self.counters.switch(on);
         });
@@ -150,7 +152,7 @@ impl Hub {
 
     /// Returns a receiver of the events from now on.
     pub(crate) fn follow(&self) -> broadcast::Receiver<NodeEvent> {
-        let events = self.followers.subscribe();
+        let events = self.event_sender.subscribe();
         self.locked(|state| state.core.set_followed(true));
         events
     }
@@ -158,8 +160,8 @@ impl Hub {
     /// Broadcasts node events. The core stops collecting events once there are no receivers.
     pub(super) fn broadcast_events(&self, events: Vec<NodeEvent>) {
         for event in events {
-            if self.followers.send(event).is_err() {
-                let is_followed = self.followers.receiver_count() > 0;
+            if self.event_sender.send(event).is_err() {
+                let is_followed = self.event_sender.receiver_count() > 0;
                 self.locked(|state| state.core.set_followed(is_followed));
                 return;
             }

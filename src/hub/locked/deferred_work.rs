@@ -43,7 +43,7 @@ pub(super) enum Writer {
 #[derive(Default)]
 struct DeferredWork {
     wakers: Vec<Waker>,
-    writables: Vec<Weak<dyn FanOutTarget>>,
+    fan_out_targets: Vec<Weak<dyn FanOutTarget>>,
     lanes: Vec<(Lane, Option<NodeId>)>,
     /// Calls to session handlers, for events that do not come from a client's connection.
     calls: Vec<(SessionRecord, Call)>,
@@ -109,7 +109,8 @@ impl LockedState {
         work.has_news = take(out.has_news);
         work.has_asked = take(out.has_asked);
         work.is_store_due = self.core.has_work();
-        work.have_peers_caught_up = load.set_ahead(self.core.is_ahead(now)) == PeerLag::JustEnded;
+        work.have_peers_caught_up =
+            load.set_peer_lag(self.core.is_ahead(now)) == PeerLag::JustEnded;
         let next = self.next_timeout();
         work.is_sweep_earlier =
             next.is_some_and(|next| self.sweep_at.is_none_or(|planned| next < planned));
@@ -131,10 +132,11 @@ impl LockedState {
         let mut out = self.core.outputs();
         for (key, verdict) in take(out.verdicts) {
             work.settled.extend(self.samples.settle(key, verdict, now));
-            work.verdicts.extend(self.watchers.remove(&key).map(|watcher| (watcher, verdict)));
+            work.verdicts
+                .extend(self.verdict_waiters.remove(&key).map(|watcher| (watcher, verdict)));
         }
         for (key, posted) in take(out.posted) {
-            work.posted.extend(self.posters.remove(&key).map(|poster| (poster, posted)));
+            work.posted.extend(self.post_waiters.remove(&key).map(|poster| (poster, posted)));
         }
         for answer in take(out.answers) {
             work.answered.extend(self.questions.take(answer));
@@ -172,7 +174,7 @@ impl LockedState {
                 }
                 CoreEvent::DismissedBefore { dismissal, at, attachment } => {
                     let slot = attachment.and_then(|key| self.slots.get_mut(&key));
-                    if let Some(slot) = slot.filter(|slot| slot.since <= at) {
+                    if let Some(slot) = slot.filter(|slot| slot.attached_at <= at) {
                         slot.ended.get_or_insert_with(|| dismissal.close.clone());
                     }
                     self.removals.note(&dismissal);
@@ -203,8 +205,8 @@ impl LockedState {
                 }
                 CoreEvent::AttachmentEnded { key, why } => {
                     if let Some(slot) = self.slots.get_mut(&key) {
-                        self.live.take_back(&mut self.core, slot);
-                        slot.ended.get_or_insert_with(|| disconnects::closing(why));
+                        self.live_topics.take_back(&mut self.core, slot);
+                        slot.ended.get_or_insert_with(|| disconnects::close_for_ended(why));
                         work.wakers.extend(slot.waker.take());
                     }
                 }
@@ -214,30 +216,30 @@ impl LockedState {
 
     /// Collects the clients and the subscriptions that have something new to read.
     ///
-    /// A client whose socket other tasks can write to goes into `writables`. For any other, its task's waker is
+    /// A client whose socket other tasks can write to goes into `fan_out_targets`. For any other, its task's waker is
     /// collected. Busy topics with lent readers receive their new messages here, and return the clients that wait for
     /// them.
     fn collect_readers(&mut self, work: &mut DeferredWork, now: Instant) {
         for key in self.core.outputs().subscriptions.drain(..) {
-            work.wakers.extend(self.subscribers.remove(&key));
+            work.wakers.extend(self.subscriber_wakers.remove(&key));
         }
         for at in 0..self.core.outputs().wakes.len() {
             let key = self.core.outputs().wakes[at];
             let Some(slot) = self.slots.get_mut(&key) else { continue };
-            self.live.take_back(&mut self.core, slot);
+            self.live_topics.take_back(&mut self.core, slot);
             match &slot.writable {
-                Some(writable) => work.writables.push(Weak::clone(writable)),
+                Some(writable) => work.fan_out_targets.push(Weak::clone(writable)),
                 None => work.wakers.extend(slot.waker.take()),
             }
         }
         self.core.outputs().wakes.clear();
         while let Some(topic) = self.core.outputs().lent.pop() {
-            let mut waiting = self.live.supply(&mut self.core, topic, now);
+            let mut waiting = self.live_topics.supply(&mut self.core, topic, now);
             // Append the shorter list to the longer one.
-            if waiting.len() > work.writables.len() {
-                swap(&mut waiting, &mut work.writables);
+            if waiting.len() > work.fan_out_targets.len() {
+                swap(&mut waiting, &mut work.fan_out_targets);
             }
-            work.writables.append(&mut waiting);
+            work.fan_out_targets.append(&mut waiting);
         }
     }
 }
@@ -247,14 +249,14 @@ impl Hub {
     ///
     /// While this thread holds back a push's operations (`PushCork`), the tasks that send to peers are not woken. With
     /// `Writer::Caller`, this thread may itself write new messages to a few clients. Returns an error if `act` panics.
-    pub(super) fn change_held<T>(
+    pub(super) fn change_under_lock<T>(
         &self,
         state: MutexGuard<'_, LockedState>,
         writer: Writer,
         act: impl FnOnce(&mut LockedState, Instant) -> T,
     ) -> thread::Result<T> {
         let mut work = DeferredWork::empty();
-        let value = self.hold(state, |state| {
+        let value = self.run_under_lock(state, |state| {
             state.core.set_now(state.now);
             let is_corked = PushCork::is_on(self.id, state.now);
             Copies::set_corked(&mut state.core, is_corked);
@@ -269,22 +271,22 @@ impl Hub {
         let value = value?;
         // Filters are the application's code, which may block.
         if writer == Writer::Caller && self.filters.withholds_nothing() {
-            self.direct_writes.try_write(&mut work.writables);
+            self.direct_writes.try_write(&mut work.fan_out_targets);
         }
-        self.carry_out(work);
+        self.run_deferred_work(work);
         Ok(value)
     }
 
     /// Does the deferred work outside the lock: wakes tasks, starts writes and calls handlers.
-    fn carry_out(&self, mut work: Box<DeferredWork>) {
+    fn run_deferred_work(&self, mut work: Box<DeferredWork>) {
         work.wakers.drain(..).for_each(Waker::wake);
-        if !work.writables.is_empty() {
-            fan_out::write_to(work.writables.drain(..), &self.tasks);
+        if !work.fan_out_targets.is_empty() {
+            fan_out::write_to(work.fan_out_targets.drain(..), &self.tasks);
         }
         self.lanes.wake(&work.lanes);
         work.lanes.clear();
         if work.is_sweep_earlier {
-            self.timeout.notify_one();
+            self.sweeper_wakeup.notify_one();
         }
         if work.is_store_due
             && let Some(store_writer) = self.store_writer.get()
@@ -298,10 +300,10 @@ impl Hub {
             self.send_notices(*notices);
         }
         if work.has_news {
-            self.news.notify_waiters();
+            self.core_news.notify_waiters();
         }
         if work.has_asked {
-            self.asked.notify_one();
+            self.takeover_wakeup.notify_one();
         }
         if work.have_peers_caught_up {
             self.load.resume();
@@ -334,9 +336,9 @@ impl Hub {
     pub(crate) fn read_calendar(&self) {
         if !clock::is_paused() {
             self.locked(|state| {
-                let today =
+                let since_epoch =
                     clock::calendar().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-                state.core.set_calendar(today, state.now);
+                state.core.set_calendar(since_epoch, state.now);
             });
         }
     }
@@ -373,7 +375,7 @@ impl Hub {
             state.core.set_now(state.now);
             let read = state.core.read_subscription(key, BUDGET)?;
             if read.is_empty() {
-                state.subscribers.insert(key, cx.waker().clone());
+                state.subscriber_wakers.insert(key, cx.waker().clone());
             }
             Some((read, state.core.lease_state(key)))
         })
@@ -385,19 +387,19 @@ impl Hub {
     pub(crate) fn unsubscribe(&self, key: SubscriptionKey) {
         let _ = self.try_locked(|state| {
             state.core.unsubscribe(key);
-            state.subscribers.remove(&key)
+            state.subscriber_wakers.remove(&key)
         });
     }
 
     /// Returns the wake-up signals for the tasks that send to a peer, one for each `Lane` of its link.
     pub(crate) fn lanes(&self, peer: NodeId) -> Arc<Lanes> {
-        let mut all = self.lanes.0.lock();
-        if let Some(lanes) = all.get(&peer).and_then(Weak::upgrade) {
+        let mut by_peer = self.lanes.0.lock();
+        if let Some(lanes) = by_peer.get(&peer).and_then(Weak::upgrade) {
             return lanes;
         }
-        all.retain(|_, lanes| lanes.strong_count() > 0);
+        by_peer.retain(|_, lanes| lanes.strong_count() > 0);
         let lanes = Arc::<Lanes>::default();
-        all.insert(peer, Arc::downgrade(&lanes));
+        by_peer.insert(peer, Arc::downgrade(&lanes));
         lanes
     }
 }
@@ -434,16 +436,16 @@ impl AllLanes {
         if due.is_empty() {
             return;
         }
-        let all = self.0.lock();
+        let by_peer = self.0.lock();
         for &(lane, peer) in due {
             let wake = |lanes: Arc<Lanes>| lanes.0[lane as usize].notify_waiters();
             match peer {
                 Some(peer) => {
-                    if let Some(lanes) = all.get(&peer).and_then(Weak::upgrade) {
+                    if let Some(lanes) = by_peer.get(&peer).and_then(Weak::upgrade) {
                         wake(lanes);
                     }
                 }
-                None => all.values().filter_map(Weak::upgrade).for_each(wake),
+                None => by_peer.values().filter_map(Weak::upgrade).for_each(wake),
             }
         }
     }

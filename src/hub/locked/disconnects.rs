@@ -24,12 +24,12 @@ impl Hub {
     /// Refuses new clients from now on, which receive `close`. Clients that are attached stay. A
     /// later call replaces `close`.
     pub(crate) fn refuse_new_clients(&self, close: Close) {
-        self.locked(|state| state.closing = Some(close));
+        self.locked(|state| state.shutdown_close = Some(close));
     }
 
     /// Returns the close that new clients receive, if the node refuses them.
     pub(crate) fn turned_away(&self) -> Option<Close> {
-        self.locked(|state| state.closing.clone())
+        self.locked(|state| state.shutdown_close.clone())
     }
 
     /// Returns the attachments that this node has not ended.
@@ -57,17 +57,17 @@ impl Hub {
         self.locked(|state| {
             state.take_back(key);
             let Some(slot) = state.slots.remove(&key) else { return RemovedSlot::default() };
-            if let Some(end) = slot.expires {
+            if let Some(end) = slot.expires_at {
                 state.expiries.remove(&(end, key));
             }
             self.counters.ended(Some(slot.connection.transport));
             state.end_presence_view(key, &slot);
-            let sent_away = match &slot.ended {
-                Some(_) if state.closing.is_some() => Some(Detachment::NodeLeft),
+            let sent_away_reason = match &slot.ended {
+                Some(_) if state.shutdown_close.is_some() => Some(Detachment::NodeLeft),
                 Some(close) if *close == Close::connect_again() => Some(Detachment::Resumed),
                 _ => None,
             };
-            RemovedSlot { session: Some(slot.session), sent_away }
+            RemovedSlot { session: Some(slot.session), sent_away_reason }
         })
     }
 
@@ -88,7 +88,7 @@ impl Hub {
 
     /// Returns whether any client that attached at or before `time` is still attached.
     pub(crate) fn has_client_from(&self, time: Instant) -> bool {
-        self.locked(|state| state.slots.values().any(|slot| slot.since <= time))
+        self.locked(|state| state.slots.values().any(|slot| slot.attached_at <= time))
     }
 
     /// Sends `close` to every client, and to those that connect later, so that they go to other nodes.
@@ -106,7 +106,7 @@ pub(super) struct RemovedSlot {
     /// The attachment's session. `None` if the slot was already removed.
     pub(super) session: Option<SessionId>,
     /// Why this node has sent the client away, if it has.
-    pub(super) sent_away: Option<Detachment>,
+    pub(super) sent_away_reason: Option<Detachment>,
 }
 
 impl LockedState {
@@ -117,9 +117,9 @@ impl LockedState {
         session: SessionId,
     ) -> Option<(&SessionRecord, Detachment)> {
         let replica = self.core.replica();
-        let known = replica.session(session).filter(|_| !replica.is_ended(session))?;
-        match known.presence {
-            Presence::Detached(why) if known.claim.node == self.core.id() => Some((known, why)),
+        let record = replica.session(session).filter(|_| !replica.is_ended(session))?;
+        match record.presence {
+            Presence::Detached(why) if record.claim.node == self.core.id() => Some((record, why)),
             _ => None,
         }
     }
@@ -127,20 +127,20 @@ impl LockedState {
     /// Ends all current and future attachments. Returns the tasks to wake.
     pub(super) fn end_attachments(&mut self, close: &Close) -> Vec<Waker> {
         let mut wakers = Vec::new();
-        self.closing = Some(close.clone());
+        self.shutdown_close = Some(close.clone());
         for slot in self.slots.values_mut() {
             slot.ended.get_or_insert_with(|| close.clone());
             wakers.extend(slot.interrupt());
         }
         // Wake the subscribers too: after a panic, the replacement core does not know them and would
         // never wake them.
-        wakers.extend(std::mem::take(&mut self.subscribers).into_values());
+        wakers.extend(std::mem::take(&mut self.subscriber_wakers).into_values());
         wakers
     }
 }
 
 /// Returns the close that a client receives when this node ends its attachment.
-pub(super) fn closing(why: Ended) -> Close {
+pub(super) fn close_for_ended(why: Ended) -> Close {
     match why {
         Ended::Superseded => {
             Close::new(CloseCode::Superseded, "a newer connection of this session has taken over")

@@ -40,7 +40,7 @@ impl Hub {
         &self,
         act: impl FnOnce(&mut LockedState) -> T,
     ) -> thread::Result<T> {
-        self.hold(self.state.lock(), act)
+        self.run_under_lock(self.state.lock(), act)
     }
 
     /// Runs `act` under the lock that the caller has taken, and releases it. Every use of the lock goes through here.
@@ -48,7 +48,7 @@ impl Hub {
     /// Records how long the lock was held. If `act` panics, replaces the core with an empty one, fails the node, wakes
     /// all that waited for the old core, and returns the panic as the error.
     #[inline(never)] // So that a profile shows what runs under the lock.
-    pub(super) fn hold<T>(
+    pub(super) fn run_under_lock<T>(
         &self,
         mut state: MutexGuard<'_, LockedState>,
         act: impl FnOnce(&mut LockedState) -> T,
@@ -90,9 +90,9 @@ impl LockedState {
         self.core = core;
         self.samples = Samples::default();
         self.sweep_at = None;
-        let waiting = (mem::take(&mut self.watchers), mem::take(&mut self.posters));
+        let waiting = (mem::take(&mut self.verdict_waiters), mem::take(&mut self.post_waiters));
         let wakers = self.end_attachments(&close());
-        self.live = Default::default();
+        self.live_topics = Default::default();
         self.slots.values_mut().for_each(|slot| slot.loan = None);
         (wakers, waiting)
     }

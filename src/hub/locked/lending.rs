@@ -57,15 +57,15 @@ impl Hub {
     /// # Panics
     ///
     /// A panic under the lock of a topic fails the node, as one under the lock of the core does.
-    pub(super) fn poll_lent(
+    pub(super) fn poll_lent_reader(
         &self,
-        last: &LastLoan,
+        last_loan: &LastLoan,
         budget: Budget,
         mark: Option<WantedMark<'_>>,
         batch: &mut Batch,
         cx: &Context<'_>,
     ) -> Option<Poll<AttachmentStep>> {
-        let read = AssertUnwindSafe(|| self.read_lent(last, budget, mark, batch, cx));
+        let read = AssertUnwindSafe(|| self.read_lent_reader(last_loan, budget, mark, batch, cx));
         catch_unwind(read).unwrap_or_else(|panic| self.locked(|_| resume_unwind(panic)))
     }
 
@@ -74,33 +74,33 @@ impl Hub {
     ///
     /// A mark asks the client to confirm its messages, and only the core can set one. Returns `Pending` if there is no
     /// new message. Records the delivery latency of one in every `SAMPLE_EVERY` batches.
-    fn read_lent(
+    fn read_lent_reader(
         &self,
-        last: &LastLoan,
+        last_loan: &LastLoan,
         budget: Budget,
         mark: Option<WantedMark<'_>>,
         batch: &mut Batch,
         cx: &Context<'_>,
     ) -> Option<Poll<AttachmentStep>> {
-        let (last, batches) = &mut *last.0.lock();
-        let shared = last.take()?;
+        let (last_loan, batches) = &mut *last_loan.0.lock();
+        let shared = last_loan.take()?;
         let now = clock::now();
         let mut topic = shared.topic.lock();
-        let newest = topic.supplied_at(0).unwrap_or(now);
-        let is_mark_due = mark.is_some_and(|mark| newest >= mark.from);
-        let is_usual = !is_mark_due && shared.waker.will_wake(cx.waker());
-        if !is_usual || !topic.read(shared.loan, budget, now, batch) {
+        let newest_at = topic.supplied_at(0).unwrap_or(now);
+        let is_mark_due = mark.is_some_and(|mark| newest_at >= mark.from);
+        let can_use_loan = !is_mark_due && shared.waker.will_wake(cx.waker());
+        if !can_use_loan || !topic.read(shared.loan, budget, now, batch) {
             return None;
         }
-        let oldest = batch.entries.len().checked_sub(1).and_then(|back| topic.supplied_at(back));
+        let oldest_at = batch.entries.len().checked_sub(1).and_then(|back| topic.supplied_at(back));
         drop(topic);
-        *last = Some(shared);
-        let Some(oldest) = oldest else { return Some(Poll::Pending) };
+        *last_loan = Some(shared);
+        let Some(oldest_at) = oldest_at else { return Some(Poll::Pending) };
         *batches = batches.wrapping_add(1);
         if batches.is_multiple_of(SAMPLE_EVERY) && self.counters.is_on() {
-            self.counters.delivery.record(now.saturating_duration_since(oldest));
+            self.counters.delivery.record(now.saturating_duration_since(oldest_at));
         }
-        Some(Poll::Ready(AttachmentStep::Write { now: newest }))
+        Some(Poll::Ready(AttachmentStep::Write { now: newest_at }))
     }
 
     /// Runs `read` on the core. If the reader of `session` is lent to a busy topic, first takes it back, so that the
@@ -139,11 +139,11 @@ impl LiveTopics {
                 .try_get(topic)
                 .is_some_and(|topic| topic.members.len() >= MIN_SESSIONS)
         };
-        let busy = core.busy_topic(key).filter(|&topic| is_large(topic))?;
-        let known = self.0.get(&busy).cloned();
-        let topic = known.unwrap_or_else(|| Arc::new(Mutex::new(LiveTopic::new(busy))));
+        let topic_key = core.busy_topic(key).filter(|&topic| is_large(topic))?;
+        let existing = self.0.get(&topic_key).cloned();
+        let topic = existing.unwrap_or_else(|| Arc::new(Mutex::new(LiveTopic::new(topic_key))));
         let loan = core.lend(key, &mut topic.lock(), Weak::clone(writable))?;
-        self.0.entry(busy).or_insert_with(|| Arc::clone(&topic));
+        self.0.entry(topic_key).or_insert_with(|| Arc::clone(&topic));
         slot.loan = Some(Arc::new(SharedLoan { topic, loan, waker: cx.waker().clone() }));
         slot.loan.clone()
     }
@@ -187,7 +187,7 @@ impl LockedState {
     /// Ends the loan of an attachment, if it has one.
     pub(super) fn take_back(&mut self, key: AttachmentKey) {
         if let Some(slot) = self.slots.get_mut(&key) {
-            self.live.take_back(&mut self.core, slot);
+            self.live_topics.take_back(&mut self.core, slot);
         }
     }
 }
@@ -335,7 +335,7 @@ mod tests {
         let (mark, _) = busy.hub.mark(busy.key, None).unwrap();
         busy.hub.with(|core, _| core.acknowledge(busy.key, mark));
         assert_eq!(busy.hub.statistics().unwrap().confirmed, 10);
-        assert!(busy.hub.state.lock().live.0.is_empty());
+        assert!(busy.hub.state.lock().live_topics.0.is_empty());
     }
 
     #[tokio::test(start_paused = true)]
@@ -354,7 +354,7 @@ mod tests {
             assert!(busy.woken.0.load(Ordering::Relaxed), "{number}");
             assert!(busy.read().is_err(), "{number}");
             busy.hub.detach(busy.key, crate::proto::Detachment::Lost);
-            assert!(busy.hub.state.lock().live.0.is_empty(), "{number}");
+            assert!(busy.hub.state.lock().live_topics.0.is_empty(), "{number}");
         }
     }
 }

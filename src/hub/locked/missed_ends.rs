@@ -70,9 +70,9 @@ impl Hub {
         self.locked(|state| {
             let replica = state.core.replica();
             let is_over = replica.session(session).is_none() || replica.is_ended(session);
-            let known = replica.session_or_closed(session).filter(|_| is_over)?;
+            let record = replica.session_or_closed(session).filter(|_| is_over)?;
             let end = state.missed_ends.find(session, state.now)?;
-            known.holder.admits(holder).then(|| end.clone())
+            record.holder.admits(holder).then(|| end.clone())
         })
     }
 }

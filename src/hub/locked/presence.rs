@@ -44,7 +44,7 @@ pub(crate) struct Presence {
 impl Hub {
     /// Returns a handle to the audience of a topic, or of the whole cluster.
     pub(crate) fn presence(self: &Arc<Self>, topic: Option<&TopicName>) -> Presence {
-        self.use_audience(|core, now| core.enter_audience(topic, now))
+        self.register_audience_use(|core, now| core.enter_audience(topic, now))
     }
 
     /// Watches some principals in a topic, or in the whole cluster.
@@ -53,19 +53,20 @@ impl Hub {
         topic: Option<&TopicName>,
         people: BTreeSet<Principal>,
     ) -> OnlineFeed {
-        let presence = self.use_audience(|core, now| core.watch_people(topic, people, now));
+        let presence =
+            self.register_audience_use(|core, now| core.watch_people(topic, people, now));
         OnlineFeed { presence, online: BTreeSet::new(), read_at: None }
     }
 
-    /// Registers a use of an audience with `enter`, and returns a handle that ends the use when dropped.
+    /// Registers a use of an audience with `register`, and returns a handle that ends the use when dropped.
     ///
-    /// An audience is the core's record of who is present. `enter` returns its key.
-    fn use_audience(
+    /// An audience is the core's record of who is present. `register` returns its key.
+    fn register_audience_use(
         self: &Arc<Self>,
-        enter: impl FnOnce(&mut Core, Instant) -> AudienceKey,
+        register: impl FnOnce(&mut Core, Instant) -> AudienceKey,
     ) -> Presence {
         let (key, changed) = self.change(|state, now| {
-            let key = enter(&mut state.core, now);
+            let key = register(&mut state.core, now);
             (key, Arc::clone(state.audiences.entry(key).or_default()))
         });
         Presence { hub: Arc::clone(self), key, changed }
@@ -169,13 +170,13 @@ impl PresenceFeed {
             });
             let mut change = PresenceChange { count: now, ..PresenceChange::default() };
             if let Some(listed) = &listed {
-                change.joined = lacking(people, listed);
-                change.left = lacking(listed, people);
+                change.joined = missing_from(people, listed);
+                change.left = missing_from(listed, people);
                 change.updated = changed(people, listed);
             }
             let lists = [&change.joined, &change.left, &change.updated];
-            let is_news = *count != Some(now) || lists.iter().any(|list| !list.is_empty());
-            is_news.then_some(PresenceChange { people: listed, ..change })
+            let has_changed = *count != Some(now) || lists.iter().any(|list| !list.is_empty());
+            has_changed.then_some(PresenceChange { people: listed, ..change })
         });
         let change = change.await?;
         *count = Some(change.count);
@@ -187,7 +188,7 @@ impl PresenceFeed {
 }
 
 /// Returns the people in `all` who are missing from `some`.
-fn lacking(some: &[Person], all: &[Person]) -> Vec<Person> {
+fn missing_from(some: &[Person], all: &[Person]) -> Vec<Person> {
     let some: BTreeSet<_> = some.iter().map(Person::identity).collect();
     all.iter().filter(|person| !some.contains(&person.identity())).cloned().collect()
 }
@@ -241,8 +242,8 @@ impl OnlineFeed {
                     change.went.push(principal);
                 }
             }
-            let is_news = std::mem::take(&mut is_first) || change != OnlineChange::default();
-            is_news.then_some(change)
+            let has_changed = std::mem::take(&mut is_first) || change != OnlineChange::default();
+            has_changed.then_some(change)
         });
         change.await
     }
@@ -269,7 +270,7 @@ impl OnlineFeed {
 /// The latest presence frame of one topic, and the clients that receive its updates.
 #[derive(Debug, Default)]
 pub(super) struct PresenceBoard {
-    latest: Option<Arc<str>>,
+    latest_frame: Option<Arc<str>>,
     viewers: BTreeSet<AttachmentKey>,
 }
 
@@ -278,24 +279,24 @@ pub(super) struct PresenceBoard {
 pub(super) struct PresenceView {
     topic: Option<TopicName>,
     /// The frame that the client is to receive next.
-    news: Option<Arc<str>>,
+    pending_frame: Option<Arc<str>>,
     /// The same for each channel whose presence the client sees.
     channels: BTreeMap<TopicName, Option<Arc<str>>>,
     /// The same for the nodes of the cluster.
     pub(super) cluster: Option<Arc<str>>,
     /// Dropped when the client disconnects, which stops a task that serves only this client.
-    gone: Option<oneshot::Sender<()>>,
+    disconnect_guard: Option<oneshot::Sender<()>>,
 }
 
 impl PresenceView {
     /// Takes the next frame for the client.
-    pub(super) fn take_news(&mut self) -> Option<Arc<str>> {
-        let news = self.cluster.take().or_else(|| self.news.take());
+    pub(super) fn take_next_frame(&mut self) -> Option<Arc<str>> {
+        let news = self.cluster.take().or_else(|| self.pending_frame.take());
         news.or_else(|| self.channels.values_mut().find_map(Option::take))
     }
 
     pub(super) fn has_news(&self) -> bool {
-        self.news.is_some() || self.channels.values().any(Option::is_some)
+        self.pending_frame.is_some() || self.channels.values().any(Option::is_some)
     }
 }
 
@@ -313,15 +314,15 @@ impl Hub {
     ) -> bool {
         let (is_first, waker) = self.locked(|state| {
             let Some(slot) = state.slots.get_mut(&key) else { return (false, None) };
-            let is_first = !state.boards.contains_key(topic);
-            let board = state.boards.entry(topic.clone()).or_default();
+            let is_first = !state.presence_boards.contains_key(topic);
+            let board = state.presence_boards.entry(topic.clone()).or_default();
             board.viewers.insert(key);
-            let news = board.latest.clone();
+            let news = board.latest_frame.clone();
             let view = slot.view.get_or_insert_default();
             if is_channel {
                 view.channels.insert(topic.clone(), news);
             } else {
-                (view.topic, view.news) = (Some(topic.clone()), news);
+                (view.topic, view.pending_frame) = (Some(topic.clone()), news);
             }
             (is_first, slot.interrupt())
         });
@@ -333,7 +334,7 @@ impl Hub {
 
     /// Queues a presence frame for one client, replacing any frame that is still unsent.
     pub(crate) fn queue_presence_frame(&self, key: AttachmentKey, text: Arc<str>) {
-        self.change_slot(key, |slot| slot.view.get_or_insert_default().news = Some(text));
+        self.change_slot(key, |slot| slot.view.get_or_insert_default().pending_frame = Some(text));
     }
 
     /// Returns a receiver that is closed once the client is gone.
@@ -341,7 +342,7 @@ impl Hub {
         let (gone, until) = oneshot::channel();
         self.locked(|state| {
             if let Some(slot) = state.slots.get_mut(&key) {
-                slot.view.get_or_insert_default().gone = Some(gone);
+                slot.view.get_or_insert_default().disconnect_guard = Some(gone);
             }
         });
         until
@@ -350,8 +351,8 @@ impl Hub {
     /// Queues the new presence frame, if there is one, for all subscribed clients of a topic. Returns false
     /// if none is left. The calling task must then end.
     pub(crate) fn try_broadcast_presence(&self, topic: &TopicName, text: Option<Arc<str>>) -> bool {
-        let wakers = self.locked(|LockedState { boards, slots, core, .. }| {
-            let board = boards.get_mut(topic)?;
+        let wakers = self.locked(|LockedState { presence_boards, slots, core, .. }| {
+            let board = presence_boards.get_mut(topic)?;
             // A client that has left a channel no longer receives its presence.
             let members = core.replica().topics().by_name(topic).map(|topic| &topic.members);
             let is_member = |session| {
@@ -371,7 +372,7 @@ impl Hub {
                 !has_left
             });
             if board.viewers.is_empty() {
-                boards.remove(topic);
+                presence_boards.remove(topic);
                 return None;
             }
             let mut wakers = Vec::new();
@@ -380,20 +381,20 @@ impl Hub {
                     if let Some(slot) = slots.get_mut(key)
                         && let Some(view) = &mut slot.view
                     {
-                        *view.channels.get_mut(topic).unwrap_or(&mut view.news) =
+                        *view.channels.get_mut(topic).unwrap_or(&mut view.pending_frame) =
                             Some(Arc::clone(&text));
                         wakers.extend(slot.interrupt());
                     }
                 }
-                board.latest = Some(text);
+                board.latest_frame = Some(text);
             }
             Some(wakers)
         });
-        let are_there = wakers.is_some();
+        let has_viewers = wakers.is_some();
         for waker in wakers.into_iter().flatten() {
             waker.wake();
         }
-        are_there
+        has_viewers
     }
 }
 
@@ -402,7 +403,7 @@ impl LockedState {
     pub(super) fn end_presence_view(&mut self, key: AttachmentKey, slot: &AttachmentSlot) {
         let Some(view) = &slot.view else { return };
         for topic in view.topic.iter().chain(view.channels.keys()) {
-            if let Some(board) = self.boards.get_mut(topic) {
+            if let Some(board) = self.presence_boards.get_mut(topic) {
                 board.viewers.remove(&key);
             }
         }

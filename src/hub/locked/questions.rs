@@ -20,7 +20,7 @@ type Caller = oneshot::Sender<Answered>;
 /// The questions of this node that have no answer yet.
 #[derive(Debug, Default)]
 pub(super) struct OpenQuestions {
-    asked: u64,
+    asked_count: u64,
     /// The waiting callers, by session and question id. No inner map is empty.
     open: BTreeMap<SessionId, BTreeMap<String, Caller>>,
 }
@@ -28,17 +28,17 @@ pub(super) struct OpenQuestions {
 impl OpenQuestions {
     /// Adds a question of this node to a session, and returns its id.
     fn open(&mut self, node: NodeId, session: SessionId, caller: Caller) -> String {
-        self.asked += 1;
-        let id = format!("{node}.{}", self.asked);
+        self.asked_count += 1;
+        let id = format!("{node}.{}", self.asked_count);
         self.open.entry(session).or_default().insert(id.clone(), caller);
         id
     }
 
     /// Removes an open question, and returns its caller.
     fn close(&mut self, session: SessionId, id: &str) -> Option<Caller> {
-        let asked = self.open.get_mut(&session)?;
-        let caller = asked.remove(id);
-        if asked.is_empty() {
+        let by_id = self.open.get_mut(&session)?;
+        let caller = by_id.remove(id);
+        if by_id.is_empty() {
             self.open.remove(&session);
         }
         caller

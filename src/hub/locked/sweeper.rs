@@ -17,7 +17,7 @@ impl Hub {
     pub(crate) fn expire_at(&self, key: AttachmentKey, end: Instant) {
         self.change(|state, _| {
             if let Some(slot) = state.slots.get_mut(&key) {
-                if let Some(before) = slot.expires.replace(end) {
+                if let Some(before) = slot.expires_at.replace(end) {
                     state.expiries.remove(&(before, key));
                 }
                 state.expiries.insert((end, key));
@@ -41,7 +41,7 @@ impl Hub {
             tokio::select! {
                 biased;
                 () = self.tasks.cancelled() => return,
-                () = self.timeout.notified() => {}
+                () = self.sweeper_wakeup.notified() => {}
                 () = sleep => {
                     self.read_calendar();
                     for _ in 0..SLICES_AT_ONCE {
@@ -51,14 +51,14 @@ impl Hub {
                         }
                     }
                     for waker in self.change(LockedState::end_expired) { waker.wake(); }
-                    self.warn_of_waits();
+                    self.warn_of_overdue_pushes();
                 }
             }
         }
     }
 
     /// Warns if pushes have waited too long for another node.
-    fn warn_of_waits(&self) {
+    fn warn_of_overdue_pushes(&self) {
         let (node, why) = match self.locked(|state| PushScheduler::take_overdue(&mut state.core)) {
             Some(Missing::Answer(node)) => (node, "it has not answered"),
             Some(Missing::Operation(id)) => (id.origin, "its operations have not arrived"),
@@ -97,13 +97,13 @@ impl LockedState {
     /// Ends the attachments whose credentials have expired. Returns the tasks to wake.
     fn end_expired(&mut self, now: Instant) -> Vec<Waker> {
         let mut wakers = Vec::new();
-        let kept = self.core.limits().session_kept;
+        let keep_for = self.core.limits().session_kept;
         while let Some(&(end, key)) = self.expiries.first()
             && end <= now
         {
             self.expiries.pop_first();
             self.take_back(key);
-            self.core.detach(key, Detachment::Resumed, kept, now);
+            self.core.detach(key, Detachment::Resumed, keep_for, now);
             if let Some(slot) = self.slots.get_mut(&key) {
                 slot.ended.get_or_insert_with(|| Close::new(CloseCode::GoingAway, EXPIRED));
                 wakers.extend(slot.interrupt());

@@ -44,9 +44,9 @@ async fn a_wait_for_replication_ends_when_it_is_dropped_or_the_node_shuts_down()
         verdict = &mut waits => panic!("{verdict:?}"),
         () = tokio::task::yield_now() => {}
     }
-    assert_eq!(hub.state.lock().watchers.len(), 1);
+    assert_eq!(hub.state.lock().verdict_waiters.len(), 1);
     drop(waits);
-    assert!(hub.state.lock().watchers.is_empty());
+    assert!(hub.state.lock().verdict_waiters.is_empty());
     let (verdict, ()) = tokio::join!(
         hub.watch(|core| core.watch_stored(id, 1)),
         hub.tasks().shutdown(std::time::Duration::from_secs(1)),

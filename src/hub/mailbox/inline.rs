@@ -19,18 +19,18 @@ impl<C: HandlerCall> Mailbox<C> {
     ///
     /// The caller must hold no lock that a handler can wait for, and must not be a handler itself.
     pub(crate) fn try_call(self: &Arc<Self>, call: C) -> Result<(), MailboxFull<C>> {
-        if !self.try_start() {
+        if !self.try_mark_running() {
             return self.try_post(call);
         }
         self.run_call_inline(QueuedCall { call, answer: None });
         Ok(())
     }
 
-    /// Runs `cause`, which may queue a call in this mailbox, and returns its result. If the handler was idle, starts
+    /// Runs `action`, which may queue a call in this mailbox, and returns its result. If the handler was idle, starts
     /// that call in the current task instead of spawning one.
-    pub(crate) fn call_after<T>(self: &Arc<Self>, cause: impl FnOnce() -> T) -> T {
-        let is_idle = self.try_start();
-        let result = cause();
+    pub(crate) fn call_after<T>(self: &Arc<Self>, action: impl FnOnce() -> T) -> T {
+        let is_idle = self.try_mark_running();
+        let result = action();
         if is_idle && let Some(queued) = self.take() {
             self.run_call_inline(queued);
         }
@@ -38,24 +38,24 @@ impl<C: HandlerCall> Mailbox<C> {
     }
 
     /// Marks the queue as running. Returns false if it was running already.
-    pub(super) fn try_start(&self) -> bool {
-        !std::mem::replace(&mut self.queue.lock().running, true)
+    pub(super) fn try_mark_running(&self) -> bool {
+        !std::mem::replace(&mut self.queue.lock().is_running, true)
     }
 
-    /// Calls the handler after [`try_start`](Self::try_start). Spawns a task if the handler has to wait, or if
-    /// more calls were queued meanwhile.
+    /// Calls the handler after [`try_mark_running`](Self::try_mark_running). Spawns a task if the handler has to wait,
+    /// or if more calls were queued meanwhile.
     pub(super) fn run_call_inline(self: &Arc<Self>, queued: QueuedCall<C>) {
         let mailbox = Arc::clone(self);
-        let mut first = Box::pin(async move {
+        let mut first_call = Box::pin(async move {
             mailbox.run_call(queued).await;
             mailbox
         });
-        match first.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+        match first_call.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(mailbox) if mailbox.try_mark_idle() => {}
             Poll::Ready(mailbox) => self.tasks.spawn(Span::current(), mailbox.run()),
             // The spawned task polls the future again at once, which registers that task's waker.
             Poll::Pending => {
-                self.tasks.spawn(Span::current(), async move { first.await.run().await });
+                self.tasks.spawn(Span::current(), async move { first_call.await.run().await });
             }
         }
     }
@@ -63,11 +63,11 @@ impl<C: HandlerCall> Mailbox<C> {
     /// Returns whether the queue is empty, and if so marks it as not running.
     fn try_mark_idle(&self) -> bool {
         let mut queue = self.queue.lock();
-        queue.running = !queue.calls.is_empty();
-        if !queue.running {
+        queue.is_running = !queue.calls.is_empty();
+        if !queue.is_running {
             queue.calls = Default::default(); // An idle session keeps no buffer.
         }
-        !queue.running
+        !queue.is_running
     }
 }
 

@@ -68,7 +68,7 @@ impl Causes {
     }
 
     /// Returns the latest cause for any of the addresses of one peer.
-    pub(super) fn of_any(&self, addrs: &[SocketAddr]) -> Option<Cause> {
+    pub(super) fn of_any_address(&self, addrs: &[SocketAddr]) -> Option<Cause> {
         let known = addrs.iter().filter_map(|addr| self.0.get(addr));
         known.max_by_key(|(_, since)| *since).map(|(cause, _)| *cause)
     }
