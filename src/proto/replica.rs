@@ -83,7 +83,7 @@ struct Tombstone {
     since: Instant,
 }
 
-/// The capacity of `early` and of `early_ops`, which hold messages and other operations for
+/// The capacity of `early_messages` and of `early_ops`, which hold messages and other operations for
 /// sessions that are not known yet. At the limit, the oldest are forgotten.
 const MAX_EARLY: usize = 1_024;
 
@@ -150,14 +150,14 @@ pub struct Replica {
     owners: BTreeMap<NodeId, usize>,
     people: People,
     /// The highest version number of any attribute that this node has seen.
-    last_attribute: u64,
+    last_attribute_number: u64,
     topics: Topics,
     tombstones: BTreeMap<SessionId, Tombstone>,
     deferred_closes: BTreeMap<SessionId, DeferredClose>,
     /// What this node knew when it was last paused.
-    before_pause: Position,
+    known_before_pause: Position,
     /// For each session that is not known yet, the first direct message that was sent to it.
-    early: VecDeque<(SessionId, MessageId)>,
+    early_messages: VecDeque<(SessionId, MessageId)>,
     /// Other operations on sessions that are not known yet.
     early_ops: VecDeque<(SessionId, MessageId, Op)>,
     /// The deduplication keys of recently published messages.
@@ -169,12 +169,12 @@ pub struct Replica {
     closures: Closures,
     tombstone_order: VecDeque<(Instant, SessionId)>,
     /// The sessions that keep answers, each with the time of its first answer or its last sweep.
-    answered: VecDeque<(Instant, SessionId)>,
+    answer_sweep_queue: VecDeque<(Instant, SessionId)>,
     origins: Origins,
     /// The view of merged snapshots, until [`take_handled`](Self::take_handled) returns it.
-    unfollowed_view: Position,
+    untaken_snapshot_view: Position,
     /// The view of all merged snapshots, which is never taken. Any of these operations may have handled a push.
-    merged: Position,
+    merged_snapshot_views: Position,
     changes: VecDeque<Change>,
     /// True while the core handles `changes`.
     is_handling_changes: bool,
@@ -189,22 +189,22 @@ impl Replica {
             sessions: SharedMap::default(),
             owners: BTreeMap::new(),
             people: People::default(),
-            last_attribute: 0,
+            last_attribute_number: 0,
             topics: Topics::new(own, limits),
             tombstones: BTreeMap::new(),
             deferred_closes: BTreeMap::new(),
-            before_pause: Position::new(),
-            early: VecDeque::new(),
+            known_before_pause: Position::new(),
+            early_messages: VecDeque::new(),
             early_ops: VecDeque::new(),
             keys: PublishedKeys::default(),
             records: Records::default(),
             withdrawals: Withdrawals::default(),
             closures: Closures::default(),
             tombstone_order: VecDeque::new(),
-            answered: VecDeque::new(),
+            answer_sweep_queue: VecDeque::new(),
             origins: Origins::new(own),
-            unfollowed_view: Position::new(),
-            merged: Position::new(),
+            untaken_snapshot_view: Position::new(),
+            merged_snapshot_views: Position::new(),
             changes: VecDeque::new(),
             is_handling_changes: false,
         }
@@ -261,9 +261,11 @@ impl Replica {
         }
         let mut position = Cow::Borrowed(position);
         // Nodes retire an origin at different moments.
-        let (had, reported, end) =
+        let (acknowledged_past, reported_past, end) =
             (member.acknowledged.get(PAST), position.get(PAST), open.log.past_end());
-        if reported > had.max(end) || had < end && self.is_foreign(&position) {
+        if reported_past > acknowledged_past.max(end)
+            || acknowledged_past < end && self.is_foreign(&position)
+        {
             self.translate(topic, position.to_mut());
         } else if self.is_foreign(&position) {
             self.strip(position.to_mut());
@@ -448,12 +450,12 @@ impl Replica {
                 self.tombstones.contains_key(&session) || claim.is_known_at(&self.known);
             return if has_ended { self.applied.clone() } else { Position::new() };
         };
-        let mut awaited = self.merged.clone();
+        let mut awaited = self.merged_snapshot_views.clone();
         awaited.meet(&self.applied);
         awaited.merge(&known.inbox.last_operations());
-        let highest = known.session.claim;
-        if highest > claim {
-            awaited.advance(highest.node, highest.seq.next());
+        let latest_claim = known.session.claim;
+        if latest_claim > claim {
+            awaited.advance(latest_claim.node, latest_claim.seq.next());
         }
         awaited
     }
@@ -466,7 +468,7 @@ impl Replica {
     /// Takes the position that covers a session's `Handled` operations since the last call.
     /// Snapshots report handled pushes without their operations, so their whole view is included.
     pub fn take_handled(&mut self, session: SessionId) -> Position {
-        let mut handled = std::mem::take(&mut self.unfollowed_view);
+        let mut handled = std::mem::take(&mut self.untaken_snapshot_view);
         if let Some(known) = self.known_mut(session) {
             handled.merge(&known.inbox.take_handled());
         }
@@ -531,7 +533,7 @@ impl Replica {
             self.note_answer(session, &entry, now);
         }
         self.topics.store(key, entry, now);
-        self.withdraw_early(key, id);
+        self.apply_early_withdrawal(key, id);
         if let Some(session) = addressee {
             self.join_private(session, key, id);
         }
@@ -541,7 +543,8 @@ impl Replica {
     /// Makes a session a member of its private topic, from the start. No operation does that: the
     /// first message to the session is enough.
     ///
-    /// If the session is not known yet, and not closed, its `first` message is remembered in `early` until it is.
+    /// If the session is not known yet, and not closed, its `first` message is remembered in `early_messages` until it
+    /// is.
     fn join_private(&mut self, session: SessionId, topic: TopicKey, first: MessageId) {
         let stamp = Stamp::new(Epoch::default(), first.origin, first.seq);
         if let Some(known) = self.sessions.get_mut(&session)
@@ -553,11 +556,11 @@ impl Replica {
             self.changes.push_back(Change::MembershipChanged { session, topic });
         } else if !self.sessions.contains_key(&session)
             && !self.tombstones.contains_key(&session)
-            && self.early.iter().all(|&(early, _)| early != session)
+            && self.early_messages.iter().all(|&(early, _)| early != session)
         {
-            self.early.push_back((session, first));
-            if self.early.len() > MAX_EARLY {
-                self.early.pop_front();
+            self.early_messages.push_back((session, first));
+            if self.early_messages.len() > MAX_EARLY {
+                self.early_messages.pop_front();
             }
         }
     }

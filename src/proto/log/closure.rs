@@ -38,16 +38,16 @@ impl Closures {
     /// Applies a decision to close or to reopen `topic`. Returns false and changes nothing unless the decision is later
     /// than the known one. Beyond `MAX` topics, one decision is evicted.
     pub(in crate::proto) fn merge(&mut self, topic: &TopicName, closure: Closure) -> bool {
-        if self.get(topic).is_some_and(|here| here >= closure) {
+        if self.get(topic).is_some_and(|known_closure| known_closure >= closure) {
             return false;
         }
         self.0.insert(topic.clone(), closure);
         if self.0.len() > Self::MAX {
             // Evict a reopened topic first, as it needs no entry. A node that knows all decisions never
             // closes more than `MAX` topics.
-            let least = self.0.iter().min_by_key(|(_, closure)| (closure.is_closed, **closure));
-            let least = least.map(|(name, _)| name.clone()).expect("the limit is exceeded");
-            self.0.remove(&least);
+            let evicted = self.0.iter().min_by_key(|(_, closure)| (closure.is_closed, **closure));
+            let evicted = evicted.map(|(name, _)| name.clone()).expect("the limit is exceeded");
+            self.0.remove(&evicted);
         }
         true
     }

@@ -33,8 +33,8 @@ pub struct Entry {
     /// the earlier of the two messages.
     pub(in crate::proto) original: Option<Box<(Recipients, Message)>>,
     /// The form that was encoded first, with its number. The readers of most messages need no other.
-    first_form: OnceLock<(usize, Bytes)>,
-    other_forms: OnceLock<Box<[OnceLock<Bytes>; Self::FORMS]>>,
+    first_encoding: OnceLock<(usize, Bytes)>,
+    other_encodings: OnceLock<Box<[OnceLock<Bytes>; Self::FORMS]>>,
 }
 
 impl Entry {
@@ -59,8 +59,8 @@ impl Entry {
             is_past: false,
             is_value: false,
             original: None,
-            first_form: OnceLock::new(),
-            other_forms: OnceLock::new(),
+            first_encoding: OnceLock::new(),
+            other_encodings: OnceLock::new(),
         }
     }
 
@@ -215,11 +215,11 @@ impl Entry {
     /// Returns the message as a transport writes it. It is encoded once and shared by all clients
     /// of that transport. `form` identifies the form, and is less than [`FORMS`](Self::FORMS).
     pub fn form(&self, form: usize, encode: impl Fn(&Self) -> Bytes) -> &Bytes {
-        let (first, bytes) = self.first_form.get_or_init(|| (form, encode(self)));
+        let (first, bytes) = self.first_encoding.get_or_init(|| (form, encode(self)));
         if *first == form {
             return bytes;
         }
-        self.other_forms.get_or_init(Box::default)[form].get_or_init(|| encode(self))
+        self.other_encodings.get_or_init(Box::default)[form].get_or_init(|| encode(self))
     }
 
     /// Returns how much memory the entry takes, in bytes.
@@ -228,10 +228,15 @@ impl Entry {
     pub(in crate::proto) fn cost(&self) -> usize {
         let original = self.original.as_deref().map(|(to, message)| (to, message));
         let (to, message) = original.unwrap_or((&self.to, &self.message));
-        let named = to.named() * size_of::<SessionId>();
+        let recipient_bytes = to.named() * size_of::<SessionId>();
         let key = self.cause.as_ref().map_or(0, |cause| cause.key.cost());
         let trace = message.trace().map_or(0, |_| size_of::<TraceContext>());
-        Self::OVERHEAD_BYTES + message.len() + self.topic.as_str().len() + named + key + trace
+        Self::OVERHEAD_BYTES
+            + message.len()
+            + self.topic.as_str().len()
+            + recipient_bytes
+            + key
+            + trace
     }
 }
 

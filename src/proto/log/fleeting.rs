@@ -80,17 +80,17 @@ impl<const MAX: usize, const MAX_BYTES: usize> FleetingQueue<MAX, MAX_BYTES> {
     /// Queues a message, in place of an earlier one that it supersedes. Drops the oldest messages while the queue
     /// exceeds its limits, but always keeps one. Returns how many messages were superseded or dropped.
     pub(in crate::proto) fn push(&mut self, message: Fleeting) -> u64 {
-        let before = self.0.len();
+        let len_before = self.0.len();
         match self.0.iter_mut().find(|earlier| message.replaces(earlier)) {
             Some(earlier) => *earlier = message,
             None => self.0.push(message),
         }
         let bytes = |fleeting: &Fleeting| fleeting.entry.message().len();
-        let mut left: usize = self.0.iter().map(bytes).sum();
-        while self.0.len() > MAX || (left > MAX_BYTES && self.0.len() > 1) {
-            left -= bytes(&self.0.remove(0));
+        let mut queued_bytes: usize = self.0.iter().map(bytes).sum();
+        while self.0.len() > MAX || (queued_bytes > MAX_BYTES && self.0.len() > 1) {
+            queued_bytes -= bytes(&self.0.remove(0));
         }
-        (before + 1 - self.0.len()) as u64
+        (len_before + 1 - self.0.len()) as u64
     }
 
     pub(in crate::proto) fn is_empty(&self) -> bool {

@@ -17,8 +17,8 @@ use crate::{
 pub(crate) struct ForgottenTopics {
     topics: BTreeMap<TopicName, (u64, DropPositions)>,
     /// The topics, in the order in which they were forgotten.
-    order: BTreeMap<u64, TopicName>,
-    serial: u64,
+    eviction_order: BTreeMap<u64, TopicName>,
+    next_serial: u64,
     pub(crate) horizons: Horizons,
 }
 
@@ -36,11 +36,11 @@ impl ForgottenTopics {
             return;
         }
         self.take(topic);
-        self.topics.insert(topic.clone(), (self.serial, gone));
-        self.order.insert(self.serial, topic.clone());
-        self.serial += 1;
-        if Threshold::ForgottenTopics.is_crossed_if(self.order.len() > Self::MAX)
-            && let Some((_, first)) = self.order.pop_first()
+        self.topics.insert(topic.clone(), (self.next_serial, gone));
+        self.eviction_order.insert(self.next_serial, topic.clone());
+        self.next_serial += 1;
+        if Threshold::ForgottenTopics.is_crossed_if(self.eviction_order.len() > Self::MAX)
+            && let Some((_, first)) = self.eviction_order.pop_first()
             && let Some((_, gone)) = self.topics.remove(&first)
         {
             let Horizons { histories, others } = &mut self.horizons;
@@ -54,7 +54,7 @@ impl ForgottenTopics {
         let Some((serial, gone)) = self.topics.remove(topic) else {
             return DropPositions::default();
         };
-        self.order.remove(&serial);
+        self.eviction_order.remove(&serial);
         gone
     }
 
@@ -78,7 +78,7 @@ impl ForgottenTopics {
     /// Removes the node `origin`, of which no message is left, from the drop positions of all remembered topics.
     /// Removes a topic if nothing else is remembered of it.
     pub(crate) fn forget(&mut self, origin: NodeId) {
-        let order = &mut self.order;
+        let order = &mut self.eviction_order;
         self.topics.retain(|_, (serial, gone)| {
             gone.forget(origin);
             if gone.is_nothing() {
@@ -272,7 +272,7 @@ mod tests {
         forgotten.update(&topic(1), |gone| _ = gone.lost.advance(ORIGIN, Seq::new(9)));
         assert_eq!(forgotten.take(&topic(1)).lost.get(ORIGIN), Seq::new(9));
         assert!(forgotten.take(&topic(1)).is_nothing());
-        assert!(forgotten.order.is_empty());
+        assert!(forgotten.eviction_order.is_empty());
     }
 
     #[test]
@@ -281,10 +281,10 @@ mod tests {
         for number in 0..=ForgottenTopics::MAX {
             forgotten.remember(&topic(number), lost(7));
         }
-        assert_eq!((forgotten.iter().count(), forgotten.order.len()), (4_096, 4_096));
+        assert_eq!((forgotten.iter().count(), forgotten.eviction_order.len()), (4_096, 4_096));
         assert!(forgotten.take(&topic(0)).is_nothing(), "it was forgotten first");
         forgotten.forget(ORIGIN);
-        assert_eq!((forgotten.iter().count(), forgotten.order.len()), (0, 0));
+        assert_eq!((forgotten.iter().count(), forgotten.eviction_order.len()), (0, 0));
     }
 
     #[test]

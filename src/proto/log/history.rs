@@ -68,22 +68,22 @@ impl Topics {
     ) -> Page {
         let mut entries = Vec::new();
         let mut start = end.clone();
-        let mut left = bytes;
+        let mut bytes_left = bytes;
         let log = self.by_name(topic).map(|topic| &topic.log);
         let kept = log.into_iter().flat_map(|log| log.latest_first());
         let expired: BTreeSet<_> = log.into_iter().flat_map(|log| log.expired(now)).collect();
         let kept = kept.filter(|entry| !expired.contains(&entry.id));
-        let mut before =
+        let mut earlier_entries =
             kept.filter(|entry| end.covers(entry.place()) && reader.includes(entry.to()));
         // Without a history, a log keeps messages only for the sessions that were there at the time.
         let is_shown =
             reader == HistoryReader::Application || self.history_of(topic) != History::NONE;
         while is_shown
             && entries.len() < at_most
-            && left > 0
-            && let Some(entry) = before.next()
+            && bytes_left > 0
+            && let Some(entry) = earlier_entries.next()
         {
-            left = left.saturating_sub(entry.message().len());
+            bytes_left = bytes_left.saturating_sub(entry.message().len());
             start.retreat(entry.place());
             start.retreat(entry.id()); // A retired origin may be back.
             entries.push(entry);
@@ -93,7 +93,7 @@ impl Topics {
             // If these messages move to the past before the next page is read, they must still be after `start`.
             start.retreat(MessageId::new(PAST, first.time.seq()));
         }
-        let older = match before.next() {
+        let older = match earlier_entries.next() {
             Some(_) if is_shown => Older::Kept,
             Some(_) => Older::Dropped,
             None if self.is_cut(topic) || !expired.is_empty() => Older::Dropped,

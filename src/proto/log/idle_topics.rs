@@ -10,44 +10,44 @@ use crate::proto::{Cursor, TopicKey};
 /// listed, so a busy room costs nothing here.
 #[derive(Debug, Default)]
 pub(crate) struct IdleTopics {
-    order: BTreeMap<u64, TopicKey>,
-    /// For each listed topic, by its key: its place in `order`, and the end of its log at that time.
-    listed: Vec<Option<(u64, Cursor)>>,
-    serial: u64,
+    eviction_order: BTreeMap<u64, TopicKey>,
+    /// For each listed topic, by its key: its place in `eviction_order`, and the end of its log at that time.
+    serials_and_ends: Vec<Option<(u64, Cursor)>>,
+    last_serial: u64,
 }
 
 impl IdleTopics {
     /// Records that a topic has no sessions. It becomes the most recently used, unless it is listed already and its
     /// log still ends at `end`.
     pub(crate) fn note(&mut self, topic: TopicKey, end: Cursor) {
-        if self.listed.len() <= topic.0 {
-            self.listed.resize(topic.0 + 1, None);
+        if self.serials_and_ends.len() <= topic.0 {
+            self.serials_and_ends.resize(topic.0 + 1, None);
         }
-        if self.listed[topic.0].is_some_and(|(_, known)| known == end) {
+        if self.serials_and_ends[topic.0].is_some_and(|(_, known)| known == end) {
             return;
         }
         self.remove(topic);
-        self.serial += 1;
-        self.listed[topic.0] = Some((self.serial, end));
-        self.order.insert(self.serial, topic);
+        self.last_serial += 1;
+        self.serials_and_ends[topic.0] = Some((self.last_serial, end));
+        self.eviction_order.insert(self.last_serial, topic);
     }
 
     /// Removes a topic that has a session now, or was closed.
     pub(crate) fn remove(&mut self, topic: TopicKey) {
-        if let Some((serial, _)) = self.listed.get_mut(topic.0).and_then(Option::take) {
-            self.order.remove(&serial);
+        if let Some((serial, _)) = self.serials_and_ends.get_mut(topic.0).and_then(Option::take) {
+            self.eviction_order.remove(&serial);
         }
     }
 
     /// Removes and returns the least recently used topic.
     pub(crate) fn pop(&mut self) -> Option<TopicKey> {
-        let (_, topic) = self.order.pop_first()?;
-        self.listed[topic.0] = None;
+        let (_, topic) = self.eviction_order.pop_first()?;
+        self.serials_and_ends[topic.0] = None;
         Some(topic)
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.order.len()
+        self.eviction_order.len()
     }
 }
 

@@ -36,12 +36,12 @@ type Place = (TopicName, PushKey);
 pub(crate) struct PublishedKeys {
     known: BTreeMap<Place, KnownKey>,
     /// The same keys, by the end of their lives.
-    order: BTreeSet<(Duration, Place)>,
+    expiry_order: BTreeSet<(Duration, Place)>,
     /// How many keys are remembered, of all topics together. At the limit, the oldest one is evicted.
     pub(in crate::proto) limit: usize,
-    evicted: u64,
-    /// The start of the table's clock, which shows the time since `begun` plus `skipped`.
-    begun: Option<Instant>,
+    evicted_keys: u64,
+    /// The start of the table's clock, which shows the time since `clock_started_at` plus `skipped`.
+    clock_started_at: Option<Instant>,
     skipped: Duration,
     pub(in crate::proto) calendar: Calendar,
 }
@@ -55,7 +55,7 @@ struct KnownKey {
     /// When the message was published, as the time since 1970.
     time: Option<Duration>,
     /// True if the message came here old or from a store, so that all nodes may have been down since its publication.
-    came_late: bool,
+    arrived_aged: bool,
     /// True if this node had the message.
     was_here: bool,
 }
@@ -72,7 +72,7 @@ impl PublishedKeys {
             return true;
         };
         if !known.was_here {
-            known.came_late = !entry.age.is_zero();
+            known.arrived_aged = !entry.age.is_zero();
             (known.id, known.time, known.was_here) = (entry.id, entry.keyed_at(), true);
         }
         known.id == entry.id
@@ -91,24 +91,24 @@ impl PublishedKeys {
     /// Ends the loading of a store. `downtime` is only the latest one: a stored message may have outlasted others.
     pub(crate) fn finish_loading(&mut self, downtime: Duration) {
         self.skip(downtime);
-        self.known.values_mut().for_each(|known| known.came_late = true);
+        self.known.values_mut().for_each(|known| known.arrived_aged = true);
     }
 
     /// Removes up to `at_most` idempotency keys, oldest first. A key is removed if it has expired, or if the table has
-    /// more than `limit` keys. Only the second case counts as `evicted`.
+    /// more than `limit` keys. Only the second case counts as `evicted_keys`.
     ///
     /// The `Threshold` calls only record which limit was reached. `is_crossed_if` returns its argument.
     pub(crate) fn forget(&mut self, at_most: usize, now: Instant) {
         let clock = self.clock(Some(now));
         for _ in 0..at_most {
-            match self.order.first() {
+            match self.expiry_order.first() {
                 Some((until, _)) if *until <= clock => Threshold::KeyAge.record_crossed(),
-                Some(_) if Threshold::Keys.is_crossed_if(self.order.len() > self.limit) => {
-                    self.evicted += 1
+                Some(_) if Threshold::Keys.is_crossed_if(self.expiry_order.len() > self.limit) => {
+                    self.evicted_keys += 1
                 }
                 _ => return,
             }
-            if let Some((_, place)) = self.order.pop_first() {
+            if let Some((_, place)) = self.expiry_order.pop_first() {
                 self.known.remove(&place);
             }
         }
@@ -133,7 +133,7 @@ impl PublishedKeys {
 
     /// Returns how many keys were forgotten before their time.
     pub(crate) fn evicted(&self) -> u64 {
-        self.evicted
+        self.evicted_keys
     }
 
     /// Remembers an idempotency key for the message `id`, and returns the key's entry. `place` is the topic and the
@@ -150,25 +150,25 @@ impl PublishedKeys {
         time: Option<Duration>,
         now: Instant,
     ) -> Option<&mut KnownKey> {
-        self.begun.get_or_insert(now);
+        self.clock_started_at.get_or_insert(now);
         let clock = self.clock(Some(now));
         let until = clock.saturating_add(KEPT_FOR.checked_sub(age).filter(|left| !left.is_zero())?);
         let is_duplicate = |known: &KnownKey| {
-            let apart = known.time.zip(time).map(|(one, other)| one.abs_diff(other));
-            let apart = apart.unwrap_or_default().max(known.until.abs_diff(until));
-            apart < TWINS_WITHIN && clock < known.until
+            let time_apart = known.time.zip(time).map(|(one, other)| one.abs_diff(other));
+            let time_apart = time_apart.unwrap_or_default().max(known.until.abs_diff(until));
+            time_apart < TWINS_WITHIN && clock < known.until
         };
         match self.known.get(&place).copied() {
             Some(known) if known.id == id || is_duplicate(&known) => {}
             Some(known) if known.until > until => return None,
             earlier => {
                 if let Some(earlier) = earlier {
-                    self.order.remove(&(earlier.until, place.clone()));
+                    self.expiry_order.remove(&(earlier.until, place.clone()));
                 }
-                self.order.insert((until, place.clone()));
+                self.expiry_order.insert((until, place.clone()));
                 self.known.insert(
                     place.clone(),
-                    KnownKey { until, id, time, came_late: false, was_here: false },
+                    KnownKey { until, id, time, arrived_aged: false, was_here: false },
                 );
                 self.forget(2, now);
             }
@@ -179,7 +179,7 @@ impl PublishedKeys {
     /// Returns the age of a key by the table's clock. For a key that came late, returns the age by the time of day if
     /// that is greater.
     fn age(&self, known: &KnownKey, now: Option<Instant>) -> Duration {
-        let today = now.filter(|_| known.came_late).and_then(|now| self.calendar.at(now));
+        let today = now.filter(|_| known.arrived_aged).and_then(|now| self.calendar.at(now));
         let by_calendar = today.zip(known.time).map(|(today, time)| today.saturating_sub(time));
         let left = known.until.saturating_sub(self.clock(now));
         KEPT_FOR.saturating_sub(left).max(by_calendar.unwrap_or_default())
@@ -187,7 +187,8 @@ impl PublishedKeys {
 
     /// Returns the time on the table's clock.
     fn clock(&self, now: Option<Instant>) -> Duration {
-        let run = now.zip(self.begun).map(|(now, begun)| now.saturating_duration_since(begun));
+        let run =
+            now.zip(self.clock_started_at).map(|(now, begun)| now.saturating_duration_since(begun));
         self.skipped.saturating_add(run.unwrap_or_default())
     }
 }
@@ -196,10 +197,10 @@ impl Default for PublishedKeys {
     fn default() -> Self {
         Self {
             known: BTreeMap::new(),
-            order: BTreeSet::new(),
+            expiry_order: BTreeSet::new(),
             limit: DEFAULT_LIMIT,
-            evicted: 0,
-            begun: None,
+            evicted_keys: 0,
+            clock_started_at: None,
             skipped: Duration::ZERO,
             calendar: Calendar::default(),
         }
@@ -293,7 +294,7 @@ mod tests {
         }
         assert_eq!(keys.get(&topic("/a"), &key(2), now), None, "it was the oldest");
         keys.forget(9, now + KEPT_FOR);
-        assert_eq!((keys.known.len(), keys.order.len(), keys.evicted()), (0, 0, 1));
+        assert_eq!((keys.known.len(), keys.expiry_order.len(), keys.evicted()), (0, 0, 1));
     }
 
     #[test]

@@ -77,12 +77,12 @@ pub struct TopicLog {
     pub(in crate::proto) gone: DropPositions,
     /// Set when this node learns of sessions that lack messages which it already dropped as settled. Holds the position
     /// up to which the sessions miss messages, and the lowest position of these sessions.
-    late: Option<Box<(Position, Position)>>,
+    last_revocation: Option<Box<(Position, Position)>>,
     /// The message counts of this topic, except for `pending`, which is computed from the entries. The
     /// [`Ledger`] has those of the whole node, which outlast the topic.
-    counted: Accounting,
+    message_counts: Accounting,
     /// How many entries this node has published itself.
-    own: u64,
+    own_entry_count: u64,
     /// The kept messages that were taken back, and from which sessions.
     withdrawn: BTreeMap<MessageId, Recipients>,
     limits: LogLimits,
@@ -103,9 +103,9 @@ impl TopicLog {
             start: Cursor::default(),
             bytes: 0,
             gone,
-            late: None,
-            counted: Accounting::default(),
-            own: 0,
+            last_revocation: None,
+            message_counts: Accounting::default(),
+            own_entry_count: 0,
             withdrawn: BTreeMap::new(),
             limits,
             history,
@@ -132,8 +132,8 @@ impl TopicLog {
             self.past_end = self.past_end.max(entry.time.seq().next());
         }
         let is_own = ledger.is_own(entry.id);
-        self.counted.count(is_own, |tally| tally.accepted += 1);
-        self.own += u64::from(is_own);
+        self.message_counts.count(is_own, |tally| tally.accepted += 1);
+        self.own_entry_count += u64::from(is_own);
         self.bytes += entry.cost();
         ledger.push(&entry);
         self.entries.push_back((now, entry));
@@ -299,7 +299,7 @@ impl TopicLog {
         let first_of_history = self.first_of_history();
         while !self.is_oldest_in_history(now)
             && let Some((_, entry)) = self.entries.front()
-            && let Some(age) = self.wait_of_oldest(now)
+            && let Some(age) = self.waiting_time_of_oldest(now)
         {
             if first_of_history.is_some_and(|first| entry.rank() >= first)
                 && self.is_oldest_young(now)
@@ -330,7 +330,7 @@ impl TopicLog {
     /// Returns whether the oldest message may be dropped, if everybody has it.
     pub fn is_trim_due(&self, now: Instant) -> bool {
         let is_old =
-            self.wait_of_oldest(now) >= Some(self.limits.floor.min(self.limits.unread_for));
+            self.waiting_time_of_oldest(now) >= Some(self.limits.floor.min(self.limits.unread_for));
         (is_old || self.is_crowded()) && !self.is_oldest_in_history(now)
     }
 
@@ -384,8 +384,8 @@ impl TopicLog {
     /// because all known readers had them may have been for that session too. They now count as lost, so it gets a gap.
     ///
     /// The `ledger` also revokes their delivery. If another node owns the session (`is_here` is false), that node gets
-    /// the messages from a journal, so only those that a snapshot has skipped are revoked. `late` remembers the last
-    /// revocation, so that further sessions do not repeat it.
+    /// the messages from a journal, so only those that a snapshot has skipped are revoked. `last_revocation` remembers
+    /// the last revocation, so that further sessions do not repeat it.
     pub(in crate::proto) fn handle_late_reader(
         &mut self,
         topic: &TopicName,
@@ -404,19 +404,19 @@ impl TopicLog {
         if !is_here {
             missed.meet(&ledger.skipped);
         }
-        let mut all = from.clone();
-        if let Some((settled, before)) = self.late.as_deref()
+        let mut earliest_start = from.clone();
+        if let Some((settled, before)) = self.last_revocation.as_deref()
             && *settled == missed
         {
             if from.includes(before) {
                 return;
             }
-            all.meet(before);
+            earliest_start.meet(before);
         }
         for id in ledger.revoke(topic, from, &missed) {
-            self.counted.count(ledger.is_own(id), Tally::revoke);
+            self.message_counts.count(ledger.is_own(id), Tally::revoke);
         }
-        self.late = Some(Box::new((missed, all)));
+        self.last_revocation = Some(Box::new((missed, earliest_start)));
     }
 
     /// Returns the entry at `cursor`, or the oldest one if that is gone, and the cursor after it.
@@ -448,17 +448,17 @@ impl TopicLog {
 
     /// Returns whether a session misses a message because two nodes published it with the same idempotency key.
     /// This node delivers one copy, and has removed the payload and the recipients of the other, `entry`. The session
-    /// left the topic at `until`, and has received everything before `had`. It misses the message if `entry` is from
-    /// before its leave, and the deliverable copy is from after it.
+    /// left the topic at `until`, and has received everything before `received`. It misses the message if `entry` is
+    /// from before its leave, and the deliverable copy is from after it.
     pub(in crate::proto) fn is_missed_duplicate(
         &self,
         entry: &Entry,
         session: SessionId,
-        (had, until): (&Position, &Position),
+        (received, until): (&Position, &Position),
     ) -> bool {
         let has_key = entry.cause.as_ref().is_some_and(|cause| cause.published_key().is_some());
         let is_missed = |kept: &Arc<Entry>| {
-            let is_later = !until.covers(kept.place()) && !had.covers(kept.place());
+            let is_later = !until.covers(kept.place()) && !received.covers(kept.place());
             is_later && kept.cause == entry.cause && kept.to.include(session)
         };
         has_key && entry.to.are_none() && self.iter().any(is_missed)
@@ -471,9 +471,9 @@ impl TopicLog {
 
     /// Returns the counts of the messages since the topic was opened.
     pub fn accounting(&self) -> Accounting {
-        let mut accounting = self.counted;
+        let mut accounting = self.message_counts;
         accounting.stored.pending = self.entries.len() as u64;
-        accounting.published.pending = self.own;
+        accounting.published.pending = self.own_entry_count;
         accounting
     }
 
@@ -505,8 +505,8 @@ impl TopicLog {
         }
         let how = if was_withdrawn { Ending::Dropped(DropCause::Withdrawn) } else { how };
         let is_own = ledger.is_own(entry.id);
-        self.counted.count(is_own, |tally| tally.end(how));
-        self.own -= u64::from(is_own);
+        self.message_counts.count(is_own, |tally| tally.end(how));
+        self.own_entry_count -= u64::from(is_own);
         ledger.end(&entry, how);
         let place = entry.place();
         ledger.discard(entry);

@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //!
-//! 1. `names` lists each topic in `slots`, and `private` counts the private ones.
-//! 2. `due` has every topic that was changed since its last check, that keeps messages, or that a session
+//! 1. `keys_by_name` lists each topic in `slots`, and `private_topic_count` counts the private ones.
+//! 2. `due_for_check` has every topic that was changed since its last check, that keeps messages, or that a session
 //!    is leaving. The others, however many they are, have nothing to trim and need not be closed.
 //! 3. A topic that keeps messages for later readers only is in `history_only` instead, until its oldest message
 //!    is too old.
@@ -43,14 +43,14 @@ use index::{NameCache, TopicSet};
 #[derive(Debug)]
 pub struct Topics {
     slots: Slab<TopicState>,
-    names: BTreeMap<TopicName, TopicKey>,
+    keys_by_name: BTreeMap<TopicName, TopicKey>,
     name_cache: NameCache,
     /// How many topics are private.
-    private: usize,
+    private_topic_count: usize,
     /// The topics to check.
-    due: TopicSet,
+    due_for_check: TopicSet,
     /// The topic that was checked last, in a round of checks that is under way.
-    checked: Option<TopicKey>,
+    last_checked: Option<TopicKey>,
     /// The topics that keep only history.
     history_only: BTreeMap<TopicKey, HistoryOnlyTopic>,
     /// The sums of the message counts in `history_only`.
@@ -60,15 +60,15 @@ pub struct Topics {
     /// The history limits by topic pattern. The first match wins.
     history: Vec<(Pattern, History)>,
     /// The topics whose latest message each new reader gets.
-    latest: Vec<Pattern>,
+    last_value_patterns: Vec<Pattern>,
     pub(in crate::proto) ledger: Ledger,
     forgotten: ForgottenTopics,
     /// The topics that are evicted first. A session that has joined since the last check may be missing here.
-    idle: IdleTopics,
+    idle_topics: IdleTopics,
     /// How many topics were opened, not counting private ones.
-    opened: u64,
+    opened_topic_count: u64,
     /// How many messages of histories were evicted at a limit of the node.
-    evicted: u64,
+    evicted_history_messages: u64,
     limits: LogLimits,
 }
 
@@ -77,21 +77,21 @@ impl Topics {
     pub fn new(own: NodeId, limits: LogLimits) -> Self {
         Self {
             slots: Slab::new(),
-            names: BTreeMap::new(),
+            keys_by_name: BTreeMap::new(),
             name_cache: NameCache::default(),
-            private: 0,
-            due: TopicSet::default(),
+            private_topic_count: 0,
+            due_for_check: TopicSet::default(),
             history_only: BTreeMap::new(),
             history_only_counts: (0, 0),
             history_expiries: BTreeSet::new(),
-            checked: None,
+            last_checked: None,
             history: Vec::new(),
-            latest: Vec::new(),
+            last_value_patterns: Vec::new(),
             ledger: Ledger::new(own),
             forgotten: ForgottenTopics::default(),
-            idle: IdleTopics::default(),
-            opened: 0,
-            evicted: 0,
+            idle_topics: IdleTopics::default(),
+            opened_topic_count: 0,
+            evicted_history_messages: 0,
             limits,
         }
     }
@@ -101,7 +101,7 @@ impl Topics {
         if let Some(key) = self.cached_key(name) {
             return key;
         }
-        let key = self.names.get(name).copied().unwrap_or_else(|| self.create(name));
+        let key = self.keys_by_name.get(name).copied().unwrap_or_else(|| self.create(name));
         self.name_cache.note(name, key);
         key
     }
@@ -113,28 +113,28 @@ impl Topics {
         let mut log = TopicLog::new(self.limits, self.history_of(name), self.forgotten.take(name));
         log.has_last_value = self.has_last_value(name);
         let key = TopicKey(self.slots.insert(TopicState::new(name.clone(), log)));
-        self.names.insert(name.clone(), key);
+        self.keys_by_name.insert(name.clone(), key);
         if name.private_session().is_none() {
-            self.opened += 1;
+            self.opened_topic_count += 1;
             self.ledger.events.tell(|| NodeEvent::TopicOpened(name.clone()));
             self.update_idle_order(key);
         }
-        self.private += usize::from(name.private_session().is_some());
+        self.private_topic_count += usize::from(name.private_session().is_some());
         self.change(key);
         key
     }
 
     /// Takes the next topic to check for messages to drop. Topics whose history has expired come first, and then the
-    /// `due` ones in the order of their keys. Returns `None` after the last one, and the next call starts over. The
-    /// caller must [settle](Self::settle) the topic afterwards.
+    /// `due_for_check` ones in the order of their keys. Returns `None` after the last one, and the next call starts
+    /// over. The caller must [settle](Self::settle) the topic afterwards.
     pub(in crate::proto) fn next_due(&mut self, now: Instant) -> Option<TopicKey> {
         if let Some(&(_, key)) = self.history_expiries.first().filter(|(due, _)| *due <= now) {
             self.remove_history_only(key);
             return Some(key);
         }
-        self.checked = self.due.after(self.checked).next();
-        self.due.remove(self.checked?);
-        self.checked
+        self.last_checked = self.due_for_check.after(self.last_checked).next();
+        self.due_for_check.remove(self.last_checked?);
+        self.last_checked
     }
 
     /// Sets the history limits by topic pattern. The first match wins.
@@ -147,13 +147,13 @@ impl Topics {
     }
 
     /// Returns whether any topic keeps only history, which may be old.
-    pub(in crate::proto) fn has_resting(&self) -> bool {
+    pub(in crate::proto) fn has_history_only_topics(&self) -> bool {
         !self.history_only.is_empty()
     }
 
     /// Sets the topics whose latest message each new reader gets.
     pub(in crate::proto) fn set_latest(&mut self, latest: Vec<Pattern>) {
-        self.latest = latest;
+        self.last_value_patterns = latest;
         for key in self.keys() {
             let has_last_value = self.has_last_value(&self.get(key).name);
             self.get_mut(key).log.has_last_value = has_last_value;
@@ -163,7 +163,7 @@ impl Topics {
     /// Returns whether each new reader of a topic gets its latest message.
     pub fn has_last_value(&self, topic: &TopicName) -> bool {
         topic.private_session().is_none()
-            && self.latest.iter().any(|pattern| pattern.matches(topic))
+            && self.last_value_patterns.iter().any(|pattern| pattern.matches(topic))
     }
 
     /// Returns the position at which a new reader of a topic starts. That is the topic's end, given the operations that
@@ -192,12 +192,12 @@ impl Topics {
     pub(in crate::proto) fn settle(&mut self, key: TopicKey, now: Instant) {
         self.close_idle(key);
         self.update_idle_order(key);
-        let Some(topic) = self.try_get(key).filter(|topic| topic.awaits_time()) else {
+        let Some(topic) = self.try_get(key).filter(|topic| topic.needs_later_check()) else {
             return;
         };
         if topic.is_being_left() || !topic.log.is_at_rest(now) {
             self.change(key);
-        } else if !self.due.contains(key) && !self.history_only.contains_key(&key) {
+        } else if !self.due_for_check.contains(key) && !self.history_only.contains_key(&key) {
             let Accounting { stored, published } = topic.log.accounting();
             let counts = (stored.pending, published.pending);
             let until = topic.log.history_ends();
@@ -226,15 +226,15 @@ impl Topics {
     fn close_idle(&mut self, key: TopicKey) {
         if self.slots.get(key.0).is_some_and(TopicState::is_idle) {
             let topic = self.slots.remove(key.0);
-            self.due.remove(key);
-            self.idle.remove(key);
+            self.due_for_check.remove(key);
+            self.idle_topics.remove(key);
             self.remove_history_only(key);
-            self.names.remove(&topic.name);
+            self.keys_by_name.remove(&topic.name);
             self.forgotten.remember(&topic.name, topic.log.gone);
             if topic.name.private_session().is_none() {
                 self.ledger.events.tell(|| NodeEvent::TopicClosed(topic.name.clone()));
             }
-            self.private -= usize::from(topic.name.private_session().is_some());
+            self.private_topic_count -= usize::from(topic.name.private_session().is_some());
         }
     }
 
@@ -375,10 +375,10 @@ impl Topics {
     /// This is a cross-check. If a message has left a log without being counted, the ledger's totals no longer add up
     /// afterwards. It is skipped while more than `at_most` topics are due for a check.
     pub(in crate::proto) fn recount(&mut self, at_most: usize) {
-        if self.due.len() > at_most {
+        if self.due_for_check.len() > at_most {
             return;
         }
-        let logs = self.due.after(None).filter_map(|key| Some(&self.try_get(key)?.log));
+        let logs = self.due_for_check.after(None).filter_map(|key| Some(&self.try_get(key)?.log));
         let kept = logs.fold(self.history_only_counts, |(stored, published), log| {
             let Accounting { stored: all, published: own } = log.accounting();
             (stored + all.pending, published + own.pending)
@@ -388,7 +388,7 @@ impl Topics {
 
     /// Returns whether any topic is to be checked.
     pub(in crate::proto) fn has_due(&self) -> bool {
-        self.due.len() > 0
+        self.due_for_check.len() > 0
     }
 
     /// Returns how many messages are kept in all topics.
@@ -402,7 +402,7 @@ impl Topics {
         &self,
         after: Option<TopicKey>,
     ) -> impl Iterator<Item = TopicKey> {
-        self.due.after(after)
+        self.due_for_check.after(after)
     }
 
     /// Returns the topic at `key`.
@@ -431,9 +431,9 @@ impl Topics {
 
     /// Returns the topic at `key`, to be changed, and schedules a check.
     fn change(&mut self, key: TopicKey) -> (&mut TopicState, &mut Ledger) {
-        if !self.due.contains(key) {
+        if !self.due_for_check.contains(key) {
             self.remove_history_only(key);
-            self.due.insert(key);
+            self.due_for_check.insert(key);
         }
         let topic = self.slots.get_mut(key.0).expect("a key in use is of an open topic");
         (topic, &mut self.ledger)
@@ -458,7 +458,7 @@ impl Topics {
 
     /// Does the same as [`find`](Self::find) for a name that may be invalid.
     pub(in crate::proto) fn find_text(&self, name: &str) -> Option<TopicKey> {
-        self.cached_key(name).or_else(|| self.names.get(name).copied())
+        self.cached_key(name).or_else(|| self.keys_by_name.get(name).copied())
     }
 
     /// Returns the key of the topic `name`, if the name cache has it.
@@ -474,7 +474,7 @@ impl Topics {
 
     /// Returns all topics, by name.
     pub fn iter(&self) -> impl Iterator<Item = (TopicKey, &TopicState)> {
-        self.names.values().map(|&key| (key, self.get(key)))
+        self.keys_by_name.values().map(|&key| (key, self.get(key)))
     }
 
     /// Returns the topics of a selection, by name.
@@ -490,7 +490,7 @@ impl Topics {
     }
 
     /// Returns what the topics of a selection have dropped. Forgotten topics are included.
-    pub(in crate::proto) fn gone_of(
+    pub(in crate::proto) fn drop_positions_of(
         &self,
         selection: &Selection,
     ) -> Vec<(&TopicName, &DropPositions)> {
@@ -504,27 +504,27 @@ impl Topics {
         &self,
         names: (Bound<&str>, Bound<&str>),
     ) -> impl Iterator<Item = (&TopicName, TopicKey)> {
-        self.names.range::<str, _>(names).map(|(name, &key)| (name, key))
+        self.keys_by_name.range::<str, _>(names).map(|(name, &key)| (name, key))
     }
 
     /// Returns the keys of all topics, by name.
     pub fn keys(&self) -> Vec<TopicKey> {
-        self.names.values().copied().collect()
+        self.keys_by_name.values().copied().collect()
     }
 
     /// Returns how many topics there are.
     pub fn len(&self) -> usize {
-        self.names.len()
+        self.keys_by_name.len()
     }
 
     /// Returns how many topics are not private.
     pub fn named(&self) -> usize {
-        self.names.len() - self.private
+        self.keys_by_name.len() - self.private_topic_count
     }
 
     /// Returns whether there is no topic.
     pub fn is_empty(&self) -> bool {
-        self.names.is_empty()
+        self.keys_by_name.is_empty()
     }
 }
 

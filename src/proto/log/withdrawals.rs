@@ -12,11 +12,11 @@ use crate::{
 /// that keeps the message may have missed the withdrawal.
 #[derive(Debug, Default)]
 pub(crate) struct Withdrawals {
-    taken: BTreeMap<MessageId, (TopicName, Recipients)>,
+    by_message: BTreeMap<MessageId, (TopicName, Recipients)>,
     /// The messages, in the order in which they were first taken back.
     order: VecDeque<MessageId>,
     /// How many sessions are named in total.
-    named: usize,
+    named_session_count: usize,
 }
 
 impl Withdrawals {
@@ -32,38 +32,39 @@ impl Withdrawals {
     /// it. The call is ignored if they would together name too many sessions, or if the earlier ones name another
     /// topic. Beyond the table's limits, the oldest withdrawals are forgotten.
     pub(crate) fn learn(&mut self, topic: &TopicName, id: MessageId, from: &Recipients) {
-        match self.taken.get_mut(&id) {
+        match self.by_message.get_mut(&id) {
             Some((known, before)) if known == topic => {
                 let both = before.with(from);
                 if both.named() <= Recipients::MAX_NAMED {
-                    self.named = self.named - before.named() + both.named();
+                    self.named_session_count =
+                        self.named_session_count - before.named() + both.named();
                     *before = both;
                 }
             }
             Some(_) => {}
             None => {
-                self.named += from.named();
-                self.taken.insert(id, (topic.clone(), from.clone()));
+                self.named_session_count += from.named();
+                self.by_message.insert(id, (topic.clone(), from.clone()));
                 self.order.push_back(id);
             }
         }
-        while self.order.len() > Self::MAX || self.named > Self::MAX_NAMED {
+        while self.order.len() > Self::MAX || self.named_session_count > Self::MAX_NAMED {
             Threshold::Withdrawals.record_crossed();
             let first = self.order.pop_front().expect("a limit is exceeded");
-            let (_, from) = self.taken.remove(&first).expect("`taken` has all in `order`");
-            self.named -= from.named();
+            let (_, from) = self.by_message.remove(&first).expect("`taken` has all in `order`");
+            self.named_session_count -= from.named();
         }
     }
 
     /// Returns the sessions from which a message of a topic was taken back.
     pub(crate) fn of(&self, topic: &TopicName, id: MessageId) -> Option<&Recipients> {
-        let (known, from) = self.taken.get(&id)?;
+        let (known, from) = self.by_message.get(&id)?;
         (known == topic).then_some(from)
     }
 
     /// Returns all remembered withdrawals, by message.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&TopicName, MessageId, &Recipients)> {
-        self.taken.iter().map(|(&id, (topic, from))| (topic, id, from))
+        self.by_message.iter().map(|(&id, (topic, from))| (topic, id, from))
     }
 }
 
@@ -92,7 +93,7 @@ mod tests {
         withdrawals.learn(&topic("/b"), id(1), &Recipients::Everyone);
         assert_eq!(withdrawals.of(&topic("/a"), id(1)), Some(&sessions(1..3)));
         assert_eq!(withdrawals.of(&topic("/b"), id(1)), None, "it is in another topic");
-        assert_eq!(withdrawals.named, 2);
+        assert_eq!(withdrawals.named_session_count, 2);
     }
 
     #[test]
@@ -107,6 +108,9 @@ mod tests {
         for seq in 2_000..2_065 {
             withdrawals.learn(&topic("/a"), id(seq), &sessions(0..many));
         }
-        assert_eq!((withdrawals.named, withdrawals.iter().count()), (Withdrawals::MAX_NAMED, 64));
+        assert_eq!(
+            (withdrawals.named_session_count, withdrawals.iter().count()),
+            (Withdrawals::MAX_NAMED, 64)
+        );
     }
 }

@@ -53,7 +53,7 @@ pub(in crate::proto) struct Attachment {
     /// Most clients read one topic.
     readers: SmallVec<[Reader; 1]>,
     /// The index of the reader to serve first. It rotates, so that a busy topic cannot starve the others.
-    first: usize,
+    next_reader_index: usize,
     /// The positions that `last_mark` confirms, while that mark is outstanding.
     marked: Option<Vec<(TopicKey, Position)>>,
     last_mark: Mark,
@@ -64,11 +64,11 @@ pub(in crate::proto) struct Attachment {
     /// True if a message or a gap was handed out since the last mark.
     unmarked: bool,
     /// The value of `unmarked` before the last batch was handed out.
-    was_unmarked: bool,
+    had_unmarked_items: bool,
     /// True if readers have skipped messages for other sessions since the last mark.
     skipped: bool,
     /// The topic that was read last, and for how many batches in a row since the last mark.
-    streak: (TopicKey, u8),
+    topic_batch_streak: (TopicKey, u8),
     /// True if the transport waits to be woken.
     pub(in crate::proto) waiting: bool,
     pub(in crate::proto) fleeting: ClientQueue,
@@ -96,7 +96,7 @@ pub(in crate::proto) struct Attachment {
     /// client requested.
     pub(in crate::proto) resumes: Option<Box<(TopicName, Position)>>,
     /// The gaps that no log shows, because they lie before the session's start: one for a topic at most.
-    missed: Vec<Gap>,
+    gaps_before_start: Vec<Gap>,
 }
 
 /// How a client left the previous owner of its session.
@@ -116,16 +116,16 @@ impl Attachment {
             session,
             evidence: claim,
             readers: SmallVec::new(),
-            first: 0,
+            next_reader_index: 0,
             marked: None,
             last_mark: Mark::default(),
             confirmation_mode: ConfirmationMode::Prompt,
             marked_messages: 0,
             unmarked_messages: 0,
             unmarked: false,
-            was_unmarked: false,
+            had_unmarked_items: false,
             skipped: false,
-            streak: (TopicKey(0), 0),
+            topic_batch_streak: (TopicKey(0), 0),
             waiting: false,
             fleeting: ClientQueue::default(),
             acknowledged: SmallVec::new(),
@@ -139,7 +139,7 @@ impl Attachment {
             parting: None,
             series: None,
             resumes: None,
-            missed: Vec::new(),
+            gaps_before_start: Vec::new(),
         }
     }
 
@@ -153,25 +153,25 @@ impl Attachment {
         match self.readers.iter().position(|reader| reader.topic == topic) {
             Some(at) => {
                 let reader = &mut self.readers[at];
-                let before = reader.permission;
-                let is_back = reader.until.is_some() && member.until.is_none();
-                if before != ReadPermission::Granted
+                let old_permission = reader.permission;
+                let has_rejoined = reader.until.is_some() && member.until.is_none();
+                if old_permission != ReadPermission::Granted
                     || permission == ReadPermission::NotRequired
-                    || is_back
+                    || has_rejoined
                 {
                     reader.permission = permission;
                 }
                 if reader.until != member.until {
-                    self.first = at; // The topic's last messages must precede the notice of its end.
+                    self.next_reader_index = at; // The topic's last messages must precede the notice of its end.
                     // The session may have joined the topic again. Rewind the cursor, as the session then needs
                     // messages that were skipped after its leave.
                     (reader.until, reader.log.cursor) = (member.until.clone(), Cursor::default());
-                    reader.is_rewound = false;
+                    reader.trusts_client_position = false;
                 }
-                if !reader.is_rewound {
+                if !reader.trusts_client_position {
                     reader.log.given.merge(&member.acknowledged);
                 }
-                reader.permission == ReadPermission::Held && before != ReadPermission::Held
+                reader.permission == ReadPermission::Held && old_permission != ReadPermission::Held
             }
             None => {
                 self.readers.reserve_exact(1); // `push` would double the memory.
@@ -180,7 +180,7 @@ impl Attachment {
                     log: LogReader::new(member.acknowledged.clone()),
                     until: member.until.clone(),
                     has_client_position: false,
-                    is_rewound: false,
+                    trusts_client_position: false,
                     is_lent: false,
                     permission,
                 });
@@ -239,8 +239,8 @@ impl Attachment {
 
     /// Sets the gap that the client gets before the first message of a topic.
     pub(in crate::proto) fn set_missed(&mut self, topic: &TopicName, gap: Option<Gap>) {
-        self.missed.retain(|gap| gap.topic != *topic);
-        self.missed.extend(gap);
+        self.gaps_before_start.retain(|gap| gap.topic != *topic);
+        self.gaps_before_start.extend(gap);
     }
 
     /// Stops reading `topic`.
@@ -262,7 +262,7 @@ impl Attachment {
         if let Some(reader) = self.readers.iter_mut().find(|reader| reader.topic == topic) {
             reader.log = LogReader::new(position);
             reader.has_client_position = true;
-            reader.is_rewound = true;
+            reader.trusts_client_position = true;
         }
     }
 
@@ -314,7 +314,7 @@ impl Attachment {
     ///
     /// Queued gaps of joined topics come first, and fleeting messages last. Readers that wait for an access check are
     /// skipped. The topics take turns: when the budget ends, the next call starts at the following one, unless the
-    /// session is leaving the current one. `streak` counts the consecutive batches from one topic.
+    /// session is leaving the current one. `topic_batch_streak` counts the consecutive batches from one topic.
     pub(in crate::proto) fn read<'a>(
         &mut self,
         topic: impl Fn(TopicKey) -> &'a TopicState,
@@ -326,10 +326,10 @@ impl Attachment {
         let count = self.readers.len();
         let is_joined =
             |gap: &mut Gap| self.readers.iter().any(|reader| topic(reader.topic).name == gap.topic);
-        if !self.missed.is_empty() {
-            batch.gaps.extend(self.missed.extract_if(.., is_joined));
+        if !self.gaps_before_start.is_empty() {
+            batch.gaps.extend(self.gaps_before_start.extract_if(.., is_joined));
         }
-        for at in (0..count).map(|step| (self.first + step) % count) {
+        for at in (0..count).map(|step| (self.next_reader_index + step) % count) {
             let reader = &mut self.readers[at];
             if only_reported && !reader.has_client_position
                 || reader.permission == ReadPermission::Held
@@ -341,15 +341,19 @@ impl Attachment {
             let topic_state = topic(reader.topic);
             self.skipped |= reader.read(self.session, topic_state, &mut left, batch).has_skipped;
             if batch.entries.len() > before {
-                let streak = if self.streak.0 == reader.topic { self.streak.1 } else { 0 };
-                self.streak = (reader.topic, streak.saturating_add(1));
+                let streak = if self.topic_batch_streak.0 == reader.topic {
+                    self.topic_batch_streak.1
+                } else {
+                    0
+                };
+                self.topic_batch_streak = (reader.topic, streak.saturating_add(1));
             }
             if !left.has_room() {
-                self.first = if reader.until.is_some() { at } else { at + 1 };
+                self.next_reader_index = if reader.until.is_some() { at } else { at + 1 };
                 break;
             }
         }
-        self.was_unmarked = self.unmarked;
+        self.had_unmarked_items = self.unmarked;
         self.unmarked_messages += batch.entries.len() as u64;
         self.unmarked |= !batch.entries.is_empty() || !batch.gaps.is_empty();
         if !self.fleeting.is_empty() {
@@ -369,7 +373,7 @@ impl Attachment {
         self.marked = Some(self.sent());
         self.marked_messages = std::mem::take(&mut self.unmarked_messages);
         (self.unmarked, self.skipped) = (false, false);
-        self.streak.1 = 0;
+        self.topic_batch_streak.1 = 0;
         if self.confirmation_mode == ConfirmationMode::Hurried {
             self.confirmation_mode = ConfirmationMode::Delayed;
         }
@@ -400,7 +404,7 @@ impl Attachment {
 
     /// Returns the topic from which the last batches came, if there were enough of them for a loan.
     pub(in crate::proto) fn busy_topic(&self) -> Option<TopicKey> {
-        (self.streak.1 >= BUSY_AFTER).then_some(self.streak.0)
+        (self.topic_batch_streak.1 >= BUSY_AFTER).then_some(self.topic_batch_streak.0)
     }
 
     pub(in crate::proto) fn is_lent(&self) -> bool {
@@ -451,7 +455,7 @@ impl Attachment {
         }
         reader.is_lent = false;
         if !self.waiting {
-            self.streak.1 = 0; // Another event has ended the loan, and would soon end the next one.
+            self.topic_batch_streak.1 = 0; // Another event has ended the loan, and would soon end the next one.
         }
     }
 
@@ -499,7 +503,7 @@ impl Attachment {
     /// Treats the last batch as skipped, because none of it turned out to be for the client. Returns the
     /// positions that can now be acknowledged without a mark.
     pub(in crate::proto) fn forgo(&mut self) -> Vec<(TopicKey, Position)> {
-        (self.unmarked, self.skipped) = (self.was_unmarked, true);
+        (self.unmarked, self.skipped) = (self.had_unmarked_items, true);
         self.skip()
     }
 

@@ -44,7 +44,7 @@ pub(crate) struct Attachments {
     /// See [`Outputs::wakes`](crate::proto::Outputs::wakes).
     wakes: Vec<AttachmentKey>,
     /// See [`Outputs::lent`](crate::proto::Outputs::lent).
-    lent_due: Vec<TopicKey>,
+    live_topics_due: Vec<TopicKey>,
 }
 
 impl Attachments {
@@ -106,7 +106,7 @@ impl Attachments {
 
     /// Returns the queues of attachments to wake, and of live topics to supply.
     pub(crate) fn outputs(&mut self) -> (&mut Vec<AttachmentKey>, &mut Vec<TopicKey>) {
-        (&mut self.wakes, &mut self.lent_due)
+        (&mut self.wakes, &mut self.live_topics_due)
     }
 
     /// Starts or updates a connected session's reading of `topic` if it is a member, and stops it otherwise. Returns
@@ -219,8 +219,8 @@ impl Attachments {
     /// Asks the driver to pass a topic's new messages to its live topic, if the topic has lent readers.
     pub(crate) fn note_log_changed(&mut self, topic: TopicKey) {
         let is_lent = self.readers.get(topic.0).is_some_and(|readers| !readers.lent.is_empty());
-        if is_lent && self.lent_due.last() != Some(&topic) {
-            self.lent_due.push(topic);
+        if is_lent && self.live_topics_due.last() != Some(&topic) {
+            self.live_topics_due.push(topic);
         }
     }
 

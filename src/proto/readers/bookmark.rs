@@ -40,11 +40,11 @@ const KEPT: Duration = Duration::from_secs(10 * 60);
 pub(crate) struct Bookmark {
     path: TopicName,
     /// The further entries with which the client has connected.
-    at_connect: Position,
+    received_before_connect: Position,
     /// The current further entries, each with the time of its last change, the latest last.
-    further: VecDeque<(NodeId, Seq, Instant)>,
+    other_topic_entries: VecDeque<(NodeId, Seq, Instant)>,
     /// How many messages of other topics the client has been sent.
-    count: u64,
+    other_topic_messages: u64,
     /// The further entries at the last mark, with that count.
     marked: Position,
 }
@@ -63,9 +63,9 @@ impl Bookmark {
     pub(crate) fn new(path: TopicName, token: &Position, known: &Position, now: Instant) -> Self {
         let mut bookmark = Self {
             path,
-            at_connect: Position::new(),
-            further: VecDeque::new(),
-            count: count_of(token),
+            received_before_connect: Position::new(),
+            other_topic_entries: VecDeque::new(),
+            other_topic_messages: count_of(token),
             marked: Position::new(),
         };
         for (origin, next) in token.iter().filter(|&(origin, _)| origin != COUNT) {
@@ -79,7 +79,7 @@ impl Bookmark {
                 );
             }
         }
-        bookmark.at_connect = bookmark.further_part();
+        bookmark.received_before_connect = bookmark.other_topics_position();
         bookmark
     }
 
@@ -89,19 +89,24 @@ impl Bookmark {
     /// A new session (`is_resumed` is false) has joined its other topics afresh, so it gets all of their messages, such
     /// as a last value.
     pub(crate) fn send(&mut self, entries: &mut Vec<Arc<Entry>>, is_resumed: bool, now: Instant) {
-        if self.at_connect != Position::new() {
+        if self.received_before_connect != Position::new() {
             let may_have = |entry: &Entry| is_resumed || *entry.topic() == self.path;
-            entries
-                .retain(|entry| !(may_have(entry) && self.at_connect.covers(further_id_of(entry))));
+            entries.retain(|entry| {
+                !(may_have(entry) && self.received_before_connect.covers(other_topic_id_of(entry)))
+            });
         }
         for entry in entries {
             if *entry.topic() != self.path {
-                let place = further_id_of(entry);
+                let place = other_topic_id_of(entry);
                 self.advance(place.origin, place.seq.next(), now);
-                self.count += 1;
+                self.other_topic_messages += 1;
             }
         }
-        while self.further.pop_front_if(|(_, _, changed)| now >= *changed + KEPT).is_some() {}
+        while self
+            .other_topic_entries
+            .pop_front_if(|(_, _, changed)| now >= *changed + KEPT)
+            .is_some()
+        {}
     }
 
     /// Notes that a mark was set behind everything that was sent.
@@ -129,11 +134,11 @@ impl Bookmark {
     /// for other topics and the count of their messages, unless it would get too long. Returns `None` if there is
     /// neither `given` nor a message of another topic.
     pub(crate) fn token(&self, given: Option<&Position>) -> Option<Position> {
-        let mut further = self.further_part();
-        if self.count > 0 {
-            further.advance(COUNT, Seq::new(self.count | FURTHER));
+        let mut further = self.other_topics_position();
+        if self.other_topic_messages > 0 {
+            further.advance(COUNT, Seq::new(self.other_topic_messages | FURTHER));
         }
-        let Some(given) = given else { return (self.count > 0).then_some(further) };
+        let Some(given) = given else { return (self.other_topic_messages > 0).then_some(further) };
         further.merge(given);
         Some(if further.iter().count() <= Position::MAX_ORIGINS { further } else { given.clone() })
     }
@@ -144,7 +149,7 @@ impl Bookmark {
         if *entry.topic() == self.path {
             token.retreat(entry.place());
         } else {
-            token.retreat(further_id_of(entry));
+            token.retreat(other_topic_id_of(entry));
             token.retreat(MessageId::new(
                 COUNT,
                 Seq::new(count_of(token).saturating_sub(1) | FURTHER),
@@ -153,22 +158,29 @@ impl Bookmark {
     }
 
     /// Records that the client has the messages before `next` of `origin`, an id that stands for one node in one topic.
-    /// The record becomes the newest in `further`. Beyond `MAX_FURTHER`, the oldest one is evicted.
+    /// The record becomes the newest in `other_topic_entries`. Beyond `MAX_FURTHER`, the oldest one is evicted.
     fn advance(&mut self, origin: NodeId, next: Seq, now: Instant) {
-        let known = self.further.iter().position(|&(other, ..)| other == origin);
-        let before = known.and_then(|index| self.further.remove(index));
-        self.further.push_back((origin, before.map_or(next, |(_, old, _)| old.max(next)), now));
-        if self.further.len() > MAX_FURTHER {
-            self.further.pop_front();
+        let known = self.other_topic_entries.iter().position(|&(other, ..)| other == origin);
+        let before = known.and_then(|index| self.other_topic_entries.remove(index));
+        self.other_topic_entries.push_back((
+            origin,
+            before.map_or(next, |(_, old, _)| old.max(next)),
+            now,
+        ));
+        if self.other_topic_entries.len() > MAX_FURTHER {
+            self.other_topic_entries.pop_front();
         }
     }
 
     fn next_of(&self, origin: NodeId) -> Option<Seq> {
-        self.further.iter().find(|&&(other, ..)| other == origin).map(|&(_, next, _)| next)
+        self.other_topic_entries
+            .iter()
+            .find(|&&(other, ..)| other == origin)
+            .map(|&(_, next, _)| next)
     }
 
-    fn further_part(&self) -> Position {
-        self.further.iter().map(|&(origin, next, _)| (origin, next)).collect()
+    fn other_topics_position(&self) -> Position {
+        self.other_topic_entries.iter().map(|&(origin, next, _)| (origin, next)).collect()
     }
 }
 
@@ -185,7 +197,7 @@ fn origin_in_topic(origin: NodeId, topic: &TopicName) -> NodeId {
 }
 
 /// Returns the id that stands for a message in the further entries.
-fn further_id_of(entry: &Entry) -> MessageId {
+fn other_topic_id_of(entry: &Entry) -> MessageId {
     let MessageId { origin, seq } = entry.id();
     MessageId::new(origin_in_topic(origin, entry.topic()), Seq::new(seq.get() | FURTHER))
 }

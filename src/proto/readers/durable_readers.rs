@@ -22,9 +22,9 @@ const MAX_NAME_BYTES: usize = 1_024;
 /// The positions in the records of exclusive subscriptions, by the names of the records.
 #[derive(Debug, Default)]
 pub(crate) struct DurableReaders {
-    positions: BTreeMap<Arc<str>, Position>,
-    of_topics: BTreeMap<TopicName, BTreeSet<Arc<str>>>,
-    of_patterns: BTreeMap<Arc<str>, Selection>,
+    handled_positions: BTreeMap<Arc<str>, Position>,
+    records_by_topic: BTreeMap<TopicName, BTreeSet<Arc<str>>>,
+    patterns_by_record: BTreeMap<Arc<str>, Selection>,
 }
 
 impl DurableReaders {
@@ -69,14 +69,14 @@ impl DurableReaders {
     /// `None` removes the subscription. A new one is also indexed by its topic or pattern.
     pub(crate) fn set(&mut self, record: &Arc<str>, handled: Option<Position>) {
         let Some(handled) = handled else { return self.remove(record) };
-        if self.positions.insert(Arc::clone(record), handled).is_some() {
+        if self.handled_positions.insert(Arc::clone(record), handled).is_some() {
             return;
         }
         match selection_of(record) {
             Some(Selection::Topic(topic)) => {
-                self.of_topics.entry(topic).or_default().insert(Arc::clone(record));
+                self.records_by_topic.entry(topic).or_default().insert(Arc::clone(record));
             }
-            Some(pattern) => drop(self.of_patterns.insert(Arc::clone(record), pattern)),
+            Some(pattern) => drop(self.patterns_by_record.insert(Arc::clone(record), pattern)),
             None => {}
         }
     }
@@ -98,26 +98,28 @@ impl DurableReaders {
 
     /// Returns the positions of the subscriptions to a topic.
     fn of(&self, topic: &TopicName) -> impl Iterator<Item = &Position> {
-        let patterns = self.of_patterns.iter().filter(|(_, topics)| topics.includes(topic));
-        let records = self.of_topics.get(topic).into_iter().flatten();
-        records.chain(patterns.map(|(record, _)| record)).map(|record| &self.positions[record])
+        let patterns = self.patterns_by_record.iter().filter(|(_, topics)| topics.includes(topic));
+        let records = self.records_by_topic.get(topic).into_iter().flatten();
+        records
+            .chain(patterns.map(|(record, _)| record))
+            .map(|record| &self.handled_positions[record])
     }
 
     /// Returns the names of all records.
     pub(crate) fn records(&self) -> impl ExactSizeIterator<Item = &Arc<str>> {
-        self.positions.keys()
+        self.handled_positions.keys()
     }
 
     /// Removes the subscription with this record from all indexes.
     fn remove(&mut self, record: &Arc<str>) {
-        self.positions.remove(record);
-        self.of_patterns.remove(record);
+        self.handled_positions.remove(record);
+        self.patterns_by_record.remove(record);
         if let Some(Selection::Topic(topic)) = selection_of(record)
-            && let Some(records) = self.of_topics.get_mut(&topic)
+            && let Some(records) = self.records_by_topic.get_mut(&topic)
         {
             records.remove(record);
             if records.is_empty() {
-                self.of_topics.remove(&topic);
+                self.records_by_topic.remove(&topic);
             }
         }
     }
@@ -147,6 +149,6 @@ mod tests {
             records.iter().for_each(|record| readers.set(record, handled.clone()));
             assert_eq!(readers.of(&topic).count(), expected);
         }
-        assert!(readers.of_topics.is_empty() && readers.of_patterns.is_empty());
+        assert!(readers.records_by_topic.is_empty() && readers.patterns_by_record.is_empty());
     }
 }

@@ -6,7 +6,7 @@
 //!
 //! # Invariants
 //!
-//! 1. Each topic in `topics` is in `waiting` once, under an operation that its first report needs.
+//! 1. Each topic in `reports_by_topic` is in `waiting` once, under an operation that its first report needs.
 //! 2. The `as_of` of each report in `queue` includes that of the one before.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque, btree_map::Entry};
@@ -29,7 +29,7 @@ pub(crate) struct HeldReports {
     queue: VecDeque<(MessageId, Report)>,
     /// The first and the latest report on each topic. With only the latest, a node that is always a little behind
     /// would never apply any.
-    topics: BTreeMap<TopicName, (Report, Option<Report>)>,
+    reports_by_topic: BTreeMap<TopicName, (Report, Option<Report>)>,
     waiting: BTreeMap<NodeId, BTreeSet<(MessageId, TopicName)>>,
 }
 
@@ -39,7 +39,7 @@ impl HeldReports {
     pub(crate) fn hold(&mut self, report: Report, missing: MessageId) {
         let is_in_order =
             self.queue.back().is_none_or(|(_, last)| report.as_of.includes(&last.as_of));
-        if is_in_order && self.queue.len() < MAX_QUEUED && self.topics.is_empty() {
+        if is_in_order && self.queue.len() < MAX_QUEUED && self.reports_by_topic.is_empty() {
             self.queue.push_back((missing, report));
         } else {
             self.hold_by_topic(report, missing);
@@ -60,9 +60,9 @@ impl HeldReports {
                 None => return self.queue.pop_front().map(|(_, report)| report),
             }
         }
-        while !self.topics.is_empty() {
+        while !self.reports_by_topic.is_empty() {
             let topic = self.pop_topic(origin, replica)?;
-            let (first, latest) = self.topics.remove(&topic)?;
+            let (first, latest) = self.reports_by_topic.remove(&topic)?;
             let mut ready = None;
             for report in [Some(first), latest].into_iter().flatten() {
                 match replica.missing(&report.as_of) {
@@ -81,14 +81,14 @@ impl HeldReports {
     pub(crate) fn len(&self) -> usize {
         let queued = self.queue.iter().map(|(_, report)| &report.topic);
         let further: BTreeSet<_> =
-            queued.filter(|&topic| !self.topics.contains_key(topic)).collect();
-        self.topics.len() + further.len()
+            queued.filter(|&topic| !self.reports_by_topic.contains_key(topic)).collect();
+        self.reports_by_topic.len() + further.len()
     }
 
     /// Holds a report as the first or the latest one of its topic. Drops it if the limit of topics is reached.
     fn hold_by_topic(&mut self, report: Report, missing: MessageId) {
-        let has_room = self.queue.len() + self.topics.len() < MAX_HELD_TOPICS;
-        match self.topics.entry(report.topic.clone()) {
+        let has_room = self.queue.len() + self.reports_by_topic.len() < MAX_HELD_TOPICS;
+        match self.reports_by_topic.entry(report.topic.clone()) {
             Entry::Occupied(held) => {
                 let (first, latest) = held.into_mut();
                 // Of two reports with the same `as_of`, the one that arrived last is the newer one.

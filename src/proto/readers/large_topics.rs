@@ -22,28 +22,28 @@ const MAX_REPEATED: usize = 1_024;
 #[derive(Debug, Default)]
 pub(crate) struct LargeTopics {
     /// The positions of this node's sessions.
-    own: BTreeMap<TopicKey, ProgressIndex>,
+    own_progress: BTreeMap<TopicKey, ProgressIndex>,
     /// The last topic whose report was repeated, if others are still to come.
-    repeated: Option<TopicKey>,
+    last_repeated_topic: Option<TopicKey>,
     /// The peers that have reported since the last sweep, each with its report that is not applied yet.
-    deferred: BTreeMap<(TopicKey, NodeId), Option<Report>>,
+    deferred_reports: BTreeMap<(TopicKey, NodeId), Option<Report>>,
 }
 
 impl LargeTopics {
     pub(crate) fn is_indexed(&self, topic: TopicKey) -> bool {
-        self.own.contains_key(&topic)
+        self.own_progress.contains_key(&topic)
     }
 
     /// Drops all indexes, because many positions change at once.
     pub(crate) fn clear_indexes(&mut self) {
-        self.own.clear();
+        self.own_progress.clear();
     }
 
     /// Updates a session's read position in the index that a large topic keeps of this node's sessions. Removes it
     /// there if the session has left or moved to another node. Returns true if an indexed position has changed or was
     /// removed, so that peers need a new report. Returns false if the topic has no index.
     pub(crate) fn index(&mut self, session: SessionId, topic: TopicKey, replica: &Replica) -> bool {
-        let Some(index) = self.own.get_mut(&topic) else { return false };
+        let Some(index) = self.own_progress.get_mut(&topic) else { return false };
         let is_own = replica.owner(session) == Some(replica.origins().own());
         let open = replica.topics().try_get(topic).filter(|_| is_own);
         let position = open.and_then(|open| Some(&open.members.get(&session)?.acknowledged));
@@ -68,10 +68,10 @@ impl LargeTopics {
         let as_of = replica.known();
         let scan = || Report::of(as_of.clone(), topic.name.clone(), own.clone());
         if topic.members.len() <= at_once {
-            self.own.remove(&key);
+            self.own_progress.remove(&key);
             return scan();
         }
-        let index = self.own.entry(key).or_insert_with(|| {
+        let index = self.own_progress.entry(key).or_insert_with(|| {
             let mut index = ProgressIndex::default();
             for (session, position) in own.clone() {
                 index.set(session, Some(position));
@@ -85,19 +85,20 @@ impl LargeTopics {
 
     /// Returns the next topics whose reports are repeated.
     pub(crate) fn next_repeated(&mut self, topics: &Topics) -> Vec<TopicKey> {
-        let unsettled: Vec<_> = topics.unsettled(self.repeated).take(MAX_REPEATED).collect();
-        self.repeated = unsettled.get(MAX_REPEATED - 1).copied();
+        let unsettled: Vec<_> =
+            topics.unsettled(self.last_repeated_topic).take(MAX_REPEATED).collect();
+        self.last_repeated_topic = unsettled.get(MAX_REPEATED - 1).copied();
         unsettled
     }
 
     /// Returns whether a peer's next report on a topic will be deferred.
     pub(crate) fn defers(&self, topic: TopicKey, peer: NodeId) -> bool {
-        self.deferred.contains_key(&(topic, peer))
+        self.deferred_reports.contains_key(&(topic, peer))
     }
 
     /// Defers a peer's reports on a topic from now until the next sweep.
     pub(crate) fn begin_deferring(&mut self, topic: TopicKey, peer: NodeId) {
-        self.deferred.insert((topic, peer), None);
+        self.deferred_reports.insert((topic, peer), None);
     }
 
     /// Defers a report. Returns the previously deferred report if the new one does not supersede it. The caller must
@@ -108,7 +109,7 @@ impl LargeTopics {
         peer: NodeId,
         report: Report,
     ) -> Option<Report> {
-        let deferred = self.deferred.entry((topic, peer)).or_default();
+        let deferred = self.deferred_reports.entry((topic, peer)).or_default();
         let displaced =
             deferred.take().filter(|older| older.topic == report.topic && !report.replaces(older));
         *deferred = Some(report);
@@ -117,13 +118,13 @@ impl LargeTopics {
 
     /// Takes a peer's deferred report on a topic. Its later ones are still deferred.
     pub(crate) fn take(&mut self, topic: TopicKey, peer: NodeId) -> Option<Report> {
-        self.deferred.get_mut(&(topic, peer))?.take()
+        self.deferred_reports.get_mut(&(topic, peer))?.take()
     }
 
     /// Takes all deferred reports on a topic, and stops deferring.
     pub(crate) fn take_all(&mut self, topic: TopicKey) -> Vec<(NodeId, Report)> {
         let [first, last] = [0, u64::MAX].map(|node| (topic, NodeId::from_bits(node)));
-        let deferred = self.deferred.extract_if(first..=last, |_, _| true);
+        let deferred = self.deferred_reports.extract_if(first..=last, |_, _| true);
         deferred.filter_map(|((_, peer), report)| Some((peer, report?))).collect()
     }
 }

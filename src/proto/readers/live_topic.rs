@@ -57,14 +57,14 @@ pub struct LiveTopic<W> {
     start: Cursor,
     readers: Slab<(LentReader, W)>,
     /// How many loans have started at each place.
-    starts: BTreeMap<Cursor, usize>,
+    loan_counts_by_start: BTreeMap<Cursor, usize>,
     waiting: Vec<W>,
     /// Every reader was given everything before this position. So none has a gap if the log loses no more.
-    common: Position,
+    received_by_all: Position,
     /// No reader had anything after this position when its loan began. So none has a later message already.
-    furthest: Position,
+    received_by_any: Position,
     /// How many messages the readers have read in their present loans.
-    unrecorded: u64,
+    unrecorded_reads: u64,
 }
 
 /// A message in a live topic.
@@ -97,11 +97,11 @@ impl<W: Clone> LiveTopic<W> {
             messages: VecDeque::new(),
             start: Cursor::default(),
             readers: Slab::new(),
-            starts: BTreeMap::new(),
+            loan_counts_by_start: BTreeMap::new(),
             waiting: Vec::new(),
-            common: Position::new(),
-            furthest: Position::new(),
-            unrecorded: 0,
+            received_by_all: Position::new(),
+            received_by_any: Position::new(),
+            unrecorded_reads: 0,
         }
     }
 
@@ -127,7 +127,7 @@ impl<W: Clone> LiveTopic<W> {
         }
         (batch.more, batch.is_partial, batch.is_late) = (false, false, false);
         if unread.len() > 0 {
-            self.unrecorded += unread.len() as u64;
+            self.unrecorded_reads += unread.len() as u64;
             batch.entries.extend(unread.map(|recent| Arc::clone(&recent.entry)));
             reader.next = end;
             self.waiting.push(waiter.clone());
@@ -154,12 +154,12 @@ impl<W: Clone> LiveTopic<W> {
 
     /// Returns how many messages were read here that the core has not counted yet.
     pub fn unrecorded(&self) -> u64 {
-        self.unrecorded
+        self.unrecorded_reads
     }
 
     /// Returns whether there is no reader. The driver can then drop this.
     pub fn is_empty(&self) -> bool {
-        self.starts.is_empty()
+        self.loan_counts_by_start.is_empty()
     }
 
     /// Returns all present loans.
@@ -176,13 +176,13 @@ impl<W: Clone> LiveTopic<W> {
         waiter: W,
     ) -> Option<Loan> {
         if self.is_empty() {
-            (self.start, self.common) = (reader.from, sent.clone());
+            (self.start, self.received_by_all) = (reader.from, sent.clone());
         } else if reader.from != self.end() {
             return None;
         }
-        self.common.meet(sent);
-        self.furthest.merge(sent);
-        *self.starts.entry(reader.from).or_default() += 1;
+        self.received_by_all.meet(sent);
+        self.received_by_any.merge(sent);
+        *self.loan_counts_by_start.entry(reader.from).or_default() += 1;
         self.waiting.push(waiter.clone());
         let place = self.readers.insert((reader, waiter));
         Some(Loan { key: reader.key, place })
@@ -214,18 +214,19 @@ impl<W: Clone> LiveTopic<W> {
             return;
         }
         let (reader, _) = self.readers.remove(loan.place);
-        self.unrecorded -= reader.next.since(reader.from) as u64;
-        if let btree_map::Entry::Occupied(mut loans) = self.starts.entry(reader.from) {
+        self.unrecorded_reads -= reader.next.since(reader.from) as u64;
+        if let btree_map::Entry::Occupied(mut loans) = self.loan_counts_by_start.entry(reader.from)
+        {
             *loans.get_mut() -= 1;
             if *loans.get() == 0 {
                 loans.remove();
             }
         }
-        let Some((&start, _)) = self.starts.first_key_value() else {
+        let Some((&start, _)) = self.loan_counts_by_start.first_key_value() else {
             return *self = Self::new(self.topic);
         };
         for LiveMessage { entry, .. } in self.messages.drain(..start.since(self.start)) {
-            self.common.advance(entry.id().origin, entry.id().seq.next());
+            self.received_by_all.advance(entry.id().origin, entry.id().seq.next());
         }
         self.start = start;
     }
@@ -235,9 +236,11 @@ impl<W: Clone> LiveTopic<W> {
     pub(in crate::proto) fn can_append(&self, log: &TopicLog) -> bool {
         log.start() <= self.start
             && log.end().since(self.start) <= MAX_KEPT
-            && self.common.includes(log.lost())
+            && self.received_by_all.includes(log.lost())
             && log.after(self.end()).all(|entry| {
-                !entry.is_past && !self.furthest.covers(entry.id()) && !log.is_repeated(entry)
+                !entry.is_past
+                    && !self.received_by_any.covers(entry.id())
+                    && !log.is_repeated(entry)
             })
     }
 

@@ -84,16 +84,16 @@ impl Reading {
 /// The subscriptions of a node.
 #[derive(Debug, Default)]
 pub(in crate::proto) struct Subscriptions {
-    made: u64,
+    last_key_number: u64,
     all: BTreeMap<SubscriptionKey, Subscription>,
     /// The subscriptions to one topic, by its name.
-    named: BTreeMap<TopicName, BTreeSet<SubscriptionKey>>,
+    keys_by_topic: BTreeMap<TopicName, BTreeSet<SubscriptionKey>>,
     /// The subscriptions to patterns.
-    patterns: BTreeSet<SubscriptionKey>,
+    pattern_keys: BTreeSet<SubscriptionKey>,
     /// The exclusive subscriptions of all nodes.
     pub(in crate::proto) durable: DurableReaders,
     /// True once this node has had a link.
-    has_joined: bool,
+    has_joined_cluster: bool,
     /// True once the node stops. Its exclusive subscriptions then get no further message.
     pub(in crate::proto) are_ending: bool,
     pub(in crate::proto) wakes: Vec<SubscriptionKey>,
@@ -110,28 +110,30 @@ impl Subscriptions {
         replica: &Replica,
         since: Option<Time>,
     ) -> (SubscriptionKey, Position) {
-        self.made += 1;
-        let key = SubscriptionKey(self.made);
+        self.last_key_number += 1;
+        let key = SubscriptionKey(self.last_key_number);
         match &selection {
-            Selection::Topic(name) => self.named.entry(name.clone()).or_default().insert(key),
-            Selection::Pattern(_) => self.patterns.insert(key),
+            Selection::Topic(name) => {
+                self.keys_by_topic.entry(name.clone()).or_default().insert(key)
+            }
+            Selection::Pattern(_) => self.pattern_keys.insert(key),
         };
-        let made = Subscription::new(selection, start, replica, since);
-        let position = made.given.clone();
-        self.all.insert(key, made);
+        let subscription = Subscription::new(selection, start, replica, since);
+        let position = subscription.given.clone();
+        self.all.insert(key, subscription);
         (key, position)
     }
 
     /// Removes a subscription, also from the indexes by topic and by pattern.
     pub(in crate::proto) fn remove(&mut self, key: SubscriptionKey) {
         let removed = self.all.remove(&key);
-        self.patterns.remove(&key);
+        self.pattern_keys.remove(&key);
         if let Some(Selection::Topic(name)) = removed.map(|removed| removed.topics)
-            && let Some(named) = self.named.get_mut(&name)
+            && let Some(named) = self.keys_by_topic.get_mut(&name)
         {
             named.remove(&key);
             if named.is_empty() {
-                self.named.remove(&name);
+                self.keys_by_topic.remove(&name);
             }
         }
     }
@@ -168,9 +170,9 @@ impl Subscriptions {
         if let Some(subscription) = self.all.get_mut(&key)
             && let Some(exclusive) = &mut subscription.exclusive
         {
-            (exclusive.is_active_reader, exclusive.is_unrecorded) = (false, false);
+            (exclusive.is_active_reader, exclusive.lacks_cluster_record) = (false, false);
             // It may have begun before it knew the record, and have skipped what the other one has not read.
-            exclusive.has_read &= !subscription.is_from_now;
+            exclusive.has_read &= !subscription.started_at_now;
             subscription.gaps.clear();
             subscription.missing.clear();
         }
@@ -189,7 +191,7 @@ impl Subscriptions {
         if before.has_read {
             from.merge(&before.handled);
         }
-        if !before.is_unrecorded || before.handled != from {
+        if !before.lacks_cluster_record || before.handled != from {
             let is_waiting = subscription.is_waiting;
             *subscription = Subscription::new(
                 subscription.topics.clone(),
@@ -280,7 +282,7 @@ impl Subscriptions {
             let is_waiting = subscription
                 .exclusive
                 .as_ref()
-                .is_some_and(|lease| !lease.is_active_reader && !lease.is_unrecorded);
+                .is_some_and(|lease| !lease.is_active_reader && !lease.lacks_cluster_record);
             if subscription.topics.includes(topic) && !is_waiting {
                 subscription.missing.push((topic.clone(), before.clone()));
                 if std::mem::take(&mut subscription.is_waiting) {
@@ -305,7 +307,7 @@ impl Subscriptions {
     /// that began with `StartAt::Now` skip the cluster's earlier messages.
     pub(in crate::proto) fn handle_link(&mut self, have: &Position, replica: &Replica) {
         let own = replica.origins().own();
-        let is_first_link = !std::mem::replace(&mut self.has_joined, true);
+        let is_first_link = !std::mem::replace(&mut self.has_joined_cluster, true);
         if is_first_link && replica.known().iter().all(|(origin, _)| origin == own) {
             let mut earlier = have.clone();
             earlier.forget(own);
@@ -400,8 +402,8 @@ impl Subscriptions {
                 found.cursors.contains_key(&key) || found.topics.includes(name)
             })
         };
-        let named = self.named.get(name).into_iter().flatten();
-        named.chain(self.patterns.iter().filter(reads)).copied().collect()
+        let named = self.keys_by_topic.get(name).into_iter().flatten();
+        named.chain(self.pattern_keys.iter().filter(reads)).copied().collect()
     }
 
     /// Wakes a subscriber that waits for messages, unless it is an exclusive standby.

@@ -52,18 +52,20 @@ impl Replica {
         let is_first = known.outcomes.is_empty();
         known.outcomes.keep(answer, now);
         if is_first {
-            self.answered.push_back((now, session));
+            self.answer_sweep_queue.push_back((now, session));
         }
     }
 
     /// Frees the old answers of sessions that get no new ones.
     pub(super) fn sweep_answers(&mut self, now: Instant) {
         let is_due = |since: Instant| now.saturating_duration_since(since) >= KEPT_FOR;
-        while let Some((_, session)) = self.answered.pop_front_if(|(since, _)| is_due(*since)) {
+        while let Some((_, session)) =
+            self.answer_sweep_queue.pop_front_if(|(since, _)| is_due(*since))
+        {
             let Some(known) = self.known_mut(session) else { continue };
             known.outcomes.expire(now);
             if !known.outcomes.is_empty() {
-                self.answered.push_back((now, session));
+                self.answer_sweep_queue.push_back((now, session));
             }
         }
     }

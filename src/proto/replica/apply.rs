@@ -262,8 +262,8 @@ impl Replica {
                 self.merge_member(id, &topic, member);
             }
         }
-        if let Some(at) = self.early.iter().position(|&(early, _)| early == id)
-            && let Some((_, first)) = self.early.remove(at)
+        if let Some(at) = self.early_messages.iter().position(|&(early, _)| early == id)
+            && let Some((_, first)) = self.early_messages.remove(at)
         {
             let private = self.topics.open(&TopicName::private(id));
             self.join_private(id, private, first);
@@ -272,7 +272,7 @@ impl Replica {
 
     /// Merges attributes into those of a session, and reports a change if there is one.
     fn merge_attributes(&mut self, session: SessionId, attributes: &Attributes) {
-        self.last_attribute = self.last_attribute.max(attributes.last_number());
+        self.last_attribute_number = self.last_attribute_number.max(attributes.last_number());
         if !attributes.is_empty()
             && let Some(known) = self.known_mut(session)
             && known.attributes.merge(attributes)
@@ -375,7 +375,7 @@ impl Replica {
     }
 
     /// Applies an earlier withdrawal of a message that has just arrived.
-    pub(super) fn withdraw_early(&mut self, topic: TopicKey, id: MessageId) {
+    pub(super) fn apply_early_withdrawal(&mut self, topic: TopicKey, id: MessageId) {
         let name = &self.topics.get(topic).name;
         if let Some(from) = self.withdrawals.of(name, id).cloned() {
             self.withdraw(topic, id, &from);
@@ -424,7 +424,7 @@ impl Replica {
 
     /// Returns the version number for an attribute that is set now.
     pub fn next_attribute(&self) -> u64 {
-        self.last_attribute.saturating_add(1)
+        self.last_attribute_number.saturating_add(1)
     }
 
     /// Returns the records.

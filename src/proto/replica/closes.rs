@@ -42,7 +42,7 @@ impl Replica {
 
     /// Notes that this node was paused. Its peers may have handled each push that it has now.
     pub(in crate::proto) fn note_pause(&mut self) {
-        self.before_pause = self.known.clone();
+        self.known_before_pause = self.known.clone();
     }
 
     /// Returns the snapshot parts for the recently closed sessions, for a peer at position `have`.
@@ -78,13 +78,14 @@ impl Replica {
     ) {
         let is_deferred = match &knew {
             Some(knew) => self.try_keep_uncovered_pushes(id, |replica, push| {
-                knew.covers(push) || !has_origin_of(knew, push) && replica.before_pause.covers(push)
+                knew.covers(push)
+                    || !has_origin_of(knew, push) && replica.known_before_pause.covers(push)
             }),
             None => {
                 let is_own = self.owner(id) == Some(self.origins.own());
                 is_own
                     && self.try_keep_uncovered_pushes(id, |replica, push| {
-                        replica.before_pause.covers(push)
+                        replica.known_before_pause.covers(push)
                     })
             }
         };
@@ -156,7 +157,8 @@ impl Replica {
     pub(super) fn close_absent(&mut self, id: SessionId, view: &Position) {
         let own = self.origins.own();
         let is_known = |replica: &Self, push| {
-            replica.before_pause.covers(push) && (view.covers(push) || !has_origin_of(view, push))
+            replica.known_before_pause.covers(push)
+                && (view.covers(push) || !has_origin_of(view, push))
         };
         if self.owner(id) == Some(own) && self.try_keep_uncovered_pushes(id, is_known) {
             self.defer_close(id, own, CloseReason::Other);
@@ -173,10 +175,12 @@ impl Replica {
         is_covered: impl Fn(&Self, MessageId) -> bool,
     ) -> bool {
         let open = self.inbox(id).into_iter().flat_map(|inbox| inbox.open());
-        let unknown: Vec<_> =
+        let uncovered_pushes: Vec<_> =
             open.map(|push| push.id).filter(|&push| !is_covered(self, push)).collect();
-        let Some(known) = self.known_mut(id).filter(|_| !unknown.is_empty()) else { return false };
-        known.inbox.keep_only(&unknown);
+        let Some(known) = self.known_mut(id).filter(|_| !uncovered_pushes.is_empty()) else {
+            return false;
+        };
+        known.inbox.keep_only(&uncovered_pushes);
         true
     }
 
@@ -206,7 +210,7 @@ impl Replica {
         let topics: Box<[_]> = self.further_topics(id).into();
         let channels = self.channels_of(id).into();
         self.remove_session(id, Some(closed.owner), closed.reason);
-        self.early.retain(|&(early, _)| early != id);
+        self.early_messages.retain(|&(early, _)| early != id);
         self.early_ops.retain(|(early, ..)| *early != id);
         match self.tombstones.entry(id) {
             Entry::Vacant(none) => {

@@ -104,7 +104,7 @@ impl Replica {
             Some(at) => active[at..].rotate_left(1),
             None => {
                 active.push(origin);
-                self.limit_known();
+                self.limit_known_origins();
             }
         }
     }
@@ -194,7 +194,7 @@ impl Replica {
     }
 
     /// Returns the place of an origin in the order of retirement, if it is retired.
-    pub(in crate::proto) fn retired_as(&self, origin: NodeId) -> Option<usize> {
+    pub(in crate::proto) fn retirement_index(&self, origin: NodeId) -> Option<usize> {
         self.is_retired(origin)
             .then(|| self.origins.order.iter().rposition(|&known| known == origin))?
     }
@@ -282,9 +282,9 @@ impl Replica {
         let pending = rmp_serde::from_read(encoded).unwrap_or_default();
         let mut new = BTreeSet::new();
         // The oldest may be missing here because they were evicted, and must not push out the latest.
-        let taken =
+        let max_adopted =
             if self.origins.order.len() < MAX_RETIRED / 2 { MAX_RETIRED } else { MAX_RETIRED / 2 };
-        for origin in retired.into_iter().rev().take(taken).rev() {
+        for origin in retired.into_iter().rev().take(max_adopted).rev() {
             let is_new = self.applied.get(origin) == Seq::FIRST && !self.is_retired(origin);
             if is_new && !self.is_alive(origin) && !self.owners.contains_key(&origin) {
                 news.forget(origin);
@@ -308,7 +308,7 @@ impl Replica {
 
     /// Moves an origin from the active to the retired ones, and forgets the oldest retired ones at the limits.
     fn note_retired(&mut self, origin: NodeId) {
-        self.unfollowed_view.forget(origin);
+        self.untaken_snapshot_view.forget(origin);
         self.origins.elsewhere.forget(origin);
         self.applied.forget(origin);
         let Origins { active, order, retired, .. } = &mut self.origins;
@@ -329,7 +329,7 @@ impl Replica {
 
     /// Removes retired nodes from the position `known`, oldest first, until it names fewer than `MAX_OTHERS` nodes.
     /// Peers refuse a position that names too many.
-    pub(super) fn limit_known(&mut self) {
+    pub(super) fn limit_known_origins(&mut self) {
         let mut recent = self.origins.order.iter().rev().take(MAX_KNOWN_RETIRED).rev();
         while self.known.iter().count() >= Position::MAX_OTHERS
             && let Some(&origin) = recent.next()

@@ -18,7 +18,7 @@ impl Replica {
     /// Returns the position up to which every recipient has the messages of `topic`. Returns `None`
     /// if no session is in it.
     pub fn settled(&self, topic: TopicKey) -> Option<Position> {
-        settled(self.topics.get(topic), &self.early)
+        settled(self.topics.get(topic), &self.early_messages)
     }
 
     /// Calls `act` with the topics and with the positions of their readers, which it needs to drop messages.
@@ -28,7 +28,7 @@ impl Replica {
         stable: &Position,
         act: impl FnOnce(&mut Topics, &Readers<'_>) -> T,
     ) -> T {
-        let Self { topics, sessions, early, origins, .. } = self;
+        let Self { topics, sessions, early_messages: early, origins, .. } = self;
         let readers = Readers {
             stable,
             settled: &|key, topic| {

@@ -72,9 +72,9 @@ impl Replica {
             _ => None,
         });
         let retired = self.merge_origins(origins.unwrap_or_default(), &mut news);
-        self.unfollowed_view.merge(&news);
-        self.merged.meet(&self.applied); // This drops retired origins.
-        self.merged.merge(&news);
+        self.untaken_snapshot_view.merge(&news);
+        self.merged_snapshot_views.meet(&self.applied); // This drops retired origins.
+        self.merged_snapshot_views.merge(&news);
         let parts = parts.into_values().peekable();
         let named = Vec::new();
         let inbox = None;
@@ -244,7 +244,7 @@ impl Replica {
                 self.known.advance(origin, next);
             }
         }
-        self.limit_known();
+        self.limit_known_origins();
         self.note_retired_elsewhere(&restoring.retired.pending);
         self.changes.extend(std::mem::take(&mut restoring.missed));
         self.check();
@@ -307,7 +307,7 @@ impl Replica {
     }
 
     /// Merges the pushes and the kept answers that were collected from the snapshot for one session, if there are any.
-    /// Call it only once all parts of that session have been read.
+    /// All parts of that session must have been read: pushes that are merged apart could be taken for new ones.
     fn merge_inbox(&mut self, restoring: &mut SnapshotMerge, now: Instant) {
         if let Some((session, mut memory, open)) = restoring.inbox.take() {
             for answer in std::mem::take(&mut memory.answers) {
@@ -328,7 +328,7 @@ impl Replica {
         now: Instant,
     ) {
         let is_closing = self.deferred_close(session).is_some();
-        let Self { sessions, known: here, before_pause, changes, .. } = self;
+        let Self { sessions, known: here, known_before_pause, changes, .. } = self;
         let Some(known) = sessions.get_mut(&session) else { return };
         if memory.is_empty() && open.is_empty() && known.inbox.is_idle() {
             return; // The snapshot has no pushes, and no open push here could be done.
@@ -338,7 +338,8 @@ impl Replica {
         // A sender that had closed the session has ignored later pushes. So a push that it does not remember counts as handled
         // only if it may have forgotten that.
         let may_have_forgotten = memory.is_at_limit();
-        let is_forgotten = |id| view.covers(id) && (may_have_forgotten || before_pause.covers(id));
+        let is_forgotten =
+            |id| view.covers(id) && (may_have_forgotten || known_before_pause.covers(id));
         // While a close waits here, this node may have merged the snapshot of such a sender. Its position then covers pushes
         // that it has never had, so only the inbox's own memory shows that one is handled.
         let was_here = |id| here.covers(id) && !is_closing;
@@ -352,19 +353,23 @@ impl Replica {
     fn drop_absent(&mut self, named: &[SessionId], view: &Position, now: Instant) {
         let mut named = named.iter().peekable();
         let mut gone = Vec::new();
-        let mut others = Vec::new();
+        let mut unknown_to_sender = Vec::new();
         for (id, known) in self.sessions.iter() {
             while named.next_if(|named| *named < id).is_some() {}
             // The sender has ignored the pushes for which a close waits, even if it has applied their operations.
             if named.peek() == Some(&id) || self.deferred_closes.contains_key(id) {
                 continue;
             }
-            if known.session.claim.is_known_at(view) { gone.push(*id) } else { others.push(*id) }
+            if known.session.claim.is_known_at(view) {
+                gone.push(*id)
+            } else {
+                unknown_to_sender.push(*id)
+            }
         }
         for session in gone {
             self.close_absent(session, view);
         }
-        for session in others {
+        for session in unknown_to_sender {
             self.merge_pushes(session, InboxMemory::default(), Vec::new(), view, now);
         }
     }

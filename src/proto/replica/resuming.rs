@@ -21,9 +21,9 @@ impl Replica {
         let is_adrift = seen.is_some_and(|seen| self.is_adrift(from, seen));
         let empty = Position::new();
         let seen = seen.unwrap_or(&empty);
-        let mut had = from.clone();
-        had.merge(seen);
-        let mut position = self.place_in(topic, &had);
+        let mut received = from.clone();
+        received.merge(seen);
+        let mut position = self.place_in(topic, &received);
         self.translate_in(topic, &mut position); // The join does that, and may hide a loss from the log.
         let gone = self.topics.gone(topic);
         if gone.is_some_and(|gone| !position.includes(&gone.passed())) {
@@ -32,9 +32,9 @@ impl Replica {
         let is_missed = is_adrift
             || from.iter().any(|(origin, next)| self.has_lost(origin, next))
             || gone.is_some_and(|gone| {
-                gone.is_missed_in_past(from, seen, |origin| self.retired_as(origin))
+                gone.is_missed_in_past(from, seen, |origin| self.retirement_index(origin))
             })
-            || self.is_behind_horizon(topic, &had);
+            || self.is_behind_horizon(topic, &received);
         if !is_missed {
             return (position, None);
         }
@@ -68,20 +68,24 @@ impl Replica {
         origins.peek().is_some() && origins.all(|(origin, _)| self.has_lost(origin, Seq::new(1)))
     }
 
-    /// Returns whether a reader at position `had` may have missed messages of a topic that this node has since
+    /// Returns whether a reader at position `received` may have missed messages of a topic that this node has since
     /// forgotten. Only the horizon, a compact summary of all forgotten topics, still hints at those.
     ///
     /// The reader has missed none if it has the topic's first kept message, or one of its last dropped ones, because
     /// those came later.
-    pub(in crate::proto) fn is_behind_horizon(&self, topic: &TopicName, had: &Position) -> bool {
+    pub(in crate::proto) fn is_behind_horizon(
+        &self,
+        topic: &TopicName,
+        received: &Position,
+    ) -> bool {
         let first = self.topics.by_name(topic).and_then(|topic| topic.log.iter().next());
         let dropped = self.topics.gone(topic).into_iter().flat_map(|gone| gone.last.iter());
         let mut traces = dropped.chain(first.map(|entry| (entry.id, entry.time)));
         let horizons = self.topics.horizons();
         let has_history = self.topics.history_of(topic).messages > 0;
         let horizon = if has_history { &horizons.histories } else { &horizons.others };
-        horizon.hides(topic, had)
-            && !traces.any(|trace| LastDropped::is_covered(trace, had) == Some(true))
+        horizon.hides(topic, received)
+            && !traces.any(|trace| LastDropped::is_covered(trace, received) == Some(true))
     }
 
     /// Returns whether a reader's position and seen messages name no node that this cluster knows. After a restart of

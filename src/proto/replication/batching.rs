@@ -85,7 +85,7 @@ impl Batching {
     }
 
     /// Returns when the operations that wait are due, if there are any.
-    pub(crate) fn operations_at(&self) -> Option<Instant> {
+    pub(crate) fn operations_due_at(&self) -> Option<Instant> {
         self.waiting.map(|(due, _)| due)
     }
 
@@ -101,9 +101,9 @@ impl Batching {
 #[derive(Debug, Default)]
 pub(crate) struct Coalescing {
     /// The time and the topic of the last message.
-    last: Option<(Instant, TopicName)>,
+    last_message: Option<(Instant, TopicName)>,
     /// How often the topic has changed since the last pause, or among the messages that wait.
-    changes: u32,
+    topic_switches: u32,
     due: Option<Instant>,
 }
 
@@ -111,18 +111,20 @@ impl Coalescing {
     /// Holds a new message if messages of several topics follow each other closely. Returns true if the message waits
     /// until [`due`](Self::due).
     ///
-    /// `changes` counts how often the topic has differed from that of the previous message. A pause of `DENSE_WITHIN`
-    /// resets it. At `COALESCE_FROM` changes, messages are held for `COALESCE_FOR`.
+    /// `topic_switches` counts how often the topic has differed from that of the previous message. A pause of
+    /// `DENSE_WITHIN` resets it. At `COALESCE_FROM` changes, messages are held for `COALESCE_FOR`.
     pub(crate) fn try_hold(&mut self, topic: &TopicName, now: Instant) -> bool {
-        let Some((then, before)) = self.last.replace((now, topic.clone())) else { return false };
-        self.changes = self.changes.saturating_add(u32::from(before != *topic));
+        let Some((then, before)) = self.last_message.replace((now, topic.clone())) else {
+            return false;
+        };
+        self.topic_switches = self.topic_switches.saturating_add(u32::from(before != *topic));
         if self.due.is_some() {
             return true;
         }
         if now >= then + DENSE_WITHIN {
-            self.changes = 0;
-        } else if self.changes >= COALESCE_FROM {
-            self.changes = 1;
+            self.topic_switches = 0;
+        } else if self.topic_switches >= COALESCE_FROM {
+            self.topic_switches = 1;
             self.due = Some(now + COALESCE_FOR);
         }
         self.due.is_some()
@@ -132,7 +134,7 @@ impl Coalescing {
     /// has saved a datagram.
     pub(crate) fn take_due(&mut self, now: Instant) -> bool {
         let is_due = self.due.take_if(|due| *due <= now).is_some();
-        if is_due && std::mem::take(&mut self.changes) > 1 {
+        if is_due && std::mem::take(&mut self.topic_switches) > 1 {
             self.due = Some(now + COALESCE_FOR);
         }
         is_due
@@ -160,7 +162,7 @@ mod tests {
             let held: Vec<_> = times.map(|now| batching.try_hold(1, now)).collect();
             assert_eq!([held[9], held[held.len() - 1]], [false, is_busy], "{per_second}");
             assert!(!batching.try_hold(1, start + Duration::from_secs(3)), "it is quiet again");
-            assert_eq!(batching.operations_at(), None);
+            assert_eq!(batching.operations_due_at(), None);
         }
     }
 
@@ -199,7 +201,7 @@ mod tests {
         assert!(batching.take_reports(later));
         assert!(!batching.take_reports(later));
         while !batching.try_hold(1, later + BEAT / 3) {}
-        assert_eq!(batching.operations_at(), Some(start + BEAT * 4));
+        assert_eq!(batching.operations_due_at(), Some(start + BEAT * 4));
         assert_eq!(batching.reports_at(), Some(start + BEAT * 4));
     }
 }

@@ -45,15 +45,15 @@ impl Copies {
     /// larger number of copies, and go to the readers' nodes of both. `message` stays set only if all of them are
     /// messages.
     pub(super) fn add(&mut self, new: Unplaced) {
-        let Some(all) = &mut self.unplaced else {
+        let Some(pending) = &mut self.unplaced else {
             self.unplaced = Some(new);
             return;
         };
-        all.copies = all.copies.max(new.copies);
-        all.message = all.message.take().and(new.message);
+        pending.copies = pending.copies.max(new.copies);
+        pending.message = pending.message.take().and(new.message);
         for reader in new.readers {
-            if !all.readers.contains(&reader) {
-                all.readers.push(reader);
+            if !pending.readers.contains(&reader) {
+                pending.readers.push(reader);
             }
         }
     }

@@ -54,7 +54,7 @@ pub(crate) type DeferredOperations = VecDeque<(MessageId, Op, Encoded, Instant)>
 #[derive(Debug, Default)]
 pub(crate) struct Dependencies {
     /// For each origin, the latest dependency that this node's journal has recorded.
-    followed: BTreeMap<NodeId, Seq>,
+    recorded_dependencies: BTreeMap<NodeId, Seq>,
     deferred: BTreeMap<NodeId, DeferredOperations>,
     doubts: BTreeMap<NodeId, DoubtedOperations>,
 }
@@ -63,7 +63,7 @@ impl Dependencies {
     /// Returns a `Follows` operation for this node's journal. It makes peers apply this node's later operations only
     /// after those of `origin` before `next`. Returns `None` if the journal already records that dependency.
     pub(crate) fn follow(&mut self, origin: NodeId, next: Seq) -> Option<Op> {
-        let followed = self.followed.entry(origin).or_default();
+        let followed = self.recorded_dependencies.entry(origin).or_default();
         if *followed >= next {
             return None;
         }
@@ -170,7 +170,7 @@ impl Dependencies {
 
     /// Drops the dependencies and postponed operations of an origin that is dead and forgotten.
     pub(crate) fn forget(&mut self, origin: NodeId) {
-        self.followed.remove(&origin);
+        self.recorded_dependencies.remove(&origin);
         self.deferred.remove(&origin);
         for doubt in self.doubts.values_mut() {
             doubt.missing.forget(origin);

@@ -78,9 +78,9 @@ pub(in crate::proto) struct Peer {
     /// The topics in which receipts of the peer wait. `None` for a peer of an earlier version, which does not say so.
     pub(in crate::proto) awaits: Option<BTreeSet<TopicName>>,
     /// Whether this node needs every message at once, as last announced to the peer.
-    pub(in crate::proto) announced_needs: Option<bool>,
+    pub(in crate::proto) announced_needs_all: Option<bool>,
     /// How much of this node's journal the peer had stored at the last retransmission check.
-    pub(in crate::proto) stored_before: Option<Seq>,
+    pub(in crate::proto) stored_at_last_check: Option<Seq>,
     /// The journals that are sent to the peer, each with the next operation to send: this node's
     /// own, and those that the peer has requested.
     pub(in crate::proto) sending: BTreeMap<NodeId, Seq>,
@@ -94,16 +94,16 @@ pub(in crate::proto) struct Peer {
     pub(in crate::proto) forwarded_posts: ForwardedPosts,
     pub(in crate::proto) fleeting: PeerQueue,
     /// True if this node must send the peer its stored position at once.
-    pub(in crate::proto) have_due: bool,
+    pub(in crate::proto) is_position_due: bool,
     /// True if this node must confirm at once how much of the peer's journal it has stored.
     pub(in crate::proto) confirmation_due: bool,
     /// The deadline for sending the peer this node's stored position.
-    pub(in crate::proto) have_at: Option<Instant>,
+    pub(in crate::proto) position_deadline: Option<Instant>,
     pub(in crate::proto) coalescing: Coalescing,
     /// True if a topic has changed since its last report, and since this link began.
     pub(in crate::proto) has_changes: bool,
     /// The topics for which the peer gets progress reports in batches: all of a new link, or repeated ones.
-    pub(in crate::proto) unreported: Vec<TopicKey>,
+    pub(in crate::proto) unreported_topics: Vec<TopicKey>,
     /// The latest unsent progress report for each topic.
     pub(in crate::proto) reports: BTreeMap<TopicKey, Encoded>,
     pub(in crate::proto) report_lane: ReportLane,
@@ -116,16 +116,19 @@ pub(in crate::proto) struct Peer {
 impl Peer {
     /// Returns whether progress reports are due for the peer.
     pub(super) fn awaits_reports(&self) -> bool {
-        self.has_changes || !self.unreported.is_empty()
+        self.has_changes || !self.unreported_topics.is_empty()
     }
 
     /// Returns when a confirmation or operations are due for the peer. The peer's [`Lane::Progress`] is polled by then.
     pub(super) fn timer(&self, batching: &Batching) -> Option<Instant> {
-        [self.have_at, self.coalescing.due(), batching.operations_at()].into_iter().flatten().min()
+        [self.position_deadline, self.coalescing.due(), batching.operations_due_at()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Returns whether a timer polls the peer's [`Lane::Progress`] by `time`, so that the lane need not be woken.
-    pub(super) fn is_polled_by(&self, time: Instant, batching: &Batching) -> bool {
+    pub(super) fn has_timer_due_by(&self, time: Instant, batching: &Batching) -> bool {
         self.timer(batching).is_some_and(|timer| timer <= time)
     }
 

@@ -44,9 +44,9 @@ pub(crate) struct Peers {
     detours: detours::Detours,
     copies: Copies,
     /// Every peer that has confirmed operations of this node has stored at least so many of them.
-    slowest: Option<Seq>,
+    least_confirmed: Option<Seq>,
     /// For each origin, when a peer was last asked for its operations, and the first one that was missing then.
-    pulls: BTreeMap<NodeId, (Instant, Seq)>,
+    last_pulls: BTreeMap<NodeId, (Instant, Seq)>,
     snapshots_made: u64,
     /// See [`Outputs::lanes`](crate::proto::Outputs::lanes).
     lanes_due: BTreeSet<(Lane, Option<NodeId>)>,
@@ -63,8 +63,8 @@ impl Peers {
             reporting: reports::Reporting::default(),
             detours: detours::Detours::default(),
             copies: Copies::default(),
-            slowest: None,
-            pulls: BTreeMap::new(),
+            least_confirmed: None,
+            last_pulls: BTreeMap::new(),
             snapshots_made: 0,
             lanes_due: BTreeSet::new(),
         }
@@ -81,8 +81,8 @@ impl Peers {
         let peer = self.all.entry(node).or_default();
         peer.linked = true;
         peer.linked_at = Some(now);
-        peer.have_due = true;
-        peer.unreported = topics;
+        peer.is_position_due = true;
+        peer.unreported_topics = topics;
         peer.sending.insert(self.own, have.get(self.own));
         peer.have = have;
         self.lanes_due.extend(Lane::ALL.map(|lane| (lane, Some(node))));
@@ -127,14 +127,14 @@ impl Peers {
             peer.cancel_snapshot(replica);
         }
         // Resume sending operations that waited for the peer's snapshot, or for this node's restore.
-        let is_batched = |origin| origin == self.own && self.batching.operations_at().is_some();
+        let is_batched = |origin| origin == self.own && self.batching.operations_due_at().is_some();
         let is_unsent =
             |(&origin, &next)| next < replica.applied().get(origin) && !is_batched(origin);
         if peer.sending.iter().any(is_unsent) {
             self.lanes_due.insert((Lane::Journal, Some(node)));
         }
         let confirming = self.all.values().filter(|peer| peer.confirmed_at.is_some());
-        self.slowest = confirming.map(|peer| peer.have.get(self.own)).min();
+        self.least_confirmed = confirming.map(|peer| peer.have.get(self.own)).min();
         let live = self.all.iter().filter(|(node, _)| self.liveness.is_live(**node));
         self.copies.handle_stored(live.map(|(_, peer)| peer.have.get(self.own)));
         before
@@ -145,7 +145,7 @@ impl Peers {
         self.liveness.forget(node);
         self.tails.forget(node);
         self.all.remove(&node);
-        self.pulls.remove(&node);
+        self.last_pulls.remove(&node);
         for peer in self.all.values_mut() {
             peer.forget(node);
         }
@@ -309,7 +309,7 @@ impl Peers {
     /// Schedules sending this node's stored position to all linked peers at once.
     pub(crate) fn confirm_now(&mut self) {
         for peer in self.all.values_mut().filter(|peer| peer.linked) {
-            peer.have_due = true;
+            peer.is_position_due = true;
         }
         self.wake(Lane::Progress, None);
     }
@@ -320,18 +320,20 @@ impl Peers {
     /// Each linked peer beyond the third adds `HAVE_WITHIN_EACH` to the delay, so that a large cluster sends fewer
     /// confirmations. A peer's progress lane is woken unless its timer fires by then anyway.
     pub(crate) fn confirm(&mut self, is_urgent: bool, now: Instant) {
-        if !is_urgent && self.all.values().all(|peer| !peer.linked || peer.have_at.is_some()) {
+        if !is_urgent
+            && self.all.values().all(|peer| !peer.linked || peer.position_deadline.is_some())
+        {
             return;
         }
         let linked = self.all.values().filter(|peer| peer.linked).count();
         let further = u32::try_from(linked.saturating_sub(3)).unwrap_or(u32::MAX);
         let soon = self.batching.beat_after(now + HAVE_WITHIN_EACH.saturating_mul(further));
         for (&node, peer) in self.all.iter_mut().filter(|(_, peer)| peer.linked) {
-            peer.have_due |= is_urgent;
-            if peer.have_due || !peer.is_polled_by(soon, &self.batching) {
+            peer.is_position_due |= is_urgent;
+            if peer.is_position_due || !peer.has_timer_due_by(soon, &self.batching) {
                 self.lanes_due.insert((Lane::Progress, Some(node)));
             }
-            peer.have_at.get_or_insert(soon);
+            peer.position_deadline.get_or_insert(soon);
         }
     }
 
@@ -358,15 +360,19 @@ impl Peers {
             return Vec::new();
         };
         let mut frames = Vec::new();
-        let is_late = peer_state.have_at.is_some_and(|due| due <= now);
-        let is_confirmed = std::mem::take(&mut peer_state.confirmation_due);
-        let is_due = std::mem::take(&mut peer_state.have_due);
+        let is_late = peer_state.position_deadline.is_some_and(|due| due <= now);
+        let is_confirmation_due = std::mem::take(&mut peer_state.confirmation_due);
+        let is_due = std::mem::take(&mut peer_state.is_position_due);
         if is_due || is_late {
-            peer_state.have_at = None;
+            peer_state.position_deadline = None;
             // A peer that has not retired an origin yet must learn that this node has all of it.
-            let is_whole = is_due && peer_state.needs_all.is_some();
-            frames.push(Encoded::have(if is_whole { replica.known() } else { replica.applied() }));
-        } else if is_confirmed {
+            let includes_retired = is_due && peer_state.needs_all.is_some();
+            frames.push(Encoded::have(if includes_retired {
+                replica.known()
+            } else {
+                replica.applied()
+            }));
+        } else if is_confirmation_due {
             let stored = (peer, replica.applied().get(peer));
             frames.push(Encoded::have(
                 &[stored, (self.own, self.batching.urgent)].into_iter().collect(),
@@ -383,13 +389,13 @@ impl Peers {
     pub(crate) fn repeat(&mut self, unsettled: &[TopicKey], applied: &Position) {
         let repeated = self.reporting.repeat(unsettled);
         for peer in self.all.values_mut().filter(|peer| peer.linked) {
-            peer.have_due = true;
-            if peer.unreported.is_empty() {
-                peer.unreported.extend(&repeated);
+            peer.is_position_due = true;
+            if peer.unreported_topics.is_empty() {
+                peer.unreported_topics.extend(&repeated);
             }
             // The peer has confirmed nothing for a whole interval. The operations were lost, so send them again.
             let stored = peer.have.get(self.own);
-            if peer.stored_before.replace(stored) == Some(stored)
+            if peer.stored_at_last_check.replace(stored) == Some(stored)
                 && stored < applied.get(self.own)
                 && let Some(next) = peer.sending.get_mut(&self.own)
             {

@@ -93,13 +93,13 @@ pub(in crate::proto) struct Recorder {
     /// The size of the last stored checkpoint, in bytes.
     checkpoint_bytes: u64,
     /// How many changes have been recorded: operations, reports, and changes that only a checkpoint can store.
-    count: u64,
+    change_count: u64,
     durable: Recorded,
     /// The topics whose acknowledgements must be stored.
-    topics: BTreeSet<TopicKey>,
+    changed_topics: BTreeSet<TopicKey>,
     /// The topics whose acknowledgements are due, and that the last poll has left over.
-    round: Vec<TopicKey>,
-    next_progress: Option<Instant>,
+    due_topics: Vec<TopicKey>,
+    next_progress_at: Option<Instant>,
 }
 
 /// A checkpoint that is being stored.
@@ -119,7 +119,7 @@ impl Recorder {
     /// Queues a record for the disk. If more than `MAX_WAITING_BYTES` are waiting, recording is interrupted
     /// (`has_gap`): records are then only counted, until the next checkpoint saves the whole state.
     pub(in crate::proto) fn push(&mut self, record: Encoded) {
-        self.count += 1;
+        self.change_count += 1;
         if self.has_gap {
             return; // The next checkpoint will contain it.
         }
@@ -133,7 +133,7 @@ impl Recorder {
 
     /// Drops the waiting records and requests a checkpoint, for a change that no record describes.
     pub(in crate::proto) fn interrupt(&mut self) {
-        self.count += 1;
+        self.change_count += 1;
         self.has_gap = true;
         (self.waiting, self.waiting_bytes) = (Vec::new(), 0);
     }
@@ -144,7 +144,7 @@ impl Recorder {
         self.is_suspended = true;
         self.checkpoint = None;
         self.durable = Recorded::default();
-        self.topics.clear();
+        self.changed_topics.clear();
     }
 
     /// Tries the disk again, beginning with a checkpoint.
@@ -154,12 +154,12 @@ impl Recorder {
 
     /// Notes that sessions have acknowledged more of a topic.
     pub(in crate::proto) fn note_progress(&mut self, topic: TopicKey) {
-        self.topics.insert(topic);
+        self.changed_topics.insert(topic);
     }
 
     /// Takes up to `at_most` topics whose changed read positions must be stored now. Changed topics become due
-    /// together, every `PROGRESS_EVERY`, and wait in `round` until they are taken. The final call (`is_last`) takes
-    /// all. Returns none while recording is interrupted until the next checkpoint (`has_gap`).
+    /// together, every `PROGRESS_EVERY`, and wait in `due_topics` until they are taken. The final call (`is_last`)
+    /// takes all. Returns none while recording is interrupted until the next checkpoint (`has_gap`).
     pub(in crate::proto) fn poll_progress(
         &mut self,
         is_last: bool,
@@ -169,13 +169,14 @@ impl Recorder {
         if self.has_gap {
             return Vec::new();
         }
-        let is_due = self.round.is_empty() && self.next_progress.is_none_or(|due| due <= now);
-        if (is_due || is_last) && !self.topics.is_empty() {
-            self.next_progress = Some(now + PROGRESS_EVERY);
-            self.round.extend(std::mem::take(&mut self.topics));
+        let is_due =
+            self.due_topics.is_empty() && self.next_progress_at.is_none_or(|due| due <= now);
+        if (is_due || is_last) && !self.changed_topics.is_empty() {
+            self.next_progress_at = Some(now + PROGRESS_EVERY);
+            self.due_topics.extend(std::mem::take(&mut self.changed_topics));
         }
-        let kept = if is_last { 0 } else { self.round.len().saturating_sub(at_most) };
-        self.round.split_off(kept)
+        let kept = if is_last { 0 } else { self.due_topics.len().saturating_sub(at_most) };
+        self.due_topics.split_off(kept)
     }
 
     /// Returns whether there is something to store.
@@ -199,13 +200,13 @@ impl Recorder {
         self.recorded_bytes += records.iter().map(|record| record.len() as u64).sum::<u64>();
         // If later records were dropped (`has_gap`), storing these makes nothing durable. Only the next
         // checkpoint does.
-        let current = Recorded { journal, count: self.count };
+        let current = Recorded { journal, count: self.change_count };
         let up_to = if self.has_gap { Recorded::default() } else { current };
         let checkpoint = is_checkpoint_due.then(|| {
             let closes_gap = std::mem::take(&mut self.has_gap);
             self.checkpoint = Some(OpenCheckpoint { closes_gap, up_to: current });
             self.recorded_bytes = 0;
-            self.topics.clear();
+            self.changed_topics.clear();
             checkpoint()
         });
         self.check();
@@ -240,12 +241,12 @@ impl Recorder {
 
     /// Returns how many changes have been recorded, whether or not the disk has stored them yet.
     pub(in crate::proto) fn count(&self) -> u64 {
-        self.count
+        self.change_count
     }
 
     /// Returns whether no record is queued or being written.
     pub(in crate::proto) fn is_idle(&self) -> bool {
-        let is_stored = self.checkpoint.is_none() && self.durable.count == self.count;
+        let is_stored = self.checkpoint.is_none() && self.durable.count == self.change_count;
         self.is_suspended || (!self.has_work() && is_stored)
     }
 

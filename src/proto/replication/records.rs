@@ -62,11 +62,11 @@ pub struct Records {
     /// The total size of the scheduled messages, in bytes.
     bytes: usize,
     /// The records that an update removed because their scheduled message was published, and when.
-    finished: VecDeque<(Instant, Arc<str>)>,
+    finished_removals: VecDeque<(Instant, Arc<str>)>,
     /// The records that the application has cancelled.
-    cancelled: VecDeque<(Instant, Arc<str>)>,
+    cancelled_removals: VecDeque<(Instant, Arc<str>)>,
     /// When to check next for unused subscription records.
-    expire_at: Option<Instant>,
+    next_expiry_check: Option<Instant>,
     /// Covers the operations of the tombstones with the prefixes [`DISMISSAL`] and [`RESUMED`] that were dropped.
     pub(in crate::proto) forgotten_decisions: Position,
 }
@@ -100,7 +100,8 @@ impl Records {
     /// Merges another node's version of a record. Returns true if that has changed the value or its time.
     ///
     /// The version with the higher rank wins. A version without a value is a removal. It is remembered in one of two
-    /// bounded lists: `cancelled` if it has the number of a new setting, and `finished` if it has that of an update.
+    /// bounded lists: `cancelled_removals` if it has the number of a new setting, and `finished_removals` if it has
+    /// that of an update.
     pub(in crate::proto) fn merge(&mut self, name: &Arc<str>, record: Record) -> bool {
         self.last_number = self.last_number.max(record.number);
         if let Some(known) = self.known.get_mut(name)
@@ -120,7 +121,11 @@ impl Records {
             self.bytes -= cost(name, &before);
         }
         if let Some(removed) = removed {
-            let all = if is_cancelled { &mut self.cancelled } else { &mut self.finished };
+            let all = if is_cancelled {
+                &mut self.cancelled_removals
+            } else {
+                &mut self.finished_removals
+            };
             all.push_back(removed);
             if Threshold::RemovedRecords.is_crossed_if(all.len() > Self::MAX_REMOVED)
                 && let Some((since, name)) = all.pop_front()
@@ -209,17 +214,23 @@ impl Records {
     pub(in crate::proto) fn sweep(&mut self, now: Instant) -> Vec<Arc<str>> {
         let mut expired = Vec::new();
         let is_old = |since| now.saturating_duration_since(since) >= Self::FINISHED_FOR;
-        while let Some((since, name)) = self.finished.pop_front_if(|(since, _)| is_old(*since)) {
+        while let Some((since, name)) =
+            self.finished_removals.pop_front_if(|(since, _)| is_old(*since))
+        {
             Threshold::RemovedRecordAge.record_crossed();
             self.forget_removal(since, &name);
         }
-        if self.expire_at.is_none_or(|due| due <= now) {
-            self.expire_at = Some(now + Self::EXPIRE_EVERY);
-            let all = self.known.range::<str, _>((Bound::Included(SUBSCRIPTION), Bound::Unbounded));
-            let all = all.take_while(|(name, _)| name.starts_with(SUBSCRIPTION));
+        if self.next_expiry_check.is_none_or(|due| due <= now) {
+            self.next_expiry_check = Some(now + Self::EXPIRE_EVERY);
+            let subscription_records =
+                self.known.range::<str, _>((Bound::Included(SUBSCRIPTION), Bound::Unbounded));
+            let subscription_records =
+                subscription_records.take_while(|(name, _)| name.starts_with(SUBSCRIPTION));
             let is_unused =
                 |kept: &Record| now.saturating_duration_since(kept.since) >= Self::UNUSED_FOR;
-            let unused = all.filter(|(_, kept)| is_unused(kept)).map(|(name, _)| Arc::clone(name));
+            let unused = subscription_records
+                .filter(|(_, kept)| is_unused(kept))
+                .map(|(name, _)| Arc::clone(name));
             expired = unused.collect();
             expired.iter().for_each(|name| self.forget(name));
         }
@@ -342,7 +353,10 @@ mod tests {
         assert!(!records.merge(&name, record(1, 2, Some("late"), now)));
         assert!(records.get("schedule a").is_none());
         records.sweep(now + Records::FINISHED_FOR);
-        assert_eq!((records.known.len(), records.finished.len(), records.bytes), (0, 0, 0));
+        assert_eq!(
+            (records.known.len(), records.finished_removals.len(), records.bytes),
+            (0, 0, 0)
+        );
     }
 
     #[test]

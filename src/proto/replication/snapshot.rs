@@ -51,11 +51,11 @@ pub struct Snapshot {
     sessions: Frozen<SessionId, Arc<KnownSession>>,
     /// For each topic, by its key, the members whose sessions are still to come.
     members: Vec<Option<Members>>,
-    closed: vec::IntoIter<SnapshotPart>,
+    closed_session_parts: vec::IntoIter<SnapshotPart>,
     logs: VecDeque<Log>,
     /// How many messages are still to come.
-    messages: usize,
-    rest: vec::IntoIter<SnapshotPart>,
+    messages_left: usize,
+    trailing_parts: vec::IntoIter<SnapshotPart>,
 }
 
 /// The members of a topic, by session.
@@ -109,10 +109,10 @@ impl Snapshot {
             next: VecDeque::new(),
             sessions: replica.shared().freeze(),
             members,
-            closed: replica.closed_parts(have).into_iter(),
+            closed_session_parts: replica.closed_parts(have).into_iter(),
             logs: logs.into(),
-            messages,
-            rest: trailing_parts(replica, now).into_iter(),
+            messages_left: messages,
+            trailing_parts: trailing_parts(replica, now).into_iter(),
         }
     }
 
@@ -121,7 +121,11 @@ impl Snapshot {
     pub(in crate::proto) fn left(&self) -> usize {
         let sessions = self.next.len() + self.sessions.len();
         let logs = self.logs.len();
-        sessions + self.closed.len() + logs + self.messages + self.rest.len()
+        sessions
+            + self.closed_session_parts.len()
+            + logs
+            + self.messages_left
+            + self.trailing_parts.len()
     }
 
     /// Returns the next part. Open sessions come first, then closed sessions, then logs, then the trailing parts.
@@ -131,8 +135,8 @@ impl Snapshot {
         {
             self.begin_session(&known);
         }
-        let part = self.next.pop_front().or_else(|| self.closed.next());
-        part.or_else(|| self.next_log_part()).or_else(|| self.rest.next())
+        let part = self.next.pop_front().or_else(|| self.closed_session_parts.next());
+        part.or_else(|| self.next_log_part()).or_else(|| self.trailing_parts.next())
     }
 
     /// Queues the parts of one session: the session with its memberships, its inbox, and its open pushes.
@@ -166,7 +170,7 @@ impl Snapshot {
             }
             if let Some((age, mut entry)) = log.entries.next() {
                 Arc::make_mut(&mut entry).age = age;
-                self.messages -= 1;
+                self.messages_left -= 1;
                 return Some(SnapshotPart::Message { topic: log.topic.clone(), entry });
             }
             self.logs.pop_front();
@@ -192,16 +196,16 @@ const KEYS_IN_PART: usize = 1_000;
 /// up to `KEYS_IN_PART` keys of one topic.
 fn key_parts(replica: &Replica, now: Option<Instant>) -> Vec<SnapshotPart> {
     let mut parts: Vec<SnapshotPart> = Vec::new();
-    for ((of, key), id, age) in replica.keys.iter(now) {
+    for ((key_topic, key), id, age) in replica.keys.iter(now) {
         match parts.last_mut() {
             Some(SnapshotPart::Keys { topic, keys, ages })
-                if topic == of && keys.len() < KEYS_IN_PART =>
+                if topic == key_topic && keys.len() < KEYS_IN_PART =>
             {
                 keys.push((key.clone(), id));
                 ages.push(age);
             }
             _ => parts.push(SnapshotPart::Keys {
-                topic: of.clone(),
+                topic: key_topic.clone(),
                 keys: vec![(key.clone(), id)],
                 ages: vec![age],
             }),
@@ -272,7 +276,7 @@ pub(in crate::proto) struct IncomingSnapshot {
     pub(in crate::proto) end: Option<(u32, Position)>,
     pub(in crate::proto) bytes: usize,
     /// When the first part arrived.
-    begun: Instant,
+    first_part_at: Instant,
     /// When the newest part arrived.
     pub(in crate::proto) since: Instant,
     /// True if the snapshot is too large. Nothing of it is kept then.
@@ -287,7 +291,7 @@ impl IncomingSnapshot {
             parts: BTreeMap::new(),
             end: None,
             bytes: 0,
-            begun: now,
+            first_part_at: now,
             since: now,
             is_refused: false,
         }
@@ -333,7 +337,7 @@ impl IncomingSnapshot {
         mut self,
         now: Instant,
     ) -> (Position, BTreeMap<u32, SnapshotPart>) {
-        let transit_time = now.saturating_duration_since(self.begun);
+        let transit_time = now.saturating_duration_since(self.first_part_at);
         for part in self.parts.values_mut() {
             match part {
                 SnapshotPart::Message { entry, .. } => Arc::make_mut(entry).add_age(transit_time),

@@ -37,8 +37,8 @@ pub struct Tick {
 #[derive(Debug, Default)]
 pub(in crate::proto) struct Uptime {
     /// When this node began to count, and the total at that moment.
-    begun: Option<Instant>,
-    before: Duration,
+    counting_since: Option<Instant>,
+    total_at_start: Duration,
     /// When the last tick or checkpoint for the store was made.
     stored_at: Option<Instant>,
     /// How much of the time between the last stored tick and this node's start is not counted yet.
@@ -49,7 +49,7 @@ pub(in crate::proto) struct Uptime {
 impl Uptime {
     /// Notes a tick that is loaded from the store.
     pub(in crate::proto) fn load_tick(&mut self, tick: Tick, today: Option<Duration>) {
-        self.before = tick.total;
+        self.total_at_start = tick.total;
         let downtime = today.zip(tick.today).map(|(today, then)| today.saturating_sub(then));
         self.downtime = downtime.unwrap_or_default();
         self.replay.downtime = downtime;
@@ -70,7 +70,7 @@ impl Uptime {
 
     /// Begins to count, and returns how much older the loaded operations have become in the store.
     pub(in crate::proto) fn finish_loading(&mut self, now: Instant) -> Replay {
-        self.begun = Some(now);
+        self.counting_since = Some(now);
         std::mem::take(&mut self.replay)
     }
 
@@ -82,11 +82,11 @@ impl Uptime {
         tick: Tick,
         now: Instant,
     ) -> Option<(Instant, Duration)> {
-        let ahead = tick.total.saturating_sub(self.for_peer(now).total);
-        self.before = self.before.saturating_add(ahead);
-        let missed = ahead.min(self.downtime);
+        let peer_lead = tick.total.saturating_sub(self.for_peer(now).total);
+        self.total_at_start = self.total_at_start.saturating_add(peer_lead);
+        let missed = peer_lead.min(self.downtime);
         self.downtime -= missed;
-        (missed >= PRECISION).then_some((self.begun?, missed))
+        (missed >= PRECISION).then_some((self.counting_since?, missed))
     }
 
     /// Notes that a checkpoint has the ages up to `now`.
@@ -96,8 +96,8 @@ impl Uptime {
 
     /// Returns a tick with the current total, to be sent to a peer.
     pub(in crate::proto) fn for_peer(&mut self, now: Instant) -> Tick {
-        let run = now.saturating_duration_since(*self.begun.get_or_insert(now));
-        Tick { total: self.before.saturating_add(run), ..Tick::default() }
+        let run = now.saturating_duration_since(*self.counting_since.get_or_insert(now));
+        Tick { total: self.total_at_start.saturating_add(run), ..Tick::default() }
     }
 
     /// Returns a tick, a record of the running time, to write to the store. Returns `None` if the last one is at most
@@ -113,7 +113,7 @@ impl Uptime {
 
     /// Returns the time between the ticks of a node that has nothing else to store.
     pub(in crate::proto) fn idle_pause(&self, now: Instant) -> Duration {
-        let run = now.saturating_duration_since(self.begun.unwrap_or(now));
+        let run = now.saturating_duration_since(self.counting_since.unwrap_or(now));
         (run / PAUSE_PART).clamp(PRECISION, MAX_PAUSE)
     }
 }

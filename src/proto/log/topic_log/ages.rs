@@ -56,7 +56,7 @@ impl TopicLog {
 
     /// Returns how long the oldest message has waited for readers. The wait begins again on each node, unless the
     /// message is too old for the history.
-    pub(super) fn wait_of_oldest(&self, now: Instant) -> Option<Duration> {
+    pub(super) fn waiting_time_of_oldest(&self, now: Instant) -> Option<Duration> {
         let (age, entry) = self.aged(Some(now)).next()?;
         Some(if self.is_too_old(age) { age } else { age.saturating_sub(entry.age) })
     }

@@ -157,15 +157,15 @@ impl TopicLog {
     }
 
     /// Returns whether `entry` is a duplicate for `session`: the same push has published another copy for that session,
-    /// and the session's position `had` covers that copy. Messages with an idempotency key never count here.
+    /// and the session's position `received` covers that copy. Messages with an idempotency key never count here.
     pub(in crate::proto) fn repeats(
         &self,
         entry: &Entry,
         session: SessionId,
-        had: &Position,
+        received: &Position,
     ) -> bool {
         let is_first = |kept: &Arc<Entry>| {
-            kept.cause == entry.cause && had.covers(kept.place()) && kept.to.include(session)
+            kept.cause == entry.cause && received.covers(kept.place()) && kept.to.include(session)
         };
         self.is_repeated(entry)
             && entry.cause().is_some_and(|cause| cause.published_key().is_none())

@@ -98,7 +98,10 @@ impl TopicLog {
     }
 
     /// Returns a superset of [`origins_before`](Self::origins_before), without scanning the entries.
-    pub(in crate::proto) fn possibly_before(&self, origin: NodeId) -> impl Iterator<Item = NodeId> {
+    pub(in crate::proto) fn possibly_earlier_origins(
+        &self,
+        origin: NodeId,
+    ) -> impl Iterator<Item = NodeId> {
         let passes_any = self.times_passed_by(origin).is_some();
         let lost = self.lost().iter().map(|(other, _)| other);
         self.order.origins().chain(lost).filter(move |&other| passes_any && other != origin)
@@ -229,14 +232,15 @@ impl TopicLog {
         }
         let has =
             |entry: &Entry| position.covers(if is_named(entry) { entry.id } else { entry.place() });
-        let lacked = self.iter().filter(|entry| !has(entry) && (entry.is_past || !is_named(entry)));
-        let until = lacked.map(|entry| entry.time.seq()).min().unwrap_or(Seq::new(u64::MAX));
+        let uncovered =
+            self.iter().filter(|entry| !has(entry) && (entry.is_past || !is_named(entry)));
+        let until = uncovered.map(|entry| entry.time.seq()).min().unwrap_or(Seq::new(u64::MAX));
         // A reader without the first message may lack some that are gone, too.
-        let has_gone =
+        let covers_dropped =
             self.gone.last.latest().and_then(|last| LastDropped::is_covered(last, position))
                 == Some(true)
                 || self.iter().min_by_key(|entry| entry.rank()).is_none_or(|first| has(first));
-        if has_gone {
+        if covers_dropped {
             position.advance(PAST, until.min(self.past_end()));
         }
         // The time of a message may be earlier than its origin's clock should have made it.

@@ -34,26 +34,26 @@ pub(in crate::proto) struct Readers<'a> {
 impl Topics {
     /// Returns how many topics were opened so far, not counting private ones.
     pub fn opened(&self) -> u64 {
-        self.opened
+        self.opened_topic_count
     }
 
     /// Returns how many messages that nobody waited for were evicted at a limit of the node.
     pub fn evicted(&self) -> u64 {
-        self.evicted
+        self.evicted_history_messages
     }
 
     /// Returns how many topics have no sessions, and so may be evicted for new ones.
     pub fn without_sessions(&self) -> usize {
-        self.idle.len()
+        self.idle_topics.len()
     }
 
     /// Adds a topic to the eviction order if it is public and has no sessions, and removes it otherwise.
     pub(super) fn update_idle_order(&mut self, key: TopicKey) {
         match self.slots.get(key.0) {
             Some(topic) if topic.members.is_empty() && topic.name.private_session().is_none() => {
-                self.idle.note(key, topic.log.end());
+                self.idle_topics.note(key, topic.log.end());
             }
-            _ => self.idle.remove(key),
+            _ => self.idle_topics.remove(key),
         }
     }
 
@@ -65,7 +65,7 @@ impl Topics {
     pub(in crate::proto) fn empty_least_used(&mut self, readers: &Readers<'_>) -> Option<TopicKey> {
         let mut skipped = 0;
         while skipped < MAX_SKIPPED {
-            let key = self.idle.pop()?;
+            let key = self.idle_topics.pop()?;
             let topic = self.get(key);
             if !topic.members.is_empty() {
                 continue;
@@ -192,7 +192,7 @@ impl Topics {
         let (topic, ledger) = self.change(key);
         let released = topic.log.release(settled, stable, bytes, ledger);
         if topic.log.history.messages > 0 {
-            self.evicted += released;
+            self.evicted_history_messages += released;
         }
     }
 }

@@ -72,7 +72,7 @@ impl Topics {
             return self.end_of(topic, applied);
         }
         let open = self.selected(selection).into_iter().map(|(_, topic)| topic.log.past_end());
-        let gone = self.gone_of(selection).into_iter().map(|(_, gone)| gone.past_end());
+        let gone = self.drop_positions_of(selection).into_iter().map(|(_, gone)| gone.past_end());
         let mut end = applied.clone();
         end.advance(PAST, open.chain(gone).max().unwrap_or_default());
         end
@@ -232,13 +232,15 @@ impl TopicState {
         reads_elsewhere: impl Fn(SessionId) -> bool,
     ) -> bool {
         let lost = self.log.lost().get(origin);
-        if lost == Seq::FIRST && self.log.possibly_before(origin).next().is_none() {
+        if lost == Seq::FIRST && self.log.possibly_earlier_origins(origin).next().is_none() {
             return false;
         }
         let earlier = LazyCell::new(|| self.log.origins_before(origin)); // This searches the log.
         let lacks = |has: &Position| {
-            let mut unnamed =
-                self.log.possibly_before(origin).filter(|&other| has.get(other) == Seq::FIRST);
+            let mut unnamed = self
+                .log
+                .possibly_earlier_origins(origin)
+                .filter(|&other| has.get(other) == Seq::FIRST);
             has.get(origin) < lost || unnamed.any(|other| earlier.contains(&other))
         };
         let mut staying = self.members.iter().filter(|(_, member)| member.until.is_none());

@@ -42,17 +42,17 @@ impl TopicState {
         let Some(until) = &member.until else {
             return false;
         };
-        let has = |id| !member.lacks(id);
+        let has_received = |id| !member.lacks(id);
         let has_passed_gap = |(origin, lost): (_, Seq)| {
             member.acknowledged.get(origin) >= lost.min(until.get(origin))
         };
-        let is_for = |entry: &Entry| {
+        let is_for_session = |entry: &Entry| {
             entry.to().include(session)
                 || self.log.is_missed_duplicate(entry, session, (&member.acknowledged, until))
         };
         until.iter().all(|(origin, next)| origin == PAST || applied.get(origin) >= next)
             && self.log.lost().iter().all(has_passed_gap)
-            && self.log.iter().all(|entry| has(entry.place()) || !is_for(entry))
+            && self.log.iter().all(|entry| has_received(entry.place()) || !is_for_session(entry))
     }
 
     /// Returns the members that have left, and have received all messages from before their leave.
@@ -63,7 +63,7 @@ impl TopicState {
     }
 
     /// Returns whether time alone may change something: a message may be dropped, or a session may depart.
-    pub(in crate::proto) fn awaits_time(&self) -> bool {
+    pub(in crate::proto) fn needs_later_check(&self) -> bool {
         self.is_being_left() || !self.log.is_empty()
     }
 

@@ -23,7 +23,7 @@ pub(super) struct Reader {
     /// better.
     pub(super) has_client_position: bool,
     /// True if the client's own position counts, even if the session has acknowledged more.
-    pub(super) is_rewound: bool,
+    pub(super) trusts_client_position: bool,
     /// True while the reader is in a [`LiveTopic`](crate::proto::LiveTopic). `log` lags behind then.
     pub(super) is_lent: bool,
     pub(super) permission: ReadPermission,

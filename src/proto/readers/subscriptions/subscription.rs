@@ -29,7 +29,7 @@ struct RoundReader {
 pub(super) struct Subscription {
     pub(super) topics: Selection,
     pub(super) given: Position,
-    goal: Position,
+    round_end: Position,
     round: BTreeMap<TopicKey, RoundReader>,
     /// The topics that have grown since the round began.
     pub(super) grown: BTreeSet<TopicKey>,
@@ -42,11 +42,11 @@ pub(super) struct Subscription {
     pub(super) missing: Vec<(TopicName, Position)>,
     causes: RecentCauses,
     /// True if the subscription began with `StartAt::Now`.
-    pub(super) is_from_now: bool,
+    pub(super) started_at_now: bool,
     /// When the subscription began, if the time of day is known.
     since: Option<Time>,
     /// The cluster's position when this node joined it. `given` covers that, but messages after `since` are due.
-    joined_at: Position,
+    position_at_join: Position,
     /// True if the subscriber waits to be woken.
     pub(super) is_waiting: bool,
     /// Set if only one node of the cluster reads at a time.
@@ -70,7 +70,7 @@ pub(super) struct Exclusivity {
     pub(super) is_active_reader: bool,
     /// True until the cluster has a record of this subscription. Until then, the subscription is still at its start
     /// position.
-    pub(super) is_unrecorded: bool,
+    pub(super) lacks_cluster_record: bool,
     /// True if this subscription has been the reader, so that `handled` is what it has confirmed itself.
     pub(super) has_read: bool,
     /// True while the application has a message that it has not confirmed.
@@ -84,7 +84,7 @@ impl Exclusivity {
         Self {
             handled,
             is_active_reader: false,
-            is_unrecorded: true,
+            lacks_cluster_record: true,
             has_read: false,
             is_handling: false,
         }
@@ -95,7 +95,7 @@ impl Exclusivity {
         Self {
             handled,
             is_active_reader: true,
-            is_unrecorded: false,
+            lacks_cluster_record: false,
             has_read: true,
             is_handling: false,
         }
@@ -116,16 +116,16 @@ impl Subscription {
         let mut this = Self {
             topics: selection,
             given: end.clone(),
-            goal: end,
+            round_end: end,
             round: BTreeMap::new(),
             grown: BTreeSet::new(),
             cursors: BTreeMap::new(),
             gaps: VecDeque::new(),
             missing: Vec::new(),
             causes: RecentCauses::default(),
-            is_from_now: *start == StartAt::Now,
+            started_at_now: *start == StartAt::Now,
             since,
-            joined_at: Position::new(),
+            position_at_join: Position::new(),
             is_waiting: false,
             exclusive: None,
         };
@@ -147,12 +147,13 @@ impl Subscription {
     ///
     /// If no topic has a gap, but `from` is so old that this node cannot tell, queues one gap for the whole selection.
     fn find_gaps(&mut self, from: &Position, replica: &Replica) {
-        for (topic, gone) in replica.topics().gone_of(&self.topics) {
+        for (topic, gone) in replica.topics().drop_positions_of(&self.topics) {
             let mut to = from.clone();
             replica.translate_in(topic, &mut to);
             if to.merge(&gone.passed())
-                || gone
-                    .is_missed_in_past(from, &Position::new(), |origin| replica.retired_as(origin))
+                || gone.is_missed_in_past(from, &Position::new(), |origin| {
+                    replica.retirement_index(origin)
+                })
             {
                 self.gaps.push_back(Gap { topic: topic.clone(), from: from.clone(), to });
             }
@@ -188,10 +189,10 @@ impl Subscription {
     /// Skips the `earlier` messages, which the cluster had before this node joined it, if the subscription began with
     /// `StartAt::Now`.
     pub(super) fn handle_joined(&mut self, earlier: &Position) {
-        if self.is_from_now {
-            self.joined_at.merge(earlier);
+        if self.started_at_now {
+            self.position_at_join.merge(earlier);
             self.given.merge(earlier);
-            self.goal.merge(earlier);
+            self.round_end.merge(earlier);
             if let Some(exclusive) = &mut self.exclusive {
                 exclusive.handled.merge(earlier);
             }
@@ -200,7 +201,8 @@ impl Subscription {
 
     /// Returns whether a message was published after the subscription began, and before this node joined.
     fn is_from_before_joining(&self, entry: &Entry) -> bool {
-        self.joined_at.covers(entry.id) && self.since.is_some_and(|since| entry.time >= since)
+        self.position_at_join.covers(entry.id)
+            && self.since.is_some_and(|since| entry.time >= since)
     }
 
     /// Returns the next items, within the budget `left`. An exclusive subscription gets one message at a time, and none
@@ -229,7 +231,8 @@ impl Subscription {
     /// dropped (`missing`) become gaps first.
     ///
     /// Messages are read in rounds: passes over the topics that have grown, each up to a fixed end. After a round, the
-    /// subscription's position `given` advances to the round's `goal`, and the next round begins if a topic has grown.
+    /// subscription's position `given` advances to the round's `round_end`, and the next round begins if a topic has
+    /// grown.
     fn read_items(&mut self, replica: &Replica, mut left: Budget) -> Vec<Reading> {
         let (topics, applied) = (replica.topics(), replica.applied());
         for (topic, mut before) in std::mem::take(&mut self.missing) {
@@ -249,7 +252,7 @@ impl Subscription {
             gaps.map(|gap| Reading::Gap { gap, position: position.clone() }).collect();
         while left.has_room() {
             let Some((key, reader)) = self.round.pop_first() else {
-                self.given.merge(&self.goal);
+                self.given.merge(&self.round_end);
                 replica.strip(&mut self.given);
                 if self.grown.is_empty() {
                     self.is_waiting = read.is_empty();
@@ -270,13 +273,13 @@ impl Subscription {
 
     /// Begins a round over the topics that have grown, each up to its current end.
     fn begin_round(&mut self, topics: &Topics, applied: &Position) {
-        self.goal.merge(applied);
+        self.round_end.merge(applied);
         for key in std::mem::take(&mut self.grown) {
             if let Some(topic) = topics.try_get(key) {
                 let cursor = self.cursors.get(&key).copied().unwrap_or_default();
                 let end = topic.log.end();
                 let given = self.given.clone();
-                self.goal.advance(PAST, topic.log.past_end());
+                self.round_end.advance(PAST, topic.log.past_end());
                 self.round.insert(key, RoundReader { log: LogReader { cursor, given }, end });
             }
         }
@@ -340,7 +343,9 @@ impl Subscription {
     pub(super) fn holds(&self, topic: TopicKey) -> Option<&Position> {
         match &self.exclusive {
             // The record of the subscription holds its messages.
-            Some(exclusive) if !exclusive.is_active_reader && !exclusive.is_unrecorded => None,
+            Some(exclusive) if !exclusive.is_active_reader && !exclusive.lacks_cluster_record => {
+                None
+            }
             Some(exclusive) => Some(&exclusive.handled),
             None => self.lacks(topic),
         }
@@ -350,7 +355,7 @@ impl Subscription {
     fn lacks(&self, topic: TopicKey) -> Option<&Position> {
         let is_grown = self.grown.contains(&topic);
         let reader = self.round.get(&topic).map(|reader| &reader.log.given);
-        reader.or_else(|| is_grown.then_some(&self.goal))
+        reader.or_else(|| is_grown.then_some(&self.round_end))
     }
 
     /// Forgets a topic that is being closed. Queues a gap if the subscription lacks dropped messages of it.
@@ -374,7 +379,7 @@ impl Subscription {
         if self
             .exclusive
             .as_ref()
-            .is_some_and(|exclusive| !exclusive.is_active_reader && !exclusive.is_unrecorded)
+            .is_some_and(|exclusive| !exclusive.is_active_reader && !exclusive.lacks_cluster_record)
         {
             return; // It may lack their messages. Its position is translated when it becomes the active reader.
         }
@@ -382,8 +387,8 @@ impl Subscription {
             retired.update(key, &mut reader.log.given);
         }
         let reached = retired.reached_in(&self.topics, topics);
-        retired.strip(&mut self.goal);
-        self.goal.advance(PAST, reached);
+        retired.strip(&mut self.round_end);
+        self.round_end.advance(PAST, reached);
         // In the middle of a round, another topic may still have earlier messages.
         let is_whole = self.round.is_empty() || matches!(self.topics, Selection::Topic(_));
         let handled = self.exclusive.as_mut().map(|exclusive| &mut exclusive.handled);
@@ -391,7 +396,7 @@ impl Subscription {
             retired.strip(position);
             position.advance(PAST, reached);
         }
-        self.joined_at = Position::new();
+        self.position_at_join = Position::new();
     }
 }
 

@@ -52,7 +52,7 @@ impl Peers {
         if linked == 0 {
             return;
         }
-        let is_first = self.batching.operations_at().is_none();
+        let is_first = self.batching.operations_due_at().is_none();
         if linked <= copies.max(1) || !op.may_wait() || !self.batching.try_hold(bytes, now) {
             return self.send_batch();
         }
@@ -123,7 +123,7 @@ impl Peers {
 
     /// Schedules sending the operations that wait for the next beat, if there are any.
     pub(in crate::proto) fn flush_batch(&mut self) {
-        if self.batching.operations_at().is_some() {
+        if self.batching.operations_due_at().is_some() {
             self.send_batch();
         }
     }
@@ -134,7 +134,7 @@ impl Peers {
         if self.all.get_mut(&peer).is_some_and(|peer| peer.coalescing.take_due(now)) {
             self.wake(Lane::Journal, Some(peer));
         }
-        if self.batching.operations_at().is_some_and(|due| due <= now) {
+        if self.batching.operations_due_at().is_some_and(|due| due <= now) {
             self.send_batch();
         }
     }
@@ -142,7 +142,7 @@ impl Peers {
     /// See [`Core::is_ahead`](crate::proto::Core::is_ahead).
     #[inline]
     pub(in crate::proto) fn is_ahead(&self, applied: &Position, now: Instant) -> bool {
-        self.slowest.is_some_and(|slowest| {
+        self.least_confirmed.is_some_and(|slowest| {
             let end = applied.get(self.own);
             end.since(slowest) > Some(self.max_lag()) && self.has_lagging_peer(end, now)
         })
@@ -162,7 +162,7 @@ impl Peers {
     /// Announces whether this node needs every message at once, to each linked peer that lacks the current value.
     pub(in crate::proto) fn announce_needs(&mut self, all_messages: bool) {
         let has_changed =
-            |peer: &mut Peer| peer.announced_needs.replace(all_messages) != Some(all_messages);
+            |peer: &mut Peer| peer.announced_needs_all.replace(all_messages) != Some(all_messages);
         for node in self.linked() {
             if self.all.get_mut(&node).is_some_and(has_changed) {
                 self.push_control(node, Encoded::needs(all_messages));
@@ -179,7 +179,7 @@ impl Peers {
             peer.confirmation_due = true;
             self.lanes_due.insert((Lane::Progress, Some(origin)));
         }
-        if !may_wait && self.batching.operations_at().is_some() {
+        if !may_wait && self.batching.operations_due_at().is_some() {
             self.lanes_due.insert((Lane::Journal, Some(origin))); // The origin may have a new reader.
         }
     }
@@ -188,27 +188,28 @@ impl Peers {
     /// whose own link does not deliver them. Returns whether this node lacks any.
     ///
     /// A request is sent at once if the origin has no link to this node. Otherwise, and for each repetition, it is sent
-    /// only after `PULL_AGAIN` without progress. `pulls` has the time and the first missing operation of the last
+    /// only after `PULL_AGAIN` without progress. `last_pulls` has the time and the first missing operation of the last
     /// check.
     pub(in crate::proto) fn pull_missing(&mut self, replica: &Replica, now: Instant) -> bool {
-        let mut asked = Vec::new();
+        let mut candidate_pulls = Vec::new();
         for (&peer, peer_state) in self.all.iter().filter(|(_, peer_state)| peer_state.linked) {
             for (origin, next) in peer_state.have.iter() {
                 let first_missing = replica.applied().get(origin);
                 if next > first_missing && origin != self.own && !replica.is_retired(origin) {
-                    asked.push((origin, first_missing, peer));
+                    candidate_pulls.push((origin, first_missing, peer));
                 }
             }
         }
-        let is_missing = !asked.is_empty();
-        for (origin, first_missing, peer) in asked {
-            let (since, before) = *self.pulls.entry(origin).or_insert((now, first_missing));
+        let is_missing = !candidate_pulls.is_empty();
+        for (origin, first_missing, peer) in candidate_pulls {
+            let (since, previously_missing) =
+                *self.last_pulls.entry(origin).or_insert((now, first_missing));
             let is_direct = self.is_linked(origin);
-            let waited = now.saturating_duration_since(since) >= PULL_AGAIN;
-            if first_missing > before {
-                self.pulls.insert(origin, (now, first_missing)); // The missing operations are arriving.
-            } else if waited || (since == now && !is_direct) {
-                self.pulls.insert(origin, (now, first_missing));
+            let is_retry_due = now.saturating_duration_since(since) >= PULL_AGAIN;
+            if first_missing > previously_missing {
+                self.last_pulls.insert(origin, (now, first_missing)); // The missing operations are arriving.
+            } else if is_retry_due || (since == now && !is_direct) {
+                self.last_pulls.insert(origin, (now, first_missing));
                 self.push_control(peer, Encoded::pull(origin, first_missing));
             }
         }

@@ -23,26 +23,27 @@ pub(super) struct Reporting {
     /// The topics whose sessions have read further since their last report.
     changed: BTreeSet<TopicKey>,
     /// The topics whose changes were reported since the last repetition.
-    fresh: BTreeSet<TopicKey>,
+    recently_reported: BTreeSet<TopicKey>,
     /// The topics that the last repetition left to the next one, because they were fresh.
     skipped: BTreeSet<TopicKey>,
     /// How many repetitions in a row were left out.
-    left_out: usize,
+    skipped_repetitions: usize,
 }
 
 impl Reporting {
     /// Returns the topics whose reports are repeated now. A topic with a recent report is skipped, because new reports
     /// replace a lost one.
     ///
-    /// `fresh` has the topics that were reported since the last call. A skipped topic is considered again in the next
-    /// call. If at least `BUSY_TOPICS` are fresh, nothing is repeated, for up to `MAX_LEFT_OUT` calls in a row.
+    /// `recently_reported` has the topics that were reported since the last call. A skipped topic is considered again
+    /// in the next call. If at least `BUSY_TOPICS` are fresh, nothing is repeated, for up to `MAX_LEFT_OUT` calls in a
+    /// row.
     pub(super) fn repeat(&mut self, unsettled: &[TopicKey]) -> Vec<TopicKey> {
-        let fresh = take(&mut self.fresh);
-        if fresh.len() >= BUSY_TOPICS && self.left_out < MAX_LEFT_OUT {
-            self.left_out += 1;
+        let fresh = take(&mut self.recently_reported);
+        if fresh.len() >= BUSY_TOPICS && self.skipped_repetitions < MAX_LEFT_OUT {
+            self.skipped_repetitions += 1;
             return Vec::new();
         }
-        self.left_out = 0;
+        self.skipped_repetitions = 0;
         self.skipped.extend(unsettled);
         self.skipped.extract_if(.., |topic| !fresh.contains(topic)).collect()
     }
@@ -56,7 +57,9 @@ impl Peers {
         let due = self.batching.reports_at();
         let mut is_linked = false;
         for (&node, peer) in self.all.iter_mut().filter(|(_, peer)| peer.linked) {
-            if !peer.has_changes && !due.is_some_and(|due| peer.is_polled_by(due, &self.batching)) {
+            if !peer.has_changes
+                && !due.is_some_and(|due| peer.has_timer_due_by(due, &self.batching))
+            {
                 self.lanes_due.insert((Lane::Progress, Some(node)));
             }
             peer.has_changes = true;
@@ -70,7 +73,7 @@ impl Peers {
     /// Schedules reports on all `topics`, in batches as for a new link.
     pub(crate) fn report_in_batches(&mut self, topics: &[TopicKey]) {
         for peer in self.all.values_mut().filter(|peer| peer.linked) {
-            peer.unreported = topics.to_vec();
+            peer.unreported_topics = topics.to_vec();
         }
         self.lanes_due.insert((Lane::Progress, None));
     }
@@ -91,7 +94,7 @@ impl Peers {
         }
         let mut make = |topic| report_on(topic).map(|report| Encoded::report(&report));
         let changed = take(&mut self.reporting.changed);
-        self.reporting.fresh.extend(&changed);
+        self.reporting.recently_reported.extend(&changed);
         let changed_reports: BTreeMap<_, _> =
             changed.into_iter().filter_map(|topic| Some((topic, make(topic)?))).collect();
         let mut others = BTreeMap::new();
@@ -105,7 +108,7 @@ impl Peers {
             // A new link gets reports on all topics, in batches: a million members at once would take seconds.
             let mut members = 0;
             while members < at_most
-                && let Some(topic) = peer.unreported.pop()
+                && let Some(topic) = peer.unreported_topics.pop()
             {
                 members += 1 + topics.try_get(topic).map_or(0, |topic| topic.members.len());
                 let other = || others.entry(topic).or_insert_with(|| make(topic)).clone();

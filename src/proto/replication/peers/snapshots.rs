@@ -68,7 +68,7 @@ impl Peers {
         // Sessions and reports still refer to the operations of forgotten origins.
         let lacks_origins = replica.has_retired();
         // No journal has the ages of scheduled messages. Earlier versions need those of histories, too.
-        let lacks_ages = (has_schedules || replica.topics().has_resting())
+        let lacks_ages = (has_schedules || replica.topics().has_history_only_topics())
             && peer_state.have.iter().all(|(origin, _)| origin == peer);
         // Only their own node reports how far clients have read. The peer does not reach that node, which may be dead.
         let lacks_reports = origin != self.own && replica.owners().any(|owner| owner == origin);
@@ -196,9 +196,11 @@ impl Peers {
             if origin == self.own {
                 return next <= applied.get(origin);
             }
-            let itself = self.all.get(&origin).filter(|itself| itself.linked && origin != peer);
-            let ahead = itself.and_then(|itself| next.since(itself.have.get(origin)));
-            ahead.is_none_or(|ahead| ahead <= MAX_AHEAD)
+            let origin_peer =
+                self.all.get(&origin).filter(|origin_peer| origin_peer.linked && origin != peer);
+            let operations_ahead =
+                origin_peer.and_then(|origin_peer| next.since(origin_peer.have.get(origin)));
+            operations_ahead.is_none_or(|operations_ahead| operations_ahead <= MAX_AHEAD)
         })
     }
 

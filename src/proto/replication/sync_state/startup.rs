@@ -51,7 +51,7 @@ struct Round {
     number: u32,
     since: Instant,
     /// When a linked peer last had anything that the node lacks.
-    offered_at: Instant,
+    last_obtainable_at: Instant,
 }
 
 /// The status of a node's search for its cluster.
@@ -152,19 +152,19 @@ impl Round {
             peers: facts.peers,
             number,
             since: now,
-            offered_at: now,
+            last_obtainable_at: now,
         }
     }
 
     /// Returns how many operations of this round's target the node lacks, or `None` if it has all and restores no
-    /// snapshot. Sets `offered_at` to `now` while a snapshot is being restored, or a peer still has a missing
+    /// snapshot. Sets `last_obtainable_at` to `now` while a snapshot is being restored, or a peer still has a missing
     /// operation.
     fn missing_operations(&mut self, facts: &StartupFacts, now: Instant) -> Option<u64> {
         // A peer that is left may be behind itself, so the target stays.
         let is_coming =
             |(origin, next)| facts.applied.get(origin) < Ord::min(next, facts.heard_of.get(origin));
         if facts.is_restoring || self.target.iter().any(is_coming) {
-            self.offered_at = now;
+            self.last_obtainable_at = now;
         }
         let operations = self
             .target
@@ -175,7 +175,7 @@ impl Round {
     }
 
     fn is_late(&self, now: Instant) -> bool {
-        now >= self.since + LONGEST_ROUND || now >= self.offered_at + LONGEST_STALL
+        now >= self.since + LONGEST_ROUND || now >= self.last_obtainable_at + LONGEST_STALL
     }
 }
 
