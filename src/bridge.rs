@@ -113,7 +113,7 @@ pub struct Bridge {
     #[cfg_attr(not(feature = "nats"), allow(dead_code, reason = "only NATS has subjects"))]
     subject: String,
     #[cfg_attr(not(feature = "nats"), allow(dead_code, reason = "only NATS has subjects"))]
-    trusts_header: bool,
+    trusts_topic_header: bool,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -150,7 +150,7 @@ impl Bridge {
             field: "message".to_owned(),
             max_length: None,
             subject: "{topic}".to_owned(),
-            trusts_header: false,
+            trusts_topic_header: false,
         }
     }
 
@@ -268,7 +268,7 @@ impl Bridge {
     /// it names the subject, or the subject without its first token. Set this if all publishers are trusted.
     #[cfg(feature = "nats")]
     pub fn trust_topic_header(self) -> Self {
-        Self { trusts_header: true, ..self }
+        Self { trusts_topic_header: true, ..self }
     }
 }
 

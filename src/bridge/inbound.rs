@@ -93,8 +93,8 @@ impl BridgeTask {
     /// The first remaining message failed with a transient error. The caller should retry.
     pub(super) async fn store(&self, messages: &mut VecDeque<Incoming>) -> Result<(), Failure> {
         let mut receipts = Vec::with_capacity(messages.len());
-        let mut done = 0;
-        let mut repeated = 0;
+        let mut handled_count = 0;
+        let mut duplicate_count = 0;
         let mut result = Ok(());
         let mut gap = None;
         let mut has_gap_in_all_topics = false;
@@ -108,7 +108,7 @@ impl BridgeTask {
             match self.publish(incoming).await {
                 Ok(Some(Imported { receipt, is_repeated })) => {
                     receipts.push(receipt);
-                    repeated += usize::from(is_repeated);
+                    duplicate_count += usize::from(is_repeated);
                 }
                 Ok(None) => {}
                 Err(error) if is_transient(&error) => {
@@ -119,7 +119,7 @@ impl BridgeTask {
                 }
                 Err(error) => self.handle_refused(&incoming.id, &error),
             }
-            done += 1;
+            handled_count += 1;
         }
         for receipt in receipts.iter().chain(&gap) {
             receipt.stored(1).await;
@@ -127,8 +127,8 @@ impl BridgeTask {
         if self.hub.tasks().is_cancelled() {
             return Err("the node is shutting down".into()); // The receipts were not waited for.
         }
-        messages.drain(..done);
-        self.handle_forwarded(receipts.len() - repeated);
+        messages.drain(..handled_count);
+        self.handle_forwarded(receipts.len() - duplicate_count);
         result
     }
 
@@ -146,11 +146,12 @@ impl BridgeTask {
         if self.recent.lock().get(&key).is_some() {
             return None;
         }
-        let topics = self.hub.with(|core, _| targets(template, core.replica().topics()));
+        let topics =
+            self.hub.with(|core, _| possible_target_topics(template, core.replica().topics()));
         let mut last = None;
-        for some in topics.chunks(MAX_GAPS) {
+        for chunk in topics.chunks(MAX_GAPS) {
             self.hub.with(|core, now| {
-                for topic in some {
+                for topic in chunk {
                     // This fails only for a topic that is closed, or new and without readers.
                     last = core.publish_gap(topic, &key, now).ok().or(last);
                 }
@@ -179,8 +180,8 @@ impl BridgeTask {
             Some(Origin { id, .. }) => format!("{MARK}{id}"),
             None => format!("{MARK}{}:{id}", self.config.name),
         };
-        let known = self.recent.lock().get(&key);
-        if let Some(id) = known {
+        let earlier_id = self.recent.lock().get(&key);
+        if let Some(id) = earlier_id {
             let receipt = Receipt::new(id, Arc::clone(&self.hub));
             return Ok(Some(Imported { receipt, is_repeated: true }));
         }
@@ -192,7 +193,7 @@ impl BridgeTask {
 }
 
 /// Returns the possible targets of a lost message: the fixed topic, or all existing ones that fit `template`.
-fn targets(template: &str, topics: &Topics) -> Vec<TopicName> {
+fn possible_target_topics(template: &str, topics: &Topics) -> Vec<TopicName> {
     let Some(((start, _), (_, end))) = template.split_once(TOPIC).zip(template.rsplit_once(TOPIC))
     else {
         return TopicName::parse(template).into_iter().collect();
@@ -240,7 +241,7 @@ mod tests {
             ("{topic}", &["/eu", "/eu/a", "/eu/a/b", "/us/a"]),
             ("/new", &["/new"]),
         ] {
-            let found = targets(template, core.replica().topics());
+            let found = possible_target_topics(template, core.replica().topics());
             let found: Vec<_> = found.iter().map(TopicName::as_str).collect();
             assert_eq!(found, fitting, "{template}");
         }

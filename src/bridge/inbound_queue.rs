@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 pub(super) struct InboundQueue<'a, T> {
     report: LossCallback<'a>,
     state: Mutex<QueueState<T>>,
-    grown: Notify,
+    message_queued: Notify,
 }
 
 /// A callback that receives the number of lost messages, and the reason.
@@ -17,7 +17,7 @@ type LossCallback<'a> = Box<dyn Fn(u64, &str) + Send + Sync + 'a>;
 
 struct QueueState<T> {
     /// How many lost messages were not reported yet.
-    unreported: u64,
+    unreported_losses: u64,
     messages: VecDeque<(QueuedMessage<T>, usize)>,
     bytes: usize,
     /// How many messages were dropped since the last one that was queued.
@@ -33,8 +33,9 @@ pub(super) struct QueuedMessage<T> {
 
 impl<'a, T> InboundQueue<'a, T> {
     pub(super) fn new(report: impl Fn(u64, &str) + Send + Sync + 'a) -> Self {
-        let state = QueueState { messages: VecDeque::new(), bytes: 0, lost: 0, unreported: 0 };
-        Self { report: Box::new(report), state: Mutex::new(state), grown: Notify::new() }
+        let state =
+            QueueState { messages: VecDeque::new(), bytes: 0, lost: 0, unreported_losses: 0 };
+        Self { report: Box::new(report), state: Mutex::new(state), message_queued: Notify::new() }
     }
 
     /// Queues a message of size `bytes`, or drops it if the queue is full. `lost` is the number of messages that
@@ -43,17 +44,17 @@ impl<'a, T> InboundQueue<'a, T> {
         let mut state = self.state.lock();
         let cost = bytes + OVERHEAD_BYTES;
         state.lost += lost;
-        state.unreported += lost;
+        state.unreported_losses += lost;
         if state.bytes > 0 && state.bytes + cost > MAX_BYTES {
             state.lost += 1;
-            state.unreported += 1;
+            state.unreported_losses += 1;
             return;
         }
         state.bytes += cost;
         let lost = std::mem::take(&mut state.lost);
         state.messages.push_back((QueuedMessage { message, lost }, cost));
         drop(state);
-        self.grown.notify_one();
+        self.message_queued.notify_one();
     }
 
     /// Waits for the next messages, and takes at most this many.
@@ -67,7 +68,7 @@ impl<'a, T> InboundQueue<'a, T> {
             if !taken.is_empty() {
                 return taken;
             }
-            self.grown.notified().await;
+            self.message_queued.notified().await;
         }
     }
 
@@ -77,7 +78,7 @@ impl<'a, T> InboundQueue<'a, T> {
         let count = state.messages.len().min(at_most);
         let taken: Vec<_> = state.messages.drain(..count).collect();
         state.bytes -= taken.iter().map(|(_, cost)| cost).sum::<usize>();
-        let lost = std::mem::take(&mut state.unreported);
+        let lost = std::mem::take(&mut state.unreported_losses);
         drop(state);
         if lost > 0 {
             (self.report)(
@@ -93,7 +94,7 @@ impl<T> Drop for InboundQueue<'_, T> {
     /// Reports the messages that are still queued as lost, together with earlier losses that were not reported yet.
     fn drop(&mut self) {
         let state = self.state.get_mut();
-        let lost = state.unreported + state.messages.len() as u64;
+        let lost = state.unreported_losses + state.messages.len() as u64;
         if lost > 0 {
             (self.report)(
                 lost,

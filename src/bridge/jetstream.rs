@@ -101,9 +101,9 @@ struct LossDetector {
     /// The consumer sequence number of the last delivery.
     delivery: u64,
     /// How many deliveries went to other nodes since this node received the message numbered `message`.
-    elsewhere: u64,
+    deliveries_to_other_nodes: u64,
     /// How many unacknowledged messages the stream removed before this node began to read.
-    before: u64,
+    removed_before_start: u64,
 }
 
 impl LossDetector {
@@ -111,12 +111,12 @@ impl LossDetector {
     ///
     /// `message` is the message's sequence number in the stream, and `delivery` is the consumer's number for this
     /// delivery. Skipped delivery numbers went to another node, so that many skipped messages do not count as lost.
-    fn count(&mut self, message: u64, delivery: u64) -> u64 {
-        self.elsewhere += delivery.saturating_sub(self.delivery + 1);
+    fn record_delivery(&mut self, message: u64, delivery: u64) -> u64 {
+        self.deliveries_to_other_nodes += delivery.saturating_sub(self.delivery + 1);
         self.delivery = delivery;
-        let mut lost = std::mem::take(&mut self.before);
+        let mut lost = std::mem::take(&mut self.removed_before_start);
         if let Some(skipped) = message.checked_sub(self.message + 1) {
-            lost += skipped.saturating_sub(std::mem::take(&mut self.elsewhere));
+            lost += skipped.saturating_sub(std::mem::take(&mut self.deliveries_to_other_nodes));
             self.message = message;
         }
         lost
@@ -129,10 +129,10 @@ async fn consumer_of(
     client: &Client,
 ) -> Result<(Consumer<pull::Config>, Cursor, LossDetector), Failure> {
     let stream = context(task, client).get_stream(task.stream()).await?;
-    let made = SystemTime::from(stream.cached_info().created);
+    let created_at = SystemTime::from(stream.cached_info().created);
     // If the consumer was deleted, resume from the cursor that this node remembers.
-    let known = task.remembered::<Cursor>();
-    let read = known.as_ref().filter(|known| known.stream == made).map(|known| known.last);
+    let saved = task.remembered::<Cursor>();
+    let read = saved.as_ref().filter(|saved| saved.stream == created_at).map(|saved| saved.last);
     // Consumers of a work queue must begin with the oldest message.
     let is_queue = stream.cached_info().config.retention == RetentionPolicy::WorkQueue;
     let name = consumer(task);
@@ -141,7 +141,7 @@ async fn consumer_of(
         description: Some(format!("a bridge of exosphere ({})", Uuid::new_v4())),
         deliver_policy: match read {
             Some(read) if !is_queue => DeliverPolicy::ByStartSequence { start_sequence: read + 1 },
-            _ if is_queue || known.is_some() || task.config.bridge.starts_at_oldest => {
+            _ if is_queue || saved.is_some() || task.config.bridge.starts_at_oldest => {
                 DeliverPolicy::All
             }
             _ => DeliverPolicy::New,
@@ -153,7 +153,7 @@ async fn consumer_of(
     let consumer = stream.get_or_create_consumer(&name, settings).await?;
     let info = consumer.cached_info();
     let identity = ConsumerIdentity::of(info);
-    let is_replaced = known.is_some_and(|known| known.consumer.is_replaced_by(&identity));
+    let is_replaced = saved.is_some_and(|saved| saved.consumer.is_replaced_by(&identity));
     let last = match read.filter(|_| is_replaced) {
         Some(read) => read,
         None if info.num_ack_pending > 0 => info.ack_floor.stream_sequence,
@@ -171,7 +171,7 @@ async fn consumer_of(
             "NATS deletes the consumer if no node reads, and the messages of that time are lost without a gap: remove `inactive_threshold` from the stream's `consumer_limits`"
         );
     }
-    let cursor = Cursor { stream: made, consumer: identity, last };
+    let cursor = Cursor { stream: created_at, consumer: identity, last };
     task.remember(&cursor);
     let mut losses = LossDetector {
         message: last,
@@ -182,7 +182,8 @@ async fn consumer_of(
         let first = stream.cached_info().state.first_sequence;
         let removed = first.min(info.delivered.stream_sequence + 1).saturating_sub(last + 1);
         // Until its first acknowledgement, a consumer does not report its start sequence.
-        losses.before = if last > 0 { removed } else { removed.min(info.num_ack_pending as u64) };
+        losses.removed_before_start =
+            if last > 0 { removed } else { removed.min(info.num_ack_pending as u64) };
         losses.message = info.delivered.stream_sequence;
     }
     Ok((consumer, cursor, losses))
@@ -221,7 +222,7 @@ async fn import_stream(task: &BridgeTask, client: &Client) -> Result<Infallible,
             let payload = message.payload.clone();
             let incoming = incoming(task, id, &message.subject, message.headers.as_ref(), payload);
             batch.push_back(Incoming {
-                lost: losses.count(sequence, info.consumer_sequence),
+                lost: losses.record_delivery(sequence, info.consumer_sequence),
                 ..incoming
             });
         }
@@ -326,7 +327,7 @@ async fn write(
         forbidden.send_modify(BTreeSet::clear); // The user may have more rights by now.
         send(task, &context, forbidden, &batch).await?;
         task.handle_sent(0, &batch.position);
-        task.with_done(|done| {
+        task.with_finished_ids(|done| {
             batch.messages.iter().for_each(|message| _ = done.remove(&message.id))
         });
     }
@@ -345,8 +346,10 @@ async fn send(
     batch: &BrokerBatch,
 ) -> Result<(), Failure> {
     let mut answers = FuturesUnordered::new();
-    for message in
-        batch.messages.iter().filter(|message| !task.with_done(|done| done.contains(&message.id)))
+    for message in batch
+        .messages
+        .iter()
+        .filter(|message| !task.with_finished_ids(|done| done.contains(&message.id)))
     {
         let subject = subject_of(&task.config.bridge.subject, &message.topic);
         let payload = message.message.as_bytes().clone();
@@ -368,7 +371,7 @@ async fn send(
     while let Some((message, answer)) = answers.next().await {
         match answer {
             Some(Ok(_)) => {
-                task.with_done(|done| done.insert(message.id));
+                task.with_finished_ids(|done| done.insert(message.id));
                 task.handle_forwarded(1);
             }
             Some(Err(error)) if is_refused(&error) => skip_message(task, message, &error),
@@ -381,7 +384,7 @@ async fn send(
         return Err(error.into());
     }
     if !misplaced.is_empty() {
-        refused.extend(explain_misplaced(task, context, misplaced).await?);
+        refused.extend(explain_uncovered_subjects(task, context, misplaced).await?);
     }
     for (message, error) in refused {
         // If the stream takes no message at all, something is misconfigured. The messages wait until that is fixed.
@@ -394,7 +397,7 @@ async fn send(
 }
 
 fn skip_message(task: &BridgeTask, message: &Outgoing, error: &dyn std::error::Error) {
-    task.with_done(|done| done.insert(message.id));
+    task.with_finished_ids(|done| done.insert(message.id));
     task.handle_refused(&format!("{} of {}", message.id, message.topic), error);
 }
 
@@ -403,7 +406,7 @@ fn skip_message(task: &BridgeTask, message: &Outgoing, error: &dyn std::error::E
 /// # Errors
 ///
 /// The stream covers a subject, so a retry can succeed.
-async fn explain_misplaced<'a>(
+async fn explain_uncovered_subjects<'a>(
     task: &BridgeTask,
     context: &Context,
     messages: Vec<&'a Outgoing>,
@@ -471,10 +474,10 @@ mod tests {
     #[test]
     fn messages_delivered_to_another_node_do_not_count_as_lost() {
         let mut losses = LossDetector { message: 10, delivery: 3, ..LossDetector::default() };
-        assert_eq!(losses.count(13, 6), 0, "11 and 12 went to the last node");
-        assert_eq!(losses.count(11, 7), 0, "it comes again");
-        assert_eq!(losses.count(20, 8), 6);
-        assert_eq!(losses.count(12, 10), 0);
-        assert_eq!(losses.count(23, 11), 1, "one of two went elsewhere");
+        assert_eq!(losses.record_delivery(13, 6), 0, "11 and 12 went to the last node");
+        assert_eq!(losses.record_delivery(11, 7), 0, "it comes again");
+        assert_eq!(losses.record_delivery(20, 8), 6);
+        assert_eq!(losses.record_delivery(12, 10), 0);
+        assert_eq!(losses.record_delivery(23, 11), 1, "one of two went elsewhere");
     }
 }

@@ -67,14 +67,16 @@ async fn publish_all(
     loop {
         let read = queue.next(MAX_READ).await;
         // NATS sends each message once, and gives it no id.
-        let of = |QueuedMessage { message: received, lost }: QueuedMessage<async_nats::Message>| {
+        let to_incoming = |QueuedMessage { message: received, lost }: QueuedMessage<
+            async_nats::Message,
+        >| {
             let id = Uuid::new_v4().to_string();
             Incoming {
                 lost,
                 ..incoming(task, id, &received.subject, received.headers.as_ref(), received.payload)
             }
         };
-        let mut messages: VecDeque<_> = read.into_iter().map(of).collect();
+        let mut messages: VecDeque<_> = read.into_iter().map(to_incoming).collect();
         while let Err(error) = task.store(&mut messages).await {
             if task.hub.tasks().is_cancelled() {
                 return Err(error);
@@ -157,13 +159,13 @@ pub(super) fn incoming(
     let header =
         |name| headers.and_then(|headers| headers.get(name)).map(|value| value.as_str().to_owned());
     let origin = header(CLUSTER).zip(header(ID)).map(|(cluster, id)| Origin { cluster, id });
-    let named = header(FROM)
-        .filter(|topic| task.config.bridge.trusts_header || is_subject_of(topic, subject));
+    let header_topic = header(FROM)
+        .filter(|topic| task.config.bridge.trusts_topic_header || is_subject_of(topic, subject));
     Incoming {
         id,
         lost: 0,
         message: message_from(payload, header(BINARY).is_some()),
-        topic: Some(named.unwrap_or_else(|| topic_of(subject))),
+        topic: Some(header_topic.unwrap_or_else(|| topic_of(subject))),
         origin,
     }
 }

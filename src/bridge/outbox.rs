@@ -32,12 +32,12 @@ impl Outbox {
         let mut batch = BrokerBatch { messages: Vec::new(), position: Position::new(), bytes: 0 };
         batch.add(self.read().await, task);
         // Limits the rate of empty batches, because the broker may have to store each position.
-        let passing_over = async {
+        let skipping_bridged = async {
             while batch.messages.is_empty() {
                 batch.add(self.read().await, task);
             }
         };
-        let _ = timeout(MOVE_EVERY, passing_over).await;
+        let _ = timeout(MOVE_EVERY, skipping_bridged).await;
         while !batch.is_complete()
             && let Some(read) = self.read().now_or_never()
         {

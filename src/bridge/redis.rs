@@ -77,7 +77,7 @@ fn key(task: &BridgeTask) -> String {
 
 /// Returns the Redis key that holds an outbound bridge's position. A transaction in Redis Cluster needs all keys in one
 /// hash slot, so if `EXISTS` on both keys fails with `CROSSSLOT`, returns a key in the slot of the stream.
-async fn writers_key(task: &BridgeTask, redis: &mut Connection) -> Result<String, Failure> {
+async fn position_key(task: &BridgeTask, redis: &mut Connection) -> Result<String, Failure> {
     let (stream, key) = (task.stream(), key(task));
     match cmd("EXISTS").arg(stream).arg(&key).exec_async(redis).await {
         Err(error) if error.code() == Some("CROSSSLOT") => Ok(in_slot_of(stream, &key)),
@@ -144,10 +144,12 @@ impl Cursor {
             }
         };
         // Redis may have lost the cursor, or missed its last update.
-        if let Some(known) = task.remembered::<Self>()
-            && (is_new || (known.generation, known.order()) > (cursor.generation, cursor.order()))
+        if let Some(remembered_cursor) = task.remembered::<Self>()
+            && (is_new
+                || (remembered_cursor.generation, remembered_cursor.order())
+                    > (cursor.generation, cursor.order()))
         {
-            cursor = known;
+            cursor = remembered_cursor;
         }
         // Reload the stream info: another node may have moved the cursor past a newer entry meanwhile.
         let info = StreamInfo::load(task.stream(), redis).await?;
@@ -192,7 +194,7 @@ impl Cursor {
                 task.handle_gap(0, RECREATED);
                 task.publish_gap(&self.name(&self.id));
             }
-            Some(info) if self.is_beyond(&info) => {
+            Some(info) if self.is_past_stream_end(&info) => {
                 self.count = info
                     .first_id
                     .as_deref()
@@ -218,7 +220,7 @@ impl Cursor {
     }
 
     /// Returns whether the cursor counts more entries than the stream has ever had, so the stream was replaced.
-    fn is_beyond(&self, info: &StreamInfo) -> bool {
+    fn is_past_stream_end(&self, info: &StreamInfo) -> bool {
         let unread = u64::from(order(&info.last_id) > self.order());
         info.added.zip(self.count).is_some_and(|(added, read)| added < read + unread)
     }
@@ -312,16 +314,16 @@ async fn import_stream(task: &BridgeTask, redis: &mut Connection) -> Result<Infa
     let mut cursor = Cursor::load(task, redis).await?;
     task.handle_connected();
     let mut count = 1;
-    let mut silence = 0;
+    let mut empty_reads = 0;
     loop {
         let mut wait = cmd("XREAD");
         wait.arg("BLOCK").arg(WAIT.as_millis() as u64).arg("COUNT").arg(1);
-        let news: Streams =
+        let new_entries: Streams =
             wait.arg("STREAMS").arg(stream).arg(&cursor.id).query_async(redis).await?;
-        let news = entries_of(news);
-        if news.is_empty() {
-            silence += 1;
-            if silence % CHECK_AFTER == 0 {
+        let new_entries = entries_of(new_entries);
+        if new_entries.is_empty() {
+            empty_reads += 1;
+            if empty_reads % CHECK_AFTER == 0 {
                 let before = cursor.clone();
                 cursor.fit_to_stream(task, StreamInfo::load(stream, redis).await?);
                 if cursor != before {
@@ -330,7 +332,7 @@ async fn import_stream(task: &BridgeTask, redis: &mut Connection) -> Result<Infa
             }
             continue;
         }
-        count = count.min(MAX_READ_BYTES / bytes_of(&news).max(1) + 1);
+        count = count.min(MAX_READ_BYTES / bytes_of(&new_entries).max(1) + 1);
         let since = clock::now();
         let (info, entries) = read(task, &mut cursor, count, redis).await?;
         count = next_count(count, bytes_of(&entries), clock::now() - since);
@@ -380,7 +382,7 @@ async fn read(
     commands.atomic().cmd("XINFO").arg("STREAM").arg(stream).add_command(next);
     let (info, read): (HashMap<String, Value>, Streams) = commands.query_async(redis).await?;
     let info = StreamInfo::new(info)?;
-    if cursor.is_beyond(&info) {
+    if cursor.is_past_stream_end(&info) {
         cursor.fit_to_stream(task, Some(info.clone()));
     }
     Ok((info, entries_of(read)))
@@ -439,7 +441,7 @@ async fn append_all(
     if !["none", "stream"].contains(&&*kind) {
         return Err(format!("the key {} has a {kind}, not a stream", task.stream()).into());
     }
-    let key = writers_key(task, redis).await?;
+    let key = position_key(task, redis).await?;
     let sent_keys = SentKeys::find(task, redis).await?;
     let mut commands = pipe();
     commands.cmd("WATCH").arg(&key).ignore().cmd("GET").arg(&key);

@@ -41,7 +41,7 @@ pub(crate) struct BridgeTask {
     )]
     pub(super) clients: SocketIoHandles,
     /// The position from which topics are sent if no node has run the bridge before.
-    begin: Position,
+    initial_position: Position,
     status: Mutex<Status>,
     pub(super) recent: Mutex<RecentMessages>,
     /// Whether this node is to run the bridge.
@@ -57,16 +57,16 @@ struct Status {
     /// Whether the bridge has made progress since the last failure.
     has_progressed: bool,
     /// How often in a row an answer of the broker took too long.
-    timeouts: u32,
+    consecutive_timeouts: u32,
     /// How far this node has read the broker's stream since it took over the bridge.
-    read: Option<String>,
+    read_cursor: Option<String>,
     /// The position up to which any node has sent the topics. `None` if this node does not know it yet.
-    sent: Option<Position>,
-    /// What `sent` was when the broker last turned out to have less.
-    rewound_from: Position,
-    /// The messages behind `sent` that the broker has acknowledged, or that were left out.
+    sent_position: Option<Position>,
+    /// What `sent_position` was when the broker last turned out to have less.
+    position_before_rewind: Position,
+    /// The messages behind `sent_position` that the broker has acknowledged, or that were left out.
     #[cfg(feature = "nats")]
-    done: std::collections::BTreeSet<crate::id::MessageId>,
+    finished_ids: std::collections::BTreeSet<crate::id::MessageId>,
     /// The counts and the last error.
     report: BridgeReport,
 }
@@ -87,7 +87,7 @@ impl BridgeTask {
         hub: &Arc<Hub>,
         clients: SocketIoHandles,
     ) -> Self {
-        let begin = hub.read(|core| match &config.direction {
+        let initial_position = hub.read(|core| match &config.direction {
             Direction::From(topics) => {
                 core.replica().topics().end_of_all(topics, core.replica().applied())
             }
@@ -101,7 +101,7 @@ impl BridgeTask {
             cluster,
             hub,
             clients,
-            begin,
+            initial_position,
             status: Mutex::new(status),
             recent: Mutex::default(),
             is_chosen: watch::Sender::new(false),
@@ -141,13 +141,13 @@ impl BridgeTask {
     /// still be parsed.
     fn handle_position(&self, position: &Position) {
         let mut status = self.status.lock();
-        let sent = status.sent.get_or_insert_default();
+        let sent = status.sent_position.get_or_insert_default();
         sent.merge(position);
         let is_long = sent.iter().count() > MANY_ORIGINS;
         drop(status);
         if is_long {
             let applied = self.hub.with(|core, _| core.replica().applied().clone());
-            self.status.lock().sent.iter_mut().for_each(|sent| shorten(sent, &applied));
+            self.status.lock().sent_position.iter_mut().for_each(|sent| shorten(sent, &applied));
         }
     }
 
@@ -162,7 +162,10 @@ impl BridgeTask {
         BridgeReport {
             state: state.to_owned(),
             node: status.is_running.then(|| self.hub.id().to_string()),
-            position: status.sent.as_ref().and_then(|sent| serde_json::to_string(sent).ok()),
+            position: status
+                .sent_position
+                .as_ref()
+                .and_then(|sent| serde_json::to_string(sent).ok()),
             ..status.report.clone()
         }
     }
@@ -186,7 +189,7 @@ impl BridgeTask {
         tokio::select! {
             biased;
             () = self.hub.tasks().cancelled() => {}
-            () = self.hold() => {}
+            () = self.retain_unsent_messages() => {}
             () = running => {}
         }
     }
@@ -194,25 +197,27 @@ impl BridgeTask {
     /// Resets the status when this node takes over the bridge.
     fn begin_running(&self) {
         let mut status = self.status.lock();
-        (status.is_running, status.read) = (true, None);
+        (status.is_running, status.read_cursor) = (true, None);
         status.outage = Outage::default();
         #[cfg(feature = "nats")]
-        status.done.clear();
+        status.finished_ids.clear();
         if let Direction::From(_) = self.config.direction {
-            status.sent.get_or_insert_with(|| self.begin.clone());
+            status.sent_position.get_or_insert_with(|| self.initial_position.clone());
         }
     }
 
     /// Keeps the messages in the topics' logs that no node has sent yet, so that this node can take over.
-    async fn hold(&self) {
+    async fn retain_unsent_messages(&self) {
         let Direction::From(topics) = &self.config.direction else { return pending().await };
-        let mut held = Outbox::new(&self.hub, topics, &StartAt::Position(self.begin.clone()));
+        let mut retaining_outbox =
+            Outbox::new(&self.hub, topics, &StartAt::Position(self.initial_position.clone()));
         loop {
             sleep(RENEW_HOLD_EVERY).await;
-            let start = self.status.lock().sent.clone().map_or(StartAt::Oldest, StartAt::Position);
+            let start =
+                self.status.lock().sent_position.clone().map_or(StartAt::Oldest, StartAt::Position);
             // Subscribe before dropping the old outbox, so that no message is trimmed in between.
             let next = Outbox::new(&self.hub, topics, &start);
-            drop(std::mem::replace(&mut held, next));
+            drop(std::mem::replace(&mut retaining_outbox, next));
         }
     }
 
@@ -254,24 +259,29 @@ impl BridgeTask {
     pub(super) fn outbox(&self, topics: &Selection, stored: Option<Position>) -> Outbox {
         if let Some(stored) = stored {
             let mut status = self.status.lock();
-            if let Some(sent) = status.sent.take().filter(|sent| !stored.includes(sent)) {
-                status.rewound_from = sent;
+            if let Some(sent) = status.sent_position.take().filter(|sent| !stored.includes(sent)) {
+                status.position_before_rewind = sent;
             }
             drop(status);
             self.handle_position(&stored);
         }
-        let start = self.status.lock().sent.clone().unwrap_or_else(|| self.begin.clone());
+        let start = self
+            .status
+            .lock()
+            .sent_position
+            .clone()
+            .unwrap_or_else(|| self.initial_position.clone());
         Outbox::new(&self.hub, topics, &StartAt::Position(start))
     }
 
     /// Records how far this node has read, in case the broker loses the cursor that it keeps for the bridge.
     pub(super) fn remember(&self, cursor: &impl Serialize) {
-        self.status.lock().read = serde_json::to_string(cursor).ok();
+        self.status.lock().read_cursor = serde_json::to_string(cursor).ok();
     }
 
     /// Returns how far this node has read. `None` if it has read nothing since it took over the bridge.
     pub(super) fn remembered<T: DeserializeOwned>(&self) -> Option<T> {
-        serde_json::from_str(self.status.lock().read.as_ref()?).ok()
+        serde_json::from_str(self.status.lock().read_cursor.as_ref()?).ok()
     }
 
     pub(super) fn handle_connected(&self) {
@@ -282,7 +292,7 @@ impl BridgeTask {
     /// Returns the timeout for the broker's responses. It doubles after each timeout, so that large messages get
     /// through.
     pub(super) fn timeout(&self) -> Duration {
-        TIMEOUTS.pause(self.status.lock().timeouts)
+        TIMEOUTS.pause(self.status.lock().consecutive_timeouts)
     }
 
     /// Returns whether this node has forwarded any message over this bridge.
@@ -292,11 +302,11 @@ impl BridgeTask {
 
     /// Runs `act` on the set of messages that must not be sent again, although their batch is not complete.
     #[cfg(feature = "nats")]
-    pub(super) fn with_done<T>(
+    pub(super) fn with_finished_ids<T>(
         &self,
         act: impl FnOnce(&mut std::collections::BTreeSet<crate::id::MessageId>) -> T,
     ) -> T {
-        act(&mut self.status.lock().done)
+        act(&mut self.status.lock().finished_ids)
     }
 
     /// Logs why a connection has ended or was never made, unless the same error was just logged. Returns whether
@@ -304,20 +314,20 @@ impl BridgeTask {
     ///
     /// Also counts consecutive timeouts. The log level rises to a warning once the outage is long.
     fn handle_lost(&self, error: &Failure) -> Progress {
-        let text = chain(error);
+        let text = format_error_chain(error);
         let mut status = self.status.lock();
         let now = clock::now();
         let worked_for = status.connected_at.take().map(|since| now - since);
         let stage = status.outage.handle_failure(worked_for.unwrap_or_default(), now);
         let has_progressed = std::mem::take(&mut status.has_progressed);
-        status.timeouts = match (is_timeout(error), has_progressed) {
-            (true, false) => status.timeouts.saturating_add(1),
+        status.consecutive_timeouts = match (is_timeout(error), has_progressed) {
+            (true, false) => status.consecutive_timeouts.saturating_add(1),
             (is_timeout, _) => is_timeout.into(),
         };
-        let is_news = status.report.last_error.replace(text.clone()).as_ref() != Some(&text);
+        let is_new_error = status.report.last_error.replace(text.clone()).as_ref() != Some(&text);
         drop(status);
         let bridge = &self.config.name;
-        match (stage, is_news || worked_for.is_some()) {
+        match (stage, is_new_error || worked_for.is_some()) {
             (OutageStage::Short, true) => {
                 info!(bridge, error = text, "bridge interrupted; trying again")
             }
@@ -356,7 +366,7 @@ impl BridgeTask {
 
     /// Records that a topic no longer has messages that the broker lacks.
     pub(super) fn handle_topic_gap(&self, Gap { topic, from, to, .. }: &Gap) {
-        let mut sent = self.status.lock().rewound_from.clone();
+        let mut sent = self.status.lock().position_before_rewind.clone();
         sent.meet(to);
         let why = if from.includes(&sent) {
             format!(
@@ -386,7 +396,7 @@ impl BridgeTask {
 }
 
 /// Formats an error and its chain of causes as one text.
-fn chain(error: &Failure) -> String {
+fn format_error_chain(error: &Failure) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {

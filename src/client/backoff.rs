@@ -12,7 +12,7 @@ pub(super) struct ReconnectBackoff {
     /// How many URLs the application has given.
     urls: usize,
     /// How many attempts have failed since a connection has proved stable.
-    failed: usize,
+    failed_attempts: usize,
 }
 
 impl ReconnectBackoff {
@@ -29,17 +29,17 @@ impl ReconnectBackoff {
     pub(super) const LONGEST_REFUSED: Duration = Duration::from_secs(30);
 
     pub(super) const fn new(urls: usize) -> Self {
-        Self { urls, failed: 0 }
+        Self { urls, failed_attempts: 0 }
     }
 
     /// Counts the end of a connection, or a failure at one of the application's URLs.
     pub(super) const fn handle_failure(&mut self) {
-        self.failed = self.failed.saturating_add(1);
+        self.failed_attempts = self.failed_attempts.saturating_add(1);
     }
 
     /// Resets the backoff after a connection has proved stable.
     pub(super) const fn handle_success(&mut self) {
-        self.failed = 0;
+        self.failed_attempts = 0;
     }
 
     /// Returns the wait between two rounds. The longest ones have little jitter, so that the rounds stay rare.
@@ -50,7 +50,8 @@ impl ReconnectBackoff {
 
     /// Returns the wait after the last failure, which is `longest` at most.
     pub(super) fn wait(&self, longest: Duration, dice: &mut Dice) -> Duration {
-        let rounds = u32::try_from(self.failed.saturating_sub(1) / self.urls).unwrap_or(u32::MAX);
+        let rounds =
+            u32::try_from(self.failed_attempts.saturating_sub(1) / self.urls).unwrap_or(u32::MAX);
         dice.shorten(Backoff { first: Self::SHORTEST, longest }.pause(rounds))
     }
 }
@@ -62,12 +63,12 @@ const LATER: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(super) struct Renewal {
     /// The expiry of the credential that a node accepted last.
-    expires: Option<Instant>,
+    expires_at: Option<Instant>,
     /// When the client reconnects to present a new credential.
-    due: Option<Instant>,
+    renew_at: Option<Instant>,
     /// The expiry of the last credential whose renewal was due. A credential is renewed only once. Otherwise
     /// the client would reconnect in a loop if the application has no newer one.
-    renewed: Option<Instant>,
+    last_renewed_expiry: Option<Instant>,
     /// True from the moment at which the client gives up its connection, until it has another one.
     is_under_way: bool,
 }
@@ -79,23 +80,24 @@ impl Renewal {
     /// the client would reconnect in a loop while the application has no newer credential.
     pub(super) fn handle_accepted(&mut self, millis: Option<u64>, dice: &mut Dice, now: Instant) {
         let left = millis.map(Duration::from_millis);
-        self.expires = left.and_then(|left| now.checked_add(left));
-        let is_new = |end: &Instant| self.renewed.is_none_or(|last| *end > last + LATER);
+        self.expires_at = left.and_then(|left| now.checked_add(left));
+        let is_new =
+            |end: &Instant| self.last_renewed_expiry.is_none_or(|last| *end > last + LATER);
         // Renew with 10 to 20 % of the lifetime left. The jitter spreads out the clients' reconnects.
-        let due = self.expires.filter(is_new).zip(left);
-        self.due = due.map(|(end, left)| end - dice.shorten(left) / 5);
+        let due = self.expires_at.filter(is_new).zip(left);
+        self.renew_at = due.map(|(end, left)| end - dice.shorten(left) / 5);
     }
 
     /// Returns when the client reconnects to present a new credential, if that is scheduled.
     pub(super) const fn due(&self) -> Option<Instant> {
-        self.due
+        self.renew_at
     }
 
     /// Returns whether a renewal is due now, and if so removes it from the schedule.
     pub(super) fn take_due(&mut self, now: Instant) -> bool {
-        let is_due = self.due.take_if(|due| *due <= now).is_some();
+        let is_due = self.renew_at.take_if(|due| *due <= now).is_some();
         if is_due {
-            self.renewed = self.expires;
+            self.last_renewed_expiry = self.expires_at;
         }
         is_due
     }

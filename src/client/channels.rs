@@ -59,19 +59,19 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 /// The channels of a client.
 #[derive(Debug, Default)]
 pub(super) struct Channels {
-    all: BTreeMap<String, Channel>,
+    by_name: BTreeMap<String, Channel>,
     /// The request that has no answer yet, and the channels that it leaves.
-    pending: Option<(PushKey, Vec<String>)>,
+    pending_request: Option<(PushKey, Vec<String>)>,
     /// The last request, while only one node may have it.
     unreplicated: Option<UnreplicatedRequest>,
     asked_at: Option<Instant>,
     answered_at: Option<Instant>,
     /// False if no channel has changed since the last call of `sync`.
-    may_have_changed: bool,
+    may_need_request: bool,
     retry_at: Option<Instant>,
     /// True if the node wants a newer credential.
     needs_renewal: bool,
-    settled: VecDeque<(String, Result<(), SubscribeError>)>,
+    results: VecDeque<(String, Result<(), SubscribeError>)>,
 }
 
 #[derive(Debug)]
@@ -81,17 +81,17 @@ struct Channel {
     /// The topic of its messages. That of `@me` is unknown until a node names it.
     topic: Option<TopicName>,
     /// True if the next request must name this channel.
-    is_due: bool,
+    needs_request: bool,
     /// True if the session is in the topic anyway, because the application on the node says so.
     is_joined: bool,
     wants_presence: bool,
     /// How many older messages were requested. Set once the node accepts the channel, and reused for a new user.
-    accepted: Option<usize>,
+    history_size: Option<usize>,
     /// True if the client has connected again, because `authenticate` has refused the channel.
-    has_renewed: bool,
+    has_requested_renewal: bool,
     /// True if the node's last answer was to ask again.
     is_deferred: bool,
-    failures: Option<GuardFailures>,
+    guard_failures: Option<GuardFailures>,
 }
 
 #[derive(Debug)]
@@ -99,7 +99,7 @@ enum Phase {
     /// The frames wait for the node's answer, which brings this many older messages.
     Opening {
         history: usize,
-        held: Vec<FromNode>,
+        buffered: Vec<FromNode>,
     },
     Open(Open),
     /// The session may still be in the topic.
@@ -127,37 +127,37 @@ impl Channels {
     /// Registers `holder`, a subscriber or a shared state, as a user of a channel, and returns its handle. Marks the
     /// channel for the next request to the node. Only the first subscriber can ask for history.
     pub(super) fn subscribe(&mut self, name: &str, holder: Holder) -> Hold {
-        let channel = self.all.entry(name.to_owned()).or_insert_with(|| Channel::leaving(name));
+        let channel = self.by_name.entry(name.to_owned()).or_insert_with(|| Channel::leaving(name));
         if matches!(channel.phase, Phase::Leaving) {
-            channel.phase = Phase::Opening { history: 0, held: Vec::new() };
+            channel.phase = Phase::Opening { history: 0, buffered: Vec::new() };
             channel.holds = Holds::default();
             channel.wants_presence = false;
-            channel.accepted = None;
-            channel.has_renewed = false;
+            channel.history_size = None;
+            channel.has_requested_renewal = false;
         }
         if let Holder::Subscriber { history, presence } = holder {
             channel.wants_presence |= presence;
             if history > 0 && !channel.holds.has_subscriber() {
-                channel.phase = Phase::Opening { history, held: Vec::new() };
+                channel.phase = Phase::Opening { history, buffered: Vec::new() };
             }
         }
-        channel.is_due = true;
-        self.may_have_changed = true;
+        channel.needs_request = true;
+        self.may_need_request = true;
         channel.holds.add(holder)
     }
 
     /// Asks for the presence of a channel, also if the node has answered that before.
     pub(super) fn ask_for_presence(&mut self, name: &str) {
-        if let Some(channel) = self.all.get_mut(name) {
+        if let Some(channel) = self.by_name.get_mut(name) {
             channel.wants_presence = true;
-            channel.is_due = true;
-            self.may_have_changed = true;
+            channel.needs_request = true;
+            self.may_need_request = true;
         }
     }
 
     /// Ends one hold on a channel, and the channel with its last one.
     pub(super) fn release(&mut self, name: &str, hold: &Hold) {
-        let holds = self.all.get_mut(name).map(|channel| &mut channel.holds);
+        let holds = self.by_name.get_mut(name).map(|channel| &mut channel.holds);
         if hold.release(holds) == holds::Release::Last {
             self.unsubscribe(name);
         }
@@ -165,25 +165,25 @@ impl Channels {
 
     /// Asks again for all channels, because the client's rights may have changed.
     pub(super) fn handle_renewal(&mut self) {
-        for channel in self.all.values_mut() {
+        for channel in self.by_name.values_mut() {
             channel.mark_rights_outdated();
         }
     }
 
     /// Marks a channel as leaving, so that the next request asks the node to unsubscribe from it.
     fn unsubscribe(&mut self, name: &str) {
-        if let Some(channel) = self.all.get_mut(name) {
+        if let Some(channel) = self.by_name.get_mut(name) {
             channel.phase = Phase::Leaving;
             channel.is_deferred = false;
-            channel.failures = None;
-            channel.is_due = true;
-            self.may_have_changed = true;
+            channel.guard_failures = None;
+            channel.needs_request = true;
+            self.may_need_request = true;
         }
     }
 
     /// Returns whether the node has reported the client's current rights for all open channels.
     pub(super) fn has_current_rights(&self) -> bool {
-        let mut open = self.all.keys().filter_map(|name| self.open(name));
+        let mut open = self.by_name.keys().filter_map(|name| self.open(name));
         open.all(|open| !open.is_outdated) && !self.is_reopening()
     }
 
@@ -193,12 +193,12 @@ impl Channels {
     }
 
     pub(super) fn is_opening(&self, name: &str) -> bool {
-        self.all.get(name).is_some_and(|channel| matches!(channel.phase, Phase::Opening { .. }))
+        self.by_name.get(name).is_some_and(|channel| matches!(channel.phase, Phase::Opening { .. }))
     }
 
     /// Returns why the client may not push to a channel, if it knows a reason.
     pub(super) fn refusal(&self, name: &str) -> Option<String> {
-        match self.all.get(name).map(|channel| &channel.phase) {
+        match self.by_name.get(name).map(|channel| &channel.phase) {
             Some(Phase::Open(open)) => open.readonly.clone(),
             Some(Phase::Opening { .. }) => None,
             Some(Phase::Leaving) | None => Some(ENDED.to_owned()),
@@ -212,7 +212,7 @@ impl Channels {
 
     /// Returns the pending request that reopens channels. Pushes wait for it, or the client would miss their events.
     pub(super) fn reopening_request(&self) -> Option<&PushKey> {
-        self.pending.as_ref().filter(|_| self.is_reopening()).map(|(key, _)| key)
+        self.pending_request.as_ref().filter(|_| self.is_reopening()).map(|(key, _)| key)
     }
 
     pub(super) fn is_rejoining(&self, name: &str) -> bool {
@@ -221,17 +221,19 @@ impl Channels {
 
     pub(super) fn is_any_rejoining(&self) -> bool {
         let is_rejoining = |phase: &Phase| matches!(phase, Phase::Open(open) if open.is_rejoining);
-        self.all.values().any(|channel| is_rejoining(&channel.phase))
+        self.by_name.values().any(|channel| is_rejoining(&channel.phase))
     }
 
     fn is_reopening(&self) -> bool {
-        self.all.iter().any(|(name, channel)| {
-            channel.accepted.is_some() && self.is_opening(name) && channel.stall_refusal().is_none()
+        self.by_name.iter().any(|(name, channel)| {
+            channel.history_size.is_some()
+                && self.is_opening(name)
+                && channel.stall_refusal().is_none()
         })
     }
 
     fn open(&self, name: &str) -> Option<&Open> {
-        if let Phase::Open(open) = &self.all.get(name)?.phase { Some(open) } else { None }
+        if let Phase::Open(open) = &self.by_name.get(name)?.phase { Some(open) } else { None }
     }
 }
 
@@ -239,18 +241,18 @@ impl Channels {
 impl Channels {
     /// Marks the channels to request again: the read-only ones on a new connection, and all in a new session.
     pub(super) fn handle_hello(&mut self, is_new_connection: bool, is_new_session: bool) {
-        (self.may_have_changed, self.retry_at) = (true, None);
-        for channel in self.all.values_mut().filter(|_| is_new_connection) {
-            if let Some(failures) = &mut channel.failures {
+        (self.may_need_request, self.retry_at) = (true, None);
+        for channel in self.by_name.values_mut().filter(|_| is_new_connection) {
+            if let Some(failures) = &mut channel.guard_failures {
                 failures.is_overdue = false;
             }
             if matches!(channel.phase, Phase::Open(Open { readonly: Some(_), .. })) {
                 channel.mark_rights_outdated();
             }
         }
-        for channel in self.all.values_mut().filter(|_| is_new_session) {
-            channel.drop_held();
-            channel.is_due = true;
+        for channel in self.by_name.values_mut().filter(|_| is_new_session) {
+            channel.discard_buffered_messages();
+            channel.needs_request = true;
             channel.is_joined = false;
             if let Phase::Open(open) = &mut channel.phase {
                 open.is_rejoining = true;
@@ -260,13 +262,13 @@ impl Channels {
 
     /// Reopens all channels with their histories, because another user has signed in.
     pub(super) fn handle_new_user(&mut self, questions: &mut ClientQuestions) {
-        if let Some((key, _)) = self.pending.take() {
+        if let Some((key, _)) = self.pending_request.take() {
             questions.forget(&key);
         }
-        for channel in self.all.values_mut() {
+        for channel in self.by_name.values_mut() {
             channel.topic.take_if(|topic| topic.starts_with(USERS));
-            if let (Phase::Open(_), Some(history)) = (&channel.phase, channel.accepted) {
-                channel.phase = Phase::Opening { history, held: Vec::new() };
+            if let (Phase::Open(_), Some(history)) = (&channel.phase, channel.history_size) {
+                channel.phase = Phase::Opening { history, buffered: Vec::new() };
             }
         }
     }
@@ -281,7 +283,7 @@ impl Channels {
         else {
             return;
         };
-        let channel = self.all.get_mut(if topic.starts_with(USERS) { OWN_USER } else { topic });
+        let channel = self.by_name.get_mut(if topic.starts_with(USERS) { OWN_USER } else { topic });
         let has_topic =
             |channel: &&mut Channel| channel.topic.as_ref().is_none_or(|own| own == topic);
         let mut has_subscriber = false;
@@ -291,8 +293,11 @@ impl Channels {
                 (Phase::Open(open), FromNode::Gap { to, .. }) => open.position.clone_from(to),
                 _ if *is_joined => {}
                 (Phase::Leaving, _) => return,
-                (Phase::Opening { held, .. }, FromNode::Message { .. } | FromNode::Gap { .. }) => {
-                    held.extend(Some(frame).filter(|_| held.len() < MAX_HELD));
+                (
+                    Phase::Opening { buffered, .. },
+                    FromNode::Message { .. } | FromNode::Gap { .. },
+                ) => {
+                    buffered.extend(Some(frame).filter(|_| buffered.len() < MAX_HELD));
                     return;
                 }
                 _ => {}
@@ -303,7 +308,7 @@ impl Channels {
 
     /// Returns whether `key` belongs to the pending subscription request.
     pub(super) fn is_pending_request(&self, key: &PushKey) -> bool {
-        self.pending.as_ref().is_some_and(|(pending, _)| pending == key)
+        self.pending_request.as_ref().is_some_and(|(pending, _)| pending == key)
     }
 
     /// Applies the node's answer to the pending subscription request: removes the channels that were left, and applies
@@ -315,8 +320,8 @@ impl Channels {
         inbox: &mut ReceiveQueue,
         now: Instant,
     ) {
-        let left = self.pending.take().map(|(_, left)| left).unwrap_or_default();
-        self.may_have_changed = true;
+        let left = self.pending_request.take().map(|(_, left)| left).unwrap_or_default();
+        self.may_need_request = true;
         self.answered_at = Some(now);
         let Some(outcomes) = answer.and_then(|answer| answer.parse_json::<Vec<Outcome>>().ok())
         else {
@@ -324,17 +329,17 @@ impl Channels {
             return self.mark_all_due();
         };
         for name in left {
-            let Some(channel) = self.all.get_mut(&name) else { continue };
-            channel.drop_held(); // The node has sent them before it left the topic.
+            let Some(channel) = self.by_name.get_mut(&name) else { continue };
+            channel.discard_buffered_messages(); // The node sent these before it left the topic.
             if matches!(channel.phase, Phase::Leaving) {
                 channel.forget(inbox);
-                self.all.remove(&name);
+                self.by_name.remove(&name);
                 inbox.handle_left(&name);
             }
         }
         for outcome in outcomes {
             let is_deferred = outcome.again && outcome.error.is_some();
-            let channel = self.all.get_mut(&outcome.topic);
+            let channel = self.by_name.get_mut(&outcome.topic);
             if let Some(channel) =
                 channel.filter(|channel| !matches!(channel.phase, Phase::Leaving))
             {
@@ -352,31 +357,31 @@ impl Channels {
     /// a newer credential, first asks for one reconnect. Delivers the frames that were held back during the opening.
     fn handle_outcome(&mut self, outcome: Outcome, session: SessionId, inbox: &mut ReceiveQueue) {
         let name = outcome.topic.clone();
-        let Some(channel) = self.all.get_mut(&name) else { return };
-        if outcome.renew && !mem::replace(&mut channel.has_renewed, true) {
-            channel.is_due = true;
+        let Some(channel) = self.by_name.get_mut(&name) else { return };
+        if outcome.renew && !mem::replace(&mut channel.has_requested_renewal, true) {
+            channel.needs_request = true;
             self.needs_renewal = true;
             return;
         }
         // A deferred decision may outlast the next credential too, so it allows another renewal.
-        channel.has_renewed &= outcome.error.is_some();
-        channel.is_due |= outcome.again;
+        channel.has_requested_renewal &= outcome.error.is_some();
+        channel.needs_request |= outcome.again;
         channel.is_joined |= outcome.joined;
-        let mut held = Vec::new();
-        if let Phase::Opening { held: all, .. } = &mut channel.phase
+        let mut buffered = Vec::new();
+        if let Phase::Opening { buffered: all, .. } = &mut channel.phase
             && outcome.joined
         {
-            held = mem::take(all);
+            buffered = mem::take(all);
         }
         if let Some(refusal) = refusal_of(&outcome).filter(|_| !outcome.again) {
             self.end(name, &refusal, SubscribeError::of_refusal(refusal.clone()), inbox);
         } else if outcome.position.is_some()
             && let Some(waiting) = channel.begin(outcome, session, inbox)
         {
-            held.extend(waiting);
-            self.settled.push_back((name, Ok(())));
+            buffered.extend(waiting);
+            self.results.push_back((name, Ok(())));
         }
-        for frame in held {
+        for frame in buffered {
             self.handle_frame(frame, inbox);
         }
     }
@@ -415,27 +420,27 @@ impl Channels {
         error: SubscribeError,
         inbox: &mut ReceiveQueue,
     ) {
-        let channel = self.all.get(&name);
+        let channel = self.by_name.get(&name);
         let Some(channel) = channel.filter(|channel| !matches!(channel.phase, Phase::Leaving))
         else {
             return;
         };
         channel.holds.end(refusal.clone());
-        if channel.accepted.is_some() {
+        if channel.history_size.is_some() {
             let (channel, reason) = (name.clone(), refusal.reason().to_owned());
             inbox.handle_event(Event::ChannelEnded { channel, reason });
         }
         self.unsubscribe(&name);
-        self.settled.push_back((name, Err(error)));
+        self.results.push_back((name, Err(error)));
     }
 
     /// Fails waiting `subscribe` calls, because the node's version has no channels. Open channels are kept for the next
     /// node.
     pub(super) fn handle_old_node(&mut self) {
-        if mem::take(&mut self.may_have_changed) {
-            let due = self.all.iter().filter(|(_, channel)| channel.is_due);
-            self.settled.extend(due.map(|(name, _)| (name.clone(), Err(SubscribeError::OldNode))));
-            self.all.retain(|_, channel| matches!(channel.phase, Phase::Open(_)));
+        if mem::take(&mut self.may_need_request) {
+            let due = self.by_name.iter().filter(|(_, channel)| channel.needs_request);
+            self.results.extend(due.map(|(name, _)| (name.clone(), Err(SubscribeError::OldNode))));
+            self.by_name.retain(|_, channel| matches!(channel.phase, Phase::Open(_)));
         }
     }
 }
@@ -447,13 +452,13 @@ impl Channel {
             phase: Phase::Leaving,
             holds: Holds::default(),
             topic: TopicName::parse(name).ok().filter(|_| name != OWN_USER),
-            is_due: true,
+            needs_request: true,
             is_joined: false,
             wants_presence: false,
-            accepted: None,
-            has_renewed: false,
+            history_size: None,
+            has_requested_renewal: false,
             is_deferred: false,
-            failures: None,
+            guard_failures: None,
         }
     }
 
@@ -486,7 +491,7 @@ impl Channel {
     ) -> Option<Vec<FromNode>> {
         let Outcome { topic: name, position, kept, readonly, refused, history: page, .. } = outcome;
         let position = position?;
-        self.has_renewed = false;
+        self.has_requested_renewal = false;
         if let Some(topic) = outcome.name {
             self.topic = TopicName::parse(&topic).ok();
         }
@@ -499,14 +504,14 @@ impl Channel {
         let mut waiting = Vec::new();
         match &mut self.phase {
             Phase::Leaving => return None,
-            Phase::Opening { history, held } => {
-                if *history > 0 && page.is_none() || held.len() >= MAX_HELD {
-                    held.clear();
-                    self.is_due = true;
+            Phase::Opening { history, buffered } => {
+                if *history > 0 && page.is_none() || buffered.len() >= MAX_HELD {
+                    buffered.clear();
+                    self.needs_request = true;
                     return None;
                 }
-                waiting = mem::take(held);
-                if self.accepted.replace(*history).is_some()
+                waiting = mem::take(buffered);
+                if self.history_size.replace(*history).is_some()
                     && let Some(topic) = self.topic.clone()
                 {
                     // A state has held the channel before its first subscriber, and may have missed changes since.
@@ -515,7 +520,7 @@ impl Channel {
                 }
                 let page = page.filter(|_| *history > 0);
                 let start = page.as_ref().map_or(&position, |page| &page.start).clone();
-                let is_outdated = self.is_due;
+                let is_outdated = self.needs_request;
                 self.phase = Phase::Open(Open {
                     session: Some(session),
                     position,
@@ -532,7 +537,7 @@ impl Channel {
             Phase::Open(open) => {
                 open.readonly = readonly;
                 open.is_rejoining = false;
-                open.is_outdated &= self.is_due;
+                open.is_outdated &= self.needs_request;
                 // If messages follow the gap, the node has sent it before them.
                 if open.session.replace(session) != Some(session)
                     && !kept
@@ -563,15 +568,15 @@ impl Channel {
     }
 
     fn mark_rights_outdated(&mut self) {
-        self.is_due = true;
+        self.needs_request = true;
         if let Phase::Open(open) = &mut self.phase {
             open.is_outdated = true;
         }
     }
 
-    fn drop_held(&mut self) {
-        if let Phase::Opening { held, .. } = &mut self.phase {
-            held.clear();
+    fn discard_buffered_messages(&mut self) {
+        if let Phase::Opening { buffered, .. } = &mut self.phase {
+            buffered.clear();
         }
     }
 

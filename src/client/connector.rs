@@ -67,9 +67,9 @@ pub(super) struct Address {
     /// The host and the port to connect to.
     authority: String,
     /// The name that the node's certificate must have. `None` without TLS.
-    certified: Option<ServerName<'static>>,
+    tls_server_name: Option<ServerName<'static>>,
     /// The user and the password of the URL, as an `Authorization` header.
-    basic: Option<HeaderValue>,
+    basic_auth: Option<HeaderValue>,
     /// The id of the cluster that has named this address. A node of another cluster refuses requests with it.
     cluster_id: Option<HeaderValue>,
 }
@@ -80,7 +80,7 @@ impl Address {
     pub(super) fn parse(url: &str) -> Result<Self, ConnectError> {
         let invalid = || ConnectError::InvalidUrl { url: without_password(url) };
         let mut uri: Uri = url.parse().map_err(|_| invalid())?;
-        let mut basic = None;
+        let mut basic_auth = None;
         if let Some((user, _)) =
             uri.authority().and_then(|authority| authority.as_str().rsplit_once('@'))
         {
@@ -89,13 +89,13 @@ impl Address {
             let mut value = HeaderValue::try_from(format!("Basic {}", STANDARD.encode(pair)))
                 .map_err(|_| invalid())?;
             value.set_sensitive(true);
-            basic = Some(value);
+            basic_auth = Some(value);
             uri = url.replacen(&format!("{user}@"), "", 1).parse().map_err(|_| invalid())?;
         }
         let host = uri.host().filter(|host| !host.is_empty()).ok_or_else(invalid)?;
         // An IPv6 address has brackets in a URL, and none in a certificate.
         let name = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-        let (port, certified) = match uri.scheme_str() {
+        let (port, tls_server_name) = match uri.scheme_str() {
             Some("ws") => (80, None),
             Some("wss") => (443, Some(ServerName::try_from(name).map_err(|_| invalid())?)),
             _ => return Err(invalid()),
@@ -106,7 +106,7 @@ impl Address {
             _ => uri.port_u16().ok_or_else(invalid)?,
         };
         let authority = format!("{host}:{port}");
-        Ok(Self { uri, authority, certified, basic, cluster_id: None })
+        Ok(Self { uri, authority, tls_server_name, basic_auth, cluster_id: None })
     }
 
     /// Returns the addresses of the host.
@@ -124,7 +124,7 @@ impl Address {
         let path = self.uri.path_and_query()?.as_str();
         let address = Self::parse(&format!("ws{scheme}://{host}{path}")).ok()?;
         (address.is_secure() || !self.is_secure())
-            .then(|| Self { basic: self.basic.clone(), ..address })
+            .then(|| Self { basic_auth: self.basic_auth.clone(), ..address })
     }
 
     /// Returns the address that a `Location` header names, if it has the same origin. No other one may get the
@@ -146,12 +146,12 @@ impl Address {
     }
 
     /// Returns the address for a probe. It has no password, and not the application's query, which may hold a token.
-    pub(super) fn of_probe(&self) -> Self {
+    pub(super) fn for_probe(&self) -> Self {
         let target = format!("{}?{}={PROBE}", self.uri.path(), postman::HEADER);
         let mut parts = self.uri.clone().into_parts();
         parts.path_and_query = target.parse().ok();
         let uri = Uri::from_parts(parts).unwrap_or_else(|_| self.uri.clone());
-        Self { uri, basic: None, ..self.clone() }
+        Self { uri, basic_auth: None, ..self.clone() }
     }
 
     pub(super) fn has_origin_of(&self, other: &Self) -> bool {
@@ -182,7 +182,7 @@ impl Address {
 
     /// Returns whether connections to this address use TLS.
     pub(super) const fn is_secure(&self) -> bool {
-        self.certified.is_some()
+        self.tls_server_name.is_some()
     }
 }
 
@@ -318,24 +318,24 @@ impl Connector {
         Ok(headers)
     }
 
-    /// Connects to one of the resolved addresses in `found`, with TLS if `address` needs it. The connection reports its
+    /// Connects to one of the `resolved` addresses, with TLS if `address` needs it. The connection reports its
     /// progress to `watcher`.
     ///
     /// A simulation's `dialer` replaces both TCP and TLS with an in-memory connection.
     pub(super) async fn open(
         &self,
         address: &Address,
-        found: &[SocketAddr],
+        resolved: &[SocketAddr],
         watcher: Option<&Arc<Shared>>,
     ) -> io::Result<Box<dyn Stream>> {
-        let mut stream: Box<dyn Stream> = match (&self.dialer, found.first()) {
+        let mut stream: Box<dyn Stream> = match (&self.dialer, resolved.first()) {
             (Some(dialer), Some(addr)) => dialer.0(addr.port())?,
-            _ => Box::new(dial::connect(found).await?),
+            _ => Box::new(dial::connect(resolved).await?),
         };
         if let Some(shared) = watcher {
             stream = Box::new(Metered::new(stream, Arc::clone(shared)));
         }
-        Ok(match address.certified.as_ref().filter(|_| self.dialer.is_none()) {
+        Ok(match address.tls_server_name.as_ref().filter(|_| self.dialer.is_none()) {
             Some(name) => {
                 let connector = TlsConnector::from(self.tls().map_err(io::Error::other)?);
                 Box::new(connector.connect(name.clone(), stream).await.map_err(dial::explained)?)
@@ -348,14 +348,14 @@ impl Connector {
     pub(super) async fn connect(
         &self,
         dial: &Dial,
-        found: &[SocketAddr],
+        resolved: &[SocketAddr],
         credentials: &HeaderMap,
         shared: &Arc<Shared>,
     ) -> Result<Option<Socket>, tungstenite::Error> {
         if self.only_polls {
             return Ok(None);
         }
-        let stream = self.open(&dial.address, found, Some(shared)).await?;
+        let stream = self.open(&dial.address, resolved, Some(shared)).await?;
         let request = Self::upgrade(dial, credentials)?;
         let config = WebSocketConfig::default()
             .read_buffer_size(READ_BUFFER_BYTES)
@@ -374,9 +374,9 @@ impl Connector {
         let address = &dial.address;
         let mut request = address.uri.clone().into_client_request()?;
         let session = dial.session.map(|session| session.to_string());
-        let own =
+        let protocol_headers =
             [(TRACKING_ID, session), (POSITION, dial.position.clone()), address.cluster_header()];
-        request.headers_mut().extend(Self::headers(address, credentials, &own)?);
+        request.headers_mut().extend(Self::headers(address, credentials, &protocol_headers)?);
         Ok(request)
     }
 
@@ -384,7 +384,7 @@ impl Connector {
     pub(super) fn request(
         address: &Address,
         credentials: &HeaderMap,
-        own: &[OwnHeader],
+        protocol_headers: &[OwnHeader],
         body: Option<Bytes>,
     ) -> io::Result<http::Request<Full<Bytes>>> {
         let target = address.uri.path_and_query().map_or("/", |target| target.as_str());
@@ -393,7 +393,7 @@ impl Connector {
         let request = http::Request::builder().method(method).uri(target);
         let body = Full::from(body.unwrap_or_default());
         let mut request = request.body(body).map_err(io::Error::other)?;
-        *request.headers_mut() = Self::headers(address, credentials, own)?;
+        *request.headers_mut() = Self::headers(address, credentials, protocol_headers)?;
         let host = HeaderValue::from_str(address.host()).map_err(io::Error::other)?;
         request.headers_mut().insert(HOST, host);
         if let Some(length) = length {
@@ -407,16 +407,17 @@ impl Connector {
     fn headers(
         address: &Address,
         credentials: &HeaderMap,
-        own: &[OwnHeader],
+        protocol_headers: &[OwnHeader],
     ) -> io::Result<HeaderMap> {
-        let mut headers =
-            HeaderMap::from_iter(address.basic.clone().map(|basic| (AUTHORIZATION, basic)));
+        let mut headers = HeaderMap::from_iter(
+            address.basic_auth.clone().map(|basic_auth| (AUTHORIZATION, basic_auth)),
+        );
         headers.extend(credentials.clone());
         headers.insert(postman::HEADER, HeaderValue::from(u16::from(postman::VERSION)));
         if let Some(id) = &address.cluster_id {
             headers.insert(postman::CLUSTER_ID, id.clone());
         }
-        for (name, value) in own {
+        for (name, value) in protocol_headers {
             if let Some(value) = value {
                 headers.insert(*name, HeaderValue::from_str(value).map_err(io::Error::other)?);
             }
@@ -446,8 +447,11 @@ fn may_poll(status: StatusCode) -> bool {
 
 /// Returns whether the client or the WebSocket handshake sets this header.
 fn is_reserved(name: &HeaderName) -> bool {
-    let own = [postman::HEADER, TRACKING_ID, POSITION, "Connection", "Host", "Upgrade"];
-    own.iter().any(|own| name.as_str().eq_ignore_ascii_case(own))
+    let protocol_headers =
+        [postman::HEADER, TRACKING_ID, POSITION, "Connection", "Host", "Upgrade"];
+    protocol_headers
+        .iter()
+        .any(|protocol_headers| name.as_str().eq_ignore_ascii_case(protocol_headers))
         || name.as_str().starts_with("sec-websocket-")
 }
 
@@ -457,9 +461,9 @@ fn client_config(ca_file: Option<&Path>) -> Result<Arc<ClientConfig>, ConnectErr
     static SYSTEM: LazyLock<Result<Arc<ClientConfig>, String>> =
         LazyLock::new(|| dial::trusting_the_system("ClientBuilder::ca_file").map(Arc::new));
     let of_file = |path: &Path| {
-        let found = pem::certificates(path).map_err(|error| error.to_string());
-        let config = found.and_then(|found| {
-            dial::trusting(found)
+        let resolved = pem::certificates(path).map_err(|error| error.to_string());
+        let config = resolved.and_then(|resolved| {
+            dial::trusting(resolved)
                 .map(Arc::new)
                 .ok_or_else(|| "it has no certificate that can be used".to_owned())
         });

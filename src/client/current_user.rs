@@ -2,7 +2,7 @@
 //! change with each call of `renew`.
 //!
 //! If two renewals happen without a connection in between, no hello names the user of the writes between them. Those
-//! writes are [`Unnamed`]. They wait until a node has checked that their credentials belong to the current user.
+//! writes are [`UnverifiedWrites`]. They wait until a node has checked that their credentials are the current user's.
 
 use std::{collections::VecDeque, mem, ops::Range};
 
@@ -21,15 +21,15 @@ pub(super) struct CurrentUser {
     has_failed: bool,
     /// The application's first headers since then.
     credentials: Option<HeaderMap>,
-    unnamed: VecDeque<Unnamed>,
-    changes: u64,
+    unverified: VecDeque<UnverifiedWrites>,
+    user_changes: u64,
     renewals: u64,
     /// The number of the last renewal that no hello has followed.
-    last_unnamed: u64,
+    last_unverified_renewal: u64,
 }
 
 #[derive(Debug)]
-struct Unnamed {
+struct UnverifiedWrites {
     writes: Range<SentCounts>,
     credentials: HeaderMap,
 }
@@ -44,13 +44,13 @@ pub(super) struct SentCounts {
 /// Identifies the user who began a call: the current one, or the one whom a pending renewal will name.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Author {
-    changes: u64,
+    user_changes: u64,
     renewal: Option<u64>,
 }
 
 impl CurrentUser {
     /// For how many renewals the writes may wait. Those of further ones are given up.
-    const MAX_UNNAMED: usize = 64;
+    const MAX_UNVERIFIED: usize = 64;
 
     /// Records that the application has renewed its credentials, so later writes (pushes and questions) may be another
     /// user's. `written` counts the writes so far.
@@ -65,14 +65,14 @@ impl CurrentUser {
         }
         self.renewals += 1;
         let from = self.renewed_at.replace(written)?;
-        if self.key.is_none() && self.changes == 0 {
+        if self.key.is_none() && self.user_changes == 0 {
             return None; // The application authenticates nobody.
         }
-        self.last_unnamed = self.renewals - 1;
+        self.last_unverified_renewal = self.renewals - 1;
         match credentials {
             _ if from == written => {}
-            Some(credentials) if self.unnamed.len() < Self::MAX_UNNAMED => {
-                self.unnamed.push_back(Unnamed { writes: from..written, credentials });
+            Some(credentials) if self.unverified.len() < Self::MAX_UNVERIFIED => {
+                self.unverified.push_back(UnverifiedWrites { writes: from..written, credentials });
             }
             _ => return Some(from..written),
         }
@@ -85,21 +85,21 @@ impl CurrentUser {
     }
 
     /// Returns the credentials of the first unnamed writes.
-    pub(super) fn unnamed(&self) -> Option<&HeaderMap> {
-        Some(&self.unnamed.front()?.credentials)
+    pub(super) fn unverified(&self) -> Option<&HeaderMap> {
+        Some(&self.unverified.front()?.credentials)
     }
 
     /// Removes the first unnamed writes, and returns them.
-    pub(super) fn take_unnamed(&mut self) -> Option<Range<SentCounts>> {
-        Some(self.unnamed.pop_front()?.writes)
+    pub(super) fn take_unverified_writes(&mut self) -> Option<Range<SentCounts>> {
+        Some(self.unverified.pop_front()?.writes)
     }
 
-    /// Returns the ranges of pushes and questions before `end` whose user is known. These lie between the `unnamed`
+    /// Returns the ranges of pushes and questions before `end` whose user is known. These lie between the `unverified`
     /// ranges, which were written with credentials whose user no node has named yet.
-    pub(super) fn named_before(&self, end: SentCounts) -> Vec<Range<SentCounts>> {
+    pub(super) fn verified_ranges_before(&self, end: SentCounts) -> Vec<Range<SentCounts>> {
         let mut from = SentCounts::default();
         let mut named = Vec::new();
-        for Unnamed { writes, .. } in &self.unnamed {
+        for UnverifiedWrites { writes, .. } in &self.unverified {
             named.push(mem::replace(&mut from, writes.end)..writes.start);
         }
         named.push(from..end);
@@ -109,9 +109,9 @@ impl CurrentUser {
     /// Forgets the user, whose writes the caller has given up.
     pub(super) fn forget(&mut self) {
         self.key = None;
-        self.unnamed.clear();
+        self.unverified.clear();
         self.renewed_at = None;
-        self.changes += 1;
+        self.user_changes += 1;
     }
 
     pub(super) fn handle_failure(&mut self) {
@@ -138,7 +138,7 @@ impl CurrentUser {
         let end = self.renewed_at.take().unwrap_or(written);
         let before = self.key.replace(key?)?;
         let has_changed = !resumed && Some(before) != self.key;
-        self.changes += u64::from(has_changed);
+        self.user_changes += u64::from(has_changed);
         has_changed.then_some(end)
     }
 
@@ -154,7 +154,7 @@ impl CurrentUser {
 
     /// Returns the author of a call that begins now, so that the call can detect a change of user while it waits.
     pub(super) fn author(&self) -> Author {
-        Author { changes: self.changes, renewal: self.renewed_at.map(|_| self.renewals) }
+        Author { user_changes: self.user_changes, renewal: self.renewed_at.map(|_| self.renewals) }
     }
 
     /// Returns whether a call that began as `author` would still be sent as that user. Returns `None` if the
@@ -164,9 +164,9 @@ impl CurrentUser {
     /// allowed. Any other call allows none, and fails if it began during a renewal whose user was never named.
     pub(super) fn is_current_author(&self, author: Author) -> Option<bool> {
         if author.renewal == Some(self.renewals) {
-            Some(self.changes <= author.changes + 1)
-        } else if author.changes == self.changes
-            && author.renewal.is_none_or(|own| own > self.last_unnamed)
+            Some(self.user_changes <= author.user_changes + 1)
+        } else if author.user_changes == self.user_changes
+            && author.renewal.is_none_or(|own| own > self.last_unverified_renewal)
         {
             self.renewed_at.is_none().then_some(true)
         } else {
@@ -176,7 +176,7 @@ impl CurrentUser {
 
     /// Returns how often the user has changed.
     pub(super) const fn changes(&self) -> u64 {
-        self.changes
+        self.user_changes
     }
 }
 
@@ -216,8 +216,8 @@ mod tests {
         assert_eq!(current_user.renew(written(3)), None);
         let after = current_user.author();
         let end = hello(&mut current_user, "bob", 4).unwrap();
-        assert_eq!(current_user.named_before(end), [written(0)..written(2), end..end]);
-        assert_eq!(current_user.take_unnamed(), Some(written(2)..written(3)));
+        assert_eq!(current_user.verified_ranges_before(end), [written(0)..written(2), end..end]);
+        assert_eq!(current_user.take_unverified_writes(), Some(written(2)..written(3)));
         assert_eq!(
             [current_user.is_current_author(between), current_user.is_current_author(after)],
             [Some(false), Some(true)]

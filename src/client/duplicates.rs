@@ -31,7 +31,7 @@ pub(super) struct DuplicateFilter {
 #[derive(Clone, Copy, Debug, Default)]
 struct OriginProgress {
     /// The first message that this session's connection delivered. Pages of history end before it.
-    live: Option<Seq>,
+    first_live_seq: Option<Seq>,
     /// The lowest sequence number that is not a duplicate.
     next: Seq,
 }
@@ -65,9 +65,9 @@ impl DuplicateFilter {
         if id.seq < progress.next {
             return false;
         }
-        progress.live.get_or_insert(id.seq);
+        progress.first_live_seq.get_or_insert(id.seq);
         progress.next = id.seq.next();
-        cause.is_none_or(|cause| self.is_first_of(cause, id))
+        cause.is_none_or(|cause| self.try_record_cause(cause, id))
     }
 
     /// Records a value of a topic that keeps its last one. Returns false if a later value has arrived before it.
@@ -85,27 +85,27 @@ impl DuplicateFilter {
     /// Records a message from a page of history. Returns false if the connection has already delivered this message or
     /// an earlier one from the same node, so the page must leave it out. Otherwise returns true, and a copy that is
     /// still in transit on the connection will count as a duplicate.
-    pub(super) fn try_record_older(
+    pub(super) fn try_record_from_history(
         &mut self,
         topic: &TopicName,
         id: MessageId,
         cause: Option<NamedCause>,
     ) -> bool {
         let progress = self.progress_of(topic, id.origin);
-        match progress.live {
+        match progress.first_live_seq {
             Some(live) if live <= id.seq => return false,
             Some(_) => {}
             None => progress.next = progress.next.max(id.seq.next()),
         }
         if let Some(cause) = cause {
-            self.is_first_of(cause, id); // Record the cause, so that a second copy is a duplicate.
+            self.try_record_cause(cause, id); // Record the cause, so that a second copy is a duplicate.
         }
         true
     }
 
     /// Handles a new session: forgets where live delivery began, because the new session starts elsewhere.
     pub(super) fn handle_new_session(&mut self) {
-        self.progress.iter_mut().for_each(|(_, progress)| progress.live = None);
+        self.progress.iter_mut().for_each(|(_, progress)| progress.first_live_seq = None);
     }
 
     /// Records an unrequested report of the node, which has a key and no id. Returns whether it is new.
@@ -154,7 +154,7 @@ impl DuplicateFilter {
     ///
     /// A publish key may be reused: if the two messages were published at least `TWINS_WITHIN` apart, both count as
     /// first, and the later one is remembered.
-    fn is_first_of(&mut self, cause: NamedCause, id: MessageId) -> bool {
+    fn try_record_cause(&mut self, cause: NamedCause, id: MessageId) -> bool {
         let first = self.causes.get_or_insert_mut(cause.name, || (id, cause.keyed_at));
         match first.1.zip(cause.keyed_at) {
             Some((then, at)) if u128::from(then.abs_diff(at)) >= TWINS_WITHIN.as_millis() => {
@@ -203,8 +203,9 @@ mod tests {
     #[test]
     fn a_message_is_delivered_live_or_on_a_history_page_but_not_both() {
         let (mut seen, topic) = (DuplicateFilter::default(), topic("a"));
-        let older =
-            |seen: &mut DuplicateFilter, seq| seen.try_record_older(&topic, id(1, seq), None);
+        let older = |seen: &mut DuplicateFilter, seq| {
+            seen.try_record_from_history(&topic, id(1, seq), None)
+        };
         assert!(older(&mut seen, 4) && older(&mut seen, 5), "nothing came yet");
         assert!(!seen.record(&topic, id(1, 5), None), "it was on its way, and is on a page");
         assert!(seen.record(&topic, id(1, 6), None));

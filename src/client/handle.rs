@@ -92,8 +92,8 @@ impl Client {
             heartbeat: Duration::from_secs(5),
             is_push_only: false,
             only_polls: false,
-            discovers: true,
-            reports_failures: false,
+            discovers_nodes: true,
+            reports_handler_failures: false,
             dialer: None,
             headers: Vec::new(),
             ca_file: None,
@@ -289,8 +289,8 @@ pub struct ClientBuilder {
     heartbeat: Duration,
     is_push_only: bool,
     only_polls: bool,
-    discovers: bool,
-    reports_failures: bool,
+    discovers_nodes: bool,
+    reports_handler_failures: bool,
     dialer: Option<Dialer>,
     headers: Vec<Header>,
     ca_file: Option<PathBuf>,
@@ -351,14 +351,14 @@ impl ClientBuilder {
     /// By default, a client learns the public URLs of the other nodes, and tries those when its own fail. It sends its
     /// headers there too.
     pub const fn without_discovery(mut self) -> Self {
-        self.discovers = false;
+        self.discovers_nodes = false;
         self
     }
 
     /// Makes `ask` return [`AnswerError::Failed`](crate::AnswerError::Failed) if the handler has failed, so that asking
     /// again may help. By default that is [`AnswerError::Refused`](crate::AnswerError::Refused), as a refusal is.
     pub const fn report_failures(mut self) -> Self {
-        self.reports_failures = true;
+        self.reports_handler_failures = true;
         self
     }
 
@@ -458,9 +458,9 @@ impl ClientBuilder {
             seed: seed(),
         };
         let mut machine = ClientMachine::new(&config, clock::now());
-        machine.nodes.discovers = self.discovers;
-        machine.takes_questions = self.answering.is_some();
-        machine.reports_failures = self.reports_failures;
+        machine.nodes.discovers_nodes = self.discovers_nodes;
+        machine.answers_questions = self.answering.is_some();
+        machine.reports_handler_failures = self.reports_handler_failures;
         let shared = Arc::new(Shared::new(machine));
         let (task, ended) = oneshot::channel();
         let client = Client { shared: Arc::clone(&shared), ended };

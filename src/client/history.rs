@@ -100,7 +100,8 @@ impl Client {
         before: Option<&str>,
         at_most: usize,
     ) -> Result<OlderMessages, HistoryError> {
-        let live = self.shared.read(|machine| machine.inbox.live_since().map(str::to_owned));
+        let live =
+            self.shared.read(|machine| machine.inbox.live_start_position().map(str::to_owned));
         PageReader { shared: &self.shared, channel: None, at_most }
             .read(before.map(str::to_owned).or(live))
             .await
@@ -158,7 +159,7 @@ impl PageReader<'_> {
 
     /// Requests one page, and retries temporary failures with a backoff. Fails if the user changes meanwhile.
     async fn read_page(&self, end: Option<String>) -> PageResult {
-        let own = [
+        let protocol_headers = [
             (POSITION, end),
             (HISTORY, Some(self.at_most.to_string())),
             (
@@ -169,7 +170,7 @@ impl PageReader<'_> {
         let author = self.shared.read(|machine| machine.current_user.author());
         let mut attempt = 0;
         loop {
-            let answer = HttpReader::new(self.shared).get(&own, ANSWER_WITHIN).await;
+            let answer = HttpReader::new(self.shared).get(&protocol_headers, ANSWER_WITHIN).await;
             if self.shared.read(|machine| machine.current_user.is_current_author(author))
                 == Some(false)
             {
@@ -220,7 +221,8 @@ impl PageReader<'_> {
             ));
         }
         let frames = messages.iter().map(|frame| frame.get());
-        let messages = self.shared.with_quietly(|machine, _| machine.inbox.accept_page(frames));
+        let messages =
+            self.shared.update_without_waking(|machine, _| machine.inbox.accept_page(frames));
         let older = match &*older {
             "kept" => Older::Kept,
             "dropped" => Older::Dropped,

@@ -7,7 +7,7 @@
 //!
 //! # Invariants
 //!
-//! 1. `messages` and `bytes` are those of the messages and gaps in `waiting`.
+//! 1. `counted_events` and `bytes` are those of the messages and gaps in `unread`.
 //! 2. Between two messages or gaps there are at most five other events, unless listeners have taken messages from there.
 
 mod listeners;
@@ -33,17 +33,17 @@ pub(super) type ConnectionNumber = u64;
 /// The queue of received events that the application has not consumed yet.
 #[derive(Debug, Default)]
 pub(super) struct ReceiveQueue {
-    waiting: VecDeque<Item>,
-    messages: usize,
+    unread: VecDeque<Item>,
+    counted_events: usize,
     bytes: usize,
     /// The event that the application received last, until it is confirmed.
     last_returned: Option<Item>,
     /// The last mark that was passed, until it is confirmed.
-    passed: Option<ReceivedMark>,
+    confirmable_mark: Option<ReceivedMark>,
     /// The application's position in the route's topic, from the last passed mark that had one.
     position: Option<String>,
     /// The position in the route's topic from this session's first mark that had one.
-    live_since: Option<String>,
+    live_start_position: Option<String>,
     /// The latest presence event, until the application receives it. A newer one replaces it.
     presence: VecDeque<Event>,
     /// Fleeting messages that the application has not received.
@@ -94,7 +94,7 @@ impl ReceiveQueue {
 
     /// Handles a new session: forgets where live delivery began, because the new session starts elsewhere.
     pub(super) fn handle_new_session(&mut self) {
-        self.live_since = None;
+        self.live_start_position = None;
         self.seen.handle_new_session();
     }
 
@@ -106,8 +106,8 @@ impl ReceiveQueue {
 
     /// Returns the position of the session's first mark in the route's topic, which is shortly after the
     /// point where live delivery began.
-    pub(super) fn live_since(&self) -> Option<&str> {
-        self.live_since.as_deref()
+    pub(super) fn live_start_position(&self) -> Option<&str> {
+        self.live_start_position.as_deref()
     }
 
     /// Passes a change or a gap to the shared states that follow its topic, and with `has_subscribed` to the
@@ -188,7 +188,7 @@ impl ReceiveQueue {
 
     /// Queues a received message, unless it is a duplicate.
     pub(super) fn handle_message(&mut self, received: Received, cause: Option<NamedCause>) {
-        let is_wanted = !self.is_push_only || self.listeners.uses_names;
+        let is_wanted = !self.is_push_only || self.listeners.routes_by_event_name;
         if is_wanted && self.seen.record(&received.topic, received.id, cause) {
             self.queue(received, false);
         }
@@ -207,7 +207,9 @@ impl ReceiveQueue {
             _ => None,
         };
         let unseen = frames.filter_map(decode).filter_map(|(received, cause)| {
-            self.seen.try_record_older(&received.topic, received.id, cause).then_some(received)
+            self.seen
+                .try_record_from_history(&received.topic, received.id, cause)
+                .then_some(received)
         });
         unseen.collect()
     }
@@ -270,27 +272,30 @@ impl ReceiveQueue {
                 self.queue_reconnected(event);
             }
         }
-        self.check();
+        self.check_invariants();
     }
 
     /// Handles a mark: a checkpoint in the node's frames, which the client confirms once the application has consumed
     /// all earlier events. Attaches the mark to the last unconsumed event. If there is none to wait for, "passes" the
     /// mark, which makes it ready to be confirmed.
     pub(super) fn handle_mark(&mut self, mark: ReceivedMark) {
-        if self.live_since.is_none() {
-            self.live_since.clone_from(&mark.position);
+        if self.live_start_position.is_none() {
+            self.live_start_position.clone_from(&mark.position);
         }
-        if self.listeners.uses_names && self.try_pass_idle_marks() {
-            return self.pass_mark(mark);
+        if self.listeners.routes_by_event_name && self.try_release_idle_marks() {
+            return self.make_mark_confirmable(mark);
         }
         // An application that only follows states need not read the events about its connection.
         if !self.followers.is_empty()
             && self.last_returned.is_none()
-            && self.waiting.iter().all(|item| !is_counted(&item.event) && item.mark.is_none())
+            && self
+                .unread
+                .iter()
+                .all(|item| !counts_toward_limits(&item.event) && item.mark.is_none())
         {
-            return self.pass_mark(mark);
+            return self.make_mark_confirmable(mark);
         }
-        match self.waiting.back_mut().or(self.last_returned.as_mut()) {
+        match self.unread.back_mut().or(self.last_returned.as_mut()) {
             Some(last) if !self.is_push_only => {
                 // A repeated mark has no position.
                 let earlier =
@@ -298,14 +303,14 @@ impl ReceiveQueue {
                 let position = mark.position.or_else(|| earlier?.position);
                 last.mark = Some(ReceivedMark { position, ..mark });
             }
-            _ => self.pass_mark(mark),
+            _ => self.make_mark_confirmable(mark),
         }
     }
 
     /// Confirms the last event that the application received.
     pub(super) fn done(&mut self) {
         if let Some(mark) = self.last_returned.take().and_then(|item| item.mark) {
-            self.pass_mark(mark);
+            self.make_mark_confirmable(mark);
         }
     }
 
@@ -313,26 +318,26 @@ impl ReceiveQueue {
     /// fleeting messages come before all other events.
     pub(super) fn next(&mut self) -> Option<Event> {
         self.done();
-        self.begin_polling();
+        self.flush_buffers_on_first_next();
         if let Some(event) =
             self.presence.pop_front().or_else(|| Some(self.fleeting.pop_front()?.event))
         {
             return Some(event);
         }
-        let item = self.waiting.pop_front()?;
-        if is_counted(&item.event) {
-            self.messages -= 1;
+        let item = self.unread.pop_front()?;
+        if counts_toward_limits(&item.event) {
+            self.counted_events -= 1;
             self.bytes -= item.bytes;
         }
         let event = item.event.clone();
         self.last_returned = Some(item);
-        self.check();
+        self.check_invariants();
         Some(event)
     }
 
     /// Returns the mark to confirm on this connection.
-    pub(super) fn poll_passed(&mut self, connection: ConnectionNumber) -> Option<u64> {
-        let mark = self.passed.take().filter(|mark| mark.connection == connection)?;
+    pub(super) fn poll_confirmable_mark(&mut self, connection: ConnectionNumber) -> Option<u64> {
+        let mark = self.confirmable_mark.take().filter(|mark| mark.connection == connection)?;
         Some(mark.number)
     }
 
@@ -343,14 +348,14 @@ impl ReceiveQueue {
 
     /// Returns whether the client should not read more until the application takes an event.
     pub(super) fn is_full(&self) -> bool {
-        self.messages >= Self::MAX_MESSAGES
+        self.counted_events >= Self::MAX_MESSAGES
             || self.bytes >= Self::MAX_BYTES
             || self.listeners.is_full()
     }
 
     /// Returns whether the client should not read more even for an answer that the application waits for.
     pub(super) const fn is_overfull(&self) -> bool {
-        self.messages >= Self::MAX_MESSAGES * Self::READ_AHEAD
+        self.counted_events >= Self::MAX_MESSAGES * Self::READ_AHEAD
             || self.bytes >= Self::MAX_BYTES * Self::READ_AHEAD
     }
 
@@ -368,35 +373,36 @@ impl ReceiveQueue {
     /// Appends an event to the queue that `Client::next` reads. Messages, gaps and errors count toward the queue's
     /// limits. While the application only uses listeners, those events are buffered for later listeners instead.
     fn add(&mut self, event: Event, bytes: usize) {
-        if is_counted(&event) {
+        if counts_toward_limits(&event) {
             if self.listeners.is_buffering() {
                 return self.listeners.buffer(event);
             }
-            self.messages += 1;
+            self.counted_events += 1;
             self.bytes += bytes;
         }
-        self.waiting.push_back(Item { event, bytes, mark: None, is_stale: false });
-        self.check();
+        self.unread.push_back(Item { event, bytes, mark: None, is_stale: false });
+        self.check_invariants();
     }
 
     /// Queues the event of a lost connection, unless the queue already ends with two unread connection events: a loss
     /// and a reconnect. Then the new event is dropped, so that a flapping connection cannot fill the queue. The
     /// reconnect is removed too, unless it reports a new session or user.
     fn queue_interrupted(&mut self, event: Event) {
-        let mut newest = self.waiting.iter_mut().rev().take_while(|item| !is_counted(&item.event));
+        let mut newest =
+            self.unread.iter_mut().rev().take_while(|item| !counts_toward_limits(&item.event));
         let Some((last, before)) = newest.next().zip(newest.next()) else {
             return self.add(event, 0);
         };
         if !matches!(last.event, Event::Expired { .. } | Event::UserChanged { .. }) {
             before.mark = last.mark.take().or_else(|| before.mark.take());
-            self.waiting.pop_back();
+            self.unread.pop_back();
         }
     }
 
     /// Queues an `Event::Refused`, unless one is already queued after the last message.
     fn queue_refused(&mut self, event: Event) {
-        let last = self.waiting.iter().rev().map(|item| &item.event);
-        let mut since = last.take_while(|event| !is_counted(event));
+        let last = self.unread.iter().rev().map(|item| &item.event);
+        let mut since = last.take_while(|event| !counts_toward_limits(event));
         let is_known = since.any(|event| matches!(event, Event::Refused { .. }));
         if !is_known {
             self.add(event, 0);
@@ -405,7 +411,7 @@ impl ReceiveQueue {
 
     /// Queues the event that reports a reconnect or a move to another node. It may merge with the previous one.
     fn queue_reconnected(&mut self, event: Event) {
-        match self.waiting.back_mut() {
+        match self.unread.back_mut() {
             Some(Item { event: last @ Event::Expired { .. }, .. }) => {
                 // One event is enough, and it names the newest session.
                 if matches!(event, Event::Expired { .. }) {
@@ -421,24 +427,24 @@ impl ReceiveQueue {
         }
     }
 
-    fn pass_mark(&mut self, mark: ReceivedMark) {
+    fn make_mark_confirmable(&mut self, mark: ReceivedMark) {
         if mark.position.is_some() {
             self.position.clone_from(&mark.position);
         }
-        self.passed = Some(mark);
+        self.confirmable_mark = Some(mark);
     }
 
-    fn check(&self) {
+    fn check_invariants(&self) {
         debug_assert_eq!(
-            self.messages,
-            self.waiting.iter().filter(|item| is_counted(&item.event)).count()
+            self.counted_events,
+            self.unread.iter().filter(|item| counts_toward_limits(&item.event)).count()
         );
-        debug_assert_eq!(self.bytes, self.waiting.iter().map(|item| item.bytes).sum::<usize>());
+        debug_assert_eq!(self.bytes, self.unread.iter().map(|item| item.bytes).sum::<usize>());
     }
 }
 
 /// Returns whether an event counts toward the queue's limits. Events about the connection do not.
-const fn is_counted(event: &Event) -> bool {
+const fn counts_toward_limits(event: &Event) -> bool {
     matches!(
         event,
         Event::Message(_)

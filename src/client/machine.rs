@@ -60,44 +60,44 @@ pub(super) struct ClientMachine {
     pub(super) connection: ConnectionNumber,
     session: Option<(SessionId, NodeId)>,
     /// True if the application has given that session up.
-    is_forgotten: bool,
+    is_session_discarded: bool,
     pub(super) current_user: CurrentUser,
     pub(super) outbox: Outbox,
     pub(super) questions: ClientQuestions,
     /// True if the application answers questions. Otherwise it gets them as messages.
-    pub(super) takes_questions: bool,
+    pub(super) answers_questions: bool,
     /// True if `ask` reports a handler's failure and its refusal as different errors.
-    pub(super) reports_failures: bool,
+    pub(super) reports_handler_failures: bool,
     /// True if the node is of an earlier version, which answers no questions.
-    is_old_node: bool,
+    is_node_version_old: bool,
     pub(super) channels: Channels,
     /// True if the node is of a version without channels.
-    lacks_channels: bool,
+    node_lacks_channels: bool,
     pub(super) inbox: ReceiveQueue,
     pub(super) nodes: Nodes,
     pub(super) wait_clock: WaitClock,
     pub(super) heartbeat: Duration,
     extra_timeout: ExtraTimeout,
     /// The reason why the last connection was lost.
-    lost: String,
+    last_loss_reason: String,
     /// How many connections and attempts have failed.
-    pub(super) losses: u64,
+    pub(super) connection_losses: u64,
     /// The status and the reason with which a node has refused the latest credential.
     refusal: Option<(u16, String)>,
     /// How the sign-in of an `App` has answered the latest credential, unless it has accepted it.
     pub(super) denial: Option<Refusal>,
     /// True once the refusal of the credentials has been reported to the application.
-    is_refused: bool,
+    are_credentials_refused: bool,
     renewal: Renewal,
     /// True if the application wants a new credential, and the client was already connecting with an older one.
-    pub(super) is_outdated: bool,
+    pub(super) has_outdated_credentials: bool,
     /// When the client last gave up an attempt or a young connection. Its claim may still overtake the next one.
-    gave_up_at: Option<Instant>,
+    attempt_abandoned_at: Option<Instant>,
     /// The fleeting messages to send, with their kinds. A newer one replaces that of its kind.
-    fleeting: VecDeque<(String, Message)>,
+    unsent_fleeting: VecDeque<(String, Message)>,
     fleeting_sent: u64,
     /// The last request with which the client has tested its polls.
-    test: Option<PushKey>,
+    poll_test_key: Option<PushKey>,
     dice: Dice,
 }
 
@@ -164,31 +164,31 @@ impl ClientMachine {
             phase: Phase::Waiting { until: now },
             connection: 0,
             session: None,
-            is_forgotten: false,
+            is_session_discarded: false,
             current_user: CurrentUser::default(),
             outbox: Outbox::new(config.ack_interval, &mut dice),
             questions: ClientQuestions::new(&mut dice),
-            takes_questions: false,
-            reports_failures: false,
-            is_old_node: false,
+            answers_questions: false,
+            reports_handler_failures: false,
+            is_node_version_old: false,
             channels: Channels::default(),
-            lacks_channels: false,
+            node_lacks_channels: false,
             inbox: ReceiveQueue::new(config.is_push_only),
             nodes: Nodes::new(config.nodes.clone(), now),
             wait_clock: WaitClock::new(now),
             heartbeat: config.heartbeat,
             extra_timeout: ExtraTimeout::default(),
-            lost: String::new(),
-            losses: 0,
+            last_loss_reason: String::new(),
+            connection_losses: 0,
             refusal: None,
             denial: None,
-            is_refused: false,
+            are_credentials_refused: false,
             renewal: Renewal::default(),
-            is_outdated: false,
-            gave_up_at: None,
-            fleeting: VecDeque::new(),
+            has_outdated_credentials: false,
+            attempt_abandoned_at: None,
+            unsent_fleeting: VecDeque::new(),
             fleeting_sent: 0,
-            test: None,
+            poll_test_key: None,
             dice,
         }
     }
@@ -216,7 +216,7 @@ impl ClientMachine {
     }
 
     /// Records that the node has sent something, which proves that it is alive.
-    pub(super) fn handle_heard(&mut self, now: Instant) {
+    pub(super) fn handle_sign_of_life(&mut self, now: Instant) {
         if let Phase::Live { liveness, .. } = &mut self.phase {
             *liveness = Liveness::new(now);
         }
@@ -224,24 +224,24 @@ impl ClientMachine {
 
     /// Counts received bytes as a sign that the node is alive, which restarts the timeout of a connection attempt.
     /// Pauses the clock that times acknowledgements and answers, until the incoming frame is complete.
-    pub(super) fn handle_bytes(&mut self, now: Instant) {
+    pub(super) fn handle_bytes_received(&mut self, now: Instant) {
         if let Phase::Dialing { since } | Phase::Greeting { since } = &mut self.phase {
             *since = now;
             self.nodes.race.handle_progress(now);
         }
-        self.handle_heard(now);
+        self.handle_sign_of_life(now);
         self.wait_clock.handle_receiving(true, now);
     }
 
     /// Resumes the wait clock at the end of a frame or of a poll response.
-    pub(super) fn handle_complete(&mut self, now: Instant) {
-        self.handle_heard(now);
+    pub(super) fn handle_frame_complete(&mut self, now: Instant) {
+        self.handle_sign_of_life(now);
         self.wait_clock.handle_receiving(false, now);
     }
 
     /// Handles a text frame of the node.
     pub(super) fn handle_text(&mut self, text: &str, now: Instant) {
-        self.handle_heard(now);
+        self.handle_sign_of_life(now);
         self.read_text(text, now);
     }
 
@@ -250,7 +250,7 @@ impl ClientMachine {
     ///
     /// Drops the connection if the frame is invalid. Also drops it if a node that the client has discovered, rather
     /// than been configured with, greets it as another user or may be of another cluster. If the credentials were
-    /// renewed during the handshake (`is_outdated`), connects again.
+    /// renewed during the handshake (`has_outdated_credentials`), connects again.
     pub(super) fn read_text(&mut self, text: &str, now: Instant) {
         match (FromNode::decode(text), &self.phase) {
             (Ok(Some(FromNode::Hello { cluster, resumed: false, .. })), Phase::Greeting { .. })
@@ -259,19 +259,19 @@ impl ClientMachine {
                 self.handle_lost(&"a learned node does not show that it is of this cluster", now);
             }
             (Ok(Some(FromNode::Hello { user, resumed: false, .. })), Phase::Greeting { .. })
-                if self.nodes.is_unproven()
+                if self.nodes.is_current_node_unverified()
                     && !self.current_user.is_expected_user(user.as_deref()) =>
             {
                 self.handle_lost(&"a learned node takes the client for another user", now);
             }
             (Ok(Some(hello @ FromNode::Hello { .. })), Phase::Greeting { .. }) => {
-                if self.is_outdated && self.session.is_some() {
+                if self.has_outdated_credentials && self.session.is_some() {
                     // What was pushed since may be another user's.
                     self.phase = Phase::Waiting { until: now };
                     return;
                 }
                 self.handle_frame(hello, now);
-                if self.is_outdated {
+                if self.has_outdated_credentials {
                     self.reconnect(now);
                 }
             }
@@ -294,21 +294,21 @@ impl ClientMachine {
     ///
     /// Calling this early, late or twice does no harm.
     pub(super) fn handle_timeout(&mut self, now: Instant) {
-        let has_room = self.has_room();
+        let has_inbox_room = self.has_inbox_room();
         match &mut self.phase {
             Phase::Dialing { since } | Phase::Greeting { since } => {
-                if self.nodes.try_give_up(*since, now) {
+                if self.nodes.try_abandon_attempt(*since, now) {
                     self.handle_rejected(Rejection::SILENCE, &"the node does not answer", now);
                 }
             }
             // While the client does not read, it cannot know that the node is silent.
-            Phase::Live { .. } if !has_room => self.handle_heard(now),
+            Phase::Live { .. } if !has_inbox_room => self.handle_sign_of_life(now),
             Phase::Live { liveness, .. }
                 if liveness.dead_at(self.heartbeat, &self.extra_timeout) <= now =>
             {
                 self.extra_timeout.handle_silence();
                 self.handle_rejected(Rejection::SILENCE, &"the node is silent", now);
-                self.gave_up_at = Some(now); // A frozen node may still read the last poll.
+                self.attempt_abandoned_at = Some(now); // A frozen node may still read the last poll.
             }
             Phase::Live { liveness, .. } => liveness.handle_timeout(self.heartbeat, now),
             Phase::Waiting { .. } | Phase::Ended | Phase::Closed => {}
@@ -324,7 +324,7 @@ impl ClientMachine {
 
     /// Reconnects after a node has refused an HTTP read, unless the connection is new. The credential has expired, or
     /// does not belong to the session's user.
-    pub(super) fn handle_stale(&mut self, now: Instant) {
+    pub(super) fn handle_stale_session(&mut self, now: Instant) {
         if self.is_live_for(Self::STALE_AFTER, now) {
             self.reconnect(now);
         }
@@ -348,10 +348,10 @@ impl ClientMachine {
             return;
         }
         self.current_user.forget();
-        self.drop_user(self.sent_counts(), now);
+        self.discard_previous_user(self.sent_counts(), now);
         self.inbox.clear();
-        self.is_forgotten = true;
-        self.is_refused = false;
+        self.is_session_discarded = true;
+        self.are_credentials_refused = false;
         self.renewal = Renewal::default();
         self.phase = Phase::Waiting { until: now };
         self.renew(now);
@@ -359,14 +359,14 @@ impl ClientMachine {
 
     /// Redials at once with a new credential. A client that is still connecting does so after the node's hello.
     fn reconnect(&mut self, now: Instant) {
-        self.note_giving_up(now);
+        self.record_abandoned_attempt(now);
         match self.phase {
             Phase::Live { .. } => {
                 self.renewal.begin();
                 self.nodes.reset(now);
                 self.phase = Phase::Waiting { until: now };
             }
-            Phase::Dialing { .. } | Phase::Greeting { .. } => self.is_outdated = true,
+            Phase::Dialing { .. } | Phase::Greeting { .. } => self.has_outdated_credentials = true,
             Phase::Waiting { .. } => self.phase = Phase::Waiting { until: now },
             Phase::Ended | Phase::Closed => {}
         }
@@ -377,12 +377,12 @@ impl ClientMachine {
     }
 
     /// Discards the previous user's writes up to `end`, and reopens the channels.
-    fn drop_user(&mut self, end: SentCounts, now: Instant) {
+    fn discard_previous_user(&mut self, end: SentCounts, now: Instant) {
         self.channels.handle_new_user(&mut self.questions);
-        for writes in self.current_user.named_before(end) {
+        for writes in self.current_user.verified_ranges_before(end) {
             self.discard_writes(writes, now);
         }
-        self.fleeting.clear();
+        self.unsent_fleeting.clear();
     }
 
     pub(super) fn discard_writes(&mut self, Range { start, end }: Range<SentCounts>, now: Instant) {
@@ -403,7 +403,7 @@ impl ClientMachine {
 
     /// Queues a question to the handler.
     pub(super) fn ask(&mut self, message: Message) -> Result<PushKey, Unanswered> {
-        match (self.is_ended(), self.is_old_node) {
+        match (self.is_ended(), self.is_node_version_old) {
             (true, _) => Err(Unanswered::SessionOver),
             (false, true) => Err(Unanswered::OldNode),
             (false, false) => Ok(self.questions.ask_after(self.outbox.serials(), message)),
@@ -418,10 +418,10 @@ impl ClientMachine {
     /// Queues a fleeting message if there is a connection. It replaces an unsent one of the same `kind`.
     pub(super) fn push_fleeting_as(&mut self, kind: String, message: Message) {
         if self.is_live() {
-            self.fleeting.retain(|(other, _)| *other != kind);
-            self.fleeting.push_back((kind, message));
-            if self.fleeting.len() > Self::MAX_FLEETING {
-                self.fleeting.pop_front();
+            self.unsent_fleeting.retain(|(other, _)| *other != kind);
+            self.unsent_fleeting.push_back((kind, message));
+            if self.unsent_fleeting.len() > Self::MAX_FLEETING {
+                self.unsent_fleeting.pop_front();
             }
         }
     }
@@ -437,7 +437,7 @@ impl ClientMachine {
         match self.phase {
             Phase::Waiting { until } if until <= now => {
                 self.phase = Phase::Dialing { since: now };
-                self.is_outdated = false;
+                self.has_outdated_credentials = false;
                 Some(Dial {
                     address: self.nodes.take_next(),
                     session: self.session_to_continue(),
@@ -459,7 +459,7 @@ impl ClientMachine {
                 let silent = liveness.poll_timeout(self.heartbeat, &self.extra_timeout);
                 let resend = self.outbox.poll_timeout().and_then(|due| self.wait_clock.when(due));
                 let others = resend.into_iter().chain(self.renewal.due());
-                let retry = self.channels.poll_timeout().filter(|_| !self.lacks_channels);
+                let retry = self.channels.poll_timeout().filter(|_| !self.node_lacks_channels);
                 others.chain(retry).chain([silent]).min()
             }
             Phase::Ended | Phase::Closed => None,
@@ -482,7 +482,7 @@ impl ClientMachine {
             ConnectionState::Closed
         } else if self.is_live() || self.renewal.is_under_way() {
             ConnectionState::Connected
-        } else if self.is_refused {
+        } else if self.are_credentials_refused {
             ConnectionState::Unauthorized
         } else {
             ConnectionState::Reconnecting
@@ -495,19 +495,19 @@ impl ClientMachine {
 
     /// Returns the session if the application has given it up, so that a node has to be notified.
     pub(super) fn session_to_end(&self) -> Option<SessionId> {
-        let is_given_up = self.is_forgotten || matches!(self.phase, Phase::Closed);
+        let is_given_up = self.is_session_discarded || matches!(self.phase, Phase::Closed);
         self.session.filter(|_| is_given_up).map(|(session, _)| session)
     }
 
     pub(super) fn session_to_continue(&self) -> Option<SessionId> {
-        self.session.filter(|_| !self.is_forgotten).map(|(session, _)| session)
+        self.session.filter(|_| !self.is_session_discarded).map(|(session, _)| session)
     }
 
     /// Returns whether the client should read from the node.
     ///
     /// A hello, an acknowledgement or an answer comes behind the messages. An application that waits for one takes no
     /// event meanwhile, so the client reads ahead.
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn has_inbox_room(&self) -> bool {
         let awaits_node = || {
             !self.is_live() || self.outbox.messages().next().is_some() || self.questions.are_open()
         };
@@ -534,7 +534,9 @@ impl ClientMachine {
             match (self.denial.clone(), self.refusal.clone()) {
                 (Some(denial), _) => Err(ConnectError::Denied(denial)),
                 (None, Some((status, reason))) => Err(ConnectError::Refused { status, reason }),
-                (None, None) => Err(ConnectError::Unreachable { reason: self.lost.clone() }),
+                (None, None) => {
+                    Err(ConnectError::Unreachable { reason: self.last_loss_reason.clone() })
+                }
             }
         })
     }

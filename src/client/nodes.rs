@@ -25,9 +25,9 @@ use crate::proto::{dice::Dice, wire::postman::ClusterView};
 /// The nodes that a client knows.
 #[derive(Debug)]
 pub(super) struct Nodes {
-    own: Vec<Address>,
-    pub(super) discovers: bool,
-    learned: Vec<Address>,
+    configured_urls: Vec<Address>,
+    pub(super) discovers_nodes: bool,
+    discovered: Vec<Address>,
     /// The target of the last drain.
     drain_target: Option<Address>,
     cluster_id: Option<String>,
@@ -35,7 +35,7 @@ pub(super) struct Nodes {
     /// The node that the client is connected to, or has dialed last.
     current: Address,
     /// The node that has last accepted the client.
-    accepted: Option<Address>,
+    last_accepting_node: Option<Address>,
     backoff: ReconnectBackoff,
     search: Search,
     pub(super) race: ProbeRace,
@@ -47,7 +47,7 @@ pub(super) struct Nodes {
 struct Search {
     round: Round,
     /// The address to dial at once, before the round continues.
-    found: Option<Address>,
+    dial_next: Option<Address>,
     /// The addresses that have answered with `Retry-After`, and when each may be dialed again.
     postponed: Vec<(Address, Instant)>,
     is_redirected: bool,
@@ -59,10 +59,10 @@ struct Round {
     untried: VecDeque<Address>,
     /// When the round begins, or continues after a refusal.
     from: Instant,
-    /// True if a node has answered 401, 403 or 429. The client then tries no learned nodes in this round.
+    /// True if a node has answered 401, 403 or 429. The client then tries no discovered nodes in this round.
     is_refused: bool,
-    /// True once the learned nodes have been dialed or probed in this round.
-    covers_learned: bool,
+    /// True once the discovered nodes have been dialed or probed in this round.
+    covers_discovered: bool,
     /// True if a node that is alive may only have had too little time.
     had_short_timeout: bool,
 }
@@ -96,24 +96,24 @@ impl Rejection {
 }
 
 impl Nodes {
-    /// How many learned nodes are kept.
-    const MAX_LEARNED: usize = 16;
+    /// How many discovered nodes are kept.
+    const MAX_DISCOVERED: usize = 16;
 
-    /// Creates the list of known nodes from the URLs that the application has configured (`own`).
-    pub(super) fn new(own: Vec<Address>, now: Instant) -> Self {
+    /// Creates the list of known nodes from the URLs that the application has configured (`configured_urls`).
+    pub(super) fn new(configured_urls: Vec<Address>, now: Instant) -> Self {
         Self {
-            discovers: true,
-            learned: Vec::new(),
+            discovers_nodes: true,
+            discovered: Vec::new(),
             drain_target: None,
             cluster_id: None,
             size: None,
-            current: own.first().expect("a client has a URL").clone(),
-            accepted: None,
-            backoff: ReconnectBackoff::new(own.len()),
-            search: Search::new(own.iter().cloned().collect(), now),
+            current: configured_urls.first().expect("a client has a URL").clone(),
+            last_accepting_node: None,
+            backoff: ReconnectBackoff::new(configured_urls.len()),
+            search: Search::new(configured_urls.iter().cloned().collect(), now),
             race: ProbeRace::new(),
             connect_timeout: ConnectTimeout::default(),
-            own,
+            configured_urls,
         }
     }
 
@@ -125,7 +125,7 @@ impl Nodes {
         now: Instant,
     ) {
         self.connect_timeout.handle_hello(now);
-        self.accepted = Some(self.current.clone());
+        self.last_accepting_node = Some(self.current.clone());
         self.race = ProbeRace::new();
         self.size = None;
         if let Some(view) = view {
@@ -139,18 +139,18 @@ impl Nodes {
     pub(super) fn handle_view(&mut self, view: &ClusterView, dice: &mut Dice) {
         self.size = Some(view.size);
         self.cluster_id = view.id.clone().or_else(|| self.cluster_id.take());
-        if !self.discovers {
+        if !self.discovers_nodes {
             return;
         }
         let source = &self.current;
-        let named = view.urls.iter().take(Self::MAX_LEARNED).filter_map(|url| source.at(url));
-        self.learned = named
+        let named = view.urls.iter().take(Self::MAX_DISCOVERED).filter_map(|url| source.at(url));
+        self.discovered = named
             .filter(|address| source.is_loopback() || !address.is_loopback())
-            .filter(|address| !self.is_own(address))
+            .filter(|address| !self.is_configured(address))
             .collect();
         // The clients of a dead node spread over the others.
-        let first = dice.roll() as usize % self.learned.len().max(1);
-        self.learned.rotate_left(first);
+        let first = dice.roll() as usize % self.discovered.len().max(1);
+        self.discovered.rotate_left(first);
     }
 
     /// Starts over, with short waits and the node of the last connection: the client has a new credential.
@@ -185,7 +185,7 @@ impl Nodes {
     /// meanwhile is dialed at once.
     ///
     /// After a refusal of the client (401, 403 or 429), it backs off instead. After a refusal or a timeout, the rest of
-    /// this round tries only the configured URLs, not the discovered ("learned") ones.
+    /// this round tries only the configured URLs, not the discovered ones.
     pub(super) fn handle_failure(
         &mut self,
         rejection: Rejection,
@@ -194,24 +194,24 @@ impl Nodes {
     ) -> Instant {
         let failed = self.current.clone();
         let winner = self.race.finish_attempt().filter(|winner| !winner.has_origin_of(&failed));
-        self.search.found = self.search.found.take().or(winner);
+        self.search.dial_next = self.search.dial_next.take().or(winner);
         self.search.postpone(&failed, rejection.retry_after, now);
-        if self.is_own(&failed) {
+        if self.is_configured(&failed) {
             self.backoff.handle_failure();
         }
-        // A learned node that answers probes and refuses attempts must not hide the others.
-        self.learned.sort_by_key(|address| address.has_origin_of(&failed));
-        let longest_wait = rejection.longest_wait().filter(|_| !self.is_unproven());
+        // A discovered node that answers probes and refuses attempts must not hide the others.
+        self.discovered.sort_by_key(|address| address.has_origin_of(&failed));
+        let longest_wait = rejection.longest_wait().filter(|_| !self.is_current_node_unverified());
         if let Some(longest) = longest_wait {
             self.search.round.from = now + self.backoff.wait(longest, dice);
             self.search.round.is_refused = true;
-            self.search.found = None;
+            self.search.dial_next = None;
             self.race = ProbeRace::new();
         }
-        // After a silence, the learned nodes have been probed.
+        // After a silence, the discovered nodes have been probed.
         if longest_wait.is_some() || rejection.is_silent {
-            let own = &self.own;
-            self.search.round.untried.retain(|address| contains(own, address));
+            let configured_urls = &self.configured_urls;
+            self.search.round.untried.retain(|address| contains(configured_urls, address));
         }
         self.next_dial_time(dice, now)
     }
@@ -220,13 +220,13 @@ impl Nodes {
     /// has timed out, or if a probe has found a ready node, which is then dialed next.
     ///
     /// Counts such failures for each address, so that later attempts there get more time.
-    pub(super) fn try_give_up(&mut self, since: Instant, now: Instant) -> bool {
+    pub(super) fn try_abandon_attempt(&mut self, since: Instant, now: Instant) -> bool {
         if let Some(winner) = self.race.overtake(now) {
             if winner.has_origin_of(&self.current) {
                 self.connect_timeout
                     .count(&winner, |silent_attempts| silent_attempts.overtaken += 1);
             }
-            self.search.found = Some(winner);
+            self.search.dial_next = Some(winner);
             return true;
         }
         let is_over = self.times_out_at(since) <= now;
@@ -239,7 +239,7 @@ impl Nodes {
         is_over
     }
 
-    /// Returns when to call [`try_give_up`](Self::try_give_up).
+    /// Returns when to call [`try_abandon_attempt`](Self::try_abandon_attempt).
     pub(super) fn gives_up_at(&self, since: Instant) -> Instant {
         let end = self.times_out_at(since);
         self.race.overtakes_at().map_or(end, |at| at.min(end))
@@ -265,14 +265,14 @@ impl Nodes {
     /// Handles a probe that has found a node while there is no attempt. That node becomes the next to dial.
     pub(super) fn handle_probed_while_waiting(&mut self, probed: ProbeResult, now: Instant) {
         self.race.handle_probed(probed, None, now);
-        if self.race.has_winner() && self.search.found.is_none() {
-            self.search.found = self.race.finish_attempt();
+        if self.race.has_winner() && self.search.dial_next.is_none() {
+            self.search.dial_next = self.race.finish_attempt();
         }
     }
 
     /// Returns whether a probe or a drain has named an address to dial at once.
     pub(super) const fn has_found_node(&self) -> bool {
-        self.search.found.is_some()
+        self.search.dial_next.is_some()
     }
 
     pub(super) fn handle_probed_while_dialing(&mut self, probed: ProbeResult, now: Instant) {
@@ -287,8 +287,8 @@ impl Nodes {
         }
         self.search.is_redirected = true;
         self.search.has_tried_all = false;
-        self.drain_target = Some(target.clone()).filter(|target| !self.is_own(target));
-        self.search.found = Some(target);
+        self.drain_target = Some(target.clone()).filter(|target| !self.is_configured(target));
+        self.search.dial_next = Some(target);
         let draining = &self.current;
         let untried = self.search.round.untried.make_contiguous();
         untried.sort_by_key(|address| address.has_origin_of(draining));
@@ -298,8 +298,8 @@ impl Nodes {
     /// Begins a connection attempt, and returns its address: the one that a probe or a redirect has found, else the
     /// next untried one of this round, else the current one again.
     pub(super) fn take_next(&mut self) -> Address {
-        let Search { round, found, .. } = &mut self.search;
-        let next = found.take().or_else(|| round.untried.pop_front());
+        let Search { round, dial_next, .. } = &mut self.search;
+        let next = dial_next.take().or_else(|| round.untried.pop_front());
         let next = next.unwrap_or_else(|| self.current.clone());
         round.untried.retain(|address| !address.has_origin_of(&next));
         self.race.begin_attempt(self.connect_timeout.silent_attempts(&next));
@@ -316,7 +316,7 @@ impl Nodes {
         if self.race.is_sweep_due(now) {
             let dialed = self.race.has_attempt().then_some(&self.current);
             let is_due = |address: &Address| {
-                let is_wanted = if self.is_own(address) {
+                let is_wanted = if self.is_configured(address) {
                     dialed.is_some()
                 } else {
                     !self.search.round.is_refused
@@ -325,7 +325,7 @@ impl Nodes {
             };
             let others = self.all().into_iter().filter(is_due).collect();
             self.race.sweep(dialed, others, now);
-            self.search.round.covers_learned |= dialed.is_some();
+            self.search.round.covers_discovered |= dialed.is_some();
         }
         self.race.poll_probe(now)
     }
@@ -338,8 +338,10 @@ impl Nodes {
     /// Returns each known address once: the configured URLs first, then the target of a drain, the discovered nodes,
     /// and the node that last accepted the client.
     pub(super) fn all(&self) -> Vec<Address> {
-        let mut all = self.own.clone();
-        for address in self.drain_target.iter().chain(&self.learned).chain(&self.accepted) {
+        let mut all = self.configured_urls.clone();
+        for address in
+            self.drain_target.iter().chain(&self.discovered).chain(&self.last_accepting_node)
+        {
             if !contains(&all, address) {
                 all.push(self.named(address));
             }
@@ -350,13 +352,14 @@ impl Nodes {
     /// Adds the cluster's id to an address, unless the application gave it, so that a node of another cluster refuses
     /// it.
     pub(super) fn named(&self, address: &Address) -> Address {
-        address.named_by(self.cluster_id.as_deref().filter(|_| !self.is_own(address)))
+        address.named_by(self.cluster_id.as_deref().filter(|_| !self.is_configured(address)))
     }
 
     /// Returns whether the current node is a learned one that has not accepted the client yet. It may lack a credential
     /// that a proxy adds, so what it says about the user does not count.
-    pub(super) fn is_unproven(&self) -> bool {
-        let mut proven = self.own.iter().chain(&self.drain_target).chain(&self.accepted);
+    pub(super) fn is_current_node_unverified(&self) -> bool {
+        let mut proven =
+            self.configured_urls.iter().chain(&self.drain_target).chain(&self.last_accepting_node);
         !proven.any(|address| address.has_origin_of(&self.current))
     }
 
@@ -364,7 +367,7 @@ impl Nodes {
     /// the cluster's id, and names none.
     pub(super) fn may_be_other_cluster(&self, view: Option<&ClusterView>) -> bool {
         let is_named = view.is_some_and(|view| view.id.is_some());
-        self.cluster_id.is_some() && !is_named && !self.is_own(&self.current)
+        self.cluster_id.is_some() && !is_named && !self.is_configured(&self.current)
     }
 
     pub(super) const fn size(&self) -> Option<usize> {
@@ -375,8 +378,8 @@ impl Nodes {
         self.search.has_tried_all
     }
 
-    fn is_own(&self, address: &Address) -> bool {
-        contains(&self.own, address)
+    fn is_configured(&self, address: &Address) -> bool {
+        contains(&self.configured_urls, address)
     }
 
     /// Plans the order in which to try all known addresses after a lost connection, starting at the time `from`.
@@ -386,15 +389,15 @@ impl Nodes {
     fn begin_search(&mut self, prefers_last: bool, from: Instant) {
         let mut order = self.all();
         let is_last = |address: &Address| {
-            self.accepted.as_ref().is_some_and(|last| last.has_origin_of(address))
+            self.last_accepting_node.as_ref().is_some_and(|last| last.has_origin_of(address))
         };
-        if let Some(at) = self.own.iter().position(is_last) {
-            order[..self.own.len()].rotate_left(at + 1);
+        if let Some(at) = self.configured_urls.iter().position(is_last) {
+            order[..self.configured_urls.len()].rotate_left(at + 1);
         }
         if prefers_last {
             order.sort_by_key(|address| !is_last(address));
         } else {
-            order[self.own.len()..].sort_by_key(is_last);
+            order[self.configured_urls.len()..].sort_by_key(is_last);
         }
         self.search = Search::new(order.into(), from);
         self.race = ProbeRace::new();
@@ -402,7 +405,7 @@ impl Nodes {
 
     /// Returns when to dial next. Plans the next round if this one is over.
     fn next_dial_time(&mut self, dice: &mut Dice, now: Instant) -> Instant {
-        if self.search.found.is_some() {
+        if self.search.dial_next.is_some() {
             return now;
         }
         self.search.skip_postponed(now);
@@ -418,24 +421,33 @@ impl Nodes {
     /// Unless a node has refused the client, also schedules probes of the discovered nodes: at once, or after
     /// `SWEEP_EVERY` if the last round has already tried them.
     fn next_round(&mut self, dice: &mut Dice, now: Instant) {
-        let Round { from, is_refused, covers_learned, had_short_timeout, .. } = self.search.round;
+        let Round { from, is_refused, covers_discovered, had_short_timeout, .. } =
+            self.search.round;
         // The time of silent attempts counts as a pause.
         let paused = (now + self.backoff.pause(dice)).min(from + ReconnectBackoff::LONGEST);
-        let earliest_retry =
-            self.own.iter().map(|address| self.search.postponed_until(address)).min().flatten();
+        let earliest_retry = self
+            .configured_urls
+            .iter()
+            .map(|address| self.search.postponed_until(address))
+            .min()
+            .flatten();
         let from = if from > now { from } else { paused }.max(earliest_retry.unwrap_or(now));
-        let untried = self.own.iter().cloned().collect();
+        let untried = self.configured_urls.iter().cloned().collect();
         self.search.round = Round {
             untried,
             from,
             is_refused: false,
-            covers_learned: false,
+            covers_discovered: false,
             had_short_timeout: false,
         };
         self.search.skip_postponed(now);
         self.search.has_tried_all |= !had_short_timeout;
         if !is_refused {
-            self.race.sweep_from(if covers_learned { now + ProbeRace::SWEEP_EVERY } else { now });
+            self.race.sweep_from(if covers_discovered {
+                now + ProbeRace::SWEEP_EVERY
+            } else {
+                now
+            });
         }
     }
 }
@@ -448,10 +460,10 @@ impl Search {
                 untried,
                 from,
                 is_refused: false,
-                covers_learned: true,
+                covers_discovered: true,
                 had_short_timeout: false,
             },
-            found: None,
+            dial_next: None,
             postponed: Vec::new(),
             is_redirected: false,
             has_tried_all: false,

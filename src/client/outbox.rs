@@ -7,9 +7,9 @@
 //!
 //! # Invariants
 //!
-//! 1. `oldest <= cursor <= sent <= end`, where `end` is the number that the next push will get.
-//! 2. `queue` holds exactly the pushes `oldest..end`, in order, and the first was not refused.
-//! 3. `due` is set exactly when a push is in flight: `oldest < cursor`.
+//! 1. `oldest_number <= next_to_send <= first_never_sent <= end`, where `end` is the number of the next new push.
+//! 2. `queue` holds exactly the pushes `oldest_number..end`, in order, and the first was not refused.
+//! 3. `resend_at` is set exactly when a push is in flight: `oldest_number < next_to_send`.
 
 use std::{
     collections::VecDeque,
@@ -37,11 +37,11 @@ pub(super) struct Outbox {
     /// The unacknowledged pushes. `None` is one that was refused while earlier ones were still in flight.
     queue: VecDeque<Option<(PushSerial, Message)>>,
     /// The number of the first push in `queue`.
-    oldest: u64,
+    oldest_number: u64,
     /// The number of the next push to send on this connection.
-    cursor: u64,
+    next_to_send: u64,
     /// The number of the first push that was never sent on any connection.
-    sent: u64,
+    first_never_sent: u64,
     serials: PushSerial,
     /// How long to wait for an acknowledgement.
     ack_interval: Duration,
@@ -50,7 +50,7 @@ pub(super) struct Outbox {
     /// `backoff`, with some jitter.
     retry_after: Duration,
     /// When the pushes in flight are sent again, unless they are acknowledged first.
-    due: Option<Instant>,
+    resend_at: Option<Instant>,
     settled: VecDeque<PushResult>,
 }
 
@@ -67,14 +67,14 @@ impl Outbox {
         Self {
             run_id: dice.roll(),
             queue: VecDeque::new(),
-            oldest: 1,
-            cursor: 1,
-            sent: 1,
+            oldest_number: 1,
+            next_to_send: 1,
+            first_never_sent: 1,
             serials: 0,
             ack_interval,
             backoff: ack_interval,
             retry_after: ack_interval,
-            due: None,
+            resend_at: None,
             settled: VecDeque::new(),
         }
     }
@@ -83,7 +83,7 @@ impl Outbox {
     pub(super) fn push(&mut self, message: Message) -> PushSerial {
         self.serials += 1;
         self.queue.push_back(Some((self.serials, message)));
-        self.check();
+        self.check_invariants();
         self.serials
     }
 
@@ -91,7 +91,7 @@ impl Outbox {
     pub(super) fn handle_connected(&mut self) {
         self.reset_backoff();
         self.rewind();
-        self.check();
+        self.check_invariants();
     }
 
     /// Prepares to send all unacknowledged pushes again, in a new session.
@@ -99,15 +99,15 @@ impl Outbox {
     /// If none of them was ever sent, they are renumbered from 1 under a new random `run_id`. Otherwise they keep their
     /// keys, because the old session may have handled one of them.
     pub(super) fn handle_new_session(&mut self, dice: &mut Dice) {
-        if self.sent == self.oldest {
+        if self.first_never_sent == self.oldest_number {
             self.run_id = dice.roll();
             self.queue.retain(Option::is_some);
-            self.oldest = 1;
-            self.sent = 1;
+            self.oldest_number = 1;
+            self.first_never_sent = 1;
         }
         self.reset_backoff();
         self.rewind();
-        self.check();
+        self.check_invariants();
     }
 
     /// Fails the queued pushes in the range `serials` with `PushError::UserChanged`. The range counts this client's
@@ -119,9 +119,9 @@ impl Outbox {
                 self.settled.push_back((serial, Err(PushError::UserChanged)));
             }
         }
-        self.drop_refused(now);
-        self.sent = self.sent.max(self.cursor);
-        self.check();
+        self.pop_empty_slots(now);
+        self.first_never_sent = self.first_never_sent.max(self.next_to_send);
+        self.check_invariants();
     }
 
     /// Returns how many pushes were made.
@@ -136,7 +136,8 @@ impl Outbox {
 
     /// Returns the serial of the first push that is not sent on this connection. That push may not be made yet.
     pub(super) fn first_unsent(&self) -> PushSerial {
-        let sent = self.at(self.cursor).expect("the cursor is not before the oldest push");
+        let sent =
+            self.queue_index(self.next_to_send).expect("the cursor is not before the oldest push");
         let first = self.queue.range(sent..).flatten().next();
         first.map_or(self.serials + 1, |(serial, _)| *serial)
     }
@@ -148,46 +149,52 @@ impl Outbox {
         acknowledgement: Acknowledgement,
         now: Instant,
     ) {
-        let Some(number) = self.number(key).filter(|&number| number < self.sent) else { return };
-        while self.oldest <= number {
+        let Some(number) = self.number(key).filter(|&number| number < self.first_never_sent) else {
+            return;
+        };
+        while self.oldest_number <= number {
             if let Some((serial, _)) = self.queue.pop_front().flatten() {
                 self.settled.push_back((serial, Ok(acknowledgement)));
             }
             self.handle_first_settled(now);
         }
-        self.drop_refused(now);
-        self.check();
+        self.pop_empty_slots(now);
+        self.check_invariants();
     }
 
     /// Handles a refusal: a node will never accept this push.
     pub(super) fn handle_refused(&mut self, key: &PushKey, reason: String, now: Instant) {
-        let Some(number) = self.number(key).filter(|&number| number < self.sent) else { return };
-        let Some(push) = self.at(number).and_then(|at| self.queue[at].take()) else { return };
+        let Some(number) = self.number(key).filter(|&number| number < self.first_never_sent) else {
+            return;
+        };
+        let Some(push) = self.queue_index(number).and_then(|at| self.queue[at].take()) else {
+            return;
+        };
         self.settled.push_back((push.0, Err(PushError::Refused { reason })));
-        self.drop_refused(now);
-        self.check();
+        self.pop_empty_slots(now);
+        self.check_invariants();
     }
 
     /// Resends the pushes in flight if their acknowledgement is overdue, and doubles the wait for the next one.
     pub(super) fn handle_timeout(&mut self, dice: &mut Dice, now: Instant) {
-        if self.due.is_some_and(|due| due <= now) {
+        if self.resend_at.is_some_and(|due| due <= now) {
             self.rewind();
             self.backoff = (self.backoff * 2).min(Self::MAX_RETRY_AFTER).max(self.ack_interval);
             self.retry_after = (self.backoff + dice.shorten(self.backoff)) / 2;
         }
-        self.check();
+        self.check_invariants();
     }
 
     /// Returns the next push to send, and starts the resend timer if it is not running. Returns `None` if all are sent,
     /// or if `WINDOW` pushes await their acknowledgement. Skips the empty slots that refused pushes have left.
     pub(super) fn poll_transmit(&mut self, now: Instant) -> Option<FromClient> {
-        while self.cursor < self.oldest + Self::WINDOW {
-            let number = self.cursor;
-            let push = self.queue.get(self.at(number)?)?.clone();
-            self.cursor += 1;
-            self.sent = self.sent.max(self.cursor);
-            self.due = self.due.or_else(|| Some(self.next_due(now)));
-            self.check();
+        while self.next_to_send < self.oldest_number + Self::WINDOW {
+            let number = self.next_to_send;
+            let push = self.queue.get(self.queue_index(number)?)?.clone();
+            self.next_to_send += 1;
+            self.first_never_sent = self.first_never_sent.max(self.next_to_send);
+            self.resend_at = self.resend_at.or_else(|| Some(self.next_due(now)));
+            self.check_invariants();
             if let Some((_, message)) = push {
                 let key = PushKey::Counted { epoch: self.run_id, number };
                 return Some(FromClient::Push { key, message, was: Vec::new() });
@@ -203,7 +210,7 @@ impl Outbox {
 
     /// Returns when to call [`handle_timeout`](Self::handle_timeout).
     pub(super) const fn poll_timeout(&self) -> Option<Instant> {
-        self.due
+        self.resend_at
     }
 
     /// Returns the number of the push with this key, if the key has the current run id.
@@ -220,19 +227,19 @@ impl Outbox {
         now + self.retry_after + time_to_send(oldest.map_or(0, |(_, message)| message.len()))
     }
 
-    fn at(&self, number: u64) -> Option<usize> {
-        usize::try_from(number.checked_sub(self.oldest)?).ok()
+    fn queue_index(&self, number: u64) -> Option<usize> {
+        usize::try_from(number.checked_sub(self.oldest_number)?).ok()
     }
 
     /// Moves on to the next push, after the first was settled and removed from the queue.
     fn handle_first_settled(&mut self, now: Instant) {
-        self.oldest += 1;
-        self.cursor = self.cursor.max(self.oldest);
+        self.oldest_number += 1;
+        self.next_to_send = self.next_to_send.max(self.oldest_number);
         self.reset_backoff();
-        self.due = (self.oldest < self.cursor).then(|| self.next_due(now));
+        self.resend_at = (self.oldest_number < self.next_to_send).then(|| self.next_due(now));
     }
 
-    fn drop_refused(&mut self, now: Instant) {
+    fn pop_empty_slots(&mut self, now: Instant) {
         while let Some(None) = self.queue.front() {
             self.queue.pop_front();
             self.handle_first_settled(now);
@@ -246,16 +253,16 @@ impl Outbox {
     }
 
     fn rewind(&mut self) {
-        self.cursor = self.oldest;
-        self.due = None;
+        self.next_to_send = self.oldest_number;
+        self.resend_at = None;
     }
 
-    fn check(&self) {
-        debug_assert!(self.oldest <= self.cursor);
-        debug_assert!(self.cursor <= self.sent);
-        debug_assert!(self.sent <= self.oldest + self.queue.len() as u64);
+    fn check_invariants(&self) {
+        debug_assert!(self.oldest_number <= self.next_to_send);
+        debug_assert!(self.next_to_send <= self.first_never_sent);
+        debug_assert!(self.first_never_sent <= self.oldest_number + self.queue.len() as u64);
         debug_assert!(!matches!(self.queue.front(), Some(None)));
-        debug_assert_eq!(self.due.is_some(), self.oldest < self.cursor);
+        debug_assert_eq!(self.resend_at.is_some(), self.oldest_number < self.next_to_send);
     }
 }
 

@@ -91,9 +91,9 @@ struct Series {
 #[derive(Debug, Default)]
 struct Restarts {
     /// The last session, and since when the client has had it.
-    last: Option<(SessionId, Instant)>,
+    last_session: Option<(SessionId, Instant)>,
     /// How many sessions in a row have ended quickly.
-    in_a_row: u32,
+    consecutive_restarts: u32,
 }
 
 impl Restarts {
@@ -101,14 +101,15 @@ impl Restarts {
     /// ones in a tight loop. There is a pause only if `session` is new, and the previous one began less than
     /// `RESTART_WITHIN` ago. It grows with each such session in a row.
     fn pause_before_poll(&mut self, session: Option<SessionId>, now: Instant) -> Option<Duration> {
-        let new = session.filter(|&session| self.last.is_none_or(|(last, _)| last != session))?;
-        let (_, since) = self.last.replace((new, now))?;
+        let new =
+            session.filter(|&session| self.last_session.is_none_or(|(last, _)| last != session))?;
+        let (_, since) = self.last_session.replace((new, now))?;
         if now >= since + RESTART_WITHIN {
-            self.in_a_row = 0;
+            self.consecutive_restarts = 0;
             return None;
         }
-        let pause = RESTART_BACKOFF.pause(self.in_a_row);
-        self.in_a_row = self.in_a_row.saturating_add(1);
+        let pause = RESTART_BACKOFF.pause(self.consecutive_restarts);
+        self.consecutive_restarts = self.consecutive_restarts.saturating_add(1);
         Some(pause)
     }
 }
@@ -194,8 +195,8 @@ impl<'a> Polls<'a> {
             if let Some(pause) = restarts.pause_before_poll(session, clock::now()) {
                 sleep(pause).await;
             }
-            self.shared.wait_for_room().await;
-            let own = [
+            self.shared.wait_for_inbox_room().await;
+            let protocol_headers = [
                 self.session(),
                 (POSITION, self.shared.read(|machine| machine.position())),
                 (TRANSPORT, Some("long-polling".to_owned())),
@@ -204,7 +205,7 @@ impl<'a> Polls<'a> {
                 self.endpoint.address.cluster_header(),
             ];
             let within = within + self.shared.read(ClientMachine::extra_timeout_of_polls);
-            let answer = match requests.send(&own, None, within).await {
+            let answer = match requests.send(&protocol_headers, None, within).await {
                 Ok(answer) => answer,
                 Err(err) => return ConnectionLoss::Failed(err.into()),
             };
@@ -286,8 +287,8 @@ impl<'a> Polls<'a> {
     ) -> io::Result<HttpResponse> {
         let began = clock::now();
         let is_long = post.body.len() >= LONG_POST_BYTES;
-        let own = [self.session(), (SERIES, post.series.clone())];
-        self.shared.with_quietly(|machine, now| {
+        let protocol_headers = [self.session(), (SERIES, post.series.clone())];
+        self.shared.update_without_waking(|machine, now| {
             machine.wait_clock.handle_posting(is_long, now);
             machine.handle_posting(now);
         });
@@ -297,14 +298,14 @@ impl<'a> Polls<'a> {
             let mut requests = Requests::new(self.shared, self.endpoint, Purpose::Post);
             let body = Some(post.body_again().into());
             // Boxed, so that a client reserves no memory for this rare request.
-            Box::pin(requests.send(&own, body, within - POST_AGAIN_AFTER)).await
+            Box::pin(requests.send(&protocol_headers, body, within - POST_AGAIN_AFTER)).await
         };
         let answer = tokio::select! {
             biased;
-            answer = requests.send(&own, Some(post.body.clone().into()), within) => answer,
+            answer = requests.send(&protocol_headers, Some(post.body.clone().into()), within) => answer,
             answer = second_request, if !is_long => answer,
         };
-        self.shared.with_quietly(|machine, now| {
+        self.shared.update_without_waking(|machine, now| {
             machine.wait_clock.handle_posting(false, now);
             if answer.as_ref().is_ok_and(|answer| answer.status == StatusCode::OK) {
                 machine.handle_post_answered(is_long && now >= began + SLOW_POST, now);
@@ -344,7 +345,7 @@ impl<'a> Polls<'a> {
         }
         let series_change = frames.first().map(|first| self.count_response(first));
         let is_connected = self.shared.handle(|machine, now| {
-            machine.handle_complete(now);
+            machine.handle_frame_complete(now);
             frames.iter().for_each(|frame| machine.handle_text(frame, now));
             machine.is_connected()
         });
@@ -382,9 +383,11 @@ impl<'a> Polls<'a> {
         let mut post = Post::default();
         let mut is_ping = false;
         let batch_bytes = self.batch_bytes.load(Ordering::Relaxed);
-        while let Some(transmit) = self.shared.with_quietly(|m, now| m.poll_transmit(now)) {
+        while let Some(transmit) = self.shared.update_without_waking(|m, now| m.poll_transmit(now))
+        {
             let Transmit::Frame(outgoing) = transmit else {
-                is_ping = !self.shared.with_quietly(|machine, _| machine.try_test_polls());
+                is_ping =
+                    !self.shared.update_without_waking(|machine, _| machine.try_queue_poll_test());
                 continue;
             };
             let frame = outgoing.encode();

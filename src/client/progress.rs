@@ -23,9 +23,9 @@ pub(super) const fn time_to_send(bytes: usize) -> Duration {
 /// The clock of all waits for acknowledgements and answers.
 #[derive(Debug)]
 pub(super) struct WaitClock {
-    /// How long it has stood still before `at`.
-    stopped: Duration,
-    at: Instant,
+    /// How long it has stood still before `updated_at`.
+    paused_for: Duration,
+    updated_at: Instant,
     is_receiving: bool,
     is_posting: bool,
     /// Until when a long frame of the client counts as arriving at the node.
@@ -39,8 +39,8 @@ impl WaitClock {
     /// Creates the clock that times the waits for acknowledgements and answers. It starts out running.
     pub(super) const fn new(now: Instant) -> Self {
         Self {
-            stopped: Duration::ZERO,
-            at: now,
+            paused_for: Duration::ZERO,
+            updated_at: now,
             is_receiving: false,
             is_posting: false,
             arriving_until: now,
@@ -72,7 +72,7 @@ impl WaitClock {
     }
 
     pub(super) fn handle_lost(&mut self, now: Instant) {
-        *self = Self { stopped: self.stopped_by(now), ..Self::new(now) };
+        *self = Self { paused_for: self.stopped_by(now), ..Self::new(now) };
     }
 
     /// Returns `now`, less the time for which this clock was paused.
@@ -90,13 +90,13 @@ impl WaitClock {
     }
 
     fn advance(&mut self, now: Instant) {
-        self.stopped = self.stopped_by(now);
-        self.at = now;
+        self.paused_for = self.stopped_by(now);
+        self.updated_at = now;
     }
 
     fn stopped_by(&self, now: Instant) -> Duration {
         let until = if self.is_held() { now } else { now.min(self.arriving_until) };
-        self.stopped + until.saturating_duration_since(self.at)
+        self.paused_for + until.saturating_duration_since(self.updated_at)
     }
 }
 
@@ -123,7 +123,7 @@ impl AsyncRead for Metered {
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(cx, buffer);
         if buffer.filled().len() > before {
-            self.shared.with_quietly(ClientMachine::handle_bytes);
+            self.shared.update_without_waking(ClientMachine::handle_bytes_received);
             self.shared.transmit.notify_one(); // The node may need a sign of life.
         }
         read
@@ -142,7 +142,7 @@ impl AsyncWrite for Metered {
         // arrived.
         let was_blocked = mem::replace(&mut self.is_blocked, written.is_pending());
         if was_blocked && matches!(written, Poll::Ready(Ok(_))) {
-            self.shared.with_quietly(ClientMachine::handle_heard);
+            self.shared.update_without_waking(ClientMachine::handle_sign_of_life);
         }
         written
     }

@@ -36,7 +36,7 @@ pub(super) type Answer = Result<Option<Message>, Unanswered>;
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) enum Unanswered {
     /// An earlier session has accepted the question, and its answer has ended with that session.
-    Had,
+    AcceptedEarlier,
     OldNode,
     Refused(Refusal),
     SessionOver,
@@ -47,15 +47,18 @@ pub(super) enum Unanswered {
 }
 
 impl Unanswered {
-    /// Converts this into the result of `ask`. Without `reports_failures`, a handler's failure counts as a refusal.
+    /// Converts this into the result of `ask`. Without `reports_handler_failures`, a failure counts as a refusal.
     ///
-    /// `Had` means that an earlier session accepted the question, and the answer was lost with it. That counts as a
+    /// If an earlier session accepted the question, the answer was lost with that session. That counts as a
     /// success without an answer.
-    pub(super) fn of_ask(self, reports_failures: bool) -> Result<Option<Message>, AnswerError> {
+    pub(super) fn into_ask_result(
+        self,
+        reports_handler_failures: bool,
+    ) -> Result<Option<Message>, AnswerError> {
         Err(match self {
-            Self::Had => return Ok(None),
+            Self::AcceptedEarlier => return Ok(None),
             Self::OldNode => AnswerError::NoNode,
-            Self::Refused(refusal) if refusal.is_temporary() && reports_failures => {
+            Self::Refused(refusal) if refusal.is_temporary() && reports_handler_failures => {
                 AnswerError::Failed { reason: refusal.reason().to_owned() }
             }
             Self::Refused(refusal) => AnswerError::Refused { reason: refusal.reason().to_owned() },
@@ -66,11 +69,11 @@ impl Unanswered {
 }
 
 impl From<Unanswered> for CallError {
-    /// Converts the reason why a question got no answer into the error of a call. `Had` means that an earlier session
-    /// accepted the call, and the answer was lost with it.
+    /// Converts the reason why a question got no answer into the error of a call. If an earlier session
+    /// accepted the call, the answer was lost with that session.
     fn from(why: Unanswered) -> Self {
         match why {
-            Unanswered::Had | Unanswered::SessionOver => Self::SessionOver,
+            Unanswered::AcceptedEarlier | Unanswered::SessionOver => Self::SessionOver,
             Unanswered::OldNode => {
                 Self::Refused(Refusal::temporary(SubscribeError::OldNode.to_string()))
             }
@@ -84,7 +87,7 @@ impl From<Unanswered> for CallError {
 #[derive(Debug, Default)]
 pub(super) struct ClientQuestions {
     run_id: u64,
-    asked: u64,
+    questions_asked: u64,
     /// The questions that wait for an answer. The value is true once a node has stored the question.
     open: BTreeMap<PushKey, bool>,
     /// The calls and the changes of shared states that were never sent.
@@ -101,7 +104,7 @@ struct UnacknowledgedQuestion {
     key: PushKey,
     message: Message,
     /// For a question of the application, the last push before it.
-    after: Option<PushSerial>,
+    preceding_push: Option<PushSerial>,
     /// True once it is sent on this connection.
     is_sent: bool,
     first_sent: FirstSent,
@@ -182,7 +185,7 @@ impl ClientQuestions {
     pub(super) fn handle_new_session(&mut self, earlier: SessionId) {
         self.fail_open_questions(|is_stored| is_stored, &Unanswered::SessionOver);
         self.unacknowledged.retain(|unacknowledged| {
-            unacknowledged.after.is_none() || self.open.contains_key(&unacknowledged.key)
+            unacknowledged.preceding_push.is_none() || self.open.contains_key(&unacknowledged.key)
         });
         for unacknowledged in &mut self.unacknowledged {
             if unacknowledged.first_sent == FirstSent::InThisSession {
@@ -198,7 +201,7 @@ impl ClientQuestions {
     /// A range from 0 discards everything except the later questions. That includes the questions that the node has
     /// asked this client, and the client's unacknowledged answers to them.
     pub(super) fn discard_writes(&mut self, numbers: Range<u64>) {
-        let (run_id, others) = (self.run_id, numbers.end..self.asked);
+        let (run_id, others) = (self.run_id, numbers.end..self.questions_asked);
         let later: BTreeSet<_> =
             others.map(|number| PushKey::question(run_id, number + 1)).collect();
         let keys: Vec<_> = if numbers.start == 0 {
@@ -226,7 +229,7 @@ impl ClientQuestions {
 
     /// Returns how many questions were asked.
     pub(super) const fn asked(&self) -> u64 {
-        self.asked
+        self.questions_asked
     }
 
     /// Handles an acknowledgement: a node has stored this question or answer.
@@ -244,7 +247,7 @@ impl ClientQuestions {
     /// acknowledged.
     pub(super) fn handle_answer(&mut self, key: &PushKey, answer: Answer) {
         let is_handled = |unacknowledged: &UnacknowledgedQuestion| {
-            unacknowledged.after.is_some() && answer.is_ok()
+            unacknowledged.preceding_push.is_some() && answer.is_ok()
         };
         self.unacknowledged
             .retain(|unacknowledged| unacknowledged.key != *key || is_handled(unacknowledged));
@@ -265,13 +268,16 @@ impl ClientQuestions {
 
     /// Returns the next question to send that the application has asked before the push with this serial.
     pub(super) fn poll_before(&mut self, push: PushSerial) -> Option<FromClient> {
-        self.poll_first(|unacknowledged| unacknowledged.after.is_some_and(|after| after < push))
+        self.poll_first(|unacknowledged| {
+            unacknowledged.preceding_push.is_some_and(|after| after < push)
+        })
     }
 
     /// Returns the next request or answer to send, or `only` this one.
     pub(super) fn poll_transmit(&mut self, only: Option<&PushKey>) -> Option<FromClient> {
         self.poll_first(|unacknowledged| {
-            unacknowledged.after.is_none() && only.is_none_or(|only| *only == unacknowledged.key)
+            unacknowledged.preceding_push.is_none()
+                && only.is_none_or(|only| *only == unacknowledged.key)
         })
     }
 
@@ -311,19 +317,19 @@ impl ClientQuestions {
     }
 
     fn open_next(&mut self) -> PushKey {
-        self.asked += 1;
-        let key = PushKey::question(self.run_id, self.asked);
+        self.questions_asked += 1;
+        let key = PushKey::question(self.run_id, self.questions_asked);
         self.open.insert(key.clone(), false);
         key
     }
 
-    /// Queues a question or an answer for sending. For a question of the application, `after` is the last push that was
+    /// Queues a question or an answer for sending. An application's question has a `preceding_push`: the last one
     /// made before it.
-    fn queue(&mut self, key: PushKey, message: Message, after: Option<PushSerial>) {
+    fn queue(&mut self, key: PushKey, message: Message, preceding_push: Option<PushSerial>) {
         self.unacknowledged.push_back(UnacknowledgedQuestion {
             key,
             message,
-            after,
+            preceding_push,
             is_sent: false,
             first_sent: FirstSent::Nowhere,
         });
@@ -414,7 +420,9 @@ mod tests {
         assert!(is_resent(|_, _| ()));
         assert!(!is_resent(ClientQuestions::handle_acknowledged));
         assert!(!is_resent(|questions, _| questions.handle_new_session(SessionId::from_bits(1))));
-        assert!(!is_resent(|questions, key| questions.handle_answer(key, Err(Unanswered::Had))));
+        assert!(!is_resent(
+            |questions, key| questions.handle_answer(key, Err(Unanswered::AcceptedEarlier))
+        ));
     }
 
     #[test]

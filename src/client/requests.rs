@@ -70,12 +70,12 @@ pub(super) enum Purpose {
 pub(super) struct HttpReader<'a> {
     shared: &'a Shared,
     /// When this began, or when an answer that was on its way broke off.
-    pub(super) progressed: Instant,
+    pub(super) last_progress_at: Instant,
 }
 
 impl<'a> HttpReader<'a> {
     pub(super) fn new(shared: &'a Shared) -> Self {
-        Self { shared, progressed: clock::now() }
+        Self { shared, last_progress_at: clock::now() }
     }
 
     /// Sends one GET to the node of the current session. The error is `NotConnected` if the client has no connection
@@ -84,7 +84,7 @@ impl<'a> HttpReader<'a> {
     /// Fails if the session changes during the request. A 401 or 410 response may make the client reconnect.
     pub(super) async fn get(
         &mut self,
-        own: &[OwnHeader],
+        protocol_headers: &[OwnHeader],
         within: Duration,
     ) -> io::Result<HttpResponse> {
         let shared = self.shared;
@@ -98,16 +98,18 @@ impl<'a> HttpReader<'a> {
             .await
             .flatten()
             .ok_or(io::ErrorKind::NotConnected)?;
-        let own = [own, &[(TRACKING_ID, Some(session.to_string()))]].concat();
+        let protocol_headers =
+            [protocol_headers, &[(TRACKING_ID, Some(session.to_string()))]].concat();
         let mut requests = Requests::new(shared, &endpoint, Purpose::Read);
-        let answer = requests.send(&own, None, within).await;
-        let answer = answer
-            .inspect_err(|_| self.progressed = requests.progressed.unwrap_or(self.progressed))?;
+        let answer = requests.send(&protocol_headers, None, within).await;
+        let answer = answer.inspect_err(|_| {
+            self.last_progress_at = requests.last_progress_at.unwrap_or(self.last_progress_at)
+        })?;
         if shared.read(ClientMachine::session_to_continue) != Some(session) {
             return Err(io::Error::other("the session has changed"));
         }
         if matches!(answer.status, StatusCode::UNAUTHORIZED | StatusCode::GONE) {
-            shared.handle(ClientMachine::handle_stale);
+            shared.handle(ClientMachine::handle_stale_session);
         }
         Ok(answer)
     }
@@ -119,8 +121,8 @@ pub(super) struct Requests<'a> {
     endpoint: &'a Endpoint,
     purpose: Purpose,
     /// How many connections the client had lost at the beginning.
-    losses: u64,
-    progressed: Option<Instant>,
+    connection_losses: u64,
+    last_progress_at: Option<Instant>,
     /// The connection, while no request uses it. So dropping a request closes its connection.
     idle: Option<Connection>,
 }
@@ -133,18 +135,18 @@ struct Connection {
 
 impl<'a> Requests<'a> {
     pub(super) fn new(shared: &'a Shared, endpoint: &'a Endpoint, purpose: Purpose) -> Self {
-        let losses = shared.read(|machine| machine.losses);
-        Self { shared, endpoint, purpose, losses, progressed: None, idle: None }
+        let connection_losses = shared.read(|machine| machine.connection_losses);
+        Self { shared, endpoint, purpose, connection_losses, last_progress_at: None, idle: None }
     }
 
-    /// Sends a request with the application's credentials and the protocol headers in `own`. It is a POST if it has a
+    /// Sends a request with the application's credentials and the `protocol_headers`. It is a POST if it has a
     /// body. Returns the whole response, or fails once the node has been silent for `within`.
     ///
     /// Follows redirects within the same origin and, except for polls and probes, to the target of a draining node.
     /// After a 401, retries once if the application has different credentials. Remembers the credentials that succeed.
     pub(super) async fn send(
         &mut self,
-        own: &[OwnHeader],
+        protocol_headers: &[OwnHeader],
         body: Option<Bytes>,
         within: Duration,
     ) -> io::Result<HttpResponse> {
@@ -158,7 +160,8 @@ impl<'a> Requests<'a> {
         let mut address = address.clone();
         let mut may_renew = !matches!(self.purpose, Purpose::Check | Purpose::Probe);
         for _ in 0..=MAX_REDIRECTS {
-            let request = Connector::request(&address, &credentials, own, body.clone())?;
+            let request =
+                Connector::request(&address, &credentials, protocol_headers, body.clone())?;
             let answer = self.exchange(&address, request, within).await?;
             if answer.status == StatusCode::UNAUTHORIZED && mem::take(&mut may_renew) {
                 let renewed = connector.credentials(&HeaderMap::new()).await?;
@@ -227,11 +230,11 @@ impl<'a> Requests<'a> {
         while let Some(frame) = self.unless_silent(within, body.frame()).await? {
             let Ok(bytes) = frame.map_err(io::Error::other)?.into_data() else { continue };
             if self.purpose == Purpose::Poll {
-                self.shared.with_quietly(ClientMachine::handle_bytes);
+                self.shared.update_without_waking(ClientMachine::handle_bytes_received);
             } else if status.is_success() && !whole.is_empty() {
                 // A long answer fills the line, so the connection's own signs of life come late.
-                self.shared.with_quietly(ClientMachine::handle_heard);
-                self.progressed = Some(clock::now());
+                self.shared.update_without_waking(ClientMachine::handle_sign_of_life);
+                self.last_progress_at = Some(clock::now());
             }
             whole.extend_from_slice(&bytes);
         }
@@ -244,9 +247,11 @@ impl<'a> Requests<'a> {
         within: Duration,
         step: impl Future<Output = T>,
     ) -> io::Result<T> {
-        let Self { shared, losses, .. } = *self;
+        let Self { shared, connection_losses, .. } = *self;
         let lost = async {
-            shared.until(|machine| (machine.losses != losses).then_some(())).await;
+            shared
+                .until(|machine| (machine.connection_losses != connection_losses).then_some(()))
+                .await;
             sleep(AFTER_LOSS).await;
         };
         tokio::select! {

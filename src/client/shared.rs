@@ -40,33 +40,33 @@ pub(super) struct Shared {
     /// Serves the calls that push or ask in the order of their arrival: see [`QueuePermit`].
     queue_lock: sync::Mutex<()>,
     /// The free capacity of the push queue, in bytes.
-    room: Arc<Semaphore>,
+    push_capacity: Arc<Semaphore>,
     /// Notified when there is something to send, or when there will be no more.
     pub(super) transmit: Notify,
     /// Notified when the next timeout has changed.
     pub(super) timer: Notify,
     /// Notified when an attempt has begun or ended, so that probes may be due.
-    pub(super) probing: Notify,
+    pub(super) probes_changed: Notify,
     /// Notified when the application has made room in the inbox.
-    pub(super) reading: Notify,
+    pub(super) inbox_has_room: Notify,
     /// Notified when the application on the node has asked something.
-    asked: Notify,
+    question_arrived: Notify,
     /// Notified when the machine may have changed: see [`until`](Self::until).
     changed: Notify,
     /// The node of the last connection. Reads of pages and states go there.
     pub(super) endpoint: Mutex<Option<Arc<Endpoint>>>,
     /// Wakes the application, which waits in one place only: see [`poll_news`](Self::poll_news).
-    pub(super) news: AtomicWaker,
+    pub(super) application_waker: AtomicWaker,
 }
 
 #[derive(Debug)]
 struct LockedState {
     machine: ClientMachine,
-    waiting: BTreeMap<PushSerial, PendingPush>,
+    pending_pushes: BTreeMap<PushSerial, PendingPush>,
     /// The callers that wait for answers.
-    asking: BTreeMap<PushKey, oneshot::Sender<Answer>>,
+    answer_waiters: BTreeMap<PushKey, oneshot::Sender<Answer>>,
     /// The callers that wait for channels, by name.
-    subscribing: BTreeMap<String, Vec<oneshot::Sender<Result<(), SubscribeError>>>>,
+    subscribe_waiters: BTreeMap<String, Vec<oneshot::Sender<Result<(), SubscribeError>>>>,
 }
 
 /// A push that has no result yet.
@@ -96,45 +96,45 @@ impl Shared {
         Self {
             state: Mutex::new(LockedState {
                 machine,
-                waiting: BTreeMap::new(),
-                asking: BTreeMap::new(),
-                subscribing: BTreeMap::new(),
+                pending_pushes: BTreeMap::new(),
+                answer_waiters: BTreeMap::new(),
+                subscribe_waiters: BTreeMap::new(),
             }),
             queue_lock: sync::Mutex::new(()),
-            room: Arc::new(Semaphore::new(Self::MAX_PUSHED_BYTES)),
+            push_capacity: Arc::new(Semaphore::new(Self::MAX_PUSHED_BYTES)),
             transmit: Notify::new(),
             timer: Notify::new(),
-            probing: Notify::new(),
-            reading: Notify::new(),
-            asked: Notify::new(),
+            probes_changed: Notify::new(),
+            inbox_has_room: Notify::new(),
+            question_arrived: Notify::new(),
             changed: Notify::new(),
             endpoint: Mutex::new(None),
-            news: AtomicWaker::new(),
+            application_waker: AtomicWaker::new(),
         }
     }
 
     /// Runs `act` on the state machine, and wakes every task that waits for a change.
     pub(super) fn handle<T>(&self, act: impl FnOnce(&mut ClientMachine, Instant) -> T) -> T {
-        let done = self.update(act);
-        self.news.wake();
+        let output = self.update(act);
+        self.application_waker.wake();
         self.changed.notify_waiters();
         self.wake_connection();
         self.timer.notify_one();
-        done
+        output
     }
 
     /// Runs `act` on the state machine for a call by the application, and wakes only the connection task.
     /// Each poll for an event calls this, so waking the application would never end.
     pub(super) fn command<T>(&self, act: impl FnOnce(&mut ClientMachine) -> T) -> T {
-        let done = self.update(|machine, _| act(machine));
+        let output = self.update(|machine, _| act(machine));
         self.wake_connection();
         self.timer.notify_one();
-        done
+        output
     }
 
     /// Wakes the writer, and also the reader: it reads ahead for the answer to what is written.
     fn wake_connection(&self) {
-        self.reading.notify_one();
+        self.inbox_has_room.notify_one();
         self.transmit.notify_one();
     }
 
@@ -144,7 +144,7 @@ impl Shared {
         cx: &Context<'_>,
         read: impl FnOnce(&Self) -> Option<T>,
     ) -> Poll<T> {
-        self.news.register(cx.waker()); // Register before checking, so that no wakeup is lost.
+        self.application_waker.register(cx.waker()); // Register before checking, so that no wakeup is lost.
         read(self).map_or(Poll::Pending, Poll::Ready)
     }
 
@@ -163,8 +163,8 @@ impl Shared {
     pub(super) async fn take<T>(&self, take: impl Fn(&mut ClientMachine) -> Option<T>) -> T {
         loop {
             let changed = self.changed.notified();
-            if let Some(found) = self.with_quietly(|machine, _| take(machine)) {
-                self.reading.notify_one();
+            if let Some(found) = self.update_without_waking(|machine, _| take(machine)) {
+                self.inbox_has_room.notify_one();
                 return found;
             }
             changed.await;
@@ -177,14 +177,14 @@ impl Shared {
         limit: Duration,
         work: impl Future<Output = T>,
     ) -> Option<T> {
-        let read = || self.with_quietly(|machine, now| machine.wait_clock.read(now));
+        let read = || self.update_without_waking(|machine, now| machine.wait_clock.read(now));
         let since = read();
         let mut work = pin!(work);
         let mut left = limit;
         loop {
             tokio::select! {
                 biased;
-                done = &mut work => return Some(done),
+                output = &mut work => return Some(output),
                 () = sleep(left) => {}
             }
             left =
@@ -194,19 +194,22 @@ impl Shared {
 
     /// Waits until `is_done` holds or the client ends. Returns false after `SUBSCRIBE_TIMEOUT`.
     pub(super) async fn wait_for_channels(&self, is_done: impl Fn(&ClientMachine) -> bool) -> bool {
-        let done = self.until(|machine| (machine.is_ended() || is_done(machine)).then_some(()));
-        self.within(SUBSCRIBE_TIMEOUT, done).await.is_some()
+        let output = self.until(|machine| (machine.is_ended() || is_done(machine)).then_some(()));
+        self.within(SUBSCRIBE_TIMEOUT, output).await.is_some()
     }
 
     /// Waits until the client should read from the node.
-    pub(super) async fn wait_for_room(&self) {
-        while !self.read(|machine| machine.has_room()) {
-            self.reading.notified().await;
+    pub(super) async fn wait_for_inbox_room(&self) {
+        while !self.read(|machine| machine.has_inbox_room()) {
+            self.inbox_has_room.notified().await;
         }
     }
 
     /// Runs `act` on the machine, and wakes nobody. This is for changes that only the caller waits for.
-    pub(super) fn with_quietly<T>(&self, act: impl FnOnce(&mut ClientMachine, Instant) -> T) -> T {
+    pub(super) fn update_without_waking<T>(
+        &self,
+        act: impl FnOnce(&mut ClientMachine, Instant) -> T,
+    ) -> T {
         act(&mut self.state.lock().machine, clock::now())
     }
 
@@ -218,33 +221,33 @@ impl Shared {
     /// Runs `act` on the machine, and passes the results of pushes and questions to their callers.
     fn update<T>(&self, act: impl FnOnce(&mut ClientMachine, Instant) -> T) -> T {
         let mut state = self.state.lock();
-        let done = act(&mut state.machine, clock::now());
+        let output = act(&mut state.machine, clock::now());
         while let Some((serial, result)) = state.machine.outbox.poll_settled() {
-            if let Some(waiting) = state.waiting.remove(&serial) {
+            if let Some(waiting) = state.pending_pushes.remove(&serial) {
                 let _ = waiting.result.send(result); // The caller may have stopped waiting.
             }
         }
         while let Some((key, answer)) = state.machine.questions.poll_answered() {
-            if let Some(caller) = state.asking.remove(&key) {
+            if let Some(caller) = state.answer_waiters.remove(&key) {
                 let _ = caller.send(answer);
             }
         }
         while let Some((name, result)) = state.machine.channels.poll_settled() {
-            for caller in state.subscribing.remove(&name).into_iter().flatten() {
+            for caller in state.subscribe_waiters.remove(&name).into_iter().flatten() {
                 let _ = caller.send(result.clone());
             }
         }
         if state.machine.questions.has_incoming() {
-            self.asked.notify_one();
+            self.question_arrived.notify_one();
         }
         if state.machine.is_ended() {
-            state.waiting.clear();
-            state.asking.clear();
+            state.pending_pushes.clear();
+            state.answer_waiters.clear();
             state.machine.inbox.followers.clear();
-            state.subscribing.clear();
-            self.room.close();
+            state.subscribe_waiters.clear();
+            self.push_capacity.close();
         }
-        done
+        output
     }
 
     /// Waits until all earlier calls have queued their pushes and questions.
@@ -266,12 +269,12 @@ impl Shared {
         message: Message,
     ) -> Result<Pushed, PushError> {
         check_length(&message)?;
-        let room = self.take_room(&message).await?;
+        let room = self.reserve_queue_bytes(&message).await?;
         let (result, settled) = oneshot::channel();
         {
             let mut state = self.state.lock();
             let serial = state.machine.push(message).ok_or(PushError::Ended)?;
-            state.waiting.insert(serial, PendingPush { result, _room: room });
+            state.pending_pushes.insert(serial, PendingPush { result, _room: room });
         }
         self.wake_connection();
         Ok(Pushed(settled))
@@ -283,14 +286,14 @@ impl Shared {
         work: impl Future<Output = T>,
     ) -> Result<T, PushError> {
         let author = self.read(|machine| machine.current_user.author());
-        let done = work.await;
+        let output = work.await;
         let is_same = |machine: &ClientMachine| {
             machine
                 .current_user
                 .is_current_author(author)
                 .or_else(|| machine.is_ended().then_some(true))
         };
-        if self.until(is_same).await { Ok(done) } else { Err(PushError::UserChanged) }
+        if self.until(is_same).await { Ok(output) } else { Err(PushError::UserChanged) }
     }
 
     /// Asks the handler, and waits for its answer.
@@ -314,7 +317,9 @@ impl Shared {
         is_change: bool,
     ) -> Result<Option<Message>, AnswerError> {
         let answer = self.ask(permit, message, is_change).await;
-        answer.or_else(|why| why.of_ask(self.read(|machine| machine.reports_failures)))
+        answer.or_else(|why| {
+            why.into_ask_result(self.read(|machine| machine.reports_handler_failures))
+        })
     }
 
     /// Queues a question, and waits for its answer. With `is_change`, a new session does not handle the question again
@@ -330,7 +335,7 @@ impl Shared {
             _ => Unanswered::SessionOver,
         };
         check_length(&message).map_err(too_large)?;
-        let _room = self.take_room(&message).await.or(Err(Unanswered::SessionOver))?;
+        let _room = self.reserve_queue_bytes(&message).await.or(Err(Unanswered::SessionOver))?;
         let (caller, answer) = oneshot::channel();
         let key = {
             let mut state = self.state.lock();
@@ -338,14 +343,14 @@ impl Shared {
             if is_change {
                 state.machine.questions.changes.insert(key.clone());
             }
-            state.asking.insert(key.clone(), caller);
+            state.answer_waiters.insert(key.clone(), caller);
             key
         };
         drop(permit);
         let _cancel = OnDrop::new(|| {
             let mut state = self.state.lock();
             state.machine.questions.forget(&key);
-            state.asking.remove(&key);
+            state.answer_waiters.remove(&key);
         });
         self.wake_connection();
         answer.await.unwrap_or(Err(Unanswered::SessionOver))
@@ -363,12 +368,12 @@ impl Shared {
         let (caller, result) = oneshot::channel();
         let hold = {
             let mut state = self.state.lock();
-            state.subscribing.entry(name.to_owned()).or_default().push(caller);
+            state.subscribe_waiters.entry(name.to_owned()).or_default().push(caller);
             state.machine.channels.subscribe(name, holder)
         };
         self.handle(ClientMachine::sync_channels);
         let cancel = OnDrop::new(|| {
-            self.state.lock().subscribing.retain(|_, callers| {
+            self.state.lock().subscribe_waiters.retain(|_, callers| {
                 callers.retain(|caller| !caller.is_closed());
                 !callers.is_empty()
             });
@@ -387,19 +392,22 @@ impl Shared {
     pub(super) async fn next_question(&self) -> (String, Message) {
         loop {
             if let Some(question) =
-                self.with_quietly(|machine, _| machine.questions.poll_incoming())
+                self.update_without_waking(|machine, _| machine.questions.poll_incoming())
             {
                 return question;
             }
-            self.asked.notified().await;
+            self.question_arrived.notified().await;
         }
     }
 
     /// Waits until the push queue has room for `message`, and reserves that room.
-    async fn take_room(&self, message: &Message) -> Result<OwnedSemaphorePermit, PushError> {
+    async fn reserve_queue_bytes(
+        &self,
+        message: &Message,
+    ) -> Result<OwnedSemaphorePermit, PushError> {
         let bytes = message.len().max(Self::LEAST_ROOM);
         let room = u32::try_from(bytes).expect("a push has at most 1 MiB");
-        let taking = Arc::clone(&self.room).acquire_many_owned(room);
+        let taking = Arc::clone(&self.push_capacity).acquire_many_owned(room);
         self.as_one_user(taking).await?.or(Err(PushError::Ended))
     }
 }

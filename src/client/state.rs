@@ -67,7 +67,7 @@ struct Inner<S, C> {
     /// Returns a state without data, if the type has one.
     empty: fn() -> Option<S>,
     read: ChangeParser<C>,
-    has_codes: bool,
+    reports_error_codes: bool,
     wake_task: Notify,
     /// Why the last older page was not loaded.
     page_error: Mutex<Option<SubscribeError>>,
@@ -78,7 +78,7 @@ struct Reducers<S, C> {
     read: ChangeParser<C>,
     apply: Apply<S, C>,
     /// True if the end of the channel is reported with its code.
-    has_codes: bool,
+    reports_error_codes: bool,
 }
 
 /// Reads a change, unless it is of an unknown kind.
@@ -86,7 +86,11 @@ type ChangeParser<C> = Box<dyn Fn(&Value) -> Option<C> + Send + Sync>;
 
 impl<S, C: DeserializeOwned + 'static> Reducers<S, C> {
     fn raw(apply: Apply<S, C>) -> Self {
-        Self { read: Box::new(|change| C::deserialize(change).ok()), apply, has_codes: false }
+        Self {
+            read: Box::new(|change| C::deserialize(change).ok()),
+            apply,
+            reports_error_codes: false,
+        }
     }
 }
 
@@ -190,7 +194,7 @@ where
         user: subscription.user,
         empty: empty::<S>,
         read: reducers.read,
-        has_codes: reducers.has_codes,
+        reports_error_codes: reducers.reports_error_codes,
         follower: Mutex::new(follower),
         wake_task: Notify::new(),
         page_error: Mutex::default(),
@@ -357,10 +361,10 @@ impl<R: Clone, C> SharedState<Vec<R>, C> {
                     format!("the window has its {WINDOW_ROWS} rows, or is not from `follow_list`");
                 return Err(SubscribeError::Refused { reason });
             }
-            follower.wanted = follower.wanted.max(rows).min(room);
+            follower.older_rows_wanted = follower.older_rows_wanted.max(rows).min(room);
         }
         wake_task.notify_one();
-        while follower.lock().wanted > 0 {
+        while follower.lock().older_rows_wanted > 0 {
             let changed = status.changed().await;
             status.borrow().clone()?;
             changed.or(Err(SubscribeError::Ended))?;
@@ -439,7 +443,7 @@ impl<S: Clone + DeserializeOwned, C> Inner<S, C> {
     }
 
     fn why_ended(&self, reason: String) -> SubscribeError {
-        let refusal = self.channel.hold.refusal().filter(|_| self.has_codes);
+        let refusal = self.channel.hold.refusal().filter(|_| self.reports_error_codes);
         refusal.map_or(SubscribeError::Refused { reason }, SubscribeError::of_refusal)
     }
 
@@ -457,8 +461,10 @@ impl<S: Clone + DeserializeOwned, C> Inner<S, C> {
 /// Waits until the client has been connected for `time` without losing its connection.
 async fn connected_for(shared: &Shared, time: Duration) {
     loop {
-        let losses = shared.until(|machine| machine.is_live().then_some(machine.losses)).await;
-        let lost = shared.until(|machine| (machine.losses != losses).then_some(()));
+        let connection_losses =
+            shared.until(|machine| machine.is_live().then_some(machine.connection_losses)).await;
+        let lost =
+            shared.until(|machine| (machine.connection_losses != connection_losses).then_some(()));
         if shared.within(time, lost).await.is_none() {
             return;
         }

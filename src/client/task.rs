@@ -84,7 +84,7 @@ impl ClientTask {
         let mut probes = FuturesUnordered::new();
         loop {
             while let Some(address) =
-                self.shared.with_quietly(|machine, now| machine.nodes.poll_probe(now))
+                self.shared.update_without_waking(|machine, now| machine.nodes.poll_probe(now))
             {
                 probes.push(self.probe(address));
             }
@@ -97,7 +97,7 @@ impl ClientTask {
                     }
                 }
                 () = sleep_until(due.unwrap_or_else(clock::far_off).into()) => {}
-                () = self.shared.probing.notified() => {}
+                () = self.shared.probes_changed.notified() => {}
             }
         }
     }
@@ -105,11 +105,13 @@ impl ClientTask {
     /// Asks an address, without credentials, whether its node is ready. Returns `None` if it is not worth dialing.
     async fn probe(&self, address: Address) -> Option<ProbeResult> {
         let began = clock::now();
-        let endpoint = self.endpoint(&address.of_probe(), HeaderMap::new());
+        let endpoint = self.endpoint(&address.for_probe(), HeaderMap::new());
         let mut requests = Requests::new(&self.shared, &endpoint, Purpose::Probe);
-        let own = [(postman::HEADER, Some(PROBE.to_owned()))];
-        let answer =
-            timeout(ProbeRace::PROBE_WITHIN, requests.send(&own, None, ProbeRace::PROBE_WITHIN));
+        let protocol_headers = [(postman::HEADER, Some(PROBE.to_owned()))];
+        let answer = timeout(
+            ProbeRace::PROBE_WITHIN,
+            requests.send(&protocol_headers, None, ProbeRace::PROBE_WITHIN),
+        );
         ProbeResult::read(address, &answer.await.ok()?.ok()?, began)
     }
 
@@ -129,13 +131,13 @@ impl ClientTask {
             if is_ended {
                 return;
             }
-            let Some(dial) = self.shared.with_quietly(ClientMachine::poll_dial) else {
+            let Some(dial) = self.shared.update_without_waking(ClientMachine::poll_dial) else {
                 self.wait().await;
                 continue;
             };
-            let hellos = self.shared.read(|machine| machine.connection);
+            let hellos_before = self.shared.read(|machine| machine.connection);
             let lost = self.attach(&dial).await;
-            if self.shared.read(|machine| machine.connection) != hellos {
+            if self.shared.read(|machine| machine.connection) != hellos_before {
                 last_endpoint = self
                     .shared
                     .endpoint
@@ -149,14 +151,15 @@ impl ClientTask {
 
     /// Ends a session by a request, at the first node that answers.
     async fn end_session(&self, session: SessionId, last_endpoint: &Endpoint) {
-        let own = [(TRACKING_ID, Some(session.to_string())), (TRANSPORT, Some("close".to_owned()))];
+        let protocol_headers =
+            [(TRACKING_ID, Some(session.to_string())), (TRANSPORT, Some("close".to_owned()))];
         let mut others = self.shared.read(|machine| machine.nodes.all());
         others.retain(|other| !other.has_origin_of(&last_endpoint.address));
         let within = if others.is_empty() { CLOSE_WITHIN } else { CLOSE_WITHIN / 2 };
         for address in [last_endpoint.address.clone()].into_iter().chain(others) {
             let endpoint = self.endpoint(&address, last_endpoint.credentials.lock().clone());
             let mut requests = Requests::new(&self.shared, &endpoint, Purpose::Close);
-            let answer = requests.send(&own, Some(Bytes::new()), within).await;
+            let answer = requests.send(&protocol_headers, Some(Bytes::new()), within).await;
             if answer.is_ok_and(|answer| !answer.status.is_server_error()) {
                 return;
             }
@@ -211,24 +214,25 @@ impl ClientTask {
         tokio::select! {
             biased;
             lost = using => lost,
-            never = self.verify_unnamed_writes(&endpoint) => match never {},
+            never = self.check_unverified_writes(&endpoint) => match never {},
         }
     }
 
     /// Checks the credentials of each range of writes whose user is unknown. Releases the writes of the session's user,
     /// and discards the others. Never returns.
-    async fn verify_unnamed_writes(&self, endpoint: &Endpoint) -> Infallible {
+    async fn check_unverified_writes(&self, endpoint: &Endpoint) -> Infallible {
         self.shared.until(|machine| machine.is_live().then_some(())).await;
         let next = |machine: &ClientMachine| {
-            machine.current_user.unnamed().filter(|_| machine.is_live()).cloned()
+            machine.current_user.unverified().filter(|_| machine.is_live()).cloned()
         };
         while let Some(credentials) = self.shared.read(next) {
             let is_same = credentials == *endpoint.credentials.lock();
-            let is_users = is_same || self.may_use_session(&endpoint.address, credentials).await;
+            let is_session_user =
+                is_same || self.may_use_session(&endpoint.address, credentials).await;
             self.shared.handle(|machine, now| {
                 if machine.is_live()
-                    && let Some(writes) = machine.current_user.take_unnamed()
-                    && !is_users
+                    && let Some(writes) = machine.current_user.take_unverified_writes()
+                    && !is_session_user
                 {
                     machine.discard_writes(writes, now);
                 }
@@ -245,8 +249,8 @@ impl ClientTask {
         let within = self.shared.read(|machine| machine.nodes.limit());
         for _ in 0..CHECKS {
             let session = self.shared.read(ClientMachine::session_to_continue);
-            let own = [(TRACKING_ID, session.map(|session| session.to_string()))];
-            let answer = requests.send(&own, Some(Bytes::new()), within).await;
+            let protocol_headers = [(TRACKING_ID, session.map(|session| session.to_string()))];
+            let answer = requests.send(&protocol_headers, Some(Bytes::new()), within).await;
             if answer.is_ok_and(|answer| answer.status.is_success()) {
                 return true;
             }
@@ -267,20 +271,21 @@ impl ClientTask {
         dial: &Dial,
     ) -> Result<(Arc<Endpoint>, Option<Socket>), tungstenite::Error> {
         // The application and the name server have limits of their own. The node's time begins afterwards.
-        self.shared.with_quietly(|machine, _| machine.count_silence_from(clock::far_off()));
+        self.shared
+            .update_without_waking(|machine, _| machine.count_silence_from(clock::far_off()));
         let credentials = self.connector.credentials(&HeaderMap::new()).await?;
-        self.shared.with_quietly(|machine, now| {
-            if machine.is_connected() && !machine.is_outdated {
+        self.shared.update_without_waking(|machine, now| {
+            if machine.is_connected() && !machine.has_outdated_credentials {
                 machine.current_user.handle_credentials(&credentials);
             }
             machine.handle_dialing(now);
         });
-        self.shared.probing.notify_one();
+        self.shared.probes_changed.notify_one();
         let found = dial.address.look_up().await?;
-        self.shared.with_quietly(ClientMachine::count_silence_from);
+        self.shared.update_without_waking(ClientMachine::count_silence_from);
         self.shared.timer.notify_one();
         let socket = self.connector.connect(dial, &found, &credentials, &self.shared).await?;
-        self.shared.with_quietly(ClientMachine::handle_complete);
+        self.shared.update_without_waking(ClientMachine::handle_frame_complete);
         Ok((Arc::new(self.endpoint(&dial.address, credentials)), socket))
     }
 
@@ -306,7 +311,7 @@ impl ClientTask {
                 machine.handle_redirect(target, now);
             }
         });
-        self.shared.probing.notify_one();
+        self.shared.probes_changed.notify_one();
     }
 
     /// Uses polls and posts until the connection is lost or given up.
@@ -351,14 +356,14 @@ impl ClientTask {
     /// arriving.
     async fn read(&self, mut stream: SplitStream<Socket>) -> ConnectionLoss {
         loop {
-            self.shared.wait_for_room().await;
+            self.shared.wait_for_inbox_room().await;
             let message = match stream.next().await {
                 Some(Ok(message)) => message,
                 Some(Err(err)) => return ConnectionLoss::Failed(err),
                 None => return ConnectionLoss::Closed,
             };
             self.shared.handle(|machine, now| {
-                machine.handle_complete(now);
+                machine.handle_frame_complete(now);
                 match message {
                     Message::Text(text) => machine.handle_text(&text, now),
                     Message::Close(Some(frame)) => {
@@ -382,8 +387,10 @@ impl ClientTask {
             let mut has_written = false;
             let is_overdue = written_at + PING_WITHIN <= clock::now();
             let mut ping = is_overdue.then_some(Transmit::Ping);
-            while let Some(transmit) =
-                self.shared.with_quietly(ClientMachine::poll_transmit).or_else(|| ping.take())
+            while let Some(transmit) = self
+                .shared
+                .update_without_waking(ClientMachine::poll_transmit)
+                .or_else(|| ping.take())
             {
                 ping = None;
                 let message = match transmit {
@@ -411,7 +418,7 @@ impl ClientTask {
     async fn run_timers(&self) {
         while self.shared.read(|machine| machine.is_connected()) {
             self.wait().await;
-            self.shared.with_quietly(|machine, now| machine.handle_timeout(now));
+            self.shared.update_without_waking(|machine, now| machine.handle_timeout(now));
             self.shared.transmit.notify_one();
         }
     }

@@ -61,9 +61,9 @@ impl Client {
 
     fn send(&self, queue: impl FnOnce(&mut ClientState)) {
         queue(&mut self.state.lock());
-        let pusher = self.state.lock().pusher.take();
-        if let Some(pusher) = pusher {
-            pusher.wake();
+        let push_waker = self.state.lock().push_waker.take();
+        if let Some(push_waker) = push_waker {
+            push_waker.wake();
         }
     }
 

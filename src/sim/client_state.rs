@@ -44,7 +44,7 @@ pub(super) struct ClientState {
     pub(super) is_connected: bool,
     pub(super) ended: Option<Close>,
     /// Wakes the task that pushes, when there may be something to push.
-    pub(super) pusher: Option<Waker>,
+    pub(super) push_waker: Option<Waker>,
 }
 
 impl ClientState {
@@ -120,7 +120,7 @@ impl ClientState {
     /// Adds a message that arrived, unless the client has it already.
     pub(super) fn handle_message(&mut self, entry: &Entry) {
         let is_first = self.ids.insert(entry.id())
-            && entry.cause().is_none_or(|cause| self.is_first_of(cause));
+            && entry.cause().is_none_or(|cause| self.try_record_cause(cause));
         if is_first && !self.questions.try_handle(entry) {
             self.received.push(entry.message().clone());
         }
@@ -130,7 +130,7 @@ impl ClientState {
     ///
     /// The cause is what produced the message, such as a push or a publish key. A publish key counts as new again after
     /// `KEY_LIVES_FOR`.
-    fn is_first_of(&mut self, cause: &Cause) -> bool {
+    fn try_record_cause(&mut self, cause: &Cause) -> bool {
         let now = clock::now();
         let has_expired =
             |&first: &Instant| cause.published_key().is_some() && now >= first + KEY_LIVES_FOR;

@@ -72,7 +72,7 @@ impl Cluster {
         let maintaining = Arc::clone(&cluster.network).maintain();
         cluster.run(async {
             cluster.tasks.spawn(Span::none(), maintaining);
-            while !cluster.network.is_whole() {
+            while !cluster.network.is_fully_linked() {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         });

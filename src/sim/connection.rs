@@ -65,7 +65,7 @@ pub(super) struct Dialer {
     pub(super) network: Arc<Network>,
     intent: watch::Receiver<Intent>,
     /// The node that the last attempt was meant for.
-    tried: Option<usize>,
+    last_dialed_node: Option<usize>,
 }
 
 impl Dialer {
@@ -74,7 +74,7 @@ impl Dialer {
         let (sender, intent) = watch::channel(Intent::Away);
         let controls = Controls { intent: sender, nodes: network.len() };
         controls.set(Intent::Connected(node));
-        (Self { network: Arc::clone(network), intent, tried: None }, controls)
+        (Self { network: Arc::clone(network), intent, last_dialed_node: None }, controls)
     }
 
     /// Waits until the client reaches a node. Returns `None` once the test has closed the client.
@@ -84,7 +84,7 @@ impl Dialer {
     pub(super) async fn dial(&mut self) -> Option<Arc<SimulatedNode>> {
         loop {
             if self
-                .tried
+                .last_dialed_node
                 .take()
                 .is_some_and(|node| *self.intent.borrow() == Intent::Connected(node))
             {
@@ -93,7 +93,7 @@ impl Dialer {
             let intent = *self.intent.borrow_and_update();
             match intent {
                 Intent::Connected(node) => {
-                    self.tried = Some(node);
+                    self.last_dialed_node = Some(node);
                     if let Some(sim_node) = self.network.first_running_from(node) {
                         sleep(self.network.latency()).await;
                         return Some(sim_node);
@@ -144,22 +144,29 @@ async fn connect(
     state: &Mutex<ClientState>,
 ) -> Option<Close> {
     let network = Arc::clone(&dialer.network);
-    let asked = state.lock().session;
+    let requested_session = state.lock().session;
     let arrived = clock::now();
-    if let Some(asked) = asked {
-        catch_up(&sim_node.hub, asked, network.len()).await;
+    if let Some(requested_session) = requested_session {
+        catch_up(&sim_node.hub, requested_session, network.len()).await;
     }
     let waited = clock::now() - arrived;
     let requester = Requester::without_request(holder.principal.clone());
     let admitted = sim_node.routes.admit(&requester, path, hub::Intent::Connect).await;
-    let admitted = admitted
-        .and_then(|permit| sim_node.hub.check_session(&permit, asked, false).map(|()| permit));
+    let admitted = admitted.and_then(|permit| {
+        sim_node.hub.check_session(&permit, requested_session, false).map(|()| permit)
+    });
     let permit = match admitted {
         Ok(permit) => permit,
         Err(denial) => return Some(denial.close().clone()).filter(|_| denial.is_final()),
     };
-    let attached =
-        sim_node.hub.attach_after(waited, asked, network.fresh_session(), &permit, CONNECTED, None);
+    let attached = sim_node.hub.attach_after(
+        waited,
+        requested_session,
+        network.fresh_session(),
+        &permit,
+        CONNECTED,
+        None,
+    );
     let mailbox = sim_node.routes.mailbox(&permit, Some(attached.session));
     let mailbox = mailbox.expect("there is a route for the path");
     if attached.ready_due {
@@ -188,8 +195,8 @@ async fn connect(
 
 /// Waits until this node learns of a session that it does not know yet. A node that has just started must meet one of
 /// the other `nodes` first.
-async fn catch_up(hub: &Hub, asked: SessionId, nodes: usize) {
-    let is_known = |core: &Core| core.replica().session(asked).is_some();
+async fn catch_up(hub: &Hub, requested_session: SessionId, nodes: usize) {
+    let is_known = |core: &Core| core.replica().session(requested_session).is_some();
     let knows_all = |core: &Core| core.is_caught_up() && (nodes == 1 || !core.is_alone());
     let caught_up = hub.until_reported(|core| is_known(core) || knows_all(core));
     let _ = timeout(CATCH_UP_TIMEOUT, caught_up).await; // After that, the client begins a new session.
@@ -200,7 +207,7 @@ async fn catch_up(hub: &Hub, asked: SessionId, nodes: usize) {
 async fn serve(feed: &Feed, network: &Network, state: &Mutex<ClientState>) -> Close {
     loop {
         let next_batch = poll_fn(|cx| {
-            state.lock().pusher = Some(cx.waker().clone());
+            state.lock().push_waker = Some(cx.waker().clone());
             push(feed, state);
             feed.poll(BUDGET, None, cx)
         });

@@ -65,10 +65,10 @@ struct NetworkState {
 #[derive(Default)]
 struct Link {
     /// The nodes that the link connects, while there is a link.
-    between: Option<(NodeId, NodeId)>,
+    linked_nodes: Option<(NodeId, NodeId)>,
     generation: u64,
     /// When the link goes up or down to match the current connectivity.
-    due: Option<Instant>,
+    changes_at: Option<Instant>,
 }
 
 /// One node's view of whether another is alive.
@@ -76,7 +76,7 @@ struct Link {
 struct View {
     is_live: bool,
     /// When the view is updated to the actual state.
-    due: Option<Instant>,
+    changes_at: Option<Instant>,
 }
 
 impl Network {
@@ -158,8 +158,8 @@ impl Network {
         let mut state = self.state.lock();
         let link = state.links.get_mut(&(a.min(b), a.max(b))).expect("both nodes exist");
         link.generation += 1;
-        link.due = None;
-        let lost = link.between.take();
+        link.changes_at = None;
+        let lost = link.linked_nodes.take();
         drop(state);
         self.changed.notify_waiters();
         self.report_lost(lost);
@@ -179,9 +179,9 @@ impl Network {
     }
 
     /// Returns whether all nodes know each other and have links.
-    pub(super) fn is_whole(&self) -> bool {
+    pub(super) fn is_fully_linked(&self) -> bool {
         let state = self.state.lock();
-        state.links.values().all(|link| link.between.is_some())
+        state.links.values().all(|link| link.linked_nodes.is_some())
     }
 
     /// Returns whether a link carries frames between each two running nodes.
@@ -189,7 +189,9 @@ impl Network {
         let state = self.state.lock();
         state.links.iter().all(|(&(a, b), link)| {
             let both_run = state.sim_nodes[a].is_some() && state.sim_nodes[b].is_some();
-            !both_run || link.between.is_some() && link.between == state.reach_each_other((a, b))
+            !both_run
+                || link.linked_nodes.is_some()
+                    && link.linked_nodes == state.reach_each_other((a, b))
         })
     }
 
@@ -247,38 +249,38 @@ impl Network {
     fn update_links(self: &Arc<Self>, now: Instant) {
         let mut state = self.state.lock();
         let mut lost = Vec::new();
-        let mut made = Vec::new();
+        let mut new_links = Vec::new();
         let pairs: Vec<_> = state.links.keys().copied().collect();
         for pair in pairs {
             let wanted = state.reach_each_other(pair);
-            let range = match state.links[&pair].between {
+            let range = match state.links[&pair].linked_nodes {
                 None => LINK_MADE,
                 Some(_) => LINK_LOST,
             };
             let delay = state.dice.millis(range);
             let link = state.links.get_mut(&pair).expect("there is a link for each pair");
-            if link.between == wanted {
-                link.due = None;
-            } else if *link.due.get_or_insert(now + delay) <= now {
+            if link.linked_nodes == wanted {
+                link.changes_at = None;
+            } else if *link.changes_at.get_or_insert(now + delay) <= now {
                 link.generation += 1;
-                link.due = None;
-                lost.extend(link.between.take());
+                link.changes_at = None;
+                lost.extend(link.linked_nodes.take());
                 if let Some((a, b)) = wanted {
-                    link.between = wanted;
-                    made.push((pair, link.generation, a, b));
+                    link.linked_nodes = wanted;
+                    new_links.push((pair, link.generation, a, b));
                 }
             }
         }
-        for &(_, _, a, b) in &made {
+        for &(_, _, a, b) in &new_links {
             for view in [(a, b), (b, a)] {
-                state.views.insert(view, View { is_live: true, due: None });
+                state.views.insert(view, View { is_live: true, changes_at: None });
             }
         }
         let sim_nodes = state.sim_nodes.clone();
         drop(state);
         self.changed.notify_waiters();
         self.report_lost(lost);
-        for (pair, generation, ..) in made {
+        for (pair, generation, ..) in new_links {
             if let (Some(a), Some(b)) = (&sim_nodes[pair.0], &sim_nodes[pair.1]) {
                 a.meet(b);
                 b.meet(a);
@@ -299,13 +301,13 @@ impl Network {
     /// Simulates gossip: after a random delay, each node learns which other nodes have become live or dead.
     fn update_views(&self, now: Instant) {
         let mut state = self.state.lock();
-        let groups = state.groups();
+        let groups = state.partition_ids();
         let running: Vec<_> = state
             .sim_nodes
             .iter()
             .map(|sim_node| sim_node.as_ref().map(|sim_node| sim_node.id()))
             .collect();
-        let of = |id: NodeId| {
+        let group_of = |id: NodeId| {
             running.iter().position(|node| *node == Some(id)).map(|index| groups[index])
         };
         let live: Vec<_> = running.iter().flatten().copied().collect();
@@ -320,16 +322,18 @@ impl Network {
             }
         }
         state.views.retain(|(node, _), _| live.contains(node));
-        let links: BTreeSet<_> = state.links.values().filter_map(|link| link.between).collect();
+        let links: BTreeSet<_> =
+            state.links.values().filter_map(|link| link.linked_nodes).collect();
         let mut changes = Vec::new();
         let NetworkState { views, dice, .. } = &mut *state;
         for (&(node, other), view) in views {
             let is_linked = links.contains(&(node, other)) || links.contains(&(other, node));
-            let is_live = is_linked || of(other).is_some_and(|group| of(node) == Some(group));
+            let is_live =
+                is_linked || group_of(other).is_some_and(|group| group_of(node) == Some(group));
             if view.is_live == is_live || frozen.contains(&node) {
-                view.due = None;
-            } else if *view.due.get_or_insert_with(|| now + dice.millis(GOSSIPED)) <= now {
-                *view = View { is_live, due: None };
+                view.changes_at = None;
+            } else if *view.changes_at.get_or_insert_with(|| now + dice.millis(GOSSIPED)) <= now {
+                *view = View { is_live, changes_at: None };
                 changes.push((node, other, is_live));
             }
         }
@@ -360,7 +364,7 @@ impl NetworkState {
 
     /// Returns a partition id for each node index: the lowest index that the node reaches, directly or
     /// through others.
-    fn groups(&self) -> Vec<usize> {
+    fn partition_ids(&self) -> Vec<usize> {
         let mut groups: Vec<_> = (0..self.sim_nodes.len()).collect();
         for _ in 0..groups.len() {
             for &(a, b) in self.links.keys() {

@@ -152,14 +152,14 @@ impl Process {
     /// Runs `work`, but not while the node is frozen. Returns `None` once the node has crashed.
     async fn run<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let mut work = pin!(work);
-        let thawed = std::future::poll_fn(|cx| {
+        let work_unless_frozen = std::future::poll_fn(|cx| {
             ready!(self.poll_running(cx));
             work.as_mut().poll(cx)
         });
         tokio::select! {
             biased;
             () = self.dead.cancelled() => None,
-            result = thawed => Some(result),
+            result = work_unless_frozen => Some(result),
         }
     }
 }
@@ -193,15 +193,21 @@ impl SimulatedNode {
         let socket_io = app.socket_io.map(|io| {
             Endpoint::start(io, Arc::clone(&hub), routes.clone(), tasks.clone(), span.clone())
         });
-        let (swept, running) = (Arc::clone(&hub), process.clone());
+        let (background_hub, running) = (Arc::clone(&hub), process.clone());
         tasks.spawn(span, async move {
             let writing = async {
                 if let Some(store) = store {
-                    store.write(&swept).await;
+                    store.write(&background_hub).await;
                 }
             };
             running
-                .run(async { tokio::join!(swept.watch_catching_up(), swept.sweep(), writing) })
+                .run(async {
+                    tokio::join!(
+                        background_hub.watch_catching_up(),
+                        background_hub.sweep(),
+                        writing
+                    )
+                })
                 .await;
         });
         Self {

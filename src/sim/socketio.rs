@@ -126,7 +126,7 @@ impl SocketIoClient {
 
     /// Emits an event as soon as the client is connected. The event is lost if that connection ends too early.
     pub fn emit(&self, event: &str, arguments: impl IntoArguments) {
-        self.state.lock().unsent.push((to_event(event, arguments), None));
+        self.state.lock().unsent_events.push((to_event(event, arguments), None));
         self.emitted.notify_one();
     }
 
@@ -134,14 +134,14 @@ impl SocketIoClient {
     pub fn emit_with_ack(&self, event: &str, arguments: impl IntoArguments) {
         let mut state = self.state.lock();
         let id = state.expect_acknowledgement();
-        state.unsent.push((to_event(event, arguments), Some(id)));
+        state.unsent_events.push((to_event(event, arguments), Some(id)));
         self.emitted.notify_one();
     }
 
     /// Emits an event every 5 s and on each new connection, until it is acknowledged, as the client's option `retries`
     /// does. The next such event waits until then. See [`Namespace::on_keyed`](crate::socketio::Namespace::on_keyed).
     pub fn emit_with_retries(&self, event: &str, arguments: impl IntoArguments) {
-        self.state.lock().retried.push_back(to_event(event, arguments));
+        self.state.lock().retried_events.push_back(to_event(event, arguments));
         self.emitted.notify_one();
     }
 
@@ -235,7 +235,8 @@ impl SocketIoClient {
         while !self.state.lock().is_dismissed {
             let frames = self.state.lock().take_frames();
             send(socket, frames).await?;
-            let retry_at = self.state.lock().attempt.map_or_else(clock::far_off, |(_, due)| due);
+            let retry_at =
+                self.state.lock().retry_in_flight.map_or_else(clock::far_off, |(_, due)| due);
             let mut next = tokio::select! {
                 biased;
                 frame = socket.next() => Some(frame),
@@ -295,14 +296,14 @@ struct ClientState {
     /// The frames to send on this connection.
     frames: Vec<Frame>,
     /// The events that wait for a connection, with the ids of their acknowledgements.
-    unsent: Vec<(Payload, Option<i64>)>,
+    unsent_events: Vec<(Payload, Option<i64>)>,
     /// The events that are sent until they are acknowledged.
-    retried: VecDeque<Payload>,
-    /// The acknowledgement id of the first `retried` event on this connection, and when it times out.
-    attempt: Option<(i64, Instant)>,
+    retried_events: VecDeque<Payload>,
+    /// The acknowledgement id of the first `retried_events` event on this connection, and when it times out.
+    retry_in_flight: Option<(i64, Instant)>,
     last_id: i64,
     /// The ids of the acknowledgements that the client waits for.
-    expected: BTreeSet<i64>,
+    awaited_ack_ids: BTreeSet<i64>,
     answering: Option<AnswerCallback>,
     received: Vec<(String, Arguments)>,
     acknowledgements: Vec<Arguments>,
@@ -311,28 +312,28 @@ struct ClientState {
 impl ClientState {
     fn expect_acknowledgement(&mut self) -> i64 {
         self.last_id += 1;
-        self.expected.insert(self.last_id);
+        self.awaited_ack_ids.insert(self.last_id);
         self.last_id
     }
 
     /// Returns the frames to send now. Events are sent only once the namespace is connected, which sets `id`.
     ///
-    /// Events in `retried` go one at a time. The first is sent again if its acknowledgement has not come within
+    /// Events in `retried_events` go one at a time. The first is sent again if its acknowledgement has not come within
     /// `ACK_TIMEOUT`.
     fn take_frames(&mut self) -> Vec<Frame> {
         let now = clock::now();
-        if let Some((id, _)) = self.attempt.take_if(|(_, due)| *due <= now) {
-            self.expected.remove(&id);
+        if let Some((id, _)) = self.retry_in_flight.take_if(|(_, due)| *due <= now) {
+            self.awaited_ack_ids.remove(&id);
         }
         if self.id.is_some() {
-            if self.attempt.is_none()
-                && let Some(event) = self.retried.front().cloned()
+            if self.retry_in_flight.is_none()
+                && let Some(event) = self.retried_events.front().cloned()
             {
                 let id = self.expect_acknowledgement();
-                self.attempt = Some((id, now + ACK_TIMEOUT));
-                self.unsent.push((event, Some(id)));
+                self.retry_in_flight = Some((id, now + ACK_TIMEOUT));
+                self.unsent_events.push((event, Some(id)));
             }
-            for (event, id) in self.unsent.drain(..) {
+            for (event, id) in self.unsent_events.drain(..) {
                 self.frames.packet(packet::event(&self.namespace, event, id));
             }
         }
@@ -348,7 +349,7 @@ impl ClientState {
         }
         self.frames.clear();
         self.id = None;
-        self.attempt = None;
+        self.retry_in_flight = None;
         last
     }
 
@@ -406,10 +407,10 @@ impl ClientState {
                 self.received.push((name, arguments));
             }
             PacketData::EventAck(value, id) | PacketData::BinaryAck(value, id) => {
-                if self.attempt.take_if(|(attempt, _)| *attempt == id).is_some() {
-                    self.retried.pop_front();
+                if self.retry_in_flight.take_if(|(attempt, _)| *attempt == id).is_some() {
+                    self.retried_events.pop_front();
                 }
-                if self.expected.remove(&id) {
+                if self.awaited_ack_ids.remove(&id) {
                     self.acknowledgements.push(Arguments(packet::read_array(value)?));
                 }
             }

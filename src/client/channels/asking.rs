@@ -26,21 +26,23 @@ impl Channels {
         now: Instant,
     ) {
         self.retry_at.take_if(|at| *at <= now);
-        if self.pending.take_if(|(key, _)| !questions.is_open(key)).is_some() {
+        if self.pending_request.take_if(|(key, _)| !questions.is_open(key)).is_some() {
             self.mark_all_due();
         }
-        if self.pending.is_some()
+        if self.pending_request.is_some()
             || self.retry_at.is_some()
-            || !mem::take(&mut self.may_have_changed)
+            || !mem::take(&mut self.may_need_request)
         {
             return;
         }
         let mut request = Request::default();
         // A failing guard may take seconds, so it shares no request with a channel that may succeed.
-        let has_healthy = self.all.values().any(|channel| channel.is_due && !channel.is_deferred);
-        let is_next =
-            |channel: &Channel| channel.is_due && !(has_healthy && channel.failures.is_some());
-        for (name, channel) in self.all.iter_mut().filter(|(_, channel)| is_next(channel)) {
+        let has_healthy =
+            self.by_name.values().any(|channel| channel.needs_request && !channel.is_deferred);
+        let is_next = |channel: &Channel| {
+            channel.needs_request && !(has_healthy && channel.guard_failures.is_some())
+        };
+        for (name, channel) in self.by_name.iter_mut().filter(|(_, channel)| is_next(channel)) {
             match channel.wanted(name, seen) {
                 Some(wanted) if request.subscribe.len() < REQUEST_CHANNELS => {
                     request.subscribe.push(wanted);
@@ -50,7 +52,7 @@ impl Channels {
                 }
                 _ => continue,
             }
-            channel.is_due = false;
+            channel.needs_request = false;
         }
         if request != Request::default() {
             let left = request.unsubscribe.clone();
@@ -58,16 +60,16 @@ impl Channels {
             let names = joined.chain(&left).cloned().collect();
             let key = questions.ask(Envelope::Request(request).encode());
             self.unreplicated = Some(UnreplicatedRequest { key: key.clone(), since: now, names });
-            self.pending = Some((key, left));
+            self.pending_request = Some((key, left));
             self.asked_at = Some(now);
         }
     }
 
     /// Marks all channels for the next request, because a request has failed.
     pub(super) fn mark_all_due(&mut self) {
-        self.may_have_changed = true;
-        for channel in self.all.values_mut() {
-            channel.is_due = true;
+        self.may_need_request = true;
+        for channel in self.by_name.values_mut() {
+            channel.needs_request = true;
         }
     }
 
@@ -84,6 +86,6 @@ impl Channels {
     pub(in crate::client) fn poll_settled(
         &mut self,
     ) -> Option<(String, Result<(), SubscribeError>)> {
-        self.settled.pop_front()
+        self.results.pop_front()
     }
 }

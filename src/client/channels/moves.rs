@@ -57,30 +57,30 @@ impl Channels {
         };
         if let Some(UnreplicatedRequest { key, names, .. }) = self.unreplicated.take_if(is_lost) {
             questions.forget(&key);
-            self.pending = None;
-            for (_, channel) in self.all.iter_mut().filter(|(name, _)| names.contains(name)) {
-                channel.is_due = true;
+            self.pending_request = None;
+            for (_, channel) in self.by_name.iter_mut().filter(|(name, _)| names.contains(name)) {
+                channel.needs_request = true;
             }
         }
     }
 
     /// Joins the channels that a node lacks, and leaves those that the client no longer wants.
     fn reconcile(&mut self, subscribed: &Subscribed) {
-        for channel in self.all.values_mut() {
+        for channel in self.by_name.values_mut() {
             if let Phase::Open(open) = &mut channel.phase
                 && !open.is_rejoining
                 && channel.topic.as_ref().is_some_and(|topic| !subscribed.contains_key(topic))
             {
                 open.session = None;
                 open.is_rejoining = true;
-                channel.is_due = true;
+                channel.needs_request = true;
                 channel.is_joined = false;
             }
         }
         for (topic, &is_joined) in subscribed {
             let name = if topic.starts_with(USERS) { OWN_USER } else { topic };
             let left = || Channel { is_joined, ..Channel::leaving(name) };
-            self.all.entry(name.to_owned()).or_insert_with(left);
+            self.by_name.entry(name.to_owned()).or_insert_with(left);
         }
     }
 }

@@ -25,12 +25,12 @@ pub(super) struct GuardFailures {
 impl Channels {
     /// Returns why the guard of a channel cannot decide.
     pub(in crate::client) fn failure(&self, name: &str) -> Option<&Refusal> {
-        Some(&self.all.get(name)?.failures.as_ref()?.refusal)
+        Some(&self.by_name.get(name)?.guard_failures.as_ref()?.refusal)
     }
 
     /// Returns the guard's error if the subscription has stalled. Calls to the channel then fail instead of waiting.
     pub(in crate::client) fn stall_refusal(&self, name: &str) -> Option<&Refusal> {
-        self.all.get(name)?.stall_refusal()
+        self.by_name.get(name)?.stall_refusal()
     }
 }
 
@@ -39,15 +39,15 @@ impl Channel {
     pub(super) fn note_failure(&mut self, outcome: &Outcome, asked_at: Instant, now: Instant) {
         let has_failed = outcome.again && outcome.position.is_none();
         let refusal = refusal_of(outcome).filter(|refusal| has_failed && refusal.code().is_some());
-        let since = self.failures.as_ref().map_or(asked_at, |failures| failures.since);
+        let since = self.guard_failures.as_ref().map_or(asked_at, |failures| failures.since);
         let is_overdue = since + STALL_AFTER <= now;
-        self.failures = refusal.map(|refusal| GuardFailures { refusal, since, is_overdue });
+        self.guard_failures = refusal.map(|refusal| GuardFailures { refusal, since, is_overdue });
     }
 
     pub(super) fn stall_refusal(&self) -> Option<&Refusal> {
         let has_joined = matches!(&self.phase, Phase::Open(open) if !open.is_rejoining);
         let failures =
-            self.failures.as_ref().filter(|failures| failures.is_overdue && !has_joined)?;
+            self.guard_failures.as_ref().filter(|failures| failures.is_overdue && !has_joined)?;
         Some(&failures.refusal)
     }
 }

@@ -8,7 +8,7 @@ use std::{
     mem,
 };
 
-use super::{Event, Item, Person, ReceiveQueue, is_counted};
+use super::{Event, Item, Person, ReceiveQueue, counts_toward_limits};
 use crate::{
     client::channels::Hold,
     id::TopicName,
@@ -31,7 +31,7 @@ pub(super) struct Listeners {
     buffered: BTreeMap<String, Queue>,
     last_id: u64,
     /// True once the application has made a call, or has listened.
-    pub(super) uses_names: bool,
+    pub(super) routes_by_event_name: bool,
     /// True once the application has called `Client::next`.
     has_polled: bool,
 }
@@ -60,7 +60,7 @@ struct Queue {
     events: VecDeque<QueuedEvent>,
     bytes: usize,
     /// True if events before these were dropped.
-    has_lost: bool,
+    has_dropped_events: bool,
 }
 
 /// An event, and who has sent it if it is a fleeting one.
@@ -80,9 +80,11 @@ pub(in crate::client) enum Next {
 impl ReceiveQueue {
     /// Records that the application uses calls or listeners, so it may never call `next`. Unless it has called `next`
     /// already, moves the queued messages to the listeners' buffers.
-    pub(in crate::client) fn use_names(&mut self) {
-        if !mem::replace(&mut self.listeners.uses_names, true) && self.listeners.is_buffering() {
-            for event in self.extract(|item| is_counted(&item.event)) {
+    pub(in crate::client) fn start_routing_by_event_name(&mut self) {
+        if !mem::replace(&mut self.listeners.routes_by_event_name, true)
+            && self.listeners.is_buffering()
+        {
+            for event in self.extract(|item| counts_toward_limits(&item.event)) {
                 self.listeners.buffer(event);
             }
         }
@@ -97,7 +99,7 @@ impl ReceiveQueue {
         selector: EventSelector,
         hold: &Hold,
     ) -> ListenerId {
-        self.use_names();
+        self.start_routing_by_event_name();
         self.listeners.last_id += 1;
         let id = ListenerId(self.listeners.last_id);
         let mut entries = self.listeners.by_channel.get_mut(channel).into_iter().flatten();
@@ -110,7 +112,7 @@ impl ReceiveQueue {
         }
         let mut queue = Queue::default();
         if hold.is_active() {
-            queue = self.take_waiting(channel, selector);
+            queue = self.take_earlier_events(channel, selector);
         }
         let entry = ListenerEntry { listener: Some(id), selector, hold: hold.clone(), queue };
         self.listeners.by_channel.entry(channel.to_owned()).or_default().push(entry);
@@ -135,7 +137,7 @@ impl ReceiveQueue {
     pub(in crate::client) fn next_for(&mut self, channel: &str, id: ListenerId) -> Option<Next> {
         let entries = self.listeners.by_channel.get_mut(channel)?;
         let queue = &mut entries.iter_mut().find(|entry| entry.listener == Some(id))?.queue;
-        if mem::take(&mut queue.has_lost) {
+        if mem::take(&mut queue.has_dropped_events) {
             return Some(Next::Lost);
         }
         queue.pop().map(Next::Event)
@@ -147,7 +149,7 @@ impl ReceiveQueue {
         self.seen.forget(topic);
         let channel = name_of(topic);
         self.listeners.buffered.remove(channel);
-        for item in &mut self.waiting {
+        for item in &mut self.unread {
             item.is_stale |= channel_of(&item.event) == Some(channel);
         }
     }
@@ -168,15 +170,15 @@ impl ReceiveQueue {
     /// Moves the buffered events to the queue of `next`, when the application first calls `next`.
     ///
     /// A buffer that has overflowed begins with a gap. An `Event::Ended` stays at the end of the queue.
-    pub(super) fn begin_polling(&mut self) {
+    pub(super) fn flush_buffers_on_first_next(&mut self) {
         if mem::replace(&mut self.listeners.has_polled, true) {
             return;
         }
-        let last = self.waiting.pop_back_if(|item| matches!(item.event, Event::Ended { .. }));
+        let last = self.unread.pop_back_if(|item| matches!(item.event, Event::Ended { .. }));
         // The news comes last, because it may end a channel.
         for queue in mem::take(&mut self.listeners.buffered).into_values().rev() {
             let topic = queue.events.iter().find_map(|queued| topic_of(&queued.event));
-            if let Some(topic) = topic.filter(|_| queue.has_lost).cloned() {
+            if let Some(topic) = topic.filter(|_| queue.has_dropped_events).cloned() {
                 self.add(Event::Gap { topic, from: String::new(), to: String::new() }, 0);
             }
             for QueuedEvent { event, .. } in queue.events {
@@ -184,36 +186,36 @@ impl ReceiveQueue {
                 self.add(event, bytes);
             }
         }
-        self.waiting.extend(last);
+        self.unread.extend(last);
     }
 
     /// Makes all queued marks (the node's checkpoints) ready to be confirmed, if only events about the connection are
     /// unconsumed. Returns false and does nothing if a message, gap or error is still unconsumed.
-    pub(super) fn try_pass_idle_marks(&mut self) -> bool {
-        if self.messages > 0
-            || self.last_returned.as_ref().is_some_and(|item| is_counted(&item.event))
+    pub(super) fn try_release_idle_marks(&mut self) -> bool {
+        if self.counted_events > 0
+            || self.last_returned.as_ref().is_some_and(|item| counts_toward_limits(&item.event))
         {
             return false;
         }
-        let items = self.last_returned.iter_mut().chain(&mut self.waiting);
+        let items = self.last_returned.iter_mut().chain(&mut self.unread);
         for mark in items.filter_map(|item| item.mark.take()).collect::<Vec<_>>() {
-            self.pass_mark(mark);
+            self.make_mark_confirmable(mark);
         }
         true
     }
 
     /// Builds a new listener's queue from the events that arrived before it. Gaps and presence are copied, so that
     /// other readers get them too.
-    fn take_waiting(&mut self, channel: &str, selector: EventSelector) -> Queue {
+    fn take_earlier_events(&mut self, channel: &str, selector: EventSelector) -> Queue {
         let is_for_listener = |event: &Event| {
             channel_of(event) == Some(channel) && selector.is_match(event, named(event).as_ref())
         };
         let is_gap = |event: &Event| matches!(event, Event::Gap { .. });
         let buffered = self.listeners.buffered.get(channel);
-        let has_lost = selector != EventSelector::Presence
-            && buffered.is_some_and(|buffered| buffered.has_lost);
-        let mut queue = Queue { has_lost, ..Queue::default() };
-        let waiting = self.waiting.iter().filter(|item| !item.is_stale).map(|item| &item.event);
+        let has_dropped_events = selector != EventSelector::Presence
+            && buffered.is_some_and(|buffered| buffered.has_dropped_events);
+        let mut queue = Queue { has_dropped_events, ..Queue::default() };
+        let waiting = self.unread.iter().filter(|item| !item.is_stale).map(|item| &item.event);
         let buffered =
             buffered.iter().flat_map(|buffered| &buffered.events).map(|queued| &queued.event);
         for event in
@@ -241,22 +243,22 @@ impl ReceiveQueue {
     /// mark is ready to be confirmed.
     fn extract(&mut self, is_selected: impl Fn(&Item) -> bool) -> Vec<Event> {
         let mut events = Vec::new();
-        for item in mem::take(&mut self.waiting) {
+        for item in mem::take(&mut self.unread) {
             if !is_selected(&item) {
-                self.waiting.push_back(item);
+                self.unread.push_back(item);
                 continue;
             }
-            self.messages -= 1;
+            self.counted_events -= 1;
             self.bytes -= item.bytes;
-            match (item.mark, self.waiting.back_mut().or(self.last_returned.as_mut())) {
+            match (item.mark, self.unread.back_mut().or(self.last_returned.as_mut())) {
                 (Some(mark), Some(before)) => before.mark = Some(mark),
-                (Some(mark), None) => self.pass_mark(mark),
+                (Some(mark), None) => self.make_mark_confirmable(mark),
                 (None, _) => {}
             }
             events.extend(Some(item.event).filter(|_| !item.is_stale));
         }
-        self.try_pass_idle_marks();
-        self.check();
+        self.try_release_idle_marks();
+        self.check_invariants();
         events
     }
 }
@@ -298,14 +300,16 @@ impl Listeners {
     pub(super) fn clear(&mut self) {
         self.buffered.clear();
         for entry in self.by_channel.values_mut().flatten() {
-            entry.queue =
-                Queue { has_lost: entry.selector != EventSelector::Presence, ..Queue::default() };
+            entry.queue = Queue {
+                has_dropped_events: entry.selector != EventSelector::Presence,
+                ..Queue::default()
+            };
         }
     }
 
     /// Returns whether events without a listener are buffered here, instead of waiting for `next`.
     pub(super) const fn is_buffering(&self) -> bool {
-        self.uses_names && !self.has_polled
+        self.routes_by_event_name && !self.has_polled
     }
 
     /// Returns whether a listener's queue is over its limit, so that the client should stop reading.
@@ -354,7 +358,7 @@ impl Queue {
         self.events.push_back(queued);
         while self.is_over_limit(factor) {
             self.pop();
-            self.has_lost = true;
+            self.has_dropped_events = true;
         }
     }
 

@@ -29,19 +29,19 @@ fn expired(session: u128) -> Event {
 fn a_mark_is_passed_once_all_earlier_events_are_consumed() {
     let mut inbox = ReceiveQueue::new(false);
     inbox.handle_mark(mark(1, 1));
-    assert_eq!(inbox.poll_passed(1), Some(1), "there is nothing before it");
+    assert_eq!(inbox.poll_confirmable_mark(1), Some(1), "there is nothing before it");
     inbox.handle_message(received(1), None);
     inbox.handle_mark(mark(1, 2));
     inbox.handle_message(received(2), None);
     assert_eq!(inbox.next(), Some(Event::Message(received(1))));
-    assert_eq!(inbox.poll_passed(1), None, "the application may still handle it");
+    assert_eq!(inbox.poll_confirmable_mark(1), None, "the application may still handle it");
     assert_eq!(inbox.next(), Some(Event::Message(received(2))));
-    assert_eq!(inbox.poll_passed(1), Some(2));
+    assert_eq!(inbox.poll_confirmable_mark(1), Some(2));
     inbox.handle_mark(mark(1, 3));
-    assert_eq!(inbox.poll_passed(1), None);
+    assert_eq!(inbox.poll_confirmable_mark(1), None);
     assert_eq!(inbox.position(), Some("p2"));
     assert_eq!(inbox.next(), None);
-    assert_eq!(inbox.poll_passed(1), Some(3));
+    assert_eq!(inbox.poll_confirmable_mark(1), Some(3));
     assert_eq!(inbox.position(), Some("p3"));
 }
 
@@ -57,11 +57,11 @@ fn a_mark_of_a_lost_connection_is_not_confirmed_but_its_position_counts() {
     assert_eq!(inbox.next(), Some(Event::Message(received(1))));
     assert_eq!(inbox.next(), Some(interrupted()));
     assert_eq!(inbox.position(), Some("p1"));
-    assert_eq!(inbox.poll_passed(2), None);
+    assert_eq!(inbox.poll_confirmable_mark(2), None);
     assert_eq!(inbox.next(), Some(resumed()));
-    assert_eq!(inbox.poll_passed(2), None);
+    assert_eq!(inbox.poll_confirmable_mark(2), None);
     assert_eq!(inbox.next(), None, "the message came before");
-    assert_eq!(inbox.poll_passed(2), Some(1));
+    assert_eq!(inbox.poll_confirmable_mark(2), Some(1));
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn a_push_only_client_drops_messages_and_confirms_marks_at_once() {
     inbox.handle_event(interrupted());
     inbox.handle_message(received(1), None);
     inbox.handle_mark(mark(1, 1));
-    assert_eq!(inbox.poll_passed(1), Some(1));
+    assert_eq!(inbox.poll_confirmable_mark(1), Some(1));
     assert_eq!(inbox.next(), Some(interrupted()));
     assert_eq!(inbox.next(), None);
 }

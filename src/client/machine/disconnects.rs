@@ -19,18 +19,19 @@ impl ClientMachine {
     /// A close as `Superseded` is not final shortly after the client has abandoned an attempt, because that attempt may
     /// have taken the session. If the close names another node, the client goes there next.
     pub(in crate::client) fn handle_closed(&mut self, code: u16, reason: &str, now: Instant) {
-        if !self.is_connected() && self.is_forgotten {
+        if !self.is_connected() && self.is_session_discarded {
             return;
         }
         let lost = format!("closed with {code} {reason}");
-        let may_be_own = self.gave_up_at.is_some_and(|at| now < at + Self::LATE_CLAIM_WITHIN);
-        if code == CloseCode::Superseded.get() && may_be_own {
+        let may_be_own_attempt =
+            self.attempt_abandoned_at.is_some_and(|at| now < at + Self::LATE_CLAIM_WITHIN);
+        if code == CloseCode::Superseded.get() && may_be_own_attempt {
             self.handle_lost(&lost, now);
-            self.gave_up_at = None; // Otherwise two clients would take the session from each other for ever.
+            self.attempt_abandoned_at = None; // Otherwise two clients would take the session from each other for ever.
             return;
         }
-        if FINAL_CODES.contains(&code) && !self.nodes.is_unproven() {
-            self.lost = lost;
+        if FINAL_CODES.contains(&code) && !self.nodes.is_current_node_unverified() {
+            self.last_loss_reason = lost;
             return self.end(Phase::Ended, Event::Ended { code, reason: reason.to_owned() });
         }
         let target = Close::destination(code, reason).and_then(|url| self.nodes.current().at(url));
@@ -65,20 +66,20 @@ impl ClientMachine {
         if !self.is_connected() {
             return;
         }
-        self.note_giving_up(now);
-        if self.is_outdated {
+        self.record_abandoned_attempt(now);
+        if self.has_outdated_credentials {
             // The application waits for the result of its new credential.
             self.phase = Phase::Waiting { until: now };
             return;
         }
-        self.lost = reason.to_string();
-        self.losses += 1;
-        self.fleeting.clear();
+        self.last_loss_reason = reason.to_string();
+        self.connection_losses += 1;
+        self.unsent_fleeting.clear();
         self.current_user.handle_failure();
         if self.renewal.try_finish() || self.is_live() {
-            self.inbox.handle_event(Event::Interrupted { reason: self.lost.clone() });
+            self.inbox.handle_event(Event::Interrupted { reason: self.last_loss_reason.clone() });
         }
-        if rejection.is_about_credentials() && !self.nodes.is_unproven() {
+        if rejection.is_about_credentials() && !self.nodes.is_current_node_unverified() {
             self.handle_refused(rejection.status);
         }
         let until = if self.is_live() {
@@ -94,7 +95,11 @@ impl ClientMachine {
     /// refusal.
     pub(in crate::client) fn handle_denied(&mut self, denial: Refusal) {
         let is_news = !denial.is_temporary() || self.refusal.is_none();
-        if is_news && self.is_connected() && !self.is_outdated && !self.nodes.is_unproven() {
+        if is_news
+            && self.is_connected()
+            && !self.has_outdated_credentials
+            && !self.nodes.is_current_node_unverified()
+        {
             self.denial = Some(denial);
         }
     }
@@ -118,18 +123,19 @@ impl ClientMachine {
     /// Records that a node has refused the credentials, and emits `Event::Refused` once until the next connection.
     fn handle_refused(&mut self, status: u16) {
         self.current_user.handle_refusal();
-        self.refusal = Some((status, self.lost.clone()));
+        self.refusal = Some((status, self.last_loss_reason.clone()));
         // Before there is a session, `connect` reports the refusal instead.
-        if self.session.is_some() && !self.is_refused {
-            self.is_refused = true;
-            self.inbox.handle_event(Event::Refused { status, reason: self.lost.clone() });
+        if self.session.is_some() && !self.are_credentials_refused {
+            self.are_credentials_refused = true;
+            self.inbox
+                .handle_event(Event::Refused { status, reason: self.last_loss_reason.clone() });
         }
     }
 
     /// Records when the client abandons an attempt or a young connection, whose claim on the session may arrive late.
-    pub(super) fn note_giving_up(&mut self, now: Instant) {
+    pub(super) fn record_abandoned_attempt(&mut self, now: Instant) {
         if self.session.is_some() && !self.is_live_for(Self::STABLE_AFTER, now) {
-            self.gave_up_at = Some(now);
+            self.attempt_abandoned_at = Some(now);
         }
     }
 }

@@ -69,15 +69,15 @@ impl ClientMachine {
                 self.resend();
             }
         }
-        self.is_refused = false;
+        self.are_credentials_refused = false;
         self.refusal = None;
         self.denial = None;
         self.phase = Phase::Live { since: now, liveness: Liveness::new(now) };
     }
 
-    fn note_version(&mut self, has_answers: bool) {
-        self.is_old_node = !has_answers;
-        if self.is_old_node {
+    fn record_node_version(&mut self, has_answers: bool) {
+        self.is_node_version_old = !has_answers;
+        if self.is_node_version_old {
             self.questions.handle_old_node();
         }
     }
@@ -100,21 +100,21 @@ impl ClientMachine {
             } => {
                 let former = self.current_user.handle_hello(user, resumed, self.sent_counts());
                 if let Some(written) = former {
-                    self.drop_user(written, now);
+                    self.discard_previous_user(written, now);
                 }
                 self.nodes.handle_hello(cluster.as_ref(), &mut self.dice, now);
-                self.allow_for_handshake(series.is_some());
-                self.lacks_channels = !channels;
+                self.extend_timeouts_for_handshake(series.is_some());
+                self.node_lacks_channels = !channels;
                 self.handle_hello(session, node, resumed, subscribed.as_ref(), now);
-                if mem::take(&mut self.is_forgotten) || former.is_some() {
+                if mem::take(&mut self.is_session_discarded) || former.is_some() {
                     self.inbox.clear();
                     self.inbox.handle_event(Event::UserChanged { session, node });
                 }
-                self.note_version(answers);
+                self.record_node_version(answers);
                 self.renewal.handle_accepted(expires, &mut self.dice, now);
             }
             FromNode::Message { id, topic, cause, message, ask: Some(ask), .. }
-                if self.takes_questions =>
+                if self.answers_questions =>
             {
                 if self.inbox.seen.record(&topic, id, cause) {
                     self.questions.handle_question(ask, message);
@@ -138,7 +138,7 @@ impl ClientMachine {
             }
             FromNode::Acknowledged { key, level, nodes, had } => {
                 if had {
-                    self.questions.handle_answer(&key, Err(Unanswered::Had));
+                    self.questions.handle_answer(&key, Err(Unanswered::AcceptedEarlier));
                 }
                 self.handle_acknowledged(&key, Acknowledgement { level, nodes }, now);
             }
@@ -154,7 +154,7 @@ impl ClientMachine {
 
     /// Gives a new connection by polls more time after a slow handshake, because each of its requests passes the
     /// guards.
-    fn allow_for_handshake(&mut self, is_polling: bool) {
+    fn extend_timeouts_for_handshake(&mut self, is_polling: bool) {
         if !self.is_live() {
             let slow = self.nodes.connect_timeout.slow_handshake();
             self.extra_timeout.handle_connected(if is_polling { slow } else { Duration::ZERO });

@@ -25,7 +25,7 @@ impl ClientMachine {
             match self.poll_frame(now)? {
                 // The handler of an earlier version would take it for a message to the client's own path.
                 FromClient::Push { key, message, .. }
-                    if self.lacks_channels && Envelope::is_one(&message) =>
+                    if self.node_lacks_channels && Envelope::is_one(&message) =>
                 {
                     let error = SubscribeError::OldNode.to_string();
                     self.handle_frame(FromNode::Refused { key, error }, now);
@@ -44,14 +44,15 @@ impl ClientMachine {
 
     /// Queues an empty subscription request in place of a ping. Its answer arrives with a poll, which shows that polls
     /// work. Returns false if the node's version has no channels.
-    pub(in crate::client) fn try_test_polls(&mut self) -> bool {
-        if let Some(earlier) = self.test.take() {
+    pub(in crate::client) fn try_queue_poll_test(&mut self) -> bool {
+        if let Some(earlier) = self.poll_test_key.take() {
             self.questions.forget(&earlier);
         }
-        if !self.lacks_channels {
-            self.test = Some(self.questions.ask(Envelope::Request(Request::default()).encode()));
+        if !self.node_lacks_channels {
+            self.poll_test_key =
+                Some(self.questions.ask(Envelope::Request(Request::default()).encode()));
         }
-        self.test.is_some()
+        self.poll_test_key.is_some()
     }
 
     /// Returns how much longer than usual a poll may take. The machine itself limits the first one.
@@ -67,14 +68,14 @@ impl ClientMachine {
     /// only after a slow upload, or if polls cannot be tested.
     pub(in crate::client) fn handle_post_answered(&mut self, was_slow_upload: bool, now: Instant) {
         self.extra_timeout.handle_posted(was_slow_upload, now);
-        if was_slow_upload || self.lacks_channels {
-            self.handle_heard(now);
+        if was_slow_upload || self.node_lacks_channels {
+            self.handle_sign_of_life(now);
         }
     }
 
     /// Queues a request for the changed subscriptions, or fails them if the node's version has no channels.
     pub(in crate::client) fn sync_channels(&mut self, now: Instant) {
-        if self.lacks_channels {
+        if self.node_lacks_channels {
             self.channels.handle_old_node();
         } else if self.session.is_some() {
             self.channels.sync(&mut self.questions, &self.inbox.seen, now);
@@ -84,8 +85,8 @@ impl ClientMachine {
     /// Returns the next frame to send: first a confirmation, then questions and pushes in their order, then fleeting
     /// messages. Holds writes back while their user is unknown or their channel is reopening.
     fn poll_frame(&mut self, now: Instant) -> Option<FromClient> {
-        let passed = self.inbox.poll_passed(self.connection).map(FromClient::Confirm);
-        if self.current_user.unnamed().is_some() {
+        let passed = self.inbox.poll_confirmable_mark(self.connection).map(FromClient::Confirm);
+        if self.current_user.unverified().is_some() {
             return passed;
         }
         if let Some(request) = self.channels.reopening_request() {
@@ -105,7 +106,7 @@ impl ClientMachine {
     /// that this push causes. Pushes keep their order, so all wait, unless that channel's guard keeps failing.
     fn is_waiting_for_channel(&self) -> bool {
         let mut pushes = self.outbox.messages().chain(self.questions.messages());
-        !self.lacks_channels
+        !self.node_lacks_channels
             && self.channels.is_any_rejoining()
             && pushes.any(|message| {
                 Envelope::topic_of(message).is_some_and(|topic| self.channels.is_rejoining(topic))
@@ -114,8 +115,9 @@ impl ClientMachine {
 
     /// Returns the next fleeting message to send. Drops those for channels if the node's version has none.
     fn poll_fleeting(&mut self) -> Option<FromClient> {
-        self.fleeting.retain(|(_, message)| !self.lacks_channels || !Envelope::is_one(message));
-        let (_, message) = self.fleeting.pop_front()?;
+        self.unsent_fleeting
+            .retain(|(_, message)| !self.node_lacks_channels || !Envelope::is_one(message));
+        let (_, message) = self.unsent_fleeting.pop_front()?;
         self.fleeting_sent += 1;
         // The key must be unique within the session: nodes of earlier versions take the message for a push.
         let key = PushKey::Named(format!("fleeting {}", self.fleeting_sent).into());

@@ -242,7 +242,7 @@ fn a_silent_node_is_pinged_and_then_given_up() {
         world.machine.poll_transmit(world.now)
     };
     assert_eq!(step(&mut world), Some(Transmit::Ping));
-    world.machine.handle_heard(world.now);
+    world.machine.handle_sign_of_life(world.now);
     assert_eq!(step(&mut world), Some(Transmit::Ping));
     assert_eq!(world.machine.poll_transmit(world.now), None);
     assert_eq!(step(&mut world), None);
@@ -254,10 +254,10 @@ fn a_silent_node_is_pinged_and_then_given_up() {
 fn a_slow_application_does_not_make_its_node_look_silent() {
     let mut world = World::connected(1);
     for seq in 0..ReceiveQueue::MAX_MESSAGES as u64 {
-        assert!(world.machine.has_room());
+        assert!(world.machine.has_inbox_room());
         world.hear_message(seq);
     }
-    assert!(!world.machine.has_room());
+    assert!(!world.machine.has_inbox_room());
     for _ in 0..10 {
         world.now = world.machine.poll_timeout().unwrap();
         world.machine.handle_timeout(world.now);

@@ -59,7 +59,7 @@ struct Winner {
     address: Address,
     round_trip: Duration,
     /// True if the silent attempt has the same URL.
-    is_own: bool,
+    is_dialed_address: bool,
 }
 
 /// The result of a probe that has found something.
@@ -206,15 +206,27 @@ impl ProbeRace {
     ) {
         let Some(sweep) = &mut self.sweep else { return };
         let ProbeResult { address, load, began } = probed;
-        let is_own = dialed.is_some_and(|dialed| dialed.has_origin_of(&address));
+        let is_dialed_address = dialed.is_some_and(|dialed| dialed.has_origin_of(&address));
         // An earlier probe says nothing about this attempt.
-        if is_own && self.silent_since.is_none_or(|since| began < since + Self::SWEEP_AFTER) {
+        if is_dialed_address
+            && self.silent_since.is_none_or(|since| began < since + Self::SWEEP_AFTER)
+        {
             return;
         }
         match load {
-            NodeLoad::Busy if is_own => self.signs_of_life = Some(SignsOfLife::BusyAt(now)),
-            NodeLoad::Unknown if is_own => _ = self.signs_of_life.get_or_insert(SignsOfLife::Alive),
-            _ => _ = self.winner.get_or_insert(Winner { address, round_trip: now - began, is_own }),
+            NodeLoad::Busy if is_dialed_address => {
+                self.signs_of_life = Some(SignsOfLife::BusyAt(now))
+            }
+            NodeLoad::Unknown if is_dialed_address => {
+                _ = self.signs_of_life.get_or_insert(SignsOfLife::Alive)
+            }
+            _ => {
+                _ = self.winner.get_or_insert(Winner {
+                    address,
+                    round_trip: now - began,
+                    is_dialed_address,
+                })
+            }
         }
         sweep.addresses.retain(|queued| dialed.is_some_and(|dialed| dialed.has_origin_of(queued)));
     }
@@ -243,7 +255,7 @@ impl ProbeRace {
     pub(in crate::client) fn overtakes_at(&self) -> Option<Instant> {
         let winner = self.winner.as_ref().filter(|_| self.signs_of_life.is_none())?;
         // Behind a balancer, a slow guard on one node looks like a frozen node. It must get its time in the end.
-        let repeats = if winner.is_own { self.silent_attempts.overtaken } else { 0 };
+        let repeats = if winner.is_dialed_address { self.silent_attempts.overtaken } else { 0 };
         let overtake_after =
             self.overtake_after.max(ConnectTimeout::doubled(Self::OVERTAKE_AFTER, repeats));
         Some(self.silent_since? + overtake_after + 4 * winner.round_trip)

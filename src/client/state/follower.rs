@@ -27,23 +27,23 @@ pub(super) struct Follower<S, C> {
     pub(super) confirmed: S,
     pub(super) window: Window<S>,
     /// How many older rows are wanted.
-    pub(super) wanted: usize,
+    pub(super) older_rows_wanted: usize,
     /// To how many rows the window fills again once deletions have taken half of them.
-    fill_to: usize,
+    target_rows: usize,
     /// An older page, until the state has reached its version.
-    page: Option<Loaded<S>>,
+    pending_page: Option<Loaded<S>>,
     version_reuse: VersionReuseDetector,
     /// How often the state has changed by other means than a change.
     edits: u64,
     apply: Apply<S, C>,
-    /// The received changes and loads that wait for answers. Each has its deadline, and `own_count` at its arrival.
+    /// The received changes and loads that wait for answers. Each has its deadline and the `own_change_count` then.
     queue: VecDeque<(ReceivedChange<S, C>, Instant, u64)>,
-    ahead: BTreeMap<u64, C>,
+    pending_changes: BTreeMap<u64, C>,
     /// The highest version of which the client has heard.
     highest_version: u64,
     /// The client's own changes by their numbers, with the versions that the handler has answered.
     own_changes: BTreeMap<u64, (C, Option<u64>)>,
-    own_count: u64,
+    own_change_count: u64,
     load: Load,
     /// Why the state may be outdated. Reset when the next load begins.
     staleness: Staleness,
@@ -127,18 +127,18 @@ impl<S: Clone, C> Follower<S, C> {
         Self {
             version,
             confirmed,
-            fill_to: window.first_rows,
+            target_rows: window.first_rows,
             window,
-            wanted: 0,
-            page: None,
+            older_rows_wanted: 0,
+            pending_page: None,
             version_reuse,
             edits: 0,
             apply,
             queue: VecDeque::new(),
-            ahead: BTreeMap::new(),
+            pending_changes: BTreeMap::new(),
             highest_version: version,
             own_changes: BTreeMap::new(),
-            own_count: 0,
+            own_change_count: 0,
             load: Load::NotNeeded,
             staleness: Staleness::None,
             missing_change_timeout,
@@ -148,17 +148,17 @@ impl<S: Clone, C> Follower<S, C> {
     /// Keeps only so many of the newest rows, and gives up on older ones.
     pub(super) fn shrink(&mut self, rows: usize) {
         self.window.trim(&mut self.confirmed, rows);
-        self.page = None;
-        self.wanted = 0;
-        self.fill_to = rows.clamp(1, self.window.first_rows);
+        self.pending_page = None;
+        self.older_rows_wanted = 0;
+        self.target_rows = rows.clamp(1, self.window.first_rows);
         self.edits += 1;
     }
 
     /// Adds a change of this client to the shown state, and returns its number.
     pub(super) fn add_own_change(&mut self, change: C) -> u64 {
-        self.own_count += 1;
-        self.own_changes.insert(self.own_count, (change, None));
-        self.own_count
+        self.own_change_count += 1;
+        self.own_changes.insert(self.own_change_count, (change, None));
+        self.own_change_count
     }
 
     /// Records the `version` that the handler has given to this client's change with this `number`. The change is shown
@@ -181,7 +181,7 @@ impl<S: Clone, C> Follower<S, C> {
         } else {
             ANSWER_WITHIN
         };
-        self.queue.push_back((received, now + wait, self.own_count));
+        self.queue.push_back((received, now + wait, self.own_change_count));
         self.handle_timeout(now);
     }
 
@@ -197,19 +197,20 @@ impl<S: Clone, C> Follower<S, C> {
             .iter()
             .find(|(_, (_, version))| version.is_none())
             .map_or(u64::MAX, |(number, _)| *number);
-        while let Some((received, ..)) =
-            self.queue.pop_front_if(|(_, at, own_count)| *own_count < unanswered || *at <= now)
+        while let Some((received, ..)) = self
+            .queue
+            .pop_front_if(|(_, at, own_change_count)| *own_change_count < unanswered || *at <= now)
         {
             self.accept(received);
-            self.apply_ahead();
+            self.apply_pending_changes();
         }
         self.own_changes.retain(|_, (_, version)| {
             version.is_none_or(|version| self.version < version && version <= self.highest_version)
         });
-        self.wanted = self.wanted.min(self.window.room(&self.confirmed));
+        self.older_rows_wanted = self.older_rows_wanted.min(self.window.room(&self.confirmed));
         self.load = match self.load {
             Load::Running(_) => self.load,
-            _ if !self.is_stale() && self.wanted == 0 => Load::NotNeeded,
+            _ if !self.is_stale() && self.older_rows_wanted == 0 => Load::NotNeeded,
             _ if !self.is_stale() => Load::Due(now),
             Load::Due(_) if self.staleness != Staleness::None || self.version == before => {
                 self.load
@@ -224,7 +225,7 @@ impl<S: Clone, C> Follower<S, C> {
     /// Returns the load that must begin now. Its result must be passed to `handle_received`.
     ///
     /// A stale state is reloaded from the first row of its window, and the node may omit it if it still has the `known`
-    /// version. Otherwise the request asks for the `wanted` older rows before the window.
+    /// version. Otherwise the request asks for the wanted older rows before the window.
     pub(super) fn poll_load(&mut self, now: Instant) -> Option<Request> {
         if !matches!(self.load, Load::Due(at) if at <= now) {
             return None;
@@ -237,7 +238,10 @@ impl<S: Clone, C> Follower<S, C> {
         } else {
             Request {
                 known: None,
-                rows: Rows { last: first.saturating_sub(1), ..Rows::newest(self.wanted) },
+                rows: Rows {
+                    last: first.saturating_sub(1),
+                    ..Rows::newest(self.older_rows_wanted)
+                },
             }
         };
         self.staleness = Staleness::None;
@@ -268,7 +272,7 @@ impl<S: Clone, C> Follower<S, C> {
     pub(super) fn revision(&self) -> Revision {
         Revision {
             version: self.version,
-            edits: self.own_count + self.edits,
+            edits: self.own_change_count + self.edits,
             unconfirmed: self.own_changes.len(),
         }
     }
@@ -277,7 +281,7 @@ impl<S: Clone, C> Follower<S, C> {
         self.staleness != Staleness::None || self.highest_version > self.version
     }
 
-    /// Records a change, a gap or the result of a load. Changes are applied later, by `apply_ahead`.
+    /// Records a change, a gap or the result of a load. Changes are applied later, by `apply_pending_changes`.
     fn accept(&mut self, received: ReceivedChange<S, C>) {
         match (received, self.load) {
             // A list may have been made again, up to the same version. Its window is small enough to load in any case.
@@ -301,8 +305,8 @@ impl<S: Clone, C> Follower<S, C> {
                 if self.version_reuse.is_reused(version, hash, self.version) {
                     self.reset();
                 }
-                if self.ahead.len() < MAX_AHEAD {
-                    self.ahead.insert(version, change);
+                if self.pending_changes.len() < MAX_AHEAD {
+                    self.pending_changes.insert(version, change);
                 }
             }
             (ReceivedChange::Loaded(loaded), Load::Running(pending)) => {
@@ -313,7 +317,7 @@ impl<S: Clone, C> Follower<S, C> {
                     self.reset();
                 } else if pending.start == self.window.start {
                     self.highest_version = self.highest_version.max(loaded.version);
-                    self.page = Some(loaded);
+                    self.pending_page = Some(loaded);
                 }
             }
             (ReceivedChange::NoPage, _) => {
@@ -326,7 +330,7 @@ impl<S: Clone, C> Follower<S, C> {
 
     fn reset(&mut self) {
         self.staleness = Staleness::Reset;
-        self.ahead.clear();
+        self.pending_changes.clear();
     }
 
     /// Replaces the confirmed state with a loaded one that is newer, was requested unconditionally, or shows that the
@@ -339,30 +343,32 @@ impl<S: Clone, C> Follower<S, C> {
         if let Some(state) = state
             .filter(|_| pending.request.known.is_none() || has_gone_back || version > self.version)
         {
-            let had = self.window.count(&self.confirmed).min(self.window.first_rows);
+            let rows_before = self.window.count(&self.confirmed).min(self.window.first_rows);
             let has_shrunk = pending.start != self.window.start;
             self.window.start = if has_shrunk { start.max(self.window.start) } else { start };
             self.confirmed = state;
             self.window.trim(&mut self.confirmed, WINDOW_ROWS);
             self.version = version;
-            self.page = None;
+            self.pending_page = None;
             self.edits += 1;
             // The rows of the window may be gone.
-            self.wanted = self.wanted.max(had.saturating_sub(self.window.count(&self.confirmed)));
+            self.older_rows_wanted = self
+                .older_rows_wanted
+                .max(rows_before.saturating_sub(self.window.count(&self.confirmed)));
         }
         self.version_reuse.handle_loaded(self.version);
-        self.apply_ahead();
+        self.apply_pending_changes();
         // The load has all that was committed before it, so a higher version from then was wrong.
         if self.highest_version == pending.highest_version {
             self.highest_version = self.version;
-            self.ahead.clear();
+            self.pending_changes.clear();
         }
     }
 
     /// Applies the waiting changes in version order, up to the first missing one. Inserts an older page at its version.
     ///
-    /// If deletions leave a list with at most half of `fill_to` rows, asks for older rows to fill it again.
-    fn apply_ahead(&mut self) {
+    /// If deletions leave a list with at most half of `target_rows` rows, asks for older rows to fill it again.
+    fn apply_pending_changes(&mut self) {
         // Changes wait for a state that they fit. They also wait for an older page, which must join at its own version.
         if self.staleness == Staleness::Reset
             || matches!(self.load, Load::Running(pending) if pending.request.known.is_none())
@@ -371,29 +377,29 @@ impl<S: Clone, C> Follower<S, C> {
         }
         loop {
             if let Some(Loaded { state: Some(page), start, .. }) =
-                self.page.take_if(|page| page.version == self.version)
+                self.pending_page.take_if(|page| page.version == self.version)
             {
                 self.window.prepend(&mut self.confirmed, page, start);
                 self.shrink(WINDOW_ROWS);
             }
             let next = self
-                .ahead
+                .pending_changes
                 .first_entry()
                 .filter(|next| *next.key() <= self.version.saturating_add(1));
             let Some((version, change)) = next.map(|next| next.remove_entry()) else { return };
             if version > self.version {
                 let start = self.window.start;
-                let had = self.window.count(&self.confirmed);
+                let rows_before = self.window.count(&self.confirmed);
                 let apply = AssertUnwindSafe(|| (self.apply)(&mut self.confirmed, &change, false));
                 if catch_unwind(apply).is_err() {
                     return self.reset(); // A load brings the state with this change.
                 }
                 self.window.trim(&mut self.confirmed, WINDOW_ROWS);
-                self.page.take_if(|_| start != self.window.start);
+                self.pending_page.take_if(|_| start != self.window.start);
                 self.version = version;
                 let rows = self.window.count(&self.confirmed);
-                if rows < had && rows * 2 <= self.fill_to {
-                    self.wanted = self.wanted.max(self.fill_to - rows);
+                if rows < rows_before && rows * 2 <= self.target_rows {
+                    self.older_rows_wanted = self.older_rows_wanted.max(self.target_rows - rows);
                 }
             }
         }

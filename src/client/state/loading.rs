@@ -40,7 +40,8 @@ pub(super) async fn load<S: DeserializeOwned>(
         (HEADER, Some(utf8_percent_encode(&channel.name, NON_ALPHANUMERIC).to_string())),
         (STATE_HEADER, Some(known)),
     ];
-    let left = |reader: &HttpReader<'_>| within.saturating_sub(clock::now() - reader.progressed);
+    let left =
+        |reader: &HttpReader<'_>| within.saturating_sub(clock::now() - reader.last_progress_at);
     let refused = |reason: &str| SubscribeError::Refused { reason: reason.to_owned() };
     let mut reader = HttpReader::new(&channel.shared);
     let mut failure = None;

@@ -105,7 +105,7 @@ impl<S: Clone + DeserializeOwned + Send + 'static> IntoFuture for Follow<S> {
     /// reducer of that name, if the data has the reducer's type.
     fn into_future(self) -> Self::IntoFuture {
         let Self { shared, topic, window, reducers } = self;
-        shared.command(|machine| machine.inbox.use_names());
+        shared.command(|machine| machine.inbox.start_routing_by_event_name());
         let checks: BTreeMap<_, _> =
             reducers.iter().map(|(name, reducer)| (*name, reducer.fits)).collect();
         let read = move |change: &Value| {
@@ -117,7 +117,8 @@ impl<S: Clone + DeserializeOwned + Send + 'static> IntoFuture for Follow<S> {
                 (reducer.apply)(state, &change.data);
             }
         };
-        let reducers = Reducers { read: Box::new(read), apply: Box::new(apply), has_codes: true };
+        let reducers =
+            Reducers { read: Box::new(read), apply: Box::new(apply), reports_error_codes: true };
         Box::pin(async { follow(shared, topic, window, reducers).await.map(LiveState) })
     }
 }

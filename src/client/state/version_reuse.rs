@@ -30,11 +30,11 @@ impl VersionReuseDetector {
     /// A recent version is compared by the `hash` of its change. Any other version counts as reused if it is at most
     /// `current` and at most `floor`, the version up to which no further change is expected.
     pub(super) fn is_reused(&mut self, version: u64, hash: u64, current: u64) -> bool {
-        let is_other = match self.recent.iter().find(|(recent, _)| *recent == version) {
+        let is_reused_version = match self.recent.iter().find(|(recent, _)| *recent == version) {
             Some((_, before)) => *before != hash,
             None => version <= current.min(self.floor.unwrap_or(current)),
         };
-        if is_other {
+        if is_reused_version {
             self.recent.clear();
             self.floor = Some(version);
         }
@@ -44,7 +44,7 @@ impl VersionReuseDetector {
         {
             self.raise_floor(oldest);
         }
-        is_other
+        is_reused_version
     }
 }
 

@@ -79,7 +79,7 @@ impl Channel {
     ///
     /// [`CallError`]: the channel has ended, or the data is too large or cannot be written. Nothing was sent.
     pub fn call_fleeting(&self, name: &str, data: impl Serialize) -> Result<(), CallError> {
-        self.shared.command(|machine| machine.inbox.use_names());
+        self.shared.command(|machine| machine.inbox.start_routing_by_event_name());
         let envelope = self.call_envelope(Message::json(&(name, data))?)?;
         if let Err(PushError::TooLarge { bytes, limit }) = check_length(&envelope) {
             return Err(CallError::TooLarge { bytes, limit });
@@ -95,7 +95,7 @@ impl Channel {
         &self,
         call: Message,
     ) -> Result<(QueuePermit<'_>, Message), CallError> {
-        self.shared.command(|machine| machine.inbox.use_names());
+        self.shared.command(|machine| machine.inbox.start_routing_by_event_name());
         let permit = self.acquire_permit().await.or(Err(CallError::SessionOver))?;
         let stall = self.shared.read(|machine| {
             machine.channels.stall_refusal(&self.name).filter(|_| machine.is_live()).cloned()

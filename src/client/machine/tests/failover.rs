@@ -98,10 +98,10 @@ fn a_learned_node_that_does_not_know_the_user_changes_nothing() {
 #[test]
 fn a_long_frame_in_either_direction_leads_to_no_resend_and_no_reconnect() {
     let report = |machine: &mut ClientMachine, now| {
-        machine.handle_complete(now);
+        machine.handle_frame_complete(now);
         machine.wait_clock.handle_arriving(now);
     };
-    for progress in [ClientMachine::handle_bytes, report] {
+    for progress in [ClientMachine::handle_bytes_received, report] {
         let mut world = World::connected(1);
         world.machine.push("a".into());
         assert_eq!(world.pushes().len(), 1);
@@ -194,7 +194,10 @@ fn in_a_new_session_a_change_is_sent_again_once_its_channel_is_back() {
         assert_eq!(world.said(), push(vec![SessionId::from_bits(1)]));
     }
     world.hear(&FromNode::had(key.clone()));
-    assert_eq!(world.machine.questions.poll_answered(), Some((key, Err(Unanswered::Had))));
+    assert_eq!(
+        world.machine.questions.poll_answered(),
+        Some((key, Err(Unanswered::AcceptedEarlier)))
+    );
 }
 
 #[test]

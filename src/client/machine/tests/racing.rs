@@ -28,8 +28,8 @@ struct Outage {
 }
 
 impl Outage {
-    fn new(own: usize, learned: usize) -> Self {
-        let urls: Vec<_> = (0..learned).map(|node| format!("http://learned{node}")).collect();
+    fn new(own: usize, discovered: usize) -> Self {
+        let urls: Vec<_> = (0..discovered).map(|node| format!("http://learned{node}")).collect();
         let mut world = World::new(own);
         world.dial();
         world.greet("ana", false, &urls.iter().map(String::as_str).collect::<Vec<_>>());
@@ -78,10 +78,10 @@ impl Outage {
 /// Method: each address refuses or is silent, by the bits of a pattern. One becomes ready, at once or much later.
 #[test]
 fn a_client_is_back_within_5_s_whichever_addresses_are_dead() {
-    for (own, learned) in [(1, 0), (1, 2), (3, 0), (2, 3), (1, 16)] {
+    for (own, discovered) in [(1, 0), (1, 2), (3, 0), (2, 3), (1, 16)] {
         let names = (0..own).map(|node| format!("own{node}:80"));
         let names: Vec<_> =
-            names.chain((0..learned).map(|node| format!("learned{node}:80"))).collect();
+            names.chain((0..discovered).map(|node| format!("learned{node}:80"))).collect();
         for pattern in [0, 1, 2, 0b101, 0x5555, 0xaaaa, !1, !0_u32] {
             let dead = |name: &str, _| {
                 let at = names.iter().position(|other| other == name).unwrap();
@@ -89,7 +89,7 @@ fn a_client_is_back_within_5_s_whichever_addresses_are_dead() {
             };
             for ready in &names {
                 for millis in [0, 700, 2_100, 9_000, 20_500, 22_000, 23_300] {
-                    let mut outage = Outage::new(own, learned);
+                    let mut outage = Outage::new(own, discovered);
                     outage.run(Duration::from_millis(millis), dead);
                     let host =
                         |name: &str, _| if name == ready { Host::Ready } else { dead(name, 0) };

@@ -108,8 +108,12 @@ fn slow_posts_cost_one_connection_at_most() {
                     world.connect(1, 1, true);
                 }
             }
-            world.machine.handle_heard(world.now);
+            world.machine.handle_sign_of_life(world.now);
         }
-        assert!(world.machine.losses <= 1, "{} with {seconds} s", world.machine.losses);
+        assert!(
+            world.machine.connection_losses <= 1,
+            "{} with {seconds} s",
+            world.machine.connection_losses
+        );
     }
 }
