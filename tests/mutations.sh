@@ -102,7 +102,7 @@ mutate 'a log drops what not all live nodes have' log/topic_log.rs \
   's/entry\.is_past \|\| stable\.covers/true || stable.covers/g' \
   only_settled_and_replicated_messages_are_trimmed_after_the_minimum_age
 mutate 'a handover overtakes the end of an earlier run' core/takeover.rs \
-  's/core\.follow_handled\(\*session, now\);//' \
+  's/core\.follow_handled_pushes\(\*session, now\);//' \
   a_handover_does_not_overtake_the_end_of_an_earlier_owners_run
 mutate 'a log drops what not all sessions have' log/topic_log.rs \
   's/if is_settled && \(/if (true || is_settled) && (/'
@@ -161,7 +161,7 @@ mutate 'a departed session may be told to be a member' replica/apply.rs \
   's/known\.depart\(topic, left\);/let _ = (known, topic, left);/' \
   a_join_that_arrives_after_its_departure_has_no_effect
 mutate 'a session that left departs nowhere' core/sweep.rs \
-  's/self\.end_departed\(key, now\);//' \
+  's/self\.end_departed_memberships\(key, now\);//' \
   a_session_that_has_left_does_not_keep_messages_from_being_settled
 mutate 'a session rejoins behind what it has yet to get' core/reading/memberships.rs \
   's/unread\.or\(from\)/unread.filter(|_| false).or(from)/' \
@@ -208,7 +208,7 @@ mutate 'every node tells the handler' core/pushes/scheduler.rs \
 mutate 'a handover names no running push' core/takeover.rs \
   's/released\.running = wait\.running;/released.running = Running::default();/'
 mutate 'an answer names no running push' core/takeover.rs \
-  's/answer\.running = self\.own_runs\(\);/answer.running = Running::default();/' \
+  's/answer\.running = self\.locally_running_pushes\(\);/answer.running = Running::default();/' \
   a_third_node_passes_queries_around_a_broken_link
 mutate 'an owner that answers a higher claim goes on' core/takeover.rs \
   's/known\.node == core\.id && known < claim/false && known < claim/' \
@@ -245,7 +245,7 @@ mutate 'each node publishes with a key of its own what is due' duties/schedules.
 mutate 'a snapshot does not say what is to be published' replication/snapshot.rs \
   's/replica\.records\(\)\.iter\(\)/replica.records().iter().take(0)/'
 mutate 'who joins a topic is not shown there' sessions/audience/changes.rs \
-  's/self\.note_presence\(\*session, &\[\*topic\], replica, grace, now\);/let _ = (session, topic);/'
+  's/self\.update_session_presence\(\*session, &\[\*topic\], replica, grace, now\);/let _ = (session, topic);/'
 mutate 'a snapshot does not say what was dropped as settled' replication/snapshot.rs \
   's/let passed = replica\.topics\(\)\.passed\(\);/let passed = replica.topics().passed().take(0);/'
 mutate 'a log drops what a subscription has not read' replica/readers.rs \
@@ -262,13 +262,13 @@ mutate 'a node that catches up is not in doubt' replication/sync_state.rs \
   's/self\.backlogs\.iter\(\)\.any\(has_more\)/self.backlogs.iter().take(0).any(has_more)/' \
   a_node_that_returns_begins_no_push_that_its_peers_have_handled
 mutate 'a session expires on a node that catches up' core/sweep.rs \
-  's/PushScheduler::of\(self, session\)\.ask_if_in_doubt\(now\);//' \
+  's/PushScheduler::of\(self, session\)\.raise_fence_if_in_doubt\(now\);//' \
   a_node_that_catches_up_asks_its_peers_before_a_session_expires
 mutate 'a push of another node raises no fence' core/pushes/scheduler.rs \
   's/\.is_some_and\(is_foreign\)/$& && false/' \
   a_push_just_after_a_partition_runs_once
 mutate 'a skipped number raises no fence' core/pushes.rs \
-  's/inbox\.is_skipped_to\(key\)/$& && false/' \
+  's/inbox\.would_skip_numbers\(key\)/$& && false/' \
   a_push_that_skips_a_number_waits_for_what_a_live_peer_has
 mutate 'a push that is done is opened again' pushing/inbox.rs \
   's/None if is_done => \{\}/None if is_done \&\& false => {}/'
@@ -297,7 +297,7 @@ mutate 'a session is closed whatever it has pushed' core/pushes.rs \
   's/if self\.is_idle\(session\) \{/if true {/' \
   a_session_ends_once_all_its_pushes_are_handled
 mutate 'the index of a large topic misses a session that moves' core.rs \
-  's/self\.index_session\(session, topic\);/let _ = topic;/' \
+  's/self\.update_position_index\(session, topic\);/let _ = topic;/' \
   a_session_that_moves_leaves_the_index_of_a_large_topic
 mutate 'a loan ends without what was read in it' readers/attachment.rs \
   's/read\.for_each\(.*\);/drop(read);/'

@@ -291,7 +291,7 @@ impl Session {
 
     /// Waits while a connected client has so many unread messages that further ones might replace them.
     #[cfg(feature = "socketio")]
-    pub(crate) async fn until_room(&self) {
+    pub(crate) async fn wait_for_send_capacity(&self) {
         let topic = TopicName::private(self.inner.id);
         let is_backlogged = |core: &Core| {
             let topic = core.replica().topics().by_name(&topic);

@@ -299,7 +299,7 @@ impl Topic {
         }
         let message = self.filter(message)?;
         let key = (self.name(), name);
-        self.hub.read_calendar();
+        self.hub.refresh_wall_clock();
         let accepted =
             self.hub.with(|core, now| core.publish_later(key, &message, delay, period, now))?;
         Ok(Receipt::new(accepted, Arc::clone(&self.hub)).stored(1).await)

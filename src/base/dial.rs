@@ -62,7 +62,7 @@ pub(crate) fn trusting(authorities: Vec<CertificateDer<'static>>) -> Option<Clie
 ///
 /// Fails if no usable authority is found. The error's text may suggest `setting`, the name of the option with which the
 /// user can supply a file of authorities.
-pub(crate) fn trusting_the_system(setting: &str) -> Result<ClientConfig, String> {
+pub(crate) fn tls_with_system_roots(setting: &str) -> Result<ClientConfig, String> {
     let found = rustls_native_certs::load_native_certs();
     trusting(found.certs).ok_or_else(|| match found.errors.first() {
         Some(error) => error.to_string(),

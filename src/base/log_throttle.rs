@@ -20,13 +20,13 @@ pub(crate) struct LogThrottle {
 impl LogThrottle {
     /// Counts an event. If the last line is at least `interval` old, returns how many events the next one reports.
     pub(crate) fn count(&mut self, interval: Duration, now: Instant) -> Option<u64> {
-        self.count_up_to(self.total + 1, interval, now)
+        self.update_total(self.total + 1, interval, now)
     }
 
     /// Updates the throttle with the `total` of events so far, which the caller counts. Returns the number of events
     /// not yet logged, if the caller should log them now. Returns `None` if there is no new event, or if the last log
     /// line is younger than `interval`.
-    pub(crate) fn count_up_to(
+    pub(crate) fn update_total(
         &mut self,
         total: u64,
         interval: Duration,
@@ -77,7 +77,7 @@ mod tests {
             .map(|tenths| throttle.count(WARN_EVERY, start + WARN_EVERY * tenths / 10));
         assert_eq!(lines, [Some(1), None, None, Some(3), None]);
         assert_eq!(throttle.take_unlogged(), 1);
-        assert_eq!(throttle.count_up_to(5, WARN_EVERY, start + WARN_EVERY * 9), None);
-        assert_eq!(throttle.count_up_to(9, WARN_EVERY, start + WARN_EVERY * 9), Some(4));
+        assert_eq!(throttle.update_total(5, WARN_EVERY, start + WARN_EVERY * 9), None);
+        assert_eq!(throttle.update_total(9, WARN_EVERY, start + WARN_EVERY * 9), Some(4));
     }
 }

@@ -183,12 +183,12 @@ impl BridgeTask {
         match request.kind {
             Request::JOIN => {
                 for room in &request.rooms {
-                    clients.join_here(room).await?;
+                    clients.join_without_waiting(room).await?;
                 }
             }
             Request::LEAVE => {
                 for room in &request.rooms {
-                    clients.leave_here(room).await?;
+                    clients.leave_without_waiting(room).await?;
                 }
             }
             Request::DISCONNECT if request.close == Some(true) => {

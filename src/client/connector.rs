@@ -459,7 +459,7 @@ fn is_reserved(name: &HeaderName) -> bool {
 fn client_config(ca_file: Option<&Path>) -> Result<Arc<ClientConfig>, ConnectError> {
     /// All clients of a process share the certificates of the system.
     static SYSTEM: LazyLock<Result<Arc<ClientConfig>, String>> =
-        LazyLock::new(|| dial::trusting_the_system("ClientBuilder::ca_file").map(Arc::new));
+        LazyLock::new(|| dial::tls_with_system_roots("ClientBuilder::ca_file").map(Arc::new));
     let of_file = |path: &Path| {
         let resolved = pem::certificates(path).map_err(|error| error.to_string());
         let config = resolved.and_then(|resolved| {

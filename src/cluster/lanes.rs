@@ -100,7 +100,7 @@ pub(super) async fn send(
             sent?;
         }
         let due = lanes.due(lane);
-        let taking = hub.with_when_free(|core, now| {
+        let taking = hub.with_core_yielding(|core, now| {
             // The core resends from the start for a new connection. If the old connection took the first of
             // those frames, later frames would overtake them, and the peer would drop the later ones.
             if *active_connection_id.borrow() != connection.stable_id() {
@@ -236,7 +236,7 @@ pub(super) async fn receive(
             return Ok(());
         }
         frames_since_yield += batch.len();
-        let handling = hub.with_when_free(|core, now| {
+        let handling = hub.with_core_yielding(|core, now| {
             for frame in batch.drain(..) {
                 core.handle_frame(peer, frame, now);
             }

@@ -106,7 +106,7 @@ pub(super) async fn greet(
         connection.close(NO_IDENTITY.into(), b"no node");
     })?;
     let proof = local.key.prove(&ChannelBinding::of(&connection, dialed));
-    let have = local.hub.with_when_free(|core, _| core.replica().applied().clone()).await;
+    let have = local.hub.with_core_yielding(|core, _| core.replica().applied().clone()).await;
     let own = Hello::new(&local.cluster, local.key.id(), local.addr, have, proof);
     let own = own.speaking(local.protocol);
     let greeting = tokio::time::timeout(HELLO_TIMEOUT, exchange(&connection, &own)).await;

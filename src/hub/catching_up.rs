@@ -55,7 +55,7 @@ impl Hub {
         }
         let is_returning = self.read(|core| is_returning(core, clock::now()));
         let why = "this node stood still, and is catching up with the cluster";
-        self.why_unable().or_else(|| is_returning.then(|| why.to_owned()))
+        self.why_cannot_deliver().or_else(|| is_returning.then(|| why.to_owned()))
     }
 
     /// Returns whether this node drains or shuts down.
@@ -64,7 +64,7 @@ impl Hub {
     }
 
     /// Returns why this node cannot give its delivery guarantees for a new message, if it cannot.
-    pub(crate) fn why_unable(&self) -> Option<String> {
+    pub(crate) fn why_cannot_deliver(&self) -> Option<String> {
         let why = if let Some(why) = self.why_starting() {
             return Some(why);
         } else if self.read(|core| core.lacks_peers()) {

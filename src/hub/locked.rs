@@ -301,7 +301,10 @@ impl Hub {
     /// # Cancel safety
     ///
     /// Dropping the future before it is ready means that `act` has not run.
-    pub(crate) async fn with_when_free<T>(&self, act: impl FnOnce(&mut Core, Instant) -> T) -> T {
+    pub(crate) async fn with_core_yielding<T>(
+        &self,
+        act: impl FnOnce(&mut Core, Instant) -> T,
+    ) -> T {
         loop {
             if let Some(state) = self.state.try_lock_for(LOCK_WAIT) {
                 let done = self.change_under_lock(state, Writer::Caller, |state, now| {

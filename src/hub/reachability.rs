@@ -249,7 +249,7 @@ impl Reachability {
 
     /// Returns the addresses to dial: those of discovered peers that do not answer, and the advertised address of each
     /// peer that is linked only through another address. The mesh itself dials the members that have no link.
-    pub(crate) fn to_dial(&self) -> Vec<SocketAddr> {
+    pub(crate) fn addresses_to_dial(&self) -> Vec<SocketAddr> {
         let addrs = self.missing.keys().flat_map(|missing| match missing {
             Missing::Named(addrs) => addrs.as_slice(),
             Missing::Advertised(node, addr) if self.observed_address(*node).is_some() => {
@@ -455,14 +455,14 @@ mod tests {
         assert_eq!(kinds(&reachability, late), ["alone"]);
         reachability.handle_links(one_link(2, 2), late);
         assert_eq!(
-            (kinds(&reachability, late), reachability.to_dial()),
+            (kinds(&reachability, late), reachability.addresses_to_dial()),
             (vec!["peers"], vec![at(3)])
         );
         reachability.handle_own(at(3), late);
         assert!(!reachability.lacks_nodes());
 
         reachability.handle_links(Links::default(), late);
-        assert_eq!(reachability.to_dial(), [at(1), at(2)]);
+        assert_eq!(reachability.addresses_to_dial(), [at(1), at(2)]);
         assert!(kinds(&reachability, late + WARN_AFTER).is_empty(), "it may restart");
         assert_eq!(kinds(&reachability, late + WARN_AFTER_LOSS), ["alone"]);
     }
@@ -482,7 +482,10 @@ mod tests {
     fn a_peer_that_has_left_is_dialed_without_a_warning_although_its_name_is_gone() {
         let start = clock::now();
         let (mut reachability, late) = (after_loss(true, start), start + 10 * WARN_AFTER_LOSS);
-        assert_eq!((kinds(&reachability, late), reachability.to_dial()), (vec![], vec![at(1)]));
+        assert_eq!(
+            (kinds(&reachability, late), reachability.addresses_to_dial()),
+            (vec![], vec![at(1)])
+        );
         for (source, at_last) in [(0, FailedLookup::Expected), (1, FailedLookup::Lasting)] {
             let failures = [start, start + WARN_AFTER, late]
                 .map(|now| reachability.handle_lookup_failed(source, now));
@@ -531,7 +534,7 @@ mod tests {
     fn a_link_from_another_address_does_not_prove_the_advertised_one() {
         let (mut reachability, start) = (Reachability::default(), clock::now());
         reachability.handle_links(one_link(1, 2), start);
-        assert_eq!(reachability.to_dial(), [at(1)]);
+        assert_eq!(reachability.addresses_to_dial(), [at(1)]);
         assert!(
             reachability.warnings(false, start + WARN_AFTER)[0]
                 .1

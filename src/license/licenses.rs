@@ -239,13 +239,13 @@ impl Licenses {
             losses.push("no spare seat is left for deploys".to_owned());
         }
         if trial.later().first() == Some(&license) {
-            losses.extend(trial.coming_shortage(used, now).map(|(_, text)| text));
+            losses.extend(trial.upcoming_seat_shortage(used, now).map(|(_, text)| text));
         }
         Ok(losses)
     }
 
     /// Returns when the next licence takes over and what that means, if it has too few seats for `used` nodes.
-    pub(crate) fn coming_shortage(
+    pub(crate) fn upcoming_seat_shortage(
         &self,
         used: u32,
         now: SystemTime,
@@ -334,7 +334,7 @@ impl Licenses {
     }
 
     /// Returns the last of the licences that follow the current one without a gap, or else the current one.
-    pub(crate) fn last_covering(&self) -> Option<&License> {
+    pub(crate) fn last_gapless_license(&self) -> Option<&License> {
         let mut last = self.current()?;
         while let Some(end) = last.grant.valid_until()
             && let Some(next) =
@@ -357,7 +357,7 @@ impl Licenses {
             };
             return Some((Self::NOT_IN_FORCE, format!("{reason}: {effect}; {advice}")));
         }
-        let last = self.last_covering()?;
+        let last = self.last_gapless_license()?;
         let customer = &last.grant.customer;
         let end = last.grant.end()?;
         if last.validity(now) == Validity::Grace {
@@ -373,7 +373,7 @@ impl Licenses {
 
     /// Returns the advice for a warning about a licence that ends.
     fn advice(&self) -> String {
-        let last = self.last_covering();
+        let last = self.last_gapless_license();
         let mut after_a_gap =
             self.schedule.licenses.iter().skip_while(|license| Some(*license) != last).skip(1);
         match after_a_gap.next() {

@@ -118,7 +118,7 @@ impl<T: DeserializeOwned> Event<T> {
     /// # Ok::<(), exosphere::JsonError>(())
     /// ```
     pub fn parse(self, message: &Message) -> Result<Option<T>, JsonError> {
-        let event = Named::of_event(message).filter(|event| event.name == self.name);
+        let event = Named::from_event_message(message).filter(|event| event.name == self.name);
         let data = event.map(|event| serde_json::from_str(event.data.get())).transpose();
         data.map_err(|error| JsonError::Read { reason: error.to_string() })
     }
@@ -161,7 +161,7 @@ impl<'a> Named<'a> {
 
     /// Reads the name and data of an event. The message is `["name", data]`, or, for a shared state, a JSON object that
     /// has the event in its field `change`. Returns `None` for any other message.
-    pub(crate) fn of_event(message: &'a Message) -> Option<Self> {
+    pub(crate) fn from_event_message(message: &'a Message) -> Option<Self> {
         let change = || serde_json::from_slice::<Change<Self>>(message.as_bytes()).ok();
         Self::parse(message).or_else(|| {
             // Serde would also read the fields of a change from an array.
@@ -233,7 +233,7 @@ mod tests {
 
     fn read(text: &str) -> Option<String> {
         let message = Message::text(text);
-        Named::of_event(&message).map(|Named { name, data }| format!("{name} {data}"))
+        Named::from_event_message(&message).map(|Named { name, data }| format!("{name} {data}"))
     }
 
     #[test]

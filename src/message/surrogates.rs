@@ -6,7 +6,7 @@ use std::borrow::Cow;
 ///
 /// A UTF-16 pair is a high surrogate (D800 to DBFF) followed by a low one (DC00 to DFFF). `escape_end` is the end of
 /// the last escape that was read, so that an escaped backslash or the second half of a pair is not read again.
-pub(crate) fn well_formed(json: &str) -> Cow<'_, str> {
+pub(crate) fn replace_lone_surrogates(json: &str) -> Cow<'_, str> {
     const ESCAPE_BYTES: usize = r"\u0000".len();
     let code_unit_at = |at: usize| {
         let digits = json.get(at..at + ESCAPE_BYTES)?.strip_prefix(r"\u")?;
@@ -44,7 +44,7 @@ mod tests {
             (r"\\ud83d \\\uD83D", r"\\ud83d \\\ufffd"),
             (r"\u00e9\ud8\", r"\u00e9\ud8\"),
         ] {
-            assert_eq!(well_formed(json), mended);
+            assert_eq!(replace_lone_surrogates(json), mended);
         }
     }
 }

@@ -450,7 +450,7 @@ impl Core {
                 }
                 Change::Claimed { session, lost } => {
                     for topic in self.replica.topics_of(session).to_vec() {
-                        self.index_session(session, topic);
+                        self.update_position_index(session, topic);
                     }
                     if lost == Some(self.id) {
                         self.record_claim_lost(session);
@@ -514,7 +514,7 @@ impl Core {
         topics: Vec<TopicKey>,
     ) {
         for topic in topics {
-            self.index_session(session.id, topic);
+            self.update_position_index(session.id, topic);
         }
         self.record_session_closed(&session, reason);
         management::report_dismissal(self, &session, reason);
@@ -551,7 +551,7 @@ impl Core {
             self.handle_reader_record(name, now);
         } else if name.starts_with(DISMISSAL) {
             let recorded_dismissal =
-                Dismissal::of_record(name).zip(self.replica.records().since(name));
+                Dismissal::from_record_name(name).zip(self.replica.records().since(name));
             if let Some((dismissal, at)) = recorded_dismissal {
                 self.queues.push(CoreEvent::DismissedBefore { dismissal, at, attachment: None });
             }

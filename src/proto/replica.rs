@@ -452,7 +452,7 @@ impl Replica {
         };
         let mut awaited = self.merged_snapshot_views.clone();
         awaited.meet(&self.applied);
-        awaited.merge(&known.inbox.last_operations());
+        awaited.merge(&known.inbox.end_of_push_operations());
         let latest_claim = known.session.claim;
         if latest_claim > claim {
             awaited.advance(latest_claim.node, latest_claim.seq.next());
@@ -510,7 +510,7 @@ impl Replica {
     /// node has emptied in that way is restored first, so that this node decides for itself.
     fn deduplicate(&mut self, mut entry: Arc<Entry>, now: Instant) -> Arc<Entry> {
         if entry.original.is_some() {
-            entry = entry.unemptied();
+            entry = entry.with_original_payload();
         }
         let published = entry.cause().and_then(Cause::published_key);
         let published = published.filter(|_| !entry.to().are_none() || entry.is_gap());

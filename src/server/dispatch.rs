@@ -417,7 +417,7 @@ impl Server {
         let selected = self.connect_policy.subprotocols.answer(&mut response, &parts.headers);
         let upgrade = upgrade.ok_or_else(responses::not_a_websocket)?;
         let gate = self.hub.gate();
-        let taken = gate.limiter().take_session(&permit, clock::now());
+        let taken = gate.limiter().charge_new_session(&permit, clock::now());
         taken.map_err(|denial| gate.refusals().refuse(&permit.subject(None), denial))?;
         let time_left =
             permit.principal().and_then(|principal| principal.time_left(clock::calendar()));

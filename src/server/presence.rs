@@ -91,7 +91,7 @@ impl View {
             (PresenceSelection::Nobody, _) => {}
             (_, Err(why)) => hub.queue_presence_frame(key, encode(&topic, Err(why))),
             (PresenceSelection::Everybody, Ok(sharing)) => {
-                if hub.show_presence(key, &topic, false) {
+                if hub.subscribe_presence(key, &topic, false) {
                     let task = show_to_all(Arc::clone(&hub), topic, sharing);
                     hub.tasks().spawn(Span::current(), task);
                 }
@@ -115,7 +115,7 @@ pub(crate) fn start_channel_presence(
     topic: &TopicName,
     sharing: &Arc<PresenceSharing>,
 ) {
-    if hub.show_presence(key, topic, true) {
+    if hub.subscribe_presence(key, topic, true) {
         let task = show_to_all(Arc::clone(hub), topic.clone(), Arc::clone(sharing));
         hub.tasks().spawn(Span::current(), task);
     }

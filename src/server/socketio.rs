@@ -49,7 +49,7 @@ use crate::{
     proto::{Core, wire::MAX_MESSAGE_BYTES},
 };
 
-pub(crate) use connect::{ROOT, path_of, public_id, sessions_like};
+pub(crate) use connect::{ROOT, path_of, public_id, session_range_of_public_id};
 pub(crate) use connection::FROM_ALL_NAMESPACES;
 #[cfg(fuzzing)]
 pub(crate) use packet::fuzz;

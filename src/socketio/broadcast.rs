@@ -18,7 +18,7 @@ use crate::{
     id::{InvalidTopicName, SessionId, TopicName},
     message::Message,
     proto::Recipients,
-    server::socketio::{Started, public_id, sessions_like},
+    server::socketio::{Started, public_id, session_range_of_public_id},
 };
 
 /// Some clients of a namespace, on all nodes. Each gets an event once, however many rooms it is in.
@@ -243,14 +243,14 @@ impl Broadcast {
     ///
     /// [`RoomError`]: one client could not join, and the remaining clients were skipped.
     pub async fn join(&self, room: &str) -> Result<(), RoomError> {
-        self.join_here(room).await?;
+        self.join_without_waiting(room).await?;
         until_replicated(&self.started).await;
         Ok(())
     }
 
     /// Adds the chosen clients to a room, as [`join`](Self::join) does, but does not wait for other nodes. If the room
     /// is a topic outside the namespace, the socket that makes this broadcast, if any, must be allowed to read it.
-    pub(crate) async fn join_here(&self, room: &str) -> Result<(), RoomError> {
+    pub(crate) async fn join_without_waiting(&self, room: &str) -> Result<(), RoomError> {
         self.catch_up().await;
         let topic = self
             .topic(&Room::Named(room.to_owned()))?
@@ -270,13 +270,13 @@ impl Broadcast {
     ///
     /// [`RoomError`]: one client could not leave, and the remaining clients were skipped.
     pub async fn leave(&self, room: &str) -> Result<(), RoomError> {
-        self.leave_here(room).await?;
+        self.leave_without_waiting(room).await?;
         until_replicated(&self.started).await;
         Ok(())
     }
 
     /// Does the same as [`leave`](Self::leave), but does not wait for other nodes.
-    pub(crate) async fn leave_here(&self, room: &str) -> Result<(), RoomError> {
+    pub(crate) async fn leave_without_waiting(&self, room: &str) -> Result<(), RoomError> {
         self.catch_up().await;
         let Some(topic) = self.topic(&Room::Named(room.to_owned()))? else { return Ok(()) };
         for session in self.chosen_sessions()? {
@@ -308,7 +308,7 @@ impl Broadcast {
     /// Returns the session whose socket id is `room`, on any node.
     fn find_socket(&self, room: &Room) -> Option<SessionId> {
         let Room::Named(room) = room else { return None };
-        let clients = self.namespace.readers(sessions_like(room)?);
+        let clients = self.namespace.readers(session_range_of_public_id(room)?);
         clients.into_iter().find(|client| public_id(*client) == *room)
     }
 

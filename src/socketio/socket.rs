@@ -63,7 +63,7 @@ impl Socket {
         arguments: impl IntoArguments,
     ) -> Result<Receipt, EmitError> {
         let message = message(event, arguments)?;
-        self.session.until_room().await;
+        self.session.wait_for_send_capacity().await;
         Ok(self.session.send(message).await?)
     }
 

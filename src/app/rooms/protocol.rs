@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use thiserror::Error;
 
-use crate::message::{Message, surrogates::well_formed};
+use crate::message::{Message, surrogates::replace_lone_surrogates};
 
 /// A dialect of the protocol.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
@@ -107,7 +107,7 @@ impl ClientFrame {
     /// Parses a client's JSON frame of Atmosphere's room protocol. The fields of a join show which of the two dialects
     /// the client speaks.
     pub(super) fn decode(text: &str) -> Result<Self, InvalidFrame> {
-        let frame: ClientFields = serde_json::from_str(&well_formed(text))?;
+        let frame: ClientFields = serde_json::from_str(&replace_lone_surrogates(text))?;
         let room = frame.room;
         let action = match &*frame.r#type {
             "join" => {

@@ -131,7 +131,7 @@ impl BoundSession {
     ) -> Option<Self> {
         let id = permit.visitor().map_or_else(SessionId::random, |(id, _)| *id);
         let mut bound = Self::admitted(directory, id, permit)?;
-        bound.bucket_owner = directory.hub.gate().limiter().buckets_of_visitor(permit);
+        bound.bucket_owner = directory.hub.gate().limiter().sessionless_buckets(permit);
         bound.is_ready_done = true.into(); // The gate has called `ready`, or a guard has decided instead.
         bound._visit = permit.visitor().map(|(_, visit)| Arc::clone(visit));
         Some(bound)

@@ -382,8 +382,8 @@ impl From<Event> for QueuedEvent {
 
 fn named(event: &Event) -> Option<Named<'_>> {
     match event {
-        Event::Message(received) => Named::of_event(&received.message),
-        Event::Fleeting { message, .. } => Named::of_event(message),
+        Event::Message(received) => Named::from_event_message(&received.message),
+        Event::Fleeting { message, .. } => Named::from_event_message(message),
         _ => None,
     }
 }

@@ -145,7 +145,8 @@ fn read_event<T: DeserializeOwned>(queued: QueuedEvent) -> Result<Heard<T>, List
         Event::Fleeting { message, .. } => (None, None, message),
         _ => return Err(ListenError::Gap),
     };
-    let Named { data, .. } = Named::of_event(&message).expect("a listener gets only named events");
+    let Named { data, .. } =
+        Named::from_event_message(&message).expect("a listener gets only named events");
     let data = serde_json::from_str(data.get());
     let data = data.map_err(|error| JsonError::Read { reason: error.to_string() })?;
     Ok(Heard { data, id, order, from: queued.sender })

@@ -167,7 +167,7 @@ impl Nats {
             });
         let has_tls = self.configured_servers.iter().any(ServerAddr::tls_required);
         if has_tls {
-            options = options.tls_client_config(dial::trusting_the_system("SSL_CERT_FILE")?);
+            options = options.tls_client_config(dial::tls_with_system_roots("SSL_CERT_FILE")?);
         }
         if self.is_tls_first.load(Ordering::Relaxed) {
             options = options.tls_first();

@@ -78,7 +78,7 @@ impl Redis {
             if !self.has_tls {
                 return Ok(greet(Either::Left(socket)).await?);
             }
-            let tls = TlsConnector::from(Arc::new(dial::trusting_the_system("SSL_CERT_FILE")?));
+            let tls = TlsConnector::from(Arc::new(dial::tls_with_system_roots("SSL_CERT_FILE")?));
             let socket = tls
                 .connect(ServerName::try_from(host.clone())?, socket)
                 .await

@@ -59,7 +59,10 @@ impl LicenseEnforcer {
         LicensingReport {
             license: self.licenses.current().map(describe),
             next: self.licenses.later().first().map(describe),
-            covered_until: self.licenses.last_covering().and_then(|last| last.grant().expires),
+            covered_until: self
+                .licenses
+                .last_gapless_license()
+                .and_then(|last| last.grant().expires),
             seats: seats.regular.get(),
             spare_seats: seats.spare,
             used: self.usage.used(),
@@ -91,7 +94,7 @@ impl LicenseEnforcer {
                 self.describe_spare_seat().map(|text| (SPARE, format!("{text}: {advice}"))),
             );
         }
-        if let Some((at, shortage)) = self.licenses.coming_shortage(self.usage.used(), wall)
+        if let Some((at, shortage)) = self.licenses.upcoming_seat_shortage(self.usage.used(), wall)
             && at <= wall + DAY * Licenses::WARNING_DAYS
         {
             let advice = "run fewer nodes by then, or install a licence for more";

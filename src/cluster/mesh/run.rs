@@ -346,7 +346,7 @@ impl MeshTask {
     async fn with_core(&mut self, act: impl FnOnce(&mut Core, Instant)) {
         let hub = Arc::clone(&self.local.hub);
         let departed_nodes: Vec<_> = self.departed_nodes.keys().copied().collect();
-        let mut updating = std::pin::pin!(hub.with_when_free(|core, now| {
+        let mut updating = std::pin::pin!(hub.with_core_yielding(|core, now| {
             act(core, now);
             for node in departed_nodes {
                 record_departure(core, node);
@@ -476,7 +476,7 @@ impl MeshTask {
         let dial = async move {
             tokio::time::sleep(wait).await;
             let is_linked = |core: &mut Core, _| node.is_some_and(|node| core.is_linked(node));
-            let is_linked = local.hub.with_when_free(is_linked).await;
+            let is_linked = local.hub.with_core_yielding(is_linked).await;
             let succeeded =
                 is_linked || try_report_connection(dial(&local, addr).await, &events).await;
             let _ = events.send(MeshEvent::Dialed { addr, succeeded }).await; // The mesh may be gone.
@@ -488,7 +488,7 @@ impl MeshTask {
     fn is_idle(&self) -> bool {
         let own = self.local.hub.id();
         self.local.enforcer.is_none()
-            && self.local.hub.join_status().reachability().to_dial().is_empty()
+            && self.local.hub.join_status().reachability().addresses_to_dial().is_empty()
             && self.live_members.keys().all(|&node| node == own || self.peers.has(node))
             && self.peers.iter().all(|(node, _)| !self.is_suspected(node))
     }
@@ -534,7 +534,7 @@ impl MeshTask {
                 is_announced: false,
             });
         }
-        let silent = self.local.hub.join_status().reachability().to_dial();
+        let silent = self.local.hub.join_status().reachability().addresses_to_dial();
         for addr in silent {
             if !self.peers.has_remote_address(addr) {
                 self.dial(DiscoveredAddress { node: None, addr, is_announced: false });

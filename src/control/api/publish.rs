@@ -130,7 +130,7 @@ async fn publish(
 
 /// Checks that this node can take a backend's call. The error says why it cannot.
 pub(super) fn check_ready(node: &Node, hub: &Hub) -> Result<(), String> {
-    if let Some(why) = hub.why_unable() {
+    if let Some(why) = hub.why_cannot_deliver() {
         return Err(why);
     }
     // Only the linked peers matter here, and not their snapshots.

@@ -221,7 +221,7 @@ impl RateLimiter {
 
     /// Returns the buckets of a client without a session: those of its principal, of the application's key for it, or
     /// else of its connection.
-    pub(crate) fn buckets_of_visitor(&self, permit: &AccessPermit) -> BucketOwner {
+    pub(crate) fn sessionless_buckets(&self, permit: &AccessPermit) -> BucketOwner {
         let key_of = self.visitor_key.as_ref().filter(|_| permit.principal().is_none());
         let key = key_of.and_then(|key_of| {
             catch_unwind(AssertUnwindSafe(|| key_of(permit.requester().head()))).ok()?
@@ -296,11 +296,15 @@ impl RateLimiter {
     /// # Errors
     ///
     /// The client's principal has begun too many. Nothing is charged then.
-    pub(crate) fn take_session(&self, permit: &AccessPermit, now: Instant) -> Result<(), Denial> {
+    pub(crate) fn charge_new_session(
+        &self,
+        permit: &AccessPermit,
+        now: Instant,
+    ) -> Result<(), Denial> {
         if permit.principal().is_none() {
             return Ok(());
         }
-        let bucket_owner = self.buckets_of_visitor(permit);
+        let bucket_owner = self.sessionless_buckets(permit);
         let mut buckets = self.buckets.lock();
         if let Some(wait) = self.time_until_token(&buckets, bucket_owner, Cause::SessionRate, now) {
             return Err(Denial::of_rate(Cause::SessionRate, wait));
@@ -321,7 +325,7 @@ impl RateLimiter {
         if !is_message && permit.principal().is_none() {
             return Ok(()); // It will have a new session, or one whose messages are slowed.
         }
-        let bucket_owner = self.buckets_of_visitor(permit);
+        let bucket_owner = self.sessionless_buckets(permit);
         let now = clock::now();
         let wait = |cause| self.time_until_token(&self.buckets.lock(), bucket_owner, cause, now);
         for cause in [Cause::MessageRate, Cause::ByteRate] {

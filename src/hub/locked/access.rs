@@ -48,7 +48,7 @@ impl Hub {
         if is_resuming {
             return Ok(());
         }
-        self.gate.limiter().take_session(permit, clock::now()).map_err(refuse)?;
+        self.gate.limiter().charge_new_session(permit, clock::now()).map_err(refuse)?;
         if !fits && may_evict {
             self.with(|core, now| core.give_up_longest_gone(now));
             fits = self.read(has_room);

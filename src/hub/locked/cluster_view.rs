@@ -20,7 +20,7 @@ impl Hub {
     }
 
     /// Returns the list of nodes for a client at `location`, and subscribes the client to later changes.
-    pub(crate) fn show_cluster(
+    pub(crate) fn subscribe_cluster_view(
         &self,
         key: AttachmentKey,
         location: ClientLocation,

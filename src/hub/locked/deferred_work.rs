@@ -333,7 +333,7 @@ impl Hub {
     }
 
     /// Passes the wall-clock time to the core, because it may have been adjusted. Does nothing in a simulation.
-    pub(crate) fn read_calendar(&self) {
+    pub(crate) fn refresh_wall_clock(&self) {
         if !clock::is_paused() {
             self.locked(|state| {
                 let since_epoch =

@@ -306,7 +306,7 @@ impl Hub {
     ///
     /// The client first gets the latest update, if there is one. `is_channel` is true if the topic is one of the
     /// client's channels, of which it can watch several.
-    pub(crate) fn show_presence(
+    pub(crate) fn subscribe_presence(
         &self,
         key: AttachmentKey,
         topic: &TopicName,

@@ -43,7 +43,7 @@ impl Hub {
                 () = self.tasks.cancelled() => return,
                 () = self.sweeper_wakeup.notified() => {}
                 () = sleep => {
-                    self.read_calendar();
+                    self.refresh_wall_clock();
                     for _ in 0..SLICES_AT_ONCE {
                         let slice = self.with(sweep_slice);
                         if !slice.is_more_due {

@@ -95,7 +95,7 @@ fn the_licence_that_was_issued_last_applies_from_its_first_day() {
         assert_eq!(licenses.passed_over(), Some(&trial));
         let tokens = (Some(paid.token), vec![Arc::clone(&renewal.token)]);
         assert_eq!(licenses.tokens(day(100)), tokens);
-        assert_eq!(licenses.last_covering(), Some(&renewal));
+        assert_eq!(licenses.last_gapless_license(), Some(&renewal));
         assert_eq!(seats(&mut licenses, &[], 199), 3);
         assert_eq!(licenses.date_warning(day(199)), None);
         assert_eq!(seats(&mut licenses, &[], 201), 3, "its last day lasts in some time zones");

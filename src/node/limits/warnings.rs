@@ -53,14 +53,14 @@ pub(in crate::node) async fn watch(hub: Arc<Hub>) {
             warn!(peer = %node.short(), "a node has died or left while the backplane was away");
         }
         let evicted = hub.read(|core| core.replica().topics().evicted());
-        if let Some(messages) = evictions.count_up_to(evicted, WARN_EVERY, clock::now()) {
+        if let Some(messages) = evictions.update_total(evicted, WARN_EVERY, clock::now()) {
             warn!(
                 messages,
                 "history was dropped to make room: raise `Limits::topics` or `Limits::logs_bytes`, or tighten `Builder::rate_limit`"
             );
         }
         let evicted = hub.read(|core| core.replica().evicted_keys());
-        if let Some(keys) = key_evictions.count_up_to(evicted, WARN_EVERY, clock::now()) {
+        if let Some(keys) = key_evictions.update_total(evicted, WARN_EVERY, clock::now()) {
             warn!(
                 keys,
                 "keys were forgotten before their 10 minutes, so a repeated publish may be delivered twice: raise `Limits::keys` on all nodes"

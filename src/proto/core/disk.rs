@@ -175,7 +175,7 @@ impl Core {
         // Replay does not repeat the earlier node's trimming. So trim the messages that all sessions have,
         // before a limit drops those that some session may still lack.
         if self.replica.topics().get(key).log.is_crowded() {
-            let settled = self.subscriptions.had_by_all(key, &self.replica);
+            let settled = self.subscriptions.received_by_all_readers(key, &self.replica);
             let applied = self.replica.applied().clone();
             self.replica.topics_mut().trim(key, settled.as_ref(), &applied, now);
         }

@@ -84,7 +84,7 @@ impl Core {
 
     /// Gives this node's exclusive subscriptions no further message, because the node is about to leave.
     pub fn end_exclusives(&mut self) {
-        self.subscriptions.are_ending = true;
+        self.subscriptions.is_node_stopping = true;
     }
 
     /// Returns whether an exclusive subscription has a message that the application has not confirmed.

@@ -30,7 +30,11 @@ impl Core {
                 self.peers.wake(Lane::Journal, Some(node));
             }
         }
-        self.attachments.give_fleeting(message, self.replica.topics(), &mut self.flight_recorder);
+        self.attachments.deliver_fleeting(
+            message,
+            self.replica.topics(),
+            &mut self.flight_recorder,
+        );
         Ok(())
     }
 }

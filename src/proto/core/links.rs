@@ -38,7 +38,7 @@ impl Core {
         }
         self.peers.handle_link_up(peer, have, self.replica.topics().keys(), now);
         if let Some(peer) = self.peers.get_mut(peer) {
-            peer.had_operations_first =
+            peer.had_operations_before_us =
                 *self.replica.known() == Position::new() && peer.have != Position::new();
         }
         self.announce_needs();
@@ -136,7 +136,7 @@ impl Core {
                 peer_state.confirmation_due = true;
                 self.peers.wake(Lane::Progress, Some(peer));
             }
-            Frame::Needs { all_messages } => peer_state.needs_all = Some(all_messages),
+            Frame::Needs { all_messages } => peer_state.needs_all_messages = Some(all_messages),
             Frame::Have(have) => self.handle_have(peer, have, now),
             Frame::Detour { to, from, frame } if to != self.id => {
                 self.peers.pass_on(peer, from, to, Encoded::detour(to, from, frame));
@@ -151,7 +151,7 @@ impl Core {
             Frame::Posted { number, posted } => {
                 self.posts.handle_posted(peer, number, posted, &mut self.peers)
             }
-            Frame::Fleeting(message) => self.attachments.give_fleeting(
+            Frame::Fleeting(message) => self.attachments.deliver_fleeting(
                 &message,
                 self.replica.topics(),
                 &mut self.flight_recorder,

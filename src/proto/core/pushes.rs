@@ -91,7 +91,7 @@ impl Core {
                 self.pushes.wait_for_room(session, attachment);
                 return Push::Later;
             }
-            let skips_numbers = inbox.is_skipped_to(key);
+            let skips_numbers = inbox.would_skip_numbers(key);
             #[cfg(feature = "node")]
             let facts = facts.with_sender(&self.replica, session, message);
             self.commit(Op::accepting(session, key.clone(), message.clone(), facts), now);
@@ -128,7 +128,7 @@ impl Core {
         if let Some(id) = self.replica.open_push(session, key).map(|push| push.id) {
             self.follow_journal(id.origin, id.seq.next(), now);
         }
-        self.follow_handled(session, now);
+        self.follow_handled_pushes(session, now);
         let dead: Vec<_> = self.peers.liveness.dead().collect();
         for origin in dead {
             let next = self.replica.applied().get(origin);
@@ -153,7 +153,7 @@ impl Core {
     }
 
     /// Orders this node's next operations after the `Handled` operations of a session's pushes.
-    pub(super) fn follow_handled(&mut self, session: SessionId, now: Instant) {
+    pub(super) fn follow_handled_pushes(&mut self, session: SessionId, now: Instant) {
         for (origin, next) in self.replica.take_handled(session).iter() {
             self.follow_journal(origin, next, now);
         }

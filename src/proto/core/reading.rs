@@ -47,7 +47,7 @@ impl Core {
                 batch.acknowledged.extend(attachment.acknowledged.drain(..));
             }
             let topic = |topic| self.replica.topics().get(topic);
-            let awaits_position = !attachment.has_offset
+            let awaits_position = !attachment.has_shared_position
                 && self.waits.fence(attachment.session).is_some_and(|fence| fence.blocks_delivery);
             if is_slow || awaits_position && !attachment.has_told() {
                 attachment.waiting = true;
@@ -338,7 +338,7 @@ impl Core {
             }
             // While one topic is held back, no offset can cover the messages of the others.
             if let Some(attachment) = self.attachments.get_mut(key) {
-                attachment.has_offset = *offset != Position::new();
+                attachment.has_shared_position = *offset != Position::new();
             }
         }
         !self.has_gap(key)

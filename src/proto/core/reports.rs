@@ -15,14 +15,14 @@ impl Core {
     pub(super) fn schedule_session_report(&mut self, session: SessionId, topic: TopicKey) {
         if self.large.is_indexed(topic) {
             self.disk.note_progress(topic);
-            self.index_session(session, topic);
+            self.update_position_index(session, topic);
         } else {
             self.report(topic);
         }
     }
 
     /// Updates a session in the index of `topic`, if there is one.
-    pub(super) fn index_session(&mut self, session: SessionId, topic: TopicKey) {
+    pub(super) fn update_position_index(&mut self, session: SessionId, topic: TopicKey) {
         if self.large.index(session, topic, &self.replica) {
             self.report(topic);
         }

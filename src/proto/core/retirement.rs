@@ -61,7 +61,7 @@ impl Core {
             return; // The next call continues the summary.
         }
         // A node of an earlier version does not know a topic's past, and would count those messages as unread.
-        let has_old_peer = self.peers.live().any(|peer| peer.needs_all.is_none());
+        let has_old_peer = self.peers.live().any(|peer| peer.needs_all_messages.is_none());
         for batch in self.replica.topics().keys_in_memory_order().chunks(preload::BATCH) {
             self.replica.topics().preload_positions(batch);
             for &key in batch {
@@ -149,7 +149,7 @@ impl Core {
         let read_position = || match (has_old_peer, has_history) {
             (true, _) => Some(Position::new()),
             (false, true) => self.subscriptions.read_by_all(key, &self.replica),
-            (false, false) => self.subscriptions.had_by_all(key, &self.replica),
+            (false, false) => self.subscriptions.received_by_all_readers(key, &self.replica),
         };
         if !log.is_surely_read(candidates, read_position) && log.has_any_of(candidates) {
             let needed = self.needed_origins(key, retired_by_peers, has_old_peer);
@@ -170,7 +170,7 @@ impl Core {
         let mut needed = Vec::new();
         if self.replica.topics().get(key).log.history.messages == 0 {
             // The node that retires an origin first knows the latest positions of exclusive subscriptions.
-            let received_position = self.subscriptions.had_by_all(key, &self.replica);
+            let received_position = self.subscriptions.received_by_all_readers(key, &self.replica);
             let origins = self
                 .replica
                 .topics_mut()

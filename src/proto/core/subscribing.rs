@@ -48,7 +48,7 @@ impl Core {
             // ends.
             return self.subscriptions.hold_back(key);
         }
-        if (self.leaving || self.subscriptions.are_ending)
+        if (self.leaving || self.subscriptions.is_node_stopping)
             && let Some(nothing) = self.subscriptions.finish(key)
         {
             return Some(nothing); // Another node continues after the handled messages.

@@ -112,7 +112,7 @@ impl Core {
             && let Presence::Detached(why) = record.presence
         {
             Threshold::SessionAbsence.record_crossed();
-            PushScheduler::of(self, session).ask_if_in_doubt(now); // A peer may have the client.
+            PushScheduler::of(self, session).raise_fence_if_in_doubt(now); // A peer may have the client.
             self.close_when_idle(session, CloseReason::Abandoned(why), now);
         }
     }
@@ -167,7 +167,7 @@ impl Core {
         while steps < self.limits.steps_at_once() {
             let Some(key) = self.replica.topics_mut().next_due(now) else { return true };
             steps += self.apply_deferred_reports(key);
-            self.end_departed(key, now);
+            self.end_departed_memberships(key, now);
             steps += 1 + self.trim_log(key, stable, now);
             self.finish_topic_check(key, now);
         }
@@ -191,7 +191,7 @@ impl Core {
         // A node that is catching up does not know yet who waits for a message.
         let is_behind = self.sync.is_waiting() && !self.is_caught_up();
         let stable = if is_behind { &Position::new() } else { stable };
-        let settled = self.subscriptions.had_by_all(key, &self.replica);
+        let settled = self.subscriptions.received_by_all_readers(key, &self.replica);
         self.replica.topics_mut().trim(key, settled.as_ref(), stable, self.sync.time_for_ages(now));
         self.attachments.note_log_changed(key);
         let topic = self.replica.topics().get(key);
@@ -218,7 +218,7 @@ impl Core {
 
     /// Ends the memberships of this node's sessions that have left `topic` and have received all they were to
     /// get.
-    fn end_departed(&mut self, topic: TopicKey, now: Instant) {
+    fn end_departed_memberships(&mut self, topic: TopicKey, now: Instant) {
         let open_topic = self.replica.topics().get(topic);
         let mut departed = open_topic.departed(self.replica.applied());
         let is_own = |id| self.replica.session(id).is_some_and(|s| s.claim.node == self.id);

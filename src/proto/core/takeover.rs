@@ -220,7 +220,7 @@ impl<'a> Takeover<'a> {
             PushScheduler::of(core, *session).advance(now);
         }
         let mut answer = query.answer(core.replica.awaited_by(*session, claim));
-        answer.running = self.own_runs();
+        answer.running = self.locally_running_pushes();
         self.core.peers.push_control(peer, Encoded::claim_answer(&answer));
     }
 
@@ -266,14 +266,14 @@ impl<'a> Takeover<'a> {
     /// the pushes that still run, and the silent nodes that this node has not asked.
     fn release(&mut self, now: Instant) {
         let is_in_doubt = PushScheduler::of(self.core, self.session).is_in_doubt(now);
-        let running = self.own_runs();
+        let running = self.locally_running_pushes();
         let Self { core, session } = self;
         core.waits.confirmed.remove(session);
         let mut wait = core.waits.remove(*session).unwrap_or_default();
         wait.running.merge(running);
         if wait.fence.is_none() {
             // An earlier owner's handler may have returned meanwhile. The next owner must not run its push again.
-            core.follow_handled(*session, now);
+            core.follow_handled_pushes(*session, now);
             core.replica.note_work(*session);
         }
         let Some(session_state) = core.replica.state_of(*session) else { return };
@@ -291,7 +291,7 @@ impl<'a> Takeover<'a> {
     }
 
     /// Returns the session's pushes that this node's handler is running.
-    fn own_runs(&self) -> Running {
+    fn locally_running_pushes(&self) -> Running {
         self.core.replica.inbox(self.session).map(|inbox| inbox.running()).unwrap_or_default()
     }
 }

@@ -134,13 +134,13 @@ impl FlightRecorder {
         messages: impl ExactSizeIterator<Item = MessageId>,
     ) {
         let at = self.micros();
-        self.give_at(session, mark, messages.map(|id| (id, at)));
+        self.record_given_at(session, mark, messages.map(|id| (id, at)));
     }
 
     /// Records and counts messages that were handed to a session's connection, each with its time in microseconds since
     /// the recorder began. `mark` holds the number of the connection, and that of the last mark (a numbered point that
     /// the client confirms) before the messages.
-    pub(in crate::proto) fn give_at(
+    pub(in crate::proto) fn record_given_at(
         &mut self,
         session: SessionId,
         mark: (u64, u64),

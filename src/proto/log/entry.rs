@@ -140,7 +140,7 @@ impl Entry {
     }
 
     /// Returns the entry as it was before it was [emptied](Self::emptied), if that is remembered.
-    pub(in crate::proto) fn unemptied(self: &Arc<Self>) -> Arc<Self> {
+    pub(in crate::proto) fn with_original_payload(self: &Arc<Self>) -> Arc<Self> {
         match self.original.as_deref() {
             Some((to, message)) => Arc::new(self.with(to.clone(), message.clone())),
             None => Arc::clone(self),

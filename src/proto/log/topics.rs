@@ -195,7 +195,7 @@ impl Topics {
         let Some(topic) = self.try_get(key).filter(|topic| topic.needs_later_check()) else {
             return;
         };
-        if topic.is_being_left() || !topic.log.is_at_rest(now) {
+        if topic.has_leaving_members() || !topic.log.is_at_rest(now) {
             self.change(key);
         } else if !self.due_for_check.contains(key) && !self.history_only.contains_key(&key) {
             let Accounting { stored, published } = topic.log.accounting();

@@ -210,7 +210,7 @@ impl Inbox {
 
     /// Returns the position just after all operations that concern this session's pushes: those that marked a push as
     /// handled, those that accepted an unhandled push, and the messages that handlers have published for one.
-    pub(in crate::proto) fn last_operations(&self) -> Position {
+    pub(in crate::proto) fn end_of_push_operations(&self) -> Position {
         let mut end = self.handled.clone();
         for push in &self.open {
             for id in push.effects.values().chain([&push.id]) {
@@ -240,7 +240,7 @@ impl Inbox {
     }
 
     /// Returns whether accepting a push would leave out a number of its client's run.
-    pub(in crate::proto) fn is_skipped_to(&self, key: &PushKey) -> bool {
+    pub(in crate::proto) fn would_skip_numbers(&self, key: &PushKey) -> bool {
         let PushKey::Counted { epoch: run_id, number } = key else { return false };
         self.runs.get(run_id).map_or(1, |run| run.next) < *number
     }

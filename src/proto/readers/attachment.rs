@@ -82,7 +82,7 @@ pub(in crate::proto) struct Attachment {
     /// True if the client's return to any node implicitly confirms the outstanding mark.
     pub(in crate::proto) implied: bool,
     /// True if the client has reported one position for all its topics, also for those that have no reader yet.
-    pub(in crate::proto) has_offset: bool,
+    pub(in crate::proto) has_shared_position: bool,
     /// True if the client polls and has no connection now. It may poll another node next.
     pub(in crate::proto) away: bool,
     /// True if the driver [disconnects the client gracefully](crate::proto::core::reading::graceful_disconnect) itself.
@@ -133,7 +133,7 @@ impl Attachment {
             unstored: 0,
             pushed_at: None,
             implied: false,
-            has_offset: false,
+            has_shared_position: false,
             away: false,
             disconnects_gracefully: false,
             parting: None,

@@ -142,7 +142,7 @@ impl Attachments {
     }
 
     /// Passes a fleeting message to those of its recipients that are attached here.
-    pub(crate) fn give_fleeting(
+    pub(crate) fn deliver_fleeting(
         &mut self,
         message: &Fleeting,
         topics: &Topics,

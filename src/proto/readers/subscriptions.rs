@@ -95,7 +95,7 @@ pub(in crate::proto) struct Subscriptions {
     /// True once this node has had a link.
     has_joined_cluster: bool,
     /// True once the node stops. Its exclusive subscriptions then get no further message.
-    pub(in crate::proto) are_ending: bool,
+    pub(in crate::proto) is_node_stopping: bool,
     pub(in crate::proto) wakes: Vec<SubscriptionKey>,
 }
 
@@ -344,7 +344,7 @@ impl Subscriptions {
 
     /// Returns the position up to which all readers have a topic's messages, or `None` if it has no readers. Unlike
     /// [`read_by_all`](Self::read_by_all), this includes the exclusive subscriptions of all nodes.
-    pub(in crate::proto) fn had_by_all(
+    pub(in crate::proto) fn received_by_all_readers(
         &self,
         topic: TopicKey,
         replica: &Replica,

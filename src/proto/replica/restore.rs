@@ -379,7 +379,9 @@ impl Replica {
 fn decision_of(name: &str, by: NodeId) -> Option<Change> {
     match name.strip_prefix(RESUMED) {
         Some(topic) => TopicName::parse_any(topic).map(Change::Resumed),
-        None => Dismissal::of_record(name).map(|dismissal| Change::Dismissed { dismissal, by }),
+        None => {
+            Dismissal::from_record_name(name).map(|dismissal| Change::Dismissed { dismissal, by })
+        }
     }
 }
 

@@ -60,7 +60,7 @@ pub(in crate::proto) struct Peer {
     pub(in crate::proto) linked_at: Option<Instant>,
     /// True if the peer had operations when the link began, and this node had none. Then the peer is not new, and needs
     /// no snapshot from this node.
-    pub(in crate::proto) had_operations_first: bool,
+    pub(in crate::proto) had_operations_before_us: bool,
     /// True if the peer's process is gone, although the link has not ended yet.
     pub(in crate::proto) unreachable: bool,
     /// The position up to which the peer has reported everything as stored.
@@ -74,7 +74,7 @@ pub(in crate::proto) struct Peer {
     pub(in crate::proto) round_trip: RoundTrip,
     /// Whether the peer needs every message at once. `None` for a peer of an earlier version, which does not say so,
     /// and does not ask for confirmations either.
-    pub(in crate::proto) needs_all: Option<bool>,
+    pub(in crate::proto) needs_all_messages: Option<bool>,
     /// The topics in which receipts of the peer wait. `None` for a peer of an earlier version, which does not say so.
     pub(in crate::proto) awaits: Option<BTreeSet<TopicName>>,
     /// Whether this node needs every message at once, as last announced to the peer.

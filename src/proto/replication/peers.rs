@@ -92,10 +92,11 @@ impl Peers {
     /// posts that the peer has not answered.
     pub(crate) fn handle_link_down(&mut self, node: NodeId) -> Vec<PostKey> {
         let Some(peer) = self.all.get_mut(&node) else { return Vec::new() };
-        let Peer { have, answers_queries, needs_all, forwarded_posts, .. } = std::mem::take(peer);
+        let Peer { have, answers_queries, needs_all_messages, forwarded_posts, .. } =
+            std::mem::take(peer);
         peer.answers_queries = answers_queries;
         peer.have = have;
-        peer.needs_all = needs_all;
+        peer.needs_all_messages = needs_all_messages;
         forwarded_posts.into_unanswered().collect()
     }
 
@@ -366,7 +367,7 @@ impl Peers {
         if is_due || is_late {
             peer_state.position_deadline = None;
             // A peer that has not retired an origin yet must learn that this node has all of it.
-            let includes_retired = is_due && peer_state.needs_all.is_some();
+            let includes_retired = is_due && peer_state.needs_all_messages.is_some();
             frames.push(Encoded::have(if includes_retired {
                 replica.known()
             } else {

@@ -60,7 +60,7 @@ impl Dismissal {
     /// Parses a user's dismissal from the name of its replicated [record](Self::record). After the prefix, the name has
     /// four lines: the close code, the reason, the topic (empty for all topics) and the user. Returns `None` for any
     /// other name.
-    pub(in crate::proto) fn of_record(name: &str) -> Option<Self> {
+    pub(in crate::proto) fn from_record_name(name: &str) -> Option<Self> {
         let mut fields = name.strip_prefix(DISMISSAL)?.splitn(4, '\n');
         let code =
             CloseCode::from_number(fields.next()?.parse().ok()?).unwrap_or(CloseCode::Forbidden);
@@ -99,7 +99,7 @@ impl Dismissal {
     ) -> impl Iterator<Item = (Self, Instant)> {
         let candidates =
             records.times(DISMISSAL).filter(move |(name, _)| name.ends_with(person.as_str()));
-        let parsed = candidates.filter_map(|(name, at)| Some((Self::of_record(name)?, at)));
+        let parsed = candidates.filter_map(|(name, at)| Some((Self::from_record_name(name)?, at)));
         parsed.filter(move |(dismissal, _)| {
             matches!(&dismissal.whom, Dismissed::Person { principal, .. } if principal == person)
         })
@@ -143,7 +143,7 @@ mod tests {
         for topic in [None, TopicName::parse("/a").ok()] {
             let whom = Dismissed::Person { principal: Principal::new("a\nb").unwrap(), topic };
             let dismissal = Dismissal::new(whom, &Close::new(CloseCode::Forbidden, "removed"));
-            assert_eq!(Dismissal::of_record(&dismissal.record().unwrap()), Some(dismissal));
+            assert_eq!(Dismissal::from_record_name(&dismissal.record().unwrap()), Some(dismissal));
         }
     }
 

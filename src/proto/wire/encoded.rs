@@ -246,7 +246,7 @@ impl Encoded {
             SnapshotPart::Message { topic, entry } => {
                 let kept = (entry.time, entry.age, entry.is_past, entry.original.is_some());
                 let kept = (entry.time != Time::NONE).then_some(kept);
-                let entry = entry.unemptied();
+                let entry = entry.with_original_payload();
                 let fields = (topic, entry.id(), entry.to(), entry.cause());
                 head(kind::SNAPSHOT_MESSAGE).array(&fields).message_and_array(entry.message(), kept)
             }

@@ -539,7 +539,7 @@ fn parse<T: std::str::FromStr>(field: Option<String>) -> Result<T, InvalidFrame>
 
 /// Returns the text of a JSON string, or the JSON text of any other value.
 fn text_of(value: &RawValue) -> String {
-    let json = crate::message::surrogates::well_formed(value.get());
+    let json = crate::message::surrogates::replace_lone_surrogates(value.get());
     serde_json::from_str(&json).unwrap_or_else(|_| json.into_owned())
 }
 

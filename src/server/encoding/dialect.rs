@@ -148,7 +148,8 @@ impl Dialect {
             closes: self.announces_close,
             bound: holder.browser.is_some() && feed.is_bound(),
             subscribed: resumed.then(|| feed.subscribed()),
-            cluster: location.and_then(|location| feed.hub().show_cluster(feed.key(), location)),
+            cluster: location
+                .and_then(|location| feed.hub().subscribe_cluster_view(feed.key(), location)),
         };
         Some(self.frame(&hello))
     }

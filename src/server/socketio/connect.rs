@@ -103,7 +103,7 @@ pub(crate) fn public_id(session: SessionId) -> String {
 /// Returns the narrow range of session ids that may have this public id, or `None` if `id` is malformed.
 ///
 /// A public id is base64. Its first `SID_OPEN_BYTES` are those of the session id, and the rest is a digest.
-pub(crate) fn sessions_like(id: &str) -> Option<RangeInclusive<SessionId>> {
+pub(crate) fn session_range_of_public_id(id: &str) -> Option<RangeInclusive<SessionId>> {
     const ID_CHARS: usize = (SID_OPEN_BYTES + SID_DIGEST_BYTES) * 4 / 3;
     let bytes = Some(id).filter(|id| id.len() == ID_CHARS)?;
     let bytes = URL_SAFE_NO_PAD.decode(bytes).ok()?;
@@ -355,11 +355,11 @@ mod tests {
     #[test]
     fn a_public_id_maps_to_a_range_that_contains_its_session() {
         let session = SessionId::from_bits(0xabcd_ef01 << 96 | 7);
-        let like = sessions_like(&public_id(session)).unwrap();
+        let like = session_range_of_public_id(&public_id(session)).unwrap();
         assert!(like.contains(&session));
         assert!(!like.contains(&SessionId::from_bits(0xabcd_f001 << 96 | 7)));
         for other in ["", "lobby", "a room of 20 letters"] {
-            assert_eq!(sessions_like(other), None, "{other}");
+            assert_eq!(session_range_of_public_id(other), None, "{other}");
         }
     }
 

@@ -22,7 +22,7 @@ use socketioxide_parser_common::CommonParser;
 
 use crate::{
     hub::{DecodedEvent, Emitted, Payload, Rejection, split},
-    message::{event::is_reserved, surrogates::well_formed},
+    message::{event::is_reserved, surrogates::replace_lone_surrogates},
     proto::wire::MAX_MESSAGE_BYTES,
 };
 
@@ -112,7 +112,9 @@ pub(crate) fn decode(
 pub(crate) fn read_object(value: Option<Value>) -> Result<String, Malformed> {
     match value {
         None => Ok("{}".to_owned()),
-        Some(Value::Str(json, _)) if json.starts_with('{') => Ok(well_formed(&json).into_owned()),
+        Some(Value::Str(json, _)) if json.starts_with('{') => {
+            Ok(replace_lone_surrogates(&json).into_owned())
+        }
         Some(_) => Err(Malformed),
     }
 }
@@ -121,7 +123,7 @@ pub(crate) fn read_object(value: Option<Value>) -> Result<String, Malformed> {
 pub(crate) fn read_array(value: Value) -> Result<Payload, Malformed> {
     match value {
         Value::Str(json, attachments) if json.starts_with('[') => Ok(Payload {
-            json: well_formed(&json).into_owned(),
+            json: replace_lone_surrogates(&json).into_owned(),
             attachments: attachments.unwrap_or_default().into(),
         }),
         _ => Err(Malformed),

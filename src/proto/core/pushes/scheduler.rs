@@ -146,7 +146,7 @@ impl<'a> PushScheduler<'a> {
     }
 
     /// Raises the fence if this node is [in doubt](Self::is_in_doubt).
-    pub(in crate::proto::core) fn ask_if_in_doubt(&mut self, now: Instant) {
+    pub(in crate::proto::core) fn raise_fence_if_in_doubt(&mut self, now: Instant) {
         if !self.core.is_taking_over(self.session) && self.is_in_doubt(now) {
             self.raise_fence(now);
         }
@@ -189,7 +189,7 @@ impl<'a> PushScheduler<'a> {
         if core.replica.owner(*session) != Some(core.id) || core.leaving || is_stopping {
             return false;
         }
-        self.ask_if_in_doubt(now);
+        self.raise_fence_if_in_doubt(now);
         let Some(wait) = self.core.waits.get_mut(self.session) else { return true };
         wait.is_held |= !is_request;
         is_request && wait.fence.is_none()
@@ -215,7 +215,7 @@ impl<'a> PushScheduler<'a> {
         if !core.replica.is_retired(id.origin) {
             core.follow_journal(id.origin, id.seq.next(), now);
         }
-        core.follow_handled(*session, now);
+        core.follow_handled_pushes(*session, now);
         Some((key, message))
     }
 

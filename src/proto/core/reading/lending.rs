@@ -48,7 +48,7 @@ impl Core {
     pub fn take_back<W: Clone>(&mut self, loan: Loan, live: &mut LiveTopic<W>) {
         let Some((reader, read)) = live.progress(loan) else { return };
         let delivered = read.clone().map(|recent| (recent.entry.id(), recent.micros));
-        self.flight_recorder.give_at(
+        self.flight_recorder.record_given_at(
             reader.session,
             (reader.key.number(), reader.mark.get()),
             delivered,

@@ -148,7 +148,10 @@ fn a_node_with_a_subscription_gets_every_message_at_once() {
     assert_eq!(woken(nodes.get(1)), [Some(3), Some(4)]);
     nodes.get(4).unsubscribe(key);
     nodes.pass(Duration::from_secs(2), Duration::from_millis(50));
-    assert_eq!(nodes.get(1).peers.get(NodeId::from_bits(4)).unwrap().needs_all, Some(false));
+    assert_eq!(
+        nodes.get(1).peers.get(NodeId::from_bits(4)).unwrap().needs_all_messages,
+        Some(false)
+    );
 }
 
 #[test]
@@ -171,7 +174,7 @@ fn a_message_is_confirmed_at_once_only_if_somebody_waits_or_its_node_cannot_ask(
     nodes.settle();
     assert_eq!(nodes.get(1).stored_on(id), 3);
 
-    nodes.get(2).peers.get_mut(id.origin).unwrap().needs_all = None;
+    nodes.get(2).peers.get_mut(id.origin).unwrap().needs_all_messages = None;
     let id = publish_to(&mut nodes, "/a");
     nodes.settle();
     assert_eq!(nodes.get(1).stored_on(id), 1);

@@ -88,16 +88,16 @@ fn a_pending_leave_is_cleared_when_the_session_rejoins_or_ends() {
         }
         nodes.publish(1);
         nodes.get(1).leave(other, &topic(), now).unwrap();
-        let is_being_left = |nodes: &mut Nodes| {
+        let has_leaving_members = |nodes: &mut Nodes| {
             let topics = nodes.get(1).replica().topics();
-            topics.get(topics.find(&topic()).unwrap()).is_being_left()
+            topics.get(topics.find(&topic()).unwrap()).has_leaving_members()
         };
-        assert!(is_being_left(&mut nodes));
+        assert!(has_leaving_members(&mut nodes));
         match comes_back {
             true => nodes.get(1).join(other, &topic(), now).unwrap(),
             false => nodes.get(1).close(other, CloseReason::Application, now),
         }
-        assert!(!is_being_left(&mut nodes), "comes back: {comes_back}");
+        assert!(!has_leaving_members(&mut nodes), "comes back: {comes_back}");
         nodes.receive(1, key);
     }
 }

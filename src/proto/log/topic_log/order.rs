@@ -218,7 +218,7 @@ impl TopicLog {
     /// message as a duplicate, the message is returned with its original payload.
     pub(crate) fn latest_first(&self) -> Box<dyn Iterator<Item = Arc<Entry>> + '_> {
         if !self.order.may_be_unsorted && self.order.repeats == 0 {
-            return Box::new(self.iter().rev().map(Entry::unemptied));
+            return Box::new(self.iter().rev().map(Entry::with_original_payload));
         }
         // The time of the first message with each cause, and whether this node has emptied all of them so far.
         let mut firsts = BTreeMap::<&Cause, (Time, bool)>::new();
@@ -239,7 +239,7 @@ impl TopicLog {
             firsts.insert(cause, (entry.time, is_emptied));
             true
         });
-        Box::new(shown.into_iter().rev().map(Entry::unemptied))
+        Box::new(shown.into_iter().rev().map(Entry::with_original_payload))
     }
 
     /// Returns the id under which positions list the topic's latest message for all readers, or `None` if there is

@@ -64,11 +64,11 @@ impl TopicState {
 
     /// Returns whether time alone may change something: a message may be dropped, or a session may depart.
     pub(in crate::proto) fn needs_later_check(&self) -> bool {
-        self.is_being_left() || !self.log.is_empty()
+        self.has_leaving_members() || !self.log.is_empty()
     }
 
     /// Returns whether a session has left the topic and is still a member.
-    pub(in crate::proto) fn is_being_left(&self) -> bool {
+    pub(in crate::proto) fn has_leaving_members(&self) -> bool {
         !self.leaving.is_empty()
     }
 

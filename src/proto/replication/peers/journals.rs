@@ -60,7 +60,8 @@ impl Peers {
         if let Op::Published { topic, .. } = op {
             let mut readers = self.readers_of(topic, MAX_SCANNED_SESSIONS, replica);
             for (&node, peer) in &self.all {
-                if peer.linked && peer.needs_all == Some(true) && !readers.contains(&node) {
+                if peer.linked && peer.needs_all_messages == Some(true) && !readers.contains(&node)
+                {
                     readers.push(node);
                 }
             }
@@ -175,7 +176,7 @@ impl Peers {
     /// urgent operation, the origin also gets this node's batched operations at once.
     pub(in crate::proto) fn schedule_confirmation(&mut self, origin: NodeId, may_wait: bool) {
         let Some(peer) = self.all.get_mut(&origin).filter(|peer| peer.linked) else { return };
-        if !may_wait || peer.needs_all.is_none() {
+        if !may_wait || peer.needs_all_messages.is_none() {
             peer.confirmation_due = true;
             self.lanes_due.insert((Lane::Progress, Some(origin)));
         }
@@ -332,7 +333,7 @@ impl Peers {
     fn send_message(&mut self, node: NodeId, topic: &TopicName, now: Instant) {
         let peer = self.all.get_mut(&node).expect("the peer is linked");
         let has_timer = peer.coalescing.due().is_some();
-        if peer.needs_all != Some(false) || !peer.coalescing.try_hold(topic, now) {
+        if peer.needs_all_messages != Some(false) || !peer.coalescing.try_hold(topic, now) {
             self.wake(Lane::Journal, Some(node));
         } else if !has_timer {
             self.wake(Lane::Progress, Some(node));

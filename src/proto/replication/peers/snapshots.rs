@@ -62,7 +62,7 @@ impl Peers {
     ) -> bool {
         let Source { replica, has_schedules, .. } = source;
         let peer_state = &self.all[&peer];
-        if origin == self.own && peer_state.had_operations_first {
+        if origin == self.own && peer_state.had_operations_before_us {
             return false;
         }
         // Sessions and reports still refer to the operations of forgotten origins.

@@ -66,10 +66,10 @@ impl Audiences {
             | Change::Claimed { session, .. }
             | Change::Detached(session) => {
                 let topics = replica.topics_of(*session).to_vec();
-                self.note_presence(*session, &topics, replica, grace, now);
+                self.update_session_presence(*session, &topics, replica, grace, now);
             }
             Change::MembershipChanged { session, topic } => {
-                self.note_presence(*session, &[*topic], replica, grace, now);
+                self.update_session_presence(*session, &[*topic], replica, grace, now);
             }
             Change::Closed { session, topics, .. } => {
                 self.remove_closed_session(session, topics, replica, grace, now)
@@ -80,7 +80,7 @@ impl Audiences {
     }
 
     /// Updates a session in the audiences of the cluster and of `topics`.
-    fn note_presence(
+    fn update_session_presence(
         &mut self,
         id: SessionId,
         topics: &[TopicKey],
