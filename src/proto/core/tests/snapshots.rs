@@ -87,7 +87,9 @@ fn a_session_ends_if_a_later_snapshot_lacks_it() {
     core.close(session(), CloseReason::Application, now);
     // The sender has forgotten the tombstone.
     let mut parts = parts_of(core);
-    parts.retain(|part| !matches!(part, SnapshotPart::Closed { .. }));
+    parts.retain(|part| {
+        !matches!(part, SnapshotPart::Closed { .. } | SnapshotPart::ClosedKnowing { .. })
+    });
     assert!(copy.restore(core.replica().known(), parts, now));
     assert!(copy.session(session()).is_none());
 }
