@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     app::topic::Topic,
-    cluster::backplane::redis::{CLOSED, Redis, in_time, role},
+    cluster::backplane::redis::{CLOSED, Redis, role, with_timeout},
     server::socketio::{Started, path_of},
     socketio::{Arguments, Broadcast, Socket},
 };
@@ -112,7 +112,7 @@ pub(super) async fn read(task: &BridgeTask, redis: &Redis) -> Result<Infallible,
         () = driver => return Err(CLOSED.into()),
     }
     let (mut sink, mut messages) = subscriber.split();
-    in_time(async { Ok(sink.psubscribe(&patterns[..]).await?) }).await?;
+    with_timeout(async { Ok(sink.psubscribe(&patterns[..]).await?) }).await?;
     task.handle_connected();
     let queue = InboundQueue::new(|lost, why| task.handle_gap(lost, why));
     let receiving = async {
@@ -145,7 +145,7 @@ async fn emit_all(task: &BridgeTask, queue: &InboundQueue<'_, Msg>) -> Result<In
 async fn watch(mut sink: PubSubSink, patterns: &[String]) -> Failure {
     loop {
         sleep(CHECK_EVERY).await;
-        if let Err(error) = in_time(async { Ok(sink.psubscribe(patterns).await?) }).await {
+        if let Err(error) = with_timeout(async { Ok(sink.psubscribe(patterns).await?) }).await {
             return error;
         }
     }

@@ -141,7 +141,7 @@ impl Builder {
         shown.set("browser_cookies", self.cookies.issues_cookies.then_some("on"));
         shown.set("cookie_domain", &self.cookies.domain);
         let stream_retention = self.retention.stream_retention.unwrap_or(KEPT.kept_for);
-        shown.add("streams_kept_for", format!("{streams_for:?}"));
+        shown.add("streams_kept_for", format!("{stream_retention:?}"));
         shown.set("store", self.store.iter().map(|path| path.display()));
         let FlightLimits { sessions, deliveries } = self.core.flight;
         shown.add("flight_recorder", format!("{sessions} session events, {deliveries} deliveries"));
