@@ -159,7 +159,7 @@ impl Nats {
                     }
                     (_, Event::Connected) => {}
                     (_, Event::SlowConsumer(_)) => {
-                        drop(dropped_counter.fetch_add(1, Ordering::Relaxed))
+                        dropped_counter.fetch_add(1, Ordering::Relaxed);
                     }
                     (_, event) => drop(sender.try_send(event)), // Only the first events matter.
                 }
