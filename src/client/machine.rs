@@ -476,7 +476,7 @@ impl ClientMachine {
         matches!(self.phase, Phase::Live { .. })
     }
 
-    /// Returns the connection's state for the application. A renewal in progress counts as connected.
+    /// Returns the connection's state for the application. A reconnect to present new credentials counts as connected.
     pub(super) const fn connection_state(&self) -> ConnectionState {
         if self.is_ended() {
             ConnectionState::Closed

@@ -270,7 +270,7 @@ impl ClientTask {
         &self,
         dial: &Dial,
     ) -> Result<(Arc<Endpoint>, Option<Socket>), tungstenite::Error> {
-        // The application and the name server have limits of their own. The node's time begins afterwards.
+        // Fetching credentials and resolving the host have their own timeouts, so suspend the connect timeout.
         self.shared
             .update_without_waking(|machine, _| machine.count_silence_from(clock::far_off()));
         let credentials = self.connector.credentials(&HeaderMap::new()).await?;

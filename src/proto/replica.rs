@@ -213,7 +213,8 @@ impl Replica {
     /// Applies the next operation of its origin.
     ///
     /// Returns false and changes nothing in these cases: the operation was applied before, operations
-    /// before it are missing, its origin is retired, or its origin has used up all numbers.
+    /// before it are missing, or its origin is retired, has used up all numbers, or is `PAST`. That is the placeholder
+    /// id under which the messages of retired nodes are kept.
     pub fn apply(&mut self, id: MessageId, op: Op, now: Instant) -> bool {
         let is_last = id.seq == id.seq.next();
         if id.seq != self.applied.get(id.origin)

@@ -253,8 +253,8 @@ impl ExplanationReport {
 }
 
 impl KeptReport {
-    /// Reports what has become of a message on one node: it is still kept, never arrived (`unheard`), is forgotten, or
-    /// has ended. `cause` says why it was dropped, if it was.
+    /// Reports what has become of a message on one node: it is still kept, never arrived (`unheard`), was removed for a
+    /// reason that the node no longer knows (`forgotten`), or for a known one. `cause` says why it was dropped, if it was.
     fn of(facts: &DeliveryFacts) -> Self {
         let (fate, cause) = match facts.kept {
             Kept::Still => ("kept", None),

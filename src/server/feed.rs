@@ -83,9 +83,9 @@ impl Feed {
     }
 
     /// Takes the next batch of messages for the client, within `budget`, with the current time. Reports the batch's
-    /// gaps to the handler, and adds the requested pages of history to its answers. Unless there is
+    /// gaps to the handler, and fills in the page where a message answers a request for history. Unless there is
     /// [more](Batch::more), the task is woken once there is another batch. `mark` asks for a mark, a point in the
-    /// delivery that the client can confirm, under the same lock.
+    /// delivery that the client can confirm. It is made right after the batch, before the core can change.
     ///
     /// The batch leaves out the messages that the client's position token covers, and may be empty for that reason.
     ///
@@ -106,6 +106,7 @@ impl Feed {
         let reader = (self.key(), &self.loan);
         let step = ready!(self.hub.poll_step(reader, budget, mark, &mut batch, cx));
         if let (Some(bookmark), AttachmentStep::Write { now }) = (&self.bookmark, &step) {
+            // This removes what the position token covers, and records the rest as sent.
             bookmark.lock().send(&mut batch.entries, self.attached.resumed, *now);
         }
         for entry in batch.entries.iter_mut().filter(|entry| entry.has_pages()) {

@@ -32,7 +32,7 @@ pub(super) fn push_key(feed: &Feed, text: &str, rerun: Rerun) -> (PushKey, PushF
 /// Converts a client's idempotency key `text` to the key of a push in `session`: a hash of the text, and an attempt
 /// number. A retry gets the number of the latest attempt, and so counts as a duplicate. If that attempt was refused
 /// temporarily, or if `rerun` allows it after any refusal, the retry gets the next number, and the handler runs again.
-/// The returned facts say whether the client's key is unique.
+/// The returned facts say whether the key names this push in all sessions of its sender, and not only in this one.
 pub(super) fn key_in(
     core: &Core,
     session: SessionId,

@@ -29,7 +29,8 @@ impl ClusterLookup {
             return Ok(None);
         };
         let gate = self.hub.gate();
-        // The topic is no path, so `authenticate` gets the client's own request again.
+        // An inbox is no URL path, so `authenticate` is skipped for it. `confirm_user` below calls that with the
+        // request's real path, to check that the client is still this user.
         let mut authenticated = requester.clone();
         authenticated.mark_authenticated_for(&topic);
         let permit = gate.admit(&self.hub, self, &authenticated, &topic, Intent::Read).await?;

@@ -182,7 +182,8 @@ struct InstalledLicense {
 }
 
 impl InstalledLicense {
-    /// Builds the response to an installation: when the licence applies, and whether it is saved.
+    /// Builds the response to an installation: when the licence applies, and whether it is saved. `losses` says in
+    /// sentences what the cluster loses by this licence.
     fn new(
         license: &License,
         node: &Node,

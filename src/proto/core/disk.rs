@@ -36,7 +36,7 @@ impl Core {
     pub fn load(&mut self, frame: Frame, now: Instant) -> bool {
         match frame {
             Frame::Operation { id, op, encoded } => {
-                self.replica.recall(id.origin);
+                self.replica.recall(id.origin); // Its retirement, if there was one, came too early.
                 let is_next =
                     self.replica.has_room_for(id.origin) && self.try_apply_next(id, op, now);
                 if is_next {

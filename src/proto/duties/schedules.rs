@@ -166,7 +166,8 @@ impl Schedules {
         }
     }
 
-    /// Returns the scheduled messages that follow the cursor `after`.
+    /// Returns the scheduled messages whose keys follow `after`. A key is a topic, a line feed and a name. A record's `turn`
+    /// counts how often its message was published.
     pub(in crate::proto) fn list<'a>(
         records: &'a Records,
         after: &str,

@@ -74,8 +74,8 @@ impl TopicLog {
     /// Returns the nodes that cannot be retired yet: those with a message that is no older than the earliest unread
     /// one. `read` is the position that all readers have reached, or `None` if there are no readers.
     pub(in crate::proto) fn needed_origins(&mut self, read: Option<&Position>) -> Vec<NodeId> {
-        let count = self.sort(read);
-        let first_unread = self.iter().skip(count).map(|entry| entry.time).min();
+        let read_count = self.sort(read);
+        let first_unread = self.iter().skip(read_count).map(|entry| entry.time).min();
         let later =
             self.iter().filter(|entry| first_unread.is_some_and(|first| entry.time >= first));
         let mut origins: Vec<_> = later.map(|entry| entry.place().origin).collect();
