@@ -99,7 +99,10 @@ impl Tasks {
     /// the task may end normally.
     fn spawn_boxed(&self, span: Span, task: BoxTask) {
         match self.essential {
-            Some(name) => self.start(self.clone().supervise(name, task.instrument(span), false)),
+            Some(name) => {
+                let must_keep_running = false;
+                self.start(self.clone().supervise(name, task.instrument(span), must_keep_running));
+            }
             // Room for a span doubles what the runtime allocates for a task.
             None if span.is_disabled() => self.start(task),
             None => self.start(task.instrument(span)),
@@ -114,7 +117,8 @@ impl Tasks {
         task: impl Future<Output = ()> + Send + 'static,
     ) {
         let task: BoxTask = Box::pin(task);
-        self.start(self.clone().supervise(name, task.instrument(span), true));
+        let must_keep_running = true;
+        self.start(self.clone().supervise(name, task.instrument(span), must_keep_running));
     }
 
     /// Spawns a task that the shutdown waits for, with the node's log subscriber.

@@ -1,4 +1,8 @@
 //! Lets clients and the application wait until a node that has just started has found its cluster, and has caught up.
+//!
+//! The core reports a `Stage` of the start: it is meeting peers, is stranded (it has not found its cluster in time), is
+//! behind, has timed out, or is done. A `Phase` combines that with the search for the cluster, and is what tasks wait
+//! for.
 
 use std::{
     pin::pin,
@@ -89,8 +93,8 @@ impl Hub {
         &self.join_status
     }
 
-    /// Returns a text that says how many operations this starting node lacks, and how many KiB (`bytes >> 10`) it has
-    /// of the largest snapshot that a peer is sending. Returns `None` unless the node is at the stage `Behind`.
+    /// Returns a text that says how many operations this starting node lacks, and how many KiB it has of the largest
+    /// snapshot that a peer is sending. Returns `None` unless the node is at the stage `Behind`.
     fn why_behind(&self) -> Option<String> {
         let Stage::Behind(operations) = self.advance_stage() else { return None };
         let why =
@@ -102,6 +106,9 @@ impl Hub {
     }
 
     /// Reports the status of the search for the cluster to the core, and returns the resulting startup stage.
+    ///
+    /// The search goes on while `JoinStatus` names an obstacle, which is a reason not to start alone. Warns if the node
+    /// has just given up waiting for operations.
     fn advance_stage(&self) -> Stage {
         if self.has_caught_up() {
             return Stage::Done;

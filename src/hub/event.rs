@@ -76,7 +76,10 @@ impl Payload {
             serde_json::from_str::<Vec<&RawValue>>(json).ok()?;
             Some(Self { json: json.to_owned(), attachments })
         };
-        let as_single_argument = || Some(DecodedEvent::read(message, false).into_event()?.payload);
+        let as_single_argument = || {
+            let may_be_event = false;
+            Some(DecodedEvent::read(message, may_be_event).into_event()?.payload)
+        };
         is_event.then(arguments).flatten().or_else(as_single_argument).unwrap_or_default()
     }
 

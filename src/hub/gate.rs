@@ -367,7 +367,7 @@ impl Gate {
         Err(self.refusals.refuse(&permit.subject(None), denial))
     }
 
-    /// Does the same as [`admit`](Self::admit) for a message that is not stored, but reuses a cached decision.
+    /// Does the same as [`admit`](Self::admit) for an ephemeral message, but reuses a recent grant or refusal.
     pub(crate) async fn admit_again(
         &self,
         hub: &Hub,
@@ -464,10 +464,12 @@ impl Gate {
             permit.granted = run_guard(|| routes.ask_guard(&permit.requester, &topic)).await??;
         }
         if intent.reads() {
-            self.authorize(&permit.requester, &topic, false).await?;
+            let is_write = false;
+            self.authorize(&permit.requester, &topic, is_write).await?;
         }
         if intent.writes() {
-            permit.writing = match self.authorize(&permit.requester, &topic, true).await {
+            let is_write = true;
+            permit.writing = match self.authorize(&permit.requester, &topic, is_write).await {
                 Ok(()) => WriteAccess::Allowed,
                 Err(denial) if intent.reads() && denial.is_final() => {
                     WriteAccess::Refused(denial.reason())

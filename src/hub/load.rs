@@ -3,6 +3,9 @@
 //! A node is behind if its tasks wait long for their runtime, or if a peer cannot keep up with its journal. Then each
 //! message and each new connection of a client waits for a [turn](Load::wait_for_capacity). The client's mailbox fills, and its
 //! transport stops reading. Deliveries and the work of peers do not wait, so the node catches up by itself.
+//!
+//! A *probe* is one measurement: a task sleeps, and notes its *delay*, which is how late it is woken. A *hold* is the
+//! time for which the core's lock was held once.
 
 use std::{
     pin::pin,

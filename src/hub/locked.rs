@@ -5,6 +5,8 @@
 //! filter, and no subscriber of log lines. So a panic under the lock is a bug in the core. The core
 //! cannot be trusted after that, and the node fails.
 //!
+//! A *slot* is the hub's record of one attachment: its waker, its transport, and why it has ended.
+//!
 //! The clients of a busy topic read under that topic's own lock instead: see [`lending`].
 
 mod access;

@@ -1,5 +1,7 @@
 //! The queues through which handlers are called, one call at a time and in order.
 //!
+//! A *call* here is any invocation of a handler: for a message, but also for a gap, a heartbeat or a disconnect.
+//!
 //! A mailbox belongs to a session, not to a connection. Calls that come over a WebSocket, in a POST
 //! and from the sweeper go through the same queue. Only a bare WebSocket has a mailbox of its own.
 //! A task runs the queue while it holds calls, so an idle session costs no task.

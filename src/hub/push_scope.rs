@@ -59,6 +59,9 @@ struct Push {
 
 /// Runs `handler` for a push. What the handler publishes is tagged with that push, so that it is deduplicated
 /// if the push is handled again.
+///
+/// `effects` counts what the handler causes. Only a question, a push whose client waits for an answer, begins as
+/// unanswered.
 pub(crate) fn because<F: Future>(
     session: SessionId,
     key: PushKey,

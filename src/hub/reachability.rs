@@ -2,6 +2,10 @@
 //! The mesh keeps dialing them, and the node warns until they answer.
 //!
 //! A link alone proves nothing about a member's address, because the member may have dialed from another one.
+//!
+//! A *link* is a connection to a peer, and the *mesh* opens the links. A *member* is a node that is known to belong to
+//! the cluster. A *named* peer is one that discovery has returned. The *backplane* is a broker through which nodes can
+//! communicate. A *finding* is one fact in a warning. A *cause* is the known reason why an address does not answer.
 
 mod causes;
 

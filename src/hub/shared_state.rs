@@ -6,6 +6,9 @@
 //!
 //! Each load needs a permit of the node, and one of a quota: that of its topic, or that of the background checks. No
 //! quota covers all of the node's permits, so a client of another topic waits for one load at most.
+//!
+//! A state is *private* if it is only for the client for which it was loaded. A *permit* here is the right to run one
+//! load.
 
 use std::{
     collections::HashMap,
@@ -271,7 +274,8 @@ impl ClientLoader<'_> {
                 acquiring.await
             }
         };
-        let loaded = self.run_loader(permits, Rows::newest(0), false).await?;
+        let (no_rows, needs_data) = (Rows::newest(0), false);
+        let loaded = self.run_loader(permits, no_rows, needs_data).await?;
         self.record_version(&loaded);
         Ok(loaded.version)
     }
@@ -303,7 +307,8 @@ impl ClientLoader<'_> {
         let wait_for_permits =
             || timeout_at(deadline.into(), states.acquire_permits(&waiting.quota)).map(Result::ok);
         let load_alone = |permits| {
-            self.run_loader(permits, request.rows, true).map(|loaded| {
+            let needs_data = true;
+            self.run_loader(permits, request.rows, needs_data).map(|loaded| {
                 Some(loaded.map(|loaded| request.answer_from(&loaded).unwrap_or(loaded)))
             })
         };
@@ -376,7 +381,8 @@ impl ClientLoader<'_> {
             .chain(data_loaders)
             .find_map(|(pattern, load)| Some((pattern.params(topic)?, Arc::clone(load))));
         let (params, load) = found.ok_or_else(|| Denial::new(RefusalCause::Guard, NO_STATE))?;
-        let access = Access::new(requester.clone(), topic.clone(), params, false);
+        let is_write = false;
+        let access = Access::new(requester.clone(), topic.clone(), params, is_write);
         let access = access.for_load(rows, allowed.cloned());
         let (sender, result) = oneshot::channel();
         let tasks = hub.tasks().clone();

@@ -6,6 +6,9 @@
 //! If the disk fails, the node continues in memory. After a pause the thread begins new files with
 //! a checkpoint. Once that is stored, the store works again. A disk that hangs counts as failed
 //! until its write returns.
+//!
+//! A *record* is one entry of the journal on disk. A *checkpoint* is a snapshot of all that the node knows, written in
+//! parts.
 
 use std::{
     io,

@@ -146,6 +146,8 @@ impl Cause {
     ///
     /// A question must be in the private topic of its cause's session. Clients choose their push keys, so
     /// they could forge such a cause in other topics. In its own topic, a client can fool only itself.
+    ///
+    /// A cause is the tag on a message that says which session and key it stems from.
     pub(crate) fn as_question(&self, topic: &TopicName) -> Option<&str> {
         match &self.key {
             PushKey::Named(name) if topic.private_session() == Some(self.session) => {

@@ -1,4 +1,7 @@
 //! A directory of the file system, which one process uses at a time.
+//!
+//! Its *identity* is a file that names the store's version and cluster. A directory with other files and no identity is
+//! *foreign*, and is not used.
 
 use std::{
     cell::RefCell,

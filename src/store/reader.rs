@@ -1,6 +1,9 @@
 //! Reads the records of a store's files, up to the first that is damaged or incomplete.
 //!
 //! Any bytes are accepted: reading stops at the first that cannot be a record.
+//!
+//! A *checkpoint* is a file with a snapshot of all that the node knew. A *journal* holds the records that follow it. A
+//! record is a checksum, a length, and a frame of that length.
 
 use std::io::{self, BufReader, Read};
 

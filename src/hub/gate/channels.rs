@@ -4,6 +4,9 @@
 //! A client's channels share its queues, so no client waits for a guard longer than [`CHECK_TIMEOUT`]. A slower guard
 //! continues in a task. Until it answers, each check for the same user and topic fails at once. The first check after
 //! that gets the guard's answer.
+//!
+//! A `CacheKey` names the user, and counts how often that user was removed or signed out. A late answer is valid only
+//! while both stay the same.
 #![cfg_attr(not(feature = "live"), allow(dead_code, reason = "only an `App` has such guards"))]
 
 use std::{
@@ -103,7 +106,8 @@ impl ChannelGuards {
         let found =
             self.guards.iter().find_map(|(template, guard)| Some((template.params(topic)?, guard)));
         let Some((params, guard)) = found else { return Ok(None) };
-        let access = Access::new(requester.clone(), topic.clone(), params, false);
+        let is_write = false;
+        let access = Access::new(requester.clone(), topic.clone(), params, is_write);
         Box::pin(self.decide(hub, guard, access)).await.map(Some)
     }
 
@@ -115,7 +119,8 @@ impl ChannelGuards {
         topic: &TopicName,
     ) -> Option<impl Future<Output = Result<Allowed, Denial>> + use<'a>> {
         let (_, guard) = self.online.as_ref().filter(|(path, _)| path == topic)?;
-        let access = Access::new(requester.clone(), topic.clone(), Vec::new(), false);
+        let is_write = false;
+        let access = Access::new(requester.clone(), topic.clone(), Vec::new(), is_write);
         Some(self.decide(hub, guard, access))
     }
 

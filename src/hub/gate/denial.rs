@@ -1,4 +1,7 @@
 //! [`Denial`]: why a client is refused, in a form that each transport turns into its own answer.
+//!
+//! A denial is *final* unless it has a time after which the client may retry. Its `Cause` is the category under which
+//! it is counted. Its `Close` is the code and the reason that the client receives.
 
 use std::{borrow::Cow, sync::Arc, time::Duration};
 

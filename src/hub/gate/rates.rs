@@ -3,6 +3,9 @@
 //! Each limit is a token bucket, kept as the time at which it will be full again (the generic cell rate algorithm).
 //! A full bucket needs no entry, so an idle client costs nothing, and reconnecting refills nothing. A client may
 //! go on while its bucket has a token, and pays afterwards. So a message is never too large for its limit.
+//!
+//! A client has one bucket for each limit: messages, bytes, new sessions and new topics. A `BucketOwner` holds the keys
+//! of its buckets. A `Cause`, the category of a refusal, picks one of the four.
 
 use std::{
     cell::Cell,
@@ -315,6 +318,8 @@ impl RateLimiter {
 
     /// Checks the rates of requests that cannot be delayed, and refuses those over the limit: a message without a
     /// session, and a request for a new topic.
+    ///
+    /// An empty bucket for new topics refuses only a topic that does not exist yet.
     pub(super) fn check_request(
         &self,
         hub: &Hub,

@@ -1,4 +1,8 @@
 //! The record of refused and slowed clients, for metrics, the console, explanations and the log.
+//!
+//! The *subject* of a refusal is the client: its route, topic, user and session. The `Action` is what the node did: it
+//! refused or slowed the client, or dropped an acknowledged push. Such a push is *lost* if its client is gone and
+//! cannot be told. The `Cause` is the category, such as a guard or a rate limit.
 
 use std::{
     collections::{BTreeMap, VecDeque},

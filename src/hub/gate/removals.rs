@@ -40,6 +40,8 @@ impl Default for Removals {
 impl Removals {
     /// Counts that a user was removed from a topic, or signed out if the dismissal names no topic. Ignores other
     /// dismissals. Users share a fixed number of counters, and `counter_index` picks the user's.
+    ///
+    /// A dismissal is the application's decision to take access away.
     pub(in crate::hub) fn note(&self, dismissal: &Dismissal) {
         let Dismissed::Person { principal, topic } = &dismissal.whom else { return };
         if topic.is_none() {

@@ -41,8 +41,10 @@ impl Hub {
         let is_known = |core: &Core, id| {
             core.replica().session_of(id, permit.topic(), permit.holder()).is_some()
         };
-        let has_room =
-            |core: &Core| core.has_room_for_session(None, permit.topic(), permit.holder());
+        let resumed_session = None;
+        let has_room = |core: &Core| {
+            core.has_room_for_session(resumed_session, permit.topic(), permit.holder())
+        };
         let (is_resuming, mut fits) =
             self.read(|core| (resume_id.is_some_and(|id| is_known(core, id)), has_room(core)));
         if is_resuming {
@@ -89,7 +91,7 @@ impl Hub {
             let mut dropped = SessionEnd::of(&mut state.core, session).acknowledged_pushes();
             dropped.retain(|push| Some(&push.key) != closing_push);
             let refusal = close.to_refusal();
-            // A question fails with its session.
+            // A question, which is a push whose client waits for an answer, fails with its session.
             for push in dropped.iter().filter(|push| !push.key.is_question()) {
                 send_push_failure(
                     &mut state.core,

@@ -1,4 +1,7 @@
 //! Decides what each attachment does next: write, wait or end.
+//!
+//! A *slot* is the hub's record of an attachment, and its `view` holds the presence updates that wait for the client. A
+//! reader is *lent* while it reads a busy topic under that topic's own lock, until the core takes it back.
 
 use std::{
     task::{Context, Poll},
@@ -45,7 +48,8 @@ impl Hub {
                 break lent
                     .unwrap_or_else(|| self.poll_core((key, Some(loan)), budget, mark, batch, cx));
             }
-            let step = self.poll_core((key, None), budget, None, batch, cx);
+            let (no_loan, no_mark) = (None, None);
+            let step = self.poll_core((key, no_loan), budget, no_mark, batch, cx);
             if batch.entries.is_empty() && batch.fleeting.is_empty() {
                 break step;
             }
@@ -53,6 +57,7 @@ impl Hub {
             if !batch.is_empty() {
                 break step;
             }
+            // The filters have withheld the whole batch, so the core skips it.
             self.with(|core, _| core.forgo(key));
             if !batch.more {
                 break Poll::Pending;

@@ -36,6 +36,8 @@ impl Hub {
     ///
     /// A count that takes more than one slice continues in the background, so that no caller waits for it. Until it
     /// is complete, this returns the count before, if there was one.
+    ///
+    /// A slice is as many topics as are counted while the core's lock is held once.
     pub(crate) fn awaited(self: &Arc<Self>) -> Option<u64> {
         if !self.awaited.is_counting.swap(true, Relaxed) {
             let mut count = Count::default();

@@ -33,6 +33,8 @@ impl Hub {
     ///
     /// The roster lists the cluster's nodes. The list that a client gets depends on its network location. Clients are
     /// updated in groups, with a pause after each.
+    ///
+    /// A *view* here is that list. Each client's encoded copy waits in its slot, the hub's record of its connection.
     pub(crate) async fn broadcast_cluster_view(&self, roster: &Roster) {
         let before = self.public_urls.read().clone();
         self.public_urls.write().handle_roster(roster);

@@ -65,7 +65,9 @@ impl Samples {
         }
     }
 
-    /// Stops timing a message, and returns how long it took to settle. `None` if the watch was not a latency
+    /// Stops timing a message, and returns how long it took until every recipient had it or was gone.
+    ///
+    /// `verdict` is the outcome that the core reports under `key`. Returns `None` if that key belongs to no latency
     /// sample, or if the message did not end as acknowledged.
     pub(super) fn settle(
         &mut self,
@@ -123,6 +125,9 @@ impl Hub {
     }
 
     /// Returns what was counted. `None` while counting is off.
+    ///
+    /// `unrecorded` are the deliveries that busy topics have made under their own locks, and the core has not counted
+    /// yet.
     pub(crate) fn statistics(&self) -> Option<Statistics> {
         let (deliveries, unrecorded) = self.locked(|state| {
             self.counters

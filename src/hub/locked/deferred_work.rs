@@ -2,6 +2,10 @@
 //!
 //! This wakes the tasks that wait for messages of a subscription, and those that send to peers. A task that sends
 //! is woken only if there may be something for it.
+//!
+//! *Notices* are the rarer outputs: events for the application, and results for waiting callers. A *verdict* is the
+//! outcome of a message that a caller watches. An *audience* is the core's record of who is present. A *slot* is the
+//! hub's record of an attachment. A *lane* is one stream of a link to a peer.
 
 use std::{
     cell::Cell,
@@ -151,6 +155,10 @@ impl LockedState {
     }
 
     /// Applies the core's events to the attachment slots, and collects the resulting handler calls and access changes.
+    ///
+    /// A *dismissal* is the application's decision to take access away, which closes the connections that it concerns.
+    /// `Held` means that a client has chosen a topic, and reads nothing of it until the gate has agreed. `LastWords`
+    /// are the messages that a connection writes before its close.
     fn collect_events(&mut self, work: &mut DeferredWork, now: Instant) {
         while let Some(event) = self.core.outputs().events.pop_front() {
             match event {
@@ -278,6 +286,10 @@ impl Hub {
     }
 
     /// Does the deferred work outside the lock: wakes tasks, starts writes and calls handlers.
+    ///
+    /// The *sweeper* is the task that runs the timers. `has_news` means that a peer, a link, the disk or a restore has
+    /// changed state. `has_asked` means that this node has asked a session's previous owner for the client's position.
+    /// The emptied `work` is kept for this thread's next change.
     fn run_deferred_work(&self, mut work: Box<DeferredWork>) {
         work.wakers.drain(..).for_each(Waker::wake);
         if !work.fan_out_targets.is_empty() {
@@ -366,6 +378,8 @@ impl Hub {
 
     /// Returns a subscription's next events and the state of its lease, or `None` once the node has failed. If there
     /// are no events, the task is woken once there are some, or once the lease has changed.
+    ///
+    /// The lease is the right to be the one reader of an exclusive subscription.
     pub(crate) fn read_subscription(
         &self,
         key: SubscriptionKey,

@@ -82,8 +82,10 @@ impl Hub {
 }
 
 impl LockedState {
-    /// Replaces a core that has panicked with an empty one, and ends every attachment. Returns the
-    /// tasks to wake, and the watches and posts that will have no outcome.
+    /// Replaces a core that has panicked with an empty one, and ends every attachment.
+    ///
+    /// Returns the tasks to wake, and the channels of the callers that wait for the outcome of a message or a post.
+    /// Dropping those channels tells the callers that no outcome will come.
     fn replace_core(&mut self) -> (Vec<Waker>, impl Sized + use<>) {
         let mut core = Core::new(self.core.id(), *self.core.limits());
         core.begin_leaving();

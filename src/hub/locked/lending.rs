@@ -74,6 +74,9 @@ impl Hub {
     ///
     /// A mark asks the client to confirm its messages, and only the core can set one. Returns `Pending` if there is no
     /// new message. Records the delivery latency of one in every `SAMPLE_EVERY` batches.
+    ///
+    /// `supplied_at(n)` is when the topic received the message that is `n` places before its newest. The loan is taken
+    /// out of `last_loan`, and put back only if it could be used.
     fn read_lent_reader(
         &self,
         last_loan: &LastLoan,

@@ -1,4 +1,7 @@
 //! Tracks the application's questions to clients until they are answered.
+//!
+//! A *question* is a message to one session, for whose answer the application waits. The client answers with a push
+//! whose key names the question. The *caller* is the channel through which the waiting task gets the result.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -87,6 +90,7 @@ impl Hub {
         let id = id.ok_or(AnswerError::SessionOver)?;
         let topic = TopicName::private(session);
         let mut question = Question { hub: self, id, session, topic, message: None };
+        // This tag on the message marks it as a question, and carries the id.
         let cause = Cause::question(session, &question.id);
         let send = |message| self.with(|core, now| core.send(session, message, Some(cause), now));
         let sent = traced(&question.topic, message, send);

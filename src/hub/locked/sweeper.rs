@@ -26,6 +26,9 @@ impl Hub {
     }
 
     /// Runs the core's timeouts and expires attachments, until the node ends.
+    ///
+    /// Sleeps until the next timeout, or until a change brings that forward. Timeouts are handled in slices, and the
+    /// lock is released after each.
     pub(crate) async fn sweep(&self) {
         loop {
             let due = self.locked(|state| {

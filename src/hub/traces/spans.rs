@@ -107,7 +107,8 @@ fn continue_trace(span: &Span, trace: TraceContext) {
     let flags = TraceFlags::new(trace.flags());
     let id = trace.trace().into();
     let parent = trace.span().into();
-    let parent = SpanContext::new(id, parent, flags, true, TraceState::default());
+    let is_remote = true;
+    let parent = SpanContext::new(id, parent, flags, is_remote, TraceState::default());
     // This fails if no spans are recorded, and then there is no trace to join.
     let _ = span.set_parent(opentelemetry::Context::new().with_remote_span_context(parent));
 }
