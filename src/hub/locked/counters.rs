@@ -69,7 +69,7 @@ impl Samples {
     ///
     /// `verdict` is the outcome that the core reports under `key`. Returns `None` if that key belongs to no latency
     /// sample, or if the message did not end as acknowledged.
-    pub(super) fn settle(
+    pub(super) fn finish_sample(
         &mut self,
         key: WatchKey,
         verdict: Verdict,

@@ -135,7 +135,7 @@ impl LockedState {
     fn collect_results(&mut self, work: &mut Notices, now: Instant) {
         let mut out = self.core.outputs();
         for (key, verdict) in take(out.verdicts) {
-            work.settled.extend(self.samples.settle(key, verdict, now));
+            work.settled.extend(self.samples.finish_sample(key, verdict, now));
             work.verdicts
                 .extend(self.verdict_waiters.remove(&key).map(|watcher| (watcher, verdict)));
         }
