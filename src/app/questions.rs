@@ -1,4 +1,6 @@
 //! Questions between clients and the application: messages whose sender waits for an answer.
+//!
+//! A client's question is a push, and is identified by that push's key.
 
 use std::{sync::Arc, time::Duration};
 
@@ -87,6 +89,7 @@ impl Session {
         let question = current_question(self.id())?;
         Some(Box::new(move |payload| {
             // If the node is shutting down, the session's next node handles the push and answers.
+            // Only an event that its client may retry has a key under which a failure is recorded.
             let is_keyed_event = question.failed().is_some();
             let sent = session.answer_to(question, Answer::Message, payload.to_answer());
             if sent.is_err() && is_keyed_event {

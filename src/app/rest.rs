@@ -204,7 +204,8 @@ async fn path_and_body(session: &Session, message: &Message) -> Result<(Uri, Byt
     let topic = read.map_err(|invalid| Refusal::new(invalid.to_string()))?;
     if topic != *session.path() {
         let refused = |denial: Denial| Refusal::new(&*denial.reason());
-        session.check_access(&topic, true).await.map_err(refused)?;
+        let is_write = true;
+        session.check_access(&topic, is_write).await.map_err(refused)?;
     }
     Ok((path, body))
 }

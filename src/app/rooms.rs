@@ -108,7 +108,7 @@ impl Rooms {
             return room_handle.refuse(member.dialect, "Unauthorized").await;
         }
         room_handle.check_limit(member.dialect)?;
-        let others = room_handle.members(None);
+        let others = room_handle.present_members();
         let has_all_members = others.len() < MAX_SCANNED;
         let mut rooms = rooms_of(session);
         let is_rejoining = rooms.get(room).is_some_and(|known| known.id == member.id);
@@ -129,7 +129,8 @@ impl Rooms {
         session.join(room_handle.topic(member.dialect, EVENTS).name().as_str()).await?;
         room_handle.join_messages(member.dialect, since)?;
         if is_new && !is_rejoining && is_small_room {
-            room_handle.broadcast(EVENTS, &ServerFrame::Presence(&member, true)).await?;
+            let has_joined = true;
+            room_handle.broadcast(EVENTS, &ServerFrame::Presence(&member, has_joined)).await?;
         }
         Ok(())
     }
@@ -157,9 +158,10 @@ impl Rooms {
                     let error = format!("Member not found: {target}");
                     return room_handle.refuse(member.dialect, &error).await;
                 }
+                let number = None; // Only broadcasts are numbered.
                 for (id, target) in targets {
                     let text =
-                        target.dialect.encode(room, &ServerFrame::Message(&member, &data, None));
+                        target.dialect.encode(room, &ServerFrame::Message(&member, &data, number));
                     if let Some(target) = session.cluster().session(id) {
                         target.send(text).await?;
                     }
@@ -205,7 +207,7 @@ impl Handler for Rooms {
     /// Decodes a frame of Atmosphere's room protocol, and joins a room or acts in one. If that fails but the session
     /// goes on, the client also gets an error frame.
     async fn message(&self, session: &Session, message: Message) -> Result<(), Close> {
-        set_away(session, false).await;
+        mark_present(session).await;
         let (done, room) = match ClientFrame::decode(message.as_text().unwrap_or_default()) {
             Ok(ClientFrame::Join { room, member, since }) => {
                 (self.join(session, &room, member, since).await, room)
@@ -235,18 +237,18 @@ impl Handler for Rooms {
         hub.tasks().clone().spawn(Span::current(), async move {
             let waited = hub.tasks().until_cancelled(tokio::time::sleep(grace)).await;
             if waited.is_some() && hub.why_detached(absent.id()).is_some() {
-                set_away(&absent, true).await;
+                mark_away(&absent).await;
             }
         });
     }
 
     async fn resumed(&self, session: &Session) {
-        set_away(session, false).await;
+        mark_present(session).await;
     }
 
     /// Marks the client as present. It may have returned to this node just before its last node marked it as away.
     async fn heartbeat(&self, session: &Session) {
-        set_away(session, false).await;
+        mark_present(session).await;
     }
 
     async fn disconnect(&self, session: &Session, _: CloseReason) {
@@ -258,6 +260,18 @@ impl Handler for Rooms {
 
 fn is_away(session: &Session) -> bool {
     session.attribute(AWAY) == Ok(Some(true))
+}
+
+/// Records that a session's client is away. If it was not, tells its rooms that it has left.
+async fn mark_away(session: &Session) {
+    let away = true;
+    set_away(session, away).await;
+}
+
+/// Records that a session's client is there. If it was away, tells its rooms that it is back.
+async fn mark_present(session: &Session) {
+    let away = false;
+    set_away(session, away).await;
 }
 
 /// Records whether a session's client is away, and tells its rooms of a change.
@@ -326,6 +340,11 @@ impl<'a> Room<'a> {
 
     fn topic(&self, dialect: RoomsDialect, part: &'static str) -> &Topic {
         &self.topics[&(dialect, part)]
+    }
+
+    /// Returns the first [`MAX_SCANNED`] sessions in this room that are not away, with their member records.
+    fn present_members(&self) -> Vec<(SessionId, Member)> {
+        self.members(None)
     }
 
     /// Returns sessions in this room with their member records, as far as this node knows them. With `member_id`, these
@@ -417,7 +436,7 @@ impl<'a> Room<'a> {
     /// Announces to the room that a member has come back (`has_joined`) or left. Does nothing if the member is also
     /// there with another session, or if the room has more than `MAX_ANNOUNCED` sessions.
     async fn announce(&self, member: &Member, has_joined: bool) -> Result<(), Close> {
-        let members = self.members(None);
+        let members = self.present_members();
         let mut others = members.iter().filter(|(id, _)| *id != self.session.id());
         if members.len() > MAX_ANNOUNCED || others.any(|(_, other)| other.id == member.id) {
             return Ok(());

@@ -1,4 +1,9 @@
 //! The routes of a node: which handler serves which path.
+//!
+//! A *requester* is a client's HTTP request with its user. A *permit* is the gate's proof that it has admitted a
+//! client. A *mailbox* is a queue of calls to a handler. A *bare* WebSocket has no session. A *visitor* is a client
+//! that makes one request without a session. The *directory* is the `ClusterLookup`: the route table and the hub, which
+//! all share.
 
 mod bound;
 mod calls;
@@ -158,7 +163,8 @@ impl ClusterLookup {
         })?;
         let params = self.table.at(&path).map(|found| Params::new(&found.params));
         let name = TopicName::parse(&path).ok()?;
-        Some(Session::new(id, name, params.unwrap_or_default(), principal, None, Arc::clone(self)))
+        let (params, guard_answer) = (params.unwrap_or_default(), None);
+        Some(Session::new(id, name, params, principal, guard_answer, Arc::clone(self)))
     }
 }
 
@@ -184,7 +190,8 @@ impl EventReceivers for Routes {
             }
             AccessNews::InDoubt => self.directory.bare_sockets.reconnect_all(),
             AccessNews::Held { session, topic } => {
-                self.directory.spawn_reauthorization(session, topic, None)
+                let first_answer_signal = None;
+                self.directory.spawn_reauthorization(session, topic, first_answer_signal)
             }
         }
     }
@@ -279,7 +286,8 @@ impl Application for Routes {
             && directory.requesters.insert(id, &mailbox, permit.requester()) == UserClaims::Changed
         {
             for topic in hub.with(|core, _| Memberships::of(core, id).hold_all()) {
-                directory.spawn_reauthorization(id, topic, None);
+                let first_answer_signal = None;
+                directory.spawn_reauthorization(id, topic, first_answer_signal);
             }
         }
         Some(GatedMailbox::new(mailbox, permit, session, hub))
@@ -343,6 +351,7 @@ impl Application for Routes {
                 hub.gate().channels.ask_online(hub, permit.requester(), topic)
             {
                 let allowed = guard_check.await.map_err(|denial| {
+                    // Only a temporary refusal is recorded for operators.
                     if denial.is_final() {
                         denial
                     } else {
@@ -373,7 +382,8 @@ impl Application for Routes {
         );
         let bound = BoundSocket::new(&self.directory, socket, handler, &queue, permit);
         let mailbox = Arc::new(Mailbox::new(bound, self.directory.clients.clone()));
-        let mailbox = GatedMailbox::new(mailbox, permit, None, hub);
+        let no_session = None;
+        let mailbox = GatedMailbox::new(mailbox, permit, no_session, hub);
         let counted = CountedSocket::new(Arc::clone(hub));
         Some(BareSocketParts { mailbox, queue, whole_bytes: handler.whole_bytes(), counted })
     }

@@ -1,4 +1,6 @@
 //! [`Subscription`], with which an application reads topics itself.
+//!
+//! The *lease* of an exclusive subscription is the right to be its one active reader.
 
 use std::{
     collections::VecDeque,
@@ -115,6 +117,7 @@ impl PublishedMessage {
     /// Two nodes that cannot reach each other may both publish one push, one scheduled message, or one message of
     /// [`Topic::publish_once`]. The two messages have different ids, but the same key.
     pub fn key(&self) -> String {
+        // `cause` is the message's deduplication tag: a key that it was published with, or the push that led to it.
         match &self.cause {
             Some(cause) if cause.published_key().is_some() => {
                 format!("{} {}", self.topic, cause.key)

@@ -146,7 +146,7 @@ impl Topic {
         key: &str,
         message: impl Into<Message>,
     ) -> Result<Receipt, PublishError> {
-        let cause = Cause::published(key.parse()?);
+        let cause = Cause::published(key.parse()?); // The tag by which the core recognizes a duplicate.
         self.publish_because(&[&self.name], Recipients::Everyone, message.into(), || Some(cause))
     }
 
@@ -245,7 +245,8 @@ impl Topic {
         delay: Duration,
         message: impl Into<Message>,
     ) -> Result<Stored, PublishError> {
-        self.publish_later(name, message.into(), delay, None).await
+        let period = None;
+        self.publish_later(name, message.into(), delay, period).await
     }
 
     /// Publishes a message again and again, first after one `period`, until it is [cancelled](Self::cancel). The
@@ -295,7 +296,8 @@ impl Topic {
     ) -> Result<Stored, PublishError> {
         let _valid: PushKey = name.parse()?;
         if DryRun::is_running() {
-            return Ok(Receipt::of_dry_run(Arc::clone(&self.hub)).stored(0).await);
+            let other_nodes = 0;
+            return Ok(Receipt::of_dry_run(Arc::clone(&self.hub)).stored(other_nodes).await);
         }
         let message = self.filter(message)?;
         let key = (self.name(), name);

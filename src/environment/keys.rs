@@ -2,6 +2,9 @@
 //!
 //! The rule: a value is split only if all its words are keys of one kind. Any other value is one token as a whole, or
 //! is refused. So a label is never a token by itself. The cluster's secrets are never split.
+//!
+//! A *token* is a credential for Tower Control. A *key* is a long word in the characters of hexadecimal or base64. A
+//! *label* is a note beside it, such as its owner's name.
 
 /// The shortest secret or token.
 const MIN_KEY_BYTES: usize = 16;
@@ -115,6 +118,7 @@ fn is_of_key(c: char) -> bool {
 /// Returns whether a word is a key from a generator, and not made of names, numbers and dates.
 fn is_random(word: &str) -> bool {
     let key = word.trim_end_matches('=');
+    // At least six different characters.
     let has_variety = ('+'..='z').filter(|&c| key.contains(c)).count() >= 6;
     is_key(word)
         && !key.contains('=')

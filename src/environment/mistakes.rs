@@ -50,7 +50,7 @@ fn is_placeholder(item: &str) -> bool {
     };
     let has_reference = item.split('$').skip(1).any(|after| {
         let name = after.trim_start_matches(['{', '(']).split(['}', ')', ':', '/', '@']).next();
-        // A password may contain `$`.
+        // A password may contain `$`. So a name without `_` counts only in brackets, or at the start of the item.
         let is_clear = after.starts_with(['{', '(']) || after.len() + 1 == item.len();
         name.is_some_and(|name| is_name(name) && (is_clear || name.contains('_')))
     });

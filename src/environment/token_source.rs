@@ -1,4 +1,7 @@
 //! The variables that give Tower Control its tokens, and the reloading of their files.
+//!
+//! A token's *purpose* is what it allows: administration, publishing or reading metrics. The *keyring* holds the tokens
+//! that are in force.
 
 use std::{path::Path, time::Duration};
 

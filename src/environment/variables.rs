@@ -261,6 +261,7 @@ fn unknown(name: &str) -> StartError {
 
 /// Returns how many bytes must be added, removed or replaced to turn one text into the other.
 fn edit_distance(from: &str, to: &str) -> usize {
+    // Levenshtein's algorithm: `row[n]` is the distance from the bytes of `from` so far to the first `n` bytes of `to`.
     let mut row: Vec<_> = (0..=to.len()).collect();
     for old in from.bytes() {
         let mut next = vec![row[0] + 1];

@@ -137,7 +137,7 @@ impl HandlerError {
         }
     }
 
-    /// Returns the error of a call, with a code for its client.
+    /// Returns the error of a call. If it fails only that call and has no code for its client yet, it gets one.
     pub(super) fn into_failed_call(self) -> Close {
         let close = self.into_close();
         match close.code {

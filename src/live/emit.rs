@@ -61,7 +61,8 @@ impl Topic {
     ) -> Result<(), PublishError> {
         let message = event.message(data)?;
         if event.is_fleeting() {
-            self.send_fleeting(None, to, message)
+            let sender = None;
+            self.send_fleeting(sender, to, message)
         } else {
             self.publish_for(to, message).map(drop)
         }

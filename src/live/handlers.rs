@@ -1,6 +1,9 @@
 //! [`Handlers`]: the route of one kind of channel. It finds the handler of each call, runs it, and delivers its answer.
 //!
 //! Whatever a handler does wrong fails only its call.
+//!
+//! The error of a call is a `Close`. Its `failure` is the text for the log, and is `None` if the error ends the
+//! session.
 
 use std::{
     panic::AssertUnwindSafe,
@@ -176,6 +179,7 @@ impl Run<'_> {
         if answer.as_ref().is_some_and(|answer| answer.as_bytes().len() > MAX_MESSAGE_BYTES) {
             return Err(format!("its answer has more than {MAX_MESSAGE_BYTES} bytes").into());
         }
+        // A call that is not stored has a slot for its answer. A push is answered by a message, if its client waits.
         match (answer, &self.slot) {
             (Some(answer), Some(slot)) => slot.set(answer),
             (Some(answer), None) if current_question(session.id()).is_some() => {
@@ -252,7 +256,10 @@ impl AnyHandler for Handlers {
     /// presence attributes of a client that unsubscribes. Ignores all other calls.
     fn call<'a>(&'a self, session: &'a Session, call: Call) -> BoxFuture<'a, Result<(), Close>> {
         match call {
-            Call::Message(message) => Box::pin(self.handle(session, message, None)),
+            Call::Message(message) => {
+                let answer_slot = None;
+                Box::pin(self.handle(session, message, answer_slot))
+            }
             Call::Asked(message, slot) => Box::pin(self.handle(session, message, Some(slot))),
             Call::Ready => Box::pin(async { Ok(session.join(session.path()).await?) }),
             Call::Unsubscribed(_) => Box::pin(async {
@@ -271,7 +278,8 @@ fn remove_presence_attributes(session: &Session) {
     session.hub().with(|core, now| {
         if !core.replica().is_member(id, topic) {
             for by in ShownBy::ALL {
-                let _ = show(core, id, (topic, by), None, now); // The session has ended.
+                let no_attributes = None;
+                let _ = show(core, id, (topic, by), no_attributes, now); // This fails if the session has ended.
             }
         }
     });

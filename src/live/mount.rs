@@ -1,4 +1,6 @@
 //! [`MountedApps`]: the parts of the mounted applications, and how they become the routes and guards of a node.
+//!
+//! A *load* is the application's function that reads a channel's shared state, or its version.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -116,7 +118,8 @@ impl MountedApps {
                 .table
                 .share_presence(&path, Vec::new(), LISTED)
                 .map_err(|invalid| invalid.why)?;
-            target.gate.channels.online = Some((path, gate_guard(guard, true)));
+            let has_presence = true;
+            target.gate.channels.online = Some((path, gate_guard(guard, has_presence)));
         }
         if let Some(inbox) = self.inbox {
             let added = target.retention.prefer_history(&format!("{USERS}*"), inbox);

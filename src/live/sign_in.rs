@@ -61,6 +61,7 @@ fn of_error(error: HandlerError) -> Refusal {
         return Refusal::new(error.to_string()).with_code(code::UNAUTHORIZED);
     }
     let denial = Denial::of_error(error.into_close());
+    // A fault is a failure of the application. A final denial is one that the client should not retry.
     match denial.fault() {
         Some(cause) => log_failed_sign_in(cause),
         None if denial.is_final() => denial.to_refusal().or_code(code::UNAUTHORIZED),

@@ -1,4 +1,7 @@
 //! The errors that a handler may return, and what each means for its client.
+//!
+//! Each becomes a `Close`. One from `Close::of_message` fails only that message, and the session goes on. Its arguments
+//! are the code, the reason that the client sees, and the *cause*, which is the text for the log.
 
 use std::{error::Error as StdError, fmt};
 

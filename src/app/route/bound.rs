@@ -2,6 +2,10 @@
 //!
 //! A rate limit delays the next call, and so does a node that is behind. The client's mailbox then fills, and its
 //! transport stops reading, as it does for a slow handler. So one wait here slows every transport, and drops nothing.
+//!
+//! An *envelope* wraps a client's push to a channel, or its request to subscribe and unsubscribe. A *permit* is the
+//! gate's proof that it has admitted a client. A *bucket owner* says whose rate limits a message counts against, and to
+//! *charge* is to count it. A `Close` with a `failure` fails one message. Any other ends the session.
 
 use std::{
     panic::AssertUnwindSafe,
@@ -70,7 +74,8 @@ impl BoundSession {
         path: &str,
         principal: Option<&Principal>,
     ) -> Option<Self> {
-        Self::with_access(directory, id, path, principal, None)
+        let guard_answer = None;
+        Self::with_access(directory, id, path, principal, guard_answer)
     }
 
     /// Binds the handler of the permit's topic to the session `id`, with the user and the guard's answer from the
@@ -226,7 +231,8 @@ impl BoundSession {
         };
         if call.is_channel_envelope() {
             // A fleeting message is never retried. The future is boxed, so that other messages reserve no memory.
-            return Box::pin(self.handle_envelope(message, None)).await.unwrap_or(Ok(()));
+            let push_key = None;
+            return Box::pin(self.handle_envelope(message, push_key)).await.unwrap_or(Ok(()));
         }
         let mut retries = Retries::default();
         loop {
@@ -249,6 +255,7 @@ impl BoundSession {
             // The client may have reconnected or left since this was queued. Report its current state.
             Call::Detached(_) => match hub.why_detached(self.id()) {
                 Some(why) => {
+                    // Pushes may still arrive from the session's last node, and their guards need the request.
                     if hub.read(|core| core.is_taking_over(self.id())) {
                         self.retain_http_request();
                     }
@@ -342,6 +349,7 @@ impl BoundSession {
             let ready_settled = hub.until_reported(|core| !may_be_ready_elsewhere(core, id));
             let _ = Box::pin(tokio::time::timeout(READY_ELSEWHERE_TIMEOUT, ready_settled)).await;
         }
+        // `ready_flag` says whether a node has called `ready`. It is `None` if this node does not know the session.
         let (is_open, ready_flag) = hub.read(|core| {
             let replica = core.replica();
             (
@@ -461,10 +469,13 @@ impl Drop for BoundSession {
 impl BoundHandler for BoundSession {
     /// Each kind of call has a future of its own, so that the frequent ones allocate no room for the others.
     fn call(&self, call: Call) -> BoxFuture<'_, Result<(), Close>> {
+        let is_from_client = matches!(call, Call::Push | Call::Request) || call.is_message();
         match call {
-            Call::Push => Box::pin(self.serve(true, |_| self.push())),
-            _ if call.is_message() => Box::pin(self.serve(true, |now| self.message(call, now))),
-            _ => Box::pin(self.serve(matches!(call, Call::Request), |_| self.dispatch(call))),
+            Call::Push => Box::pin(self.serve(is_from_client, |_| self.push())),
+            _ if call.is_message() => {
+                Box::pin(self.serve(is_from_client, |now| self.message(call, now)))
+            }
+            _ => Box::pin(self.serve(is_from_client, |_| self.dispatch(call))),
         }
     }
 

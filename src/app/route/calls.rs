@@ -31,7 +31,10 @@ impl BoundSession {
             let result = match self.session.allowed() {
                 Some(_) => self.handle_channel_call(self, call).await,
                 None => {
-                    self.route_to_channel(self.session.path(), call, None).await.unwrap_or(Ok(()))
+                    let push_key = None;
+                    self.route_to_channel(self.session.path(), call, push_key)
+                        .await
+                        .unwrap_or(Ok(()))
                 }
             };
             match retries.pause_after(&result) {

@@ -4,6 +4,10 @@
 //! A request overtakes the pushes before it, and one of those may grant the right to a channel. So a refusal counts
 //! only once they are handled. The client asks again meanwhile, because its other channels would wait for a late
 //! answer.
+//!
+//! The request is a *question*: a push whose client waits for an answer. That answer has an `Outcome` for each channel.
+//! A *permit* is the gate's proof that it has admitted a client. A `Choice` records who asked for a join, and with
+//! which options. *Buckets* are the counters of a rate limit.
 
 use std::{
     sync::Arc,
@@ -67,7 +71,7 @@ impl BoundSession {
         let leave_result: Result<(), JoinError> = hub.with(|core, now| {
             add_missing_channel_records(core, hub.gate(), id, now);
             for topic in leaving {
-                Memberships::of(core, id).withdraw(&topic, None, now)?;
+                unsubscribe_silently(core, id, &topic, now)?;
             }
             Ok(())
         });
@@ -138,6 +142,7 @@ impl BoundSession {
 
     /// Waits for the handler's `ready`, which may refuse the client. Returns false if the client leaves first.
     async fn try_wait_for_ready(&self) -> bool {
+        // `None` while the client is connected and `ready` is not done.
         let is_ready = |core: &Core| match core.replica().session(self.id()) {
             Some(known) if known.ready => Some(true),
             _ => core.attachment_of(self.id()).is_none().then_some(false),
@@ -225,12 +230,12 @@ impl BoundSession {
             && outcome.as_ref().is_err_and(|refused| !refused.again && !refused.renew)
         {
             // The client takes the refusal for the end of its channel.
-            let _ =
-                hub.with(|core, now| Memberships::of(core, self.id()).withdraw(&topic, None, now));
+            let _ = hub.with(|core, now| unsubscribe_silently(core, self.id(), &topic, now));
         }
         // First subscriptions cost no message token. Refused and repeated ones do, because they run the guards.
         if outcome.is_err() || was_member {
-            limiter.charge_message(subscribe_buckets, 0, clock::now());
+            let bytes = 0;
+            limiter.charge_message(subscribe_buckets, bytes, clock::now());
         } else if !exists && new_topic_buckets != self.bucket_owner {
             limiter.charge_topics(new_topic_buckets, 1, clock::now());
         }
@@ -321,12 +326,12 @@ impl BoundSession {
             }
             join(core, id, (topic, choice), wanted, &mut outcome, now)?;
             if let Some(key) = key {
-                Memberships::of(core, id).agree(key, topic);
+                Memberships::of(core, id).agree(key, topic); // Lets this connection read the topic.
             }
             Ok(key.filter(|&key| core.attachment_of(id) == Some(key)))
         })?;
         if permit.is_some_and(|permit| permit.is_outdated(hub)) {
-            let _ = hub.with(|core, now| Memberships::of(core, id).withdraw(topic, None, now));
+            let _ = hub.with(|core, now| unsubscribe_silently(core, id, topic, now));
             return Err(Box::new(Outcome { again: true, ..Outcome::default() }));
         }
         // A later connection shows presence once the gate has agreed for it.
@@ -355,6 +360,7 @@ fn join(
     let mut gap = None;
     match wanted.position.as_deref().filter(|_| is_history_complete).map(Position::parse_token) {
         Some(Ok(position)) => {
+            // `seen` names messages that the client has received since that position.
             let seen = wanted.seen.iter().take(SEEN_ORIGINS);
             let seen = seen.filter_map(|id| id.parse::<MessageId>().ok());
             let seen = seen.map(|id| (id.origin, id.seq.next())).collect();
@@ -384,6 +390,17 @@ fn join(
     outcome.kept = is_history_complete;
     outcome.name = topic.starts_with(USERS).then(|| topic.to_string());
     Ok(())
+}
+
+/// Ends a client's subscription to a topic, without notifying the client.
+fn unsubscribe_silently(
+    core: &mut Core,
+    session: SessionId,
+    topic: &TopicName,
+    now: Instant,
+) -> Result<(), JoinError> {
+    let reason_for_client = None;
+    Ok(Memberships::of(core, session).withdraw(topic, reason_for_client, now)?)
 }
 
 /// Sets the attribute by which nodes know that a session's client understands channel notifications.

@@ -7,6 +7,9 @@
 //! A client's request, with its credential, stays on the node that has received it. A node without that request does
 //! not ask `authenticate` about a sender whom the gate had [let write](crate::proto::PushFacts) to the channel. It asks
 //! all other guards. Only their approval is final while the client may still return with its request.
+//!
+//! An *envelope* wraps a client's push to a channel, or its request to subscribe and unsubscribe. A *requester* is a
+//! client's HTTP request with its user. A *permit* is the gate's proof that it has admitted a client.
 
 use std::time::{Duration, Instant};
 
@@ -132,6 +135,8 @@ impl BoundSession {
     /// An acknowledged push must not be dropped lightly, so whether a refusal stands depends on the session's phase. If
     /// the credential of a connected client is refused, the client first gets time to renew it. For a client that is
     /// away, no refusal stands. For an ending session, a temporary refusal stands after `session_kept`.
+    ///
+    /// `context.phase` is the phase before the gate is asked, and `phase` the one after it has answered.
     async fn admit_stored_push(
         &self,
         topic: &TopicName,
@@ -165,6 +170,7 @@ impl BoundSession {
                             .get_or_insert_with(|| self.request_credential_renewal(topic))
                             <= now
                 }
+                // Either a new credential would not help, or the guard of an `App` has failed or refused for now.
                 Connected => {
                     denial.is_decision()
                         || denial.is_undecided() && hub.gate().channels.covers(topic)

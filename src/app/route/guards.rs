@@ -1,4 +1,7 @@
 //! The guards that belong to routes: a namespace's `authorize`, and a handler's `ready`.
+//!
+//! A *requester* is a client's HTTP request with its user. A *permit* is the gate's proof that it has admitted a
+//! client.
 
 use std::{panic::AssertUnwindSafe, sync::Arc};
 
@@ -151,16 +154,20 @@ impl Session {
                 hub.gate().admit(hub, directory, &self.requester(), topic, intent).await.ok()?;
             let joined = hub.effect(|core, now| {
                 let mut memberships = Memberships::of(core, id);
-                memberships.join(topic, Choice::ROOM, None, now)?;
+                let resume_point = None;
+                memberships.join(topic, Choice::ROOM, resume_point, now)?;
                 if let Some(key) = key {
-                    memberships.agree(key, topic);
+                    memberships.agree(key, topic); // Lets this connection read the topic.
                 }
                 Ok(())
             });
             if !permit.is_outdated(hub) {
                 return Some(joined.map_err(Into::into));
             }
-            let _ = hub.effect(|core, now| Memberships::of(core, id).withdraw(topic, None, now));
+            let reason_for_client = None;
+            let _ = hub.effect(|core, now| {
+                Memberships::of(core, id).withdraw(topic, reason_for_client, now)
+            });
         }
     }
 

@@ -3,6 +3,9 @@
 //! The path of such a session is the user's topic, so it resumes, pages and reports gaps as any other session does. No
 //! route of the application serves that path, and nothing else finds this handler. A node of an earlier version has no
 //! handler for the session, and so makes no call for it.
+//!
+//! A *requester* is a client's HTTP request with its user. A *permit* is the gate's proof that it has admitted a
+//! client.
 
 use std::sync::Arc;
 
@@ -57,12 +60,13 @@ impl BoundSession {
         principal: Option<&Principal>,
     ) -> Option<Self> {
         let topic = principal.map(topic_of).filter(|topic| topic.as_str() == path)?;
+        let guard_answer = None;
         let session = Session::new(
             id,
             topic,
             Params::default(),
             principal.cloned(),
-            None,
+            guard_answer,
             Arc::clone(directory),
         );
         Some(Self::of_route(session, Arc::new(SessionRoute::new(OWN_USER, Arc::new(refuse)))))

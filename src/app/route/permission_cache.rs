@@ -68,6 +68,7 @@ impl CachedPermissions {
 
 impl CachedPermission {
     /// Creates a permission that lasts as long as the gate allows, and at most until the credential expires.
+    /// It keeps the count of the user's removals and sign-outs, so that a later one makes it invalid.
     pub(super) fn new(
         channel: BoundSession,
         permit: &AccessPermit,

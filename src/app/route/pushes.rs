@@ -1,4 +1,8 @@
 //! Runs the pushes of a session, and runs a handler again that asks for it.
+//!
+//! An *envelope* wraps a client's push to a channel, or its request to subscribe and unsubscribe. A *held* push waits
+//! for another node. An *open* push is not handled yet. A `Close` with a `failure` fails one push. Any other ends the
+//! session.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -58,7 +62,8 @@ impl BoundSession {
         }
     }
 
-    /// Answers the client's next request about its channels, if there is one for this node.
+    /// Answers the client's next request about its channels, if there is one for this node. Such a request travels as a
+    /// push, and so is run like one.
     pub(super) async fn answer_request(&self) -> Result<(), Close> {
         let begun = self.session.hub().with(|core, now| {
             let (key, message) = PushScheduler::of(core, self.id()).begin_request(now)?;
@@ -106,7 +111,8 @@ impl BoundSession {
         }
         hub.counters().received();
         let mut retries = Retries::default();
-        // Each run numbers its effects from the start, so that a later one does not repeat them.
+        // `because` tags what the handler publishes with this push and a number. Each run numbers from the start, so
+        // what a retry publishes again is recognized as a duplicate.
         while let Some((result, pause)) =
             because(id, key.clone(), self.scope(push.facts), self.run_once(push, &mut retries))
                 .await

@@ -1,5 +1,8 @@
 //! Asks the gate again about the topics that a client has chosen: on each new connection, by any transport, and
 //! whenever the client shows other claims. The core [holds](Memberships) their messages meanwhile.
+//!
+//! A *requester* is a client's HTTP request with its user. A *permit* is the gate's proof that it has admitted a
+//! client. A `Choice` is the record of who asked for a session's join to a topic, and with which options.
 
 use std::{
     sync::{Arc, Weak},
@@ -98,6 +101,7 @@ impl ClusterLookup {
         if held.is_empty() {
             return None;
         }
+        // Nothing is sent on this channel. `recv` returns once each task has dropped its sender.
         let (pending_sender, mut first_answers) = mpsc::channel::<()>(1);
         for topic in held {
             self.spawn_reauthorization(session, topic, Some(pending_sender.clone()));
@@ -147,7 +151,7 @@ impl ClusterLookup {
             Some(core.replica().membership(session, topic)?.choice)
         };
         let (Some(choice), Some(client)) = (self.hub.read(held), self.session(session)) else {
-            return true;
+            return true; // The topic is no longer held back, or the session is gone.
         };
         let requester = client.requester();
         let intent = Intent::Further { is_write: false };
@@ -162,6 +166,7 @@ impl ClusterLookup {
         if !has_same_user_and_claims(&requester, &client.requester()) {
             return false;
         }
+        // `None` if the gate has not decided. Otherwise it says whether the client gets presence updates.
         let shows_presence = self.hub.with(|core, now| match answer {
             Ok(()) => {
                 Memberships::of(core, session).agree(key, topic);
@@ -207,7 +212,9 @@ pub(super) fn add_missing_channel_records(
                 || user.is_some_and(|user| topic_of(user) == *topic))
     });
     for topic in topics {
-        let _ = Memberships::of(core, session).join(&topic, choice, None, now); // This node is leaving.
+        // The session is a member already, so this join only records `choice`. It fails if this node is leaving.
+        let resume_point = None;
+        let _ = Memberships::of(core, session).join(&topic, choice, resume_point, now);
     }
 }
 
@@ -244,7 +251,8 @@ impl LatestRequests {
         requester: &Requester,
     ) -> UserClaims {
         let mailbox = Arc::downgrade(mailbox);
-        let lasting = server::lasting(requester, true);
+        let is_guarded = true; // So the copy keeps the credentials, which guards read.
+        let lasting = server::lasting(requester, is_guarded);
         let mut by_session = self.0.lock();
         let deferred_refusals = by_session
             .get_mut(&session)
@@ -284,11 +292,9 @@ impl LatestRequests {
     ) -> Option<PushKey> {
         let mut by_session = self.0.lock();
         let deferred_refusals = &mut by_session.get_mut(&session)?.deferred_refusals;
-        Some(
-            deferred_refusals
-                .swap_remove(deferred_refusals.iter().position(|(deferred, _)| deferred == topic)?)
-                .1,
-        )
+        let index = deferred_refusals.iter().position(|(deferred, _)| deferred == topic)?;
+        let (_, push_key) = deferred_refusals.swap_remove(index);
+        Some(push_key)
     }
 
     /// Returns the mailbox that keeps a session's request.

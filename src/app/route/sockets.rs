@@ -1,4 +1,7 @@
 //! The handlers of bare WebSockets, each bound to one client, and the list of those that belong to users.
+//!
+//! A *bare* WebSocket has no session. A *dismissal* is the application's order to remove a user from a topic, or to
+//! close all of the user's connections.
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
@@ -44,6 +47,7 @@ impl BoundSocket {
             let socket = (permit.topic().clone(), clock::now(), Arc::clone(queue));
             directory.bare_sockets.0.lock().insert((principal.clone(), id), socket);
         }
+        let no_session = None;
         Self {
             broadcasts: BroadcastReader::new(&socket),
             socket,
@@ -56,7 +60,7 @@ impl BoundSocket {
                 id,
                 permit.principal(),
             ),
-            subject: permit.subject(None),
+            subject: permit.subject(no_session),
         }
     }
 }
@@ -114,6 +118,7 @@ impl BareSockets {
     /// Closes the WebSockets that were open when a dismissal was made, and that it concerns.
     pub(super) fn dismiss(&self, dismissal: &Dismissal, at: Instant) {
         let Dismissed::Person { principal, topic } = &dismissal.whom else { return };
+        // The map is ordered by user and then by id, so this range has all sockets of the user.
         let [first, last] = [0, u128::MAX].map(|id| (principal.clone(), SessionId::from_bits(id)));
         let sockets: Vec<_> =
             self.0.lock().range(first..=last).map(|(_, socket)| socket.clone()).collect();

@@ -95,6 +95,7 @@ impl RouteTable {
         let inserted = self.routes.insert(template, route.clone());
         inserted.map_err(|err| invalid(err.to_string()))?;
         if let Route::Sessions(route) = &route {
+            // Registers the handler under the template as its name, by which `swap` finds it.
             self.name(template, route.handler());
         }
         self.templates.insert(template.to_owned(), route);

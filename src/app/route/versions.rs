@@ -53,7 +53,8 @@ impl ClusterLookup {
         let mut last_failed_reader = None;
         loop {
             tokio::time::sleep(interval).await;
-            let has_reader = self.hub.read(|core| next_reader(core, name, None)).is_some();
+            let skipped = None;
+            let has_reader = self.hub.read(|core| next_reader(core, name, skipped)).is_some();
             {
                 let mut watched = self.hub.gate().states.watched.lock();
                 let activity = watched.entry(name.clone()).or_default();

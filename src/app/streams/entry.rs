@@ -82,7 +82,8 @@ impl StreamEntry {
         let fields = message.as_text()?.strip_prefix(r#"{"run":"#);
         match fields.and_then(|fields| fields.split_once(',')) {
             Some((run, rest)) if rest.starts_with(r#""parts":"#) => {
-                Some(Self::new(run.parse().ok()?, EntryKind::Parts(0, Vec::new())))
+                let first_part_number = 0; // The real number is not read.
+                Some(Self::new(run.parse().ok()?, EntryKind::Parts(first_part_number, Vec::new())))
             }
             _ => message.parse_json().ok(),
         }
@@ -126,7 +127,8 @@ impl StreamRun {
     /// backwards to the run's start. A run is one writing of the stream, from a start to its end. `None` if no such run
     /// is kept.
     pub(super) fn up_to(max_run_number: u64, topic: &Topic) -> Option<Self> {
-        let mut page = topic.history(None, PAGE_ENTRIES);
+        let before = None; // The newest page comes first.
+        let mut page = topic.history(before, PAGE_ENTRIES);
         let end = page.end.clone();
         let mut run = Self { end, ..Self::default() };
         loop {
@@ -153,6 +155,7 @@ impl StreamRun {
                 }
             }
             run.page_ends.push(page.end);
+            // Only the run's start names its writer, so a known writer means that the start was found.
             if run.writer.is_some() || page.older != Older::Kept {
                 return (run.number > 0).then_some(run);
             }

@@ -1,4 +1,7 @@
 //! Reading a stream.
+//!
+//! A *run* is one writing of a text stream, from its start to its end. An *entry* is a message in the stream's topic. A
+//! *part* is what the writer has appended: a text or a JSON value. A *piece* is a decoded part, or the end.
 
 use std::{
     collections::VecDeque,
@@ -137,6 +140,7 @@ impl TextStream {
             tokio::time::timeout(CATCH_UP_TIMEOUT, hub.until_reported(Core::is_caught_up)).await;
         let mut new_entries = self.topic.subscribe(StartAt::Now);
         let now = clock::now();
+        // After a pause of this process, the peers' operations may take longer to arrive.
         let until = hub.read(|core| core.view().stale_until(now)).unwrap_or(now) + NEWS_TIMEOUT;
         loop {
             if let Some(run) = StreamRun::latest(&self.topic).filter(&is_expected) {
@@ -197,7 +201,7 @@ impl StreamReader {
     /// once this node has ended. If the writer's node is gone, ends the stream as failed, and publishes a notice of
     /// that.
     pub(super) async fn next_piece(&mut self) -> Option<Piece> {
-        while !self.is_ready() && !self.decoder.has_ended {
+        while !self.try_decode_piece() && !self.decoder.has_ended {
             tokio::select! {
                 biased;
                 event = self.entries.next() => {
@@ -223,7 +227,7 @@ impl StreamReader {
     /// Takes the next piece of the text stream if it is a text and available without waiting. Otherwise leaves it
     /// queued.
     pub(super) fn take_text(&mut self) -> Option<String> {
-        self.is_ready();
+        self.try_decode_piece();
         match self.decoder.decoded_pieces.pop_front()? {
             Piece::Event(StreamEvent::Part(text)) => Some(text),
             other => {
@@ -235,7 +239,7 @@ impl StreamReader {
 
     /// Decodes entries from the history until a piece of the text stream is available, and returns whether one is. If
     /// the start of the stream is no longer kept, the stream fails at the end of the history.
-    pub(super) fn is_ready(&mut self) -> bool {
+    pub(super) fn try_decode_piece(&mut self) -> bool {
         while self.decoder.decoded_pieces.is_empty()
             && !self.decoder.has_ended
             && let Some(backlog) = &mut self.backlog

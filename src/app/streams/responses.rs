@@ -1,4 +1,6 @@
 //! Answers HTTP requests with a stream: for an `EventSource`, and for the AI SDK.
+//!
+//! A *part* is what the writer has appended: a text or a JSON value. A *piece* is a decoded part, or the stream's end.
 
 use std::{
     fmt, io, mem,
@@ -45,6 +47,7 @@ impl TextStream {
     /// Dropping the future or the response does not stop the stream.
     #[doc(alias = "sse")]
     pub async fn event_source_response(&self, headers: &HeaderMap) -> Response<StreamBody> {
+        // An event's id is the run's number, a dot, and either the count of parts so far or `END`.
         let last = headers.get("last-event-id").and_then(|id| id.to_str().ok()?.split_once('.'));
         let from = last.and_then(|(run, parts)| Some((run.parse().ok()?, parts.parse().ok()?)));
         let reader = match (last, from) {
@@ -196,7 +199,7 @@ fn respond(
         stream::unfold(Some((reader, encode, Some(on_shutdown))), move |state| async move {
             let (mut reader, mut encode, mut on_shutdown) = state?;
             let mut text = String::new();
-            while text.is_empty() || text.len() < WRITE_BYTES && reader.is_ready() {
+            while text.is_empty() || text.len() < WRITE_BYTES && reader.try_decode_piece() {
                 match tokio::time::timeout(KEEP_ALIVE, reader.next_piece()).await {
                     Err(_) => text += alive,
                     Ok(Some(end @ Piece::Event(StreamEvent::End(_)))) => {

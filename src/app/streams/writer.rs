@@ -1,4 +1,7 @@
 //! Writing a stream, and stopping it.
+//!
+//! A *run* is one writing of a text stream, from its start to its end. An *entry* is a message in the stream's topic. A
+//! *part* is what the writer appends: a text or a JSON value. A *notice* is an entry that others address to the writer.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -111,7 +114,7 @@ impl TextStream {
         let previous_run = StreamRun::latest(&self.topic).map_or(0, |run| run.number);
         let since_epoch = clock::calendar().duration_since(UNIX_EPOCH).unwrap_or_default();
         let run = next_run_number(previous_run, hub.id(), since_epoch);
-        let others = self.topic.subscribe(StartAt::Now);
+        let stream_entries = self.topic.subscribe(StartAt::Now);
         let (id, _) =
             StreamEntry::new(run, EntryKind::Start(hub.id().to_string())).publish(&self.topic)?;
         let (commands, command_receiver) = mpsc::channel(WAITING_PARTS);
@@ -126,7 +129,7 @@ impl TextStream {
         };
         let writer_count_guard = hub.count_writer();
         hub.tasks().spawn(Span::current(), async move {
-            end.send_replace(Some(task.run(command_receiver, others).await));
+            end.send_replace(Some(task.run(command_receiver, stream_entries).await));
             drop(writer_count_guard);
         });
         // Otherwise a reader on another node could take the run before for the latest.
@@ -149,7 +152,7 @@ impl TextStream {
     /// If the future is dropped, the stream may still be stopped.
     #[doc(alias = "abort", alias = "cancel")]
     pub async fn stop(&self) -> Result<bool, PublishError> {
-        self.stop_if(|_| true).await
+        self.try_stop_if(|_| true).await
     }
 
     /// Does the same as [`stop`](Self::stop), but only to the run with this [id](StreamWriter::id). So a stop that
@@ -163,7 +166,7 @@ impl TextStream {
     ///
     /// If the future is dropped, the stream may still be stopped.
     pub async fn stop_run(&self, id: &str) -> Result<bool, PublishError> {
-        self.stop_if(|run| id.parse() == Ok(run.number)).await
+        self.try_stop_if(|run| id.parse() == Ok(run.number)).await
     }
 
     /// Returns whether the stream was started, has no end yet, and its writer's node is alive.
@@ -190,7 +193,10 @@ impl TextStream {
     ///
     /// Asks the writer to stop, and waits for the end. A writer of an earlier version does not publish the end itself
     /// (`ends_itself`), so this call publishes it.
-    async fn stop_if(&self, is_meant: impl Fn(&StreamRun) -> bool) -> Result<bool, PublishError> {
+    async fn try_stop_if(
+        &self,
+        is_meant: impl Fn(&StreamRun) -> bool,
+    ) -> Result<bool, PublishError> {
         let Some(run) = self.find(is_meant).await.filter(|run| !run.has_ended()) else {
             return Ok(false);
         };
@@ -369,9 +375,10 @@ impl WriterTask {
                 command = tokio::time::timeout(AWAKE_EVERY, next) => command,
             };
             if was_paused() && peers > 0 {
+                let known_paused = || true;
                 tokio::select! {
                     biased;
-                    end = ended_elsewhere(self.run, &mut stream_entries, || true) => break end,
+                    end = ended_elsewhere(self.run, &mut stream_entries, known_paused) => break end,
                     () = self.wait_for_peers(peers) => {}
                 }
             }
@@ -425,6 +432,7 @@ impl WriterTask {
                 }
                 Some(WriterCommand::AppendJson(part, length)) => {
                     bytes += length;
+                    // An empty text keeps the JSON part's place among the parts.
                     json.push((parts.len(), part));
                     parts.push(String::new());
                 }

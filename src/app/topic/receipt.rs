@@ -1,4 +1,7 @@
 //! [`Receipt`], which reports what becomes of a published message.
+//!
+//! A *dry run* is a call of `ready` or `disconnect` for a client without a session. It publishes nothing, so its
+//! receipts have nothing to wait for.
 
 use std::{fmt, sync::Arc};
 

@@ -1,4 +1,6 @@
 //! Shows the licence and the seats of a cluster, and installs or removes a licence.
+//!
+//! `licensing` is the node's JSON report on the licences and the seats.
 
 use std::{
     error::Error,

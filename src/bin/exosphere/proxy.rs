@@ -84,15 +84,15 @@ fn is_exempt(host: &str, port: Option<u16>, entry: &str) -> bool {
         };
     }
     let is_v6 = entry.matches(':').count() > 1;
-    let (entry, of) = match entry.split_once(':') {
-        Some((entry, of)) if !is_v6 => (entry, of.parse().ok()),
+    let (entry, entry_port) = match entry.split_once(':') {
+        Some((entry, digits)) if !is_v6 => (entry, digits.parse().ok()),
         _ => (entry, None),
     };
     let name = entry.trim_start_matches('*').trim_start_matches('.').to_ascii_lowercase();
     let host = host.trim_end_matches('.').to_ascii_lowercase();
     let is_below =
         host.strip_suffix(&*name).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'));
-    (entry == "*" || !name.is_empty() && is_below) && (of.is_none() || of == port)
+    (entry == "*" || !name.is_empty() && is_below) && (entry_port.is_none() || entry_port == port)
 }
 
 #[cfg(test)]
