@@ -76,7 +76,7 @@ pub(super) fn routes() -> Router<SharedState> {
 }
 
 /// Copies the message of an error response into the JSON field `error`, where Atmosphere's tools look for it.
-pub(super) async fn name_errors(request: Request, next: Next) -> Response {
+pub(super) async fn add_error_field(request: Request, next: Next) -> Response {
     let is_read_by_tools = request.uri().path().starts_with("/api/admin/");
     let mut response = next.run(request).await;
     let problem = response.extensions_mut().remove::<Problem>();

@@ -116,11 +116,11 @@ impl Paging {
     /// Parses `after`, the key after which the page begins.
     fn after<T: FromStr>(&self) -> Result<Option<T>, Problem> {
         let after = self.after.as_deref().map(str::parse).transpose();
-        after.map_err(|_| Self::wrong())
+        after.map_err(|_| Self::invalid_cursor())
     }
 
     /// Returns the error for an invalid `after`.
-    fn wrong() -> Problem {
+    fn invalid_cursor() -> Problem {
         Problem::invalid("`after` must be the `next` of the previous page, from the same list")
     }
 }

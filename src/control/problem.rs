@@ -81,7 +81,7 @@ impl Problem {
 
 /// Converts plain-text errors into problems. They come from requests refused before their route ran, for
 /// example because the body is not JSON.
-pub(super) async fn explain(request: Request, next: Next) -> Response {
+pub(super) async fn convert_plain_errors(request: Request, next: Next) -> Response {
     let response = next.run(request).await;
     let status = response.status();
     let headers = response.headers();

@@ -144,9 +144,9 @@ pub(super) fn router(node: &Node, control: Control, base: &Base, connections: us
             throttle::limit,
         ))
         .layer(middleware::from_fn_with_state(node.clone(), refuse_if_ended))
-        .layer(middleware::from_fn(problem::explain))
+        .layer(middleware::from_fn(problem::convert_plain_errors))
         .layer(middleware::from_fn_with_state(state.clone(), guard::admit))
-        .layer(middleware::from_fn(admin::name_errors))
+        .layer(middleware::from_fn(admin::add_error_field))
         .layer(axum::extract::DefaultBodyLimit::max(MAX_BODY_BYTES))
         .with_state(state)
 }

@@ -114,7 +114,11 @@ impl Node {
             }
             let node = self.clone();
             hub.tasks().essential("bridges").spawn(tracing::Span::current(), async move {
-                node.inner.hub.tasks().until_cancelled(follow(&node, runners, reports)).await;
+                node.inner
+                    .hub
+                    .tasks()
+                    .until_cancelled(supervise_bridges(&node, runners, reports))
+                    .await;
             });
         }
     }
@@ -124,12 +128,12 @@ impl Node {
 ///
 /// Polls the peers for their reports: more often just after a bridge has changed hands, and all peers with a bridge
 /// while some bridge has no peer that runs it.
-async fn follow(node: &Node, mut runners: Vec<BridgeRunner>, mut reports: Reports) {
+async fn supervise_bridges(node: &Node, mut runners: Vec<BridgeRunner>, mut reports: Reports) {
     let mut members = node.members();
     loop {
         let is_moving =
             runners.iter().any(|runner| clock::now() < runner.changed_at + PEER_TIMEOUT);
-        let asks_all = runners.iter().any(|runner| reports.runner(&runner.task).is_none());
+        let asks_all = runners.iter().any(|runner| reports.peer_running(&runner.task).is_none());
         let asking = async {
             sleep(if is_moving { RETRY_EVERY } else { ASK_EVERY }).await;
             reports.try_refresh(node, asks_all).await;
@@ -199,7 +203,7 @@ impl BridgeRunner {
         // A broker may drop what nobody reads, so the last holder keeps running until there is a next one.
         let keeps_running = self.task.is_chosen()
             && hub.read(|core| core.view().node_of_job(&name)).is_none_or(|id| id == node.id());
-        let runs = (self.has_lease || keeps_running) && reports.runner(&self.task).is_none();
+        let runs = (self.has_lease || keeps_running) && reports.peer_running(&self.task).is_none();
         if runs != self.task.is_chosen() {
             self.changed_at = clock::now();
             self.task.choose(runs);
@@ -242,7 +246,7 @@ impl Reports {
     }
 
     /// Returns a peer that runs a bridge.
-    fn runner(&self, task: &BridgeTask) -> Option<NodeId> {
+    fn peer_running(&self, task: &BridgeTask) -> Option<NodeId> {
         self.of(task).find(|(_, report)| report.node.is_some()).map(|(peer, _)| peer)
     }
 }

@@ -161,7 +161,7 @@ impl Node {
         });
         announcing.await;
         #[cfg(feature = "grpc")]
-        super::startup::hold_grpc_health(self).await;
+        super::startup::update_grpc_health(self).await;
     }
 
     /// Waits until another node serves, if one is about to take the seat of this draining node. `patience` is the

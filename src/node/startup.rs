@@ -101,7 +101,7 @@ pub(super) async fn begin(node: &Node) -> Result<(), StartError> {
     node.spawn_url_broadcaster();
     catch_up(&node.inner.hub).await;
     #[cfg(feature = "grpc")]
-    hold_grpc_health(node).await;
+    update_grpc_health(node).await;
     #[cfg(any(feature = "nats", feature = "redis"))]
     node.start_bridges().await;
     Ok(())
@@ -119,7 +119,7 @@ async fn catch_up(hub: &Hub) {
 /// Makes gRPC's health check report `NOT_SERVING` while the node has no seat, and until it has found its cluster and
 /// has caught up.
 #[cfg(feature = "grpc")]
-pub(super) async fn hold_grpc_health(node: &Node) {
+pub(super) async fn update_grpc_health(node: &Node) {
     let hub = Arc::clone(&node.inner.hub);
     let grpc = Arc::clone(&node.inner.grpc);
     let is_ready = hub.why_starting().is_none();

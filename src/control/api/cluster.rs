@@ -204,7 +204,7 @@ async fn audit(
 ) -> Result<Json<Page<AuditEntry>>, Problem> {
     let limit = paging.limit()?;
     let before = match paging.after::<String>()? {
-        Some(token) => Some(parse_audit_token(&token).ok_or_else(Paging::wrong)?),
+        Some(token) => Some(parse_audit_token(&token).ok_or_else(Paging::invalid_cursor)?),
         None => None,
     };
     let (mut items, unanswered) = audit_entries(&node).await;

@@ -118,7 +118,7 @@ async fn publish(
         }
     }
 
-    let Ok(Some(level)) = timeout(STORE_TIMEOUT, stored(node, &hub)).await else {
+    let Ok(Some(level)) = timeout(STORE_TIMEOUT, wait_until_stored(node, &hub)).await else {
         let why = "the messages may be delivered, but are not stored safely";
         return Err(give_up(why).after_publishing(ids.len()));
     };
@@ -305,7 +305,7 @@ async fn read_body(request: Request) -> Result<Bytes, Problem> {
 }
 
 /// Removes the byte order mark that .NET writes.
-pub(super) fn without_mark(body: &[u8]) -> &[u8] {
+pub(super) fn without_byte_order_mark(body: &[u8]) -> &[u8] {
     body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body)
 }
 
@@ -315,7 +315,7 @@ fn parse_batch(
     node: &Node,
     publisher: &Publisher,
 ) -> Result<Vec<ValidMessage>, Problem> {
-    let body = without_mark(body);
+    let body = without_byte_order_mark(body);
     let items = if body.trim_ascii_start().starts_with(b"[") {
         serde_json::from_slice::<Vec<&RawValue>>(body)
     } else {
@@ -340,7 +340,7 @@ fn parse_batch(
 ///
 /// The journal's end also covers a repeated message that another node has published first, because the core has then
 /// made this journal depend on that message.
-pub(super) async fn stored(node: &Node, hub: &Hub) -> Option<Level> {
+pub(super) async fn wait_until_stored(node: &Node, hub: &Hub) -> Option<Level> {
     let (durability, end) =
         hub.read(|core| (core.limits().durability, core.replica().applied().get(hub.id())));
     let Some(last) = end.get().checked_sub(1) else { return Some(Level::Local) };

@@ -11,7 +11,7 @@ use utoipa_axum::{router::OpenApiRouter, routes};
 
 use super::{
     parse,
-    publish::{STORE_TIMEOUT, check_ready, stored, without_mark},
+    publish::{STORE_TIMEOUT, check_ready, wait_until_stored, without_byte_order_mark},
 };
 use crate::{
     app::{dismissal::DismissError, topic::Topic},
@@ -105,7 +105,7 @@ async fn run_removal(
     check_scope(scope, topic)?;
     check_ready(node, &topic.hub).map_err(|why| unavailable(&why))?;
     removing.await.map_err(|_| unavailable("this node is shutting down"))?;
-    match timeout(STORE_TIMEOUT, stored(node, &topic.hub)).await {
+    match timeout(STORE_TIMEOUT, wait_until_stored(node, &topic.hub)).await {
         Ok(Some(level)) => Ok(Json(RemovalReceipt { level: level.to_string() })),
         _ => Err(unavailable("the removal may take effect, but is not stored safely")),
     }
@@ -121,7 +121,7 @@ fn check_scope(scope: Option<&Arc<Scope>>, topic: &Topic) -> Result<(), Problem>
 
 /// Parses a body as one JSON object, whatever its content type is, as the route for publishing does.
 fn parse_json_object<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
-    let body = without_mark(body);
+    let body = without_byte_order_mark(body);
     // serde would also read the fields from an array.
     if !body.trim_ascii_start().starts_with(b"{") {
         return Err(Problem::invalid("expected one JSON object with `user`"));

@@ -160,7 +160,7 @@ async fn users(
     Query(paging): Query<Paging>,
 ) -> Result<Json<Page<UserReport>>, Problem> {
     let page = node.user_reports(&prefix, paging.after.as_deref(), paging.limit()?).await;
-    page.map(Json).ok_or_else(Paging::wrong)
+    page.map(Json).ok_or_else(Paging::invalid_cursor)
 }
 
 /// Returns the devices and refusals of a user on all nodes. The messages of the user's `topic` are the inbox.
