@@ -115,9 +115,9 @@ impl<T: PartialEq> AwaitedPushes<T> {
         true
     }
 
-    /// Records what [`settled_outcomes`](Self::settled_outcomes) has returned. Call it once the feed has no more
+    /// Records what [`known_outcomes`](Self::known_outcomes) has returned. Call it once the feed has no more
     /// messages, so that an outcome follows what its handler has sent before.
-    pub(super) fn conclude(&mut self, known: Vec<(PushKey, PushOutcome)>) {
+    pub(super) fn apply_known(&mut self, known: Vec<(PushKey, PushOutcome)>) {
         for (key, outcome) in known {
             self.decide(&key, &outcome);
         }
@@ -135,7 +135,7 @@ impl<T: PartialEq> AwaitedPushes<T> {
     ///
     /// Returns nothing while this node asks the previous one for the client's position, because no message can be
     /// read until then.
-    pub(super) fn settled_outcomes(&self, feed: &Feed) -> Vec<(PushKey, PushOutcome)> {
+    pub(super) fn known_outcomes(&self, feed: &Feed) -> Vec<(PushKey, PushOutcome)> {
         if self.0.is_empty() {
             return Vec::new();
         }
@@ -186,7 +186,7 @@ mod tests {
         let key = PushKey::event(7, 1);
         awaited.expect(&key, 3, false);
         awaited.expect(&key, 4, false);
-        awaited.conclude(vec![(key.clone(), PushOutcome::Done)]);
+        awaited.apply_known(vec![(key.clone(), PushOutcome::Done)]);
         assert_eq!(awaited.take_due(), None);
         awaited.set_stored(&key);
         let due: Vec<_> = std::iter::from_fn(|| awaited.take_due()).collect();

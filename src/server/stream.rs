@@ -82,8 +82,8 @@ impl Stream {
         let greeting = dialect.greeting(Greeting::of(negotiation), feed.session());
         let hello = dialect.hello(&feed, negotiation);
         // wAsync takes each line for a message. Unlike an `EventSource`, it does not ask for events by `Accept`.
-        let has_fields = is_events && (negotiation.accepts_events || !negotiation.is_stock());
-        let mut first_bytes = match (is_events, has_fields) {
+        let reads_sse_fields = is_events && (negotiation.accepts_events || !negotiation.is_stock());
+        let mut first_bytes = match (is_events, reads_sse_fields) {
             (true, true) => BytesMut::from(RETRY),
             (true, false) => BytesMut::new(),
             (false, _) => padding(negotiation),
@@ -119,7 +119,7 @@ impl Stream {
         );
         Self {
             feed,
-            has_ids: has_fields && !dialect.is_postman(),
+            has_ids: reads_sse_fields && !dialect.is_postman(),
             dialect,
             path: path.clone(),
             queued_pieces: Some(first_bytes.freeze())

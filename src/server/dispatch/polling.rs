@@ -132,8 +132,8 @@ impl Server {
     /// Waits for messages, and answers a plain HTTP poll with one complete response. The response names the position
     /// that the client has reached with it. If too many polls wait on this node already, this one is answered at once.
     async fn answer_plain_poll(&self, mut poll: LongPoll, negotiation: &Negotiation) -> Answer {
-        let parking_permit = self.connect_policy.parking.take(1);
-        if parking_permit.is_none() {
+        let wait_permit = self.connect_policy.parking.take(1);
+        if wait_permit.is_none() {
             self.hub.warnings().note(Incident::Polls, "a plain poll", "answered at once");
             poll.hurry();
         }
@@ -148,7 +148,7 @@ impl Server {
             (answer, _) => answer.map_err(responses::ended)?,
         };
         let mut response = match answer.is_empty() {
-            true if parking_permit.is_none() => responses::nothing_yet(),
+            true if wait_permit.is_none() => responses::nothing_yet(),
             true => responses::nothing_new(),
             false => responses::text(responses::TEXT_PLAIN, Body::from(answer)),
         };

@@ -107,8 +107,8 @@ impl Outcomes {
     }
 
     /// Saves the outcomes that this node already knows. Call it before the feed is polled.
-    pub(super) fn load_settled(&mut self, feed: &Feed) {
-        self.known = self.keyed.settled_outcomes(feed);
+    pub(super) fn load_known(&mut self, feed: &Feed) {
+        self.known = self.keyed.known_outcomes(feed);
     }
 
     /// Records which pushes a batch reports as stored.
@@ -123,10 +123,10 @@ impl Outcomes {
         self.keyed.take_answer(entry)
     }
 
-    /// Applies the outcomes that [`load_settled`](Self::load_settled) has saved. Call it once the feed has no more
+    /// Applies the outcomes that [`load_known`](Self::load_known) has saved. Call it once the feed has no more
     /// messages.
-    pub(super) fn conclude(&mut self) {
-        self.keyed.conclude(std::mem::take(&mut self.known));
+    pub(super) fn apply_known(&mut self) {
+        self.keyed.apply_known(std::mem::take(&mut self.known));
     }
 
     /// Returns the next reply for the client of `session`, which has subscribed to `topic`: the outcome of a message

@@ -125,8 +125,8 @@ impl StreamCall {
     /// more.
     fn poll_incoming(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
         loop {
-            if let Some(work) = &mut self.running_request {
-                let done = ready!(work.as_mut().poll(cx));
+            if let Some(request) = &mut self.running_request {
+                let done = ready!(request.as_mut().poll(cx));
                 self.running_request = None;
                 self.finish(done);
             } else if self.blocked_message.is_some() {

@@ -95,7 +95,7 @@ impl GrpcSubscription {
     /// outcome waits until no batch is left, so that it follows what its handler has sent. Ready once the session is
     /// over.
     pub(super) fn poll(&mut self, out: &mut VecDeque<Bytes>, cx: &mut Context<'_>) -> Poll<Close> {
-        self.outcomes.load_settled(&self.feed);
+        self.outcomes.load_known(&self.feed);
         let mut end = Poll::Pending;
         let mut has_more = false;
         match self.feed.poll(BUDGET, None, cx) {
@@ -111,7 +111,7 @@ impl GrpcSubscription {
             Poll::Pending => {}
         }
         if !has_more {
-            self.outcomes.conclude();
+            self.outcomes.apply_known();
         }
         self.write_outcomes(out, cx);
         self.poll_timer(cx);

@@ -147,7 +147,7 @@ impl Channel {
         if let Some(greeting) = self.greeting.take() {
             sink.packet(packet::connect(&self.namespace, greeting));
         }
-        let outcomes = self.keyed_events.settled_outcomes(&self.feed);
+        let outcomes = self.keyed_events.known_outcomes(&self.feed);
         let written = match self.feed.poll(BUDGET, None, cx) {
             Poll::Ready(Ok((mut batch, _))) => {
                 self.write_batch(&mut batch, sink).map(|()| Backlog::of(batch.more))
@@ -156,7 +156,7 @@ impl Channel {
             Poll::Pending => Ok(Backlog::Empty),
         };
         if written != Ok(Backlog::More) {
-            self.keyed_events.conclude(outcomes);
+            self.keyed_events.apply_known(outcomes);
             self.write_answers(sink);
             self.write_direct(None, sink);
         }

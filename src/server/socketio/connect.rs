@@ -280,7 +280,7 @@ impl EngineConnection {
         let feed = self.open(Some(session), offset.clone(), permit).await;
         let Attached { resumed, ready_due, .. } = *feed.attached();
         // The previous node may have died before it had replicated the client's rooms.
-        if !resumed || ready_due || !has_passed_gates(&feed).await {
+        if !resumed || ready_due || !try_await_room_access(&feed).await {
             feed.close();
             return None;
         }
@@ -328,7 +328,7 @@ impl EngineConnection {
 
 /// Waits until the gate has decided about all rooms of a client that returns. One offset covers them all, so the client
 /// cannot read some rooms ahead of others. Returns false if that takes too long.
-async fn has_passed_gates(feed: &Feed) -> bool {
+async fn try_await_room_access(feed: &Feed) -> bool {
     const TIMEOUT: Duration = Duration::from_secs(10);
     const PAUSE: Duration = Duration::from_millis(50);
     let decided = async {

@@ -520,9 +520,9 @@ impl SessionProtocol {
             self.heartbeat.wrote_messages = true;
             self.last_written_id = batch.entries.last().map(|entry| entry.id());
             self.mark_timer.handle_messages(now);
-            let is_prompt =
+            let needs_mark_soon =
                 self.unmarked_bytes > MAX_UNMARKED_BYTES || now < self.prompt_marks_until;
-            if self.dialect.allows_delayed_marks && is_prompt {
+            if self.dialect.allows_delayed_marks && needs_mark_soon {
                 self.mark_timer.hurry(POSTMAN_MARK_WITHIN, now);
             }
             // With delivery filters, a batch has no mark, because messages are withheld after it is read. So

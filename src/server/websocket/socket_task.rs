@@ -203,12 +203,12 @@ impl<IO: Io, P: SocketProtocol> Driver<IO, P> {
                     self.signals.writing.set();
                 }
             }
-            let has_all = self.socket.has_room();
+            let has_queued_all = self.socket.has_room();
             if self.try_handle_timeout(&wakers.timing, shutdown.as_mut())? {
                 continue;
             }
             match self.socket.poll_flush(cx) {
-                Poll::Ready(Ok(())) if has_all => break,
+                Poll::Ready(Ok(())) if has_queued_all => break,
                 Poll::Ready(Ok(())) => {}
                 Poll::Ready(Err(error)) => {
                     debug!(%error, "writing to the WebSocket failed");
