@@ -40,8 +40,9 @@ pub(super) enum Direction {
     #[cfg(all(feature = "redis", feature = "socketio"))]
     Clients,
     /// From the broker into the topic with this name, which may have `{topic}` in it.
-    Into(String),
-    From(Selection),
+    Inbound(String),
+    /// From these topics to the broker.
+    Outbound(Selection),
 }
 
 /// What is wrong with a bridge.
@@ -82,7 +83,7 @@ impl BridgeConfig {
         if stream.is_empty() {
             return Err(InvalidBridge::NoStream);
         }
-        let (direction, link, topics) = match bridge.topics.clone() {
+        let (direction, preposition, topics) = match bridge.topics.clone() {
             #[cfg(all(feature = "redis", feature = "socketio"))]
             BridgedTopics::Unset if broker == Broker::Emitter => {
                 (Direction::Clients, "into", "clients of Socket.IO".to_owned())
@@ -92,20 +93,20 @@ impl BridgeConfig {
             BridgedTopics::Unset => return Err(InvalidBridge::NoDirection),
             BridgedTopics::Into(topic) => {
                 topic_of(&topic, Some("/x")).map_err(|error| InvalidBridge::Topic(error.into()))?;
-                (Direction::Into(topic.clone()), "into", topic)
+                (Direction::Inbound(topic.clone()), "into", topic)
             }
             BridgedTopics::From(pattern) => {
-                (Direction::From(selection(&pattern)?), "from", pattern)
+                (Direction::Outbound(selection(&pattern)?), "from", pattern)
             }
         };
-        let default_name = || format!("{}-{link}-{}", plain(stream), plain(&topics));
+        let default_name = || format!("{}-{preposition}-{}", plain(stream), plain(&topics));
         let name = bridge.name.clone().unwrap_or_else(default_name);
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
         if !(1..=MAX_NAME_BYTES).contains(&name.len()) || !name.bytes().all(is_plain) {
             return Err(InvalidBridge::Name(name));
         }
         #[cfg(feature = "nats")]
-        if let Direction::From(_) = direction {
+        if let Direction::Outbound(_) = direction {
             let subject = if broker == Broker::Nats { stream } else { &bridge.subject };
             if !super::nats::is_publishable(subject) {
                 return Err(InvalidBridge::Subject(subject.clone()));
@@ -118,7 +119,7 @@ impl BridgeConfig {
     /// Returns the part of the bridge's report that never changes.
     pub(super) fn report(&self) -> BridgeReport {
         let direction = match self.direction {
-            Direction::From(_) => "out",
+            Direction::Outbound(_) => "out",
             _ => "in",
         };
         BridgeReport {

@@ -103,7 +103,7 @@ impl BridgeTask {
                 gap = self.publish_gap(&incoming.id).or(gap);
                 // If a stream keeps only the last message of each subject, nearly every message follows a
                 // loss. So each topic gets one gap per batch, not hundreds.
-                has_gap_in_all_topics = matches!(&self.config.direction, Direction::Into(template) if template.contains(TOPIC));
+                has_gap_in_all_topics = matches!(&self.config.direction, Direction::Inbound(template) if template.contains(TOPIC));
             }
             match self.publish(incoming).await {
                 Ok(Some(Imported { receipt, is_repeated })) => {
@@ -141,7 +141,7 @@ impl BridgeTask {
     /// Returns `None` if no topic got a gap, or if this node has recently published the gap before the same broker id
     /// `next`.
     pub(super) fn publish_gap(&self, next: &str) -> Option<Receipt> {
-        let Direction::Into(template) = &self.config.direction else { return None };
+        let Direction::Inbound(template) = &self.config.direction else { return None };
         let key = format!("{}:{next}", self.config.name);
         if self.recent.lock().get(&key).is_some() {
             return None;
@@ -167,7 +167,7 @@ impl BridgeTask {
     /// Returns `None` for a message that this cluster sent to the broker from that same topic, because the topic
     /// already has it. Also returns `None` if the bridge does not import into topics.
     async fn publish(&self, incoming: &Incoming) -> Result<Option<Imported>, PublishError> {
-        let Direction::Into(template) = &self.config.direction else { return Ok(None) };
+        let Direction::Inbound(template) = &self.config.direction else { return Ok(None) };
         let Incoming { id, message, topic, origin, .. } = incoming;
         let target = topic_of(template, topic.as_deref())?;
         let is_ours = origin.as_ref().is_some_and(|origin| origin.cluster == self.cluster);

@@ -48,7 +48,7 @@ use crate::{
 pub(super) async fn run(task: &BridgeTask, nats: &Nats) -> Result<Infallible, Failure> {
     let Connection { client, mut ended, forbidden, .. } = nats.connect(|options| options).await?;
     let forwarding = match &task.config.direction {
-        Direction::From(topics) => Either::Left(write(task, &client, &forbidden, topics)),
+        Direction::Outbound(topics) => Either::Left(write(task, &client, &forbidden, topics)),
         _ => Either::Right(import_stream(task, &client)),
     };
     tokio::select! {

@@ -30,7 +30,7 @@ use crate::{
 /// Carries messages to or from a subject, for as long as the connection lasts.
 pub(super) async fn run(task: &BridgeTask, nats: &Nats) -> Result<Infallible, Failure> {
     match &task.config.direction {
-        Direction::From(topics) => write(task, nats, topics).await,
+        Direction::Outbound(topics) => write(task, nats, topics).await,
         _ => read(task, nats).await,
     }
 }

@@ -60,7 +60,7 @@ pub(super) async fn run(task: &BridgeTask, redis: &Redis) -> Result<Infallible, 
             return Err(REPLICA.into());
         }
         match &task.config.direction {
-            Direction::From(topics) => append_all(task, topics, &mut client).await,
+            Direction::Outbound(topics) => append_all(task, topics, &mut client).await,
             _ => import_stream(task, &mut client).await,
         }
     };

@@ -88,7 +88,7 @@ impl BridgeTask {
         clients: SocketIoHandles,
     ) -> Self {
         let initial_position = hub.read(|core| match &config.direction {
-            Direction::From(topics) => {
+            Direction::Outbound(topics) => {
                 core.replica().topics().end_of_all(topics, core.replica().applied())
             }
             _ => core.replica().applied().clone(),
@@ -201,14 +201,14 @@ impl BridgeTask {
         status.outage = Outage::default();
         #[cfg(feature = "nats")]
         status.finished_ids.clear();
-        if let Direction::From(_) = self.config.direction {
+        if let Direction::Outbound(_) = self.config.direction {
             status.sent_position.get_or_insert_with(|| self.initial_position.clone());
         }
     }
 
     /// Keeps the messages in the topics' logs that no node has sent yet, so that this node can take over.
     async fn retain_unsent_messages(&self) {
-        let Direction::From(topics) = &self.config.direction else { return pending().await };
+        let Direction::Outbound(topics) = &self.config.direction else { return pending().await };
         let mut retaining_outbox =
             Outbox::new(&self.hub, topics, &StartAt::Position(self.initial_position.clone()));
         loop {

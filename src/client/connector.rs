@@ -449,9 +449,7 @@ fn may_poll(status: StatusCode) -> bool {
 fn is_reserved(name: &HeaderName) -> bool {
     let protocol_headers =
         [postman::HEADER, TRACKING_ID, POSITION, "Connection", "Host", "Upgrade"];
-    protocol_headers
-        .iter()
-        .any(|protocol_headers| name.as_str().eq_ignore_ascii_case(protocol_headers))
+    protocol_headers.iter().any(|reserved| name.as_str().eq_ignore_ascii_case(reserved))
         || name.as_str().starts_with("sec-websocket-")
 }
 
@@ -461,9 +459,9 @@ fn client_config(ca_file: Option<&Path>) -> Result<Arc<ClientConfig>, ConnectErr
     static SYSTEM: LazyLock<Result<Arc<ClientConfig>, String>> =
         LazyLock::new(|| dial::tls_with_system_roots("ClientBuilder::ca_file").map(Arc::new));
     let of_file = |path: &Path| {
-        let resolved = pem::certificates(path).map_err(|error| error.to_string());
-        let config = resolved.and_then(|resolved| {
-            dial::trusting(resolved)
+        let certificates = pem::certificates(path).map_err(|error| error.to_string());
+        let config = certificates.and_then(|certificates| {
+            dial::trusting(certificates)
                 .map(Arc::new)
                 .ok_or_else(|| "it has no certificate that can be used".to_owned())
         });

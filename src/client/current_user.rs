@@ -98,12 +98,12 @@ impl CurrentUser {
     /// ranges, which were written with credentials whose user no node has named yet.
     pub(super) fn verified_ranges_before(&self, end: SentCounts) -> Vec<Range<SentCounts>> {
         let mut from = SentCounts::default();
-        let mut named = Vec::new();
+        let mut verified = Vec::new();
         for UnverifiedWrites { writes, .. } in &self.unverified {
-            named.push(mem::replace(&mut from, writes.end)..writes.start);
+            verified.push(mem::replace(&mut from, writes.end)..writes.start);
         }
-        named.push(from..end);
-        named
+        verified.push(from..end);
+        verified
     }
 
     /// Forgets the user, whose writes the caller has given up.

@@ -267,13 +267,13 @@ impl<S: Clone, C: Serialize> SharedState<S, C> {
         let (permit, envelope) = question?;
         let number = follower.lock().add_own_change(change);
         wake_task.notify_one();
-        let settle = |version| {
+        let record_version = |version| {
             follower.lock().handle_answer(number, version, clock::now());
             wake_task.notify_one();
         };
-        let _take_back = OnDrop::new(|| settle(None));
+        let _take_back = OnDrop::new(|| record_version(None));
         let answer = channel.shared.ask_raw(permit, envelope, true).await?;
-        settle(
+        record_version(
             answer
                 .as_ref()
                 .and_then(|answer| answer.parse_json::<Value>().ok()?["version"].as_u64()),

@@ -63,7 +63,7 @@ impl ClientTask {
                 None => self.run().await,
                 Some(answering) => tokio::select! {
                     () = self.run() => {}
-                    () = self.answer(answering) => {}
+                    () = self.answer_questions(answering) => {}
                 },
             }
             drop(ended);
@@ -136,7 +136,7 @@ impl ClientTask {
                 continue;
             };
             let hellos_before = self.shared.read(|machine| machine.connection);
-            let lost = self.attach(&dial).await;
+            let lost = self.run_connection(&dial).await;
             if self.shared.read(|machine| machine.connection) != hellos_before {
                 last_endpoint = self
                     .shared
@@ -167,7 +167,7 @@ impl ClientTask {
     }
 
     /// Lets the application answer questions, several at the same time.
-    async fn answer(&self, answering: &AnswerCallback) {
+    async fn answer_questions(&self, answering: &AnswerCallback) {
         let mut answers = FuturesUnordered::new();
         loop {
             tokio::select! {
@@ -184,7 +184,7 @@ impl ClientTask {
     }
 
     /// Connects to a node, and uses the connection until it ends.
-    async fn attach(&self, dial: &Dial) -> ConnectionLoss {
+    async fn run_connection(&self, dial: &Dial) -> ConnectionLoss {
         let opened = tokio::select! {
             biased;
             opened = self.open(dial) => opened,

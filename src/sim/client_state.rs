@@ -92,7 +92,7 @@ impl ClientState {
 
     /// Removes a push that the node refused for good.
     pub(super) fn handle_refused(&mut self, key: &PushKey, reason: String) {
-        self.questions.settle(key, Err(AnswerError::Refused { reason }));
+        self.questions.record_result(key, Err(AnswerError::Refused { reason }));
         self.refused += usize::from(self.try_remove(key));
     }
 
@@ -191,7 +191,11 @@ impl SimQuestions {
     }
 
     /// Records the result of a question, unless it has one.
-    pub(super) fn settle(&mut self, key: &PushKey, answer: Result<Option<Message>, AnswerError>) {
+    pub(super) fn record_result(
+        &mut self,
+        key: &PushKey,
+        answer: Result<Option<Message>, AnswerError>,
+    ) {
         self.handle_acknowledged(key);
         self.answers.extend(self.open.remove(key).then_some(answer));
     }
@@ -208,7 +212,7 @@ impl SimQuestions {
                 Answer::Nothing => Ok(None),
                 Answer::Refusal => Err(AnswerError::Refused { reason }),
             };
-            self.settle(&cause.key, answer);
+            self.record_result(&cause.key, answer);
             return true;
         }
         let Some((id, answering)) = cause.as_question(entry.topic()).zip(self.answering.as_mut())

@@ -106,7 +106,7 @@ impl Dialer {
     }
 
     /// Runs a connection. Returns `None` if its node crashes or the test ends it first.
-    pub(super) async fn hold<T>(
+    pub(super) async fn run_connection<T>(
         &mut self,
         sim_node: &SimulatedNode,
         connection: impl Future<Output = T>,
@@ -176,7 +176,7 @@ async fn connect(
     }
     state.lock().handle_attached(attached.session, network.roll());
     let feed = Feed::new(Arc::clone(&sim_node.hub), mailbox, attached);
-    let ended = dialer.hold(sim_node, serve(&feed, &network, state)).await;
+    let ended = dialer.run_connection(sim_node, serve(&feed, &network, state)).await;
     state.lock().is_connected = false;
     if sim_node.is_crashed() {
         return None; // The client learns nothing from a dead node.

@@ -218,7 +218,7 @@ impl SocketIoClient {
             let endpoint = sim_node.socket_io.clone().expect("all nodes serve Socket.IO");
             endpoint.accept(far, client.clone()).await;
             let mut socket = WebSocketStream::from_raw_socket(near, Role::Client, None).await;
-            dialer.hold(&sim_node, self.exchange(&mut socket, &network)).await;
+            dialer.run_connection(&sim_node, self.exchange(&mut socket, &network)).await;
             let last = self.state.lock().handle_disconnected(dialer.is_closed());
             send(&mut socket, last).await;
         }

@@ -85,17 +85,18 @@ impl ClientMachine {
     /// Returns the next frame to send: first a confirmation, then questions and pushes in their order, then fleeting
     /// messages. Holds writes back while their user is unknown or their channel is reopening.
     fn poll_frame(&mut self, now: Instant) -> Option<FromClient> {
-        let passed = self.inbox.poll_confirmable_mark(self.connection).map(FromClient::Confirm);
+        let confirmation =
+            self.inbox.poll_confirmable_mark(self.connection).map(FromClient::Confirm);
         if self.current_user.unverified().is_some() {
-            return passed;
+            return confirmation;
         }
         if let Some(request) = self.channels.reopening_request() {
-            return passed.or_else(|| self.questions.poll_transmit(Some(request)));
+            return confirmation.or_else(|| self.questions.poll_transmit(Some(request)));
         }
         if self.is_waiting_for_channel() {
-            return passed.or_else(|| self.questions.poll_transmit(None));
+            return confirmation.or_else(|| self.questions.poll_transmit(None));
         }
-        passed
+        confirmation
             .or_else(|| self.questions.poll_before(self.outbox.first_unsent()))
             .or_else(|| self.outbox.poll_transmit(self.wait_clock.read(now)))
             .or_else(|| self.questions.poll_transmit(None))

@@ -205,15 +205,15 @@ impl<S: Clone> LiveState<S> {
         let shown = shown.unwrap_or(NamedChange { name: "", data: Value::Null });
         let number = inner.follower.lock().add_own_change(shown);
         inner.wake_task.notify_one();
-        let settle = |version| {
+        let record_version = |version| {
             inner.follower.lock().handle_answer(number, version, clock::now());
             inner.wake_task.notify_one();
         };
-        let _take_back = OnDrop::new(|| settle(None));
+        let _take_back = OnDrop::new(|| record_version(None));
         let answer = inner.channel.shared.ask(permit, envelope, true).await?;
         let reason = "the handler has not returned `Changed`".to_owned();
         let answer = answer.ok_or(JsonError::Read { reason })?;
-        settle(answer.parse_json::<Value>()?["version"].as_u64());
+        record_version(answer.parse_json::<Value>()?["version"].as_u64());
         Ok(answer.parse_json()?)
     }
 
