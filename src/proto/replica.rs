@@ -515,7 +515,7 @@ impl Replica {
         }
         let published = entry.cause().and_then(Cause::published_key);
         let published = published.filter(|_| !entry.to().are_none() || entry.is_gap());
-        if published.is_some_and(|key| !self.keys.remember(key, &entry, now)) {
+        if published.is_some_and(|key| !self.keys.try_remember(key, &entry, now)) {
             let is_history = self.topics.history_of(&entry.topic).messages > 0;
             return Arc::new(entry.emptied(is_history));
         }

@@ -37,7 +37,7 @@ impl Closures {
 
     /// Applies a decision to close or to reopen `topic`. Returns false and changes nothing unless the decision is later
     /// than the known one. Beyond `MAX` topics, one decision is evicted.
-    pub(in crate::proto) fn merge(&mut self, topic: &TopicName, closure: Closure) -> bool {
+    pub(in crate::proto) fn try_merge(&mut self, topic: &TopicName, closure: Closure) -> bool {
         if self.get(topic).is_some_and(|known_closure| known_closure >= closure) {
             return false;
         }
@@ -94,10 +94,10 @@ mod tests {
         for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
             let mut closures = Closures::default();
             let news: Vec<_> =
-                order.iter().map(|&at| closures.merge(&topic, decided[at])).collect();
+                order.iter().map(|&at| closures.try_merge(&topic, decided[at])).collect();
             assert_eq!(closures.get(&topic), Some(decided[2]), "{order:?}");
             assert!(closures.are_closed(&topic) && news.contains(&true));
-            assert!(!closures.merge(&topic, decided[1]), "it is known already");
+            assert!(!closures.try_merge(&topic, decided[1]), "it is known already");
         }
     }
 
@@ -105,15 +105,15 @@ mod tests {
     fn reopened_topics_are_evicted_before_closed_ones() {
         let name = |at: usize| TopicName::parse(&format!("/{at}")).unwrap();
         let mut closures = Closures::default();
-        closures.merge(&name(0), closure(9, 1, false));
+        closures.try_merge(&name(0), closure(9, 1, false));
         for at in 1..Closures::MAX {
-            closures.merge(&name(at), closure(0, 1, true));
+            closures.try_merge(&name(at), closure(0, 1, true));
         }
         assert!(closures.have_room());
-        closures.merge(&name(Closures::MAX), closure(0, 1, true));
+        closures.try_merge(&name(Closures::MAX), closure(0, 1, true));
         assert_eq!((closures.get(&name(0)), closures.closed().count()), (None, Closures::MAX));
         assert!(!closures.have_room());
-        closures.merge(&name(Closures::MAX + 1), closure(0, 2, true));
+        closures.try_merge(&name(Closures::MAX + 1), closure(0, 2, true));
         assert_eq!(closures.iter().count(), Closures::MAX);
     }
 }

@@ -114,7 +114,7 @@ impl DropPositions {
     }
 
     /// Returns whether any message of `origin` was dropped.
-    pub(crate) fn has_passed(&self, origin: NodeId) -> bool {
+    pub(crate) fn has_dropped_any_of(&self, origin: NodeId) -> bool {
         [&self.lost, &self.settled, &self.absent]
             .iter()
             .any(|before| before.get(origin) > Seq::FIRST)
@@ -159,8 +159,8 @@ impl DropPositions {
     ///
     /// These messages count as `absent` here. Only those of retired nodes, which positions list under the pseudo-origin
     /// `PAST`, count as `settled`: no reader misses them.
-    pub(crate) fn handle_passed(&mut self, before: &Position) {
-        self.handle_past_dropped(before.get(PAST));
+    pub(crate) fn handle_dropped_elsewhere(&mut self, before: &Position) {
+        self.forget_outdated_last(before.get(PAST));
         // The past is kept by the same limits on all nodes. No reader that is there now waits for its beginning.
         self.settled.advance(PAST, before.get(PAST));
         self.absent.merge(before);
@@ -171,14 +171,14 @@ impl DropPositions {
     /// Records that other nodes have lost the messages of `origin` below `before`.
     pub(crate) fn handle_lost(&mut self, origin: NodeId, before: Seq) {
         if origin == PAST {
-            self.handle_past_dropped(before);
+            self.forget_outdated_last(before);
         }
         self.lost.advance(origin, before);
     }
 
     /// Forgets a last dropped message that has no time, if another node has dropped later messages. That node sends its
     /// own last dropped message next.
-    fn handle_past_dropped(&mut self, before: Seq) {
+    fn forget_outdated_last(&mut self, before: Seq) {
         if before > self.past_end() {
             self.last.forget_untimed();
         }
@@ -187,7 +187,7 @@ impl DropPositions {
     /// Records a dropped message. `time` is [`Time::NONE`] unless the topic has a history.
     pub(crate) fn handle_dropped(&mut self, id: MessageId, time: Time) {
         let mut last = std::mem::take(&mut self.last);
-        last.note(id, time, |origin| self.has_passed(origin));
+        last.note(id, time, |origin| self.has_dropped_any_of(origin));
         self.last = last;
         self.is_cut = true;
     }
@@ -255,7 +255,7 @@ mod tests {
         let reader = Position::from_iter([(PAST, Seq::new(100)), (new.origin, Seq::new(8))]);
         let mut gone = DropPositions::default();
         gone.handle_dropped(old, Time::NONE);
-        gone.handle_passed(&Position::from_iter([(PAST, Seq::new(200))]));
+        gone.handle_dropped_elsewhere(&Position::from_iter([(PAST, Seq::new(200))]));
         gone.handle_dropped(new, Time::NONE);
         assert!(!gone.is_missed_in_past(&reader, &Position::new(), |_| Some(0)));
         assert!(gone.is_missed_in_past(

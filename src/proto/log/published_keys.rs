@@ -66,7 +66,7 @@ impl PublishedKeys {
     ///
     /// A key that is known only from a snapshot (`was_here` is false) makes no duplicate. It is assigned to this
     /// message.
-    pub(crate) fn remember(&mut self, key: &PushKey, entry: &Entry, now: Instant) -> bool {
+    pub(crate) fn try_remember(&mut self, key: &PushKey, entry: &Entry, now: Instant) -> bool {
         let place = (entry.topic.clone(), key.clone());
         let Some(known) = self.insert(place, entry.id, entry.age, entry.keyed_at(), now) else {
             return true;
@@ -241,9 +241,12 @@ mod tests {
     #[test]
     fn a_key_is_remembered_for_its_topic_and_for_the_rest_of_its_life() {
         let (mut keys, now) = (PublishedKeys::default(), start());
-        assert!(keys.remember(&key(1), &message(1, 100 * SECOND), now));
-        assert!(keys.remember(&key(1), &message(1, Duration::ZERO), now), "it is the same message");
-        assert!(!keys.remember(&key(1), &message(2, Duration::ZERO), now));
+        assert!(keys.try_remember(&key(1), &message(1, 100 * SECOND), now));
+        assert!(
+            keys.try_remember(&key(1), &message(1, Duration::ZERO), now),
+            "it is the same message"
+        );
+        assert!(!keys.try_remember(&key(1), &message(2, Duration::ZERO), now));
         assert_eq!(keys.get(&topic("/b"), &key(1), now), None);
         keys.skip(200 * SECOND);
         assert_eq!(keys.iter(Some(now)).next().unwrap().2, 300 * SECOND);
@@ -254,10 +257,10 @@ mod tests {
     #[test]
     fn a_message_is_new_if_its_node_has_forgotten_the_key_a_moment_earlier() {
         let (mut keys, now) = (PublishedKeys::default(), start());
-        keys.remember(&key(1), &message(1, Duration::ZERO), now);
+        keys.try_remember(&key(1), &message(1, Duration::ZERO), now);
         let later = now + KEPT_FOR - SECOND;
-        assert!(keys.remember(&key(1), &message(2, Duration::ZERO), later));
-        assert!(keys.remember(&key(1), &message(1, KEPT_FOR - SECOND), later), "it came late");
+        assert!(keys.try_remember(&key(1), &message(2, Duration::ZERO), later));
+        assert!(keys.try_remember(&key(1), &message(1, KEPT_FOR - SECOND), later), "it came late");
         assert_eq!(keys.get(&topic("/a"), &key(1), later + 10 * SECOND), Some(id(2)));
     }
 
@@ -268,7 +271,7 @@ mod tests {
         let mut remember = |seq, published| {
             let mut stored = message(seq, SECOND).caused_by(Some(Cause::published(key(1))));
             stored.time = Time::of(published * SECOND);
-            (keys.remember(&key(1), &stored, now), keys.get(&topic("/a"), &key(1), now))
+            (keys.try_remember(&key(1), &stored, now), keys.get(&topic("/a"), &key(1), now))
         };
         assert_eq!(remember(1, 999), (true, None));
         assert_eq!(remember(2, 1_000), (false, None), "it is a twin of the first");
@@ -281,7 +284,7 @@ mod tests {
         keys.calendar.set(1_000 * SECOND + KEPT_FOR, now);
         let mut stored = message(1, Duration::ZERO).caused_by(Some(Cause::published(key(1))));
         stored.time = Time::of(999 * SECOND);
-        keys.remember(&key(1), &stored, now);
+        keys.try_remember(&key(1), &stored, now);
         keys.finish_loading(SECOND);
         assert_eq!(keys.get(&topic("/a"), &key(1), now), None);
     }
@@ -290,7 +293,7 @@ mod tests {
     fn only_a_key_that_gives_way_before_its_time_counts_as_evicted() {
         let (mut keys, now) = (PublishedKeys { limit: 2, ..PublishedKeys::default() }, start());
         for (name, age) in [(1, 5), (2, 9), (3, 0)] {
-            keys.remember(&key(name), &message(name, age * SECOND), now);
+            keys.try_remember(&key(name), &message(name, age * SECOND), now);
         }
         assert_eq!(keys.get(&topic("/a"), &key(2), now), None, "it was the oldest");
         keys.forget(9, now + KEPT_FOR);
@@ -310,7 +313,7 @@ mod tests {
         let (mut keys, now) = (PublishedKeys::default(), start());
         keys.learn((topic("/a"), key(1)), id(1), SECOND, now);
         assert_eq!(keys.get(&topic("/a"), &key(1), now), Some(id(1)));
-        assert!(keys.remember(&key(1), &message(2, Duration::ZERO), now));
-        assert!(!keys.remember(&key(1), &message(1, SECOND), now));
+        assert!(keys.try_remember(&key(1), &message(2, Duration::ZERO), now));
+        assert!(!keys.try_remember(&key(1), &message(1, SECOND), now));
     }
 }

@@ -270,14 +270,14 @@ impl TopicLog {
             && settled.is_none_or(|settled| settled.covers(entry.place()))
             && (entry.is_past || stable.covers(entry.id))
         {
-            self.settle_oldest(ledger);
+            self.drop_oldest_as_read(ledger);
             released += 1;
         }
         released
     }
 
     /// Drops the oldest message, because everybody has it.
-    fn settle_oldest(&mut self, ledger: &mut Ledger) {
+    fn drop_oldest_as_read(&mut self, ledger: &mut Ledger) {
         if let Some((id, Ending::Acknowledged)) = self.end_oldest(Ending::Acknowledged, ledger) {
             self.gone.settled.advance(id.origin, id.seq.next());
         }
@@ -311,7 +311,7 @@ impl TopicLog {
             let is_overdue = age >= self.limits.unread_for;
             // A message that all its readers have is not lost, even if some node has not confirmed it.
             if is_settled && (entry.is_past || stable.covers(entry.id) || is_overdue) && may_go {
-                self.settle_oldest(ledger);
+                self.drop_oldest_as_read(ledger);
             } else if Threshold::MessageAge.is_crossed_if(is_overdue) {
                 self.lose(Ending::Expired, ledger);
             } else {

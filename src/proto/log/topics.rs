@@ -309,10 +309,14 @@ impl Topics {
     }
 
     /// Records that other nodes have dropped a topic's settled messages below `before`.
-    pub(in crate::proto) fn handle_passed(&mut self, topic: &TopicName, before: &Position) {
+    pub(in crate::proto) fn handle_dropped_elsewhere(
+        &mut self,
+        topic: &TopicName,
+        before: &Position,
+    ) {
         match self.find(topic) {
-            Some(key) => self.get_mut(key).log.gone.handle_passed(before),
-            None => self.forgotten.update(topic, |gone| gone.handle_passed(before)),
+            Some(key) => self.get_mut(key).log.gone.handle_dropped_elsewhere(before),
+            None => self.forgotten.update(topic, |gone| gone.handle_dropped_elsewhere(before)),
         }
     }
 

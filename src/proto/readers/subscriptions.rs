@@ -375,7 +375,7 @@ impl Subscriptions {
         mut settled: Option<Position>,
     ) -> Option<Position> {
         for subscription in self.of(key, name).iter().filter_map(|id| self.all.get(id)) {
-            if let Some(held) = subscription.holds(key) {
+            if let Some(held) = subscription.needs_from(key) {
                 settled.get_or_insert_with(|| held.clone()).meet(held);
             }
         }

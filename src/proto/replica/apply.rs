@@ -116,15 +116,16 @@ impl Replica {
     /// of an exclusive subscription, the two versions are also combined into one value (`merged`).
     pub(in crate::proto) fn apply_record(&mut self, name: &Arc<str>, record: Record) {
         let merged = ReaderRecord::merged(name, &record, self);
-        let is_set = self.records.merge(name, record);
-        let is_amended = merged.is_some_and(|value| self.records.amend(name, &value));
+        let is_set = self.records.try_merge(name, record);
+        let is_amended = merged.is_some_and(|value| self.records.try_amend(name, &value));
         if is_set || is_amended {
             self.changes.push_back(Change::RecordSet(Arc::clone(name)));
         }
     }
 
     pub(super) fn apply_closure(&mut self, topic: &TopicName, closure: Closure) {
-        let is_changed = topic.private_session().is_none() && self.closures.merge(topic, closure);
+        let is_changed =
+            topic.private_session().is_none() && self.closures.try_merge(topic, closure);
         if is_changed && closure.is_closed {
             self.changes.push_back(Change::TopicClosed);
         }

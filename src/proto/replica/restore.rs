@@ -151,7 +151,7 @@ impl Replica {
                     open.push(push);
                 }
             }
-            SnapshotPart::Passed { topic, before } => self.restore_passed(&topic, before),
+            SnapshotPart::Passed { topic, before } => self.restore_dropped(&topic, before),
             SnapshotPart::Keys { topic, keys, ages } => {
                 let ages = ages.into_iter().chain(std::iter::repeat(Duration::ZERO));
                 for ((key, id), age) in keys.into_iter().zip(ages) {
@@ -260,10 +260,10 @@ impl Replica {
     }
 
     /// Records the messages that the sender dropped as settled, except those that this node has applied.
-    fn restore_passed(&mut self, topic: &TopicName, passed: Position) {
+    fn restore_dropped(&mut self, topic: &TopicName, passed: Position) {
         let missing = self.not_applied(passed);
         if missing != Position::new() {
-            self.topics.handle_passed(topic, &missing);
+            self.topics.handle_dropped_elsewhere(topic, &missing);
             self.report_missing(topic, missing);
         }
     }

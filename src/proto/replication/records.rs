@@ -102,7 +102,7 @@ impl Records {
     /// The version with the higher rank wins. A version without a value is a removal. It is remembered in one of two
     /// bounded lists: `cancelled_removals` if it has the number of a new setting, and `finished_removals` if it has
     /// that of an update.
-    pub(in crate::proto) fn merge(&mut self, name: &Arc<str>, record: Record) -> bool {
+    pub(in crate::proto) fn try_merge(&mut self, name: &Arc<str>, record: Record) -> bool {
         self.last_number = self.last_number.max(record.number);
         if let Some(known) = self.known.get_mut(name)
             && record.rank() <= known.rank()
@@ -137,7 +137,7 @@ impl Records {
     }
 
     /// Replaces the value of a subscription's record, and keeps its rank. Returns whether that changed anything.
-    pub(in crate::proto) fn amend(&mut self, name: &str, value: &Bytes) -> bool {
+    pub(in crate::proto) fn try_amend(&mut self, name: &str, value: &Bytes) -> bool {
         let kept = self.known.get_mut(name).and_then(|kept| kept.value.as_mut());
         kept.is_some_and(|kept| std::mem::replace(kept, value.clone()) != value)
     }
@@ -321,10 +321,10 @@ mod tests {
         for first in 0..set.len() {
             let mut records = Records::default();
             for at in 0..set.len() {
-                records.merge(&name, set[(first + at) % set.len()].clone());
+                records.try_merge(&name, set[(first + at) % set.len()].clone());
             }
             assert_eq!(records.get("schedule a").map(|(_, value)| &value[..]), Some(&b"3"[..]));
-            assert!(set.iter().all(|old| !records.merge(&name, old.clone())));
+            assert!(set.iter().all(|old| !records.try_merge(&name, old.clone())));
             assert_eq!((records.next_update("schedule a"), records.next_number()), (4, 0x2_0000));
             assert_eq!(records.bytes, Records::OVERHEAD_BYTES + 11);
         }
@@ -335,11 +335,13 @@ mod tests {
         let (now, name) = (start(), Arc::from("schedule a"));
         let mut records = Records::default();
         let cancelled = Records::UPDATES + 1;
-        records.merge(&name, record(cancelled, 1, None, now));
+        records.try_merge(&name, record(cancelled, 1, None, now));
         records.sweep(now + 9 * Records::FINISHED_FOR);
-        assert!(!records.merge(&name, record(99, 2, Some("an update from the other side"), now)));
+        assert!(
+            !records.try_merge(&name, record(99, 2, Some("an update from the other side"), now))
+        );
         for other in 0..Records::MAX_REMOVED {
-            records.merge(&other.to_string().into(), record(cancelled, 1, None, now));
+            records.try_merge(&other.to_string().into(), record(cancelled, 1, None, now));
         }
         assert!(!records.known.contains_key(&name));
         assert_eq!((records.known.len(), records.bytes), (Records::MAX_REMOVED, 0));
@@ -349,8 +351,8 @@ mod tests {
     fn the_tombstone_of_a_published_schedule_is_kept_for_a_while() {
         let (now, name) = (start(), Arc::from("schedule a"));
         let mut records = Records::default();
-        records.merge(&name, record(2, 1, None, now));
-        assert!(!records.merge(&name, record(1, 2, Some("late"), now)));
+        records.try_merge(&name, record(2, 1, None, now));
+        assert!(!records.try_merge(&name, record(1, 2, Some("late"), now)));
         assert!(records.get("schedule a").is_none());
         records.sweep(now + Records::FINISHED_FOR);
         assert_eq!(
@@ -363,7 +365,7 @@ mod tests {
     fn an_unused_subscription_expires_but_a_scheduled_message_does_not() {
         let (now, mut records) = (start(), Records::default());
         for name in ["schedule a", "subscription a"] {
-            records.merge(&name.into(), record(1, 1, Some("1"), now));
+            records.try_merge(&name.into(), record(1, 1, Some("1"), now));
         }
         records.sweep(now + Records::UNUSED_FOR / 2);
         assert_eq!(records.known.len(), 2);
@@ -375,9 +377,9 @@ mod tests {
     fn a_record_that_arrives_twice_keeps_the_greater_age() {
         let (now, name) = (start(), Arc::from("a"));
         let (second, mut records) = (Duration::from_secs(1), Records::default());
-        records.merge(&name, record(1, 1, Some("1"), now + second));
-        assert!(records.merge(&name, record(1, 1, Some("1"), now)));
-        assert!(!records.merge(&name, record(1, 1, Some("1"), now + second)));
+        records.try_merge(&name, record(1, 1, Some("1"), now + second));
+        assert!(records.try_merge(&name, record(1, 1, Some("1"), now)));
+        assert!(!records.try_merge(&name, record(1, 1, Some("1"), now + second)));
         assert_eq!(records.get("a").unwrap().0.since, now);
     }
 
@@ -385,8 +387,8 @@ mod tests {
     fn a_record_is_removed_if_a_peer_knew_it_and_no_longer_has_it() {
         let (now, [a, b]) = (start(), ["a", "b"].map(Arc::from));
         let mut records = Records::default();
-        records.merge(&a, record(1, 1, Some("1"), now));
-        records.merge(&b, record(9, 1, Some("2"), now));
+        records.try_merge(&a, record(1, 1, Some("1"), now));
+        records.try_merge(&b, record(9, 1, Some("2"), now));
         let gone = records.drop_absent(&BTreeSet::new(), |by| by.seq < Seq::new(5));
         assert_eq!(gone, [a]);
         assert!(records.get("b").is_some(), "it was set later");

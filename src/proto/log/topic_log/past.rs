@@ -160,7 +160,7 @@ impl TopicLog {
             }
         }
         self.past_end = self.past_end.max(reached);
-        if origins.iter().any(|&origin| self.gone.has_passed(origin))
+        if origins.iter().any(|&origin| self.gone.has_dropped_any_of(origin))
             && self.history.messages > 0
             && let Some(first) = self.iter().map(|entry| entry.time).min()
         {

@@ -340,7 +340,7 @@ impl Subscription {
 
     /// Returns the position from which a topic must keep its messages for this subscription.
     /// Returns `None` if the subscription needs none.
-    pub(super) fn holds(&self, topic: TopicKey) -> Option<&Position> {
+    pub(super) fn needs_from(&self, topic: TopicKey) -> Option<&Position> {
         match &self.exclusive {
             // The record of the subscription holds its messages.
             Some(exclusive) if !exclusive.is_active_reader && !exclusive.lacks_cluster_record => {
